@@ -59,9 +59,8 @@ const NODES_MAX: u64 = 7;
 const STEPS: u64 = 40;
 /// Steps after data was lost.
 const STEPS_AFTER_LOSS: u64 = 10;
-/// Entries in a leader's log with a budget of 1 KiB, of which an entry takes 40 bytes at least, and those of a few steps
-/// whose effects are not durable yet.
-const LOG_ENTRIES_MAX: u64 = 80;
+/// Durably applied entries in a leader's log with a budget of 1 KiB, of which an entry takes 40 bytes at least.
+const LOG_ENTRIES_MAX: u64 = 40;
 /// How long a client waits.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Longest that a healed cluster may take to carry out every wish.

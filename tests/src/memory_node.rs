@@ -183,7 +183,7 @@ pub fn settings(tick: Duration, heartbeat_ticks: u64, election_ticks: u64) -> No
 pub fn simulate<T>(test: impl Future<Output = T>) -> T {
     let runtime = || {
         tokio::runtime::Builder::new_current_thread()
-            .enable_all()
+            .enable_time()
             .start_paused(true)
             .build()
             .expect("a runtime needs no more than this process has")
@@ -340,32 +340,29 @@ impl MemoryCluster {
         }
     }
 
-    /// Lets the link between two nodes come up again, if each accepts the other's data.
+    /// Lets the link between two nodes come up again, if each accepts the other's data. Other links stay as they are.
     pub fn reconnect(&mut self, a: NodeId, b: NodeId) {
-        let is = |id| move |node: &MemoryNode| node.id == id;
-        match (self.nodes.iter().any(is(a)), self.nodes.iter().any(is(b))) {
-            (true, true) => self.meet(a),
+        let mut running = self.nodes.iter_mut().filter(|node| node.id == a || node.id == b);
+        let is_admitted = match (running.next(), running.next()) {
+            (Some(one), Some(other)) => {
+                let (one_holds, other_holds) = (one.has_groups(), other.has_groups());
+                one.remains.admit(other, one_holds) & other.remains.admit(one, other_holds)
+            }
             // The later of the two meets the other when it starts.
-            _ => self.network.reconnect(a, b),
+            _ => true,
+        };
+        match is_admitted || !self.options.refuses_foreign_data {
+            true => self.network.reconnect(a, b),
+            false => self.network.disconnect(a, b),
         }
     }
 
     /// Connects `id` with every running node that accepts its data and whose data it accepts.
     fn meet(&mut self, id: NodeId) {
-        let refuses = self.options.refuses_foreign_data;
-        let at = self.nodes.iter().position(|node| node.id == id).expect("the node runs");
-        let mut node = self.nodes.remove(at);
-        let is_held = node.has_groups();
-        for other in &mut self.nodes {
-            let holds = other.has_groups();
-            let admitted =
-                node.remains.admit(other, is_held) & other.remains.admit(&node, holds) || !refuses;
-            match admitted {
-                true => self.network.reconnect(id, other.id),
-                false => self.network.disconnect(id, other.id),
-            }
+        let others = self.nodes.iter().map(|node| node.id).filter(|other| *other != id);
+        for other in others.collect::<Vec<_>>() {
+            self.reconnect(id, other);
         }
-        self.nodes.insert(at, node);
     }
 
     /// The node `id`.

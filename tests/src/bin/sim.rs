@@ -17,6 +17,10 @@ use polyraft_tests::member_sim;
 use polyraft_tests::node_sim;
 use polyraft_tests::sim::{self, Counts, TICK, controls};
 
+/// The server's: simulated nodes allocate as often as real ones.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// What the command line asks for.
 struct Arguments {
     seed: u64,

@@ -28,7 +28,7 @@ pub(super) type Deletions = Mutex<BTreeSet<(NodeId, GroupId)>>;
 pub(super) struct Judge {
     /// Told by the nodes' stores.
     pub deletions: Arc<Deletions>,
-    /// Entries that a leader's log may have once all are applied, if it has a small budget.
+    /// Durably applied entries that a leader's log may have, if it has a small budget.
     pub log_entries_max: Option<u64>,
     /// The newest registry that some node has applied.
     registry: Registry,
@@ -69,10 +69,11 @@ impl Judge {
                 let status = cell.status();
                 self.stored.insert((node.id, group), (status.replica, status.configuration.index));
                 self.note(&status);
-                statuses.push(status);
+                let durable = node.parts.state.copies().applied(group).map(|(index, _)| index);
+                statuses.push((status, durable.unwrap_or_default()));
             }
         }
-        statuses.iter().for_each(|status| self.check(status));
+        statuses.iter().for_each(|(status, durable)| self.check(status, *durable));
         let registry = &self.registry;
         self.deleted.retain(|(_, group, replica)| !is_retired(registry, *group, *replica));
     }
@@ -87,7 +88,8 @@ impl Judge {
         }
     }
 
-    fn check(&self, status: &GroupStatus) {
+    /// The replica's state is durable up to `durable`: no later entry may leave its log.
+    fn check(&self, status: &GroupStatus, durable: LogIndex) {
         let GroupStatus { group, replica, configuration, .. } = status;
         let record = self.registry.groups().get(group).filter(|record| !record.is_removed);
         let leads = status.role == Role::Leader && status.health == Health::Healthy;
@@ -97,10 +99,8 @@ impl Judge {
         };
         let is_retired = |replica: &ReplicaId| is_retired(&self.registry, *group, *replica);
         assert!(!is_retired(replica), "group {group}: a retired replica leads: {status:?}");
-        if let Some(entries_max) = self.log_entries_max
-            && status.applied == status.last
-        {
-            let entries = status.last.distance_from(status.compacted);
+        if let Some(entries_max) = self.log_entries_max {
+            let entries = durable.distance_from(status.compacted);
             assert!(
                 entries <= entries_max,
                 "group {group}: a log of {entries} entries: {status:?}"
