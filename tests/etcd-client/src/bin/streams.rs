@@ -1,21 +1,21 @@
 //! What watchers and leases cost a cluster, beside etcd on the same machine.
 //!
 //! ```text
-//! streams --binary PATH/polyraft [--etcd etcd] [--watchers 10000] [--leases 10000] [--seconds 10]
+//! streams --binary PATH/polyraft [--etcd etcd] [--watchers 10000] [--leases 10000] [--seconds 5] [--rounds 3]
 //! ```
 //!
-//! Three processes of one system after the other. Watchers share a hundred streams to node 1, each with a key of its
-//! own; 64 clients put random ones of these keys for some seconds; then everybody rests, first without leases, then with
-//! them.
+//! Three processes of each system, in turn; medians of the rounds are printed. Watchers share a hundred streams to node 1,
+//! and 64 clients put random ones of their keys. The time counts until every event has arrived. Then leases are granted,
+//! left alone, and kept alive as fast as the cluster answers. CPU is that of the three servers.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use etcd_client::Client;
+use etcd_client::{Client, LeaseGrantOptions, WatchOptions};
 use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::comparison::processor_seconds;
 use polyraft_etcd_client_tests::dice::Dice;
@@ -27,115 +27,148 @@ use tokio::task::JoinSet;
 
 /// Streams that the watchers share.
 const STREAMS: usize = 100;
-/// Clients that put.
-const WRITERS: usize = 64;
-/// Clients that grant leases.
-const GRANTERS: usize = 32;
+/// Clients that put, or hold leases.
+const CLIENTS: usize = 64;
 /// How long the cluster rests.
-const REST: Duration = Duration::from_secs(5);
+const REST: Duration = Duration::from_secs(4);
+/// Longest that events may take after the last put.
+const EVENTS_MAX: Duration = Duration::from_secs(120);
+/// What the watchers watch: a name, whether it is a prefix, and how many watch each.
+const SHAPES: [(&str, bool, usize); 3] =
+    [("a key each", false, 1), ("a prefix each", true, 1), ("100 to a key", false, 100)];
 
-#[tokio::main]
+type Fallible<T> = Result<T, Box<dyn Error>>;
+/// What was measured, by name.
+type Figures = Vec<(String, f64)>;
+
+#[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     outcome::exit_code("streams", run().await)
 }
 
 /// What is asked of each system.
+#[derive(Clone, Copy)]
 struct Load {
     watchers: usize,
     leases: usize,
     length: Duration,
 }
 
-async fn run() -> Result<bool, Box<dyn Error>> {
-    let known = ["binary", "etcd", "watchers", "leases", "seconds"];
+async fn run() -> Fallible<bool> {
+    let known = ["binary", "etcd", "watchers", "leases", "seconds", "rounds"];
     let arguments = Arguments::parse(std::env::args().skip(1), &known)?;
     let binary = std::path::absolute(arguments.require::<PathBuf>("binary")?)?;
     let etcd = arguments.get_or("etcd", PathBuf::from("etcd"))?;
     let load = Load {
-        watchers: arguments.get_or("watchers", 10_000)?,
+        watchers: arguments.get_or("watchers", 10_000_usize)?.max(1).next_multiple_of(STREAMS),
         leases: arguments.get_or("leases", 10_000)?,
-        length: Duration::from_secs(arguments.get_or("seconds", 10)?),
+        length: Duration::from_secs(arguments.get_or("seconds", 5)?),
     };
-    let dir = tempfile::tempdir()?;
-    let [etcd_dir, own_dir] = ["etcd", "polyraft"].map(|name| dir.path().join(name));
-    std::fs::create_dir(&etcd_dir)?;
-    std::fs::create_dir(&own_dir)?;
-    println!(
-        "| system | KiB per watcher | puts/s | events/s | µs of CPU per put | KiB per lease | CPU at rest | with leases |"
-    );
-    println!("|---|---|---|---|---|---|---|---|");
-    {
-        let mut cluster = EtcdCluster::prepare(&etcd, &etcd_dir)?;
+    let (mut theirs, mut ours) = (Vec::new(), Vec::new());
+    for _ in 0..arguments.get_or("rounds", 3)?.max(1) {
+        let (etcd_dir, own_dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let mut cluster = EtcdCluster::prepare(&etcd, etcd_dir.path())?;
         cluster.start()?;
-        measure("etcd", cluster.endpoints(), &cluster.process_ids(), &load).await?;
+        theirs.push(measure(cluster.endpoints(), &cluster.process_ids(), load).await?);
+        drop(cluster);
+        let mut cluster = Cluster::prepare(&binary, own_dir.path(), &[1])?;
+        cluster.start_all().await?;
+        ours.push(measure(cluster.endpoints(), &cluster.process_ids(), load).await?);
     }
-    let mut cluster = Cluster::prepare(&binary, &own_dir, &[1])?;
-    cluster.start_all().await?;
-    measure("polyraft", cluster.endpoints(), &cluster.process_ids(), &load).await?;
+    println!("| | etcd | polyraft | ratio |\n|---|---|---|---|");
+    for (at, (name, _)) in ours[0].iter().enumerate() {
+        let (theirs, ours) = (median(&theirs, at), median(&ours, at));
+        println!("| {name} | {theirs:.1} | {ours:.1} | {:.2} |", ours / theirs);
+    }
     Ok(true)
 }
 
+fn median(rounds: &[Figures], at: usize) -> f64 {
+    let mut values: Vec<f64> = rounds.iter().map(|round| round[at].1).collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+async fn measure(endpoints: &[String], processes: &[u32], load: Load) -> Fallible<Figures> {
+    for endpoint in endpoints {
+        wait_until_serving(endpoint).await?;
+    }
+    let mut clients = Vec::new();
+    for endpoint in endpoints.iter().cycle().take(CLIENTS) {
+        clients.push(connect(endpoint).await?);
+    }
+    let mut figures = Figures::new();
+    for (at, (name, is_prefix, share)) in SHAPES.into_iter().enumerate() {
+        let keys: Arc<[String]> =
+            (0..load.watchers / share).map(|n| format!("{at}/{n}/")).collect();
+        let (before, heard) = (memory(processes[0])?, Arc::default());
+        let watched: Vec<_> = keys.iter().flat_map(|key| vec![key; share]).collect();
+        let _watchers = watch_all(&endpoints[0], &watched, is_prefix, &heard).await?;
+        // Later watchers use the memory of these again.
+        if at == 0 {
+            let each = (memory(processes[0])? - before) / load.watchers as f64;
+            figures.push(("KiB per watcher".into(), each));
+        }
+        let events = async {
+            let puts = put_some(&clients, &keys, load.length).await?;
+            await_events(&heard, puts * share as u64).await
+        };
+        figures.extend(timed(&format!("{name}: events"), processes, events).await?);
+    }
+    figures.push(("at rest: % of a core".into(), at_rest(processes).await?));
+    figures.extend(timed("leases: grants", processes, grant_all(&clients, load.leases)).await?);
+    figures.push(("leases at rest: % of a core".into(), at_rest(processes).await?));
+    figures.extend(timed("leases: keep-alives", processes, keep_alive(&clients, load)).await?);
+    Ok(figures)
+}
+
+/// The rate and the cost of `work`, which returns how much it has done.
+async fn timed(
+    name: &str,
+    processes: &[u32],
+    work: impl Future<Output = Fallible<u64>>,
+) -> Fallible<Figures> {
+    let (before, began) = (processor_seconds(processes)?, Instant::now());
+    let done = work.await? as f64;
+    let busy = processor_seconds(processes)? - before;
+    Ok(vec![
+        (format!("{name} per second"), done / began.elapsed().as_secs_f64()),
+        (format!("{name}, µs of CPU each"), busy * 1e6 / done),
+    ])
+}
+
 /// Anonymous memory of a process, in KiB: pages of mapped files are the kernel's.
-fn memory(process: u32) -> Result<f64, Box<dyn Error>> {
+fn memory(process: u32) -> Fallible<f64> {
     let status =
         std::fs::read_to_string(Path::new("/proc").join(process.to_string()).join("status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).ok_or("no RssAnon")?;
     Ok(line.trim().trim_end_matches(" kB").parse()?)
 }
 
-async fn measure(
-    name: &str,
-    endpoints: &[String],
-    processes: &[u32],
-    load: &Load,
-) -> Result<(), Box<dyn Error>> {
-    for endpoint in endpoints {
-        wait_until_serving(endpoint).await?;
-    }
-    let before = memory(processes[0])?;
-    let heard = Arc::new(AtomicU64::new(0));
-    let _watchers = watch_all(&endpoints[0], load.watchers, &heard).await?;
-    let watching = (memory(processes[0])? - before) / load.watchers as f64;
-    let (busy, began) = (processor_seconds(processes)?, Instant::now());
-    let puts = put_some(endpoints, load).await?;
-    let seconds = began.elapsed().as_secs_f64();
-    let busy = (processor_seconds(processes)? - busy) * 1e6 / puts as f64;
-    let events = heard.load(Ordering::Relaxed) as f64 / seconds;
-    let resting = at_rest(processes).await?;
-    let before = memory(processes[0])?;
-    grant_all(endpoints, load.leases).await?;
-    let leasing = (memory(processes[0])? - before) / load.leases as f64;
-    let leased = at_rest(processes).await?;
-    println!(
-        "| {name} | {watching:.1} | {:.0} | {events:.0} | {busy:.0} | {leasing:.1} | {resting:.1} % | {leased:.1} % |",
-        puts as f64 / seconds
-    );
-    Ok(())
-}
-
 /// What the processes take while nobody calls, in percent of a core.
-async fn at_rest(processes: &[u32]) -> Result<f64, Box<dyn Error>> {
+async fn at_rest(processes: &[u32]) -> Fallible<f64> {
     // The load leaves some work behind.
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(REST / 2).await;
     let before = processor_seconds(processes)?;
     tokio::time::sleep(REST).await;
     Ok((processor_seconds(processes)? - before) / REST.as_secs_f64() * 100.0)
 }
 
-/// Watches keys 0 to `count`, each by a watcher of its own, and counts what they hear.
+/// Starts a watcher for each of `keys`, and counts their events.
 async fn watch_all(
     endpoint: &str,
-    count: usize,
+    keys: &[&String],
+    is_prefix: bool,
     heard: &Arc<AtomicU64>,
-) -> Result<JoinSet<()>, Box<dyn Error>> {
+) -> Fallible<JoinSet<()>> {
+    let options = || is_prefix.then(|| WatchOptions::new().with_prefix());
     let mut streams = JoinSet::new();
     for number in 0..STREAMS {
-        let mut client = connect(endpoint).await?;
-        let keys: Vec<String> =
-            (number..count).step_by(STREAMS).map(|key| key.to_string()).collect();
-        let mut stream = client.watch(keys[0].clone(), None).await?;
+        let keys: Vec<&str> =
+            keys[number..].iter().step_by(STREAMS).map(|key| key.as_str()).collect();
+        let mut stream = connect(endpoint).await?.watch(keys[0], options()).await?;
         for key in &keys[1..] {
-            stream.watch(key.clone(), None).await?;
+            stream.watch(*key, options()).await?;
         }
         let mut created = 1;
         while created < keys.len() {
@@ -152,46 +185,69 @@ async fn watch_all(
     Ok(streams)
 }
 
-async fn clients(endpoints: &[String], count: usize) -> Result<Vec<Client>, Box<dyn Error>> {
-    let mut clients = Vec::new();
-    for number in 0..count {
-        clients.push(connect(&endpoints[number % endpoints.len()]).await?);
+/// Waits until `count` events have arrived, and returns that.
+async fn await_events(heard: &AtomicU64, count: u64) -> Fallible<u64> {
+    let began = Instant::now();
+    while heard.load(Ordering::Relaxed) != count {
+        if began.elapsed() > EVENTS_MAX {
+            return Err(format!("{heard:?} events instead of {count}").into());
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    Ok(clients)
+    Ok(count)
+}
+
+/// Runs `work` on all clients at once, each with its number from 1 on, and adds up what they have done.
+async fn on_each<F>(clients: &[Client], work: impl Fn(usize, Client) -> F) -> Fallible<u64>
+where
+    F: Future<Output = Result<u64, etcd_client::Error>> + Send + 'static,
+{
+    let all: JoinSet<_> =
+        (1..).zip(clients).map(|(number, client)| work(number, client.clone())).collect();
+    Ok(all.join_all().await.into_iter().sum::<Result<_, _>>()?)
 }
 
 /// Puts random ones of the watched keys; returns how many.
-async fn put_some(endpoints: &[String], load: &Load) -> Result<u64, Box<dyn Error>> {
-    let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
-    for (seed, mut client) in (1..).zip(clients(endpoints, WRITERS).await?) {
-        let (stop, keys) = (stop.clone(), load.watchers as u64);
-        writers.spawn(async move {
-            let (mut dice, mut puts) = (Dice::new(seed), 0);
-            while !stop.load(Ordering::Relaxed) {
-                let put = client.put(dice.roll(keys).to_string(), vec![b'x'; 100], None).await;
-                puts += u64::from(put.is_ok());
+async fn put_some(clients: &[Client], keys: &Arc<[String]>, length: Duration) -> Fallible<u64> {
+    let began = Instant::now();
+    let put = |number, mut client: Client| {
+        let (keys, mut dice, mut puts) = (keys.clone(), Dice::new(number as u64), 0);
+        async move {
+            while began.elapsed() < length {
+                let key = &keys[dice.roll(keys.len() as u64) as usize];
+                client.put(key.as_str(), vec![b'x'; 100], None).await?;
+                puts += 1;
             }
-            puts
-        });
-    }
-    tokio::time::sleep(load.length).await;
-    stop.store(true, Ordering::Relaxed);
-    Ok(writers.join_all().await.into_iter().sum())
+            Ok(puts)
+        }
+    };
+    on_each(clients, put).await
 }
 
-async fn grant_all(endpoints: &[String], count: usize) -> Result<(), Box<dyn Error>> {
-    let mut granters = JoinSet::new();
-    for (number, mut client) in clients(endpoints, GRANTERS).await?.into_iter().enumerate() {
-        let own = (number..count).step_by(GRANTERS).count();
-        granters.spawn(async move {
-            for _ in 0..own {
-                client.lease_grant(3_600, None).await?;
-            }
-            Ok::<_, etcd_client::Error>(())
-        });
-    }
-    for granted in granters.join_all().await {
-        granted?;
-    }
-    Ok(())
+/// Grants leases 1 to `count`; returns how many.
+async fn grant_all(clients: &[Client], count: usize) -> Fallible<u64> {
+    let grant = |number, mut client: Client| async move {
+        let ids = (number..=count).step_by(CLIENTS);
+        for id in ids.clone() {
+            client.lease_grant(3_600, Some(LeaseGrantOptions::new().with_id(id as i64))).await?;
+        }
+        Ok(ids.count() as u64)
+    };
+    on_each(clients, grant).await
+}
+
+/// Each client keeps one lease alive, again and again; returns how often.
+async fn keep_alive(clients: &[Client], load: Load) -> Fallible<u64> {
+    let began = Instant::now();
+    let keep = |number: usize, mut client: Client| async move {
+        let (mut keeper, mut answers) =
+            client.lease_keep_alive(number.min(load.leases) as i64).await?;
+        let mut kept = 0;
+        while began.elapsed() < load.length {
+            keeper.keep_alive().await?;
+            kept += u64::from(answers.message().await?.is_some_and(|answer| answer.ttl() > 0));
+        }
+        Ok(kept)
+    };
+    on_each(clients, keep).await
 }

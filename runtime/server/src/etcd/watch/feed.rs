@@ -68,12 +68,14 @@ struct Table {
     watchers: HashMap<u64, Watcher>,
     /// Of those that are up to date.
     index: Index,
+    /// Watchers that want previous values.
+    want_previous: usize,
 }
 
 struct Watcher {
     watch: i64,
     interest: Interest,
-    /// The first revision that it does not have.
+    /// The revision from which it wants events, as of when it began, fell behind or caught up.
     next: i64,
     to: Outbox,
     /// Set until it is up to date.
@@ -93,8 +95,21 @@ impl Drop for Watching {
 }
 
 impl Table {
+    /// Adds a watcher, and returns its id. It is in the index only if it is up to date.
+    fn insert(&mut self, watcher: Watcher) -> u64 {
+        metrics::gauge!("polyraft_watchers").increment(1.0);
+        self.next_id += 1;
+        self.want_previous += usize::from(watcher.interest.previous);
+        if watcher.next > self.revision {
+            self.index.insert(self.next_id, &watcher.interest);
+        }
+        self.watchers.insert(self.next_id, watcher);
+        self.next_id
+    }
+
     fn remove(&mut self, id: u64) {
         let Some(watcher) = self.watchers.remove(&id) else { return };
+        self.want_previous -= usize::from(watcher.interest.previous);
         metrics::gauge!("polyraft_watchers").decrement(1.0);
         match watcher.catching_up {
             Some(task) => {
@@ -105,9 +120,8 @@ impl Table {
         }
     }
 
-    /// Hands out events to those who are up to date; returns those whose queue is full, and those who want what was
-    /// there before, unless the events have it.
-    fn hand_out(&mut self, history: &History, has_previous: bool) -> Vec<u64> {
+    /// The events for each watcher that is up to date and wants some.
+    fn wanted(&self, history: &History) -> BTreeMap<u64, Vec<Event>> {
         let mut wanted: BTreeMap<u64, Vec<Event>> = BTreeMap::new();
         for event in &history.events {
             let Some(kv) = &event.kv else { continue };
@@ -116,22 +130,35 @@ impl Table {
                 if kv.mod_revision >= watcher.next
                     && let Some(event) = watcher.interest.take(event)
                 {
-                    wanted.entry(id).or_default().push(event);
+                    wanted.entry(id).or_insert_with(|| Vec::with_capacity(1)).push(event);
                 }
             }
         }
-        self.revision = self.revision.max(history.upto);
-        let (revision, mut late) = (self.revision, Vec::new());
+        wanted
+    }
+
+    /// Hands out events, all of a stream at once. Returns the watchers that did not get theirs: their queue is full, or
+    /// they want previous values that the events lack.
+    fn hand_out(&self, history: &History, has_previous: bool) -> Vec<u64> {
+        let (revision, mut late) = (self.revision.max(history.upto), Vec::new());
+        let mut streams: BTreeMap<usize, (Vec<u64>, Vec<Notice>)> = BTreeMap::new();
+        let wanted = self.wanted(history);
         count_events(wanted.values().map(Vec::len).sum());
         for (id, events) in wanted {
-            let Some(watcher) = self.watchers.get_mut(&id) else { continue };
-            let (watch, may_be_cut) = (watcher.watch, watcher.interest.may_be_cut);
-            let first = events.first().and_then(|event| Some(event.kv.as_ref()?.mod_revision));
-            let notice = Notice::Events { watch, events, revision, may_be_cut };
-            let is_whole = has_previous || !watcher.interest.previous;
-            let is_sent = is_whole && watcher.to.try_send(notice);
-            watcher.next = if is_sent { revision + 1 } else { first.unwrap_or(watcher.next) };
-            late.extend((!is_sent).then_some(id));
+            let Watcher { watch, interest, to, .. } = &self.watchers[&id];
+            if interest.previous && !has_previous {
+                late.push(id);
+                continue;
+            }
+            let (ids, notices) = streams.entry(to.id()).or_default();
+            let (watch, may_be_cut) = (*watch, interest.may_be_cut);
+            ids.push(id);
+            notices.push(Notice::Events { watch, events, revision, may_be_cut });
+        }
+        for (ids, notices) in streams.into_values() {
+            if !self.watchers[&ids[0]].to.try_send(notices) {
+                late.extend(ids);
+            }
         }
         late
     }
@@ -166,14 +193,8 @@ impl Feed {
             (table.is_running, table.revision) = (true, now);
             tokio::spawn(self.clone().run());
         }
-        metrics::gauge!("polyraft_watchers").increment(1.0);
-        let id = table.next_id;
-        table.next_id += 1;
-        table.watchers.insert(id, Watcher { watch, interest, next, to, catching_up: None });
-        if next > table.revision {
-            let Table { index, watchers, .. } = &mut *table;
-            index.insert(id, &watchers[&id].interest);
-        } else {
+        let id = table.insert(Watcher { watch, interest, next, to, catching_up: None });
+        if next <= table.revision {
             self.begin_to_catch_up(&mut table, id);
         }
         Watching { feed: self.clone(), id }
@@ -192,7 +213,7 @@ impl Feed {
         let is_up_to_date = |watching: &Watching| {
             table.watchers.get(&watching.id).is_none_or(|watcher| watcher.catching_up.is_none())
         };
-        watchers.all(is_up_to_date) && to.try_send(notice(table.revision))
+        watchers.all(is_up_to_date) && to.try_send(vec![notice(table.revision)])
     }
 
     fn begin_to_catch_up(self: &Arc<Self>, table: &mut Table, id: u64) {
@@ -264,7 +285,7 @@ impl Feed {
             table.is_running = false;
             return None;
         }
-        let prev_kv = table.watchers.values().any(|watcher| watcher.interest.previous);
+        let prev_kv = table.want_previous > 0;
         Some(Events { after: table.revision, prev_kv, ..Events::default() })
     }
 
@@ -301,10 +322,12 @@ impl Feed {
             true => table.watchers.keys().copied().collect(),
             false => table.hand_out(history, has_previous),
         };
+        let first = table.revision + 1;
         table.revision = table.revision.max(history.upto);
         for id in late {
-            let Some(watcher) = table.watchers.get(&id) else { continue };
+            let Some(watcher) = table.watchers.get_mut(&id) else { continue };
             if watcher.catching_up.is_none() {
+                watcher.next = watcher.next.max(first);
                 let interest = watcher.interest.clone();
                 table.index.remove(id, &interest);
                 self.begin_to_catch_up(&mut table, id);
@@ -335,7 +358,27 @@ fn answered(answer: Bytes) -> Option<History> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::etcd::watch::outbox;
     use crate::proto::mvccpb::KeyValue;
+
+    /// Goal: a stream falls behind because its client is slow, not because it has many watchers.
+    #[tokio::test]
+    async fn all_watchers_of_a_stream_share_one_place_in_its_queue() {
+        let (mut table, (to, mut notices)) = (Table::default(), outbox(1));
+        for watch in 0..1_000 {
+            let (interest, to) = (Interest::in_key("a".into()), to.clone());
+            table.insert(Watcher { watch, interest, next: 1, to, catching_up: None });
+        }
+        let kv = KeyValue { key: "a".into(), mod_revision: 1, ..KeyValue::default() };
+        let events = vec![Event { kv: Some(kv), ..Event::default() }];
+        let history = History { events, upto: 1, ..History::default() };
+        assert_eq!(table.hand_out(&history, false).len(), 0);
+        assert_eq!(table.hand_out(&history, false).len(), 1_000, "the one place is taken");
+        for expected in 0..1_000 {
+            let notice = notices.recv().await;
+            assert!(matches!(notice, Some(Notice::Events { watch, .. }) if watch == expected));
+        }
+    }
 
     /// Goal: an event that waits for a slow client does not hold megabytes of others.
     #[test]

@@ -1,6 +1,6 @@
 //! Interest: which events a watcher wants, and who wants a given one.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 
@@ -42,6 +42,17 @@ impl Interest {
         KeyRange::new(&self.key, &self.range_end)
     }
 
+    /// What all keys of its range begin with.
+    fn stem(&self) -> Bytes {
+        let pairs = self.key.iter().zip(&self.range_end);
+        let shared = match &self.range_end[..] {
+            [0] => 0,
+            end if *end == end_of_prefix(&self.key) => self.key.len(),
+            _ => pairs.take_while(|(first, end)| first == end).count(),
+        };
+        self.key.slice(..shared)
+    }
+
     /// The event as this watcher gets it, if it wants it.
     pub fn take(&self, event: &Event) -> Option<Event> {
         let is_left_out = match event.r#type() {
@@ -68,29 +79,37 @@ pub(in crate::etcd) fn end_of_prefix(prefix: &[u8]) -> Bytes {
     Bytes::from_static(&[0])
 }
 
-/// Finds the watchers of a key.
+/// Finds the watchers of a key, without a look at those of other keys and prefixes.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    keys: HashMap<Bytes, Vec<u64>>,
-    /// By their first key.
-    ranges: BTreeMap<(Bytes, u64), Interest>,
+    keys: HashMap<Bytes, BTreeSet<u64>>,
+    /// By the length of their stem, then by their stem.
+    ranges: BTreeMap<usize, BTreeMap<(Bytes, u64), Interest>>,
 }
 
 impl Index {
     pub fn insert(&mut self, id: u64, interest: &Interest) {
         if interest.range_end.is_empty() {
-            self.keys.entry(interest.key.clone()).or_default().push(id);
+            self.keys.entry(interest.key.clone()).or_default().insert(id);
         } else {
-            self.ranges.insert((interest.key.clone(), id), interest.clone());
+            let stem = interest.stem();
+            self.ranges.entry(stem.len()).or_default().insert((stem, id), interest.clone());
         }
     }
 
     pub fn remove(&mut self, id: u64, interest: &Interest) {
-        self.ranges.remove(&(interest.key.clone(), id));
         if let Some(ids) = self.keys.get_mut(&interest.key) {
-            ids.retain(|other| *other != id);
+            ids.remove(&id);
             if ids.is_empty() {
                 self.keys.remove(&interest.key);
+            }
+        }
+        let stem = interest.stem();
+        let length = stem.len();
+        if let Some(ranges) = self.ranges.get_mut(&length) {
+            ranges.remove(&(stem, id));
+            if ranges.is_empty() {
+                self.ranges.remove(&length);
             }
         }
     }
@@ -98,10 +117,16 @@ impl Index {
     /// Those that watch `key`.
     pub fn watchers_of(&self, key: &Bytes) -> impl Iterator<Item = u64> {
         let of_key = self.keys.get(key).into_iter().flatten().copied();
-        let begun = self.ranges.range(..=(key.clone(), u64::MAX));
-        of_key.chain(
-            begun.filter(|(_, interest)| interest.range().contains(key)).map(|((_, id), _)| *id),
-        )
+        let ranges = self.candidates(key).filter(|(_, interest)| interest.range().contains(key));
+        of_key.chain(ranges.map(|((_, id), _)| *id))
+    }
+
+    /// The ranges with whose stem `key` begins.
+    fn candidates(&self, key: &Bytes) -> impl Iterator<Item = (&(Bytes, u64), &Interest)> {
+        self.ranges.range(..=key.len()).flat_map(|(length, ranges)| {
+            let stem = key.slice(..*length);
+            ranges.range((stem.clone(), 0)..=(stem, u64::MAX))
+        })
     }
 }
 
@@ -142,6 +167,37 @@ mod tests {
             index.remove(id, interest);
         }
         assert!(index.keys.is_empty() && index.ranges.is_empty());
+    }
+
+    /// Goal: stems hide no watcher. Method: every range over all keys of up to three bytes from the edges.
+    #[test]
+    fn the_index_finds_what_a_look_at_every_watcher_finds() {
+        let mut keys = vec![Bytes::new()];
+        for at in 0..1 + 4 + 16 {
+            keys.extend(
+                [0, 1, 0xFE, 0xFF].map(|last| Bytes::from([&keys[at][..], &[last]].concat())),
+            );
+        }
+        let (mut index, mut all) = (Index::default(), Vec::new());
+        for (key, end) in keys.iter().flat_map(|key| keys.iter().map(move |end| (key, end))) {
+            let interest = Interest { range_end: end.clone(), ..Interest::in_key(key.clone()) };
+            index.insert(all.len() as u64, &interest);
+            all.push(interest);
+        }
+        for key in &keys[1..] {
+            let meant = (0..).zip(&all).filter(|(_, interest)| interest.range().contains(key));
+            let meant: BTreeSet<u64> = meant.map(|(id, _)| id).collect();
+            assert_eq!(index.watchers_of(key).collect::<BTreeSet<_>>(), meant, "{key:?}");
+        }
+    }
+
+    #[test]
+    fn watchers_of_other_prefixes_cost_an_event_nothing() {
+        let mut index = Index::default();
+        for id in 0..1_000 {
+            index.insert(id, &Interest::in_prefix(format!("pods/{id}/").as_bytes()));
+        }
+        assert_eq!(index.candidates(&"pods/999/a".into()).count(), 1);
     }
 
     #[test]

@@ -33,7 +33,7 @@ use crate::proto::etcdserverpb::watch_server::Watch;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::proto::keyspace::query::Kind as QueryKind;
 
-/// Notices that wait for a client; beyond that its watchers fall behind and catch up.
+/// Reads whose events wait for a client, and other notices; beyond that its watchers fall behind and catch up.
 const QUEUE_MAX: usize = 64;
 /// Before a progress notice that could not be sent is tried again.
 const PROGRESS_AGAIN: Duration = Duration::from_millis(100);

@@ -4,10 +4,11 @@
 //! feed, stream ─Notice→ [outbox] ─→ responses
 //! ```
 //!
-//! Promise: events of [`BYTES_MAX`] bytes wait at most, or one notice that is larger. One more read may be on its way.
+//! Promise: events of [`BYTES_MAX`] bytes wait at most, or those of one read if they are more. One more read may be on its way.
 
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc};
 
@@ -28,30 +29,39 @@ pub(in crate::etcd) struct Outbox {
 }
 
 /// The end where they come out.
-pub(in crate::etcd) struct Notices(mpsc::Receiver<Waiting>);
+pub(in crate::etcd) struct Notices {
+    queue: mpsc::Receiver<Waiting>,
+    begun: Option<Waiting>,
+}
 
-/// A notice, and its room until it is taken.
-type Waiting = (Notice, OwnedSemaphorePermit);
+/// Notices that share a place, and their room until the last is taken.
+type Waiting = (std::vec::IntoIter<Notice>, OwnedSemaphorePermit);
 
-/// An outbox in which up to `notices_max` notices wait.
-pub(in crate::etcd) fn outbox(notices_max: usize) -> (Outbox, Notices) {
-    let (notices, taken) = mpsc::channel(notices_max);
+/// An outbox with `places` places.
+pub(in crate::etcd) fn outbox(places: usize) -> (Outbox, Notices) {
+    let (notices, queue) = mpsc::channel(places);
     let (room, reading) = (Arc::new(Semaphore::new(BYTES_MAX)), Arc::new(Semaphore::new(1)));
-    (Outbox { notices, room, reading }, Notices(taken))
+    (Outbox { notices, room, reading }, Notices { queue, begun: None })
 }
 
 impl Outbox {
-    /// Puts a notice in, if there is room now.
-    pub fn try_send(&self, notice: Notice) -> bool {
-        let room = self.room.clone().try_acquire_many_owned(room_of(&notice));
-        room.is_ok_and(|room| self.notices.try_send((notice, room)).is_ok())
+    /// Equal for all clones, and different from that of every other outbox that exists.
+    pub fn id(&self) -> usize {
+        Arc::as_ptr(&self.room).addr()
+    }
+
+    /// Puts notices in one place, all or none, if there is room now.
+    pub fn try_send(&self, notices: Vec<Notice>) -> bool {
+        let room = self.room.clone().try_acquire_many_owned(room_of(&notices));
+        room.is_ok_and(|room| self.notices.try_send((notices.into_iter(), room)).is_ok())
     }
 
     /// Puts a notice in once there is room. Returns false if the client has gone.
     pub async fn send(&self, notice: Notice) -> bool {
-        let room = self.room.clone().acquire_many_owned(room_of(&notice)).await;
+        let notices = vec![notice];
+        let room = self.room.clone().acquire_many_owned(room_of(&notices)).await;
         let Ok(room) = room else { return false };
-        self.notices.send((notice, room)).await.is_ok()
+        self.notices.send((notices.into_iter(), room)).await.is_ok()
     }
 
     /// Waits until no other watcher of this client holds what it has read and cannot send yet.
@@ -68,24 +78,37 @@ impl Outbox {
 impl Notices {
     /// The next notice.
     pub async fn recv(&mut self) -> Option<Notice> {
-        self.0.recv().await.map(|(notice, _)| notice)
+        poll_fn(|context| self.poll_recv(context)).await
     }
 
     /// As [`Notices::recv`], for a stream.
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Notice>> {
-        self.0.poll_recv(context).map(|waiting| waiting.map(|(notice, _)| notice))
+        loop {
+            let next = self.begun.as_mut().and_then(|(notices, _)| notices.next());
+            self.begun.take_if(|(notices, _)| notices.len() == 0);
+            if next.is_some() {
+                return Poll::Ready(next);
+            }
+            let Some(waiting) = ready!(self.queue.poll_recv(context)) else {
+                return Poll::Ready(None);
+            };
+            self.begun = Some(waiting);
+        }
     }
 }
 
-/// The room that a notice takes. A larger one than there is takes all of it.
-fn room_of(notice: &Notice) -> u32 {
-    let Notice::Events { events, .. } = notice else { return 0 };
+/// The room that notices take: all of it at most.
+fn room_of(notices: &[Notice]) -> u32 {
+    let events = notices.iter().flat_map(|notice| match notice {
+        Notice::Events { events, .. } => &events[..],
+        _ => &[],
+    });
     let of_pair = |kv: &KeyValue| kv.key.len() + kv.value.len();
     let of_event = |event: &Event| {
         let pairs = event.kv.iter().chain(&event.prev_kv);
         size_of::<Event>() + pairs.map(of_pair).sum::<usize>()
     };
-    events.iter().map(of_event).sum::<usize>().min(BYTES_MAX) as u32
+    events.map(of_event).sum::<usize>().min(BYTES_MAX) as u32
 }
 
 #[cfg(test)]
@@ -104,9 +127,9 @@ mod tests {
     async fn events_wait_up_to_a_number_of_bytes() {
         let (outbox, mut notices) = outbox(64);
         let half = BYTES_MAX / 2;
-        assert!(outbox.try_send(events(half)) && !outbox.try_send(events(half)));
-        assert!(outbox.try_send(events(half / 2)), "there is room for a smaller one");
-        assert!(outbox.try_send(Notice::Compacted { watch: 0, oldest: 1 }));
+        assert!(outbox.try_send(vec![events(half)]) && !outbox.try_send(vec![events(half)]));
+        assert!(outbox.try_send(vec![events(half / 2)]), "there is room for a smaller one");
+        assert!(outbox.try_send(vec![Notice::Compacted { watch: 0, oldest: 1 }]));
         let larger = outbox.send(events(2 * BYTES_MAX));
         let taken = async {
             for _ in 0..3 {
@@ -115,7 +138,7 @@ mod tests {
             assert!(notices.recv().await.is_some(), "it waits alone");
         };
         assert!(tokio::join!(larger, taken).0);
-        assert!(outbox.try_send(events(half)));
+        assert!(outbox.try_send(vec![events(half)]));
         drop(notices);
         assert!(!outbox.send(events(1)).await);
     }
