@@ -14,7 +14,9 @@ use polyraft_tests::memory_node::{
 use tokio::time::{Instant, sleep};
 
 const GROUP: GroupId = GroupId::new(1);
+const OTHER: GroupId = GroupId::new(2);
 const DEADLINE: Duration = Duration::from_secs(120);
+const SECOND: Duration = Duration::from_secs(1);
 
 /// Three nodes with a group that rests, how many messages groups have sent, and who leads.
 async fn at_rest(seed: u64) -> (MemoryCluster, Arc<AtomicUsize>, u64) {
@@ -67,4 +69,36 @@ fn a_group_at_rest_replaces_a_leader_whose_node_lives() {
         assert!(stopped.elapsed() < Duration::from_secs(3), "{:?}", stopped.elapsed());
         cluster.stop().await;
     });
+}
+
+/// Goal: a group at rest gets another leader if the disk of its leader's node stands still, but keeps it where all disks
+/// do. Method: full disks, which the nodes notice as another group writes.
+#[test]
+fn a_group_at_rest_replaces_a_leader_whose_disk_stands_still() {
+    for (seed, is_alone) in [(3, true), (4, false)] {
+        simulate(async {
+            let (cluster, _, leader) = at_rest(seed).await;
+            cluster.create_group(OTHER).await;
+            cluster.leader(OTHER, DEADLINE).await;
+            sleep(Duration::from_secs(5)).await;
+            let has_full_disk = |id: u64| !is_alone || id == leader;
+            for node in cluster.nodes.iter().filter(|node| has_full_disk(node.id.get())) {
+                node.remains.disks.log.set_full(true);
+            }
+            let filled = Instant::now();
+            let _ = propose(&cluster.node(leader).cell(OTHER), OTHER, command(1), SECOND).await;
+            let is_replaced = || cluster.agreed_leader(GROUP).is_some_and(|id| id != leader);
+            if is_alone {
+                wait_until("another leader", DEADLINE, is_replaced).await;
+                assert!(filled.elapsed() < 2 * SECOND, "{:?}", filled.elapsed());
+            } else {
+                let before = cluster.node(leader).status(GROUP);
+                sleep(10 * SECOND).await;
+                assert_eq!(cluster.agreed_leader(GROUP), Some(leader));
+                assert_eq!(cluster.node(leader).status(GROUP), before, "it is not even woken");
+            }
+            cluster.nodes.iter().for_each(|node| node.remains.disks.log.set_full(false));
+            cluster.stop().await;
+        });
+    }
 }

@@ -116,6 +116,7 @@ impl Beats {
     pub(crate) fn pulse(&self, parts: &NodeParts, now: Moment, is_beat: bool) -> bool {
         let mut table = self.table();
         let Some(table) = table.as_mut() else { return false };
+        table.support.set_stall(parts.log_progress.stalled_for(now));
         let has_changed = self.publish(table.support.near(now));
         if is_beat {
             table.send(parts, now);

@@ -245,7 +245,7 @@ impl LogWriter {
             );
         }
         self.mode = Mode::Full;
-        self.ports.progress.set_full(true);
+        self.ports.progress.found_full(self.ports.clock.now());
         metrics::gauge!("polyraft_log_full").set(1.0);
         ctx.run_later(self.config.full_retry, |writer, ctx| {
             if writer.mode == Mode::Full {
@@ -263,7 +263,7 @@ impl LogWriter {
     fn leave_full(&self) {
         if self.mode == Mode::Writing && self.ports.progress.is_full() {
             tracing::info!("the log has room again");
-            self.ports.progress.set_full(false);
+            self.ports.progress.found_room();
             metrics::gauge!("polyraft_log_full").set(0.0);
         }
     }

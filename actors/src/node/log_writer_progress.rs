@@ -16,7 +16,8 @@ pub struct LogWriterProgress {
     last_commit_us: AtomicU64,
     /// Microseconds of the node's clock plus one; 0 while no commit or collection is in progress.
     commit_since: AtomicU64,
-    full: AtomicBool,
+    /// The same of a full disk; 0 while there is room.
+    full_since: AtomicU64,
     poisoned: AtomicBool,
 }
 
@@ -48,13 +49,17 @@ impl LogWriterProgress {
     /// How long the commit, or the piece of garbage collection, in progress has been going on at `now`,
     /// a reading of the node's clock; `None` between them.
     pub fn in_commit_for(&self, now: Moment) -> Option<Duration> {
-        let since = self.commit_since.load(Relaxed).checked_sub(1)?;
-        Some(now.since(Moment::new(Duration::from_micros(since))))
+        since(&self.commit_since, now)
+    }
+
+    /// How long the disk has stood still at `now`, with something to write. A full disk stands still.
+    pub fn stalled_for(&self, now: Moment) -> Duration {
+        self.in_commit_for(now).max(since(&self.full_since, now)).unwrap_or_default()
     }
 
     /// Whether the disk is full: nothing is acknowledged until it is not.
     pub fn is_full(&self) -> bool {
-        self.full.load(Relaxed)
+        self.full_since.load(Relaxed) != 0
     }
 
     /// Whether the store failed: nothing is acknowledged ever again.
@@ -79,20 +84,34 @@ impl LogWriterProgress {
 
     /// Of a piece of garbage collection too: it waits for the same disk, and holds up the commits behind it.
     pub(crate) fn write_started(&self, now: Moment) {
-        self.commit_since.store(now.since_start().as_micros() as u64 + 1, Relaxed);
+        self.commit_since.store(mark(now), Relaxed);
     }
 
     pub(crate) fn write_ended(&self) {
         self.commit_since.store(0, Relaxed);
     }
 
-    pub(crate) fn set_full(&self, full: bool) {
-        self.full.store(full, Relaxed);
+    /// There is no room at `now`, be it for the first time or still.
+    pub(crate) fn found_full(&self, now: Moment) {
+        let _ = self.full_since.compare_exchange(0, mark(now), Relaxed, Relaxed);
+    }
+
+    pub(crate) fn found_room(&self) {
+        self.full_since.store(0, Relaxed);
     }
 
     pub(crate) fn set_poisoned(&self) {
         self.poisoned.store(true, Relaxed);
     }
+}
+
+fn mark(now: Moment) -> u64 {
+    now.since_start().as_micros() as u64 + 1
+}
+
+fn since(mark: &AtomicU64, now: Moment) -> Option<Duration> {
+    let since = mark.load(Relaxed).checked_sub(1)?;
+    Some(now.since(Moment::new(Duration::from_micros(since))))
 }
 
 #[cfg(test)]
@@ -111,5 +130,10 @@ mod tests {
         assert_eq!(progress.commit_ended(at(900), 1), ms(900));
         assert_eq!((progress.in_commit_for(at(901)), progress.queued()), (None, 1));
         assert_eq!((progress.last_commit(), progress.commits()), (ms(900), 1));
+        assert_eq!(progress.stalled_for(at(901)), Duration::ZERO);
+        progress.found_full(at(1_000));
+        progress.commit_started(at(1_200), 1);
+        progress.found_full(at(1_200));
+        assert_eq!(progress.stalled_for(at(1_300)), ms(300), "another attempt is no progress");
     }
 }

@@ -183,6 +183,9 @@ pub struct Beat {
     /// nanoseconds: the sender's election timeout
     #[prost(uint64, tag = "9")]
     pub patience: u64,
+    /// the sender's disk stands still
+    #[prost(bool, tag = "10")]
+    pub is_stalled: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeardBeat {

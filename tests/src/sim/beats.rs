@@ -131,7 +131,10 @@ impl World {
     /// Tells the replica who is near.
     pub fn look(&mut self, at: usize) -> Result<(), Violation> {
         let nodes = (1..=self.seats.len() as u64).map(NodeId::new);
+        let now = u32::try_from(self.now()).expect("a short run");
         let seat = &mut self.seats[at];
+        let stalled = now.saturating_sub(u32::try_from(seat.wrote).expect("before now"));
+        seat.beats.support.set_stall(TICK * stalled);
         let near = seat.beats.look(seat.clock.now(), self.sabotage);
         for peer in nodes {
             let epoch = near.supported.get(&peer).copied();

@@ -45,6 +45,8 @@ pub(super) struct Seat {
     pub clock: Clock,
     /// The disk stands still before this tick.
     pub stalled_until: u64,
+    /// When the log was written last, or had nothing to write.
+    pub wrote: u64,
     /// The disk is full before this tick.
     pub full_until: u64,
     /// What it shows of its data to its peers.
@@ -124,6 +126,7 @@ impl World {
                 desk: Desk::new(batching),
                 clock: Clock::new(dice.pick(&rates)),
                 stalled_until: 0,
+                wrote: 0,
                 full_until: 0,
                 mark,
                 replicas: 1,
@@ -294,16 +297,21 @@ impl World {
 
     /// What the log writer, the state flusher and a worker do.
     fn use_disks(&mut self, at: usize) {
-        if self.seats[at].stalled_until > self.now() {
+        let now = self.now();
+        if self.seats[at].host.appends_waiting() == 0 {
+            self.seats[at].wrote = now;
+        }
+        if self.seats[at].stalled_until > now {
             return;
         }
         let Self { dice, habits, history, .. } = self;
-        let host = &mut self.seats[at].host;
+        let Seat { host, wrote, .. } = &mut self.seats[at];
         let (node, was_failed) = (host.node(), host.is_failed());
         if dice.per_mille(habits.persist) {
             let persisted = host.persist(1 + dice.below(4) as usize);
             history.counts.persisted += persisted.len();
             if let Some(last) = persisted.last() {
+                *wrote = now;
                 history.note(format_args!("n{node} persisted {}", last.number));
             }
         }

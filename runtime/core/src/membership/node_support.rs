@@ -14,7 +14,7 @@
 //! Nothing is written to disk: lives are ordered by the incarnation of the data directory.
 //! Not here: clocks, connections, and what groups make of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::ids::NodeId;
@@ -49,6 +49,9 @@ pub struct Beat {
     pub asks: bool,
     /// How long its support lasts, and its replicas are loyal: its election timeout. Zero: it does not say.
     pub patience: Duration,
+    /// Whether its disk has stood still for half of that time. If all disks stop at once, each node so learns of the others'
+    /// before it acts on its own.
+    pub is_stalled: bool,
 }
 
 /// The nodes that are near, each with the epoch of the support.
@@ -62,6 +65,8 @@ pub struct NearNodes {
     pub is_new: bool,
     /// How many starts of peers this node has noticed, the first beat of each included.
     pub restarts: u64,
+    /// Once this node's disk has stood still for an election timeout: the peers that report no such trouble. Else empty.
+    pub fitter: BTreeSet<NodeId>,
 }
 
 /// What is known of one other node.
@@ -81,6 +86,8 @@ struct Peer {
     knows_life: bool,
     /// Whether its support was prolonged since its last beat.
     is_spared: bool,
+    /// What its last beat said of its disk.
+    is_stalled: bool,
 }
 
 /// The supports that one node gives and takes.
@@ -90,6 +97,8 @@ pub struct NodeSupport {
     life: Life,
     /// How long support lasts without a beat: the election timeout.
     patience: Duration,
+    /// How long this node's disk has stood still.
+    stall: Duration,
     peers: BTreeMap<NodeId, Peer>,
     /// Until when a peer may count on an earlier life of this node.
     new_until: Moment,
@@ -102,7 +111,13 @@ impl NodeSupport {
     /// Of a node with the data directory `data`, in its present life.
     pub fn new(data: u64, life: Life, patience: Duration, now: Moment) -> Self {
         let new_until = if life > 1 { now.after(patience) } else { now };
-        Self { data, life, patience, peers: BTreeMap::new(), new_until, restarts: 0, awake: now }
+        let (stall, peers) = Default::default();
+        Self { data, life, patience, stall, peers, new_until, restarts: 0, awake: now }
+    }
+
+    /// Sets how long this node's disk has stood still with something to write.
+    pub fn set_stall(&mut self, stall: Duration) {
+        self.stall = stall;
     }
 
     /// The nodes to exchange beats with. Who is gone is forgotten.
@@ -120,7 +135,8 @@ impl NodeSupport {
         let known = self.peers.get(&peer).copied().unwrap_or_default();
         let support = epoch.zip(known.given.map(|(_, by)| by));
         let (data, heard, patience) = (self.data, known.last, self.patience);
-        Beat { data, life, sent: now, heard, support, asks, patience }
+        let is_stalled = self.stall >= patience / 2;
+        Beat { data, life, sent: now, heard, support, asks, patience, is_stalled }
     }
 
     /// A beat of `peer` has arrived.
@@ -144,6 +160,7 @@ impl NodeSupport {
             known.taken = None;
         }
         known.last = Some((beat.life, beat.sent));
+        known.is_stalled = beat.is_stalled;
         let echoed = beat.heard.filter(|(life, _)| *life == own).map(|(_, sent)| sent);
         known.knows_life |= echoed.is_some();
         // Who is heard but hears nobody cannot lead.
@@ -203,7 +220,9 @@ impl NodeSupport {
         let supporting =
             peers.iter().filter_map(|peer| Some((*peer, self.is_supported_by(*peer, now)?)));
         let (supporting, is_new) = (supporting.collect(), now < self.new_until);
-        NearNodes { supported, supporting, is_new, restarts: self.restarts }
+        let is_fitter = |peer: &NodeId| self.stall >= self.patience && !self.peers[peer].is_stalled;
+        let fitter = peers.into_iter().filter(is_fitter).collect();
+        NearNodes { supported, supporting, is_new, restarts: self.restarts, fitter }
     }
 }
 
@@ -306,6 +325,21 @@ mod tests {
         assert_eq!(b.supports(A, at(9_103)), epoch);
         assert!(b.near(at(12_000)).supported.contains_key(&A));
         assert!(b.near(at(15_000)).supported.is_empty(), "nothing came between two pauses");
+    }
+
+    #[test]
+    fn a_peer_is_fitter_while_only_this_disk_stands_still() {
+        let (none, half) = (Duration::ZERO, PATIENCE / 2);
+        for (own, other, is_fitter) in
+            [(PATIENCE, none, true), (half, none, false), (PATIENCE, half, false)]
+        {
+            let (mut a, mut b) = (node(B, 1), node(A, 1));
+            a.set_stall(own);
+            b.set_stall(other);
+            exchange(&mut a, &mut b, 100);
+            assert_eq!(a.near(at(110)).fitter.contains(&B), is_fitter, "{own:?} {other:?}");
+            assert!(b.supports(A, at(110)).is_some(), "a stalled disk costs no support");
+        }
     }
 
     #[test]

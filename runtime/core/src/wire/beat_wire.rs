@@ -43,7 +43,7 @@ pub fn is_beat_frame(frame: &[u8]) -> bool {
 impl BeatFrame {
     /// The frame's bytes.
     pub fn encode(&self) -> Bytes {
-        let Beat { data, life, sent, heard, support, asks, patience } = self.beat;
+        let Beat { data, life, sent, heard, support, asks, patience, is_stalled } = self.beat;
         let heard = heard.map(|(life, sent)| proto::HeardBeat { life, sent: nanos(sent) });
         let support = support.map(|(Epoch { life, number }, by)| proto::Support {
             life,
@@ -52,7 +52,18 @@ impl BeatFrame {
         });
         let (asked, denied) = (leads(&self.asked), leads(&self.denied));
         let (sent, patience) = (nanos(sent), patience.as_nanos() as u64);
-        let beat = proto::Beat { data, life, sent, heard, support, asks, asked, denied, patience };
+        let beat = proto::Beat {
+            data,
+            life,
+            sent,
+            heard,
+            support,
+            asks,
+            asked,
+            denied,
+            patience,
+            is_stalled,
+        };
         proto::BeatFrame { beat: Some(beat) }.encode_to_vec().into()
     }
 
@@ -69,8 +80,8 @@ impl BeatFrame {
             (epoch, moment(support.renewed_by))
         });
         let (data, life, sent, asks) = (raw.data, raw.life, moment(raw.sent), raw.asks);
-        let patience = Duration::from_nanos(raw.patience);
-        let beat = Beat { data, life, sent, heard, support, asks, patience };
+        let (patience, is_stalled) = (Duration::from_nanos(raw.patience), raw.is_stalled);
+        let beat = Beat { data, life, sent, heard, support, asks, patience, is_stalled };
         let (asked, denied) = (leads_from_proto(raw.asked)?, leads_from_proto(raw.denied)?);
         Ok(Self { beat, asked, denied })
     }
@@ -105,8 +116,8 @@ mod tests {
         let lead = |group, term| (GroupId::new(group), Term::new(term));
         let support = Some((Epoch { life: 3, number: 0 }, at(70)));
         let (sent, heard) = (at(90), Some((2, at(80))));
-        let patience = Duration::from_secs(1);
-        let beat = Beat { data: 9, life: 3, sent, heard, support, asks: true, patience };
+        let (asks, patience, is_stalled) = (true, Duration::from_secs(1), true);
+        let beat = Beat { data: 9, life: 3, sent, heard, support, asks, patience, is_stalled };
         BeatFrame { beat, asked: vec![lead(1, 5), lead(2, 6)], denied: vec![lead(7, 1)] }
     }
 

@@ -10,6 +10,7 @@
 //! reads.
 
 use raft::StateRole;
+use raft::eraftpb::Entry;
 
 use super::Replica;
 use crate::ids::ReplicaId;
@@ -33,10 +34,22 @@ impl<W, R> Replica<W, R> {
         }
     }
 
+    /// An idle leader on a stalled disk appends an empty entry. Nodes that write nothing cannot know that their own disks
+    /// move: only their acknowledgements prove that they could elect a successor.
+    pub(super) fn probe_others_disks(&mut self) {
+        let log = &self.raft.raft.raft_log;
+        let is_idle = log.persisted == log.last_index();
+        if self.are_others_fitter() && is_idle && self.refuse_proposal().is_none() {
+            // If raft-rs refuses it, the group is awake, and the next tick tries again.
+            let _ = self.step_proposal(Entry::default());
+        }
+    }
+
     /// A leader whose disk stands still for an election timeout applies nothing (RL-6), and one that a
     /// change left without a vote does not step down in raft-rs.
     pub(super) fn successor_if_unfit(&mut self) -> Option<ReplicaId> {
-        let is_stalled = self.stall.lasts(self.waits.judged) >= self.config.election_ticks;
+        let is_stalled = self.stall.lasts(self.waits.judged) >= self.config.election_ticks
+            || self.are_others_fitter();
         let raft = &self.raft.raft;
         let must_go = !self.configuration.is_voter(self.id) || is_stalled && self.others_persist();
         if raft.state != StateRole::Leader || !must_go {

@@ -165,6 +165,14 @@ impl<W, R> Replica<W, R> {
             || node.is_some_and(|node| self.rest.near.supporting.contains_key(&node))
     }
 
+    /// Whether this node's disk stands still, and a quorum of other members is near whose nodes report no such trouble.
+    pub(super) fn are_others_fitter(&self) -> bool {
+        let (fitter, progress) = (&self.rest.near.fitter, self.raft.raft.prs());
+        let members = self.configuration.members.iter();
+        let ids = members.filter(|member| fitter.contains(&member.node)).map(|m| m.replica.get());
+        !fitter.is_empty() && progress.has_quorum(&ids.filter(|id| self.is_near(*id)).collect())
+    }
+
     /// A follower at rest has no leader any more. The voters stand one after the other; groups begin with different ones.
     /// One that a leader may still count on waits as if it had heard it just now.
     fn lose_leader(&mut self) {

@@ -80,6 +80,7 @@ impl<W, R> Replica<W, R> {
         if corrections::would_win_unpersisted(&self.raft.raft) {
             return;
         }
+        self.probe_others_disks();
         self.wake_if_unsettled();
         if self.rests() {
             return;

@@ -121,6 +121,23 @@ fn a_leader_that_wakes_alone_steps_down_after_an_election_timeout() {
     assert_eq!(ended, Some(11));
 }
 
+/// Goal: an idle leader leaves a stalled disk, but only after a quorum of others has proven that it can write.
+#[test]
+fn a_leader_at_rest_on_a_stalled_disk_hands_over_once_others_have_written() {
+    let mut leader = resting_leader();
+    let hands_over = |leader: &mut TestReplica, fitter: &[u64]| {
+        let fitter = fitter.iter().copied().map(NodeId::new).collect();
+        leader.set_near(&Arc::new(NearNodes { fitter, ..(*near(&[(2, 0), (3, 0)])).clone() }));
+        leader.on_tick();
+        take(leader).iter().any(|line| line.contains("TimeoutNow"))
+    };
+    assert!(!hands_over(&mut leader, &[2]) && leader.rests(), "node 2 alone elects nobody");
+    assert!(!hands_over(&mut leader, &[2, 3]) && !hands_over(&mut leader, &[2, 3]));
+    assert_eq!(leader.status().last, LogIndex::new(2), "one entry asks for the proof");
+    all_know(&mut leader, 2);
+    assert!(hands_over(&mut leader, &[2, 3]));
+}
+
 #[test]
 fn reads_do_not_wake_a_group() {
     let mut leader = resting_leader();
