@@ -15,6 +15,7 @@ mod election_watch;
 pub(crate) mod entry_figures;
 pub mod group_life;
 pub mod held_answers;
+pub mod log_share;
 pub(crate) mod machine_lease;
 pub mod members;
 pub mod messages;
@@ -45,6 +46,7 @@ use polyraft_core::wire::message::Envelope;
 
 use crate::group::election_watch::ElectionWatch;
 use crate::group::entry_figures::EntryFigures;
+use crate::group::log_share::LogShare;
 use crate::group::messages::{
     Applied, Apply, Campaign, CommitLearned, LeaderChanged, LeaderDenied, LogWriterReplaced,
     PeerMessages, PeerUnreachable, Query, Read, Submit, SubmitRefused, TransferLeader,
@@ -119,25 +121,6 @@ pub struct GroupPorts {
     /// Hears that the group cannot go on.
     pub failed: Recipient<GroupFailed>,
     pub(crate) figures: Arc<EntryFigures>,
-}
-
-/// The part of the log's environment that all groups together may use for members that are away.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LogShare {
-    /// Charged bytes of all groups.
-    pub bytes: u64,
-    /// A group keeps at least this much.
-    pub group_bytes_min: u64,
-    /// A group keeps at most this much.
-    pub group_bytes_max: u64,
-}
-
-impl LogShare {
-    /// What each of so many groups may keep, in charged bytes.
-    pub fn of_one_group(&self, groups: usize) -> u64 {
-        let even = self.bytes / (groups as u64).max(1);
-        even.min(self.group_bytes_max).max(self.group_bytes_min)
-    }
 }
 
 /// A read that waits for its index.

@@ -21,7 +21,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_actors::group::LogShare;
+use polyraft_actors::group::log_share::LogShare;
 use polyraft_actors::node::messages::RemoveGroup;
 use polyraft_actors::node::registry_client;
 use polyraft_actors::runtime::actor_target::{ActorTarget, Disturbance};

@@ -17,8 +17,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_actors::group::LogShare;
 use polyraft_actors::group::applier::ApplierConfig;
+use polyraft_actors::group::log_share::LogShare;
 use polyraft_actors::group::messages::{Propose, Query, Read};
 use polyraft_actors::group::proposal::UnitReply;
 use polyraft_actors::link::link_events::LinkEvents;
@@ -561,7 +561,7 @@ impl MemoryNode {
         let (reply, created) = oneshot::channel();
         let create = CreateGroup { append, reply };
         let message = CreateAndStart { create, cell, asked_by: AskedBy::Program };
-        self.parts.supervisor().expect("it was started").send(message).await.ok();
+        self.parts.supervisor().expect("it was started").recipient().send(message).await.ok();
         created.await.unwrap_or(Err(StorageError::Poisoned))
     }
 

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use polyraft::{GroupEvent, GroupId, Health};
-use polyraft_actors::group::LogShare;
+use polyraft_actors::group::log_share::LogShare;
 use polyraft_actors::node::node_parts::NodeSettings;
 use polyraft_actors::runtime::actor_target::{ActorTarget, Disturbance};
 use polyraft_actors::runtime::guard::{Kill, KillMode};

@@ -21,7 +21,7 @@ use polyraft::{
     GroupId, GroupSpec, LimitsConfig, NodeId, ProposeError, Response, StateMachine, StorageConfig,
     TlsPaths,
 };
-use polyraft_actors::group::LogShare;
+use polyraft_actors::group::log_share::LogShare;
 use polyraft_actors::metric_catalogue::{HANDSHAKE_FAILURES, METRICS, MetricKind};
 use polyraft_actors::node::messages::TakeCopy;
 use polyraft_actors::runtime::guard::{Kill, KillMode};

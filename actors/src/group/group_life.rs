@@ -11,7 +11,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::prelude::*;
 use polyraft_core::copy::Cut;
 use polyraft_core::entry::CompactionPoint;
 use polyraft_core::failpoint::{self, Step};
@@ -28,12 +27,12 @@ use crate::group::machine_lease::MachineLease;
 use crate::group::proposal_trace::TraceOutlet;
 use crate::group::{Group, GroupPorts, GroupReplica};
 use crate::node::directory::{GroupAddrs, GroupCell};
-use crate::node::fault_desk::FaultDesk;
 use crate::node::messages::{
     CreateGroup, InstallCopy, OpenState, RegisterGroup, RemoveState, Restore,
 };
 use crate::node::next_tick::NextTick;
-use crate::node::node_parts::{NodeActors, NodeParts};
+use crate::node::node_parts::{FaultDeskMailbox, NodeActors, NodeParts};
+use crate::runtime::address::Address;
 use crate::runtime::guard::DownGuard;
 use crate::runtime::mailbox::{ActorKind, deliver_fact};
 use crate::runtime::spawner::{Place, Prepared, prepare};
@@ -85,7 +84,7 @@ pub(crate) async fn rebuild(
     cell: Arc<GroupCell>,
     group: GroupId,
     incarnation: Incarnation,
-    desk: Addr<FaultDesk>,
+    desk: Address<dyn FaultDeskMailbox>,
     copy: Option<Installation>,
 ) -> Result<Option<LogIndex>, LifeError> {
     cell.retire();
@@ -233,7 +232,7 @@ struct Life {
     cell: Arc<GroupCell>,
     group: GroupId,
     incarnation: Incarnation,
-    desk: Addr<FaultDesk>,
+    desk: Address<dyn FaultDeskMailbox>,
 }
 
 impl Life {
@@ -243,9 +242,9 @@ impl Life {
         let batcher = prepare::<Batcher>(ActorKind::Batcher);
         let applier = prepare::<Applier>(ActorKind::Applier);
         let addrs = GroupAddrs {
-            group: group.addr.clone(),
-            batcher: batcher.addr.clone(),
-            applier: applier.addr.clone(),
+            group: group.addr.clone().into(),
+            batcher: batcher.addr.clone().into(),
+            applier: applier.addr.clone().into(),
             next_tick: Arc::new(NextTick::new(self.group, self.parts.slots.ticks.clone())),
             wants_flush: Arc::default(),
             machine: MachineLease::default(),
@@ -253,7 +252,7 @@ impl Life {
         self.start_applier(applier, &addrs, state);
         self.start_batcher(batcher, &addrs);
         self.start_group(group, &addrs, replica);
-        let to = addrs.group.clone().recipient();
+        let to = addrs.group.recipient();
         let next = addrs.next_tick.clone();
         let register = RegisterGroup { group: self.group, to, next };
         deliver_fact(&self.actors.tick, register);
@@ -261,7 +260,7 @@ impl Life {
     }
 
     fn guard(&self, actor: ActorKind) -> DownGuard {
-        let down = self.desk.clone().recipient();
+        let down = self.desk.recipient();
         DownGuard::new(actor, Some(self.group), self.incarnation, down)
     }
 
@@ -279,8 +278,8 @@ impl Life {
             clock: parts.clock.clone(),
             flusher: self.actors.flusher.clone().recipient(),
             wants_flush: addrs.wants_flush.clone(),
-            applied: addrs.group.clone().recipient(),
-            failed: self.desk.clone().recipient(),
+            applied: addrs.group.recipient(),
+            failed: self.desk.recipient(),
             figures: parts.slots.figures.clone(),
         };
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {
@@ -297,9 +296,9 @@ impl Life {
         let (parts, group, guard) =
             (self.parts.clone(), self.group, self.guard(ActorKind::Batcher));
         let ports = BatcherPorts {
-            submit: addrs.group.clone().recipient(),
-            committed: addrs.group.clone().recipient(),
-            hold: addrs.applier.clone().recipient(),
+            submit: addrs.group.recipient(),
+            committed: addrs.group.recipient(),
+            hold: addrs.applier.recipient(),
             directory: parts.directory.clone(),
             cell: self.cell.clone(),
             clock: parts.clock.clone(),
@@ -332,14 +331,14 @@ impl Life {
             clock: parts.clock.clone(),
             log_progress: parts.log_progress.clone(),
             next_tick: addrs.next_tick.clone(),
-            apply: addrs.applier.clone().recipient(),
-            query: addrs.applier.clone().recipient(),
+            apply: addrs.applier.recipient(),
+            query: addrs.applier.recipient(),
             directory: parts.directory.clone(),
             log_share: parts.settings.log_share,
             cell: self.cell.clone(),
-            leader_changed: addrs.batcher.clone().recipient(),
-            refused: addrs.batcher.clone().recipient(),
-            failed: self.desk.clone().recipient(),
+            leader_changed: addrs.batcher.recipient(),
+            refused: addrs.batcher.recipient(),
+            failed: self.desk.recipient(),
             figures: parts.slots.figures.clone(),
         };
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {

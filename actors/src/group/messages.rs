@@ -26,7 +26,10 @@ use crate::group::held_answers::HeldAnswer;
 use crate::group::proposal::{BatchWaiters, CommittedEntry, UnitReply};
 use crate::group::proposal_trace::TracedUnit;
 use crate::group::remote_reply::ReadReplyTo;
-use crate::node::messages::{Append, Flush};
+use crate::node::messages::{Append, Flush, TickGroup};
+use crate::node::stall::Stall;
+use crate::runtime::address::mailbox;
+use crate::runtime::guard::Kill;
 use crate::runtime::mailbox::messages;
 
 messages!(
@@ -57,6 +60,23 @@ messages!(
     FlushTick,
     FlusherReplaced
 );
+
+mailbox! {
+    /// The mailbox of a group's own actor.
+    GroupMailbox: Applied, Campaign, ChangeMembers, CommitLearned, ConfirmIndex, GetProgress, Kill, LeaderDenied,
+        LogWriterReplaced, PeerMessages, PeerUnreachable, Read, Stall, Submit, TickGroup, TransferLeader
+}
+
+mailbox! {
+    /// The mailbox of a batcher.
+    BatcherMailbox: ForwardOutcome, Forwarded, ForwardsLost, GetBatcherStats, Kill, LeaderChanged, Propose, Stall,
+        SubmitRefused
+}
+
+mailbox! {
+    /// The mailbox of an applier.
+    ApplierMailbox: Apply, FlushTick, FlusherReplaced, HoldAnswers, Kill, Query, Stall
+}
 
 /// Facts from a link: messages for this group from one peer, in order. Offered; when the mailbox is
 /// full they are dropped, as a network may, and Raft repeats them.

@@ -3,9 +3,18 @@
 use polyraft_core::ports::Lane;
 use polyraft_core::wire::message::Envelope;
 
+use crate::node::messages::HeartbeatInterval;
+use crate::node::stall::Stall;
+use crate::runtime::address::mailbox;
+use crate::runtime::guard::Kill;
 use crate::runtime::mailbox::messages;
 
 messages!(SendEnvelopes, Writable, Connection);
+
+mailbox! {
+    /// The mailbox of a link.
+    LinkMailbox: Connection, HeartbeatInterval, Kill, SendEnvelopes, Stall, Writable
+}
 
 /// Command from groups and batchers: send these to the peer. Offered; dropped when the mailbox is
 /// full, and the sender reports the peer unreachable.
@@ -17,10 +26,10 @@ pub struct SendEnvelopes {
 
 /// Fact from the transport: a full lane has room again.
 #[derive(Debug)]
-pub(crate) struct Writable(pub(crate) Lane);
+pub struct Writable(pub(crate) Lane);
 
 /// Fact from the transport: the connection is up, or gone.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     pub(crate) up: bool,
 }

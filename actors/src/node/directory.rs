@@ -14,25 +14,21 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use actix::Addr;
 use polyraft_core::ids::{GroupId, Incarnation, NodeId, Term};
 use polyraft_core::membership::registry::{GroupRecord, Registry, ReplicaState};
 use polyraft_core::status::{GroupEvent, GroupStatus, Health};
 use polyraft_core::wire::message::Envelope;
 use tokio::sync::{broadcast, watch};
 
-use crate::group::Group;
-use crate::group::applier::Applier;
-use crate::group::batcher::Batcher;
 use crate::group::machine_lease::MachineLease;
+use crate::group::messages::{ApplierMailbox, BatcherMailbox, GroupMailbox};
 use crate::group::remote_reply::ReplyPort;
-use crate::link::messages::SendEnvelopes;
-use crate::link::peer_link::PeerLink;
+use crate::link::messages::{LinkMailbox, SendEnvelopes};
 use crate::node::beats::Beats;
-use crate::node::copier::Copier;
 use crate::node::elsewhere::Elsewhere;
+use crate::node::messages::{CopierMailbox, StewardMailbox};
 use crate::node::next_tick::NextTick;
-use crate::node::steward::Steward;
+use crate::runtime::address::Address;
 use crate::runtime::guard::{Kill, KillMode};
 use crate::runtime::mailbox::{ActorKind, Offer, deliver_fact, offer};
 
@@ -44,11 +40,11 @@ const NODE_EVENTS_BUFFERED: usize = 16_384;
 /// The actors of one life of a group.
 pub struct GroupAddrs {
     /// Owns the replica.
-    pub group: Addr<Group>,
+    pub group: Address<dyn GroupMailbox>,
     /// Cuts its batches.
-    pub batcher: Addr<Batcher>,
+    pub batcher: Address<dyn BatcherMailbox>,
     /// Applies its entries.
-    pub applier: Addr<Applier>,
+    pub applier: Address<dyn ApplierMailbox>,
     /// The ticks that the replica needs.
     pub(crate) next_tick: Arc<NextTick>,
     /// Whether the applier has something to make durable, or to give up on.
@@ -322,9 +318,9 @@ pub struct Directory {
     pub beats: Beats,
     groups: RwLock<Groups>,
     news: Arc<News>,
-    links: RwLock<BTreeMap<NodeId, Addr<PeerLink>>>,
-    copier: RwLock<Option<Addr<Copier>>>,
-    steward: RwLock<Option<Addr<Steward>>>,
+    links: RwLock<BTreeMap<NodeId, Address<dyn LinkMailbox>>>,
+    copier: RwLock<Option<Address<dyn CopierMailbox>>>,
+    steward: RwLock<Option<Address<dyn StewardMailbox>>>,
 }
 
 impl Directory {
@@ -410,20 +406,20 @@ impl Directory {
     }
 
     /// The node's copier; `None` before its start.
-    pub fn copier(&self) -> Option<Addr<Copier>> {
+    pub fn copier(&self) -> Option<Address<dyn CopierMailbox>> {
         self.copier.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_copier(&self, copier: Addr<Copier>) {
+    pub(crate) fn set_copier(&self, copier: Address<dyn CopierMailbox>) {
         *self.copier.write().unwrap_or_else(PoisonError::into_inner) = Some(copier);
     }
 
     /// The node's steward; `None` before its start.
-    pub fn steward(&self) -> Option<Addr<Steward>> {
+    pub fn steward(&self) -> Option<Address<dyn StewardMailbox>> {
         self.steward.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_steward(&self, steward: Addr<Steward>) {
+    pub(crate) fn set_steward(&self, steward: Address<dyn StewardMailbox>) {
         *self.steward.write().unwrap_or_else(PoisonError::into_inner) = Some(steward);
     }
 
@@ -433,7 +429,7 @@ impl Directory {
     }
 
     /// The link to a peer.
-    pub fn link(&self, peer: NodeId) -> Option<Addr<PeerLink>> {
+    pub fn link(&self, peer: NodeId) -> Option<Address<dyn LinkMailbox>> {
         self.links.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
     }
 
@@ -445,18 +441,18 @@ impl Directory {
     }
 
     /// Every link, ascending by peer.
-    pub fn links(&self) -> Vec<(NodeId, Addr<PeerLink>)> {
+    pub fn links(&self) -> Vec<(NodeId, Address<dyn LinkMailbox>)> {
         let links = self.links.read().unwrap_or_else(PoisonError::into_inner);
         links.iter().map(|(peer, link)| (*peer, link.clone())).collect()
     }
 
     /// Takes out the link to a node that is no peer any more.
-    pub(crate) fn remove_link(&self, peer: NodeId) -> Option<Addr<PeerLink>> {
+    pub(crate) fn remove_link(&self, peer: NodeId) -> Option<Address<dyn LinkMailbox>> {
         self.links.write().unwrap_or_else(PoisonError::into_inner).remove(&peer)
     }
 
     /// Sets the link to a peer: the first one, or a new life.
-    pub fn set_link(&self, peer: NodeId, link: Addr<PeerLink>) {
+    pub fn set_link(&self, peer: NodeId, link: Address<dyn LinkMailbox>) {
         self.links.write().unwrap_or_else(PoisonError::into_inner).insert(peer, link);
     }
 }

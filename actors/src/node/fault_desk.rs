@@ -15,8 +15,6 @@ use std::sync::Arc;
 use actix::prelude::*;
 use polyraft_core::apply::apply_bench::ApplyFault;
 use polyraft_core::error::with_causes;
-use polyraft_core::ids::GroupId;
-use polyraft_core::status::{GroupEvent, Health};
 
 use crate::group::messages::ApplyFailed;
 use crate::node::messages::{GroupFailed, GroupRefused, StorageFailed};
@@ -34,20 +32,6 @@ impl FaultDesk {
     pub fn new(parts: Arc<NodeParts>) -> Self {
         Self { parts }
     }
-}
-
-/// Takes one group out of service on this node; everything else goes on. If its data is damaged, its peers may
-/// replace it, else it is for good.
-pub(crate) fn quarantine(parts: &NodeParts, group: GroupId, reason: String, is_damaged: bool) {
-    tracing::error!(%group, reason, "group faulted");
-    metrics::counter!("polyraft_groups_faulted_total").increment(1);
-    let Some(cell) = parts.directory.group(group).filter(|cell| !cell.is_out()) else { return };
-    if is_damaged {
-        cell.note_damaged();
-    }
-    cell.publish_health(Health::Faulted(reason.clone()));
-    cell.retire();
-    cell.raise(GroupEvent::GroupFaulted { reason });
 }
 
 impl Actor for FaultDesk {
@@ -75,7 +59,7 @@ impl Handler<ApplyFailed> for FaultDesk {
         let is_damaged = matches!(reason, ApplyFault::Damaged(_));
         let reason =
             format!("applied up to {}, and no further: {}", index.prev(), with_causes(&reason));
-        quarantine(&self.parts, group, reason, is_damaged);
+        self.parts.quarantine(group, reason, is_damaged);
     }
 }
 
@@ -84,7 +68,7 @@ impl Handler<GroupRefused> for FaultDesk {
 
     fn handle(&mut self, refused: GroupRefused, _: &mut Self::Context) {
         let GroupRefused { group, error } = refused;
-        quarantine(&self.parts, group, with_causes(&error), error.is_damage());
+        self.parts.quarantine(group, with_causes(&error), error.is_damage());
     }
 }
 
@@ -93,7 +77,7 @@ impl Handler<GroupFailed> for FaultDesk {
 
     fn handle(&mut self, GroupFailed { group, error }: GroupFailed, _: &mut Self::Context) {
         let reason = format!("the log cannot be read: {}", with_causes(&error));
-        quarantine(&self.parts, group, reason, error.is_damage());
+        self.parts.quarantine(group, reason, error.is_damage());
     }
 }
 

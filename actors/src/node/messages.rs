@@ -19,7 +19,10 @@ use polyraft_core::wire::registry_wire::RegistryFrame;
 use tokio::sync::oneshot;
 
 use crate::node::next_tick::NextTick;
+use crate::node::stall::Stall;
 use crate::node::store_kind::StoreKind;
+use crate::runtime::address::mailbox;
+use crate::runtime::guard::Kill;
 use crate::runtime::mailbox::messages;
 
 messages!(
@@ -43,12 +46,23 @@ messages!(
     RegisterLink,
     InstallGroup,
     RemoveGroup,
+    LookAround,
     LookAtFounding,
     TakeCopy,
     CopyArrived,
     RegistryArrived,
     GroupFailed
 );
+
+mailbox! {
+    /// The mailbox of the copier.
+    CopierMailbox: CopyArrived, Kill, Stall, TakeCopy
+}
+
+mailbox! {
+    /// The mailbox of the steward.
+    StewardMailbox: Kill, RegistryArrived, Stall
+}
 
 /// Command from a group: make one ready durable. A fact by its credits: a group has a bounded
 /// number of unpersisted readies, so the mailbox cannot fill.
@@ -271,6 +285,9 @@ pub struct RemoveGroup {
 
 /// Fact from the founder to the supervisor: a step may be due. Offered: the supervisor looks anyway.
 pub struct LookAtFounding;
+
+/// To the supervisor, from itself or an earlier one: compare what should run with what does.
+pub struct LookAround;
 
 /// Command from a group that is too far behind for its leader's log, or from the steward for a new replica. Offered;
 /// repeated until there is no need for it.

@@ -13,33 +13,49 @@ use polyraft_core::ports::{LogReader, LogStore, PeerAddress, StateStore, Storage
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::raft::compaction::Retention;
 use polyraft_core::state_machine::StateMachine;
-use polyraft_core::status::CopyStatus;
+use polyraft_core::status::{CopyStatus, GroupEvent, Health};
 use polyraft_core::time::Moment;
 use polyraft_core::wire::outbox::OutboxLimits;
 use tokio::sync::watch;
 
-use crate::group::LogShare;
 use crate::group::applier::ApplierConfig;
 use crate::group::entry_figures::EntryFigures;
+use crate::group::log_share::LogShare;
+use crate::group::messages::ApplyFailed;
 use crate::group::proposal_trace::TraceSink;
 use crate::node::cluster_memory::ClusterMemory;
+use crate::node::creation::CreateAndStart;
 use crate::node::directory::Directory;
-use crate::node::fault_desk::{FaultDesk, quarantine};
 use crate::node::founder::Founder;
 use crate::node::lent_log::LogLender;
 use crate::node::log_writer::{LogWriter, LogWriterConfig};
 use crate::node::log_writer_progress::LogWriterProgress;
 use crate::node::lost_data::LostData;
+use crate::node::messages::{
+    GroupFailed, GroupRefused, InstallGroup, LookAround, RemoveGroup, StorageFailed,
+};
 use crate::node::next_tick::Ticks;
 use crate::node::registry_client::RegistryCalls;
+use crate::node::stall::Stall;
 use crate::node::state_flusher::{StateFlusher, StateFlusherConfig};
-use crate::node::supervisor::Supervisor;
 use crate::node::tick::Tick;
 use crate::node::watchdog::{ArbiterStalls, Watchdog};
+use crate::runtime::address::{Address, mailbox};
 use crate::runtime::clock::Clock;
 use crate::runtime::entropy::Entropy;
+use crate::runtime::guard::{Down, Kill};
 use crate::runtime::spawner::Spawner;
 use crate::runtime::workers::Workers;
+
+mailbox! {
+    /// The mailbox of the supervisor.
+    SupervisorMailbox: CreateAndStart, Down, InstallGroup, Kill, LookAround, RemoveGroup, Stall
+}
+
+mailbox! {
+    /// The mailbox of the fault desk.
+    FaultDeskMailbox: ApplyFailed, Down, GroupFailed, GroupRefused, StorageFailed
+}
 
 /// Election timeouts after which a directory that nobody has heard of is lost, if its node has an empty one.
 const LOST_AFTER_ELECTIONS: u32 = 10;
@@ -165,8 +181,8 @@ pub struct NodeParts {
 pub struct Slots {
     log: Arc<LogLender>,
     actors: RwLock<Option<NodeActors>>,
-    supervisor: RwLock<Option<Addr<Supervisor>>>,
-    desk: OnceLock<Addr<FaultDesk>>,
+    supervisor: RwLock<Option<Address<dyn SupervisorMailbox>>>,
+    desk: OnceLock<Address<dyn FaultDeskMailbox>>,
     watchdog: RwLock<Option<(Addr<Watchdog>, Arc<ArbiterStalls>)>>,
     stopping: AtomicBool,
     storage_failed: OnceLock<String>,
@@ -279,16 +295,19 @@ impl NodeParts {
     }
 
     /// The supervisor's current life; `None` before the start.
-    pub fn supervisor(&self) -> Option<Addr<Supervisor>> {
+    pub fn supervisor(&self) -> Option<Address<dyn SupervisorMailbox>> {
         self.slots.supervisor.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_supervisor(&self, supervisor: Addr<Supervisor>) {
+    pub(crate) fn set_supervisor(&self, supervisor: Address<dyn SupervisorMailbox>) {
         *self.slots.supervisor.write().unwrap_or_else(PoisonError::into_inner) = Some(supervisor);
     }
 
     /// Where deaths and failures are reported; the same for all supervisors.
-    pub(crate) fn desk(&self, start: impl FnOnce() -> Addr<FaultDesk>) -> Addr<FaultDesk> {
+    pub(crate) fn desk(
+        &self,
+        start: impl FnOnce() -> Address<dyn FaultDeskMailbox>,
+    ) -> Address<dyn FaultDeskMailbox> {
         self.slots.desk.get_or_init(start).clone()
     }
 
@@ -323,12 +342,26 @@ impl NodeParts {
         self.slots.storage_failed.get().map(String::as_str)
     }
 
+    /// Takes one group out of service on this node; everything else goes on. If its data is damaged, its peers may
+    /// replace it, else it is for good.
+    pub(crate) fn quarantine(&self, group: GroupId, reason: String, is_damaged: bool) {
+        tracing::error!(%group, reason, "group faulted");
+        metrics::counter!("polyraft_groups_faulted_total").increment(1);
+        let Some(cell) = self.directory.group(group).filter(|cell| !cell.is_out()) else { return };
+        if is_damaged {
+            cell.note_damaged();
+        }
+        cell.publish_health(Health::Faulted(reason.clone()));
+        cell.retire();
+        cell.raise(GroupEvent::GroupFaulted { reason });
+    }
+
     /// Takes every group out of service: a leader that can no longer persist would keep the others
     /// from electing one that can, and its callers waiting.
     pub(crate) fn storage_failed(&self, reason: String) {
         if self.slots.storage_failed.set(reason.clone()).is_ok() {
             for (group, _) in self.directory.groups() {
-                quarantine(self, group, reason.clone(), false);
+                self.quarantine(group, reason.clone(), false);
             }
             (self.on_storage_failed)(reason);
         }

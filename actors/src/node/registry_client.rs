@@ -32,14 +32,14 @@ use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::group::messages::{Propose, Query, Read};
+use crate::group::messages::{GroupMailbox, Propose, Query, Read};
 use crate::group::proposal::UnitReply;
 use crate::group::remote_reply::ReadReplyTo;
 use crate::node::creation::{AskedBy, CreateAndStart};
 use crate::node::directory::GroupCell;
 use crate::node::messages::CreateGroup;
 use crate::node::node_parts::NodeParts;
-use crate::runtime::mailbox::{ActorKind, Offer, offer};
+use crate::runtime::mailbox::{ActorKind, Offer, Port, offer};
 
 /// Longest that the registry may take to answer: an election may come first.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -194,9 +194,8 @@ pub(crate) async fn ask<M>(
     question: impl FnOnce(ReadReplyTo) -> M,
 ) -> Option<Bytes>
 where
-    M: actix::Message + Send + 'static,
-    M::Result: Send,
-    crate::group::Group: actix::Handler<M>,
+    M: actix::Message,
+    dyn GroupMailbox: Port<M>,
 {
     let addrs = cell.addrs()?;
     let (reply, answer) = oneshot::channel();

@@ -31,15 +31,16 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::group::Group;
-use crate::group::messages::{ChangeMembers, ConfirmIndex, GetProgress, TransferLeader};
+use crate::group::messages::{
+    ChangeMembers, ConfirmIndex, GetProgress, GroupMailbox, TransferLeader,
+};
 use crate::node::any_group::AnyGroup;
 use crate::node::directory::GroupCell;
 use crate::node::messages::{RegistryArrived, RemoveGroup, TakeCopy};
 use crate::node::node_parts::NodeParts;
 use crate::node::registry_client::{self, ANSWER_MAX, serving_here};
 use crate::runtime::guard::{DownGuard, killable};
-use crate::runtime::mailbox::{ActorKind, Offer, messages, offer};
+use crate::runtime::mailbox::{ActorKind, Offer, Port, messages, offer};
 
 messages!(Look);
 
@@ -351,9 +352,8 @@ fn note_absent(
 /// Offers a message to a group's actor; false if it was not taken.
 fn send<M>(cell: &GroupCell, message: M) -> bool
 where
-    M: Message + Send + 'static,
-    M::Result: Send,
-    Group: Handler<M>,
+    M: Message,
+    dyn GroupMailbox: Port<M>,
 {
     let addrs = cell.addrs();
     addrs.is_some_and(|addrs| offer(&addrs.group, ActorKind::Group, message) == Offer::Queued)

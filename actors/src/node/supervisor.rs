@@ -33,22 +33,21 @@ use crate::link::peer_link::PeerLink;
 use crate::node::copier::Copier;
 use crate::node::creation::{AskedBy, CreateAndStart};
 use crate::node::directory::GroupCell;
-use crate::node::fault_desk::{FaultDesk, quarantine};
+use crate::node::fault_desk::FaultDesk;
 use crate::node::log_writer::{LogWriter, LogWriterPorts};
 use crate::node::messages::{
-    CreateGroup, InstallGroup, LookAtFounding, RegisterGroup, RegisterLink, RemoveGroup,
-    StorageFailed,
+    CreateGroup, InstallGroup, LookAround, LookAtFounding, RegisterGroup, RegisterLink,
+    RemoveGroup, StorageFailed,
 };
-use crate::node::node_parts::{NodeActors, NodeParts};
+use crate::node::node_parts::{FaultDeskMailbox, NodeActors, NodeParts};
 use crate::node::state_flusher::StateFlusher;
 use crate::node::steward::Steward;
 use crate::node::tick::Tick;
 use crate::node::watchdog::{ArbiterStalls, PING_INTERVAL_DEFAULT, Watchdog};
+use crate::runtime::address::Address;
 use crate::runtime::guard::{Down, DownGuard, Kill, KillMode};
-use crate::runtime::mailbox::{ActorKind, deliver_fact, messages, offer};
+use crate::runtime::mailbox::{ActorKind, deliver_fact, offer};
 use crate::runtime::spawner::{Place, start};
-
-messages!(LookAround);
 
 /// Deaths in a row, each soon after the last, after which a group is quarantined (RT-5).
 const DEATHS_IN_A_ROW_MAX: u32 = 12;
@@ -63,9 +62,6 @@ const LOOK_AT_ALL: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 /// Longest pause.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-
-/// To itself: look around.
-struct LookAround;
 
 /// The deaths of one group, each without progress since the one before.
 #[derive(Debug, Clone, Copy, Default)]
@@ -117,7 +113,7 @@ pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
         looked: Moment::START,
         seen: (0, Moment::START),
     });
-    parts.set_supervisor(addr.clone());
+    parts.set_supervisor(addr.clone().into());
     if let Some(founder) = &parts.founder {
         founder.set_supervisor(addr.clone().recipient());
     }
@@ -125,11 +121,11 @@ pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
 }
 
 /// The node's fault desk, started by the first supervisor.
-fn desk(parts: &Arc<NodeParts>) -> Addr<FaultDesk> {
+fn desk(parts: &Arc<NodeParts>) -> Address<dyn FaultDeskMailbox> {
     parts.desk(|| {
         let for_actor = parts.clone();
         let new = move |_: &mut _| FaultDesk::new(for_actor);
-        start(&*parts.spawner, Place::Supervisor, ActorKind::Supervisor, new)
+        start(&*parts.spawner, Place::Supervisor, ActorKind::Supervisor, new).into()
     })
 }
 
@@ -259,7 +255,7 @@ impl Supervisor {
             }
             let to = actors.flusher.clone().recipient();
             deliver_fact(&addrs.applier, FlusherReplaced { to });
-            let to = addrs.group.clone().recipient();
+            let to = addrs.group.recipient();
             let next = addrs.next_tick.clone();
             deliver_fact(&actors.tick, RegisterGroup { group, to, next });
         }
@@ -337,7 +333,7 @@ impl Supervisor {
             }
             restarted(ActorKind::PeerLink, before.is_some());
             let link = self.start_link(peer);
-            self.parts.directory.set_link(peer, link.clone());
+            self.parts.directory.set_link(peer, link.clone().into());
             let to = link.recipient();
             deliver_fact(&actors.tick, RegisterLink { peer, to });
         }
@@ -361,7 +357,7 @@ impl Supervisor {
         let (parts, guard) = (self.parts.clone(), self.guard(ActorKind::Copier));
         let new = move |_: &mut _| Copier::new(parts, guard);
         let copier = start(&*self.parts.spawner, Place::Supervisor, ActorKind::Copier, new);
-        self.parts.directory.set_copier(copier);
+        self.parts.directory.set_copier(copier.into());
     }
 
     fn look_at_steward(&mut self) {
@@ -373,7 +369,7 @@ impl Supervisor {
         let (parts, guard) = (self.parts.clone(), self.guard(ActorKind::Steward));
         let new = move |_: &mut _| Steward::new(parts, guard);
         let steward = start(&*self.parts.spawner, Place::Supervisor, ActorKind::Steward, new);
-        self.parts.directory.set_steward(steward);
+        self.parts.directory.set_steward(steward.into());
     }
 
     fn look_at_watchdog(&mut self) {
@@ -410,7 +406,7 @@ impl Supervisor {
         let deaths = if excused { row.deaths } else { row.add(now, cell.status().applied) };
         if deaths > DEATHS_IN_A_ROW_MAX {
             let reason = format!("its actors died {deaths} times in a row");
-            return quarantine(&self.parts, group, reason, false);
+            return self.parts.quarantine(group, reason, false);
         }
         for kind in [ActorKind::Group, ActorKind::Batcher, ActorKind::Applier] {
             restarted(kind, cell.addrs().is_some());
@@ -537,7 +533,7 @@ impl Supervisor {
                 self.excused.insert(group);
                 ctx.notify(LookAround);
             }
-            Err(error) => quarantine(&self.parts, group, with_causes(&error), error.is_damage()),
+            Err(error) => self.parts.quarantine(group, with_causes(&error), error.is_damage()),
         }
     }
 

@@ -1,6 +1,7 @@
 //! What actors run on: threads, mailboxes, time and randomness.
 
 pub mod actor_target;
+pub mod address;
 pub mod clock;
 pub mod entropy;
 pub mod gauge_share;

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use polyraft_actors::group::LogShare;
 use polyraft_actors::group::applier::ApplierConfig;
+use polyraft_actors::group::log_share::LogShare;
 use polyraft_actors::link::link_events::LinkEvents;
 use polyraft_actors::metric_catalogue;
 use polyraft_actors::node::cluster_memory::ClusterMemory;

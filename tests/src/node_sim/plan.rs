@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use polyraft_actors::group::LogShare;
+use polyraft_actors::group::log_share::LogShare;
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::raft::compaction::Retention;
 use polyraft_storage::journal::JournalOptions;
