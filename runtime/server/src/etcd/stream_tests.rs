@@ -146,6 +146,31 @@ async fn a_watcher_that_joins_others_gets_previous_values_at_once() {
     }
 }
 
+/// Goal: watchers that fall behind miss nothing and get nothing twice. Method: a client that reads only after more was put
+/// than its queue and its connection hold.
+#[tokio::test]
+async fn watchers_of_a_slow_client_catch_up() {
+    let node = Lone::start(1).await;
+    let mut kv = serving(&node).await;
+    let mut stream = Watching::start(node.channel().await).await;
+    for range_end in ["", "b"] {
+        stream.ask(RequestUnion::CreateRequest(watch("a", range_end, 0))).await;
+        assert!(stream.next().await.created);
+    }
+    let mut written = Vec::new();
+    for _ in 0..200 {
+        let answer = kv.put(PutRequest { value: vec![0; 16 << 10].into(), ..put("a") }).await;
+        written.push(answer.unwrap().into_inner().header.unwrap().revision);
+    }
+    let mut seen = [Vec::new(), Vec::new()];
+    while seen.iter().any(|seen| seen.last() != written.last()) {
+        let WatchResponse { watch_id, events, .. } = stream.next().await;
+        let revisions = events.into_iter().map(|event| event.kv.unwrap().mod_revision);
+        seen[watch_id as usize].extend(revisions);
+    }
+    assert_eq!(seen, [written.clone(), written]);
+}
+
 /// Goal: clients that require a leader go on at another node. Method: streams on a node whose only peer stops.
 #[tokio::test]
 async fn streams_that_require_a_leader_end_without_one() {

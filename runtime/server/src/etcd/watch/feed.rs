@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tonic::Status;
 
+use super::delivery::{Delivery, Pick};
 use super::interest::{Index, Interest};
 use super::outbox::Outbox;
 use crate::proto::etcdserverpb::WatchResponse;
@@ -120,46 +121,31 @@ impl Table {
         }
     }
 
-    /// The events for each watcher that is up to date and wants some.
-    fn wanted(&self, history: &History) -> BTreeMap<u64, Vec<Event>> {
-        let mut wanted: BTreeMap<u64, Vec<Event>> = BTreeMap::new();
-        for event in &history.events {
+    /// Hands out the events up to `revision` to watchers that are up to date, all of a stream at once. Returns those that
+    /// did not get theirs, some more than once: their queue is full, or they want previous values that the events lack.
+    fn hand_out(&self, events: Vec<Event>, revision: i64, has_previous: bool) -> Vec<u64> {
+        let (mut streams, mut late) = (BTreeMap::new(), Vec::new());
+        for event in events.into_iter().map(Arc::new) {
             let Some(kv) = &event.kv else { continue };
             for id in self.index.watchers_of(&kv.key) {
-                let watcher = &self.watchers[&id];
-                if kv.mod_revision >= watcher.next
-                    && let Some(event) = watcher.interest.take(event)
-                {
-                    wanted.entry(id).or_insert_with(|| Vec::with_capacity(1)).push(event);
+                let Watcher { watch, interest, next, to, .. } = &self.watchers[&id];
+                if interest.previous && !has_previous {
+                    late.push(id);
+                } else if kv.mod_revision >= *next && interest.wants(&event) {
+                    let (_, ids, picks) = streams.entry(to.id()).or_insert((to, vec![], vec![]));
+                    ids.push(id);
+                    picks.push(Pick::new(*watch, interest, event.clone()));
                 }
             }
         }
-        wanted
-    }
-
-    /// Hands out events, all of a stream at once. Returns the watchers that did not get theirs: their queue is full, or
-    /// they want previous values that the events lack.
-    fn hand_out(&self, history: &History, has_previous: bool) -> Vec<u64> {
-        let (revision, mut late) = (self.revision.max(history.upto), Vec::new());
-        let mut streams: BTreeMap<usize, (Vec<u64>, Vec<Notice>)> = BTreeMap::new();
-        let wanted = self.wanted(history);
-        count_events(wanted.values().map(Vec::len).sum());
-        for (id, events) in wanted {
-            let Watcher { watch, interest, to, .. } = &self.watchers[&id];
-            if interest.previous && !has_previous {
-                late.push(id);
-                continue;
-            }
-            let (ids, notices) = streams.entry(to.id()).or_default();
-            let (watch, may_be_cut) = (*watch, interest.may_be_cut);
-            ids.push(id);
-            notices.push(Notice::Events { watch, events, revision, may_be_cut });
-        }
-        for (ids, notices) in streams.into_values() {
-            if !self.watchers[&ids[0]].to.try_send(notices) {
-                late.extend(ids);
+        let mut handed = 0;
+        for (to, ids, picks) in streams.into_values() {
+            match to.try_deliver(Delivery::new(picks, revision)) {
+                true => handed += ids.len(),
+                false => late.extend(ids),
             }
         }
+        count_events(handed);
         late
     }
 }
@@ -213,7 +199,7 @@ impl Feed {
         let is_up_to_date = |watching: &Watching| {
             table.watchers.get(&watching.id).is_none_or(|watcher| watcher.catching_up.is_none())
         };
-        watchers.all(is_up_to_date) && to.try_send(vec![notice(table.revision)])
+        watchers.all(is_up_to_date) && to.try_send(notice(table.revision))
     }
 
     fn begin_to_catch_up(self: &Arc<Self>, table: &mut Table, id: u64) {
@@ -256,7 +242,7 @@ impl Feed {
                 self.table().remove(id);
                 return;
             }
-            let events: Vec<_> = events.iter().filter_map(|event| interest.take(event)).collect();
+            let events: Vec<_> = events.into_iter().filter(|event| interest.wants(event)).collect();
             next = next.max(upto + 1);
             let revision = next - 1;
             count_events(events.len());
@@ -305,7 +291,7 @@ impl Feed {
                     if history.upto >= history.revision {
                         behind = behind.max(applied).next();
                     }
-                    self.hand_out(&history, has_previous);
+                    self.hand_out(history, has_previous);
                 }
                 // Another node's replica, which may have lost touch: the leader is asked.
                 Err(ReadError::TimedOut { .. }) => is_sure = self.group.is_here(),
@@ -314,16 +300,16 @@ impl Feed {
         }
     }
 
-    fn hand_out(self: &Arc<Self>, history: &History, has_previous: bool) {
+    fn hand_out(self: &Arc<Self>, history: History, has_previous: bool) {
         let mut table = self.table();
-        let is_torn = history.compacted > table.revision + 1;
+        let first = table.revision + 1;
+        table.revision = table.revision.max(history.upto);
+        let is_torn = history.compacted > first;
         let late = match is_torn {
             // The replica was replaced by a copy: each watcher finds out what is left for it.
             true => table.watchers.keys().copied().collect(),
-            false => table.hand_out(history, has_previous),
+            false => table.hand_out(history.events, table.revision, has_previous),
         };
-        let first = table.revision + 1;
-        table.revision = table.revision.max(history.upto);
         for id in late {
             let Some(watcher) = table.watchers.get_mut(&id) else { continue };
             if watcher.catching_up.is_none() {
@@ -369,14 +355,18 @@ mod tests {
             let (interest, to) = (Interest::in_key("a".into()), to.clone());
             table.insert(Watcher { watch, interest, next: 1, to, catching_up: None });
         }
-        let kv = KeyValue { key: "a".into(), mod_revision: 1, ..KeyValue::default() };
-        let events = vec![Event { kv: Some(kv), ..Event::default() }];
-        let history = History { events, upto: 1, ..History::default() };
-        assert_eq!(table.hand_out(&history, false).len(), 0);
-        assert_eq!(table.hand_out(&history, false).len(), 1_000, "the one place is taken");
+        let put = |mod_revision| {
+            let kv = KeyValue { key: "a".into(), mod_revision, ..KeyValue::default() };
+            Event { kv: Some(kv), ..Event::default() }
+        };
+        let with_previous = Event { prev_kv: put(1).kv, ..put(2) };
+        assert_eq!(table.hand_out(vec![put(1), with_previous], 2, true).len(), 0);
+        assert_eq!(table.hand_out(vec![put(3)], 3, true).len(), 1_000, "the one place is taken");
         for expected in 0..1_000 {
-            let notice = notices.recv().await;
-            assert!(matches!(notice, Some(Notice::Events { watch, .. }) if watch == expected));
+            let Some(Notice::Events { watch, events, .. }) = notices.recv().await else {
+                panic!("no events")
+            };
+            assert_eq!((watch, events), (expected, vec![put(1), put(2)]));
         }
     }
 

@@ -53,17 +53,12 @@ impl Interest {
         self.key.slice(..shared)
     }
 
-    /// The event as this watcher gets it, if it wants it.
-    pub fn take(&self, event: &Event) -> Option<Event> {
-        let is_left_out = match event.r#type() {
-            EventType::Put => self.no_puts,
-            EventType::Delete => self.no_deletions,
-        };
-        let mut taken = (!is_left_out).then(|| event.clone())?;
-        if !self.previous {
-            taken.prev_kv = None;
+    /// Whether it wants events of this one's type.
+    pub fn wants(&self, event: &Event) -> bool {
+        match event.r#type() {
+            EventType::Put => !self.no_puts,
+            EventType::Delete => !self.no_deletions,
         }
-        Some(taken)
     }
 }
 

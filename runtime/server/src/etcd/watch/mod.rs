@@ -6,6 +6,7 @@
 //!
 //! Not here: where events come from ([`feed`]).
 
+mod delivery;
 mod feed;
 mod interest;
 mod outbox;

@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc};
 
 use super::Notice;
+use super::delivery::Delivery;
 use crate::proto::mvccpb::{Event, KeyValue};
 
 /// Bytes of events that wait for a client; beyond that its watchers fall behind and catch up.
@@ -21,7 +22,7 @@ const BYTES_MAX: usize = 16 << 20;
 /// The end where notices go in.
 #[derive(Clone)]
 pub(in crate::etcd) struct Outbox {
-    notices: mpsc::Sender<Waiting>,
+    notices: mpsc::Sender<(Waiting, Room)>,
     /// A permit for each byte that may wait.
     room: Arc<Semaphore>,
     /// For the one watcher that reads to catch up.
@@ -30,12 +31,18 @@ pub(in crate::etcd) struct Outbox {
 
 /// The end where they come out.
 pub(in crate::etcd) struct Notices {
-    queue: mpsc::Receiver<Waiting>,
-    begun: Option<Waiting>,
+    queue: mpsc::Receiver<(Waiting, Room)>,
+    begun: Option<(Delivery, Room)>,
 }
 
-/// Notices that share a place, and their room until the last is taken.
-type Waiting = (std::vec::IntoIter<Notice>, OwnedSemaphorePermit);
+/// What takes one place.
+enum Waiting {
+    Notice(Notice),
+    Delivery(Delivery),
+}
+
+/// Held until the client has taken what waited.
+type Room = OwnedSemaphorePermit;
 
 /// An outbox with `places` places.
 pub(in crate::etcd) fn outbox(places: usize) -> (Outbox, Notices) {
@@ -50,18 +57,27 @@ impl Outbox {
         Arc::as_ptr(&self.room).addr()
     }
 
-    /// Puts notices in one place, all or none, if there is room now.
-    pub fn try_send(&self, notices: Vec<Notice>) -> bool {
-        let room = self.room.clone().try_acquire_many_owned(room_of(&notices));
-        room.is_ok_and(|room| self.notices.try_send((notices.into_iter(), room)).is_ok())
+    /// Puts a notice in, if there is room now.
+    pub fn try_send(&self, notice: Notice) -> bool {
+        self.try_put(Waiting::Notice(notice))
+    }
+
+    /// The same for the notices of a delivery, all or none.
+    pub(super) fn try_deliver(&self, delivery: Delivery) -> bool {
+        self.try_put(Waiting::Delivery(delivery))
+    }
+
+    fn try_put(&self, waiting: Waiting) -> bool {
+        let room = self.room.clone().try_acquire_many_owned(room_of(&waiting));
+        room.is_ok_and(|room| self.notices.try_send((waiting, room)).is_ok())
     }
 
     /// Puts a notice in once there is room. Returns false if the client has gone.
     pub async fn send(&self, notice: Notice) -> bool {
-        let notices = vec![notice];
-        let room = self.room.clone().acquire_many_owned(room_of(&notices)).await;
+        let waiting = Waiting::Notice(notice);
+        let room = self.room.clone().acquire_many_owned(room_of(&waiting)).await;
         let Ok(room) = room else { return false };
-        self.notices.send((notices.into_iter(), room)).await.is_ok()
+        self.notices.send((waiting, room)).await.is_ok()
     }
 
     /// Waits until no other watcher of this client holds what it has read and cannot send yet.
@@ -84,31 +100,32 @@ impl Notices {
     /// As [`Notices::recv`], for a stream.
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Notice>> {
         loop {
-            let next = self.begun.as_mut().and_then(|(notices, _)| notices.next());
-            self.begun.take_if(|(notices, _)| notices.len() == 0);
-            if next.is_some() {
-                return Poll::Ready(next);
+            if let Some(notice) = self.begun.as_mut().and_then(|(delivery, _)| delivery.next()) {
+                return Poll::Ready(Some(notice));
             }
-            let Some(waiting) = ready!(self.queue.poll_recv(context)) else {
-                return Poll::Ready(None);
-            };
-            self.begun = Some(waiting);
+            self.begun = None;
+            match ready!(self.queue.poll_recv(context)) {
+                Some((Waiting::Delivery(delivery), room)) => self.begun = Some((delivery, room)),
+                Some((Waiting::Notice(notice), _)) => return Poll::Ready(Some(notice)),
+                None => return Poll::Ready(None),
+            }
         }
     }
 }
 
-/// The room that notices take: all of it at most.
-fn room_of(notices: &[Notice]) -> u32 {
-    let events = notices.iter().flat_map(|notice| match notice {
-        Notice::Events { events, .. } => &events[..],
-        _ => &[],
-    });
+/// The room that its events take: all of it at most.
+fn room_of(waiting: &Waiting) -> u32 {
     let of_pair = |kv: &KeyValue| kv.key.len() + kv.value.len();
     let of_event = |event: &Event| {
         let pairs = event.kv.iter().chain(&event.prev_kv);
         size_of::<Event>() + pairs.map(of_pair).sum::<usize>()
     };
-    events.map(of_event).sum::<usize>().min(BYTES_MAX) as u32
+    let bytes = match waiting {
+        Waiting::Delivery(delivery) => delivery.events().map(of_event).sum(),
+        Waiting::Notice(Notice::Events { events, .. }) => events.iter().map(of_event).sum(),
+        Waiting::Notice(_) => 0,
+    };
+    BYTES_MAX.min(bytes) as u32
 }
 
 #[cfg(test)]
@@ -127,9 +144,9 @@ mod tests {
     async fn events_wait_up_to_a_number_of_bytes() {
         let (outbox, mut notices) = outbox(64);
         let half = BYTES_MAX / 2;
-        assert!(outbox.try_send(vec![events(half)]) && !outbox.try_send(vec![events(half)]));
-        assert!(outbox.try_send(vec![events(half / 2)]), "there is room for a smaller one");
-        assert!(outbox.try_send(vec![Notice::Compacted { watch: 0, oldest: 1 }]));
+        assert!(outbox.try_send(events(half)) && !outbox.try_send(events(half)));
+        assert!(outbox.try_send(events(half / 2)), "there is room for a smaller one");
+        assert!(outbox.try_send(Notice::Compacted { watch: 0, oldest: 1 }));
         let larger = outbox.send(events(2 * BYTES_MAX));
         let taken = async {
             for _ in 0..3 {
@@ -138,7 +155,7 @@ mod tests {
             assert!(notices.recv().await.is_some(), "it waits alone");
         };
         assert!(tokio::join!(larger, taken).0);
-        assert!(outbox.try_send(vec![events(half)]));
+        assert!(outbox.try_send(events(half)));
         drop(notices);
         assert!(!outbox.send(events(1)).await);
     }
