@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_actors::group::log_share::LogShare;
+use polyraft_actors::node::directory::GroupCell;
 use polyraft_actors::node::messages::RemoveGroup;
 use polyraft_actors::node::registry_client;
 use polyraft_actors::runtime::actor_target::{ActorTarget, Disturbance};
@@ -36,12 +37,13 @@ use polyraft_core::membership::registry::{
 use polyraft_core::raft::compaction::Retention;
 use polyraft_core::status::Health;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::actor_kill::{self, KINDS};
 use crate::ledger::{Outcomes, command, counts};
 use crate::memory_node::{
-    MemoryCluster, MemoryNode, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
+    MemoryCluster, MemoryNode, MemoryOptions, NodeRemains, Threads, propose, settings, simulate,
+    wait_until,
 };
 use crate::node_sim::Counts;
 use crate::sim::Dice;
@@ -63,6 +65,8 @@ const STEPS_AFTER_LOSS: u64 = 10;
 const LOG_ENTRIES_MAX: u64 = 40;
 /// How long a client waits.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a write has the cluster to itself before the next one begins.
+const HEAD_START: Duration = Duration::from_millis(100);
 /// Longest that a healed cluster may take to carry out every wish.
 const CALM: Duration = Duration::from_secs(60);
 
@@ -92,7 +96,7 @@ pub fn run_sabotaged(
 
 fn play(seed: u64, sabotage: Option<Sabotage>, is_traced: bool) -> Counts {
     simulate(async {
-        let mut world = World::start(seed, sabotage, is_traced).await;
+        let (began, mut world) = (Instant::now(), World::start(seed, sabotage, is_traced).await);
         for _ in 0..STEPS {
             world.step().await;
         }
@@ -104,6 +108,7 @@ fn play(seed: u64, sabotage: Option<Sabotage>, is_traced: bool) -> Counts {
         if world.damage().await {
             world.go_on().await;
         }
+        world.counts.add("simulated seconds", began.elapsed().as_secs());
         let World { counts, cluster, .. } = world;
         cluster.stop().await;
         counts
@@ -215,9 +220,8 @@ impl World {
     async fn step(&mut self) {
         // Enough for logs of a small budget to be cut while a member is away.
         let writes_max = if self.judge.log_entries_max.is_some() { 20 } else { 6 };
-        for _ in 0..self.dice.below(writes_max) {
-            self.write().await;
-        }
+        let writes = self.dice.below(writes_max);
+        self.write(writes).await;
         match self.dice.below(11) {
             0..=3 => self.wish().await,
             4..=6 => self.kill(),
@@ -234,30 +238,47 @@ impl World {
 
     /// A while passes, after which the judge looks, and nodes with new disks may have been let in.
     async fn pause(&mut self) {
-        let pause = Duration::from_millis(self.dice.below(1_500));
+        let pause = Duration::from_millis(1 + self.dice.below(1_500));
         tokio::time::sleep(pause).await;
         self.judge.look(&self.cluster).await;
+        self.check_cut();
         self.connect();
     }
 
-    /// One write to any group, through any node with a replica.
-    async fn write(&mut self) {
-        let groups: Vec<GroupId> = self.groups.keys().copied().collect();
-        let group = groups[self.dice.below(groups.len() as u64) as usize];
-        let is_here = |node: &&MemoryNode| {
-            node.parts.directory.group(group).is_some_and(|cell| cell.is_stored())
-        };
-        let with: Vec<u64> =
-            self.cluster.nodes.iter().filter(is_here).map(|node| node.id.get()).collect();
-        if with.is_empty() {
-            return;
+    /// A partition that does not hold would prove nothing.
+    fn check_cut(&self) {
+        let cut = self.cluster.nodes.iter().find(|node| Some(node.id.get()) == self.cut);
+        let links = cut.map(|node| node.parts.transport.link_status()).unwrap_or_default();
+        assert!(links.iter().all(|link| !link.connected), "a node that is cut off has {links:?}");
+    }
+
+    /// Writes to any groups, each through any node with a replica. A write that hangs does not hold up the next ones.
+    async fn write(&mut self, count: u64) {
+        let mut writes = Vec::new();
+        for _ in 0..count {
+            let Some((group, cell)) = self.any_replica() else { continue };
+            self.next_write += 1;
+            let (number, (ends, ended)) = (self.next_write, oneshot::channel::<()>());
+            writes.push(actix::spawn(async move {
+                let _ends = ends;
+                (group, number, propose(&cell, group, command(number), PATIENCE).await)
+            }));
+            let _ = timeout(HEAD_START, ended).await;
         }
-        let through = with[self.dice.below(with.len() as u64) as usize];
-        self.next_write += 1;
-        let number = self.next_write;
-        let outcome = self.cluster.node(through).propose(group, command(number), PATIENCE).await;
-        self.counts.add(if outcome.is_ok() { "acknowledged" } else { "not acknowledged" }, 1);
-        self.groups.get_mut(&group).expect("it was just picked").note(number, &outcome);
+        for write in writes {
+            let (group, number, outcome) = write.await.expect("every write is answered");
+            self.counts.add(if outcome.is_ok() { "acknowledged" } else { "not acknowledged" }, 1);
+            self.groups.get_mut(&group).expect("it was just picked").note(number, &outcome);
+        }
+    }
+
+    /// A replica of any group; `None` if that group has none on a node that runs.
+    fn any_replica(&mut self) -> Option<(GroupId, Arc<GroupCell>)> {
+        let group = *self.groups.keys().nth(self.dice.below(self.groups.len() as u64) as usize)?;
+        let cells = self.cluster.nodes.iter().filter_map(|node| node.parts.directory.group(group));
+        let stored: Vec<_> = cells.filter(|cell| cell.is_stored()).collect();
+        let at = self.dice.below(stored.len().max(1) as u64) as usize;
+        Some((group, stored.get(at)?.clone()))
     }
 
     async fn tell(&mut self, command: Command) -> Result<Option<GroupId>, RegistryError> {
@@ -467,7 +488,7 @@ impl World {
     /// Writes and faults for a while, after which all is as it should be.
     async fn go_on(&mut self) {
         for _ in 0..STEPS_AFTER_LOSS {
-            self.write().await;
+            self.write(1).await;
             self.kill();
             self.pause().await;
         }
