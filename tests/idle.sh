@@ -23,8 +23,10 @@ until grep -q etcdctl "$dir/log"; do
 done
 echo "all led after $SECONDS s"
 sleep "$SETTLE_S"
-before="$(computed)"
+before="$(computed)" lines="$(wc -l <"$dir/log")"
 sleep "$MEASURE_S"
 awk -v spent="$(($(computed) - before))" -v seconds="$MEASURE_S" \
     'BEGIN { printf "%.1f %% of a core\n", spent / seconds }'
 awk '/^VmRSS/ { printf "%d MiB\n", $2 / 1024 }' "/proc/$pid/status"
+echo "$(($(wc -l <"$dir/log") - lines)) log lines in $MEASURE_S s"
+echo "$(curl -fsS "http://127.0.0.1:$((port + 2))/metrics" | grep -c '^polyraft_') metric series"

@@ -193,6 +193,17 @@ pub fn processor_seconds(processes: &[u32]) -> Result<f64, Error> {
     Ok(ticks as f64 / TICKS_PER_SECOND)
 }
 
+/// Anonymous memory of a process, in KiB: pages of mapped files are the kernel's.
+///
+/// # Errors
+/// It does not run.
+pub fn memory_kib(process: u32) -> io::Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+    let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok());
+    kib.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "/proc/PID/status"))
+}
+
 /// Fields 14 and 15; the second field may hold spaces, but ends with the last parenthesis.
 fn processor_ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);

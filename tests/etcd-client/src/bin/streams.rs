@@ -9,7 +9,7 @@
 //! left alone, and kept alive as fast as the cluster answers. CPU is that of the three servers.
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, LeaseGrantOptions, WatchOptions};
 use polyraft_etcd_client_tests::arguments::Arguments;
-use polyraft_etcd_client_tests::comparison::processor_seconds;
+use polyraft_etcd_client_tests::comparison::{memory_kib, processor_seconds};
 use polyraft_etcd_client_tests::dice::Dice;
 use polyraft_etcd_client_tests::endpoints::connect;
 use polyraft_etcd_client_tests::etcd_process::EtcdCluster;
@@ -101,12 +101,12 @@ async fn measure(endpoints: &[String], processes: &[u32], load: Load) -> Fallibl
     for (at, (name, is_prefix, share)) in SHAPES.into_iter().enumerate() {
         let keys: Arc<[String]> =
             (0..load.watchers / share).map(|n| format!("{at}/{n}/")).collect();
-        let (before, heard) = (memory(processes[0])?, Arc::default());
+        let (before, heard) = (memory_kib(processes[0])?, Arc::default());
         let watched: Vec<_> = keys.iter().flat_map(|key| vec![key; share]).collect();
         let _watchers = watch_all(&endpoints[0], &watched, is_prefix, &heard).await?;
         // Later watchers use the memory of these again.
         if at == 0 {
-            let each = (memory(processes[0])? - before) / load.watchers as f64;
+            let each = (memory_kib(processes[0])? - before) / load.watchers as f64;
             figures.push(("KiB per watcher".into(), each));
         }
         let events = async {
@@ -135,14 +135,6 @@ async fn timed(
         (format!("{name} per second"), done / began.elapsed().as_secs_f64()),
         (format!("{name}, µs of CPU each"), busy * 1e6 / done),
     ])
-}
-
-/// Anonymous memory of a process, in KiB: pages of mapped files are the kernel's.
-fn memory(process: u32) -> Fallible<f64> {
-    let status =
-        std::fs::read_to_string(Path::new("/proc").join(process.to_string()).join("status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).ok_or("no RssAnon")?;
-    Ok(line.trim().trim_end_matches(" kB").parse()?)
 }
 
 /// What the processes take while nobody calls, in percent of a core.

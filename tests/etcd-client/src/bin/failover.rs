@@ -1,0 +1,126 @@
+//! How soon thousands of keyspaces are led: after a start, after the death of one node, and after that of all.
+//!
+//! ```text
+//! failover --binary PATH/polyraft [--keyspaces 10000] [--busy 100]
+//! start → load on some → kill -9 node 1 → the others lead all → kill -9 these → start all → the last puts are there
+//! ```
+//!
+//! A benchmark on three processes with the profile `lan`, whose election timeout is 1 s. Each busy keyspace has one client,
+//! which puts a counter up to ten times a second through node 2 or 3. It fails if an acknowledged put is lost.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use etcd_client::Client;
+use polyraft_etcd_client_tests::arguments::Arguments;
+use polyraft_etcd_client_tests::comparison::memory_kib;
+use polyraft_etcd_client_tests::node_process::Cluster;
+use polyraft_etcd_client_tests::{admin, keyspaces, outcome};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tonic::transport::Endpoint;
+
+/// Longest that all keyspaces may take to be led.
+const PATIENCE: Duration = Duration::from_secs(180);
+/// For the registry to take all keyspaces in, and for these to come to rest.
+const SETTLE: Duration = Duration::from_secs(15);
+/// Between two looks at a node's status, which costs it some processor time.
+const LOOK: Duration = Duration::from_millis(250);
+/// Between two puts of a client.
+const PAUSE: Duration = Duration::from_millis(100);
+/// After this a client gives a put up.
+const PUT_MAX: Duration = Duration::from_secs(5);
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    outcome::exit_code("failover", run().await)
+}
+
+async fn run() -> Result<bool, Box<dyn Error>> {
+    let arguments = Arguments::parse(std::env::args().skip(1), &["binary", "keyspaces", "busy"])?;
+    let binary = std::path::absolute(arguments.require::<PathBuf>("binary")?)?;
+    let count: usize = arguments.get_or("keyspaces", 10_000)?;
+    let busy = arguments.get_or("busy", 100_usize)?.clamp(1, count.max(1));
+    let (dir, ids) = (tempfile::tempdir()?, Vec::from_iter(1..=count as u64));
+    let mut cluster = Cluster::prepare(&binary, dir.path(), &ids)?;
+    (0..3).try_for_each(|at| cluster.start(at))?;
+    await_leaders("start", &cluster, count, &[1, 2, 3]).await?;
+    sleep(SETTLE).await;
+
+    let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+    for number in (0..busy).map(|n| n * count / busy) {
+        let (client, stop) = (client_of(&cluster, number).await?, stop.clone());
+        writers.spawn(async move { (number, write(client, &stop).await) });
+    }
+    sleep(10 * PAUSE).await;
+    cluster.kill(0)?;
+    await_leaders("node 1 killed", &cluster, count, &[2, 3]).await?;
+    stop.store(true, Relaxed);
+    let written = timeout(PATIENCE, writers.join_all()).await?;
+    let longest = written.iter().map(|(_, (_, longest))| *longest).max().unwrap_or_default();
+    println!(
+        "{busy} busy keyspaces: the longest wait for a put, with its retries, was {longest:.2?}"
+    );
+
+    (1..3).try_for_each(|at| cluster.kill(at))?;
+    (0..3).try_for_each(|at| cluster.start(at))?;
+    await_leaders("all killed and started", &cluster, count, &[1, 2, 3]).await?;
+    let mut lost = 0;
+    for (number, (last, _)) in written {
+        let found = client_of(&cluster, number).await?.get("counter", None).await?;
+        lost += usize::from(found.kvs().first().is_none_or(|kv| kv.value() != last.to_be_bytes()));
+    }
+    println!("{lost} keyspaces have lost their last put");
+    Ok(lost == 0)
+}
+
+async fn client_of(cluster: &Cluster, number: usize) -> Result<Client, Box<dyn Error>> {
+    let endpoint = Endpoint::from_shared(cluster.endpoints()[1 + number / 3 % 2].clone())?;
+    Ok(keyspaces::client(endpoint.connect().await?, &keyspaces::name(number)).await?)
+}
+
+/// Puts each number until it is acknowledged. Returns the last one, and the longest that one took.
+async fn write(mut client: Client, stop: &AtomicBool) -> (u64, Duration) {
+    let (mut counter, mut longest) = (0_u64, Duration::ZERO);
+    while !stop.load(Relaxed) {
+        counter += 1;
+        let (began, value) = (Instant::now(), counter.to_be_bytes());
+        while !matches!(timeout(PUT_MAX, client.put("counter", value, None)).await, Ok(Ok(_))) {
+            sleep(PAUSE / 10).await;
+        }
+        longest = longest.max(began.elapsed());
+        sleep(PAUSE).await;
+    }
+    (counter, longest)
+}
+
+/// Waits until node 2 sees every keyspace led by one of `nodes`; prints how long that took, and its memory meanwhile.
+async fn await_leaders(
+    after: &str,
+    cluster: &Cluster,
+    count: usize,
+    nodes: &[u64],
+) -> Result<(), Box<dyn Error>> {
+    let (began, process) = (Instant::now(), cluster.process_id(1).ok_or("node 2 does not run")?);
+    let mut most = 0.0_f64;
+    loop {
+        let all = admin::keyspaces(cluster.admin(1)).await.unwrap_or_default();
+        let led = all.iter().filter(|one| one.leader.is_some_and(|id| nodes.contains(&id))).count();
+        most = most.max(memory_kib(process)? / 1024.0);
+        if led == count {
+            println!(
+                "{after}: all led after {:.1?}; node 2 took {most:.0} MiB at most",
+                began.elapsed()
+            );
+            return Ok(());
+        }
+        if began.elapsed() > PATIENCE {
+            return Err(format!("{after}: {led} of {count} keyspaces are led").into());
+        }
+        sleep(LOOK).await;
+    }
+}
