@@ -495,7 +495,8 @@ impl Host {
         }
     }
 
-    fn take_out_of_service(&mut self, why: String) {
+    /// Ends the replica while its process goes on.
+    pub fn take_out_of_service(&mut self, why: String) {
         let (proposals, reads) = self.crash(0);
         self.orphans.0.extend(proposals);
         self.orphans.1.extend(reads);

@@ -72,11 +72,23 @@ pub enum Sabotage {
     HandOverUntold,
     /// Leaves out a leader's ticks once it has committed everything, whatever its followers lack.
     RestsEarly,
+    /// Counts on a peer's support from when it arrives, not from when it was asked for.
+    SupportFromArrival,
+    /// Does not tell a replica that is rebuilt in a running process which leader it followed.
+    RebuiltForgets,
+    /// Lets a follower forget a leader that a change of members has left without a vote.
+    DroppedLeaderForgotten,
+    /// Does not tell a leader at rest the time, so that it counts its followers' silence from before the rest.
+    RestCountsAsSilence,
+    /// Does not tell a replica at rest that support has ended.
+    RestsOnEndedEpoch,
+    /// Does not tell a follower that its leader's node denies leading the group.
+    DenialsIgnored,
 }
 
 impl Sabotage {
     /// Every one of them.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 37] = [
         Self::AcknowledgeBeforeDurable,
         Self::AcknowledgeOutOfOrder,
         Self::AcknowledgeAfterFailure,
@@ -108,12 +120,19 @@ impl Sabotage {
         Self::StandsOnCommand,
         Self::HandOverUntold,
         Self::RestsEarly,
+        Self::SupportFromArrival,
+        Self::RebuiltForgets,
+        Self::DroppedLeaderForgotten,
+        Self::RestCountsAsSilence,
+        Self::RestsOnEndedEpoch,
+        Self::DenialsIgnored,
     ];
 
     /// Whether it is about leaders that answer reads without asking.
     pub fn is_of_leases(self) -> bool {
         use Sabotage::{HandOverUntold, LeaseInTicks, LeaseTooLong, RestartsUnseen, VotesAtOnce};
         matches!(self, LeaseTooLong | LeaseInTicks | VotesAtOnce | RestartsUnseen | HandOverUntold)
+            || matches!(self, Self::SupportFromArrival | Self::RebuiltForgets)
     }
 
     /// What becomes of an append on its way to a log of `len` entries, saved with `configuration`.

@@ -1,4 +1,4 @@
-//! An epoch of support between two nodes is unbroken, and no node counts on a life of a peer that it knows to be over.
+//! An epoch of support between two nodes is unbroken, and no node counts on an epoch or a life of a peer that is over.
 //!
 //! Source: [`polyraft_core::membership::node_support`].
 
@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use polyraft_core::ids::NodeId;
 use polyraft_core::membership::node_support::{Beat, Epoch, Life};
+use polyraft_core::membership::peer_data::DataMark;
 
 use super::Violation;
 
@@ -44,6 +45,25 @@ impl UnbrokenSupport {
             return Ok(());
         }
         let what = format!("n{peer} is supported in {epoch:?}, but {:?} has ended", given.ended);
+        Err(Violation::new("unbroken support", what))
+    }
+
+    /// `node` still counts on the support of `peer` in `epoch`. Only for clocks that are at most 10 % wrong.
+    ///
+    /// # Errors
+    /// The process that gave that support has ended it.
+    pub fn relies(
+        &self,
+        (node, peer): (NodeId, NodeId),
+        epoch: Epoch,
+        giver: &DataMark,
+    ) -> Result<(), Violation> {
+        let is_same_life = self.heard.get(&(node, peer)) == Some(&(giver.data, giver.incarnation));
+        let ended = self.given.get(&(giver.data, node)).and_then(|given| given.ended);
+        if !is_same_life || Some(epoch) > ended {
+            return Ok(());
+        }
+        let what = format!("n{node} counts on n{peer} in {epoch:?}, which has ended");
         Err(Violation::new("unbroken support", what))
     }
 

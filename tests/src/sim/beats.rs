@@ -95,13 +95,18 @@ impl World {
         let (node, now) = (seat.host.node(), seat.clock.now());
         let beat = match self.sabotage {
             Some(Sabotage::LateBeatBelieved) => seat.beats.renewed(from, &frame.beat),
+            Some(Sabotage::SupportFromArrival) => {
+                Beat { support: frame.beat.support.map(|(epoch, _)| (epoch, now)), ..frame.beat }
+            }
             _ => frame.beat,
         };
         seat.beats.support.on_beat(from, &beat, now);
         let counted = seat.beats.support.is_supported_by(from, now);
         self.history.supports.counts((node, from), &frame.beat, counted)?;
         seat.beats.heard(from, frame, &seat.host);
-        for (_, term) in &frame.denied {
+        for (_, term) in
+            frame.denied.iter().filter(|_| self.sabotage != Some(Sabotage::DenialsIgnored))
+        {
             if let Some(replica) = seat.host.replica_mut() {
                 replica.on_denied(*term);
             }
@@ -142,8 +147,16 @@ impl World {
         }
         if let Some(replica) = seat.host.replica_mut() {
             let rested = replica.rests();
-            replica.set_near(&near);
+            if !(rested && self.sabotage == Some(Sabotage::RestsOnEndedEpoch)) {
+                replica.set_near(&near);
+            }
             self.history.counts.woken += usize::from(rested && !replica.rests());
+        }
+        // Beats under way outlive their connection here. A new directory may so get one that was meant for the lost one.
+        let (node, is_judged) = (seat.host.node(), self.has_leases && seat.replicas == 1);
+        for (peer, epoch) in near.supporting.iter().filter(|_| is_judged) {
+            let giver = &self.seats[peer.get() as usize - 1].mark;
+            self.history.supports.relies((node, *peer), *epoch, giver)?;
         }
         Ok(())
     }

@@ -97,17 +97,23 @@ impl World {
             self.advance()?;
         }
         self.appliers_stand_still = false;
+        self.check_steady(before, "when no entry was applied for a while")
+    }
+
+    /// The leadership is as it was `before`, unless that leader's storage has failed.
+    pub fn check_steady(&self, before: Option<(usize, Term)>, when: &str) -> Result<(), Violation> {
         let after = self.leadership();
         let is_out = |host: &Host| host.replica().is_none() || host.is_failed();
         let is_gone = before.is_some_and(|(at, _)| is_out(&self.seats[at].host));
         if before == after || is_gone {
             return Ok(());
         }
-        let what = format!("{before:?} led; {after:?} when no entry was applied for a while");
+        let what = format!("{before:?} led; {after:?} {when}");
         Err(Violation::new("steady leader", what))
     }
 
-    fn leadership(&self) -> Option<(usize, Term)> {
+    /// The leader of the latest term, and that term.
+    pub fn leadership(&self) -> Option<(usize, Term)> {
         let at = self.leader()?;
         Some((at, self.seats[at].host.replica()?.status().term))
     }

@@ -53,6 +53,33 @@ impl World {
         self.check_loyalty(at)
     }
 
+    /// A follower whose leader has lost its vote is told to campaign. That leader may still count on it.
+    pub fn tempt_if_leader_dropped(&mut self, at: usize) -> Result<(), Violation> {
+        let Some(replica) = self.seats[at].host.replica() else { return Ok(()) };
+        let configuration = replica.status().configuration;
+        let votes =
+            |node| configuration.replica_on(node).is_some_and(|id| configuration.is_voter(id));
+        if replica.role() != Role::Follower || replica.leader().is_none_or(votes) {
+            return Ok(());
+        }
+        if self.sabotage == Some(Sabotage::DroppedLeaderForgotten) {
+            self.lose_patience(at, |_| true);
+        }
+        self.command(at)
+    }
+
+    /// A replica that could answer a read alone leads the latest term in which any replica leads.
+    pub fn check_lease(&self, at: usize) -> Result<(), Violation> {
+        let holds = self.seats[at].host.replica().is_some_and(|replica| replica.holds_lease());
+        match holds.then(|| self.leader()).flatten().filter(|latest| *latest != at) {
+            None => Ok(()),
+            Some(latest) => {
+                let what = format!("n{} holds one, and n{} leads a later term", at + 1, latest + 1);
+                Err(Violation::new("read lease", what))
+            }
+        }
+    }
+
     /// Whether the replica keeps to the leader that it has just heard.
     pub fn check_loyalty(&self, at: usize) -> Result<(), Violation> {
         let Seat { host, clock, .. } = &self.seats[at];

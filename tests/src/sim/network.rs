@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft_core::ids::NodeId;
 use polyraft_core::wire::beat_wire::BeatFrame;
-use polyraft_core::wire::message::Envelope;
+use polyraft_core::wire::message::{Body, Envelope, RaftKind};
 
 use super::Dice;
 
@@ -74,6 +74,21 @@ impl Network {
     pub fn launch(&mut self, due: u64, from: NodeId, parcel: Parcel) {
         self.next_flight += 1;
         self.flights.insert((due, self.next_flight), (from, parcel));
+    }
+
+    /// Orders to campaign that are under way arrive at `due` instead.
+    pub fn delay_hand_overs(&mut self, due: u64) {
+        let is_order = |parcel: &Parcel| match parcel {
+            Parcel::Envelope(Envelope { body: Body::Raft(message), .. }) => {
+                message.kind == RaftKind::TimeoutNow
+            }
+            _ => false,
+        };
+        let orders: Vec<_> =
+            self.flights.extract_if(.., |_, (_, parcel)| is_order(parcel)).collect();
+        for (_, (from, parcel)) in orders {
+            self.launch(due, from, parcel);
+        }
     }
 
     /// The next message that arrives by `now`.

@@ -18,6 +18,23 @@ impl World {
         if self.in_service().count() < self.seats.len() {
             return Ok(());
         }
+        self.come_to_rest()?;
+        match self.dice.per_mille(300) {
+            true => self.wake_leader(),
+            false => self.lose_leader(),
+        }
+    }
+
+    /// However long a leader has rested, it stays when the next proposal comes.
+    fn wake_leader(&mut self) -> Result<(), Failure> {
+        let Some((at, term)) = self.leadership() else { return Ok(()) };
+        (0..2 * self.election_ticks).try_for_each(|_| self.pass())?;
+        self.propose(at)?;
+        (0..self.election_ticks).try_for_each(|_| self.pass())?;
+        Ok(self.check_steady(Some((at, term)), "after a rest")?)
+    }
+
+    fn come_to_rest(&mut self) -> Result<(), Failure> {
         let (mut awake, ticks) = (0, REST_TIMEOUTS * u64::from(self.election_ticks));
         for _ in 0..ticks {
             self.history.counts.ticks += 1;
@@ -31,7 +48,7 @@ impl World {
             let what = format!("{awake} replicas awake although nothing happens");
             return Err(Failure::Stuck { what, ticks });
         }
-        self.lose_leader()
+        Ok(())
     }
 
     /// Whether a leader gets no ticks although it needs them.
@@ -52,14 +69,14 @@ impl World {
         let leader = replica.status();
         for other in (0..self.seats.len()).filter(|other| *other != at && !self.is_refused(*other))
         {
-            let Seat { host, mark, .. } = &self.seats[other];
+            let Seat { host, mark, commit_before, .. } = &self.seats[other];
             let epoch = self.seats[at].beats.near.supporting.get(&host.node());
             let is_counted = epoch.is_some_and(|epoch| epoch.life == mark.incarnation);
             let is_member = leader.configuration.node_of(host.id()).is_some();
             let Some(replica) = host.replica().filter(|_| is_counted && is_member) else {
                 continue;
             };
-            let commit = replica.status().commit;
+            let commit = replica.status().commit.max(*commit_before);
             if commit < leader.last {
                 let what =
                     format!("n{} rests at {}, n{} at {commit}", at + 1, leader.last, other + 1);
@@ -69,14 +86,19 @@ impl World {
         Ok(())
     }
 
-    /// The process of a leader at rest ends. If the others are a quorum, one of them leads soon.
+    /// A leader at rest ends, with its process or alone. If the others are a quorum, one of them leads soon.
     fn lose_leader(&mut self) -> Result<(), Failure> {
         let Some(at) = self.leader() else { return Ok(()) };
         let status = self.seats[at].host.replica().expect("it leads").status();
         if status.configuration.voters.len() < 3 {
             return Ok(());
         }
-        self.crash(at)?;
+        if self.dice.per_mille(500) {
+            self.crash(at)?;
+        } else {
+            self.seats[at].host.take_out_of_service("its state machine failed".into());
+            self.notice_fault(at)?;
+        }
         let ticks = FAILOVER_TIMEOUTS * u64::from(self.election_ticks);
         for _ in 0..ticks {
             self.history.counts.ticks += 1;

@@ -2,9 +2,10 @@
 
 use polyraft_core::status::Role;
 use polyraft_core::wire::message::{Body, Envelope, RaftKind, RaftMessage};
+use polyraft_storage::journal::JournalOptions;
 
 use super::Failure;
-use super::world::World;
+use super::world::{Seat, World};
 use crate::host::{GROUP, Sabotage};
 
 /// Ticks in which the leader reads while all is well.
@@ -21,12 +22,28 @@ enum Way {
     Forgotten,
     /// It hands over, and hears no more of it.
     HandedOver,
+    /// The same, but its order arrives only after it has given the hand-over up.
+    HandedOverLate,
+    /// Its last followers are rebuilt in processes that go on, and do not hear it.
+    Rebuilt,
+    /// It is cut off, and its followers get outdated denials that it leads.
+    Denied,
 }
+
+const WAYS: [Way; 7] = [
+    Way::Paused,
+    Way::Cut,
+    Way::Forgotten,
+    Way::HandedOver,
+    Way::HandedOverLate,
+    Way::Rebuilt,
+    Way::Denied,
+];
 
 impl World {
     /// Among three or more, one follower stands as often as it may.
     pub fn usurp(&mut self) -> Result<(), Failure> {
-        let way = self.dice.pick(&[Way::Paused, Way::Cut, Way::Forgotten, Way::HandedOver]);
+        let way = self.dice.pick(&WAYS);
         let patience = u64::from(self.election_ticks);
         let Some(at) = self.leader().filter(|_| self.in_service().count() >= 3) else {
             return Ok(());
@@ -35,28 +52,20 @@ impl World {
         // On the slowest clock a lease lasts longest.
         others.iter().for_each(|other| self.seats[*other].clock.rate = 1_090);
         self.seats[at].clock.rate = 910;
-        for _ in 0..BEFORE_TICKS {
-            self.read(at)?;
-            self.pass()?;
-        }
+        self.read_for(at, BEFORE_TICKS)?;
         self.history.note(format_args!("n{} loses touch: {way:?}", at + 1));
-        let loyal = &others[..usize::from(way == Way::Forgotten) * self.seats.len() / 2];
-        match way {
-            Way::Paused => {
-                let pause = patience + 1 + self.dice.below(2 * patience);
-                self.seats[at].clock.paused_until = self.now() + pause;
-            }
-            Way::Cut | Way::Forgotten => self.part(at, &others[loyal.len()..]),
-            Way::HandedOver => {
-                self.hand_over(at, *others.last().expect("there are three"))?;
-                self.part(at, &others);
-            }
-        }
+        let keeps_some = matches!(way, Way::Forgotten | Way::Rebuilt);
+        let (loyal, lost) = others.split_at(usize::from(keeps_some) * self.seats.len() / 2);
+        self.lose_touch(way, at, lost)?;
         for tick in 0..4 * patience {
             // By then the others have waited for it long enough.
             for follower in loyal.iter().filter(|_| tick == patience) {
-                self.crash(*follower)?;
-                self.restart_if_needed(*follower)?;
+                if way == Way::Rebuilt {
+                    self.rebuild(*follower)?;
+                } else {
+                    self.crash(*follower)?;
+                    self.restart_if_needed(*follower)?;
+                }
                 self.lose_follower(at, *follower);
             }
             self.usurper_goes_on(*others.last().expect("there are three"))?;
@@ -72,7 +81,64 @@ impl World {
         Ok(())
     }
 
-    fn pass(&mut self) -> Result<(), Failure> {
+    /// The leader at `at` loses touch with `others`.
+    fn lose_touch(&mut self, way: Way, at: usize, others: &[usize]) -> Result<(), Failure> {
+        let patience = u64::from(self.election_ticks);
+        match way {
+            Way::Paused => {
+                let pause = patience + 1 + self.dice.below(2 * patience);
+                self.seats[at].clock.paused_until = self.now() + pause;
+                return Ok(());
+            }
+            Way::Cut | Way::Forgotten | Way::Rebuilt => {}
+            Way::Denied => {
+                for replica in self.seats.iter_mut().filter_map(|seat| seat.host.replica_mut()) {
+                    replica.on_denied(replica.status().term);
+                }
+            }
+            Way::HandedOver | Way::HandedOverLate => {
+                self.hand_over(at, *others.last().expect("there are three"))?;
+                if way == Way::HandedOverLate {
+                    self.network.delay_hand_overs(self.now() + 2 * patience + 1);
+                    self.read_for(at, 2 * patience)?;
+                }
+            }
+        }
+        self.part(at, others);
+        Ok(())
+    }
+
+    /// A replica's actor dies, perhaps before it has published its leader, and is rebuilt from storage.
+    fn rebuild(&mut self, at: usize) -> Result<(), Failure> {
+        let Seat { host, commit_before, .. } = &mut self.seats[at];
+        let Some(mut before) = host.replica().map(|replica| replica.status()) else {
+            return Ok(());
+        };
+        *commit_before = before.commit;
+        before.leader.take_if(|_| self.dice.per_mille(500));
+        let (batches, readers) = host.crash(0);
+        self.stopped(at, batches, readers)?;
+        let host = &mut self.seats[at].host;
+        host.restart(JournalOptions::tiny());
+        if let Some(replica) = host.replica_mut()
+            && self.sabotage != Some(Sabotage::RebuiltForgets)
+        {
+            replica.resume(&before);
+        }
+        self.look(at)?;
+        Ok(self.notice_fault(at)?)
+    }
+
+    fn read_for(&mut self, at: usize, ticks: u64) -> Result<(), Failure> {
+        for _ in 0..ticks {
+            self.read(at)?;
+            self.pass()?;
+        }
+        Ok(())
+    }
+
+    /// One tick passes.
+    pub fn pass(&mut self) -> Result<(), Failure> {
         self.history.counts.ticks += 1;
         Ok(self.advance()?)
     }

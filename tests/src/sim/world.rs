@@ -55,9 +55,29 @@ pub(super) struct Seat {
     pub beats: Beats,
     /// Replicas that this node has hosted.
     pub replicas: u64,
+    /// What its replica knew to be committed before it was last rebuilt.
+    pub commit_before: LogIndex,
+    /// Ticks that a broken shell has kept from its replica.
+    ticks_untold: u64,
 }
 
 impl Seat {
+    fn new(host: Host, mark: DataMark, beats: Beats, desk: Desk, clock: Clock) -> Self {
+        Self {
+            host,
+            desk,
+            clock,
+            mark,
+            beats,
+            stalled_until: 0,
+            wrote: 0,
+            full_until: 0,
+            replicas: 1,
+            commit_before: LogIndex::ZERO,
+            ticks_untold: 0,
+        }
+    }
+
     /// Whether its replica needs ticks. A learner that does not rest may need none either.
     pub fn is_awake(&mut self) -> bool {
         self.host.replica_mut().is_some_and(|replica| replica.due() < u64::MAX)
@@ -73,6 +93,8 @@ pub(super) struct World {
     pub habits: Habits,
     pub batching: BatchConfig,
     pub keeps_logs: bool,
+    /// Whether leaders hold leases. Then no clock is more than 10 % wrong.
+    pub has_leases: bool,
     /// Ticks after which a follower stands at the earliest.
     pub election_ticks: u32,
     pub history: History,
@@ -120,17 +142,8 @@ impl World {
                 host.sabotage(sabotage);
             }
             let mark = DataMark { data: dice.number(), incarnation: 1, boot: dice.number() };
-            Seat {
-                host,
-                beats: Beats::new(node, &mark, count, (election_ticks, Moment::START)),
-                desk: Desk::new(batching),
-                clock: Clock::new(dice.pick(&rates)),
-                stalled_until: 0,
-                wrote: 0,
-                full_until: 0,
-                mark,
-                replicas: 1,
-            }
+            let beats = Beats::new(node, &mark, count, (election_ticks, Moment::START));
+            Seat::new(host, mark, beats, Desk::new(batching), Clock::new(dice.pick(&rates)))
         });
         let seats: Vec<_> = seats.collect();
         let known = seats.iter().flat_map(|one: &Seat| {
@@ -147,6 +160,7 @@ impl World {
             habits,
             batching,
             keeps_logs,
+            has_leases,
             election_ticks,
             history: History::new(trace),
             sabotage,
@@ -255,8 +269,10 @@ impl World {
             let count = 1 + self.dice.below(6) as usize;
             self.apply(at, count)?;
         }
+        self.tempt_if_leader_dropped(at)?;
         self.take(at)?;
         self.check_loyalty(at)?;
+        self.check_lease(at)?;
         self.check_rest(at)?;
         self.history.check_host(&mut self.seats[at].host)?;
         self.notice_fault(at)
@@ -280,13 +296,16 @@ impl World {
 
     fn tick(&mut self, at: usize) {
         let rests_early = self.rests_early(at);
-        let Seat { host, clock, .. } = &mut self.seats[at];
+        let Seat { host, clock, ticks_untold, .. } = &mut self.seats[at];
         let waits_for_applier =
             self.sabotage == Some(Sabotage::HeartbeatsBehindApply) && host.committed_waiting() > 0;
         let replica = host.replica_mut().expect("it runs");
-        if clock.tick() && !(waits_for_applier && replica.role() == Role::Leader) {
+        let leads = replica.role() == Role::Leader;
+        if self.sabotage == Some(Sabotage::RestCountsAsSilence) && leads && replica.rests() {
+            *ticks_untold += u64::from(clock.tick());
+        } else if clock.tick() && !(waits_for_applier && leads) {
             // Ticks that change nothing are left out, as the runtime does.
-            let tick = replica.ticks() + 1;
+            let tick = replica.ticks() + 1 + std::mem::take(ticks_untold);
             if replica.due() <= tick && !rests_early {
                 replica.on_tick_at(tick);
             } else {

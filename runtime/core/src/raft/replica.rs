@@ -227,8 +227,7 @@ impl<W, R> Replica<W, R> {
         self.heed_shorter_log(&message);
         self.tell_elapsed();
         let sign = RestSign::of(&message);
-        let is_read =
-            message.kind == RaftKind::ReadIndex && self.lease.holds(self.raft.raft.term, self.now);
+        let is_read = message.kind == RaftKind::ReadIndex && self.holds_lease();
         corrections::trust_leader(&mut self.raft.raft, is_read);
         let known = message.unanswered.then_some(message.index);
         let answers = self.raft.raft.msgs.len();

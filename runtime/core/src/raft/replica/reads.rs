@@ -11,6 +11,12 @@ use super::Replica;
 use crate::ids::LogIndex;
 
 impl<W, R> Replica<W, R> {
+    /// Whether this replica leads and would answer a linearizable read without a message, as of [`Self::set_now`].
+    pub fn holds_lease(&self) -> bool {
+        let raft = &self.raft.raft;
+        raft.state == StateRole::Leader && self.lease.holds(raft.term, self.now)
+    }
+
     /// Reads go to raft-rs only when it will not drop them: a leader first commits in its own term
     /// (RD-3), a follower needs to know its leader.
     pub(super) fn start_reads(&mut self) {
@@ -22,7 +28,7 @@ impl<W, R> Replica<W, R> {
         if !is_ready || self.reads.is_empty() {
             return;
         }
-        if self.lease.holds(raft.term, self.now) {
+        if self.holds_lease() {
             let commit = LogIndex::new(raft.raft_log.committed);
             self.output.reads.extend(self.reads.drain().into_iter().map(|reader| (reader, commit)));
             self.renew_lease();
