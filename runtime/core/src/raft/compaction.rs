@@ -10,10 +10,10 @@
 //! durably, as its leader says with every append and heartbeat. What a replica lacks is kept up to a
 //! limit: beyond it the oldest entries go, and the replica will need a copy of the state.
 //!
-//! Bytes are known for what this life has appended or restored into memory; entries that were applied
-//! before the start count as nothing, so a log may exceed its bytes by one earlier tail until those
-//! entries are gone. They are marked a sixteenth of the cap apart: what is kept may fall short of the
-//! cap by so much and one entry.
+//! Bytes are known for the entries that this incarnation has appended or restored into memory. They are marked a sixteenth
+//! of the cap apart, so a log may be cut that much, plus one entry, too far. Older entries count as nothing for the tail,
+//! whose length is bounded anyway. For the limit they count with the mean size of the known ones: otherwise each restart
+//! would allow a log the whole limit again.
 
 use std::collections::VecDeque;
 
@@ -47,6 +47,8 @@ pub struct Compaction {
     start_bytes: u64,
     /// The bytes up to the end of the log.
     end_bytes: u64,
+    /// The first entry whose bytes are known.
+    known_from: Option<LogIndex>,
 }
 
 impl Compaction {
@@ -60,6 +62,7 @@ impl Compaction {
             marks: VecDeque::new(),
             start_bytes: 0,
             end_bytes: 0,
+            known_from: None,
         }
     }
 
@@ -85,6 +88,7 @@ impl Compaction {
         while self.marks.back().is_some_and(|&(at, _)| at >= first) {
             self.marks.pop_back();
         }
+        self.known_from.get_or_insert(first);
         self.end_bytes = end_bytes;
         let marked = self.marks.back().map_or(self.start_bytes, |&(_, bytes)| bytes);
         if (end_bytes - marked) * MARKS_PER_CAP >= self.retention.keep_bytes {
@@ -104,12 +108,23 @@ impl Compaction {
         let by_bytes = self
             .first_mark_to_keep(safe, self.retention.keep_bytes)
             .filter(|mark| *mark > compacted);
-        let target = by_entries.max(by_bytes)?;
+        let target = by_entries.max(by_bytes).max(self.cut_of_older(compacted, last))?;
         while let Some(&(_, bytes)) = self.marks.front().filter(|(at, _)| *at <= target) {
             self.marks.pop_front();
             self.start_bytes = bytes;
         }
         Some(target)
+    }
+
+    /// How far the entries that were applied before the start must go for the log to keep its limit, if that frees a
+    /// sixteenth of it.
+    fn cut_of_older(&self, compacted: LogIndex, last: LogIndex) -> Option<LogIndex> {
+        let older = self.known_from.filter(|known| *known > compacted.next())?.prev();
+        let mean = self.end_bytes.checked_div(last.distance_from(older))?;
+        let limit = self.needed_bytes.max(self.retention.keep_bytes);
+        let kept = limit.saturating_sub(self.end_bytes).checked_div(mean)?;
+        let cut = LogIndex::new(older.get().saturating_sub(kept)).min(self.durable_applied);
+        (cut.distance_from(compacted).saturating_mul(mean) > limit / MARKS_PER_CAP).then_some(cut)
     }
 
     /// If the log has more bytes than may be kept: the first mark behind which it has not, or the

@@ -154,3 +154,18 @@ fn marks_up_to_a_cut_by_entries_are_gone_with_it() {
     assert_eq!(compaction.due(LogIndex::ZERO, LogIndex::new(20)), Some(LogIndex::new(18)));
     assert_eq!((compaction.marks.len(), compaction.start_bytes), (2, 180));
 }
+
+/// Goal: a restart does not renew what a log may keep for a member that is away. Method: 100 entries from before the start,
+/// and ten more of 10 bytes each.
+#[test]
+fn entries_from_before_the_start_count_towards_the_limit() {
+    let cut = |limit| {
+        let mut compaction = Compaction::new(retention(2, 160, 1), LogIndex::new(100));
+        compaction.keep_for_members(limit);
+        compaction.log_changed(LogIndex::new(101), LogIndex::new(110), 100);
+        compaction.due(LogIndex::ZERO, LogIndex::new(110)).map(LogIndex::get)
+    };
+    assert_eq!(cut(500), Some(60), "50 entries stay");
+    assert_eq!(cut(1_090), None, "one entry is not worth a compaction");
+    assert_eq!(cut(u64::MAX), None, "a group that cannot be copied keeps everything");
+}
