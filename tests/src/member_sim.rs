@@ -507,7 +507,15 @@ impl World {
     async fn correct_files(&mut self, registry: &Registry) {
         let is_there = |node: &NodeRecord| node.data != 0 && node.state != NodeState::Removed;
         let members = registry.nodes().iter().filter(|(_, node)| is_there(node));
-        let members: Vec<u64> = members.map(|(node, _)| node.get()).collect();
+        // The registry may have accepted a new disk whose node knows nothing yet. Two of these cannot guide each other.
+        let knows = |id: &NodeId| {
+            self.cluster
+                .nodes
+                .iter()
+                .any(|node| node.id == *id && node.parts.cluster.map().has_registry())
+        };
+        let members: Vec<u64> =
+            members.map(|(node, _)| *node).filter(knows).map(NodeId::get).collect();
         for node in self.running() {
             let is_alone = !self.files[&node].iter().any(|n| *n != node && members.contains(n));
             let friend = members.iter().copied().find(|other| *other != node);
@@ -525,7 +533,10 @@ impl World {
         loop {
             // One that is leaving may be the only one with the registry, while new members look for it.
             let mut is_known = false;
-            for node in &self.cluster.nodes {
+            // Members first: each removed node takes ten seconds to give up.
+            let mut nodes: Vec<_> = self.cluster.nodes.iter().collect();
+            nodes.sort_by_key(|node| !self.members.contains(&node.id.get()));
+            for node in nodes {
                 match registry_client::registry(&node.parts).await {
                     Ok(Some(registry)) => return Some(registry),
                     Ok(None) => {}
