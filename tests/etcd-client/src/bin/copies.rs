@@ -1,7 +1,7 @@
 //! A node that was away for long, or lost its disk, returns by copies from the others, while clients write.
 //!
 //! ```text
-//! copies --binary PATH/polyraft [--puts 1000000] [--mib 4096] [--times 20] [--dir DIR]
+//! copies --binary PATH/polyraft [--puts 1000000] [--mib 4096] [--times 20] [--late-per-mille 1] [--dir DIR]
 //! away:       node 3 killed → puts → node 3 starts; its peers no longer have the entries that it lacks
 //! lost:       a large keyspace → node 3 killed, its directory deleted → node 3 starts
 //! disturbed:  the same with 256 MiB, and a fault when a quarter has arrived
@@ -45,7 +45,7 @@ const PATIENCE: Duration = Duration::from_secs(600);
 const CUT: Duration = Duration::from_secs(1);
 /// Twice the interval of heartbeats, as metrics name it.
 const LATE_S: &str = "0.2";
-/// Of a thousand heartbeats.
+/// Late heartbeats in a thousand that the check allows, unless `--late-per-mille` says otherwise.
 const LATE_MAX: f64 = 1.0;
 /// For injecting faults.
 const TOKEN: &str = "copies-token-0123456789-0123456789";
@@ -62,29 +62,25 @@ async fn main() -> ExitCode {
 
 /// Whether nothing was lost, and heartbeats went on.
 async fn run() -> Result<bool, Failure> {
-    let known = ["binary", "puts", "mib", "times", "dir"];
+    let known = ["binary", "puts", "mib", "times", "late-per-mille", "dir"];
     let arguments = Arguments::parse(std::env::args().skip(1), &known)?;
     let binary = std::path::absolute(arguments.require::<PathBuf>("binary")?)?;
     let scratch = tempfile::tempdir()?;
     let dir = std::path::absolute(arguments.get_or("dir", scratch.path().to_path_buf())?)?;
+    let late_max = arguments.get_or("late-per-mille", LATE_MAX)?;
+    let rig = async |name, tables| Rig::start(&binary, dir.join(name), tables, late_max).await;
     let mut is_good = true;
     match arguments.get_or("puts", 1_000_000)? {
         0 => {}
-        puts => {
-            let rig = Rig::start(&binary, dir.join("away"), SMALL_LOGS).await?;
-            is_good &= away(rig, puts).await?;
-        }
+        puts => is_good &= away(rig("away", SMALL_LOGS).await?, puts).await?,
     }
     match arguments.get_or("mib", 4_096)? {
         0 => {}
-        mib => is_good &= lost(Rig::start(&binary, dir.join("lost"), "").await?, mib).await?,
+        mib => is_good &= lost(rig("lost", "").await?, mib).await?,
     }
     match arguments.get_or("times", 20)? {
         0 => {}
-        times => {
-            let rig = Rig::start(&binary, dir.join("disturbed"), "").await?;
-            is_good &= disturbed(rig, times).await?;
-        }
+        times => is_good &= disturbed(rig("disturbed", "").await?, times).await?,
     }
     Ok(is_good)
 }
@@ -93,6 +89,8 @@ async fn run() -> Result<bool, Failure> {
 struct Rig {
     cluster: Cluster,
     ledger: PathBuf,
+    /// Late heartbeats in a thousand that are allowed.
+    late_max: f64,
 }
 
 #[derive(Deserialize)]
@@ -147,14 +145,19 @@ impl fmt::Display for Seen {
 }
 
 impl Rig {
-    async fn start(binary: &Path, dir: PathBuf, tables: &str) -> Result<Self, Failure> {
+    async fn start(
+        binary: &Path,
+        dir: PathBuf,
+        tables: &str,
+        late_max: f64,
+    ) -> Result<Self, Failure> {
         std::fs::create_dir_all(&dir)?;
         let tables = format!("quota_per_keyspace = \"64GiB\"\n{tables}");
         let settings = Settings { groups: &[1, 2], profile: "lan", tables: &tables };
         let mut cluster = Cluster::prepare_with(binary, &dir, settings)?;
         cluster.enable_chaos(TOKEN)?;
         cluster.start_all().await?;
-        Ok(Self { cluster, ledger: dir.join("ledger") })
+        Ok(Self { cluster, ledger: dir.join("ledger"), late_max })
     }
 
     /// What node `at` counted of `name` since its start; nothing while it does not answer.
@@ -228,7 +231,7 @@ impl Rig {
         load::finish(&load, running).await?;
         let verdict = verify(&ledger::read(&self.ledger)?, self.cluster.endpoints()).await?;
         println!("{what}: {verdict}");
-        Ok(verdict.violations.is_empty() && copying.heartbeats.late_per_mille() <= LATE_MAX)
+        Ok(verdict.violations.is_empty() && copying.heartbeats.late_per_mille() <= self.late_max)
     }
 
     /// Fills the copied keyspace with so many MiB.
