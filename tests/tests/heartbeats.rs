@@ -322,7 +322,8 @@ fn wan_is_stable_for_ten_minutes() {
 }
 
 /// Goal: TK-3, TK-4. Method: real threads; each batch sleeps in apply, or each commit in the disk, and
-/// the signs of life of the leader go on.
+/// the signs of life of the leader go on. Nodes lose each other's beats: otherwise the group would rest as soon as all that
+/// is in flight is committed.
 fn beats_go_on(
     apply_takes: Duration,
     commit_takes: Duration,
@@ -333,6 +334,7 @@ fn beats_go_on(
         let beats = Beats::default();
         let options = MemoryOptions {
             machine: Arc::new(move |_, _| Box::new(Ledger { apply_takes, ..Ledger::default() })),
+            weather: NetworkWeather { loses_beats: true, ..NetworkWeather::default() },
             ..beats.watch_leaders(dev(Threads::Own, 50, 10))
         };
         let cluster = MemoryCluster::start(3, options);
