@@ -246,13 +246,19 @@ pub fn replaced<'a>(
     registry: &'a Registry,
     replacements: &'a [Replacement],
 ) -> impl Iterator<Item = Step> + 'a {
-    let is_known = |r: &&Replacement| {
+    replacements.iter().filter_map(|&Replacement { peer, known, shown }| {
+        let node = registry.nodes().get(&peer)?;
+        if node.state == NodeState::Leaving && node.data == known {
+            // Its replicas are gone, and it will never say so.
+            return Some(Step::Tell(Command::RemoveNode { node: peer, is_dead: true }));
+        }
         // It may have lost its data before it ever joined.
-        let is_it = |data| data == r.known || data == 0;
-        registry.nodes().get(&r.peer).is_some_and(|node| node.is_member() && is_it(node.data))
-    };
-    replacements.iter().filter(is_known).map(|&Replacement { peer, known, shown }| {
-        Step::Tell(Command::JoinNode { node: peer, data: shown, replaces: known })
+        let returns = node.is_member() && (node.data == known || node.data == 0);
+        returns.then_some(Step::Tell(Command::JoinNode {
+            node: peer,
+            data: shown,
+            replaces: known,
+        }))
     })
 }
 

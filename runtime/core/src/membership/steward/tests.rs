@@ -377,3 +377,18 @@ fn a_damaged_replica_makes_room_for_another_one_on_its_node() {
     let steps = leads(&registry, (1, 1_006), configuration(&old, &[(1_009, 3)]), &lags);
     assert_eq!(changes(&steps), [(AddVoter, 1_009), (Remove, 1_008)]);
 }
+
+/// Goal: a node that loses its disk while it leaves is not waited for: nobody is left to report its replicas deleted.
+#[test]
+fn a_lost_disk_is_replaced_for_a_member_and_given_up_for_a_node_that_leaves() {
+    let mut registry = registry(&[1, 2, 3]);
+    let lost = [Replacement { peer: node(3), known: 3, shown: 9 }];
+    let steps = |registry: &Registry| replaced(registry, &lost).collect::<Vec<_>>();
+    let joins = Command::JoinNode { node: node(3), data: 9, replaces: 3 };
+    assert_eq!(steps(&registry), [Step::Tell(joins)]);
+    apply(&mut registry, Command::RemoveNode { node: node(3), is_dead: false });
+    let is_dead = Command::RemoveNode { node: node(3), is_dead: true };
+    assert_eq!(steps(&registry), [Step::Tell(is_dead.clone())]);
+    apply(&mut registry, is_dead);
+    assert!(steps(&registry).is_empty());
+}
