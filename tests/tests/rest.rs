@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use polyraft::{GroupId, Role};
+use polyraft::{GroupId, ProposeError, Role};
 use polyraft_core::wire;
 use polyraft_tests::ledger::command;
 use polyraft_tests::memory_node::{
@@ -51,6 +51,29 @@ fn a_group_at_rest_sends_nothing_and_takes_writes_at_once() {
         assert_eq!(cluster.agreed_leader(GROUP), Some(leader));
         cluster.stop().await;
     });
+}
+
+/// Goal: a caller does not wait for the connection of a dead leader to end. Method: a network that loses frames silently.
+#[test]
+fn a_proposal_at_a_dead_leader_ends_as_soon_as_there_is_another() {
+    for seed in 10..20 {
+        simulate(async {
+            let (cluster, _, leader) = at_rest(seed).await;
+            let cell = cluster.node(leader % 3 + 1).cell(GROUP);
+            propose(&cell, GROUP, command(1), DEADLINE).await.expect("the group is awake");
+            let dead = cluster.node(leader).id;
+            for other in cluster.nodes.iter().map(|node| node.id).filter(|id| *id != dead) {
+                cluster.network.cut(dead, other);
+                cluster.network.cut(other, dead);
+            }
+            let died = Instant::now();
+            let lost = propose(&cell, GROUP, command(2), DEADLINE).await;
+            assert_eq!(lost.err(), Some(ProposeError::Unknown { group: GROUP }));
+            propose(&cell, GROUP, command(3), DEADLINE).await.expect("another node leads");
+            assert!(died.elapsed() < SECOND * 3 / 2, "seed {seed}: {:?}", died.elapsed());
+            cluster.stop().await;
+        });
+    }
 }
 
 /// Goal: a group whose leader is out of service gets another one, although no node is away and nobody writes.

@@ -287,7 +287,8 @@ impl Batcher {
         }
     }
 
-    /// Gives up on what has been outstanding beyond its deadline: its frame, or the answer, was lost.
+    /// Gives up on what has been outstanding beyond its deadline: its frame, or the answer, was lost. Also on what a
+    /// replaced leader has whose node is away: its connection would take seconds more to end.
     fn expire_forwards(&mut self, now: Moment) {
         if now < self.sweep_at {
             return;
@@ -297,6 +298,12 @@ impl Batcher {
         let expired = self.forwards.extract_if(.., |_, unit| unit.waiter.expires <= now);
         for (_, Outstanding { waiter: Waiter { reply, deadline, .. }, .. }) in expired {
             reply.send(Err(ProposeError::TimedOut { group, deadline }));
+        }
+        if let Some((_, &Outstanding { peer, .. })) = self.forwards.first_key_value()
+            && self.leader.leader.is_some_and(|leader| leader != peer)
+            && self.ports.directory.beats.is_away(peer)
+        {
+            self.forwards_lost(peer);
         }
     }
 
@@ -427,7 +434,7 @@ impl Handler<LeaderChanged> for Batcher {
 
     fn handle(&mut self, changed: LeaderChanged, ctx: &mut Self::Context) {
         self.leader = changed;
-        self.hold_until = Moment::START;
+        (self.hold_until, self.sweep_at) = (Moment::START, Moment::START);
         self.touched(ctx);
     }
 }

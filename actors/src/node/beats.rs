@@ -107,6 +107,11 @@ impl Beats {
             .then(|| self.near.read().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
+    /// Whether this node has supported `peer`, and does no longer.
+    pub(crate) fn is_away(&self, peer: NodeId) -> bool {
+        self.near.read().unwrap_or_else(PoisonError::into_inner).away.contains(&peer)
+    }
+
     fn table(&self) -> MutexGuard<'_, Option<Table>> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -34,8 +34,10 @@ messages!(Fire);
 /// To itself: the timer fired.
 struct Fire;
 
-/// Groups that one tick tells which nodes are near, though they do not need it. Each may begin an election.
+/// Idle groups, and as many busy ones, that one tick tells which nodes are near. Each may begin an election.
 const TOLD_MAX: usize = 128;
+/// Heartbeat intervals for which a group counts as busy after it fell asleep: more than it takes to find a node away.
+const BUSY_HEARTBEATS: u32 = 30;
 
 /// Told the time at each tick, and whether a heartbeat interval ends. Returns whether other nodes are near than before.
 pub type Pulse = dyn FnMut(Moment, bool) -> bool + Send;
@@ -51,11 +53,12 @@ pub struct Tick {
     ticks: Arc<Ticks>,
     pulse: Box<Pulse>,
     awake: BTreeMap<GroupId, Ticked>,
-    asleep: BTreeMap<GroupId, Ticked>,
+    /// Each with the moment at which it fell asleep.
+    asleep: BTreeMap<GroupId, (Ticked, Moment)>,
     /// Sleeping groups that may not know yet who is near.
     to_tell: VecDeque<GroupId>,
-    /// Awake groups that may not know yet who is near. Sleeping ones are told first.
-    to_tell_later: VecDeque<GroupId>,
+    /// Busy groups that may not know yet who is near. They do not wait behind thousands of idle ones.
+    busy_to_tell: VecDeque<GroupId>,
     links: BTreeMap<NodeId, Recipient<HeartbeatInterval>>,
     due: Moment,
     heartbeat_due: Moment,
@@ -90,7 +93,7 @@ impl Tick {
             awake: BTreeMap::new(),
             asleep: BTreeMap::new(),
             to_tell: VecDeque::new(),
-            to_tell_later: VecDeque::new(),
+            busy_to_tell: VecDeque::new(),
             links: BTreeMap::new(),
             due: now.after(interval),
             heartbeat_due: now.after(heartbeat_interval),
@@ -106,7 +109,7 @@ impl Tick {
 
     fn tick_groups(&mut self, now: Moment) {
         for group in self.ticks.take_woken() {
-            self.awake.extend(self.asleep.remove_entry(&group));
+            self.awake.extend(self.asleep.remove(&group).map(|(ticked, _)| (group, ticked)));
         }
         let tick = self.ticks.next();
         let message = TickGroup { tick, now, gap: now.since(self.last) };
@@ -123,13 +126,12 @@ impl Tick {
         for (group, ticked) in self.awake.extract_if(.., |_, (_, next)| next.falls_asleep()) {
             // Others may have come near or gone since it looked last, and it would never be told of that.
             self.to_tell.push_back(group);
-            self.asleep.insert(group, ticked);
+            self.asleep.insert(group, (ticked, now));
         }
-        for _ in 0..TOLD_MAX {
-            let group = self.to_tell.pop_front().or_else(|| self.to_tell_later.pop_front());
-            let Some(group) = group else { break };
+        let queues = [&mut self.busy_to_tell, &mut self.to_tell];
+        for group in queues.into_iter().flat_map(|queue| queue.drain(..TOLD_MAX.min(queue.len()))) {
             let awake = || self.awake.get(&group).filter(|(_, next)| next.waits(tick));
-            let to = self.asleep.get(&group).or_else(awake);
+            let to = self.asleep.get(&group).map(|(ticked, _)| ticked).or_else(awake);
             let told = to.map(|(to, _)| offer(to, ActorKind::Group, message));
             if told == Some(Offer::Closed) {
                 self.asleep.remove(&group);
@@ -141,6 +143,14 @@ impl Tick {
     fn tell_sleepers(&mut self) {
         let waiting: BTreeSet<_> = self.to_tell.iter().copied().collect();
         self.to_tell.extend(self.asleep.keys().filter(|group| !waiting.contains(group)));
+    }
+
+    /// Groups that are awake, or were a moment ago, are to be told: callers may wait for them.
+    fn tell_busy(&mut self, now: Moment) {
+        let busy_for = BUSY_HEARTBEATS * self.heartbeat_interval;
+        let recent = self.asleep.iter().filter(|(_, (_, since))| now.since(*since) < busy_for);
+        self.busy_to_tell =
+            recent.map(|(group, _)| group).chain(self.awake.keys()).copied().collect();
     }
 
     /// Heartbeats that groups made before they fell asleep still have to go.
@@ -189,7 +199,7 @@ impl Handler<Fire> for Tick {
             self.tick_groups(now);
             if has_news {
                 // They are told from the next tick on: a group may be handling this one with the earlier news.
-                self.to_tell_later = self.awake.keys().copied().collect();
+                self.tell_busy(now);
             }
             self.last = now;
             self.due = next_due(self.due, self.interval, now);
@@ -354,7 +364,34 @@ mod tests {
                 clock.pass(INTERVAL).await;
                 other.recv().await;
             }
+            assert_eq!(sleeper.1.recv().await.expect("told as a busy one, too").tick, 5);
             assert_eq!(sleeper.recv().await.tick, 6);
+        });
+    }
+
+    #[test]
+    fn a_group_that_was_busy_is_told_who_is_near_before_most_idle_ones() {
+        paused(async {
+            let clock = Arc::new(ManualClock::default());
+            let (tick, shared) = with_ticks(&clock);
+            let mut idle = Vec::new();
+            for n in 1..=4 * TOLD_MAX as u64 {
+                idle.push(Needy::register_with(&tick, n, shared.0.clone()).await);
+            }
+            idle.iter().for_each(|group| group.0.set(u64::MAX));
+            let mut busy = Needy::register_with(&tick, 1_000, shared.0.clone()).await;
+            for _ in 0..=2 * BUSY_HEARTBEATS {
+                clock.pass(INTERVAL).await;
+                busy.recv().await;
+            }
+            busy.0.set(u64::MAX);
+            clock.pass(INTERVAL).await;
+            let fell_asleep = busy.1.recv().await.expect("told as it falls asleep").tick;
+            shared.1.store(true, SeqCst);
+            for _ in 0..8 {
+                clock.pass(INTERVAL).await;
+            }
+            assert_eq!(busy.1.recv().await.expect("told").tick, fell_asleep + 2);
         });
     }
 

@@ -61,6 +61,8 @@ pub struct NearNodes {
     pub supported: BTreeMap<NodeId, Epoch>,
     /// Those that support this node: they follow its leaders.
     pub supporting: BTreeMap<NodeId, Epoch>,
+    /// Those that this node has supported, and does no longer. A node of a version without beats is never away.
+    pub away: BTreeSet<NodeId>,
     /// This node has just started, and a peer may not know yet: it may count on what the earlier life promised.
     pub is_new: bool,
     /// How many starts of peers this node has noticed, the first beat of each included.
@@ -222,7 +224,9 @@ impl NodeSupport {
         let (supporting, is_new) = (supporting.collect(), now < self.new_until);
         let is_fitter = |peer: &NodeId| self.stall >= self.patience && !self.peers[peer].is_stalled;
         let fitter = peers.into_iter().filter(is_fitter).collect();
-        NearNodes { supported, supporting, is_new, restarts: self.restarts, fitter }
+        let ended = self.peers.iter().filter(|(_, peer)| peer.given.is_none() && peer.number > 0);
+        let away = ended.map(|(id, _)| *id).collect();
+        NearNodes { supported, supporting, away, is_new, restarts: self.restarts, fitter }
     }
 }
 

@@ -173,9 +173,15 @@ impl<W, R> Replica<W, R> {
         !fitter.is_empty() && progress.has_quorum(&ids.filter(|id| self.is_near(*id)).collect())
     }
 
-    /// A follower at rest has no leader any more. The voters stand one after the other; groups begin with different ones.
+    /// Whether this replica follows a leader whose node is away.
+    pub(super) fn is_leader_away(&self) -> bool {
+        let is_away = |leader| self.rest.near.away.contains(&leader);
+        self.raft.raft.state == StateRole::Follower && self.leader().is_some_and(is_away)
+    }
+
+    /// A follower has no leader any more. The voters stand one after the other; groups begin with different ones.
     /// One that a leader may still count on waits as if it had heard it just now.
-    fn lose_leader(&mut self) {
+    pub(super) fn lose_leader(&mut self) {
         if self.is_loyal() {
             self.rest.rests = false;
             return;

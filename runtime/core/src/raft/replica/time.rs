@@ -115,7 +115,7 @@ impl<W, R> Replica<W, R> {
             _ if self.rests() => u64::MAX,
             StateRole::Leader => waits.pinged + self.config.heartbeat_ticks,
             // From then on it no longer protects its leader from candidates.
-            _ if raft.leader_id != 0 && waits.judged < lapse => lapse,
+            _ if raft.leader_id != 0 && (waits.judged < lapse || self.is_leader_away()) => lapse,
             _ if raft.promotable() => {
                 waits.quiet_since + waits.grown(self.timer.timeout(raft.term, raft.state as u8))
             }
@@ -144,6 +144,10 @@ impl<W, R> Replica<W, R> {
     }
 
     fn stand_if_silent(&mut self) {
+        let silent_for = self.waits.judged.saturating_sub(self.waits.quiet_since);
+        if silent_for >= self.config.election_ticks && self.is_leader_away() {
+            return self.lose_leader(); // Turns are quicker than random timeouts.
+        }
         let may_stand = self.may_vote();
         let (raft, waits) = (&self.raft.raft, &mut self.waits);
         let timeout = waits.grown(self.timer.timeout(raft.term, raft.state as u8));

@@ -157,6 +157,20 @@ fn a_follower_stands_once_the_node_of_its_leader_is_away() {
 }
 
 #[test]
+fn a_busy_follower_stands_in_its_turn_once_its_leader_is_silent_and_away() {
+    let mut follower = resting_follower();
+    step(&mut follower, 2, message(RaftKind::Heartbeat, 1));
+    let away = [NodeId::new(2)].into();
+    follower.set_near(&Arc::new(NearNodes { away, ..(*near(&[(3, 0)])).clone() }));
+    follower.config.group = GroupId::new(2); // This replica is the first in turn.
+    assert_eq!(stands(&mut follower, 9), [0; 0]);
+    assert_eq!(follower.status().leader, Some(NodeId::new(2)), "it is loyal for ten ticks");
+    follower.on_tick();
+    assert_eq!(follower.status().leader, None);
+    assert_eq!(stands(&mut follower, 2).len(), 1);
+}
+
+#[test]
 fn the_group_with_the_highest_id_has_its_turn_too() {
     let mut follower = resting_follower();
     follower.config.group = GroupId::new(u64::MAX);
