@@ -20,8 +20,9 @@ use std::time::Duration;
 use polyraft::certificates::{CertificateAuthority, Validity};
 use polyraft::seams::Seams;
 use polyraft::{
-    Applied, BatchingConfig, ClusterConfig, GroupHandle, GroupId, GroupSpec, Health, LimitsConfig,
-    Node, NodeConfig, NodeId, Profile, Role, StartError, StateMachine, StorageConfig, TlsPaths,
+    Applied, BatchingConfig, ClusterConfig, CompressionConfig, GroupHandle, GroupId, GroupSpec,
+    Health, LimitsConfig, Node, NodeConfig, NodeId, Profile, Role, StartError, StateMachine,
+    StorageConfig, TlsPaths,
 };
 use polyraft_actors::node::node_parts::NodeSettings;
 use tempfile::TempDir;
@@ -72,6 +73,7 @@ pub struct Shape {
     groups: u64,
     profile: Profile,
     batching: BatchingConfig,
+    compression: CompressionConfig,
     limits: LimitsConfig,
     storage: StorageConfig,
     has_proxies: bool,
@@ -92,6 +94,7 @@ impl Shape {
             groups,
             profile: Profile::Dev,
             batching: BatchingConfig::default(),
+            compression: CompressionConfig::default(),
             limits,
             storage: StorageConfig::default(),
             has_proxies: false,
@@ -104,6 +107,12 @@ impl Shape {
     #[must_use]
     pub fn batching(self, batching: BatchingConfig) -> Self {
         Self { batching, ..self }
+    }
+
+    /// Replaces the compression.
+    #[must_use]
+    pub fn compression(self, compression: CompressionConfig) -> Self {
+        Self { compression, ..self }
     }
 
     /// Replaces the limits.
@@ -265,6 +274,7 @@ impl Cluster {
             .listen(self.addresses[&node])
             .tls(self.tls(node))
             .batching(self.shape.batching)
+            .compression(self.shape.compression)
             .limits(self.shape.limits)
             .storage(self.shape.storage)
             .build()

@@ -47,6 +47,7 @@ use polyraft_core::ports::{
 };
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::batch_config::BatchConfig;
+use polyraft_core::proposals::compression::CompressionConfig;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::raft::compaction::Retention;
 use polyraft_core::raft::read_lease::read_lease;
@@ -163,6 +164,7 @@ pub fn settings(tick: Duration, heartbeat_ticks: u64, election_ticks: u64) -> No
         heartbeat_ticks,
         election_ticks,
         batch: BatchConfig::balanced(),
+        compression: CompressionConfig::default(),
         read_lease: read_lease(tick, u32::try_from(election_ticks).expect("a few ticks")),
         read_deadline: Duration::from_secs(5),
         retention: Retention { keep_entries: 1_000, keep_bytes: 64 << 20, step_entries: 250 },

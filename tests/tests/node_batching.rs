@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use polyraft::{
-    Applied, BatcherStats, BatchingConfig, BatchingPreset, FlushReason, GroupEvent, GroupHandle,
-    LimitsConfig, ProposeError, limits,
+    Applied, BatcherStats, BatchingConfig, BatchingPreset, Codec, CompressionConfig, FlushReason,
+    GroupEvent, GroupHandle, LimitsConfig, ProposeError, limits,
 };
 use polyraft_tests::cluster::{
     Cluster, DEADLINE, Shape, insist, stale_number, wait_for, wait_until,
@@ -53,6 +53,41 @@ async fn held(batching: BatchingConfig) -> (Cluster, GroupHandle, JoinHandle<Out
 
 async fn ok(outcome: JoinHandle<Outcome>) -> Applied {
     outcome.await.expect("a caller never panics").expect("it was committed and applied")
+}
+
+/// Whether a repetitive command of so many KiB leaves its leader's node in less than half of them.
+async fn travels_compressed(cluster: &Cluster, kib: usize) -> bool {
+    let leader = cluster.leader(1).await;
+    let links = || cluster.node(leader).status().peers.into_iter();
+    let sent = || links().map(|link| link.traffic.bytes_out).sum::<u64>();
+    let before = sent();
+    insist(&cluster.group(leader, 1), weight(kib << 10)).await;
+    cluster.equal_hash(1).await;
+    sent() - before < (kib as u64) << 9
+}
+
+/// BP-18: large batches are compressed, unless a node may be too old for that. A node that was away applies them too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_batches_are_compressed_once_all_nodes_read_them() {
+    for codec in [Codec::Lz4, Codec::Zstd] {
+        let compression = CompressionConfig { codec, bytes_min: 256 << 10 };
+        let mut cluster = Cluster::start(Shape::new(3, 1).compression(compression)).await;
+        let compresses = || async { travels_compressed(&cluster, 512).await.then_some(()) };
+        wait_for(DEADLINE, "a compressed batch", compresses).await;
+        assert!(!travels_compressed(&cluster, 128).await, "it is too small");
+        let away = cluster.follower(1).await;
+        cluster.stop(away).await;
+        assert!(travels_compressed(&cluster, 512).await, "its last word counts");
+        let others = cluster.running();
+        cluster.stop_all().await;
+        for node in others {
+            cluster.start_node(node).await;
+        }
+        assert!(!travels_compressed(&cluster, 512).await, "nobody knows the third node's version");
+        cluster.start_all().await;
+        cluster.equal_hash(1).await;
+        cluster.stop_all().await;
+    }
 }
 
 /// BP-1: a batch is cut at its count, whatever the linger.

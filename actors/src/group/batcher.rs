@@ -21,6 +21,7 @@ use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::batch_config::BatchConfig;
+use polyraft_core::proposals::compression::CompressionConfig;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::proposals::propose_batcher::{ProposeBatcher, RefuseReason, Refused};
 use polyraft_core::raft::output::Refusal;
@@ -76,6 +77,8 @@ pub struct BatcherPorts {
     pub traces: Option<TraceOutlet>,
     /// When batches are cut, once that has been changed.
     pub batching: watch::Receiver<Option<BatchConfig>>,
+    /// Which batches are compressed.
+    pub compression: CompressionConfig,
     pub(crate) figures: Arc<EntryFigures>,
 }
 
@@ -214,8 +217,14 @@ impl Batcher {
             let waiters = BatchWaiters::new(units.collect(), Some(credit))
                 .reached(cut.oldest)
                 .told_to(self.ports.traces.as_ref());
-            deliver_fact(&self.ports.submit, Submit { batch: cut.batch, waiters });
+            deliver_fact(&self.ports.submit, Submit { batch: self.compressed(cut.batch), waiters });
         }
+    }
+
+    fn compressed(&self, batch: Bytes) -> Bytes {
+        let CompressionConfig { codec, bytes_min } = self.ports.compression;
+        let is_wanted = batch.len() >= bytes_min && self.ports.directory.beats.all_decompress();
+        if is_wanted { batch::compress(batch, codec) } else { batch }
     }
 
     fn forward_due(&mut self, now: Moment, leader: NodeId) {

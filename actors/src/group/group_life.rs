@@ -304,6 +304,7 @@ impl Life {
             clock: parts.clock.clone(),
             traces: self.traces(),
             batching: parts.new_batching(),
+            compression: parts.settings.compression,
             figures: parts.slots.figures.clone(),
         };
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {

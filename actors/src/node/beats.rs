@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use metrics::Histogram;
@@ -39,6 +39,7 @@ pub struct Beats {
     near: RwLock<Arc<NearNodes>>,
     /// Counts what `near` has been.
     version: AtomicU64,
+    all_decompress: AtomicBool,
 }
 
 struct Table {
@@ -52,6 +53,8 @@ struct Peer {
     looked_at: GroupId,
     /// To be told with the next beat.
     denied: Vec<Lead>,
+    /// What its last beat said.
+    decompresses: bool,
     sent: Interval,
     heard: Interval,
 }
@@ -77,6 +80,7 @@ impl Peer {
         Self {
             looked_at: GroupId::new(0),
             denied: Vec::new(),
+            decompresses: false,
             sent: interval(metrics::histogram!(
                 "polyraft_heartbeat_sent_interval_seconds",
                 &label()
@@ -112,6 +116,11 @@ impl Beats {
         self.near.read().unwrap_or_else(PoisonError::into_inner).away.contains(&peer)
     }
 
+    /// Whether every other node has said, since this one started, that it reads compressed batches.
+    pub(crate) fn all_decompress(&self) -> bool {
+        self.all_decompress.load(SeqCst)
+    }
+
     fn table(&self) -> MutexGuard<'_, Option<Table>> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -125,6 +134,7 @@ impl Beats {
         let has_changed = self.publish(table.support.near(now));
         if is_beat {
             table.send(parts, now);
+            self.all_decompress.store(table.peers.values().all(|peer| peer.decompresses), SeqCst);
         }
         has_changed
     }
@@ -146,6 +156,7 @@ impl Beats {
         let Some(peer) = peers.get_mut(&from) else { return };
         support.on_beat(from, &frame.beat, now);
         peer.heard.ends(now);
+        peer.decompresses = frame.decompresses;
         let leads = |(group, term): &Lead| {
             directory.group(*group).is_some_and(|cell| {
                 cell.look(|s| s.role == Role::Leader && s.term == *term && !s.health.is_out())
@@ -180,7 +191,8 @@ impl Table {
             let known = known.entry(peer).or_insert_with(|| Peer::of(peer));
             let asked = known.questions(&parts.directory, peer);
             let beat = support.beat(peer, now, asks);
-            let frame = BeatFrame { beat, asked, denied: take(&mut known.denied) };
+            let frame =
+                BeatFrame { beat, asked, denied: take(&mut known.denied), decompresses: true };
             if parts.transport.try_send(peer, Lane::Control, frame.encode()).is_ok() {
                 known.sent.ends(now);
             }

@@ -11,6 +11,7 @@ use polyraft_core::membership::founding::Contact;
 use polyraft_core::membership::peer_data::{PeerRegister, Replacement};
 use polyraft_core::ports::{LogReader, LogStore, PeerAddress, StateStore, StorageError, Transport};
 use polyraft_core::proposals::batch_config::BatchConfig;
+use polyraft_core::proposals::compression::CompressionConfig;
 use polyraft_core::raft::compaction::Retention;
 use polyraft_core::state_machine::StateMachine;
 use polyraft_core::status::{CopyStatus, GroupEvent, Health};
@@ -80,6 +81,8 @@ pub struct NodeSettings {
     pub election_ticks: u64,
     /// When batches are cut.
     pub batch: BatchConfig,
+    /// Which batches are compressed.
+    pub compression: CompressionConfig,
     /// How long a leader answers reads without asking; see [`polyraft_core::raft::replica::ReplicaConfig`].
     pub read_lease: Duration,
     /// How long a read waits for a leader's confirmation.

@@ -27,7 +27,7 @@ cluster:
 # expect 5s), quota_per_keyspace, operators_keyspace, keyspace_by_user.
 server: {}
 
-# Further tables of the nodes' configuration file, as TOML: [batching], [limits], [storage], [threads].
+# Further tables of the nodes' configuration file, as TOML: [batching], [compression], [limits], [storage], [threads].
 extraConfig: ""
 
 certificates:

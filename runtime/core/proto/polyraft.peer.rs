@@ -186,6 +186,9 @@ pub struct Beat {
     /// the sender's disk stands still
     #[prost(bool, tag = "10")]
     pub is_stalled: bool,
+    /// the sender reads batches with lz4 and zstd
+    #[prost(bool, tag = "11")]
+    pub decompresses: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeardBeat {

@@ -19,6 +19,7 @@ use std::time::Duration;
 use polyraft_actors::group::proposal_trace::TraceSink;
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::PeerAddress;
+use polyraft_core::proposals::compression::CompressionConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
@@ -45,6 +46,7 @@ pub struct NodeConfig {
     tls: TlsPaths,
     tls_reload_interval: Duration,
     batching: BatchingConfig,
+    compression: CompressionConfig,
     limits: LimitsConfig,
     storage: StorageConfig,
     threads: ThreadsConfig,
@@ -171,6 +173,11 @@ impl NodeConfig {
         &self.batching
     }
 
+    /// Which batches are compressed.
+    pub fn compression(&self) -> &CompressionConfig {
+        &self.compression
+    }
+
     /// Limits on work and retention.
     pub fn limits(&self) -> &LimitsConfig {
         &self.limits
@@ -227,6 +234,7 @@ pub struct NodeConfigBuilder {
     pub(crate) tls_crl: Option<PathBuf>,
     pub(crate) tls_reload_interval: Option<Duration>,
     pub(crate) batching: BatchingConfig,
+    pub(crate) compression: CompressionConfig,
     pub(crate) limits: LimitsConfig,
     pub(crate) storage: StorageConfig,
     pub(crate) threads: ThreadsConfig,
@@ -290,6 +298,13 @@ impl NodeConfigBuilder {
     #[must_use]
     pub fn tls_reload_interval(mut self, interval: Duration) -> Self {
         self.tls_reload_interval = Some(interval);
+        self
+    }
+
+    /// Replaces the compression; by default there is none.
+    #[must_use]
+    pub fn compression(mut self, compression: CompressionConfig) -> Self {
+        self.compression = compression;
         self
     }
 
@@ -407,6 +422,7 @@ impl NodeConfigBuilder {
             },
             tls_reload_interval: self.tls_reload_interval.unwrap_or(RELOAD_INTERVAL),
             batching: self.batching,
+            compression: self.compression,
             limits: self.limits,
             storage: self.storage,
             threads: self.threads,

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::PeerAddress;
+use polyraft_core::proposals::compression::CompressionConfig;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
@@ -101,6 +102,7 @@ fn read_node(root: &Table, findings: &mut Findings) -> NodeConfigBuilder {
         tls_crl: tls.get("crl", findings),
         tls_reload_interval: tls.get("reload_interval", findings),
         batching: read_batching(table.table(BATCHING, findings), None, findings),
+        compression: read_compression(table.table("compression", findings), findings),
         limits: read_limits(limits, findings),
         storage: read_storage(storage, findings),
         threads: read_threads(table.table("threads", findings), findings),
@@ -185,6 +187,15 @@ fn read_batching(
     table.set_bytes("queue_bytes_max", &mut batching.queue_bytes_max, findings);
     table.refuse_the_rest(findings);
     batching
+}
+
+/// Reads `[compression]`.
+fn read_compression(mut table: ConfigTable<'_>, findings: &mut Findings) -> CompressionConfig {
+    let mut compression = CompressionConfig::default();
+    table.set("codec", &mut compression.codec, findings);
+    table.set_bytes("bytes_min", &mut compression.bytes_min, findings);
+    table.refuse_the_rest(findings);
+    compression
 }
 
 /// Reads `[limits]`.

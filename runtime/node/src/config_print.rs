@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
+use polyraft_core::proposals::compression::CompressionConfig;
 use serde::Serialize;
 use toml::{Table, Value};
 
@@ -29,6 +30,7 @@ pub(crate) fn print<T: Serialize>(
         ("tls", tls(config)),
         ("cluster", cluster(config.cluster())),
         ("batching", batching(config.batching())),
+        ("compression", compression(config.compression())),
         ("limits", limits(config.limits())),
         ("storage", storage(config.storage())),
         (
@@ -77,6 +79,10 @@ fn batching(batching: &BatchingConfig) -> Option<Value> {
         ("queue_commands_max", number(batching.queue_commands_max)),
         ("queue_bytes_max", bytes(batching.queue_bytes_max)),
     ])
+}
+
+fn compression(compression: &CompressionConfig) -> Option<Value> {
+    table([("codec", text(compression.codec)), ("bytes_min", bytes(compression.bytes_min))])
 }
 
 fn limits(limits: &LimitsConfig) -> Option<Value> {
@@ -234,6 +240,9 @@ mod tests {
         [batching]
         preset = "high-throughput"
         queue_bytes_max = "100MB"
+        [compression]
+        codec = "LZ4"
+        bytes_min = "1Ki"
         [server.client_urls]
         1 = "http://a:1"
         "a b" = "http://b:1"
@@ -254,6 +263,8 @@ mod tests {
             "node_id = 2 # set by POLYRAFT_NODE_ID\n",
             "] # set by POLYRAFT_CLUSTER__GROUPS\n",
             "queue_bytes_max = 100000000\n",
+            "codec = \"lz4\"\n",
+            "bytes_min = \"1KiB\"\n",
             "journal_bytes_max = \"1GiB\"\n",
             "[server.client_urls]\n1 = \"http://a:1\"\n\"a b\" = \"http://b:1\"\n",
         ] {

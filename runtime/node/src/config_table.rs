@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::proposals::compression::Codec;
 use toml::{Table, Value};
 
 use crate::config_batching::BatchingPreset;
@@ -179,6 +180,10 @@ from_value!(SocketAddr, config_text::LISTEN, |v| parse_listen_address(&text(v)?)
 from_value!(Profile, "dev, lan, low_latency or wan", |v| text(v)?.parse().ok());
 from_value!(BatchingPreset, "default, low_latency, balanced or high_throughput", |v| {
     text(v)?.parse().ok()
+});
+from_value!(Codec, "none, lz4 or zstd", |v| {
+    let name = text(v)?;
+    Codec::ALL.iter().copied().find(|codec| config_text::is_same_name(codec.as_str(), &name))
 });
 from_value!(ByteSize, config_text::BYTES, |v| parse_bytes(&text(v)?).map(ByteSize));
 from_value!(Vec<NodeId>, "a list of node ids", |v: &Value| {

@@ -111,6 +111,7 @@ pub use polyraft_core::membership::registry::{
 pub use polyraft_core::ports::{
     CertificateFacts, LinkCertificates, LinkStatus, LinkTraffic, PeerAddress, StorageError,
 };
+pub use polyraft_core::proposals::compression::{Codec, CompressionConfig};
 pub use polyraft_core::proposals::priority::Priority;
 pub use polyraft_core::proposals::propose_batcher::{BatcherStats, FlushReason};
 pub use polyraft_core::state_machine::{

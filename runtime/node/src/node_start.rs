@@ -366,6 +366,7 @@ fn settings(config: &NodeConfig) -> NodeSettings {
         heartbeat_ticks: timing.heartbeat_ticks.into(),
         election_ticks: timing.election_ticks.into(),
         batch: config.batching().to_batcher(),
+        compression: *config.compression(),
         read_lease: match config.cluster().read_leases() {
             true => read_lease(timing.tick, timing.election_ticks) * failpoint::lease_factor(),
             false => Duration::ZERO,

@@ -1,9 +1,10 @@
 //! The batch: the data of a normal entry.
 //!
-//! Properties: a batch has one encoding; damage that the checksum sees is refused.
+//! Properties: a batch has one uncompressed encoding, and survives each codec; damage that the checksum sees is refused.
 
 use bytes::Bytes;
 use polyraft_core::proposals::batch::{self, Unit};
+use polyraft_core::proposals::compression::Codec;
 
 use super::script::set_u32;
 
@@ -23,7 +24,11 @@ pub fn run(data: &[u8]) {
 
 fn decode(data: &[u8]) {
     let Ok(batch) = batch::decode(Bytes::copy_from_slice(data)) else { return };
-    assert_eq!(batch::encode(batch.time_ms, batch.units.iter()), data);
+    let plain = batch::encode(batch.time_ms, batch.units.iter());
+    assert!(data[1] != batch::CODEC_NONE || plain == data);
+    for codec in Codec::ALL {
+        assert_eq!(batch::decode(batch::compress(plain.clone(), *codec)).as_ref(), Ok(&batch));
+    }
 }
 
 /// A batch of these units: whether each is atomic, and the lengths of its commands.
@@ -44,5 +49,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         &[(true, &[0; 70])],
         &[(false, &[130]), (true, &[0, 0])],
     ];
-    batches.iter().map(|units| encode(units).to_vec()).collect()
+    let compressed =
+        [Codec::Lz4, Codec::Zstd].map(|codec| batch::compress(encode(batches[2]), codec));
+    batches.into_iter().map(encode).chain(compressed).map(Vec::from).collect()
 }

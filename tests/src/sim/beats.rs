@@ -63,7 +63,7 @@ impl Beats {
         let follows = status.filter(|s| s.role == Role::Follower && s.leader == Some(to));
         let asked = follows.map(|status| (GROUP, status.term)).into_iter().collect();
         let denied = take(self.denied.entry(to).or_default());
-        BeatFrame { beat: self.support.beat(to, now, true), asked, denied }
+        BeatFrame { beat: self.support.beat(to, now, true), asked, denied, decompresses: true }
     }
 
     /// Who is near now.

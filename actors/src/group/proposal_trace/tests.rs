@@ -187,6 +187,7 @@ impl Rig {
             clock,
             traces,
             batching,
+            compression: Default::default(),
             figures,
         };
         let guard = guard(ActorKind::Batcher);

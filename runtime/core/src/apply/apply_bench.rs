@@ -25,7 +25,7 @@ use crate::failpoint::{self, Step};
 use crate::ids::{GroupId, LogIndex};
 use crate::limits::STATE_KEY_RESERVED;
 use crate::ports::{GroupState, StorageError};
-use crate::proposals::batch::{self, BatchDecodeError, Unit};
+use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
 use crate::state_machine::{ApplyContext, ApplyError, Response, State, StateError, StateMachine};
 use bytes::Bytes;
 
@@ -195,8 +195,9 @@ impl ApplyBench {
     }
 
     fn apply_batch(&mut self, entry: &LogEntry) -> Result<Vec<Response>, ApplyFault> {
-        let batch = batch::decode(entry.data.clone())?;
-        let mut responses = Vec::with_capacity(batch.commands());
+        let batch = CheckedBatch::new(entry.data.clone())?;
+        let commands = batch.parse()?;
+        let mut responses = Vec::with_capacity(commands.all.len());
         self.advance_time(batch.time_ms)?;
         if self.own_durable.is_some_and(|durable| entry.index <= durable) {
             // Answered in an earlier life.
@@ -209,9 +210,9 @@ impl ApplyBench {
             sub_index: 0,
             time_ms: self.time_ms,
         };
-        for unit in &batch.units {
+        for (is_atomic, unit) in commands.units() {
             context.sub_index = responses.len() as u32;
-            if unit.atomic {
+            if is_atomic {
                 self.apply_together(&context, unit, &mut responses)?;
             } else {
                 self.apply_each(&context, unit, &mut responses)?;
@@ -245,11 +246,11 @@ impl ApplyBench {
     fn apply_each(
         &mut self,
         first: &ApplyContext,
-        unit: &Unit,
+        unit: &[&[u8]],
         responses: &mut Vec<Response>,
     ) -> Result<(), ApplyFault> {
         let mut context = *first;
-        for command in &unit.commands {
+        for command in unit {
             self.begin();
             let response = self
                 .machine
@@ -269,12 +270,12 @@ impl ApplyBench {
     fn apply_together(
         &mut self,
         first: &ApplyContext,
-        unit: &Unit,
+        unit: &[&[u8]],
         responses: &mut Vec<Response>,
     ) -> Result<(), ApplyFault> {
         let (mut context, start) = (*first, responses.len());
         self.begin();
-        for command in &unit.commands {
+        for command in unit {
             let response = self
                 .machine
                 .apply(&mut self.state, &context, command)
@@ -290,7 +291,7 @@ impl ApplyBench {
 
     fn reject_together(
         &mut self,
-        unit: &Unit,
+        unit: &[&[u8]],
         start: usize,
         reason: Response,
         responses: &mut Vec<Response>,
@@ -298,7 +299,7 @@ impl ApplyBench {
         self.rollback();
         let accepted = responses.len() - start;
         responses.truncate(start);
-        responses.resize(start + unit.commands.len(), Response::Rejected(Bytes::new()));
+        responses.resize(start + unit.len(), Response::Rejected(Bytes::new()));
         responses[start + accepted] = reason;
         if accepted > 0 && self.own_durable.is_none() {
             // The machine's derived data saw commands that never happened.

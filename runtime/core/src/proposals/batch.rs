@@ -3,7 +3,7 @@
 //! ```text
 //! offset  bytes  field
 //! 0       1      version, 1
-//! 1       1      codec of everything from offset 14 on: 0 = stored as is
+//! 1       1      codec of everything from offset 14 on: 0 = stored as is, 1 = LZ4 block, 2 = Zstandard frame
 //! 2       4      CRC32C (little endian) of bytes 0..2 followed by bytes 6..end
 //! 6       8      proposer's time, milliseconds since the Unix epoch (little endian)
 //! 14      1–3    units in the batch, at least 1 (varint)
@@ -14,25 +14,31 @@
 //!         …      its bytes
 //! ```
 //!
+//! A compressed batch has at offset 14 the length of all that (4 bytes, little endian), and then its compressed form.
+//!
 //! A varint is LEB128: seven bits per byte, low bits first, the top bit set on all but the last
 //! byte, and never longer than needed. Nothing may follow the last command.
 //!
-//! Promise: one batch has exactly one encoding, and every byte of it is under the checksum, so a
+//! Promise: a batch has exactly one uncompressed encoding, and every byte is under the checksum, so a
 //! payload can look like anything, another batch included, without being mistaken for framing
 //! (BP-2). Decoding slices the input and copies nothing; it allocates in proportion to the input
-//! and never trusts a count before checking it. It does not panic on any input.
+//! and never trusts a count before checking it. A compressed batch takes one buffer more, of at most
+//! [`ENTRY_BYTES_MAX`]. Decoding does not panic on any input.
 //!
 //! Not here: when a batch is cut ([`crate::proposals::propose_batcher`]). An entry without data is a leader's
 //! no-op and is no batch.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::limits::{BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
+use crate::proposals::compression::Codec;
 
 /// The version that this build writes and the only one that it reads.
 pub const BATCH_VERSION: u8 = 1;
 /// The codec byte of a batch that is stored as is.
-pub const CODEC_NONE: u8 = 0;
+pub const CODEC_NONE: u8 = Codec::None as u8;
 /// Most bytes that a batch has beside its units.
 pub const BATCH_OVERHEAD_BYTES_MAX: usize = UNITS_OFFSET + VARINT_BYTES_MAX;
 
@@ -111,6 +117,18 @@ pub enum BatchDecodeError {
         /// The codec byte found.
         codec: u8,
     },
+    /// It would be larger than an entry once it is decompressed.
+    #[error("batch of {bytes} bytes once decompressed; at most {ENTRY_BYTES_MAX} are allowed")]
+    TooLarge {
+        /// The size that it declares.
+        bytes: usize,
+    },
+    /// Its bytes are malformed for their codec, or give another length than it declares.
+    #[error("batch cannot be decompressed with {codec}")]
+    Compression {
+        /// The codec that it names.
+        codec: Codec,
+    },
     /// The bytes are not those that were written.
     #[error("batch checksum {stored:#010x} does not match its bytes, {computed:#010x}")]
     Checksum {
@@ -170,34 +188,106 @@ where
         }
     }
     debug_assert_eq!(out.len(), len, "the size is computed as it is written");
+    seal(out)
+}
+
+/// The compressed form of what [`encode`] gave; the batch itself if that is no larger.
+pub fn compress(batch: Bytes, codec: Codec) -> Bytes {
+    let (header, units) = batch.split_at(UNITS_OFFSET);
+    let len = u32::try_from(units.len()).expect("a batch fits an entry").to_le_bytes();
+    let is_smaller = |compressed: &Vec<u8>| len.len() + compressed.len() < units.len();
+    let Some(compressed) = codec.compress(units).filter(is_smaller) else { return batch };
+    let parts = [&[BATCH_VERSION, codec as u8], &header[CRC_OFFSET..], &len, &compressed];
+    seal(Bytes::from(parts.concat()).into())
+}
+
+/// Sets the checksum.
+fn seal(mut out: BytesMut) -> Bytes {
     let crc = checksum(&out);
     out[CRC_OFFSET..TIME_OFFSET].copy_from_slice(&crc.to_le_bytes());
     out.freeze()
 }
 
-/// Decodes a batch; its commands are slices of `data`.
+/// Decodes a batch; its commands are slices of `data`, or of its decompressed form.
 ///
 /// # Errors
 /// The bytes are not exactly one batch of this version, undamaged.
 pub fn decode(data: Bytes) -> Result<Batch, BatchDecodeError> {
-    let time_ms = check_header(&data)?;
-    let mut reader = Reader { data, at: UNITS_OFFSET };
-    let count = reader.varint()?;
-    reader.require_nonzero(count)?;
-    reader.require_room(count, UNIT_BYTES_MIN)?;
-    let mut commands_left = BATCH_COMMANDS_MAX;
-    let mut units = Vec::with_capacity(count);
-    for _ in 0..count {
-        units.push(reader.unit(&mut commands_left)?);
+    let checked = CheckedBatch::new(data)?;
+    let unit = |(atomic, commands): (bool, &[&[u8]])| Unit {
+        atomic,
+        commands: commands.iter().map(|command| checked.plain.slice_ref(command)).collect(),
+    };
+    let units = checked.parse()?.units().map(unit).collect();
+    Ok(Batch { time_ms: checked.time_ms, units })
+}
+
+/// The bytes of a batch, undamaged and decompressed.
+pub(crate) struct CheckedBatch {
+    /// The proposer's clock, milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    plain: Bytes,
+}
+
+/// The commands of a batch, borrowed: every replica reads every command, so that none is worth an allocation.
+pub(crate) struct Commands<'a> {
+    /// Of all units, in order.
+    pub all: Vec<&'a [u8]>,
+    units: Vec<(bool, Range<usize>)>,
+}
+
+impl CheckedBatch {
+    /// Checks the header, and decompresses.
+    pub fn new(data: Bytes) -> Result<Self, BatchDecodeError> {
+        let (codec, time_ms) = check_header(&data)?;
+        let plain = if codec == Codec::None { data } else { decompress(&data, codec)? };
+        Ok(Self { time_ms, plain })
     }
-    match reader.remaining() {
-        0 => Ok(Batch { time_ms, units }),
-        bytes => Err(BatchDecodeError::Trailing { bytes }),
+
+    /// Finds the commands.
+    pub fn parse(&self) -> Result<Commands<'_>, BatchDecodeError> {
+        let mut reader = Reader { data: &self.plain, at: UNITS_OFFSET };
+        let count = reader.varint()?;
+        reader.require_nonzero(count)?;
+        reader.require_room(count, UNIT_BYTES_MIN)?;
+        let room = count.min(BATCH_COMMANDS_MAX);
+        let mut commands =
+            Commands { all: Vec::with_capacity(room), units: Vec::with_capacity(room) };
+        for _ in 0..count {
+            reader.unit(&mut commands)?;
+        }
+        match reader.remaining() {
+            0 => Ok(commands),
+            bytes => Err(BatchDecodeError::Trailing { bytes }),
+        }
     }
 }
 
-/// Checks version, codec and checksum; returns the proposer's time.
-fn check_header(data: &[u8]) -> Result<u64, BatchDecodeError> {
+impl<'a> Commands<'a> {
+    /// Whether each unit is atomic, and its commands.
+    pub fn units(&self) -> impl Iterator<Item = (bool, &[&'a [u8]])> {
+        self.units.iter().map(|(atomic, range)| (*atomic, &self.all[range.clone()]))
+    }
+}
+
+/// The units of a compressed batch, at the offset that they have in any other.
+fn decompress(data: &[u8], codec: Codec) -> Result<Bytes, BatchDecodeError> {
+    let truncated = BatchDecodeError::Truncated { bytes: data.len() };
+    let (len, compressed) = data[UNITS_OFFSET..].split_first_chunk().ok_or(truncated)?;
+    let len = u32::from_le_bytes(*len) as usize;
+    let bytes = len.saturating_add(UNITS_OFFSET);
+    if bytes > ENTRY_BYTES_MAX {
+        return Err(BatchDecodeError::TooLarge { bytes });
+    }
+    let mut plain = vec![0; bytes];
+    if codec.decompress(compressed, &mut plain[UNITS_OFFSET..]) != Some(len) {
+        return Err(BatchDecodeError::Compression { codec });
+    }
+    Ok(plain.into())
+}
+
+/// Checks version, codec and checksum; returns the codec and the proposer's time.
+fn check_header(data: &[u8]) -> Result<(Codec, u64), BatchDecodeError> {
     let truncated = BatchDecodeError::Truncated { bytes: data.len() };
     let Some((header, _)) = data.split_first_chunk::<UNITS_OFFSET>() else {
         return Err(truncated);
@@ -206,15 +296,14 @@ fn check_header(data: &[u8]) -> Result<u64, BatchDecodeError> {
     if version != BATCH_VERSION {
         return Err(BatchDecodeError::UnknownVersion { version });
     }
-    if codec != CODEC_NONE {
-        return Err(BatchDecodeError::UnknownCodec { codec });
-    }
+    let known = Codec::ALL.iter().find(|known| **known as u8 == codec);
+    let codec = *known.ok_or(BatchDecodeError::UnknownCodec { codec })?;
     let stored = u32::from_le_bytes([c0, c1, c2, c3]);
     let computed = checksum(data);
     if stored != computed {
         return Err(BatchDecodeError::Checksum { stored, computed });
     }
-    Ok(u64::from_le_bytes(time))
+    Ok((codec, u64::from_le_bytes(time)))
 }
 
 /// CRC32C of a batch without the field that holds it.
@@ -239,12 +328,12 @@ fn put_varint(out: &mut BytesMut, value: usize) {
 }
 
 /// A cursor over the units of a batch.
-struct Reader {
-    data: Bytes,
+struct Reader<'a> {
+    data: &'a [u8],
     at: usize,
 }
 
-impl Reader {
+impl<'a> Reader<'a> {
     fn remaining(&self) -> usize {
         self.data.len() - self.at
     }
@@ -279,23 +368,28 @@ impl Reader {
         Err(BatchDecodeError::Varint { offset: self.at })
     }
 
-    fn unit(&mut self, commands_left: &mut usize) -> Result<Unit, BatchDecodeError> {
+    fn unit(&mut self, into: &mut Commands<'a>) -> Result<(), BatchDecodeError> {
         let header = self.varint()?;
         let (count, atomic) = (header / 2, header % 2 == 1);
         self.require_nonzero(count)?;
         self.require_room(count, 1)?;
-        *commands_left =
-            commands_left.checked_sub(count).ok_or(BatchDecodeError::TooManyCommands)?;
-        let commands = (0..count).map(|_| self.command()).collect::<Result<Vec<_>, _>>()?;
-        Ok(Unit { atomic, commands })
+        let range = into.all.len()..into.all.len() + count;
+        if range.end > BATCH_COMMANDS_MAX {
+            return Err(BatchDecodeError::TooManyCommands);
+        }
+        for _ in 0..count {
+            into.all.push(self.command()?);
+        }
+        into.units.push((atomic, range));
+        Ok(())
     }
 
-    fn command(&mut self) -> Result<Bytes, BatchDecodeError> {
+    fn command(&mut self) -> Result<&'a [u8], BatchDecodeError> {
         let len = self.varint()?;
         self.require_room(len, 1)?;
         let start = self.at;
         self.at += len;
-        Ok(self.data.slice(start..self.at))
+        Ok(&self.data[start..self.at])
     }
 }
 

@@ -33,6 +33,8 @@ pub struct BeatFrame {
     pub asked: Vec<Lead>,
     /// What the sender does not lead, although the receiver believed so.
     pub denied: Vec<Lead>,
+    /// Whether the sender reads compressed batches. Earlier versions do not.
+    pub decompresses: bool,
 }
 
 /// Whether a frame holds a beat.
@@ -63,6 +65,7 @@ impl BeatFrame {
             denied,
             patience,
             is_stalled,
+            decompresses: self.decompresses,
         };
         proto::BeatFrame { beat: Some(beat) }.encode_to_vec().into()
     }
@@ -83,7 +86,7 @@ impl BeatFrame {
         let (patience, is_stalled) = (Duration::from_nanos(raw.patience), raw.is_stalled);
         let beat = Beat { data, life, sent, heard, support, asks, patience, is_stalled };
         let (asked, denied) = (leads_from_proto(raw.asked)?, leads_from_proto(raw.denied)?);
-        Ok(Self { beat, asked, denied })
+        Ok(Self { beat, asked, denied, decompresses: raw.decompresses })
     }
 }
 
@@ -118,13 +121,18 @@ mod tests {
         let (sent, heard) = (at(90), Some((2, at(80))));
         let (asks, patience, is_stalled) = (true, Duration::from_secs(1), true);
         let beat = Beat { data: 9, life: 3, sent, heard, support, asks, patience, is_stalled };
-        BeatFrame { beat, asked: vec![lead(1, 5), lead(2, 6)], denied: vec![lead(7, 1)] }
+        BeatFrame {
+            beat,
+            asked: vec![lead(1, 5), lead(2, 6)],
+            denied: vec![lead(7, 1)],
+            decompresses: true,
+        }
     }
 
     #[test]
     fn a_beat_arrives_as_it_left() {
         let silent = Beat { heard: None, support: None, asks: false, ..frame().beat };
-        let silent = BeatFrame { beat: silent, asked: vec![], denied: vec![] };
+        let silent = BeatFrame { beat: silent, asked: vec![], denied: vec![], decompresses: false };
         for frame in [frame(), silent] {
             let bytes = frame.encode();
             assert!(is_beat_frame(&bytes));

@@ -178,6 +178,51 @@ fn a_damaged_batch_tells_both_checksums() {
     assert_ne!(stored, computed);
 }
 
+fn repetitive(bytes: usize) -> Bytes {
+    encode(7, [Unit::single(vec![b'x'; bytes].into())].iter())
+}
+
+#[test]
+fn a_compressed_batch_decodes_to_the_same_commands() {
+    for codec in [Codec::Lz4, Codec::Zstd] {
+        for plain in [repetitive(1_000), repetitive(crate::limits::COMMAND_BYTES_MAX)] {
+            let compressed = compress(plain.clone(), codec);
+            assert!(compressed.len() < plain.len() / 10, "{codec}: {}", compressed.len());
+            assert!(decode(compressed).expect("valid") == decode(plain).expect("valid"));
+        }
+        assert_eq!(compress(repetitive(5), codec), repetitive(5), "it would grow");
+    }
+}
+
+/// Goal: both formats stay readable, whichever library writes them. Method: bytes made by hand, from the specifications.
+#[test]
+fn the_codecs_keep_their_numbers_and_formats() {
+    let lz4: &[u8] = &[0x40, 1, 2, 1, b'a'];
+    let zstd: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd, 0x20, 4, 0x21, 0, 0, 1, 2, 1, b'a'];
+    for (codec, compressed) in [(1, lz4), (2, zstd)] {
+        let raw = [&[1, codec], &[0; 12][..], &[4, 0, 0, 0], compressed].concat();
+        let units = decode(seal(raw[..].into())).map(|batch| batch.units);
+        assert_eq!(units, Ok(vec![Unit::single("a".into())]));
+    }
+}
+
+#[test]
+fn a_compressed_batch_has_the_size_that_it_declares_and_fits_an_entry() {
+    for codec in [Codec::Lz4, Codec::Zstd] {
+        let declaring = |bytes: usize| {
+            let mut raw = BytesMut::from(compress(repetitive(1_000), codec));
+            let len = u32::try_from(bytes - UNITS_OFFSET).expect("small");
+            raw[UNITS_OFFSET..][..4].copy_from_slice(&len.to_le_bytes());
+            decode(seal(raw)).err()
+        };
+        let (bytes, wrong) =
+            (repetitive(1_000).len(), Some(BatchDecodeError::Compression { codec }));
+        assert_eq!([bytes - 1, bytes, bytes + 1].map(declaring), [wrong, None, wrong]);
+        let bytes = ENTRY_BYTES_MAX + 1;
+        assert_eq!(declaring(bytes), Some(BatchDecodeError::TooLarge { bytes }));
+    }
+}
+
 #[test]
 fn an_unknown_codec_is_named() {
     let mut raw = encoded(&sample()).to_vec();
@@ -314,7 +359,7 @@ fn numbers_of_every_length_are_read() {
     let read = |value| {
         let mut out = BytesMut::new();
         put_varint(&mut out, value);
-        Reader { data: out.freeze(), at: 0 }.varint()
+        Reader { data: &out, at: 0 }.varint()
     };
     for value in [0, 127, 128, 16_383, 16_384, u32::MAX as usize] {
         assert_eq!(read(value), Ok(value));
