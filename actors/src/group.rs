@@ -24,7 +24,6 @@ pub mod proposal_trace;
 pub mod remote_reply;
 mod stage_clock;
 
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +41,7 @@ use polyraft_core::raft::output::{self, Committed, Refused, StepError};
 use polyraft_core::raft::replica::Replica;
 use polyraft_core::status::{GroupEvent, Role};
 use polyraft_core::time::Moment;
-use polyraft_core::wire::message::Envelope;
+use polyraft_core::wire::message::{Envelope, runs};
 
 use crate::group::election_watch::ElectionWatch;
 use crate::group::entry_figures::EntryFigures;
@@ -60,6 +59,7 @@ use crate::node::log_writer_progress::LogWriterProgress;
 use crate::node::messages::{Append, AppendPersisted, GroupFailed, TakeCopy, TickGroup};
 use crate::node::next_tick::NextTick;
 use crate::node::store_kind::{StoreKind, note_damage};
+use crate::runtime::address::OwnRecipient;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
@@ -93,7 +93,7 @@ const COMMIT_LINGER: Duration = Duration::from_millis(2);
 /// Who a group's outputs go to, in one life.
 pub struct GroupPorts {
     /// The journal.
-    pub log: Recipient<Append>,
+    pub log: Arc<Recipient<Append>>,
     /// Durable entries older than the tail.
     pub reader: Arc<dyn LogReader>,
     /// Runs reads of the journal.
@@ -149,6 +149,7 @@ pub struct Group {
     near_seen: u64,
     dirty: bool,
     announcing: bool,
+    persisted: OwnRecipient<AppendPersisted>,
     turn: Turn,
     elections: ElectionWatch,
     stages: StageClock,
@@ -178,6 +179,7 @@ impl Group {
             near_seen: 0,
             dirty: false,
             announcing: false,
+            persisted: OwnRecipient::new(),
             turn: Turn::of(ActorKind::Group),
             elections,
             stages: StageClock::default(),
@@ -275,13 +277,13 @@ impl Group {
             append: append.append,
             incarnation: self.incarnation,
             number: append.number,
-            done: ctx.address().recipient(),
+            done: self.persisted.get(ctx),
         };
         let log = self.ports.log.clone();
         at_turn_end(move || {
             // Once this actor is gone, its successor may have read the log.
             if message.done.connected() {
-                deliver_fact(&log, message);
+                deliver_fact(&*log, message);
             }
         });
     }
@@ -298,12 +300,9 @@ impl Group {
     }
 
     /// A link that cannot take the messages has dropped them: Raft must know (TR-4).
-    fn send(&mut self, envelopes: Vec<Envelope>) {
-        let mut by_node: BTreeMap<NodeId, Vec<Envelope>> = BTreeMap::new();
-        for envelope in envelopes {
-            by_node.entry(envelope.to_node).or_default().push(envelope);
-        }
-        for (node, envelopes) in by_node {
+    fn send(&mut self, mut envelopes: Vec<Envelope>) {
+        envelopes.sort_by_key(|envelope| envelope.to_node);
+        for (node, envelopes) in runs(envelopes, |envelope| envelope.to_node) {
             failpoint::pass(Step::MessageSend);
             if !self.ports.directory.send(node, envelopes) {
                 self.replica.on_unreachable(node);
@@ -530,7 +529,7 @@ impl Handler<LogWriterReplaced> for Group {
     type Result = ();
 
     fn handle(&mut self, replaced: LogWriterReplaced, ctx: &mut Self::Context) {
-        self.ports.log = replaced.log;
+        self.ports.log = Arc::new(replaced.log);
         self.ports.reader = replaced.reader;
         self.replica().on_log_writer_replaced();
         self.touched(ctx);

@@ -39,6 +39,7 @@ use crate::group::messages::{
 };
 use crate::group::proposal::CommittedEntry;
 use crate::node::messages::{Flush, Flushed};
+use crate::runtime::address::OwnRecipient;
 use crate::runtime::clock::Clock;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::{deliver_fact, messages};
@@ -147,6 +148,7 @@ pub struct Applier {
     has_own_storage: bool,
     flush: FlushProgress,
     reported: Option<Applied>,
+    slice_done: OwnRecipient<SliceDone>,
     _guard: DownGuard,
 }
 
@@ -180,6 +182,7 @@ impl Applier {
             has_own_storage: false,
             flush: FlushProgress::default(),
             reported: None,
+            slice_done: OwnRecipient::new(),
             _guard: guard,
         }
     }
@@ -210,12 +213,12 @@ impl Applier {
     fn send_to_worker(&self, mut slice: Box<ApplySlice>, ctx: &mut Context<Self>) {
         let (clock, duration_max) = (self.ports.clock.clone(), self.config.slice_duration_max);
         let figures = self.ports.figures.clone();
-        let done = ctx.address().recipient::<SliceDone>();
+        let done = self.slice_done.get(ctx);
         let job: Job = Box::new(move || {
             // A panic drops the slice with its state, and is raised again in the actor.
             let result =
                 catch_unwind(AssertUnwindSafe(|| slice.run(&*clock, &figures, duration_max)));
-            deliver_fact(&done, SliceDone(result.map(|()| slice)));
+            deliver_fact(&*done, SliceDone(result.map(|()| slice)));
         });
         let workers = self.ports.workers.clone();
         at_turn_end(move || workers.run(job));
@@ -383,6 +386,9 @@ impl Handler<Apply> for Applier {
         if !is_ours || matches!(self.bench, Bench::Faulted) {
             apply.entries.into_iter().for_each(|e| self.give_up(e));
             return;
+        }
+        if self.backlog.entries.is_empty() {
+            self.backlog.entries.reserve_exact(apply.entries.len());
         }
         apply.entries.into_iter().for_each(|e| self.enqueue(e));
         self.turn(ctx);

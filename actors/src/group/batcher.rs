@@ -39,6 +39,7 @@ use crate::group::proposal::{BatchCredit, BatchDecided, BatchWaiters, UnitReply,
 use crate::group::proposal_trace::{TraceOutlet, TracedUnit};
 use crate::group::remote_reply::{Asked, RemoteReply};
 use crate::node::directory::{Directory, GroupCell};
+use crate::runtime::address::OwnRecipient;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
@@ -111,6 +112,7 @@ pub struct Batcher {
     hold_until: Moment,
     sweep_at: Moment,
     cut_notified: bool,
+    decided: OwnRecipient<BatchDecided>,
     wake: Option<(Moment, SpawnHandle)>,
     turn: Turn,
     queued: GaugeShare,
@@ -137,6 +139,7 @@ impl Batcher {
             hold_until: Moment::START,
             sweep_at: Moment::START,
             cut_notified: false,
+            decided: OwnRecipient::new(),
             wake: None,
             turn: Turn::of(ActorKind::Batcher),
             queued: GaugeShare::new(metrics::gauge!("polyraft_propose_queue_commands")),
@@ -148,8 +151,8 @@ impl Batcher {
         self.ports.clock.now()
     }
 
-    fn push(&mut self, unit: Unit, mut waiter: Waiter) {
-        let (now, expires) = (self.now(), waiter.expires);
+    fn push(&mut self, now: Moment, unit: Unit, mut waiter: Waiter) {
+        let expires = waiter.expires;
         waiter.trace = waiter.trace.map(|trace| trace.queued(now));
         let pushed = self.batcher.push_with(waiter.priority, now, unit, Some(expires), waiter);
         if let Err(Refused { waiter, reason }) = pushed {
@@ -213,7 +216,7 @@ impl Batcher {
                 trace: waiter.trace,
                 priority: waiter.priority,
             });
-            let credit = BatchCredit::new(ctx.address().recipient());
+            let credit = BatchCredit::new(self.decided.get(ctx));
             let waiters = BatchWaiters::new(units.collect(), Some(credit))
                 .reached(cut.oldest)
                 .told_to(self.ports.traces.as_ref());
@@ -248,8 +251,8 @@ impl Batcher {
         unit: Unit,
         waiter: Waiter,
     ) -> Option<Envelope> {
-        let status = self.ports.cell.status();
-        let to = status.configuration.replica_on(peer)?;
+        let (from, to) =
+            self.ports.cell.look(|s| Some((s.replica, s.configuration.replica_on(peer)?)))?;
         let request_id = self.next_request;
         self.next_request += 1;
         let timeout = waiter.expires.since(now);
@@ -257,7 +260,7 @@ impl Batcher {
         let (trace, priority) = (waiter.trace.map(|trace| trace.context()), waiter.priority);
         self.forwards.insert(request_id, Outstanding { peer, unit, waiter });
         let body = Body::Forward(Forward { request_id, units, timeout, trace, priority });
-        Some(Envelope { group: self.group, from: status.replica, to, to_node: peer, body })
+        Some(Envelope { group: self.group, from, to, to_node: peer, body })
     }
 
     fn send(&mut self, now: Moment, peer: NodeId, envelopes: Vec<Envelope>) {
@@ -274,7 +277,7 @@ impl Batcher {
     fn forwards_refused(&mut self, now: Moment, first: u64) {
         self.hold_until = now.after(REFORWARD_PAUSE);
         for (_, outstanding) in self.forwards.split_off(&first) {
-            self.push(outstanding.unit, outstanding.waiter);
+            self.push(now, outstanding.unit, outstanding.waiter);
         }
     }
 
@@ -376,8 +379,9 @@ impl Handler<Propose> for Batcher {
 
     fn handle(&mut self, propose: Propose, ctx: &mut Self::Context) {
         let Propose { unit, deadline, trace, priority, reply } = propose;
-        let expires = self.now().after(deadline);
-        self.push(unit, Waiter { reply, deadline, expires, trace, priority });
+        let now = self.now();
+        let expires = now.after(deadline);
+        self.push(now, unit, Waiter { reply, deadline, expires, trace, priority });
         self.touched(ctx);
     }
 }
@@ -388,17 +392,18 @@ impl Handler<Forwarded> for Batcher {
     fn handle(&mut self, forwarded: Forwarded, ctx: &mut Self::Context) {
         let Forwarded { peer, from, forward, trace } = forwarded;
         let Forward { request_id, units, timeout, priority, .. } = forward;
-        let expires = self.now().after(timeout);
+        let now = self.now();
+        let expires = now.after(timeout);
         for unit in units {
             let reply = UnitReply::Remote(RemoteReply::new(Asked {
                 port: self.ports.directory.clone(),
                 group: self.group,
-                replica: self.ports.cell.status().replica,
+                replica: self.ports.cell.look(|status| status.replica),
                 by: (peer, from),
                 request_id,
             }));
             if self.leader.leads {
-                self.push(unit, Waiter { reply, deadline: timeout, expires, trace, priority });
+                self.push(now, unit, Waiter { reply, deadline: timeout, expires, trace, priority });
             } else {
                 reply.send(Err(self.not_leader()));
             }
@@ -416,7 +421,7 @@ impl Handler<ForwardOutcome> for Batcher {
             // Not proposed there: it goes back in line, until its deadline.
             Err(ProposeError::NotLeader { .. }) => {
                 self.hold_until = self.now().after(REFORWARD_PAUSE);
-                self.push(outstanding.unit, outstanding.waiter);
+                self.push(self.now(), outstanding.unit, outstanding.waiter);
             }
             // This replica will not apply what comes after it has left.
             Ok(unit) if self.ports.cell.has_left() => outstanding.waiter.reply.send(Ok(unit)),
@@ -479,7 +484,7 @@ impl Batcher {
         for (unit, waiter) in batch.units.into_iter().zip(waiters.into_units()) {
             let (deadline, expires) = waiter.patience;
             let UnitWaiter { reply, trace, priority, .. } = waiter;
-            self.push(unit, Waiter { reply, deadline, expires, trace, priority });
+            self.push(self.now(), unit, Waiter { reply, deadline, expires, trace, priority });
         }
     }
 }
@@ -490,7 +495,9 @@ impl Handler<BatchDecided> for Batcher {
     fn handle(&mut self, _: BatchDecided, ctx: &mut Self::Context) {
         let now = self.now();
         self.batcher.on_decided(now);
-        self.touched(ctx);
+        if self.batcher.stats().pending_units > 0 {
+            self.touched(ctx);
+        }
     }
 }
 

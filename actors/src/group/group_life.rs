@@ -326,7 +326,7 @@ impl Life {
     fn start_group(&self, prepared: Prepared<Group>, addrs: &GroupAddrs, replica: GroupReplica) {
         let (parts, group, guard) = (self.parts.clone(), self.group, self.guard(ActorKind::Group));
         let ports = GroupPorts {
-            log: self.actors.log_writer.clone().recipient(),
+            log: Arc::new(self.actors.log_writer.clone().recipient()),
             reader: self.actors.reader.clone(),
             workers: parts.workers.clone(),
             clock: parts.clock.clone(),

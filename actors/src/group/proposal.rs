@@ -7,6 +7,7 @@
 //! Waiters are woken by the applier itself, one per unit, as soon as the entry is applied (AP-11).
 //! A waiter that is dropped unanswered tells its caller the same as [`ProposeError::Unknown`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Recipient;
@@ -66,18 +67,18 @@ pub struct BatchDecided;
 
 /// One batch in flight; gives its credit back to the batcher when dropped, whichever way it ended.
 #[derive(Debug)]
-pub struct BatchCredit(Recipient<BatchDecided>);
+pub struct BatchCredit(Arc<Recipient<BatchDecided>>);
 
 impl BatchCredit {
     /// A credit of the batcher `of`.
-    pub fn new(of: Recipient<BatchDecided>) -> Self {
+    pub fn new(of: Arc<Recipient<BatchDecided>>) -> Self {
         Self(of)
     }
 }
 
 impl Drop for BatchCredit {
     fn drop(&mut self) {
-        deliver_fact(&self.0, BatchDecided);
+        deliver_fact(&*self.0, BatchDecided);
     }
 }
 
@@ -189,8 +190,6 @@ pub struct CommittedEntry {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use bytes::Bytes;
     use polyraft_core::ids::{GroupId, NodeId};
     use polyraft_core::trace::TraceContext;

@@ -15,7 +15,6 @@
 //! Not here: who the sender is (`polyraft-transport` has authenticated it), and whether a message is
 //! acceptable (`polyraft_core::raft::validate`).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,7 +26,7 @@ use polyraft_core::wire;
 use polyraft_core::wire::beat_wire::{self, BeatFrame};
 use polyraft_core::wire::copy_wire::{self, CopyFrame};
 use polyraft_core::wire::founding_wire;
-use polyraft_core::wire::message::{Body, Envelope, Forward, ForwardReply, Freshness, Query};
+use polyraft_core::wire::message::{Body, Envelope, Forward, ForwardReply, Freshness, Query, runs};
 use polyraft_core::wire::registry_wire::{self, RegistryFrame};
 
 use crate::group::messages::{self, ForwardOutcome, Forwarded, PeerMessages, Read};
@@ -96,19 +95,14 @@ impl LinkEvents {
                 (Err(error), _) => self.refuse(from, &error),
             };
         }
-        let envelopes = match wire::decode_frame(frame, self.node) {
+        let mut envelopes = match wire::decode_frame(frame, self.node) {
             Ok(envelopes) => envelopes,
             Err(error) => return self.refuse(from, &error),
         };
-        let mut raft: BTreeMap<GroupId, Vec<Envelope>> = BTreeMap::new();
-        let mut answers = Vec::new();
-        for envelope in envelopes {
-            match envelope.body {
-                Body::Raft(_) => raft.entry(envelope.group).or_default().push(envelope),
-                _ => answers.extend(self.deliver_request(from, envelope)),
-            }
-        }
-        for (group, envelopes) in raft {
+        let requests = envelopes.extract_if(.., |envelope| !matches!(envelope.body, Body::Raft(_)));
+        let mut answers: Vec<_> =
+            requests.filter_map(|one| self.deliver_request(from, one)).collect();
+        for (group, envelopes) in runs(envelopes, |envelope| envelope.group) {
             answers.extend(self.deliver(from, group, envelopes));
         }
         if !answers.is_empty() {

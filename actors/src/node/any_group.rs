@@ -7,6 +7,7 @@
 //!
 //! Promise: a call looks anew where the group is, so that it goes on while replicas move. A proposal is sent to a
 //! second node only if the first one has not proposed it.
+//! The rarer paths are boxed, which keeps the future of every call small.
 //! Not here: where replicas are ([`crate::node::elsewhere`]).
 
 use std::sync::Arc;
@@ -135,7 +136,7 @@ impl AnyGroup {
             return Ok(Server::Here(addrs));
         }
         let health = match self.directory.group(self.id) {
-            Some(cell) if !cell.has_left() => match rebuilt(&cell, until).await {
+            Some(cell) if !cell.has_left() => match Box::pin(rebuilt(&cell, until)).await {
                 Ok(addrs) => return Ok(Server::Here(addrs)),
                 Err(health) => health,
             },
@@ -171,7 +172,7 @@ impl AnyGroup {
                 Server::Elsewhere(remote) => {
                     let unit = unit.clone();
                     let there = self.propose_there(&remote, unit, patience, trace, priority);
-                    if let Some(outcome) = there.await {
+                    if let Some(outcome) = Box::pin(there).await {
                         return outcome;
                     }
                 }
@@ -279,7 +280,8 @@ impl AnyGroup {
                 }
                 Server::Elsewhere(remote) => {
                     let query = query.clone();
-                    if let Some(answer) = self.read_there(&remote, query, freshness, patience).await
+                    if let Some(answer) =
+                        Box::pin(self.read_there(&remote, query, freshness, patience)).await
                     {
                         return answer;
                     }

@@ -277,7 +277,8 @@ impl GroupCell {
                 *published = status;
                 self.news.changed();
             }
-            changed
+            // Waking takes eight locks even if nobody waits. Who subscribes from now on reads the new status.
+            changed && self.status.receiver_count() > 0
         });
     }
 

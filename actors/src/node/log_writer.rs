@@ -85,7 +85,7 @@ enum Queued {
 
 /// Whom a durable append is reported to.
 enum Acknowledge {
-    Group { incarnation: Incarnation, number: ReadyNumber, done: Recipient<AppendPersisted> },
+    Group { incarnation: Incarnation, number: ReadyNumber, done: Arc<Recipient<AppendPersisted>> },
     Creator(oneshot::Sender<Result<(), StorageError>>),
 }
 
@@ -170,7 +170,9 @@ impl LogWriter {
 
     /// Takes appends from the queue's front, up to the byte cap or the first `Restore`.
     fn take_batch(&mut self) -> (Vec<GroupAppend>, Vec<Acknowledge>) {
-        let (mut appends, mut acknowledgements, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (len, mut bytes) = (self.queue.len(), 0);
+        let (mut appends, mut acknowledgements) =
+            (Vec::with_capacity(len), Vec::with_capacity(len));
         while let Some(Queued::Append(append, _)) = self.queue.front() {
             bytes += append.charged_bytes();
             if bytes > self.config.commit_bytes_max && !appends.is_empty() {
@@ -396,7 +398,7 @@ fn acknowledge_all(appends: &[GroupAppend], acknowledgements: Vec<Acknowledge>) 
         }
     }
     for ((group, incarnation), (upto, done)) in facts {
-        deliver_fact(&done, AppendPersisted { group, incarnation, upto });
+        deliver_fact(&*done, AppendPersisted { group, incarnation, upto });
     }
 }
 

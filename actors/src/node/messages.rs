@@ -75,7 +75,7 @@ pub struct Append {
     /// The ready that this append belongs to; ascending within one incarnation.
     pub number: ReadyNumber,
     /// Gets the [`AppendPersisted`].
-    pub done: Recipient<AppendPersisted>,
+    pub done: Arc<Recipient<AppendPersisted>>,
 }
 
 /// Fact from the log writer to a group, at most one per group and commit: durable up to here.

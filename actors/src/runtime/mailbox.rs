@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use actix::dev::SendError;
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
 
+use crate::runtime::tally;
+
 /// The kinds of actor of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ActorKind {
@@ -163,6 +165,7 @@ where
 
 /// Sends `message` if there is room; otherwise drops it and counts the drop.
 pub fn offer<M: Message>(to: &impl Port<M>, actor: ActorKind, message: M) -> Offer {
+    tally::count_message::<M>();
     match to.try_to(message) {
         Ok(()) => Offer::Queued,
         Err(SendError::Full(_)) => {
@@ -179,6 +182,7 @@ pub fn offer<M: Message>(to: &impl Port<M>, actor: ActorKind, message: M) -> Off
 ///
 /// Its callers are bounded by the credits in [`MAILBOXES`].
 pub fn deliver_fact<M: Message>(to: &impl Port<M>, message: M) {
+    tally::count_message::<M>();
     to.force(message);
 }
 
@@ -212,7 +216,11 @@ impl Turn {
     /// The mailbox was found empty.
     pub(crate) fn end(&mut self) {
         let messages = std::mem::take(&mut self.messages);
-        HIGH_WATER[self.actor as usize].fetch_max(messages, Relaxed);
+        let most = &HIGH_WATER[self.actor as usize];
+        // All threads share it, so it is written only when it grows.
+        if messages > most.load(Relaxed) {
+            most.fetch_max(messages, Relaxed);
+        }
     }
 }
 

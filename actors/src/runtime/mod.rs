@@ -8,5 +8,6 @@ pub mod gauge_share;
 pub mod guard;
 pub mod mailbox;
 pub mod spawner;
+pub mod tally;
 pub(crate) mod turn_end;
 pub mod workers;

@@ -20,6 +20,7 @@ use polyraft_core::ids::GroupId;
 use tokio::runtime::{Builder, Handle};
 
 use crate::runtime::mailbox::{ActorKind, capacity};
+use crate::runtime::tally;
 
 /// Names what an actor needs of the thread it runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -104,7 +105,11 @@ impl<A: Actor<Context = Context<A>>> Prepared<A> {
         let started = spawner.arbiter(place).spawn_fn(move || {
             let mut ctx = Context::with_receiver(receiver);
             let actor = factory(&mut ctx);
-            let life = ctx.into_future(actor);
+            let mut running = ctx.into_future(actor);
+            let life = std::future::poll_fn(move |task| {
+                tally::count_turn(kind.as_str());
+                Pin::new(&mut running).poll(task)
+            });
             match wrap {
                 Some(wrap) => actix::spawn(wrap(kind, Box::pin(life))),
                 None => actix::spawn(life),

@@ -163,7 +163,7 @@ impl Bench {
 
     async fn submit(&self, append: GroupAppend, number: u64) {
         let (incarnation, number) = (Incarnation::new(1), ReadyNumber::new(number));
-        let message = Append { append, incarnation, number, done: self.done.clone() };
+        let message = Append { append, incarnation, number, done: Arc::new(self.done.clone()) };
         self.writer.send(message).await.expect("the writer runs");
     }
 
@@ -197,7 +197,8 @@ fn appends_during_a_commit_share_the_next_one() {
             let mut append = GroupAppend::empty(GroupId::new(group));
             append.hard_state = Some(HardState::default());
             let (incarnation, number) = (Incarnation::new(1), ReadyNumber::new(2));
-            let message = Append { append, incarnation, number, done: bench.done.clone() };
+            let message =
+                Append { append, incarnation, number, done: Arc::new(bench.done.clone()) };
             bench.writer.try_send(message).expect("room for a hundred");
         }
         assert!(bench.persisted.try_recv().is_err(), "acknowledged before the sync");

@@ -554,7 +554,9 @@ impl<W, R> Replica<W, R> {
         let number = ready.number();
         let mut messages = ready.take_messages();
         self.windows.sent(&messages);
-        messages.extend(ready.take_persisted_messages());
+        if messages.is_empty() {
+            messages = ready.take_persisted_messages(); // raft-rs has all of them in one of the two.
+        }
         let entries = ready.take_entries();
         self.grow_log(&entries);
         if ready.must_sync() {

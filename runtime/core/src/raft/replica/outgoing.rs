@@ -61,20 +61,19 @@ impl<W, R> Replica<W, R> {
     /// not before its vote for itself is durable: a sole voter leads at once, and after a crash it would
     /// lead the same term with another log. Of a follower whose term is durable questions for a read index
     /// go, and answers to heartbeats while its disk stands still: they say nothing of the log.
-    pub(super) fn send_what_may_go(&mut self, messages: Vec<Message>) -> Vec<Message> {
+    pub(super) fn send_what_may_go(&mut self, mut messages: Vec<Message>) -> Vec<Message> {
         if self.promised > self.persisted {
             return messages;
         }
         let leads = self.raft.raft.state == StateRole::Leader;
         let is_stalled = 2 * self.stall.lasts(self.waits.judged) >= self.config.election_ticks;
-        let may_go = |message: &Message| match message.get_msg_type() {
+        let may_go = |message: &mut Message| match message.get_msg_type() {
             MessageType::MsgReadIndex => true,
             MessageType::MsgHeartbeatResponse => leads || is_stalled,
             _ => leads,
         };
-        let (free, behind_log): (Vec<_>, Vec<_>) = messages.into_iter().partition(may_go);
-        free.into_iter().for_each(|message| self.send(message));
-        behind_log
+        messages.extract_if(.., may_go).for_each(|message| self.send(message));
+        messages
     }
 
     /// Keeps messages until everything appended so far is durable; one after another of the same is one.
@@ -84,6 +83,9 @@ impl<W, R> Replica<W, R> {
             self.held.push_back(Held { needs: self.appended, ready, messages: Vec::new() });
         }
         let held = &mut self.held.back_mut().expect("it was just seen or pushed").messages;
+        if is_new {
+            held.reserve_exact(messages.len());
+        }
         held.extend(messages);
         held.dedup();
     }
