@@ -517,8 +517,13 @@ impl World {
         let members: Vec<u64> =
             members.map(|(node, _)| *node).filter(knows).map(NodeId::get).collect();
         for node in self.running() {
-            let is_alone = !self.files[&node].iter().any(|n| *n != node && members.contains(n));
-            let friend = members.iter().copied().find(|other| *other != node);
+            // Members that it remembers by their earlier disks are of no use to a node that has no others.
+            let parts = &self.cluster.node(node).parts;
+            let has_links = parts.transport.link_status().iter().any(|link| link.connected);
+            let is_new = |other: u64| !parts.cluster.map().nodes.contains_key(&NodeId::new(other));
+            let helps = |other: &u64| *other != node && (has_links || is_new(*other));
+            let is_alone = !self.files[&node].iter().any(|n| helps(n) && members.contains(n));
+            let friend = members.iter().copied().find(helps);
             if let (true, Some(friend)) = (is_alone, friend) {
                 self.files.insert(node, vec![node, friend]);
                 let remains = self.cluster.crash_node(node).await;

@@ -377,6 +377,42 @@ fn clusters_that_change_lose_nothing_from_view() {
     }
 }
 
+/// Goal: a node that was down while all its peers were replaced finds the cluster through a member that its file lists.
+#[test]
+fn a_node_whose_peers_were_all_replaced_returns() {
+    simulate(async {
+        let options =
+            MemoryOptions { founds_by_consent: true, ..MemoryOptions::new(Threads::One, 9) };
+        let mut cluster = MemoryCluster::start(1, options);
+        cluster.create_group(GROUP).await;
+        cluster.leader(GROUP, DEADLINE).await;
+        let mut load = Load { outcomes: Outcomes::default(), next: 0, longest: Duration::ZERO };
+        grow(&mut cluster, &mut load).await;
+        let remains = cluster.crash_node(3).await;
+        for id in [4, 5] {
+            tell(cluster.node(1), add_node(id)).await.expect("a new node");
+            start(&mut cluster, id).await;
+        }
+        let fourth = cluster.node(4);
+        let have =
+            |nodes: &[u64]| [GROUP, REGISTRY_GROUP].iter().all(|g| voters(fourth, *g) == nodes);
+        load.write_until("five voters", cluster.node(1), || have(&[1, 2, 3, 4, 5])).await;
+        for node in [1, 2].map(NodeId::new) {
+            tell(fourth, Command::RemoveNode { node, is_dead: false }).await.expect("it is known");
+        }
+        load.write_until("three voters", fourth, || have(&[3, 4, 5])).await;
+        for id in [1, 2] {
+            cluster.crash_node(id).await;
+        }
+        cluster.restart_listing(3, remains, &[3, 4]);
+        let third = cluster.node(3);
+        wait_until("node 3 to catch up", DEADLINE, || voters(third, GROUP) == [3, 4, 5]).await;
+        let state = third.read(GROUP, Vec::new().into(), DEADLINE).await.expect("it serves");
+        load.outcomes.check(&counts(&state));
+        cluster.stop().await;
+    });
+}
+
 /// Goal: what copies and disks promise is checked by that depth. Method: seeds until one fails; prints which.
 #[test]
 fn broken_copies_and_old_disks_are_caught() {

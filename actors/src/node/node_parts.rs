@@ -248,6 +248,15 @@ impl NodeParts {
         self.slots.lost_data.look(&refused, self.election_timeout() * LOST_AFTER_ELECTIONS)
     }
 
+    /// Whether this node has looked in vain for its cluster ever since its start. The nodes that it remembers may all have
+    /// been replaced while it was down, so that only its file can name a member.
+    pub(crate) fn is_stranded(&self) -> bool {
+        let is_away = |node: &NodeId| self.transport.contact(*node) != Contact::Connected;
+        self.clock.now().since_start() > self.election_timeout() * LOST_AFTER_ELECTIONS
+            && self.directory.elsewhere.nodes().is_empty()
+            && self.cluster.map().nodes.keys().all(is_away)
+    }
+
     /// The groups of this node that the cluster leaves alone, for it has others of the same ids or names.
     pub fn apart(&self) -> BTreeSet<GroupId> {
         self.slots.apart.lock().unwrap_or_else(PoisonError::into_inner).clone()

@@ -274,7 +274,8 @@ fn connect(parts: &NodeParts) {
     let map = parts.cluster.map();
     let known = map.nodes.iter().map(|(node, place)| (*node, place.address.clone()));
     let mut peers: BTreeMap<NodeId, String> = known.collect();
-    let is_left = |node: &NodeId| map.has_registry() && !map.nodes.contains_key(node);
+    let is_trusted = map.has_registry() && !parts.is_stranded();
+    let is_left = |node: &NodeId| is_trusted && !map.nodes.contains_key(node);
     let listed = parts.listed.iter().filter(|peer| !is_left(&peer.node));
     peers.extend(listed.map(|peer| (peer.node, peer.address.clone())));
     parts.set_peers(

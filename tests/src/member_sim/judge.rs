@@ -141,7 +141,7 @@ impl Judge {
             is_most(&wished) && self.configurations.get(group).is_some_and(is_safe)
         };
         let mut groups = self.registry.groups().iter().filter(|(_, record)| !record.is_removed);
-        self.registry.revision() > 0 && groups.all(goes_on)
+        self.registry.groups().contains_key(&super::FIRST) && groups.all(goes_on)
     }
 
     /// A node's disks are gone; it has new ones with this number.
