@@ -35,6 +35,11 @@ use crate::proto::mvccpb::Event;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Before a read that failed is repeated.
 const PAUSE: Duration = Duration::from_millis(100);
+/// After events for this many streams, the next ones gather for a millisecond: each stream costs a write to its socket,
+/// however many events it gets.
+const STREAMS_PER_MS: u64 = 5;
+/// Longest that events gather.
+const GATHER_MAX: Duration = Duration::from_millis(10);
 /// Watchers of a keyspace that read at once to catch up.
 const READS_MAX: usize = 8;
 /// Largest answer whose events are parts of it. One event keeps all of it in memory until it is sent.
@@ -71,6 +76,8 @@ struct Table {
     index: Index,
     /// Watchers that want previous values.
     want_previous: usize,
+    /// How long the next events may gather.
+    gather: Duration,
 }
 
 struct Watcher {
@@ -123,7 +130,7 @@ impl Table {
 
     /// Hands out the events up to `revision` to watchers that are up to date, all of a stream at once. Returns those that
     /// did not get theirs, some more than once: their queue is full, or they want previous values that the events lack.
-    fn hand_out(&self, events: Vec<Event>, revision: i64, has_previous: bool) -> Vec<u64> {
+    fn hand_out(&mut self, events: Vec<Event>, revision: i64, has_previous: bool) -> Vec<u64> {
         let (mut streams, mut late) = (BTreeMap::new(), Vec::new());
         for event in events.into_iter().map(Arc::new) {
             let Some(kv) = &event.kv else { continue };
@@ -138,6 +145,7 @@ impl Table {
                 }
             }
         }
+        self.gather = Duration::from_millis(streams.len() as u64 / STREAMS_PER_MS).min(GATHER_MAX);
         let mut handed = 0;
         for (to, ids, picks) in streams.into_values() {
             match to.try_deliver(Delivery::new(picks, revision)) {
@@ -288,10 +296,12 @@ impl Feed {
             is_sure = true;
             match answer.map(answered) {
                 Ok(Some(history)) => {
-                    if history.upto >= history.revision {
-                        behind = behind.max(applied).next();
-                    }
+                    let has_all = history.upto >= history.revision;
                     self.hand_out(history, has_previous);
+                    if has_all {
+                        behind = behind.max(applied).next();
+                        self.gather().await;
+                    }
                 }
                 // Another node's replica, which may have lost touch: the leader is asked.
                 Err(ReadError::TimedOut { .. }) => is_sure = self.group.is_here(),
@@ -300,15 +310,22 @@ impl Feed {
         }
     }
 
+    async fn gather(&self) {
+        let gather = self.table().gather;
+        if !gather.is_zero() {
+            tokio::time::sleep(gather).await;
+        }
+    }
+
     fn hand_out(self: &Arc<Self>, history: History, has_previous: bool) {
         let mut table = self.table();
         let first = table.revision + 1;
         table.revision = table.revision.max(history.upto);
-        let is_torn = history.compacted > first;
+        let (revision, is_torn) = (table.revision, history.compacted > first);
         let late = match is_torn {
             // The replica was replaced by a copy: each watcher finds out what is left for it.
             true => table.watchers.keys().copied().collect(),
-            false => table.hand_out(history.events, table.revision, has_previous),
+            false => table.hand_out(history.events, revision, has_previous),
         };
         for id in late {
             let Some(watcher) = table.watchers.get_mut(&id) else { continue };
@@ -368,6 +385,21 @@ mod tests {
             };
             assert_eq!((watch, events), (expected, vec![put(1), put(2)]));
         }
+    }
+
+    #[test]
+    fn events_gather_only_after_many_streams_got_some() {
+        let gather_ms = |streams| {
+            let mut table = Table::default();
+            for _ in 0..streams {
+                let (interest, to) = (Interest::in_key("a".into()), outbox(1).0);
+                table.insert(Watcher { watch: 0, interest, next: 1, to, catching_up: None });
+            }
+            let kv = KeyValue { key: "a".into(), mod_revision: 1, ..KeyValue::default() };
+            table.hand_out(vec![Event { kv: Some(kv), ..Event::default() }], 1, true);
+            table.gather.as_millis()
+        };
+        assert_eq!([1, 4, 20, 1_000].map(gather_ms), [0, 0, 4, 10]);
     }
 
     /// Goal: an event that waits for a slow client does not hold megabytes of others.
