@@ -234,7 +234,8 @@ impl Group {
                 Undecided::Unknown => ProposeError::Unknown { group: self.id },
             });
         }
-        record_reads(output.read_rounds, output.reads.first().map(|(reader, _)| reader), now);
+        let took = output.reads.first().map(|(reader, _)| now.since(reader.asked));
+        self.ports.figures.reads(output.read_rounds, took);
         for (ReadWaiter { query, of_leader, reply, .. }, at_least) in output.reads {
             match query {
                 _ if of_leader && !leads => reply.send(Err(ReadError::Stopped { group: self.id })),
@@ -358,15 +359,6 @@ impl Group {
 
     fn read_timed_out(&self) -> ReadError {
         ReadError::TimedOut { group: self.id, deadline: self.read_deadline }
-    }
-}
-
-fn record_reads(rounds: u64, confirmed: Option<&ReadWaiter>, now: Moment) {
-    if rounds > 0 {
-        metrics::counter!("polyraft_read_index_rounds_total").increment(rounds);
-    }
-    if let Some(first) = confirmed {
-        metrics::histogram!("polyraft_read_index_duration_seconds").record(now.since(first.asked));
     }
 }
 

@@ -239,8 +239,7 @@ impl Batcher {
             let Some((unit, waiter)) = self.batcher.pass_on(now) else { break };
             envelopes.extend(self.forward(now, leader, unit, waiter));
         }
-        let units = envelopes.len() as u64;
-        metrics::counter!("polyraft_proposals_forwarded_total").increment(units);
+        self.ports.figures.forwarded.increment(envelopes.len() as u64);
         self.send(now, leader, envelopes);
     }
 

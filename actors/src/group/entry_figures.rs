@@ -1,4 +1,4 @@
-//! Entry figures: what is recorded for each batch, entry and slice.
+//! Entry figures: what is recorded for each batch, entry, slice and round of reads.
 //!
 //! Of the whole node. Recorders are looked up once, when the node is made: a lookup costs more than what it is for.
 
@@ -12,6 +12,10 @@ use crate::metric_catalogue::Stage;
 
 /// Where the figures go.
 pub(crate) struct EntryFigures {
+    /// Units that went to another node's leader.
+    pub forwarded: Counter,
+    read_rounds: Counter,
+    read_duration: Histogram,
     batches: [Counter; FlushReason::ALL.len()],
     batch_bytes: Histogram,
     batch_commands: Histogram,
@@ -29,6 +33,9 @@ const STAGES: [Stage; 4] = [Stage::Submitted, Stage::Persisted, Stage::Committed
 impl Default for EntryFigures {
     fn default() -> Self {
         Self {
+            forwarded: metrics::counter!("polyraft_proposals_forwarded_total"),
+            read_rounds: metrics::counter!("polyraft_read_index_rounds_total"),
+            read_duration: metrics::histogram!("polyraft_read_index_duration_seconds"),
             batches: FlushReason::ALL.map(
                 |reason| metrics::counter!("polyraft_batches_total", "reason" => reason.as_str()),
             ),
@@ -70,6 +77,16 @@ impl EntryFigures {
         self.applied_commands.increment(responses.len() as u64);
         if rejected > 0 {
             self.rejected_commands.increment(rejected as u64);
+        }
+    }
+
+    /// So many rounds of reads have begun, and the first read that was confirmed `took` so long.
+    pub fn reads(&self, rounds: u64, took: Option<Duration>) {
+        if rounds > 0 {
+            self.read_rounds.increment(rounds);
+        }
+        if let Some(took) = took {
+            self.read_duration.record(took);
         }
     }
 

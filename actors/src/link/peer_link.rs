@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use metrics::{Counter, Histogram};
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::ports::{Lane, SendError, Transport};
@@ -57,6 +58,8 @@ pub struct PeerLink {
     /// An interval has passed for which no heartbeat has arrived yet.
     heartbeats_due: bool,
     queue_bytes: GaugeShare,
+    frames: BTreeMap<Lane, Counter>,
+    frame_bytes: Histogram,
     turn: Turn,
     _guard: DownGuard,
 }
@@ -73,6 +76,8 @@ impl PeerLink {
         let links = transport.link_status();
         let connected = links.iter().any(|link| link.peer == peer && link.connected);
         let queue_bytes = metrics::gauge!("polyraft_link_queue_bytes", "peer" => peer.to_string());
+        let frames =
+            |lane: Lane| metrics::counter!("polyraft_link_frames_total", "lane" => lane.as_str());
         Self {
             peer,
             outbox: Outbox::new(limits),
@@ -83,6 +88,8 @@ impl PeerLink {
             flush_notified: false,
             heartbeats_due: false,
             queue_bytes: GaugeShare::new(queue_bytes),
+            frames: Lane::ALL.map(|lane| (lane, frames(lane))).into(),
+            frame_bytes: metrics::histogram!("polyraft_link_frame_bytes"),
             turn: Turn::of(ActorKind::PeerLink),
             _guard: guard,
         }
@@ -142,9 +149,8 @@ impl PeerLink {
         match self.transport.try_send(self.peer, lane, frame.clone()) {
             Ok(()) => {
                 self.connected = true;
-                metrics::counter!("polyraft_link_frames_total", "lane" => lane.as_str())
-                    .increment(1);
-                metrics::histogram!("polyraft_link_frame_bytes").record(bytes as f64);
+                self.frames[&lane].increment(1);
+                self.frame_bytes.record(bytes as f64);
             }
             Err(SendError::Full) => {
                 self.blocked.insert(lane, frame);

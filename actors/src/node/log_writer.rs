@@ -26,9 +26,10 @@ use polyraft_core::error::with_causes;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, Incarnation, ReadyNumber};
 use polyraft_core::log_tally::LogTally;
-use polyraft_core::ports::{CommitStats, GroupAppend, LogStats, LogStore, StorageError};
+use polyraft_core::ports::{GroupAppend, LogStore, StorageError};
 use tokio::sync::oneshot;
 
+use crate::node::commit_figures::CommitFigures;
 use crate::node::log_writer_progress::LogWriterProgress;
 use crate::node::messages::{
     Append, AppendPersisted, CreateGroup, GroupRefused, Restore, StorageFailed,
@@ -121,6 +122,7 @@ pub struct LogWriter {
     /// Bytes written that no garbage collection has followed yet.
     uncollected_bytes: u64,
     no_room: LogTally,
+    figures: CommitFigures,
     turn: Turn,
     _guard: DownGuard,
 }
@@ -143,6 +145,7 @@ impl LogWriter {
             garbage_notified: false,
             uncollected_bytes: 0,
             no_room: LogTally::default(),
+            figures: CommitFigures::new(),
             turn: Turn::of(ActorKind::LogWriter),
             _guard: guard,
         }
@@ -195,16 +198,16 @@ impl LogWriter {
         let undurable = self.queue.len() + appends.len();
         self.ports.progress.commit_started(self.ports.clock.now(), undurable);
         // Before the commit: while it stalls, this is what there is to see.
-        record_queue(undurable);
+        self.figures.queued(undurable);
         let result = self.store.commit(&appends);
         let took = self.ports.progress.commit_ended(self.ports.clock.now(), self.queue.len());
         match result {
             Ok(stats) => {
                 self.ports.progress.commit_is_durable();
                 self.uncollected_bytes += stats.bytes.max(self.config.collection_bytes / 64);
-                record_commit(stats, took, appends.len());
-                record_queue(self.queue.len());
-                record_stats(self.store.stats());
+                self.figures.committed(stats, took, appends.len());
+                self.figures.queued(self.queue.len());
+                self.figures.stored(self.store.stats());
                 acknowledge_all(&appends, acknowledgements);
             }
             Err(StorageError::Full { what }) => {
@@ -335,7 +338,7 @@ impl LogWriter {
         metrics::counter!("polyraft_journal_collections_total").increment(1);
         metrics::counter!("polyraft_journal_collected_bytes_total")
             .increment(after.collected_bytes.saturating_sub(before.collected_bytes));
-        record_stats(after);
+        self.figures.stored(after);
         match collected {
             Ok(true) => self.collect_after(COLLECTION_PAUSE, ctx),
             Ok(false) => self.uncollected_bytes = 0,
@@ -350,10 +353,6 @@ impl LogWriter {
     }
 }
 
-fn record_stats(stats: LogStats) {
-    metrics::gauge!("polyraft_journal_bytes").set(stats.bytes as f64);
-}
-
 /// The one group that an error is about.
 fn refused_group(error: &StorageError) -> Option<GroupId> {
     match error {
@@ -362,19 +361,6 @@ fn refused_group(error: &StorageError) -> Option<GroupId> {
         | StorageError::Corrupt { group, .. } => Some(*group),
         _ => None,
     }
-}
-
-/// Appends that are not durable yet.
-fn record_queue(appends: usize) {
-    metrics::gauge!("polyraft_log_queue_appends").set(appends as f64);
-}
-
-fn record_commit(stats: CommitStats, took: Duration, width: usize) {
-    metrics::histogram!("polyraft_log_commit_duration_seconds").record(took);
-    metrics::histogram!("polyraft_log_sync_duration_seconds").record(stats.sync);
-    metrics::histogram!("polyraft_log_commit_appends").record(width as f64);
-    metrics::counter!("polyraft_log_commit_bytes_total").increment(stats.bytes);
-    metrics::counter!("polyraft_log_commit_entries_total").increment(stats.entries);
 }
 
 /// One fact per group and life, with the highest number; creators one by one.
@@ -430,8 +416,8 @@ impl Actor for LogWriter {
         record_failed(StoreKind::Log, false);
         let stats = self.store.stats();
         metrics::gauge!("polyraft_journal_limit_bytes").set(stats.bytes_max as f64);
-        record_stats(stats);
-        record_queue(0);
+        self.figures.stored(stats);
+        self.figures.queued(0);
     }
 }
 

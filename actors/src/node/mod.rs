@@ -3,6 +3,7 @@
 pub mod any_group;
 pub mod beats;
 pub mod cluster_memory;
+mod commit_figures;
 pub mod copier;
 pub mod copy_desk;
 pub mod creation;

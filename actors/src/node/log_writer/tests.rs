@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, mpsc};
 
 use polyraft_core::entry::{CompactionPoint, Configuration, HardState, LogEntry};
 use polyraft_core::ids::{LogIndex, ReplicaId, Term};
-use polyraft_core::ports::{GroupIdentity, LogReader, RestoredLog};
+use polyraft_core::ports::{CommitStats, GroupIdentity, LogReader, RestoredLog};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::*;
