@@ -105,8 +105,9 @@ pub struct BatchingConfig {
     /// Most bytes in one batch, unless a single command is larger. 1 to [`ENTRY_BYTES_MAX`].
     /// Default 1 MiB.
     pub bytes_max: usize,
-    /// How long a batch may wait for company while another is in flight. An idle group never waits (BP-5); one
-    /// with more than 8,000 commands per second does, 8 times as long or 8 ms at most (BP-6). 0 to 1 s. Default 1 ms.
+    /// How long a batch may wait for company while another is in flight. An idle group never waits (BP-5). One
+    /// with more than 2,000 commands per second waits up to 8 times as long, 8 ms at most, and one with more than 8,000
+    /// also if nothing is in flight (BP-6). 0 to 1 s. Default 1 ms.
     pub linger: Duration,
     /// Batches proposed and not yet decided: more hides latency, fewer form larger batches. 1 to
     /// 256. Default 16.

@@ -11,7 +11,10 @@
 //! of them has proposed, no command comes before the batch is cut. A wait that ends without new commands shows such
 //! callers.
 //!
-//! Promise: a group with fewer than 8,000 commands per second never waits, and none waits longer than [`LINGER_MAX`].
+//! From a quarter of that rate on, commands wait for the batch in flight. So batches grow with the time that commits take.
+//!
+//! Promise: with nothing in flight, a group with fewer than 8,000 commands per second never waits. No wait is longer than
+//! [`LINGER_MAX`].
 
 use std::time::Duration;
 
@@ -19,6 +22,8 @@ use crate::time::Moment;
 
 /// Commands of a batch that is worth a wait: an entry's own cost is small beside theirs.
 const BATCH_TARGET: usize = 64;
+/// The same for a wait that ends with the batch in flight, which callers cannot pass anyway.
+const BATCH_TARGET_BEHIND: usize = BATCH_TARGET / 4;
 /// The wait in configured lingers, up to [`LINGER_MAX`]: without a linger there is none.
 const LINGERS: u32 = 8;
 const LINGER_MAX: Duration = Duration::from_millis(8);
@@ -67,6 +72,13 @@ impl AdaptiveLinger {
         }
     }
 
+    /// The same behind a batch in flight; never less than the configured `linger`.
+    pub(crate) fn behind_another(&self, linger: Duration, queued: usize) -> Duration {
+        let wait = (linger * LINGERS).min(LINGER_MAX);
+        let is_worth_it = self.rate * wait.as_secs_f64() >= BATCH_TARGET_BEHIND as f64;
+        if queued < BATCH_TARGET && is_worth_it { wait.max(linger) } else { linger }
+    }
+
     /// Commands are cut after a `wait` that [`Self::get`] gave; `queued` counts those that waited.
     pub(crate) fn on_cut(&mut self, now: Moment, queued: usize, wait: Duration) {
         if queued >= BATCH_TARGET {
@@ -96,6 +108,7 @@ mod tests {
     struct Driven {
         batcher: ProposeBatcher<()>,
         now: Moment,
+        commit: Duration,
         /// When each batch in flight is decided, and how many commands it has.
         in_flight: Vec<(Moment, usize)>,
     }
@@ -103,7 +116,7 @@ mod tests {
     impl Driven {
         fn new(config: BatchConfig) -> Self {
             let batcher = ProposeBatcher::new(config).expect("valid");
-            Self { batcher, now: Moment::START, in_flight: Vec::new() }
+            Self { batcher, now: Moment::START, commit: COMMIT, in_flight: Vec::new() }
         }
 
         /// Pushes new commands, lets one step of time pass, and returns how many commands were answered.
@@ -122,7 +135,7 @@ mod tests {
                 self.batcher.push(self.now, unit, None, ()).expect("room");
             }
             while let Some(cut) = self.batcher.poll(self.now, 1) {
-                self.in_flight.push((self.now.after(COMMIT), cut.commands));
+                self.in_flight.push((self.now.after(self.commit), cut.commands));
             }
             answered
         }
@@ -166,6 +179,17 @@ mod tests {
         group.open_loop(10, second);
         let shrunk = group.open_loop(10, second);
         assert!(shrunk <= 2.0, "{shrunk} commands per batch in the second after the drop");
+    }
+
+    /// Goal: batches follow the time that commits take, both ways (BP-6). Method: 5,000 commands per second.
+    #[test]
+    fn batches_grow_and_shrink_with_the_commit_latency() {
+        let mut group = Driven::new(BatchConfig::default());
+        let means = [1, 6, 50, 1].map(|ms| {
+            group.commit = Duration::from_millis(ms);
+            (group.open_loop(5_000, Duration::from_secs(2)) / 5.0).round()
+        });
+        assert_eq!(means, [1.0, 6.0, 8.0, 1.0], "milliseconds of commands in a batch");
     }
 
     /// Goal: callers that wait for their answers are not held up for others that never come. Method: 64 of them, with

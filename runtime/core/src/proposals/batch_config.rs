@@ -17,8 +17,8 @@ pub struct BatchConfig {
     /// to itself. Default: 1 MiB.
     pub bytes_max: usize,
     /// Longest that a unit waits for company while another batch is in flight; at most 1 s. In a group with
-    /// more than 8,000 commands per second each waits for company up to 8 times as long, 8 ms at most, whatever is in
-    /// flight. Default: 1 ms.
+    /// more than 2,000 commands per second it waits up to 8 times as long, 8 ms at most; with more than 8,000 also if
+    /// nothing is in flight. Default: 1 ms.
     pub linger: Duration,
     /// Batches proposed and not yet decided, at least 1. Default: 16, which covers a slow disk's sync
     /// without hiding a stuck quorum.

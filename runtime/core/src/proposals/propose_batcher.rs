@@ -452,12 +452,11 @@ impl<W> ProposeBatcher<W> {
 
     /// How long a unit waits for others.
     fn linger(&self, priority: Priority, now: Moment) -> Duration {
-        let adaptive = self.adaptive_linger(priority, now);
         if self.in_flight.is_empty() || priority == Priority::High {
-            adaptive
-        } else {
-            adaptive.max(self.config.linger)
+            return self.adaptive_linger(priority, now);
         }
+        let line = self.lines.of(priority);
+        line.linger.behind_another(self.config.linger, line.commands)
     }
 
     fn adaptive_linger(&self, priority: Priority, now: Moment) -> Duration {
