@@ -135,8 +135,12 @@ impl Judge {
             };
             let wished: Vec<ReplicaId> = record.wished().into_iter().collect();
             let is_safe = |configuration: &Arc<Configuration>| {
-                let Configuration { voters, voters_outgoing, .. } = &**configuration;
-                is_most(voters) && (voters_outgoing.is_empty() || is_most(voters_outgoing))
+                let Configuration { voters, voters_outgoing, learners, .. } = &**configuration;
+                // A change for an earlier wish may be in the log, and make this node a voter.
+                let was_wished = |own| learners.contains(&own) && !wished.contains(&own);
+                !configuration.replica_on(node).is_some_and(was_wished)
+                    && is_most(voters)
+                    && (voters_outgoing.is_empty() || is_most(voters_outgoing))
             };
             is_most(&wished) && self.configurations.get(group).is_some_and(is_safe)
         };
