@@ -15,7 +15,7 @@ mod copying;
 mod heartbeats;
 mod lanes;
 mod load;
-mod meters;
+pub mod meters;
 mod priorities;
 pub mod probe;
 mod queues;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use polyraft_server::commands::bench_probe::sync_median;
+use polyraft_tests::rows::meters::Meters;
 use polyraft_tests::rows::probe::stolen;
 use polyraft_tests::rows::report::Report;
 use polyraft_tests::rows::{Plan, ROWS, Row};
@@ -44,6 +45,8 @@ fn arguments() -> Result<Arguments, String> {
 }
 
 fn main() -> ExitCode {
+    // Before any node starts: nodes look their recorders up once.
+    Meters::get();
     if std::env::args().nth(1).as_deref() == Some("list") {
         ROWS.iter().for_each(|row| println!("{:<6} {}", row.id, row.asked));
         return ExitCode::SUCCESS;

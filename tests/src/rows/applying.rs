@@ -60,7 +60,7 @@ pub async fn ap_2(plan: Plan) -> Report {
     );
     tally.report(&mut report);
     tally.report_goodput(&mut report, ARRIVAL_RATE / 100);
-    report_count(&mut report, &intervals, plan.time, 2);
+    report_count(&mut report, &intervals, plan.time, 6);
     report_intervals(&mut report, &intervals);
     memory.report_bound(&mut report, BACKLOG_BYTES_MAX);
     memory.report_flat(&mut report);

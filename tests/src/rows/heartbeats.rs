@@ -4,7 +4,7 @@
 //! open load ─→ leader: machine sleeps, or disk does     followers: intervals between heartbeats
 //! ```
 //!
-//! Intervals are those that the receivers record; a leader that fell silent at the very end would
+//! Intervals are those that the receivers record; a node that fell silent at the very end would
 //! show in their number, which is judged as well.
 
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub async fn tk_2(plan: Plan) -> Report {
     cluster.stop_all().await;
     let mut report = Report::new("3 nodes, 1 group, tick 50 ms, HB 150 ms, 100 records/s");
     tally.report(&mut report);
-    report_count(&mut report, &intervals, plan.time, 2);
+    report_count(&mut report, &intervals, plan.time, 6);
     let low = Duration::from_micros(intervals.min());
     let high = Duration::from_micros(intervals.max());
     let within = low >= HEARTBEAT * 9 / 10 && high <= HEARTBEAT * 11 / 10;
@@ -135,7 +135,7 @@ pub async fn rf_4(plan: Plan) -> Report {
          everything",
     );
     tally.report(&mut report);
-    report_count(&mut report, &intervals, plan.time, 1);
+    report_count(&mut report, &intervals, plan.time, 2);
     report_intervals(&mut report, &intervals);
     report.check("the fault is there: datagrams swallowed", swallowed, "some", swallowed > 0);
     terms.report(&mut report);
@@ -158,7 +158,7 @@ async fn under_load(
     let entries = group.status().applied.get() - before.get();
     heal(&cluster);
     report_load(report, &tally, entries);
-    report_count(report, &intervals, plan.time, 2);
+    report_count(report, &intervals, plan.time, 6);
     report_intervals(report, &intervals);
     terms.report(report);
     cluster.stop_all().await;
@@ -174,7 +174,7 @@ fn report_load(report: &mut Report, tally: &Tally, entries: u64) {
     report.check("records applied per second", format!("{rate:.0}"), ">= 9900", enough);
 }
 
-/// Adds the condition that `pairs` of nodes exchanged as many heartbeats as `time` has intervals.
+/// Adds the condition that `pairs` of sender and receiver had as many heartbeats as `time` has intervals.
 pub fn report_count(report: &mut Report, intervals: &Micros, time: Duration, pairs: u64) {
     report.histogram("heartbeat interval at receivers", intervals);
     let expected = pairs * time.as_millis() as u64 / HEARTBEAT.as_millis() as u64;

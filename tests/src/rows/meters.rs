@@ -17,7 +17,7 @@ use metrics::{
 
 use super::report::{Micros, micros, record};
 
-/// Between two frames with heartbeats of one peer, as their receiver saw them.
+/// Between two beats of one peer, as their receiver saw them.
 pub const HEARTBEAT_INTERVAL: &str = "polyraft_heartbeat_interval_seconds";
 /// How late a tick was.
 pub const TICK_LATENESS: &str = "polyraft_tick_lateness_seconds";
@@ -68,8 +68,14 @@ impl Meters {
     /// What was recorded under `name` since the last take, and starts over.
     ///
     /// # Panics
-    /// The name is not one of this module's.
+    /// The name is not one of this module's, or nothing was recorded: that would keep every limit.
     pub fn take(&self, name: &str) -> Micros {
+        let recorded = self.start_over(name);
+        assert!(!recorded.is_empty(), "nothing was recorded under {name}");
+        recorded
+    }
+
+    fn start_over(&self, name: &str) -> Micros {
         let mut found = self.histograms.iter().filter(|(of, _)| *of == name);
         let (_, meter) = found.next().expect("a name of this module");
         let mut all = meter.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -83,7 +89,7 @@ impl Meters {
 
     /// Starts all histograms over.
     pub fn forget(&self) {
-        NAMES.iter().for_each(|name| drop(self.take(name)));
+        NAMES.iter().for_each(|name| drop(self.start_over(name)));
     }
 }
 

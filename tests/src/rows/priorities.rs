@@ -56,7 +56,8 @@ pub async fn tk_1_policies(plan: Plan) -> Report {
         for ((_, commands), all) in POLICIES.iter().zip(&mut lateness) {
             let threads = ticks.iter().chain([&control.thread]);
             threads.for_each(|thread| prioritise(thread, commands));
-            drop((Meters::get().take(TICK_LATENESS), control.take()));
+            Meters::get().forget();
+            drop(control.take());
             let time = plan.time / (TURNS * POLICIES.len() as u32);
             saturate(&groups, CALLERS, weight(128), time).await;
             let own = [Meters::get().take(TICK_LATENESS), control.take()];

@@ -229,8 +229,7 @@ async fn queued_million(plan: Plan, groups: u64, report: &mut Report) {
     report.figure(format!("{groups} group(s): filled in"), format!("{filled:?}"));
     report.figure("proposals that wait at the end", pending(&handles).await);
     report.figure("attempts meanwhile", attempts);
-    // With sixteen groups every node leads some, and beats to both others.
-    report_count(report, &intervals, plan.time, if groups == 1 { 2 } else { 6 });
+    report_count(report, &intervals, plan.time, 6);
     report_intervals(report, &intervals);
     terms.report(report);
     waiting.abort_all();

@@ -63,7 +63,7 @@ async fn run() -> Result<bool, Box<dyn Error>> {
 
 /// What one stop cost.
 struct Outcome {
-    keyspaces: usize,
+    groups: usize,
     elections_won: u64,
     split_votes: u64,
     terms_after_waking: u64,
@@ -76,7 +76,7 @@ struct Outcome {
 
 impl Outcome {
     fn is_good(&self) -> bool {
-        self.elections_won == self.keyspaces as u64
+        self.elections_won == self.groups as u64
             && self.terms_after_waking == 0
             && self.ticks <= self.ticks_due + TICKS_SLACK
             && self.violations == 0
@@ -85,11 +85,11 @@ impl Outcome {
 
     fn describe(&self) -> String {
         format!(
-            "{}: {} keyspaces, {} elections won, {} split votes, {} terms begun after the node woke; \
+            "{}: {} groups, {} elections won, {} split votes, {} terms begun after the node woke; \
              all took puts {:.1} s after the stop; {} ticks while it ran, {} were due; \
              {} acknowledged, {} violations",
             if self.is_good() { "ok" } else { "FAILED" },
-            self.keyspaces,
+            self.groups,
             self.elections_won,
             self.split_votes,
             self.terms_after_waking,
@@ -113,7 +113,7 @@ async fn pause_once(
     let mut cluster = Cluster::prepare(binary, dir, &ids)?;
     cluster.start_all().await?;
     keyspaces::visit(cluster.endpoints(), ids.len(), PATIENCE).await?;
-    let before = wait_until_led_by(&cluster, 1, ids.len()).await?;
+    let before = wait_until_led_by(&cluster, 1, ids.len() + 1).await?;
     let path = dir.join("ledger");
     let load = Load::open(&path)?;
     let running = start(&load, CLIENTS, cluster.endpoints());
@@ -126,7 +126,7 @@ async fn pause_once(
     let (since, ran_before) = (Instant::now(), looked.elapsed());
     let served_after = keyspaces::visit(&cluster.endpoints()[1..], ids.len(), stop_for).await?;
     tokio::time::sleep(stop_for.saturating_sub(since.elapsed())).await;
-    let meanwhile = admin::keyspaces(cluster.admin(1)).await?;
+    let meanwhile = admin::groups(cluster.admin(1)).await?;
     let woken = Instant::now();
     drop(stopped);
     cluster.wait_until_serving(0).await?;
@@ -138,10 +138,10 @@ async fn pause_once(
     load::finish(&load, running).await?;
     let verdict = verify(&ledger::read(&path)?, cluster.endpoints()).await?;
     verdict.violations.iter().for_each(|violation| println!("{violation}"));
-    let after = admin::keyspaces(cluster.admin(0)).await?;
+    let after = admin::groups(cluster.admin(0)).await?;
     let elections_won = admin::elections_won(&cluster).await? - won_before;
     Ok(Outcome {
-        keyspaces: after.len(),
+        groups: after.len(),
         elections_won,
         split_votes: terms_between(&before, &meanwhile).saturating_sub(elections_won),
         terms_after_waking: terms_between(&meanwhile, &after),
@@ -164,7 +164,7 @@ async fn ticks_of(cluster: &Cluster) -> Result<u64, Box<dyn Error>> {
     Ok(ticks.ok_or("node 1 does not count its ticks")?)
 }
 
-/// Waits until `node` leads every keyspace, and returns them.
+/// Waits until `node` leads `count` groups, the keyspaces and the registry, and returns them.
 async fn wait_until_led_by(
     cluster: &Cluster,
     node: u64,
@@ -172,13 +172,14 @@ async fn wait_until_led_by(
 ) -> Result<Vec<Keyspace>, Box<dyn Error>> {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let all = admin::keyspaces(cluster.admin(0)).await?;
-        let led = all.iter().filter(|keyspace| keyspace.leader == Some(node)).count();
+        let all = admin::groups(cluster.admin(0)).await?;
+        let led =
+            all.iter().filter(|group| group.leader == Some(node) && group.voters == 3).count();
         if led == count {
             return Ok(all);
         }
         if Instant::now() > deadline {
-            return Err(format!("node {node} leads {led} of {count} keyspaces").into());
+            return Err(format!("node {node} leads {led} of {count} groups").into());
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
