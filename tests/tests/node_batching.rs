@@ -55,7 +55,7 @@ async fn ok(outcome: JoinHandle<Outcome>) -> Applied {
     outcome.await.expect("a caller never panics").expect("it was committed and applied")
 }
 
-/// Whether a repetitive command of so many KiB leaves its leader's node in less than half of them.
+/// Proposes a repetitive command of `kib` KiB. Returns whether the leader sent less than half of that size.
 async fn travels_compressed(cluster: &Cluster, kib: usize) -> bool {
     let leader = cluster.leader(1).await;
     let links = || cluster.node(leader).status().peers.into_iter();

@@ -298,8 +298,8 @@ impl Batcher {
         }
     }
 
-    /// Gives up on what has been outstanding beyond its deadline: its frame, or the answer, was lost. Also on what a
-    /// replaced leader has whose node is away: its connection would take seconds more to end.
+    /// Gives up on what has been outstanding beyond its deadline: its frame, or the answer, was lost. Forwards to a
+    /// former leader end at once if its node is away: the connection would take seconds more to close.
     fn expire_forwards(&mut self, now: Moment) {
         if now < self.sweep_at {
             return;

@@ -80,7 +80,7 @@ impl EntryFigures {
         }
     }
 
-    /// So many rounds of reads have begun, and the first read that was confirmed `took` so long.
+    /// Records the read rounds that began, and how long the first confirmed read took.
     pub fn reads(&self, rounds: u64, took: Option<Duration>) {
         if rounds > 0 {
             self.read_rounds.increment(rounds);

@@ -11,10 +11,10 @@
 //! of them has proposed, no command comes before the batch is cut. A wait that ends without new commands shows such
 //! callers.
 //!
-//! From a quarter of that rate on, commands wait for the batch in flight. So batches grow with the time that commits take.
+//! From 2,000 per second on, commands wait for the batch in flight. So batches grow with the time that commits take.
 //!
-//! Promise: with nothing in flight, a group with fewer than 8,000 commands per second never waits. No wait is longer than
-//! [`LINGER_MAX`].
+//! Promise: with nothing in flight, a group with fewer than 8,000 commands per second never waits. No wait is extended
+//! beyond [`LINGER_MAX`].
 
 use std::time::Duration;
 
@@ -63,20 +63,22 @@ impl AdaptiveLinger {
     /// How long the oldest of the `queued` commands waits for more; zero if a wait is not worth it. `linger` is the
     /// configured one.
     pub(crate) fn get(&self, now: Moment, linger: Duration, queued: usize) -> Duration {
-        let wait = (linger * LINGERS).min(LINGER_MAX);
-        let is_worth_it = self.rate * wait.as_secs_f64() >= BATCH_TARGET as f64;
-        if queued < BATCH_TARGET && is_worth_it && now >= self.paused_until {
-            wait
-        } else {
-            Duration::ZERO
+        if now < self.paused_until {
+            return Duration::ZERO;
         }
+        self.wait_for(BATCH_TARGET, linger, queued)
     }
 
     /// The same behind a batch in flight; never less than the configured `linger`.
     pub(crate) fn behind_another(&self, linger: Duration, queued: usize) -> Duration {
+        self.wait_for(BATCH_TARGET_BEHIND, linger, queued).max(linger)
+    }
+
+    /// The longest wait, if the batch is still small and `commands` are expected meanwhile; else zero.
+    fn wait_for(&self, commands: usize, linger: Duration, queued: usize) -> Duration {
         let wait = (linger * LINGERS).min(LINGER_MAX);
-        let is_worth_it = self.rate * wait.as_secs_f64() >= BATCH_TARGET_BEHIND as f64;
-        if queued < BATCH_TARGET && is_worth_it { wait.max(linger) } else { linger }
+        let is_worth_it = self.rate * wait.as_secs_f64() >= commands as f64;
+        if queued < BATCH_TARGET && is_worth_it { wait } else { Duration::ZERO }
     }
 
     /// Commands are cut after a `wait` that [`Self::get`] gave; `queued` counts those that waited.
