@@ -92,7 +92,11 @@ impl FakeStateStore {
         self.flushes.load(SeqCst)
     }
 
-    /// Makes the next flush fail.
+    fn write(&self) -> Result<(), StorageError> {
+        self.failures.lock().expect("not poisoned").pop_front().map_or(Ok(()), Err)
+    }
+
+    /// Makes the next write fail.
     pub fn fail_next(&self, error: StorageError) {
         self.failures.lock().expect("not poisoned").push_back(error);
     }
@@ -105,9 +109,7 @@ impl StateStore for FakeStateStore {
     }
 
     fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError> {
-        if let Some(error) = self.failures.lock().expect("not poisoned").pop_front() {
-            return Err(error);
-        }
+        self.write()?;
         let mut base = self.base.lock().expect("not poisoned");
         for flush in flushes {
             let durable = base.entry(flush.group).or_default();
@@ -124,6 +126,7 @@ impl StateStore for FakeStateStore {
     }
 
     fn remove(&self, group: GroupId) -> Result<bool, StorageError> {
+        self.write()?;
         self.base.lock().expect("not poisoned").remove(&group);
         Ok(false)
     }
@@ -157,6 +160,7 @@ impl StateCopies for FakeStateStore {
     }
 
     fn receive(&self, group: GroupId, chunk: &Chunk) -> Result<(), StorageError> {
+        self.write()?;
         let mut received = self.received.lock().expect("not poisoned");
         let rows = received.entry(group).or_default();
         for (key, value) in &chunk.rows {
@@ -169,6 +173,7 @@ impl StateCopies for FakeStateStore {
     }
 
     fn install(&self, group: GroupId, cut: &Cut) -> Result<(), StorageError> {
+        self.write()?;
         let values = self.received.lock().expect("not poisoned").remove(&group).unwrap_or_default();
         let applied = (cut.applied, cut.term);
         self.base.lock().expect("not poisoned").insert(group, Durable { applied, values });
@@ -180,6 +185,7 @@ impl StateCopies for FakeStateStore {
     }
 
     fn clear(&self, group: GroupId) -> Result<bool, StorageError> {
+        self.write()?;
         Ok(self.received.lock().expect("not poisoned").remove(&group).is_some())
     }
 }

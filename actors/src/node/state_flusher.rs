@@ -9,8 +9,8 @@
 //!
 //! Promise: state and applied index become durable together (AP-8). An `OpenState` is served behind
 //! every flush that was queued before it: a new life of a group never starts on a base that an
-//! earlier life's flush would still change under it. After a failed flush nothing is flushed again;
-//! a full disk is waited out.
+//! earlier life's flush would still change under it. After a failed write, also of a copy, nothing is
+//! flushed again, and the node is told. A full disk is waited out.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -204,6 +204,19 @@ impl StateFlusher {
         deliver_fact(&self.failed, StorageFailed { store: StoreKind::State, error });
     }
 
+    /// Reports a store that failed outside a flush. A replica that waits for a copy has no next flush to notice it.
+    fn checked<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+        match result {
+            Err(error @ (StorageError::Io { .. } | StorageError::Poisoned))
+                if self.mode != Mode::Poisoned =>
+            {
+                self.poison(error);
+                Err(StorageError::Poisoned)
+            }
+            other => other,
+        }
+    }
+
     /// Serves what waits at the queue's front, up to the next flush. Large states are deleted in pieces, with flushes in
     /// between.
     fn serve_opens(&mut self) {
@@ -220,7 +233,7 @@ impl StateFlusher {
                 }
                 Queued::Install(InstallCopy { group, copy, cut, reply }) => {
                     if self.copies.has_taken(group, copy) {
-                        let installed = self.store.copies().install(group, &cut);
+                        let installed = self.checked(self.store.copies().install(group, &cut));
                         self.copies.ended(group);
                         // As above.
                         let _ = reply.send(installed);
@@ -228,7 +241,7 @@ impl StateFlusher {
                 }
                 Queued::Remove(RemoveState { group, reply }) => {
                     self.copies.ended(group);
-                    match self.store.remove(group) {
+                    match self.checked(self.store.remove(group)) {
                         Ok(true) => {
                             self.queue.push_back(Queued::Remove(RemoveState { group, reply }));
                         }
@@ -246,7 +259,8 @@ impl StateFlusher {
             return;
         }
         let now = self.clock.now();
-        match self.copies.receive((group, copy), chunk.as_ref(), now, self.store.copies()) {
+        let received = self.copies.receive((group, copy), chunk.as_ref(), now, self.store.copies());
+        match self.checked(received) {
             // Flushes that wait come first.
             Ok(true) => ctx.notify(ReceiveCopy { group, copy, chunk, reply }),
             received => {
@@ -359,9 +373,11 @@ impl Handler<CleanUp> for StateFlusher {
     type Result = ();
 
     fn handle(&mut self, _: CleanUp, ctx: &mut Self::Context) {
-        // A full disk is tried again at the next look; any other failure shows at the next flush.
-        let has_more = self.mode == Mode::Flushing
-            && matches!(self.copies.clean_up(self.clock.now(), self.store.copies()), Ok(true));
+        // A full disk is tried again at the next look.
+        let has_more = self.mode == Mode::Flushing && {
+            let cleaned = self.copies.clean_up(self.clock.now(), self.store.copies());
+            matches!(self.checked(cleaned), Ok(true))
+        };
         ctx.notify_later(CleanUp, if has_more { CLEAN_UP_PAUSE } else { CLEAN_UP_INTERVAL });
     }
 }
@@ -481,6 +497,35 @@ mod tests {
             assert!(matches!(receive(8, Some(Chunk::default())).await, Ok(Ok(()))));
             assert!(matches!(install(8).await, Ok(Ok(()))));
         });
+    }
+
+    #[test]
+    fn a_write_that_fails_outside_a_flush_is_reported_too() {
+        let (group, copy) = (GroupId::new(1), 7);
+        for write in ["receive", "install", "remove", "clean up"] {
+            paused(async move {
+                let store = Arc::new(FakeStateStore::default());
+                let (flusher, mut failed) = start(&store);
+                for chunk in [None, Some(Chunk::default())] {
+                    let (reply, kept) = oneshot::channel();
+                    flusher.send_now(ReceiveCopy { group, copy, chunk, reply });
+                    assert!(matches!(kept.await, Ok(Ok(()))));
+                }
+                store.fail_next(StorageError::Io { doing: write, source: "a bad sector".into() });
+                let (applied, term) = (LogIndex::new(5), Term::new(1));
+                let cut = Cut { applied, term, configuration: Configuration::default() };
+                let (chunk, reply) = (Some(Chunk::default()), oneshot::channel().0);
+                match write {
+                    "receive" => flusher.send_now(ReceiveCopy { group, copy, chunk, reply }),
+                    "install" => flusher.send_now(InstallCopy { group, copy, cut, reply }),
+                    "remove" => flusher.send_now(RemoveState { group, reply }),
+                    _ => flusher.send_now(EndCopy(group)),
+                }
+                tokio::time::sleep(2 * CLEAN_UP_INTERVAL).await;
+                let error = failed.try_recv().expect(write).error;
+                assert!(matches!(error, StorageError::Io { doing, .. } if doing == write));
+            });
+        }
     }
 
     #[test]
