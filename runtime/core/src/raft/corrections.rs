@@ -12,6 +12,7 @@
 //! | `read_only.rs:66` | has a leader ask a quorum for each read, or none for any | [`trust_leader`] |
 //! | `raft.rs:2473` | acknowledges appends that only tell of a commit | [`leave_unsaid`] |
 //! | `tracker/progress.rs:194` | goes back behind what a follower has, where entries may be compacted | [`skip_to`] |
+//! | `tracker/progress.rs:151` | never lowers what a follower has committed, although a restart may | [`forget_commit`] |
 //! | `tracker/inflights.rs:51` | bounds what is under way in messages, not in bytes | [`allow_in_flight`] |
 //! | `raw_node.rs:548` | remembers every ready until all before it are durable | [`take_without_ready`] |
 //!
@@ -103,6 +104,13 @@ pub(crate) fn skip_to(raft: &mut Raft, follower: ReplicaId, commit: LogIndex) {
     {
         let has = progress.matched.max(commit.get().min(last));
         progress.next_idx = progress.next_idx.max(has + 1);
+    }
+}
+
+/// A leader no longer knows how far `follower` has committed, until its next answer.
+pub(crate) fn forget_commit(raft: &mut Raft, follower: ReplicaId) {
+    if let Some(progress) = raft.mut_prs().get_mut(follower.get()) {
+        progress.committed_index = 0;
     }
 }
 

@@ -60,6 +60,13 @@ impl<W, R> Replica<W, R> {
         if nodes.any(|node| sight(&before, node) != sight(near, node)) {
             self.waits.peers_changed(self.tick);
         }
+        // A restart may lose the commit index, and a learner that misses the last heartbeat would never ask for it.
+        let life = |nodes: &NearNodes, node| nodes.supporting.get(&node).map(|epoch| epoch.life);
+        for member in &self.configuration.members {
+            if life(&before, member.node) != life(near, member.node) {
+                corrections::forget_commit(&mut self.raft.raft, member.replica);
+            }
+        }
         if !self.rests() {
             return;
         }

@@ -110,6 +110,17 @@ fn what_happens_to_a_leader_wakes_it() {
 }
 
 #[test]
+fn a_member_that_has_restarted_is_asked_again_what_it_has_committed() {
+    let mut leader = resting_leader();
+    let mut nodes = (*near(&[(2, 0)])).clone();
+    nodes.supporting.insert(NodeId::new(3), Epoch { life: 2, number: 0 });
+    leader.set_near(&Arc::new(nodes));
+    assert_eq!(heartbeats_within(&mut leader, 1), [false, false]);
+    all_know(&mut leader, 1);
+    assert_eq!(heartbeats_within(&mut leader, 9), [true, true]);
+}
+
+#[test]
 fn a_leader_that_wakes_alone_steps_down_after_an_election_timeout() {
     let mut leader = resting_leader();
     leader.set_near(&near(&[]));
