@@ -57,6 +57,7 @@ impl Writer {
                 let mut tries = 1;
                 while let Err(why) = endpoints[at].put(put(id, number), WRITER_PATIENCE).await {
                     assert!(began.elapsed() < DEADLINE, "nobody takes write {number}: {why}");
+                    println!("write {number} of node {id}, try {tries}: {}", why.message());
                     (at, tries) = ((at + 1) % endpoints.len(), tries + 1);
                     tokio::time::sleep(POLL).await;
                 }
@@ -326,6 +327,17 @@ fn many(number: usize) -> String {
     format!("many-{number}")
 }
 
+/// Writes to a new keyspace, which a node knows only after its next look at the registry. Returns the number of tries.
+async fn first_write(cluster: &Cluster, keyspace: &str, node: u64) -> usize {
+    let (mut endpoint, until) = (cluster.endpoint_of(keyspace, node), Instant::now() + CHANGED_MAX);
+    let mut tries = 1;
+    while let Err(status) = endpoint.put(put(node, 0), DEADLINE).await {
+        assert!(Instant::now() < until, "{keyspace} at node {node}: {status}");
+        tries += 1;
+    }
+    tries
+}
+
 /// Creates keyspaces on three nodes each, and has every node write to every one, and read it. Returns how many writes
 /// needed more than two tries.
 async fn serve_many(cluster: &Cluster, nodes: [u64; 5], count: usize) -> usize {
@@ -335,15 +347,9 @@ async fn serve_many(cluster: &Cluster, nodes: [u64; 5], count: usize) -> usize {
     }
     let mut late = 0;
     for (number, node) in (0..count).flat_map(|number| nodes.map(|node| (number, node))) {
-        let (mut endpoint, until) =
-            (cluster.endpoint_of(&many(number), node), Instant::now() + CHANGED_MAX);
-        let mut tries = 1;
-        while let Err(status) = endpoint.put(put(node, 0), DEADLINE).await {
-            assert!(Instant::now() < until, "{} at node {node}: {status}", many(number));
-            tries += 1;
-        }
-        late += usize::from(tries > 2);
-        has_all(endpoint, Written { by: node, count: 1, late: 0 }).await;
+        late += usize::from(first_write(cluster, &many(number), node).await > 2);
+        has_all(cluster.endpoint_of(&many(number), node), Written { by: node, count: 1, late: 0 })
+            .await;
     }
     late
 }
@@ -381,6 +387,9 @@ async fn every_node_serves_a_keyspace_wherever_its_replicas_are() {
     cluster.settled(5, "far", &[1, 2, 3]).await;
     cluster.change(4, &["keyspace", "create", "far", "near", "nearer", "--nodes", "1,2,3"]);
     cluster.settled(5, "nearer", &[1, 2, 3]).await;
+    for node in all {
+        first_write(&cluster, "far", node).await;
+    }
     let writers = all.map(|node| Writer::start(vec![cluster.endpoint_of("far", node)]));
     for (place, nodes) in [("3,4,5", &[3, 4, 5][..]), ("1,2", &[1, 2]), ("5", &[5])] {
         cluster.change(2, &["keyspace", "move", "far", "--nodes", place]);
