@@ -1,11 +1,11 @@
-//! The same load on two systems in turn: puts per second, latency, and the servers' processor time.
+//! The same load on two systems in turn: calls per second, latency, and the servers' processor time.
 //!
 //! ```text
 //! round: probe → [etcd: clients 1, 64, 1,000] → [polyraft: clients 1, 64, 1,000] → probe → …
 //! ```
 //!
 //! Alternating in one run, because what a sync costs varies from one minute to the next. Each client
-//! puts keys of its own, one at a time; its answers are timed from the call to the response. Clients
+//! puts keys of its own, one at a time, or gets the first of them with a linearizable read. Clients
 //! spread over all nodes, the first at the leader's. Both systems are three processes on the loopback
 //! interface, and both sync every write.
 
@@ -27,10 +27,12 @@ const CONNECTIONS_MAX: usize = 32;
 /// The kernel counts a process's time in these for user space (`USER_HZ`).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// What is put.
+/// What is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PutLoad {
-    /// Clients, each with one put in flight.
+pub struct Load {
+    /// Whether clients get, instead of putting.
+    pub gets: bool,
+    /// Clients, each with one call in flight.
     pub clients: usize,
     /// Measured seconds.
     pub seconds: u64,
@@ -40,24 +42,28 @@ pub struct PutLoad {
 
 /// What one system made of one load.
 #[derive(Debug, Clone, PartialEq)]
-pub struct PutFigures {
+pub struct Figures {
     /// The system.
     pub system: &'static str,
     /// Which turn this was, from 1.
     pub round: usize,
+    /// `put` or `get`.
+    pub call: &'static str,
     /// The load.
     pub clients: usize,
-    /// Puts acknowledged while measuring.
-    pub puts: usize,
-    /// Puts per second.
-    pub puts_per_second: f64,
-    /// Half of the puts took no longer.
+    /// Calls acknowledged while measuring.
+    pub calls: usize,
+    /// Calls per second.
+    pub calls_per_second: f64,
+    /// Half of the calls took no longer.
     pub p50: Duration,
-    /// All puts but a hundredth took no longer.
+    /// All calls but a hundredth took no longer.
     pub p99: Duration,
-    /// Processor time of the three servers per put.
-    pub cpu_per_put: Duration,
-    /// Puts that failed.
+    /// Processor time of the three servers per call.
+    pub cpu_per_call: Duration,
+    /// The same of this program, which shares the machine with them.
+    pub client_cpu_per_call: Duration,
+    /// Calls that failed.
     pub failed: usize,
     /// Median of a page write and its sync on the servers' disk, just before.
     pub sync: Duration,
@@ -72,16 +78,17 @@ pub async fn measure(
     round: usize,
     endpoints: &[String],
     servers: &[u32],
-    load: PutLoad,
+    load: Load,
     sync: Duration,
-) -> Result<PutFigures, Error> {
+) -> Result<Figures, Error> {
     let connections = connections(endpoints, load.clients).await?;
     let (measuring, stopped) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let value = vec![b'v'; load.value_bytes];
     let clients: Vec<_> = (0..load.clients)
-        .map(|number| PutClient {
+        .map(|number| Caller {
             client: connections[number % connections.len()].clone(),
             prefix: format!("cmp/{round}/{}/{number}", load.clients),
+            gets: load.gets,
             value: value.clone(),
             measuring: measuring.clone(),
             stopped: stopped.clone(),
@@ -89,11 +96,13 @@ pub async fn measure(
         .map(|client| tokio::spawn(client.run()))
         .collect();
     tokio::time::sleep(WARM_UP).await;
-    let (began, cpu_before) = (Instant::now(), processor_seconds(servers)?);
+    let cpu =
+        || Ok::<_, Error>([processor_seconds(servers)?, processor_seconds(&[std::process::id()])?]);
+    let (began, cpu_before) = (Instant::now(), cpu()?);
     measuring.store(true, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(load.seconds)).await;
     measuring.store(false, Ordering::Relaxed);
-    let (took, cpu_after) = (began.elapsed(), processor_seconds(servers)?);
+    let (took, cpu_after) = (began.elapsed(), cpu()?);
     stopped.store(true, Ordering::Relaxed);
     let (mut latencies, mut failed) = (Vec::new(), 0);
     for client in clients {
@@ -102,16 +111,20 @@ pub async fn measure(
         failed += own_failed;
     }
     latencies.sort_unstable();
-    let puts = latencies.len();
-    Ok(PutFigures {
+    let calls = latencies.len();
+    let per_call =
+        |at: usize| Duration::from_secs_f64((cpu_after[at] - cpu_before[at]) / calls.max(1) as f64);
+    Ok(Figures {
+        call: if load.gets { "get" } else { "put" },
         system,
         round,
         clients: load.clients,
-        puts,
-        puts_per_second: puts as f64 / took.as_secs_f64(),
+        calls,
+        calls_per_second: calls as f64 / took.as_secs_f64(),
         p50: quantile(&latencies, 0.5),
         p99: quantile(&latencies, 0.99),
-        cpu_per_put: Duration::from_secs_f64((cpu_after - cpu_before) / puts.max(1) as f64),
+        cpu_per_call: per_call(0),
+        client_cpu_per_call: per_call(1),
         failed,
         sync,
     })
@@ -142,28 +155,32 @@ async fn connections(endpoints: &[String], clients: usize) -> Result<Vec<Client>
 }
 
 /// One client of a load.
-struct PutClient {
+struct Caller {
     client: Client,
     prefix: String,
+    gets: bool,
     value: Vec<u8>,
     measuring: Arc<AtomicBool>,
     stopped: Arc<AtomicBool>,
 }
 
-impl PutClient {
-    /// Puts until stopped; returns the measured latencies, and how many measured puts failed.
+impl Caller {
+    /// Calls until stopped; returns the measured latencies, and how many measured calls failed.
     async fn run(mut self) -> (Vec<Duration>, usize) {
         let (mut latencies, mut failed, mut sequence) = (Vec::new(), 0, 0_u64);
         while !self.stopped.load(Ordering::Relaxed) {
             let key = format!("{}/{sequence}", self.prefix);
-            sequence += 1;
+            sequence += u64::from(!self.gets);
             let began = Instant::now();
-            let outcome = self.client.put(key, self.value.clone(), None).await;
+            let outcome = match self.gets {
+                true => self.client.get(key, None).await.map(|got| got.count() == 1),
+                false => self.client.put(key, self.value.clone(), None).await.map(|_| true),
+            };
             let is_measured = self.measuring.load(Ordering::Relaxed);
             match outcome {
-                Ok(_) if is_measured => latencies.push(began.elapsed()),
-                Ok(_) => {}
-                Err(_) => {
+                Ok(true) if is_measured => latencies.push(began.elapsed()),
+                Ok(true) => {}
+                Ok(false) | Err(_) => {
                     failed += usize::from(is_measured);
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -229,18 +246,20 @@ pub fn sync_median(dir: &Path) -> io::Result<Duration> {
     Ok(took[took.len() / 2])
 }
 
-impl PutFigures {
+impl Figures {
     /// The table's head.
     pub fn header() -> String {
         format!(
-            "{:<9} {:>5} {:>7} {:>9} {:>9} {:>9} {:>10} {:>6} {:>8}",
+            "{:<9} {:<4} {:>5} {:>7} {:>9} {:>9} {:>9} {:>10} {:>10} {:>6} {:>8}",
             "system",
+            "call",
             "round",
             "clients",
-            "puts/s",
+            "calls/s",
             "p50 ms",
             "p99 ms",
-            "CPU/put",
+            "CPU/call",
+            "of clients",
             "failed",
             "sync ms"
         )
@@ -250,14 +269,16 @@ impl PutFigures {
     pub fn line(&self) -> String {
         let ms = |duration: Duration| duration.as_secs_f64() * 1e3;
         format!(
-            "{:<9} {:>5} {:>7} {:>9.0} {:>9.2} {:>9.2} {:>8.1}µs {:>6} {:>8.2}",
+            "{:<9} {:<4} {:>5} {:>7} {:>9.0} {:>9.2} {:>9.2} {:>8.1}µs {:>8.1}µs {:>6} {:>8.2}",
             self.system,
+            self.call,
             self.round,
             self.clients,
-            self.puts_per_second,
+            self.calls_per_second,
             ms(self.p50),
             ms(self.p99),
-            self.cpu_per_put.as_secs_f64() * 1e6,
+            self.cpu_per_call.as_secs_f64() * 1e6,
+            self.client_cpu_per_call.as_secs_f64() * 1e6,
             self.failed,
             ms(self.sync)
         )
@@ -267,16 +288,19 @@ impl PutFigures {
     pub fn json(&self) -> String {
         let us = |duration: Duration| duration.as_micros();
         format!(
-            "{{\"system\":\"{}\",\"round\":{},\"clients\":{},\"puts\":{},\"puts_per_second\":{:.1},\
-             \"p50_us\":{},\"p99_us\":{},\"cpu_ns_per_put\":{},\"failed\":{},\"sync_us\":{}}}",
+            "{{\"system\":\"{}\",\"call\":\"{}\",\"round\":{},\"clients\":{},\"calls\":{},\"calls_per_second\":{:.1},\
+             \"p50_us\":{},\"p99_us\":{},\"cpu_ns_per_call\":{},\"client_cpu_ns_per_call\":{},\
+             \"failed\":{},\"sync_us\":{}}}",
             self.system,
+            self.call,
             self.round,
             self.clients,
-            self.puts,
-            self.puts_per_second,
+            self.calls,
+            self.calls_per_second,
             us(self.p50),
             us(self.p99),
-            self.cpu_per_put.as_nanos(),
+            self.cpu_per_call.as_nanos(),
+            self.client_cpu_per_call.as_nanos(),
             self.failed,
             us(self.sync)
         )
@@ -305,20 +329,22 @@ mod tests {
 
     #[test]
     fn lines_fit_under_the_head() {
-        let figures = PutFigures {
+        let figures = Figures {
             system: "polyraft",
+            call: "put",
             round: 1,
             clients: 1_000,
-            puts: 10,
-            puts_per_second: 10_457.0,
+            calls: 10,
+            calls_per_second: 10_457.0,
             p50: Duration::from_millis(85),
             p99: Duration::from_millis(120),
-            cpu_per_put: Duration::from_micros(145),
+            cpu_per_call: Duration::from_micros(145),
+            client_cpu_per_call: Duration::from_micros(30),
             failed: 0,
             sync: Duration::from_micros(120),
         };
-        let (header, line) = (PutFigures::header(), figures.line());
+        let (header, line) = (Figures::header(), figures.line());
         assert_eq!(header.chars().count(), line.chars().count(), "\n{header}\n{line}");
-        assert!(figures.json().contains("\"cpu_ns_per_put\":145000,"), "{}", figures.json());
+        assert!(figures.json().contains("\"cpu_ns_per_call\":145000,"), "{}", figures.json());
     }
 }

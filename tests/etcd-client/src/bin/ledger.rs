@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use polyraft_etcd_client_tests::arguments::Arguments;
-use polyraft_etcd_client_tests::comparison::{self, PutFigures, PutLoad};
+use polyraft_etcd_client_tests::comparison::{self, Figures, Load};
 use polyraft_etcd_client_tests::etcd_process::EtcdCluster;
 use polyraft_etcd_client_tests::node_process::{Cluster, wait_until_serving};
 use polyraft_etcd_client_tests::outcome;
@@ -84,11 +84,13 @@ async fn compare(arguments: &Arguments) -> Result<bool, Box<dyn Error>> {
         }
         comparison::leader_first(endpoints).await?;
     }
-    println!("{}", PutFigures::header());
+    println!("{}", Figures::header());
     let mut all = Vec::new();
     for round in 1..=arguments.get_or("rounds", 3)? {
-        for clients in &clients {
-            let load = PutLoad { clients: *clients, seconds, value_bytes };
+        for (clients, gets) in
+            clients.iter().flat_map(|clients| [(*clients, false), (*clients, true)])
+        {
+            let load = Load { gets, clients, seconds, value_bytes };
             for (system, endpoints, servers) in &systems {
                 let sync = comparison::sync_median(&dir)?;
                 let figures =
