@@ -7,7 +7,9 @@ use std::time::Duration;
 use polyraft_core::ids::NodeId;
 use polyraft_core::membership::peer_data::PeerRegister;
 use polyraft_core::ports::Lane;
-use quinn::{EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{
+    AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
+};
 
 use super::establish::STREAMS;
 use super::identity::Identity;
@@ -22,6 +24,10 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 * LANE_WINDOW_BYTES;
 /// Largest datagram looked for in jumbo mode; 12,000 and more were seen to hang.
 const JUMBO_MTU_BYTES: u16 = 6_000;
 const JUMBO_UDP_PAYLOAD_BYTES: u16 = 6_400;
+/// Packets that one acknowledgement covers, and how long it waits for them. QUIC's default is two, and a packet that only
+/// acknowledges costs both nodes as much as one with messages.
+const ACK_PACKETS: u32 = 8;
+const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 /// Beats per idle timeout: that many may be lost before a healthy link is given up.
 const BEATS_PER_IDLE_TIMEOUT: u32 = 6;
 
@@ -169,6 +175,9 @@ impl QuicConfig {
         if self.mtu == Mtu::Jumbo {
             mtu.upper_bound(JUMBO_MTU_BYTES);
         }
+        let mut acks = AckFrequencyConfig::default();
+        acks.ack_eliciting_threshold(VarInt::from_u32(ACK_PACKETS - 1))
+            .max_ack_delay(Some(ACK_DELAY_MAX));
         let mut transport = TransportConfig::default();
         transport
             .max_concurrent_bidi_streams(VarInt::from_u32(0))
@@ -180,6 +189,7 @@ impl QuicConfig {
             .keep_alive_interval(Some(self.beat_interval()))
             .max_idle_timeout(Some(idle))
             .mtu_discovery_config(Some(mtu))
+            .ack_frequency_config(Some(acks))
             .enable_segmentation_offload(true);
         Arc::new(transport)
     }
