@@ -81,6 +81,9 @@ impl Reader<'_> {
         at: i64,
         visit: &mut dyn FnMut(Live<'_>) -> bool,
     ) -> Result<(), Refused> {
+        if let KeyRange::One(key) = range {
+            return self.visit_one(key, at, visit);
+        }
         let Some((mut from, to)) = range.rows() else { return Ok(()) };
         let mut walk = Walk { at, prefix: Vec::new(), steps: 0 };
         loop {
@@ -110,6 +113,33 @@ impl Reader<'_> {
                 None => return Ok(()),
             }
         }
+    }
+
+    /// One seek finds the version, however many the key has.
+    fn visit_one(
+        &self,
+        key: &[u8],
+        at: i64,
+        visit: &mut dyn FnMut(Live<'_>) -> bool,
+    ) -> Result<(), Refused> {
+        if !rows::can_store(key) {
+            return Ok(());
+        }
+        let from = rows::version_row(key, Revision::end_of(at));
+        let (prefix, _) = rows::split_version_row(&from);
+        let to = rows::after_key(prefix);
+        Ok(self.state.scan(
+            Bound::Included(&from),
+            Bound::Excluded(&to),
+            false,
+            &mut |row, value| {
+                let Revision { main: mod_revision, sub } = rows::split_version_row(row).1;
+                if !value.is_empty() {
+                    visit(Live { prefix, mod_revision, sub, row: value });
+                }
+                false
+            },
+        )?)
     }
 }
 

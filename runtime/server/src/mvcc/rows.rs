@@ -53,6 +53,11 @@ pub fn encoded_key_len(key: &[u8]) -> usize {
     key_prefix(key).len() - 1 - END_BYTES
 }
 
+/// Whether a key is short enough for its rows. Encoding doubles its length at most.
+pub(super) fn can_store(key: &[u8]) -> bool {
+    2 * key.len() <= KEY_ENCODED_BYTES_MAX || encoded_key_len(key) <= KEY_ENCODED_BYTES_MAX
+}
+
 /// One write's place in the keyspace's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Revision {
@@ -252,7 +257,7 @@ impl<'a> KeyRange<'a> {
     /// and perhaps others, if a bound is too long to be a row. `None`: no key can be in it.
     pub fn rows(&self) -> Option<(Vec<u8>, Vec<u8>)> {
         match self {
-            Self::One(key) if encoded_key_len(key) > KEY_ENCODED_BYTES_MAX => None,
+            Self::One(key) if !can_store(key) => None,
             Self::One(key) => Some((key_prefix(key), after_key(&key_prefix(key)))),
             _ if self.is_empty() => None,
             Self::Between(first, end) => Some((key_prefix(first), key_prefix(end))),

@@ -47,7 +47,7 @@ impl<'a> Writer<'a> {
 
     /// Whether `request` may be carried out.
     pub fn check_put(&self, request: &PutRequest) -> Result<(), Refused> {
-        if rows::encoded_key_len(&request.key) > rows::KEY_ENCODED_BYTES_MAX {
+        if !rows::can_store(&request.key) {
             return Err(Refusal::KeyTooLong.into());
         }
         if request.lease != 0 && self.state.get(&rows::lease_row(request.lease))?.is_none() {

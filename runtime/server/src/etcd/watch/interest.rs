@@ -79,7 +79,7 @@ pub(in crate::etcd) fn end_of_prefix(prefix: &[u8]) -> Bytes {
 pub(super) struct Index {
     keys: HashMap<Bytes, BTreeSet<u64>>,
     /// By the length of their stem, then by their stem.
-    ranges: BTreeMap<usize, BTreeMap<(Bytes, u64), Interest>>,
+    ranges: BTreeMap<usize, HashMap<Bytes, BTreeMap<u64, Box<Interest>>>>,
 }
 
 impl Index {
@@ -88,7 +88,8 @@ impl Index {
             self.keys.entry(interest.key.clone()).or_default().insert(id);
         } else {
             let stem = interest.stem();
-            self.ranges.entry(stem.len()).or_default().insert((stem, id), interest.clone());
+            let stems = self.ranges.entry(stem.len()).or_default();
+            stems.entry(stem).or_default().insert(id, Box::new(interest.clone()));
         }
     }
 
@@ -100,11 +101,15 @@ impl Index {
             }
         }
         let stem = interest.stem();
-        let length = stem.len();
-        if let Some(ranges) = self.ranges.get_mut(&length) {
-            ranges.remove(&(stem, id));
+        if let Some(stems) = self.ranges.get_mut(&stem.len())
+            && let Some(ranges) = stems.get_mut(&stem)
+        {
+            ranges.remove(&id);
             if ranges.is_empty() {
-                self.ranges.remove(&length);
+                stems.remove(&stem);
+            }
+            if stems.is_empty() {
+                self.ranges.remove(&stem.len());
             }
         }
     }
@@ -113,15 +118,13 @@ impl Index {
     pub fn watchers_of(&self, key: &Bytes) -> impl Iterator<Item = u64> {
         let of_key = self.keys.get(key).into_iter().flatten().copied();
         let ranges = self.candidates(key).filter(|(_, interest)| interest.range().contains(key));
-        of_key.chain(ranges.map(|((_, id), _)| *id))
+        of_key.chain(ranges.map(|(id, _)| *id))
     }
 
     /// The ranges with whose stem `key` begins.
-    fn candidates(&self, key: &Bytes) -> impl Iterator<Item = (&(Bytes, u64), &Interest)> {
-        self.ranges.range(..=key.len()).flat_map(|(length, ranges)| {
-            let stem = key.slice(..*length);
-            ranges.range((stem.clone(), 0)..=(stem, u64::MAX))
-        })
+    fn candidates(&self, key: &Bytes) -> impl Iterator<Item = (&u64, &Box<Interest>)> {
+        let lengths = self.ranges.range(..=key.len());
+        lengths.filter_map(|(length, stems)| stems.get(&key[..*length])).flatten()
     }
 }
 
