@@ -19,7 +19,6 @@ use polyraft::{ConfigErrors, GroupSpec, Node, NodeConfig, NodeId, StartError, St
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tonic::service::Routes;
 
 use crate::access::{Access, AccessError};
 use crate::access_token::AccessToken;
@@ -161,11 +160,9 @@ impl Instance {
                 .progress_every(server.watch_progress_interval);
         for (keyspace, urls, listener, address) in endpoints {
             let only = keyspaces.only(keyspace, etcd::advertised(urls, &node, address, scheme));
-            let routes = etcd::client_routes(only, otlp, metrics.clone(), instance.stopped());
-            instance.serve_clients(listener, routes);
+            instance.serve_clients(listener, only, otlp, metrics.clone());
         }
-        let routes = etcd::client_routes(keyspaces, otlp, metrics.clone(), instance.stopped());
-        instance.serve_clients(client.0, routes);
+        instance.serve_clients(client.0, keyspaces, otlp, metrics.clone());
         let summary = instance.watch_events();
         let served = Admin { node, metrics, groups_expected, access, summary };
         instance.serve_admin(admin.0, served);
@@ -223,9 +220,18 @@ impl Instance {
         }
     }
 
-    fn serve_clients(&mut self, listener: TcpListener, routes: Routes) {
+    fn serve_clients(
+        &mut self,
+        listener: TcpListener,
+        keyspaces: Keyspaces,
+        otlp: Option<&Otlp>,
+        metrics: PrometheusHandle,
+    ) {
+        let shortcut = otlp.is_none().then(|| etcd::kv_shortcut(keyspaces.clone()));
+        let routes = etcd::client_routes(keyspaces, otlp, metrics, self.stopped());
         let listener = Listener::new(listener, "etcd", descriptors::for_clients())
-            .secured(self.client_tls.clone());
+            .secured(self.client_tls.clone())
+            .with_shortcut(shortcut);
         self.services.spawn(listener.serve(routes.into_axum_router(), self.stopped()));
     }
 

@@ -42,6 +42,7 @@ pub mod otlp;
 pub mod output;
 pub mod page;
 pub mod recorder;
+pub mod request_threads;
 pub mod server_config;
 pub mod summary;
 pub mod systemd;

@@ -11,11 +11,12 @@
 //! Not here: how many places there are ([`crate::descriptors`]).
 
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io::{self, Cursor, ErrorKind};
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
@@ -53,19 +54,53 @@ pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Longest that requests in progress are waited for after a stop: their own deadline, and some.
 pub const DRAIN_MAX: Duration = Duration::from_secs(8);
 
+/// A response that is being made.
+pub(crate) type Answer = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
+
+/// Serves the most frequent requests past the router. They come without their peer's address.
+#[derive(Clone)]
+pub(crate) struct Shortcut {
+    /// What their paths begin with.
+    pub prefix: &'static str,
+    pub serve: Arc<dyn Fn(Request<Incoming>) -> Answer + Send + Sync>,
+}
+
+/// What a port serves.
+#[derive(Clone)]
+struct Handlers {
+    routes: Router,
+    shortcut: Option<Shortcut>,
+}
+
+impl Handlers {
+    fn answer(&self, mut request: Request<Incoming>, client: &Client) -> Answer {
+        if let Some(user) = &client.user {
+            request.extensions_mut().insert(user.clone());
+        }
+        if let Some(Shortcut { prefix, serve }) = &self.shortcut
+            && request.uri().path().starts_with(prefix)
+        {
+            return serve(request);
+        }
+        request.extensions_mut().insert(ConnectInfo(client.peer));
+        Box::pin(self.routes.clone().call(request))
+    }
+}
+
 /// A bound port.
 pub struct Listener {
     socket: TcpListener,
     api: &'static str,
     places: &'static Semaphore,
     tls: Option<Arc<ClientTls>>,
+    shortcut: Option<Shortcut>,
 }
 
 impl Listener {
     /// Serves what connects to `socket`, each connection on a permit of `places`. `api` names it in metrics:
     /// `etcd` or `admin`.
     pub fn new(socket: TcpListener, api: &'static str, places: &'static Semaphore) -> Self {
-        Self { socket, api, places, tls: None }
+        Self { socket, api, places, tls: None, shortcut: None }
     }
 
     /// The same, with TLS.
@@ -74,12 +109,18 @@ impl Listener {
         Self { tls, ..self }
     }
 
+    /// The same, with a shortcut.
+    #[must_use]
+    pub(crate) fn with_shortcut(self, shortcut: Option<Shortcut>) -> Self {
+        Self { shortcut, ..self }
+    }
+
     /// Serves `routes` until `stopped`, and then what is in progress, for [`DRAIN_MAX`] at most.
     ///
     /// # Cancellation
     /// Dropping the future closes the port and every connection.
     pub async fn serve(self, routes: Router, stopped: impl Future<Output = ()>) {
-        let routes = routes.with_state(());
+        let routes = Handlers { routes: routes.with_state(()), shortcut: self.shortcut };
         let refused = metrics::counter!("polyraft_connections_refused_total", "api" => self.api);
         let (stopping, stop) = watch::channel(false);
         let mut connections = JoinSet::new();
@@ -148,7 +189,7 @@ async fn serve_client(
     stream: TcpStream,
     peer: SocketAddr,
     tls: Option<Arc<ClientTls>>,
-    routes: Router,
+    routes: Handlers,
     mut stop: watch::Receiver<bool>,
 ) {
     // An answer in two writes would wait 40 ms for the client's delayed acknowledgement of the first.
@@ -221,22 +262,17 @@ struct Client {
 /// Serves the bytes of one connection, whatever carries them.
 async fn serve_stream(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    Client { peer, user }: Client,
-    routes: Router,
+    client: Client,
+    routes: Handlers,
     mut stop: watch::Receiver<bool>,
 ) {
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(ConnectInfo(peer));
-        if let Some(user) = &user {
-            request.extensions_mut().insert(user.clone());
-        }
-        answer(routes.clone(), request)
-    });
+    let peer = client.peer;
+    let service = service_fn(move |request| routes.answer(request, &client));
     let http = http();
     let mut connection =
         pin!(http.serve_connection(TokioIo::new(AuthorityFilter::new(stream)), service));
     let served = tokio::select! {
-        served = connection.as_mut() => served,
+        served = behind_others(connection.as_mut()) => served,
         () = stopped(&mut stop) => {
             connection.as_mut().graceful_shutdown();
             connection.await
@@ -247,11 +283,20 @@ async fn serve_stream(
     }
 }
 
-fn answer(
-    mut routes: Router,
-    request: Request<Incoming>,
-) -> impl Future<Output = Result<Response, Infallible>> {
-    routes.call(request)
+/// Polls `connection` only after the other tasks that are ready, so that their answers share one write. tokio would run
+/// it right after each task that wakes it.
+fn behind_others<T>(
+    mut connection: Pin<&mut (dyn Future<Output = T> + Send)>,
+) -> impl Future<Output = T> + Send {
+    let mut is_next = true;
+    poll_fn(move |context| {
+        is_next = !is_next;
+        if is_next {
+            return connection.as_mut().poll(context);
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
 }
 
 fn http() -> auto::Builder<TokioExecutor> {
@@ -259,6 +304,7 @@ fn http() -> auto::Builder<TokioExecutor> {
     http.http1().timer(TokioTimer::new()).header_read_timeout(OPENING_MAX);
     http.http2()
         .timer(TokioTimer::new())
+        .auto_date_header(false)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_ANSWER_MAX)
         .max_concurrent_streams(STREAMS_MAX);

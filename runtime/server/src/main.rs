@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use polyraft_server::commands::{Cli, LogFormat};
-use polyraft_server::{descriptors, output};
+use polyraft_server::{descriptors, output, request_threads};
 use tracing_subscriber::EnvFilter;
 
 /// Proposals are many small buffers that one thread makes and another drops.
@@ -14,11 +14,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub(crate) fn main() -> ExitCode {
     std::panic::set_hook(Box::new(output::tell_of_panic));
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(request_threads())
-        .enable_all()
-        .build();
-    let code = match runtime {
+    let code = match request_threads::start() {
         Ok(runtime) => {
             let code = runtime.block_on(run());
             // A thread that waits for a disk must not keep the process.
@@ -32,12 +28,6 @@ pub(crate) fn main() -> ExitCode {
     };
     output::finish();
     code
-}
-
-/// Half of the cores serve requests, and leave the others to the node's own threads. On few cores a
-/// thread more only wakes up to find that another has taken the request.
-fn request_threads() -> usize {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
 }
 
 async fn run() -> ExitCode {

@@ -137,7 +137,8 @@ impl Load {
                     group.read(Bytes::new()).await.map(drop).map_err(CallError::from)
                 }
                 Callee::Group(group) => self.propose(group).await.map_err(CallError::from),
-                Callee::Server(server) => self.ask(server, &key, is_read).await,
+                // Boxed: it would make every caller's task several times as large.
+                Callee::Server(server) => Box::pin(self.ask(server, &key, is_read)).await,
             };
             reads %= 100;
             let is_measured = self.measuring.load(Ordering::Relaxed);

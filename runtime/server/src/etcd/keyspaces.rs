@@ -220,7 +220,7 @@ impl Keyspaces {
             requires_leader,
             token: token_in(request.metadata()),
             user: certified.map(|user| user.0.to_string()).unwrap_or_default(),
-            quota: if self.are_all_new() { self.quota } else { 0 },
+            quota: if self.quota > 0 && self.are_all_new() { self.quota } else { 0 },
         })
     }
 }

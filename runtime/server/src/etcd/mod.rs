@@ -49,6 +49,7 @@ pub use lessor::Lessor;
 pub use polyraft_api::etcd_words::{DEFAULT_KEYSPACE, KEYSPACE_METADATA};
 #[cfg(feature = "otlp")]
 pub(crate) use request_figures::code_of;
+pub(crate) use routes::kv_shortcut;
 pub use routes::{client_routes, routes};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

@@ -17,6 +17,8 @@ use metrics::{Counter, Histogram};
 use polyraft::metric_catalogue::{GRPC_CODES as CODES, REQUEST_METHODS as METHODS};
 use tonic::Status;
 
+use crate::request_threads::Call;
+
 /// The last of the methods: every one that has no series of its own.
 const OTHER: &str = METHODS[METHODS.len() - 1];
 /// The code of what cannot be told.
@@ -60,6 +62,19 @@ impl RequestFigures {
         };
         Arc::new(Self { methods: METHODS.map(of) })
     }
+
+    /// A request for `path` begins; the result counts its response.
+    pub(super) fn begin(self: Arc<Self>, path: &str) -> impl FnOnce(&Response) + use<> {
+        let (method, started) = (method_of(path), Instant::now());
+        let timed = (!WAITING.contains(&path)).then(Call::begin);
+        move |response| {
+            let of_method = &self.methods[method];
+            of_method.codes[counted_as(response)].increment(1);
+            if timed.is_some() {
+                of_method.duration.record(started.elapsed());
+            }
+        }
+    }
 }
 
 /// The place in [`METHODS`] of a path such as `/etcdserverpb.KV/Put`.
@@ -91,14 +106,9 @@ pub(super) async fn count(
     request: Request,
     next: Next,
 ) -> Response {
-    let of_method = &figures.methods[method_of(request.uri().path())];
-    let is_waiting = WAITING.contains(&request.uri().path());
-    let started = Instant::now();
+    let counted = figures.begin(request.uri().path());
     let response = next.run(request).await;
-    of_method.codes[counted_as(&response)].increment(1);
-    if !is_waiting {
-        of_method.duration.record(started.elapsed());
-    }
+    counted(&response);
     response
 }
 

@@ -166,3 +166,19 @@ async fn a_failed_accept_is_followed_by_a_pause_unless_the_client_failed() {
         assert!(from.elapsed() >= ACCEPT_PAUSE * tries && is_told, "{:?}", from.elapsed());
     }
 }
+
+/// Goal: answers that are ready together share a write. Method: a stand-in for a connection takes what tasks send to it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_connection_runs_after_the_calls_that_are_ready() {
+    let connection = async {
+        let (answer, mut answers) = tokio::sync::mpsc::unbounded_channel();
+        let first_write = async move {
+            for answer in vec![answer; 10] {
+                tokio::spawn(async move { answer.send(()) });
+            }
+            answers.recv_many(&mut Vec::new(), 100).await
+        };
+        behind_others(pin!(first_write)).await
+    };
+    assert_eq!(tokio::spawn(connection).await.expect("no panic"), 10);
+}

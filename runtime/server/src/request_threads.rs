@@ -1,0 +1,48 @@
+//! Request threads: the runtime on which the binary serves its clients.
+
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use tokio::runtime::{Builder, Runtime};
+
+/// With this many calls in progress, the next one is worth waiting for.
+const CROWD_CALLS: usize = 8;
+
+static CALLS: AtomicUsize = AtomicUsize::new(0);
+
+/// A call in progress, until it is dropped.
+pub(crate) struct Call(());
+
+impl Call {
+    pub fn begin() -> Self {
+        CALLS.fetch_add(1, Relaxed);
+        Self(())
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        CALLS.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Starts the threads. Half of the cores serve requests, and leave the others to the node's own threads. On few cores a
+/// thread more only wakes up to find that another has taken the request.
+///
+/// # Errors
+/// The system has no descriptors left.
+pub fn start() -> io::Result<Runtime> {
+    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
+    Builder::new_multi_thread()
+        .worker_threads(threads)
+        .on_thread_park(before_sleep)
+        .enable_all()
+        .build()
+}
+
+/// Where all cores are busy, a thread that sleeps is woken for every single answer. One that yields finds many.
+fn before_sleep() {
+    if CALLS.load(Relaxed) >= CROWD_CALLS {
+        std::thread::yield_now();
+    }
+}
