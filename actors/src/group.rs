@@ -9,8 +9,10 @@
 //! Not here: anything about terms or quorums (`polyraft_core::raft::replica`).
 
 pub mod applier;
+pub mod apply_progress;
 mod apply_slice;
 pub mod batcher;
+mod commit_linger;
 mod election_watch;
 pub(crate) mod entry_figures;
 pub mod group_life;
@@ -43,6 +45,8 @@ use polyraft_core::status::{GroupEvent, Role};
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::{Envelope, runs};
 
+use crate::group::apply_progress::ApplyProgress;
+use crate::group::commit_linger::CommitLinger;
 use crate::group::election_watch::ElectionWatch;
 use crate::group::entry_figures::EntryFigures;
 use crate::group::log_share::LogShare;
@@ -56,14 +60,14 @@ use crate::group::stage_clock::StageClock;
 use crate::metric_catalogue::Stage;
 use crate::node::directory::{Directory, GroupCell};
 use crate::node::log_writer_progress::LogWriterProgress;
-use crate::node::messages::{Append, AppendPersisted, GroupFailed, TakeCopy, TickGroup};
+use crate::node::messages::{Append, AppendPersisted, Appends, GroupFailed, TakeCopy, TickGroup};
 use crate::node::next_tick::NextTick;
 use crate::node::store_kind::{StoreKind, note_damage};
 use crate::runtime::address::OwnRecipient;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
-use crate::runtime::mailbox::{ActorKind, Turn, deliver_fact, messages, offer};
+use crate::runtime::mailbox::{ActorKind, FairShare, Turn, deliver_fact, messages, offer};
 use crate::runtime::turn_end::at_turn_end;
 use crate::runtime::workers::Workers;
 
@@ -86,14 +90,10 @@ struct Flush;
 /// To itself: the followers should know by now that everything up to here is committed.
 struct AnnounceCommit(LogIndex);
 
-/// How long a commit index waits for an append to travel with. More saves a message per follower in
-/// slower sequences of proposals; less lets followers apply sooner behind the last of a burst.
-const COMMIT_LINGER: Duration = Duration::from_millis(2);
-
 /// Who a group's outputs go to, in one life.
 pub struct GroupPorts {
     /// The journal.
-    pub log: Arc<Recipient<Append>>,
+    pub log: Arc<Recipient<Appends>>,
     /// Durable entries older than the tail.
     pub reader: Arc<dyn LogReader>,
     /// Runs reads of the journal.
@@ -106,6 +106,8 @@ pub struct GroupPorts {
     pub next_tick: Arc<NextTick>,
     /// The state machine.
     pub apply: Recipient<Apply>,
+    /// How far it is.
+    pub applying: Arc<ApplyProgress>,
     /// Answers queries.
     pub query: Recipient<Query>,
     /// Links to peers, and the copier.
@@ -149,6 +151,8 @@ pub struct Group {
     near_seen: u64,
     dirty: bool,
     announcing: bool,
+    linger: CommitLinger,
+    share: FairShare,
     persisted: OwnRecipient<AppendPersisted>,
     turn: Turn,
     elections: ElectionWatch,
@@ -179,6 +183,8 @@ impl Group {
             near_seen: 0,
             dirty: false,
             announcing: false,
+            linger: CommitLinger::default(),
+            share: FairShare::default(),
             persisted: OwnRecipient::new(),
             turn: Turn::of(ActorKind::Group),
             elections,
@@ -188,7 +194,7 @@ impl Group {
         }
     }
 
-    /// The replica, told how late it is, who is near, and how the disk does.
+    /// The replica, told how late it is, who is near, and how disk and applier do.
     fn replica(&mut self) -> &mut GroupReplica {
         // The time first: a peer whose restart is noticed only now had not voted by then.
         self.replica.set_now(self.ports.clock.now());
@@ -200,7 +206,15 @@ impl Group {
         if std::mem::replace(&mut self.commits_seen, commits) != commits {
             self.replica.on_disk_progress();
         }
+        self.learn_applied();
         &mut self.replica
+    }
+
+    fn learn_applied(&mut self) {
+        let applied = self.ports.applying.applied();
+        if applied > self.replica.applied() {
+            self.replica.on_applied(applied, LogIndex::ZERO);
+        }
     }
 
     /// Asks for one flush behind all that waits in the mailbox.
@@ -214,7 +228,9 @@ impl Group {
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
         let now = self.ports.clock.now();
+        self.learn_applied();
         let output = self.replica.take_output();
+        self.ports.applying.set_awaited(self.replica.awaits_apply());
         let leads = self.replica.role() == Role::Leader;
         // First, so that the followers' disks and this one's work at the same time.
         self.send(output.send);
@@ -280,12 +296,10 @@ impl Group {
             number: append.number,
             done: self.persisted.get(ctx),
         };
-        let log = self.ports.log.clone();
-        at_turn_end(move || {
-            // Once this actor is gone, its successor may have read the log.
-            if message.done.connected() {
-                deliver_fact(&*log, message);
-            }
+        at_turn_end(&self.ports.log, message, |log, mut appends| {
+            // Once an actor is gone, its successor may have read the log.
+            appends.retain(|append| append.done.connected());
+            deliver_fact(log, Appends(appends));
         });
     }
 
@@ -296,7 +310,7 @@ impl Group {
             && let Some(commit) = self.replica.unannounced()
         {
             self.announcing = true;
-            ctx.notify_later(AnnounceCommit(commit), COMMIT_LINGER);
+            ctx.notify_later(AnnounceCommit(commit), self.linger.get());
         }
     }
 
@@ -331,6 +345,9 @@ impl Group {
             let durable = self.stages.committed(entry.index).filter(|_| waiter.is_some());
             if let Some(durable) = durable {
                 self.ports.figures.reached(Stage::Committed, now.since(durable.since));
+            }
+            if let Some(took) = waiter.as_ref().and_then(|waiters| waiters.since(now)) {
+                self.linger.committed(now, took);
             }
             let waiters = waiter.map(|waiters| waiters.committed(durable, now));
             entries.push(CommittedEntry { entry, waiters });
@@ -460,6 +477,7 @@ impl Handler<Submit> for Group {
         let now = self.ports.clock.now();
         let waited = waiters.since(now);
         waiters.submitted(now);
+        self.linger.submitted(now);
         match self.replica().propose(batch, waiters) {
             Ok(()) => {
                 if let Some(waited) = waited {
@@ -488,6 +506,7 @@ impl Handler<Read> for Group {
     type Result = ();
 
     fn handle(&mut self, Read { query, of_leader, reply }: Read, ctx: &mut Self::Context) {
+        self.share.take(ctx);
         if of_leader && self.replica.role() != Role::Leader {
             return reply.send(Err(ReadError::Stopped { group: self.id }));
         }
@@ -521,7 +540,7 @@ impl Handler<LogWriterReplaced> for Group {
     type Result = ();
 
     fn handle(&mut self, replaced: LogWriterReplaced, ctx: &mut Self::Context) {
-        self.ports.log = Arc::new(replaced.log);
+        self.ports.log = replaced.log;
         self.ports.reader = replaced.reader;
         self.replica().on_log_writer_replaced();
         self.touched(ctx);
@@ -536,7 +555,7 @@ impl Handler<Applied> for Group {
             if applied.has_own_storage {
                 self.ports.cell.mark_own_storage();
             }
-            self.replica.on_applied(applied.index, applied.durable);
+            self.replica.on_applied(self.ports.applying.applied(), applied.durable);
             self.touched(ctx);
         }
     }

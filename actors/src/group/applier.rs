@@ -20,7 +20,6 @@ use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -31,6 +30,7 @@ use polyraft_core::ports::{GroupState, StateFlush};
 use polyraft_core::state_machine::StateMachine;
 use polyraft_core::time::Moment;
 
+use crate::group::apply_progress::ApplyProgress;
 use crate::group::apply_slice::ApplySlice;
 use crate::group::entry_figures::EntryFigures;
 use crate::group::held_answers::{HOLD_SWEEP, HeldAnswers};
@@ -38,11 +38,12 @@ use crate::group::messages::{
     Applied, Apply, ApplyFailed, FlushTick, FlusherReplaced, HoldAnswers, Query,
 };
 use crate::group::proposal::CommittedEntry;
+use crate::node::directory::GroupCell;
 use crate::node::messages::{Flush, Flushed};
 use crate::runtime::address::OwnRecipient;
 use crate::runtime::clock::Clock;
 use crate::runtime::guard::{DownGuard, killable};
-use crate::runtime::mailbox::{deliver_fact, messages};
+use crate::runtime::mailbox::{FairShare, deliver_fact, messages};
 use crate::runtime::turn_end::at_turn_end;
 use crate::runtime::workers::{Job, Workers};
 
@@ -56,6 +57,9 @@ struct SweepHeld;
 
 /// Longest that a query waits for its index.
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(60);
+/// A write buffer that grows by this much in a flush interval may wait for the next one, up to [`PUT_OFF_MAX`] times.
+const FILLS_FAST_BYTES: usize = 128 << 10;
+const PUT_OFF_MAX: u32 = 4;
 
 /// The bounds of an applier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,8 +95,10 @@ pub struct ApplierPorts {
     pub clock: Arc<dyn Clock>,
     /// Makes state durable.
     pub flusher: Recipient<Flush>,
-    /// Tells the supervisor whether a [`FlushTick`] has anything to do.
-    pub wants_flush: Arc<AtomicBool>,
+    /// Shows the group and the supervisor how far the applier is.
+    pub progress: Arc<ApplyProgress>,
+    /// Where the group is published.
+    pub cell: Arc<GroupCell>,
     /// The group.
     pub applied: Recipient<Applied>,
     /// Who takes a faulted group out of service.
@@ -124,6 +130,19 @@ struct FlushProgress {
     completed: bool,
     /// An interval has passed, or the buffer is full.
     due: bool,
+    /// Intervals that were left out since the last flush, and the buffer's bytes at the last of them.
+    put_off: (u32, usize),
+}
+
+impl FlushProgress {
+    /// Whether to leave out this interval because the buffer fills fast. A flush writes each page that has changed, so
+    /// that one large flush writes far less than several small ones.
+    fn puts_off(&mut self, buffered_bytes: usize) -> bool {
+        let (intervals, before) = self.put_off;
+        let puts_off = intervals < PUT_OFF_MAX && buffered_bytes >= before + FILLS_FAST_BYTES;
+        self.put_off = (intervals + u32::from(puts_off), buffered_bytes);
+        puts_off
+    }
 }
 
 /// The actor.
@@ -149,6 +168,7 @@ pub struct Applier {
     flush: FlushProgress,
     reported: Option<Applied>,
     slice_done: OwnRecipient<SliceDone>,
+    share: FairShare,
     _guard: DownGuard,
 }
 
@@ -183,6 +203,7 @@ impl Applier {
             flush: FlushProgress::default(),
             reported: None,
             slice_done: OwnRecipient::new(),
+            share: FairShare::default(),
             _guard: guard,
         }
     }
@@ -190,7 +211,7 @@ impl Applier {
     /// Sends the next slice to a worker, if there is work and the bench is here.
     fn turn(&mut self, ctx: &mut Context<Self>) {
         let wants_flush = self.durable < self.applied || self.queries_len > 0;
-        self.ports.wants_flush.store(wants_flush, Relaxed);
+        self.ports.progress.set_wants_flush(wants_flush);
         let must_persist = match &self.bench {
             Bench::Here(bench) => bench.must_persist(),
             Bench::Away | Bench::Faulted => return,
@@ -220,8 +241,7 @@ impl Applier {
                 catch_unwind(AssertUnwindSafe(|| slice.run(&*clock, &figures, duration_max)));
             deliver_fact(&*done, SliceDone(result.map(|()| slice)));
         });
-        let workers = self.ports.workers.clone();
-        at_turn_end(move || workers.run(job));
+        at_turn_end(&self.ports.workers, job, Workers::run_all);
     }
 
     fn is_buffer_full(&self) -> bool {
@@ -300,6 +320,7 @@ impl Applier {
         self.buffered_bytes = state.buffered_bytes();
         if wanted && self.flush.outstanding.is_none() {
             self.flush.due = false;
+            self.flush.put_off = (0, 0);
             self.flush.outstanding = frozen;
             self.submit_flush(ctx);
         }
@@ -312,7 +333,7 @@ impl Applier {
         }
     }
 
-    /// Tells the group, unless nothing has changed: a slice may have answered queries only.
+    /// Wakes the group only if it waits for the applier, or may compact its log.
     fn report(&mut self) {
         let applied = Applied {
             group: self.group,
@@ -323,8 +344,13 @@ impl Applier {
             backlog_bytes: self.backlog.bytes,
             has_own_storage: self.has_own_storage,
         };
-        if self.reported.replace(applied) != Some(applied) {
-            deliver_fact(&self.ports.applied, applied);
+        let is_awaited = self.ports.progress.reach(self.applied);
+        match self.reported.replace(applied) {
+            Some(before) if before == applied => {} // The slice answered queries only.
+            Some(before) if before.durable == self.durable && !is_awaited => {
+                self.ports.cell.publish_applied(self.applied)
+            }
+            _ => deliver_fact(&self.ports.applied, applied),
         }
     }
 
@@ -399,6 +425,7 @@ impl Handler<Query> for Applier {
     type Result = ();
 
     fn handle(&mut self, query: Query, ctx: &mut Self::Context) {
+        self.share.take(ctx);
         let group = self.group;
         let refusal = if matches!(self.bench, Bench::Faulted) {
             ReadError::Faulted { group }
@@ -463,7 +490,7 @@ impl Handler<FlushTick> for Applier {
 
     fn handle(&mut self, _: FlushTick, ctx: &mut Self::Context) {
         self.end_old_queries();
-        self.flush.due = self.durable < self.applied;
+        self.flush.due = self.durable < self.applied && !self.flush.puts_off(self.buffered_bytes);
         self.turn_flush(ctx);
         // Where the machine has storage of its own, a slice is due.
         self.turn(ctx);

@@ -43,7 +43,7 @@ use crate::runtime::address::OwnRecipient;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
-use crate::runtime::mailbox::{ActorKind, Turn, deliver_fact, messages};
+use crate::runtime::mailbox::{ActorKind, FairShare, Turn, deliver_fact, messages};
 
 messages!(Cut);
 
@@ -115,6 +115,7 @@ pub struct Batcher {
     decided: OwnRecipient<BatchDecided>,
     wake: Option<(Moment, SpawnHandle)>,
     turn: Turn,
+    share: FairShare,
     queued: GaugeShare,
     _guard: DownGuard,
 }
@@ -142,6 +143,7 @@ impl Batcher {
             decided: OwnRecipient::new(),
             wake: None,
             turn: Turn::of(ActorKind::Batcher),
+            share: FairShare::default(),
             queued: GaugeShare::new(metrics::gauge!("polyraft_propose_queue_commands")),
             _guard: guard,
         }
@@ -175,6 +177,7 @@ impl Batcher {
 
     fn touched(&mut self, ctx: &mut Context<Self>) {
         self.turn.message();
+        self.share.take(ctx);
         if !self.cut_notified {
             self.cut_notified = true;
             ctx.notify(Cut);

@@ -246,7 +246,7 @@ impl Life {
             batcher: batcher.addr.clone().into(),
             applier: applier.addr.clone().into(),
             next_tick: Arc::new(NextTick::new(self.group, self.parts.slots.ticks.clone())),
-            wants_flush: Arc::default(),
+            applying: Arc::default(),
             machine: MachineLease::default(),
         };
         self.start_applier(applier, &addrs, state);
@@ -277,7 +277,8 @@ impl Life {
             workers: parts.workers.clone(),
             clock: parts.clock.clone(),
             flusher: self.actors.flusher.clone().recipient(),
-            wants_flush: addrs.wants_flush.clone(),
+            progress: addrs.applying.clone(),
+            cell: self.cell.clone(),
             applied: addrs.group.recipient(),
             failed: self.desk.recipient(),
             figures: parts.slots.figures.clone(),
@@ -326,13 +327,14 @@ impl Life {
     fn start_group(&self, prepared: Prepared<Group>, addrs: &GroupAddrs, replica: GroupReplica) {
         let (parts, group, guard) = (self.parts.clone(), self.group, self.guard(ActorKind::Group));
         let ports = GroupPorts {
-            log: Arc::new(self.actors.log_writer.clone().recipient()),
+            log: self.actors.appends.clone(),
             reader: self.actors.reader.clone(),
             workers: parts.workers.clone(),
             clock: parts.clock.clone(),
             log_progress: parts.log_progress.clone(),
             next_tick: addrs.next_tick.clone(),
             apply: addrs.applier.recipient(),
+            applying: addrs.applying.clone(),
             query: addrs.applier.recipient(),
             directory: parts.directory.clone(),
             log_share: parts.settings.log_share,

@@ -23,7 +23,7 @@ impl Handler<ChangeMembers> for Group {
     fn handle(&mut self, message: ChangeMembers, ctx: &mut Self::Context) {
         let ChangeMembers { seen, change } = message;
         if self.replica.status().configuration.index == seen {
-            let proposed = self.replica.propose_members(&change);
+            let proposed = self.replica().propose_members(&change);
             tracing::debug!(group = %self.id, ?change, ?proposed, "change of members");
             self.touched(ctx);
         }

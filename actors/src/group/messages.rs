@@ -26,7 +26,7 @@ use crate::group::held_answers::HeldAnswer;
 use crate::group::proposal::{BatchWaiters, CommittedEntry, UnitReply};
 use crate::group::proposal_trace::TracedUnit;
 use crate::group::remote_reply::ReadReplyTo;
-use crate::node::messages::{Append, Flush, TickGroup};
+use crate::node::messages::{Appends, Flush, TickGroup};
 use crate::node::stall::Stall;
 use crate::runtime::address::mailbox;
 use crate::runtime::guard::Kill;
@@ -148,7 +148,7 @@ pub struct LeaderDenied {
 /// submitted again.
 pub struct LogWriterReplaced {
     /// The new log writer.
-    pub log: Recipient<Append>,
+    pub log: Arc<Recipient<Appends>>,
     /// Reads what it writes.
     pub reader: Arc<dyn LogReader>,
 }
@@ -265,8 +265,8 @@ pub struct Apply {
     pub entries: Vec<CommittedEntry>,
 }
 
-/// Fact from the applier to the group: once when the state is open, then at most one per slice and
-/// one per flush.
+/// Fact from the applier to the group: once when the state is open, then one per flush, and one per
+/// slice while the group waits for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Applied {
     /// The group.

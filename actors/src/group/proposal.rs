@@ -21,7 +21,7 @@ use polyraft_core::wire::message::AppliedUnit;
 use tokio::sync::oneshot;
 
 use crate::group::proposal_trace::{TraceOutlet, TracedBatch, TracedUnit};
-use crate::group::remote_reply::RemoteReply;
+use crate::group::remote_reply::{RemoteReplies, RemoteReply};
 use crate::group::stage_clock::Durable;
 use crate::runtime::mailbox::{deliver_fact, messages};
 
@@ -150,12 +150,20 @@ impl BatchWaiters {
         assert!(expected == got, "entry {index}: {got} responses for {expected} commands");
         let trace = self.trace();
         let mut responses = responses.into_iter();
-        let mut first_sub_index = 0;
+        let (mut first_sub_index, mut remote) = (0, RemoteReplies::default());
+        let mut local = Vec::with_capacity(self.units.len());
         for unit in self.units {
             let responses = responses.by_ref().take(unit.commands as usize).collect();
-            unit.reply.send(Ok(AppliedUnit { index, term, first_sub_index, responses }));
+            let applied = AppliedUnit { index, term, first_sub_index, responses };
+            match unit.reply {
+                UnitReply::Local(reply) => local.push((reply, applied)),
+                UnitReply::Remote(reply) => remote.add(reply, applied),
+            }
             first_sub_index += unit.commands;
         }
+        // Those with the longer way first: a caller that wakes may take this thread's core.
+        drop(remote);
+        local.into_iter().for_each(|(reply, applied)| drop(reply.send(Ok(applied))));
         if let (Some((traced, units)), Some(applied)) = (trace, self.reached) {
             traced.applied(&units, applied, index);
         }

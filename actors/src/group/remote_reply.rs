@@ -8,6 +8,7 @@
 //! Promise: each is answered once. Dropped unanswered, a unit's outcome is unknown, and a reader may ask another
 //! node. An answer that the link drops leaves its caller to its deadline.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -50,10 +51,16 @@ pub struct Asked {
 
 impl Asked {
     fn answer(&self, bodies: impl IntoIterator<Item = Body>) {
+        self.port.answer(self.by.0, bodies.into_iter().map(|body| self.envelope(body)).collect());
+    }
+
+    fn envelope(&self, body: Body) -> Envelope {
         let (to_node, to) = self.by;
-        let (group, from) = (self.group, self.replica);
-        let envelope = |body| Envelope { group, from, to, to_node, body };
-        self.port.answer(to_node, bodies.into_iter().map(envelope).collect());
+        Envelope { group: self.group, from: self.replica, to, to_node, body }
+    }
+
+    fn outcome(&self, outcome: Result<AppliedUnit, ProposeError>) -> Body {
+        Body::ForwardReply(ForwardReply { request_id: self.request_id, results: vec![outcome] })
     }
 }
 
@@ -74,8 +81,27 @@ impl RemoteReply {
 
     fn answer(&mut self, outcome: Result<AppliedUnit, ProposeError>) {
         let Some(asked) = self.asked.take() else { return };
-        let reply = ForwardReply { request_id: asked.request_id, results: vec![outcome] };
-        asked.answer([Body::ForwardReply(reply)]);
+        asked.answer([asked.outcome(outcome)]);
+    }
+}
+
+/// The answers to the forwarded units of one batch. Dropping it sends them, as one message to each link.
+#[derive(Default)]
+pub(super) struct RemoteReplies(BTreeMap<NodeId, (Arc<dyn ReplyPort>, Vec<Envelope>)>);
+
+impl RemoteReplies {
+    pub fn add(&mut self, mut reply: RemoteReply, unit: AppliedUnit) {
+        let Some(asked) = reply.asked.take() else { return };
+        let envelope = asked.envelope(asked.outcome(Ok(unit)));
+        self.0.entry(envelope.to_node).or_insert((asked.port, Vec::new())).1.push(envelope);
+    }
+}
+
+impl Drop for RemoteReplies {
+    fn drop(&mut self) {
+        for (peer, (port, envelopes)) in std::mem::take(&mut self.0) {
+            port.answer(peer, envelopes);
+        }
     }
 }
 

@@ -28,6 +28,7 @@ use crate::group::messages::{ForwardOutcome, ForwardsLost, PeerUnreachable};
 use crate::link::messages::{Connection, SendEnvelopes, Writable};
 use crate::node::directory::Directory;
 use crate::node::messages::HeartbeatInterval;
+use crate::runtime::address::OwnRecipient;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::{ActorKind, Offer, Turn, deliver_fact, messages, offer};
@@ -55,6 +56,7 @@ pub struct PeerLink {
     blocked: BTreeMap<Lane, Bytes>,
     connected: bool,
     flush_notified: bool,
+    flush: OwnRecipient<Flush>,
     /// An interval has passed for which no heartbeat has arrived yet.
     heartbeats_due: bool,
     queue_bytes: GaugeShare,
@@ -86,6 +88,7 @@ impl PeerLink {
             blocked: BTreeMap::new(),
             connected,
             flush_notified: false,
+            flush: OwnRecipient::new(),
             heartbeats_due: false,
             queue_bytes: GaugeShare::new(queue_bytes),
             frames: Lane::ALL.map(|lane| (lane, frames(lane))).into(),
@@ -99,8 +102,7 @@ impl PeerLink {
         self.turn.message();
         if !self.flush_notified {
             self.flush_notified = true;
-            let link = ctx.address();
-            at_turn_end(move || deliver_fact(&link, Flush));
+            at_turn_end(&self.flush.get(ctx), (), |link, _| deliver_fact(link, Flush));
         }
     }
 

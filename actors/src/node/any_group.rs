@@ -127,12 +127,15 @@ impl AnyGroup {
         }
     }
 
+    /// The actors of the replica with which the group was found, while they serve it.
+    fn running(&self) -> Option<Arc<GroupAddrs>> {
+        let Found::Here(cell) = &self.found else { return None };
+        cell.addrs().filter(|_| !cell.has_left())
+    }
+
     /// Who serves the group now. While its actors here are being rebuilt, waits for them until `until`.
     async fn server(&self, until: Instant) -> Result<Server, Health> {
-        if let Found::Here(cell) = &self.found
-            && let Some(addrs) = cell.addrs()
-            && !cell.has_left()
-        {
+        if let Some(addrs) = self.running() {
             return Ok(Server::Here(addrs));
         }
         let health = match self.directory.group(self.id) {
@@ -163,16 +166,30 @@ impl AnyGroup {
     ) -> Result<AppliedUnit, ProposeError> {
         let patience = Patience::new(deadline);
         let traced = trace.map(|trace| TracedUnit::new(trace, self.clock.now()));
+        match self.running() {
+            Some(addrs) => self.propose_here(&addrs, unit, patience, traced, priority)?.await,
+            None => Box::pin(self.propose_anywhere(unit, patience, traced, priority)).await,
+        }
+    }
+
+    async fn propose_anywhere(
+        &self,
+        unit: Unit,
+        patience: Patience,
+        traced: Option<TracedUnit>,
+        priority: Priority,
+    ) -> Result<AppliedUnit, ProposeError> {
+        let (deadline, trace) = (patience.deadline, traced.map(|traced| traced.context()));
         let mut asked = 0;
         loop {
             match self.server(patience.until).await.map_err(|h| self.propose_error(h, deadline))? {
                 Server::Here(addrs) => {
-                    return self.propose_here(&addrs, unit, patience, traced, priority).await;
+                    return self.propose_here(&addrs, unit, patience, traced, priority)?.await;
                 }
                 Server::Elsewhere(remote) => {
                     let unit = unit.clone();
                     let there = self.propose_there(&remote, unit, patience, trace, priority);
-                    if let Some(outcome) = Box::pin(there).await {
+                    if let Some(outcome) = there.await {
                         return outcome;
                     }
                 }
@@ -183,14 +200,15 @@ impl AnyGroup {
         }
     }
 
-    async fn propose_here(
+    /// Offers the unit at once; the future keeps only what the wait needs.
+    fn propose_here(
         &self,
         addrs: &GroupAddrs,
         unit: Unit,
         patience: Patience,
         trace: Option<TracedUnit>,
         priority: Priority,
-    ) -> Result<AppliedUnit, ProposeError> {
+    ) -> Result<impl Future<Output = Result<AppliedUnit, ProposeError>> + use<>, ProposeError> {
         let group = self.id;
         let (reply, outcome) = oneshot::channel();
         let deadline = patience.left();
@@ -202,12 +220,14 @@ impl AnyGroup {
             }
             Offer::Closed => return Err(ProposeError::Stopped { group }),
         }
-        match timeout_at(patience.until + ANSWER_GRACE, outcome).await {
-            Ok(Ok(outcome)) => outcome,
-            // The actor that held the waiter died: nobody knows.
-            Ok(Err(_)) => Err(ProposeError::Unknown { group }),
-            Err(_) => Err(ProposeError::TimedOut { group, deadline: patience.deadline }),
-        }
+        Ok(async move {
+            match timeout_at(patience.until + ANSWER_GRACE, outcome).await {
+                Ok(Ok(outcome)) => outcome,
+                // The actor that held the waiter died: nobody knows.
+                Ok(Err(_)) => Err(ProposeError::Unknown { group }),
+                Err(_) => Err(ProposeError::TimedOut { group, deadline: patience.deadline }),
+            }
+        })
     }
 
     /// `None` if nothing was proposed, and another node may be asked.

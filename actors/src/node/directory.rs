@@ -14,12 +14,13 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use polyraft_core::ids::{GroupId, Incarnation, NodeId, Term};
+use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
 use polyraft_core::membership::registry::{GroupRecord, Registry, ReplicaState};
 use polyraft_core::status::{GroupEvent, GroupStatus, Health};
 use polyraft_core::wire::message::Envelope;
 use tokio::sync::{broadcast, watch};
 
+use crate::group::apply_progress::ApplyProgress;
 use crate::group::machine_lease::MachineLease;
 use crate::group::messages::{ApplierMailbox, BatcherMailbox, GroupMailbox};
 use crate::group::remote_reply::ReplyPort;
@@ -47,8 +48,8 @@ pub struct GroupAddrs {
     pub applier: Address<dyn ApplierMailbox>,
     /// The ticks that the replica needs.
     pub(crate) next_tick: Arc<NextTick>,
-    /// Whether the applier has something to make durable, or to give up on.
-    pub(crate) wants_flush: Arc<AtomicBool>,
+    /// How far the applier is.
+    pub(crate) applying: Arc<ApplyProgress>,
     /// Its machine, which may outlive its applier.
     pub(crate) machine: MachineLease,
 }
@@ -271,10 +272,19 @@ impl GroupCell {
     pub fn publish(&self, status: GroupStatus) {
         // It may be taken in again before it was deleted.
         self.has_left.store(status.has_left(), Ordering::Release);
+        self.change(|published| std::mem::replace(published, status) != *published);
+    }
+
+    /// Publishes an applied index ahead of the group's next turn.
+    pub(crate) fn publish_applied(&self, applied: LogIndex) {
+        self.change(|published| std::mem::replace(&mut published.applied, applied) != applied);
+    }
+
+    /// `change` returns whether the status differs from before.
+    fn change(&self, change: impl FnOnce(&mut GroupStatus) -> bool) {
         self.status.send_if_modified(|published| {
-            let changed = *published != status && !published.health.is_out();
+            let changed = !published.health.is_out() && change(published);
             if changed {
-                *published = status;
                 self.news.changed();
             }
             // Waking takes eight locks even if nobody waits. Who subscribes from now on reads the new status.

@@ -32,7 +32,7 @@ use tokio::sync::oneshot;
 use crate::node::commit_figures::CommitFigures;
 use crate::node::log_writer_progress::LogWriterProgress;
 use crate::node::messages::{
-    Append, AppendPersisted, CreateGroup, GroupRefused, Restore, StorageFailed,
+    Append, AppendPersisted, Appends, CreateGroup, GroupRefused, Restore, StorageFailed,
 };
 use crate::node::store_kind::{StoreKind, note_damage, record_failed};
 use crate::runtime::clock::Clock;
@@ -423,13 +423,14 @@ impl Actor for LogWriter {
 
 killable!(LogWriter);
 
-impl Handler<Append> for LogWriter {
+impl Handler<Appends> for LogWriter {
     type Result = ();
 
-    fn handle(&mut self, message: Append, ctx: &mut Self::Context) {
-        let Append { append, incarnation, number, done } = message;
-        let acknowledge = Acknowledge::Group { incarnation, number, done };
-        self.enqueue(Queued::Append(append, acknowledge), ctx);
+    fn handle(&mut self, Appends(appends): Appends, ctx: &mut Self::Context) {
+        for Append { append, incarnation, number, done } in appends {
+            let acknowledge = Acknowledge::Group { incarnation, number, done };
+            self.enqueue(Queued::Append(append, acknowledge), ctx);
+        }
     }
 }
 

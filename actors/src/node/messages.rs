@@ -26,7 +26,7 @@ use crate::runtime::guard::Kill;
 use crate::runtime::mailbox::messages;
 
 messages!(
-    Append,
+    Appends,
     AppendPersisted,
     CreateGroup,
     Restore,
@@ -64,8 +64,12 @@ mailbox! {
     StewardMailbox: Kill, RegistryArrived, Stall
 }
 
-/// Command from a group: make one ready durable. A fact by its credits: a group has a bounded
-/// number of unpersisted readies, so the mailbox cannot fill.
+/// Command from the groups of a shard: make the readies of one turn durable. A fact by its credits: a group has a
+/// bounded number of unpersisted readies, so the mailbox cannot fill.
+#[derive(Debug)]
+pub struct Appends(pub Vec<Append>);
+
+/// One ready of one group.
 #[derive(Debug)]
 pub struct Append {
     /// What to write; its entries are never copied on the way.

@@ -33,7 +33,7 @@ use crate::node::log_writer::{LogWriter, LogWriterConfig};
 use crate::node::log_writer_progress::LogWriterProgress;
 use crate::node::lost_data::LostData;
 use crate::node::messages::{
-    GroupFailed, GroupRefused, InstallGroup, LookAround, RemoveGroup, StorageFailed,
+    Appends, GroupFailed, GroupRefused, InstallGroup, LookAround, RemoveGroup, StorageFailed,
 };
 use crate::node::next_tick::Ticks;
 use crate::node::registry_client::RegistryCalls;
@@ -116,6 +116,8 @@ pub struct NodeSettings {
 pub struct NodeActors {
     /// Owns the journal.
     pub log_writer: Addr<LogWriter>,
+    /// The same for all groups, so that their appends of one turn make one message.
+    pub appends: Arc<actix::Recipient<Appends>>,
     /// Reads the journal.
     pub reader: Arc<dyn LogReader>,
     /// Makes state durable.

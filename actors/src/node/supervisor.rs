@@ -15,7 +15,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -235,7 +234,11 @@ impl Supervisor {
             restarted(ActorKind::StateFlusher, !flusher_lives);
             restarted(ActorKind::Tick, !tick_lives);
         }
-        let actors = NodeActors { log_writer, reader, flusher, tick };
+        let appends = match kept.filter(|_| log_writer_lives) {
+            Some(actors) => actors.appends.clone(),
+            None => Arc::new(log_writer.clone().recipient()),
+        };
+        let actors = NodeActors { log_writer, appends, reader, flusher, tick };
         self.parts.set_actors(actors.clone());
         self.introduce(&actors, log_writer_lives);
         Some(actors)
@@ -249,7 +252,7 @@ impl Supervisor {
         for (group, cell) in self.parts.directory.groups() {
             let Some(addrs) = cell.addrs() else { continue };
             if !log_writer_lived {
-                let log = actors.log_writer.clone().recipient();
+                let log = actors.appends.clone();
                 let reader = actors.reader.clone();
                 deliver_fact(&addrs.group, LogWriterReplaced { log, reader });
             }
@@ -545,7 +548,7 @@ impl Supervisor {
         }
         self.looked = now;
         for (_, cell) in self.parts.directory.groups() {
-            let addrs = cell.addrs().filter(|addrs| addrs.wants_flush.load(Relaxed));
+            let addrs = cell.addrs().filter(|addrs| addrs.applying.wants_flush());
             if let Some(addrs) = addrs {
                 let _ = offer(&addrs.applier, ActorKind::Applier, FlushTick);
             }

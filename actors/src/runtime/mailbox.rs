@@ -12,9 +12,9 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use actix::dev::SendError;
-use actix::{Actor, Addr, Context, Handler, Message, Recipient};
+use actix::{Actor, Addr, AsyncContext, Context, Handler, Message, Recipient};
 
-use crate::runtime::tally;
+use crate::runtime::{crowd, tally};
 
 /// The kinds of actor of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -216,10 +216,31 @@ impl Turn {
     /// The mailbox was found empty.
     pub(crate) fn end(&mut self) {
         let messages = std::mem::take(&mut self.messages);
+        crowd::note_turn(messages);
         let most = &HIGH_WATER[self.actor as usize];
         // All threads share it, so it is written only when it grows.
         if messages > most.load(Relaxed) {
             most.fetch_max(messages, Relaxed);
+        }
+    }
+}
+
+/// Messages after which an actor lets the rest of its thread work: a millisecond's worth at most.
+const SHARE_MESSAGES: u32 = 512;
+
+/// Keeps an actor that callers can flood from holding its thread. actix takes messages for as long as there are any, and
+/// meanwhile neither other groups nor the transport would run (RT-3).
+#[derive(Debug, Default)]
+pub(crate) struct FairShare {
+    taken: u32,
+}
+
+impl FairShare {
+    /// One more message was taken. After a share of them, the next one waits for all else that is ready.
+    pub(crate) fn take<A: Actor<Context = Context<A>>>(&mut self, ctx: &mut Context<A>) {
+        self.taken = (self.taken + 1) % SHARE_MESSAGES;
+        if self.taken == 0 {
+            ctx.wait(actix::fut::wrap_future(tokio::task::yield_now()));
         }
     }
 }
@@ -273,6 +294,33 @@ mod tests {
         long.message();
         long.end();
         assert_eq!(take_high_water(kind), 1);
+    }
+
+    struct Flooded(FairShare, std::rc::Rc<std::cell::Cell<u32>>);
+
+    impl Actor for Flooded {
+        type Context = Context<Self>;
+    }
+
+    impl Handler<Ping> for Flooded {
+        type Result = ();
+
+        fn handle(&mut self, _: Ping, ctx: &mut Self::Context) {
+            self.1.update(|handled| handled + 1);
+            self.0.take(ctx);
+        }
+    }
+
+    #[test]
+    fn a_flooded_actor_lets_others_work_and_loses_nothing() {
+        System::new().block_on(async {
+            let flooded = Flooded(FairShare::default(), Default::default());
+            let (handled, seen, flooded) = (flooded.1.clone(), flooded.1.clone(), flooded.start());
+            (0..10_000).for_each(|_| deliver_fact(&flooded, Ping));
+            assert_eq!(actix::spawn(async move { seen.get() }).await.unwrap(), SHARE_MESSAGES);
+            flooded.send(Ping).await.unwrap();
+            assert_eq!(handled.get(), 10_001);
+        });
     }
 
     #[test]

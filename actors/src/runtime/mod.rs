@@ -3,6 +3,7 @@
 pub mod actor_target;
 pub mod address;
 pub mod clock;
+mod crowd;
 pub mod entropy;
 pub mod gauge_share;
 pub mod guard;

@@ -10,9 +10,9 @@
 //! before the others when all cores are busy. Under the simulator every place is the one current
 //! arbiter.
 
+use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::{io, iter};
 
 use actix::dev::channel::{self, AddressReceiver};
 use actix::prelude::*;
@@ -20,7 +20,7 @@ use polyraft_core::ids::GroupId;
 use tokio::runtime::{Builder, Handle};
 
 use crate::runtime::mailbox::{ActorKind, capacity};
-use crate::runtime::tally;
+use crate::runtime::{crowd, tally};
 
 /// Names what an actor needs of the thread it runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -148,15 +148,20 @@ impl ArbiterSpawner {
     /// transport as well: more than cores only adds switches.
     ///
     /// # Errors
-    /// The runtime that the links share with the transport cannot be made.
+    /// A shard's runtime cannot be made.
     ///
     /// # Panics
     /// If `shards` is 0, without a current actix `System`, or if a thread cannot be started.
     pub fn new(shards: usize) -> io::Result<Self> {
         assert!(shards > 0, "a node needs a shard");
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let transport_runtime = runtime.handle().clone();
-        let mut owned = vec![Arbiter::with_tokio_rt(move || runtime)];
+        let runtime = |_| {
+            Builder::new_current_thread().on_thread_park(crowd::before_sleep).enable_all().build()
+        };
+        let runtimes: Vec<_> = (0..shards).map(runtime).collect::<io::Result<_>>()?;
+        let transport_runtime = runtimes[0].handle().clone();
+        let mut owned: Vec<_> =
+            runtimes.into_iter().map(|runtime| Arbiter::with_tokio_rt(move || runtime)).collect();
+        let shards = owned.iter().map(Arbiter::handle).collect();
         let transport = owned[0].handle();
         let mut arbiter = || {
             let arbiter = Arbiter::new();
@@ -165,7 +170,7 @@ impl ArbiterSpawner {
             handle
         };
         let spawner = Self {
-            shards: iter::once(transport.clone()).chain((1..shards).map(|_| arbiter())).collect(),
+            shards,
             log_writer: arbiter(),
             state_flusher: arbiter(),
             transport,

@@ -7,81 +7,114 @@
 //! Whatever is handed over wakes another thread. If each of many busy groups did so by itself, the log writer would
 //! commit, and a link send, a few entries at a time. With one busy group nothing else is ready, and the turn ends at once.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
-type Acts = RefCell<Vec<Box<dyn FnOnce()>>>;
+type Piles = RefCell<Vec<Box<dyn AnyPile>>>;
 
 thread_local! {
     /// Kept by the task that ends the turn, so that nothing is left of a turn whose arbiter has stopped.
-    static TURN: RefCell<Weak<Acts>> = const { RefCell::new(Weak::new()) };
+    static TURN: RefCell<Weak<Piles>> = const { RefCell::new(Weak::new()) };
 }
 
-/// Calls `act` at the end of this thread's turn, after those who asked before. If the arbiter stops first, never.
+/// What one receiver gets at the end of this turn.
+struct Pile<R: ?Sized, T> {
+    to: Arc<R>,
+    items: Vec<T>,
+    deliver: fn(&R, Vec<T>),
+}
+
+trait AnyPile: Any {
+    fn deliver(self: Box<Self>);
+}
+
+impl<R: ?Sized + 'static, T: 'static> AnyPile for Pile<R, T> {
+    fn deliver(self: Box<Self>) {
+        (self.deliver)(&self.to, self.items);
+    }
+}
+
+/// Keeps `item` until the end of this thread's turn. Then one call of `deliver` takes all items of this type for the
+/// same `to`, in order. If the arbiter stops first, they are dropped.
 ///
 /// # Panics
 /// Outside an arbiter.
-pub(crate) fn at_turn_end(act: impl FnOnce() + 'static) {
-    if let Some(acts) = TURN.with_borrow(Weak::upgrade) {
-        return acts.borrow_mut().push(Box::new(act));
+pub(crate) fn at_turn_end<R: ?Sized + 'static, T: 'static>(
+    to: &Arc<R>,
+    item: T,
+    deliver: fn(&R, Vec<T>),
+) {
+    let piles = TURN.with_borrow(Weak::upgrade).unwrap_or_else(begin_turn);
+    let mut piles = piles.borrow_mut();
+    let mut alike = piles
+        .iter_mut()
+        .filter_map(|pile| (&mut **pile as &mut dyn Any).downcast_mut::<Pile<R, T>>());
+    match alike.find(|pile| Arc::ptr_eq(&pile.to, to)) {
+        Some(pile) => pile.items.push(item),
+        None => piles.push(Box::new(Pile { to: to.clone(), items: vec![item], deliver })),
     }
-    let acts = Rc::new(Acts::new(vec![Box::new(act)]));
-    TURN.set(Rc::downgrade(&acts));
+}
+
+fn begin_turn() -> Rc<Piles> {
+    let piles = Rc::<Piles>::default();
+    TURN.set(Rc::downgrade(&piles));
+    let kept = piles.clone();
     actix::spawn(async move {
         // The scheduler goes on with a task that yields after all others.
         tokio::task::yield_now().await;
-        let acts = Rc::into_inner(acts).expect("others keep it for a moment only");
-        acts.into_inner().into_iter().for_each(|act| act());
+        let piles = Rc::into_inner(kept).expect("others keep it for a moment only");
+        piles.into_inner().into_iter().for_each(AnyPile::deliver);
     });
+    piles
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use actix::System;
 
     use super::*;
 
-    /// Goal: those who ask in one turn act after all that was ready, in order. Method: tasks that are ready together.
+    type Got = Mutex<Vec<Vec<usize>>>;
+
+    fn note(got: &Got, items: Vec<usize>) {
+        got.lock().unwrap().push(items);
+    }
+
+    async fn end_turn() {
+        tokio::task::yield_now().await;
+        tokio::task::yield_now().await;
+    }
+
+    /// Goal: each receiver gets the items of a turn at once, in order. Method: tasks that are ready together.
     #[test]
-    fn all_that_is_ready_comes_before_the_first_act() {
-        let log = Rc::new(RefCell::new(Vec::new()));
-        let note = |what: String| {
-            let log = log.clone();
-            move || log.borrow_mut().push(what)
-        };
+    fn all_that_is_ready_is_handed_over_together() {
+        let got: [Arc<Got>; 2] = Default::default();
         System::new().block_on(async {
-            let tasks: Vec<_> = (0..3)
-                .map(|n| {
-                    let (takes, acts) = (note(format!("{n} takes")), note(format!("{n} acts")));
-                    actix::spawn(async move {
-                        takes();
-                        at_turn_end(acts);
-                    })
-                })
-                .collect();
-            for task in tasks {
-                task.await.expect("no panic");
+            for n in 0..5 {
+                let to = got[n % 2].clone();
+                actix::spawn(async move { at_turn_end(&to, n, note) });
             }
-            tokio::task::yield_now().await;
-            at_turn_end(note("another turn".into()));
-            tokio::task::yield_now().await;
-            tokio::task::yield_now().await;
+            end_turn().await;
+            at_turn_end(&got[0], 9, note);
+            end_turn().await;
         });
-        let expected =
-            ["0 takes", "1 takes", "2 takes", "0 acts", "1 acts", "2 acts", "another turn"];
-        assert_eq!(*log.borrow(), expected);
+        assert_eq!(*got[0].lock().unwrap(), [vec![0, 2, 4], vec![9]]);
+        assert_eq!(*got[1].lock().unwrap(), [vec![1, 3]]);
     }
 
     /// A simulation runs many systems on one thread.
     #[test]
     fn a_turn_that_was_cut_short_leaves_nothing_behind() {
-        System::new().block_on(async { at_turn_end(|| panic!("its arbiter has stopped")) });
-        let (sender, mut told) = tokio::sync::oneshot::channel();
+        let got = Arc::<Got>::default();
+        System::new().block_on(async { at_turn_end(&got, 1, note) });
         System::new().block_on(async {
-            at_turn_end(move || sender.send(()).expect("the test listens"));
-            tokio::task::yield_now().await;
-            tokio::task::yield_now().await;
-            told.try_recv().expect("the act was called");
+            at_turn_end(&got, 2, note);
+            end_turn().await;
         });
+        assert_eq!(*got.lock().unwrap(), [vec![2]]);
     }
 }

@@ -17,7 +17,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
 use actix::ArbiterHandle;
@@ -29,6 +29,11 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub trait Workers: Send + Sync + 'static {
     /// Runs `job` as soon as a worker is free. Never blocks.
     fn run(&self, job: Job);
+
+    /// The same for several jobs, which begin in this order.
+    fn run_all(&self, jobs: Vec<Job>) {
+        jobs.into_iter().for_each(|job| self.run(job));
+    }
 
     /// Drops the jobs that wait and joins the threads after their current job. Idempotent.
     fn stop(&self);
@@ -48,7 +53,6 @@ pub struct ThreadWorkers {
 
 struct Pool {
     queue: Mutex<Queue>,
-    called: Condvar,
     stopping: Condvar,
     threads_max: usize,
     cores: usize,
@@ -60,8 +64,10 @@ struct Queue {
     /// Each with when it came.
     jobs: VecDeque<(Instant, Job)>,
     threads: Vec<JoinHandle<()>>,
-    /// Threads that wait for a call.
-    idle: usize,
+    /// Threads that wait for a call. The last one is called first: its memory is still in the caches.
+    idle: Vec<Thread>,
+    /// Threads that were called, and are woken once the queue is unlocked.
+    to_wake: Vec<Thread>,
     /// Calls that no thread has followed yet.
     calls: VecDeque<Duty>,
     /// Threads that work, but for those that were given up.
@@ -102,8 +108,8 @@ impl ThreadWorkers {
     pub fn new(threads_max: usize) -> Self {
         assert!(threads_max > 0, "a pool without threads would never run a job");
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let (queue, called, stopping) = Default::default();
-        let pool = Arc::new(Pool { queue, called, stopping, threads_max, cores });
+        let (queue, stopping) = Default::default();
+        let pool = Arc::new(Pool { queue, stopping, threads_max, cores });
         assert!(pool.start_thread(&mut pool.lock()), "no thread for state machines can be started");
         Self { pool }
     }
@@ -116,11 +122,12 @@ impl Pool {
 
     /// Has an idle thread or a new one do its duty. False if there is neither.
     fn call(self: &Arc<Self>, queue: &mut Queue, duty: Duty) -> bool {
-        if queue.idle <= queue.calls.len() && !self.start_thread(queue) {
-            return false;
+        match queue.idle.pop() {
+            Some(thread) => queue.to_wake.push(thread),
+            None if self.start_thread(queue) => {}
+            None => return false,
         }
         queue.calls.push_back(duty);
-        self.called.notify_one();
         true
     }
 
@@ -145,15 +152,17 @@ impl Pool {
 
     /// The life of a thread.
     fn serve(self: &Arc<Self>) {
-        let mut queue = self.lock();
+        let (own, mut queue) = (thread::current(), self.lock());
         while !queue.stopped {
             queue = match queue.calls.pop_front().or_else(|| queue.missing_duty()) {
                 Some(Duty::Work) => self.work(queue),
                 Some(Duty::LookOut) => self.look_out(queue),
                 None => {
-                    queue.idle += 1;
-                    queue = self.called.wait(queue).expect("no job runs while the queue is locked");
-                    queue.idle -= 1;
+                    queue.idle.push(own.clone());
+                    unlock(queue);
+                    thread::park();
+                    queue = self.lock();
+                    queue.idle.retain(|idle| idle.id() != own.id()); // It may wake without a call.
                     queue
                 }
             };
@@ -165,7 +174,7 @@ impl Pool {
         let mut given_up = queue.given_up;
         while let Some((_, job)) = queue.jobs.pop_front() {
             queue.taken_at = Some(Instant::now());
-            drop(queue);
+            unlock(queue);
             job();
             queue = self.lock();
             if std::mem::replace(&mut given_up, queue.given_up) != queue.given_up {
@@ -206,18 +215,32 @@ impl Pool {
     }
 }
 
+/// Wakes the threads that were called. With the queue still locked, they would fall asleep again at once.
+fn unlock(mut queue: MutexGuard<'_, Queue>) {
+    let called = std::mem::take(&mut queue.to_wake);
+    drop(queue);
+    called.iter().for_each(Thread::unpark);
+}
+
 impl Workers for ThreadWorkers {
     fn run(&self, job: Job) {
-        let mut queue = self.pool.lock();
+        self.run_all(vec![job]);
+    }
+
+    fn run_all(&self, jobs: Vec<Job>) {
+        let (now, mut queue) = (Instant::now(), self.pool.lock());
         if queue.stopped {
             return;
         }
-        queue.jobs.push_back((Instant::now(), job));
-        if queue.working == 0 && !queue.calls.contains(&Duty::Work) {
-            self.pool.call(&mut queue, Duty::Work);
-        } else if !queue.looked_out {
-            queue.looked_out = self.pool.call(&mut queue, Duty::LookOut);
+        for job in jobs {
+            queue.jobs.push_back((now, job));
+            if queue.working == 0 && !queue.calls.contains(&Duty::Work) {
+                self.pool.call(&mut queue, Duty::Work);
+            } else if !queue.looked_out {
+                queue.looked_out = self.pool.call(&mut queue, Duty::LookOut);
+            }
         }
+        unlock(queue);
     }
 
     fn stop(&self) {
@@ -227,9 +250,9 @@ impl Workers for ThreadWorkers {
         let threads = std::mem::take(&mut queue.threads);
         drop(queue);
         drop(dropped);
-        self.pool.called.notify_all();
         self.pool.stopping.notify_all();
         for thread in threads {
+            thread.thread().unpark();
             if thread.join().is_err() {
                 tracing::error!("an apply worker panicked outside its job");
             }

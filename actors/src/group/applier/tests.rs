@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc as std_mpsc;
 
 use bytes::Bytes;
-use polyraft_core::entry::LogEntry;
-use polyraft_core::ids::Term;
-use polyraft_core::ports::StateStore;
+use polyraft_core::entry::{Configuration, LogEntry};
+use polyraft_core::ids::{ReplicaId, Term};
+use polyraft_core::ports::{GroupIdentity, StateStore};
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::split_mix;
 use polyraft_core::state_machine::{ApplyContext, ApplyError, Response, State};
+use polyraft_core::status::initial_status;
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::AppliedUnit;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -35,6 +36,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// An applier, and the far ends of everything it talks to.
 struct Rig {
     applier: Addr<Applier>,
+    progress: Arc<ApplyProgress>,
+    cell: Arc<GroupCell>,
     clock: Arc<dyn Clock>,
     store: Arc<FakeStateStore>,
     applied: UnboundedReceiver<Applied>,
@@ -63,8 +66,14 @@ impl Rig {
         let (flusher, flushes) = Probe::start();
         let (down_to, downs) = Probe::start();
         let guard = DownGuard::new(ActorKind::Applier, Some(GROUP), LIFE, down_to);
+        let progress = Arc::<ApplyProgress>::default();
+        progress.set_awaited(true);
+        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(1) };
+        let cell =
+            Arc::new(GroupCell::new(initial_status(GROUP, &identity, Configuration::default())));
         let ports = ApplierPorts {
-            wants_flush: Arc::default(),
+            progress: progress.clone(),
+            cell: cell.clone(),
             workers,
             clock: clock.clone(),
             flusher,
@@ -73,7 +82,7 @@ impl Rig {
             figures: Arc::default(),
         };
         let applier = Applier::new(GROUP, machine, state, config, ports, guard).start();
-        Self { applier, clock, store, applied, failed, flushes, downs }
+        Self { applier, progress, cell, clock, store, applied, failed, flushes, downs }
     }
 
     async fn apply(&self, entries: Vec<CommittedEntry>) {
@@ -506,6 +515,61 @@ fn a_full_buffer_waits_for_the_flusher() {
         }
         let all = rig.query("count", 100).await.expect("answered");
         assert_eq!(all, Ok(Bytes::from_static(b"100")));
+    });
+}
+
+#[test]
+fn a_group_that_does_not_wait_is_woken_by_flushes_only() {
+    paused(async {
+        let (mut rig, last) = (Rig::start(), LogIndex::new(5));
+        rig.progress.set_awaited(false);
+        rig.reached(0).await;
+        rig.apply(adds(1..=5)).await;
+        tokio::time::sleep(PATIENCE).await;
+        assert_eq!((rig.progress.applied(), rig.cell.status().applied), (last, last));
+        rig.applier.send(FlushTick).await.expect("the applier runs");
+        let flush = rig.flushes.recv().await.expect("flushed");
+        rig.carry_out(flush);
+        assert_eq!(rig.reached(0).await.durable, last);
+    });
+}
+
+/// Keeps 200 KiB for each entry.
+struct Hoarder;
+
+impl StateMachine for Hoarder {
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        context: &ApplyContext,
+        _: &[u8],
+    ) -> Result<Response, ApplyError> {
+        state.put(context.index.to_string().as_bytes(), vec![0; 200 << 10].into())?;
+        Ok(Response::Accepted(Bytes::new()))
+    }
+
+    fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(Bytes::new())
+    }
+}
+
+#[test]
+fn a_buffer_that_fills_fast_is_flushed_every_fifth_interval_and_when_it_stops() {
+    paused(async {
+        let (workers, clock) =
+            (Arc::new(LocalWorkers::current()), Arc::new(VirtualClock::start(0)));
+        let mut rig = Rig::with(Box::new(Hoarder), ApplierConfig::default(), workers, clock);
+        let mut flushed = Vec::new();
+        for interval in 1..=15 {
+            rig.apply(adds(interval..=interval.min(12))).await;
+            tokio::time::sleep(PATIENCE).await;
+            rig.applier.send(FlushTick).await.expect("the applier runs");
+            if let Ok(Some(flush)) = tokio::time::timeout(PATIENCE, rig.flushes.recv()).await {
+                flushed.push(interval);
+                rig.carry_out(flush);
+            }
+        }
+        assert_eq!(flushed, [5, 10, 13]);
     });
 }
 

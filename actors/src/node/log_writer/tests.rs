@@ -164,7 +164,7 @@ impl Bench {
     async fn submit(&self, append: GroupAppend, number: u64) {
         let (incarnation, number) = (Incarnation::new(1), ReadyNumber::new(number));
         let message = Append { append, incarnation, number, done: Arc::new(self.done.clone()) };
-        self.writer.send(message).await.expect("the writer runs");
+        self.writer.send(Appends(vec![message])).await.expect("the writer runs");
     }
 
     async fn persisted(&mut self) -> (u64, u64) {
@@ -199,7 +199,7 @@ fn appends_during_a_commit_share_the_next_one() {
             let (incarnation, number) = (Incarnation::new(1), ReadyNumber::new(2));
             let message =
                 Append { append, incarnation, number, done: Arc::new(bench.done.clone()) };
-            bench.writer.try_send(message).expect("room for a hundred");
+            bench.writer.try_send(Appends(vec![message])).expect("room for a hundred");
         }
         assert!(bench.persisted.try_recv().is_err(), "acknowledged before the sync");
         open.send(()).expect("the commit waits");

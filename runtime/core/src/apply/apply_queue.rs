@@ -95,6 +95,11 @@ impl ApplyQueue {
         }
     }
 
+    /// Whether entries wait to be handed over.
+    pub fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
     /// The last applied index.
     pub fn applied(&self) -> LogIndex {
         self.applied

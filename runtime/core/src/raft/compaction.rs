@@ -71,6 +71,11 @@ impl Compaction {
         self.floor = self.floor.max(floor);
     }
 
+    /// The highest floor so far.
+    pub fn floor(&self) -> LogIndex {
+        self.floor
+    }
+
     /// What a replica lacks is kept while the log has at most this many charged bytes; without limit, unless
     /// this is called.
     pub fn keep_for_members(&mut self, bytes: u64) {

@@ -56,7 +56,7 @@ pub struct ReplicaConfig {
     pub heartbeat_ticks: u64,
     /// Random, and different in every life: seeds election timeouts and read contexts.
     pub seed: u64,
-    /// Entries kept in memory once applied, in bytes.
+    /// Entries kept in memory once applied, for members that lack them, in bytes.
     pub tail_bytes_max: usize,
     /// Committed entries that the applier may hold, in bytes.
     pub apply_in_flight_bytes_max: usize,
@@ -119,6 +119,8 @@ pub struct Replica<W, R> {
 
 /// Most senders outside the configuration whose nodes are remembered.
 const STRANGERS_MAX: usize = 8;
+/// Bytes that stay in memory of entries that are applied here and that every member has. Only a new member needs them.
+const REPLICATED_BYTES_MAX: usize = 1 << 10;
 
 impl<W, R> Replica<W, R> {
     /// A replica over what storage restored, behind a state that has durably applied `applied`.
@@ -346,7 +348,19 @@ impl<W, R> Replica<W, R> {
         self.applying.on_applied(index);
         corrections::applied(&mut self.raft, index);
         self.compaction.durable_applied(durable);
-        self.raft.mut_store().evict(self.config.tail_bytes_max, index);
+        let tail = self.raft.mut_store();
+        tail.evict(REPLICATED_BYTES_MAX, index.min(self.compaction.floor()));
+        tail.evict(self.config.tail_bytes_max, index);
+    }
+
+    /// The last index that [`Self::on_applied`] was told.
+    pub fn applied(&self) -> LogIndex {
+        self.applying.applied()
+    }
+
+    /// Whether [`Self::on_applied`] may let anything go on. If not, it can wait until just before the next input.
+    pub fn awaits_apply(&self) -> bool {
+        self.applying.has_queued() || self.configuration.auto_leave
     }
 
     /// Durable entries that [`Output::fetches`] asked for. Every fetch is answered, unless compaction

@@ -31,6 +31,41 @@ fn what_is_applied_leaves_memory_down_to_its_budget() {
     assert!(leader.raft.store().bytes() > 0, "it is not applied");
 }
 
+/// Commits an entry of half the applier's credit at `index`, with node 2.
+fn commit_large(leader: &mut TestReplica, index: u64) {
+    assert!(leader.propose(vec![0; 1 << 19].into(), "large").is_ok());
+    take(leader);
+    leader.on_persisted(ReadyNumber::new(index + 1));
+    acknowledge(leader, 1, index);
+    take(leader);
+}
+
+#[test]
+fn what_is_applied_leaves_memory_once_every_member_has_it() {
+    let mut leader = leader();
+    let index = LogIndex::new(2);
+    commit_large(&mut leader, 2);
+    leader.on_applied(index, LogIndex::ZERO);
+    assert_eq!(leader.raft.store().tail_start(), LogIndex::new(1), "node 3 lacks them");
+    step(&mut leader, 3, RaftMessage { index, ..message(RaftKind::AppendResponse, 1) });
+    take(&mut leader);
+    leader.on_applied(index, LogIndex::ZERO);
+    assert_eq!(leader.raft.store().bytes(), 0);
+}
+
+#[test]
+fn a_replica_waits_for_its_applier_only_while_entries_are_held_back() {
+    let mut leader = leader();
+    leader.config.apply_backlog_bytes_max = 4 << 20;
+    for (index, awaits) in [(2, false), (3, false), (4, true)] {
+        commit_large(&mut leader, index);
+        assert_eq!(leader.awaits_apply(), awaits);
+    }
+    leader.on_applied(LogIndex::new(2), LogIndex::ZERO);
+    assert_eq!(leader.take_output().apply.len(), 1);
+    assert!(!leader.awaits_apply());
+}
+
 #[test]
 fn what_is_committed_and_not_applied_stays_in_memory() {
     let mut leader = forgetful();
