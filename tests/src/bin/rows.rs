@@ -14,6 +14,10 @@ use polyraft_tests::rows::report::Report;
 use polyraft_tests::rows::{Plan, ROWS, Row};
 use serde_json::{Value, json};
 
+/// The server's. With glibc's, a shard waits 100 ms and more for the allocator after a million callers have ended.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const USAGE: &str = "rows list | rows ROW...|all [--seconds N] [--out FILE]";
 const SECONDS_DEFAULT: u64 = 10;
 

@@ -4,6 +4,7 @@ mod adaptive_linger;
 mod admission;
 pub mod batch;
 pub mod batch_config;
+mod chunked_queue;
 pub mod compression;
 pub mod pending;
 pub mod priority;

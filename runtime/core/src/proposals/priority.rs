@@ -9,11 +9,11 @@
 //! Promise: order within a priority is kept. Of 17 batches at least one is of each priority that has units waiting.
 //! Not here: when a batch is due (`propose_batcher`).
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::proposals::adaptive_linger::AdaptiveLinger;
 use crate::proposals::batch::Unit;
+use crate::proposals::chunked_queue::ChunkedQueue;
 use crate::time::Moment;
 
 /// Batches of higher priorities that may go first while a unit waits.
@@ -57,7 +57,7 @@ impl<W> Queued<W> {
 /// The units of one priority.
 #[derive(Debug)]
 pub(crate) struct Line<W> {
-    units: VecDeque<Queued<W>>,
+    units: ChunkedQueue<Queued<W>>,
     /// Commands that wait.
     pub(crate) commands: usize,
     /// Their encoded bytes.
@@ -71,7 +71,7 @@ pub(crate) struct Line<W> {
 impl<W> Default for Line<W> {
     fn default() -> Self {
         Self {
-            units: VecDeque::new(),
+            units: ChunkedQueue::new(),
             commands: 0,
             bytes: 0,
             linger: AdaptiveLinger::default(),
