@@ -47,8 +47,8 @@ async fn bare_link(plan: Plan, bulk: Lane, report: &mut Report) {
     let machines: Machines = Arc::new(|_, _| Box::new(Ledger::new(Arc::new(Bench::default()))));
     // Certificates and addresses; its nodes are not started.
     let cluster = Cluster::prepare(Shape::new(2, 1), machines).await;
-    let sender = Rogue::start(1, cluster.address(1), &cluster.tls(1));
-    let receiver = Rogue::start(2, cluster.address(2), &cluster.tls(2));
+    let sender = Rogue::start(1, &cluster);
+    let receiver = Rogue::start(2, &cluster);
     let loss = Arc::new(Cut::default());
     let to_receiver = LinkProxy::start(cluster.address(2), loss.clone()).await;
     let to_sender = LinkProxy::start(cluster.address(1), loss.clone()).await;

@@ -71,7 +71,7 @@ pub async fn rt_2(plan: Plan) -> Report {
     let leader = cluster.leader_among(1, &[1, 2]).await;
     let group = cluster.group(leader, 1);
     insist(&group, add("before")).await;
-    let rogue = Rogue::start(3, cluster.address(3), &cluster.tls(3));
+    let rogue = Rogue::start(3, &cluster);
     rogue.connect(leader, cluster.address(leader)).await;
     bench.close_gate();
     let mut report = Report::new(format!(
@@ -93,6 +93,7 @@ pub async fn rt_2(plan: Plan) -> Report {
         let sent = rogue.flood(leader, of, body, plan.time).await;
         let name = format!("peer's {name}: {sent} messages");
         judge(&mut report, name, watch.stop().peak(), before);
+        report.check("  the flood is there", sent, "more than any mailbox holds", sent > 16_384);
         serve(&mut report, &group, &bench).await;
     }
     drop(rogue);

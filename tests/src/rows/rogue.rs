@@ -11,15 +11,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use polyraft::{GroupId, NodeId, ReplicaId, TlsPaths};
+use polyraft::{GroupId, NodeId, ReplicaId};
 use polyraft_core::ports::{Lane, PeerAddress, SendError, Transport, TransportEvents};
 use polyraft_core::wire;
 use polyraft_core::wire::message::{Body, Envelope};
+use polyraft_storage::identity::claim;
+use polyraft_storage::peer_register::FilePeerRegister;
 use polyraft_transport::{ClusterName, Identity, Mtu, QuicConfig, QuicTransport};
 use tokio::runtime::Runtime;
 
 use super::report::{Micros, micros, record};
-use crate::cluster::{DEADLINE, wait_until};
+use crate::cluster::{Cluster, DEADLINE, wait_until};
 
 /// Envelopes of one frame.
 const ENVELOPES: usize = 64;
@@ -87,17 +89,20 @@ pub struct Rogue {
 }
 
 impl Rogue {
-    /// A rogue with the certificate of `node`.
+    /// A rogue with the certificate and the data directory of `node`, which does not run: peers refuse it with another one.
     ///
     /// # Panics
     /// It cannot listen.
-    pub fn start(node: u64, listen: SocketAddr, tls: &TlsPaths) -> Self {
+    pub fn start(node: u64, of: &Cluster) -> Self {
+        let (listen, tls, dir) = (of.address(node), of.tls(node), of.data_dir(node));
         let read = |path| std::fs::read(path).expect("certificates were saved");
         let (chain, key, roots) = (read(&tls.cert), read(&tls.key), read(&tls.ca));
         let identity = Identity::from_pem(&chain, &key, &roots, &[]).expect("they are good");
         let cluster = ClusterName::new("test").expect("a good name");
         let node = NodeId::new(node);
+        let (_, own) = claim(&dir, "test", node).expect("the node does not run");
         let config = QuicConfig::new(node, cluster, listen, identity).mtu(Mtu::Jumbo);
+        let config = config.data(own.data, own.incarnation, Arc::new(FilePeerRegister::new(&dir)));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("rows-rogue")
