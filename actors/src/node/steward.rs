@@ -48,6 +48,8 @@ messages!(Look);
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// Between two looks at this node's groups while nothing changes, there or in the registry.
 const LOOK_AT_ALL: Duration = Duration::from_secs(5);
+/// The same for each group, where that is longer: such looks then cost a fixed share of the time.
+const LOOK_AT_EACH: Duration = Duration::from_millis(2);
 /// After a look that had something to do.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// A look that takes longer is given up, and begins anew.
@@ -93,10 +95,9 @@ impl Steward {
         self.listen(ctx);
         self.is_looking = true;
         let (lost, changes) = (self.parts.lost_data(), self.parts.directory.changes());
+        let pause = LOOK_AT_ALL.max(LOOK_AT_EACH * self.parts.directory.groups_len() as u32);
         let is_settled = lost.is_empty()
-            && self
-                .settled
-                .is_some_and(|(at, since)| at == changes && since.elapsed() < LOOK_AT_ALL);
+            && self.settled.is_some_and(|(at, since)| at == changes && since.elapsed() < pause);
         let look = look(self.parts.clone(), self.registry.clone(), lost, is_settled);
         let looked = timeout(LOOK_MAX, look).into_actor(self).map(move |looked, steward, ctx| {
             steward.is_looking = false;

@@ -45,8 +45,13 @@ use crate::node::tick::Tick;
 use crate::node::watchdog::{ArbiterStalls, PING_INTERVAL_DEFAULT, Watchdog};
 use crate::runtime::address::Address;
 use crate::runtime::guard::{Down, DownGuard, Kill, KillMode};
-use crate::runtime::mailbox::{ActorKind, deliver_fact, offer};
+use crate::runtime::mailbox::{ActorKind, deliver_fact, messages, offer};
 use crate::runtime::spawner::{Place, start};
+
+messages!(Look);
+
+/// To itself: look around, behind everything that is already in the mailbox.
+struct Look;
 
 /// Deaths in a row, each soon after the last, after which a group is quarantined (RT-5).
 const DEATHS_IN_A_ROW_MAX: u32 = 12;
@@ -93,6 +98,7 @@ pub struct Supervisor {
     excused: BTreeSet<GroupId>,
     next_incarnation: u64,
     looked: Moment,
+    will_look: bool,
     /// How often groups had changed when all of them were looked at, and when that was.
     seen: (u64, Moment),
 }
@@ -110,6 +116,7 @@ pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
         rebuilding: BTreeMap::new(),
         excused: BTreeSet::new(),
         looked: Moment::START,
+        will_look: false,
         seen: (0, Moment::START),
     });
     parts.set_supervisor(addr.clone().into());
@@ -133,6 +140,13 @@ impl Supervisor {
         self.next_incarnation += 1;
         let incarnation = Incarnation::new(self.next_incarnation);
         DownGuard::new(actor, None, incarnation, desk(&self.parts).recipient())
+    }
+
+    /// One look answers all who ask meanwhile: thousands of groups may be created or end together.
+    fn look_soon(&mut self, ctx: &mut Context<Self>) {
+        if !std::mem::replace(&mut self.will_look, true) {
+            ctx.notify(Look);
+        }
     }
 
     /// At the groups only if one of them has changed, or it `is_asked`.
@@ -601,6 +615,15 @@ impl Handler<LookAround> for Supervisor {
     type Result = ();
 
     fn handle(&mut self, _: LookAround, ctx: &mut Self::Context) {
+        self.look_soon(ctx);
+    }
+}
+
+impl Handler<Look> for Supervisor {
+    type Result = ();
+
+    fn handle(&mut self, _: Look, ctx: &mut Self::Context) {
+        self.will_look = false;
         self.look_around(true, ctx);
     }
 }
@@ -613,7 +636,7 @@ impl Handler<Down> for Supervisor {
         let Down { group, panicked, .. } = down;
         tracing::debug!(actor, ?group, panicked, "actor down");
         metrics::counter!("polyraft_actor_down_total", "actor" => actor).increment(1);
-        self.look_around(true, ctx);
+        self.look_soon(ctx);
         // The guard reports while the actor is being dropped; its mailbox closes a moment later.
         ctx.notify_later(LookAround, LOOK_AGAIN);
     }

@@ -442,18 +442,18 @@ impl Node {
             return Err(CreateGroupError::Name { group, bytes: name.len() });
         }
         let _one_at_a_time = self.inner.creating.lock().unwrap_or_else(PoisonError::into_inner);
-        let existing = self.inner.parts.directory.groups();
-        if let Some((_, cell)) = existing.iter().find(|(id, _)| *id == group) {
+        let directory = &self.inner.parts.directory;
+        if let Some(cell) = directory.group(group) {
             let existing = cell.status().name.to_string();
             if existing != name {
                 return Err(CreateGroupError::IdTaken { group, existing, asked: name });
             }
-            return Ok(Admitted::Exists(self.handle(group, cell.clone())));
+            return Ok(Admitted::Exists(self.handle(group, cell)));
         }
-        if let Some((other, _)) = existing.iter().find(|(_, cell)| *cell.status().name == *name) {
-            return Err(CreateGroupError::NameTaken { name, existing: *other, asked: group });
+        if let Some((existing, _)) = directory.group_named(&name) {
+            return Err(CreateGroupError::NameTaken { name, existing, asked: group });
         }
-        let (groups, max) = (existing.len(), self.inner.config.limits().groups_max);
+        let (groups, max) = (directory.groups_len(), self.inner.config.limits().groups_max);
         if groups >= max {
             return Err(CreateGroupError::TooMany { group, groups, max });
         }
