@@ -5,7 +5,7 @@
 //!            └ only if the group waits for it: Applied
 //! ```
 //!
-//! Most applied entries change nothing for Raft, and a turn of the group would cost more than the entry did. A group
+//! Most applied entries change nothing for Raft, so they need no turn of the group. A group
 //! and its applier share a thread, so neither misses what the other has just stored.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

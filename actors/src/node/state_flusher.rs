@@ -9,8 +9,8 @@
 //!
 //! Promise: state and applied index become durable together (AP-8). An `OpenState` is served behind
 //! every flush that was queued before it: a new life of a group never starts on a base that an
-//! earlier life's flush would still change under it. After a failed write, also of a copy, nothing is
-//! flushed again, and the node is told. A full disk is waited out.
+//! earlier life's flush would still change under it. The flusher reports any failed write to the node
+//! and then stops flushing. On a full disk it retries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -15,14 +15,14 @@ thread_local! {
     static YIELDS_LEFT: Cell<u32> = const { Cell::new(0) };
 }
 
-/// An actor of this thread has taken so many messages in one turn.
+/// Records how many messages an actor of this thread took in one turn.
 pub(super) fn note_turn(messages: u64) {
     if messages >= CROWD_MESSAGES {
         YIELDS_LEFT.set(YIELDS);
     }
 }
 
-/// This thread has nothing left to do.
+/// Yields the core if a recent turn was crowded. The runtime calls it before the thread parks.
 pub(super) fn before_sleep() {
     if take_yield() {
         std::thread::yield_now();

@@ -225,7 +225,7 @@ impl Turn {
     }
 }
 
-/// Messages after which an actor lets the rest of its thread work: a millisecond's worth at most.
+/// Messages after which an actor lets the rest of its thread work.
 const SHARE_MESSAGES: u32 = 512;
 
 /// Keeps an actor that callers can flood from holding its thread. actix takes messages for as long as there are any, and

@@ -1,7 +1,7 @@
 //! Chunked queue: first in, first out, without a long pause for growth.
 //!
-//! One buffer would be copied whole when it is full. With the proposals of an overloaded shard that takes longer than a
-//! heartbeat interval (RT-3), and the memory would never be given back.
+//! One buffer would be copied whole when it is full. With the proposals of an overloaded shard that delays its
+//! heartbeats (RT-3), and the memory would never be given back.
 
 use std::collections::VecDeque;
 
