@@ -13,7 +13,9 @@ use polyraft_core::copy::Cut;
 use polyraft_core::copy::chunk::Chunk;
 use polyraft_core::entry::{EntryKind, LogEntry};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, Term};
-use polyraft_core::ports::{GroupState, StateCopies, StateFlush, StateStore, StorageError};
+use polyraft_core::ports::{
+    BufferedKey, GroupState, StateCopies, StateFlush, StateStore, StorageError,
+};
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::state_machine::{
     ApplyContext, ApplyError, Response, State, StateError, StateMachine,
@@ -116,8 +118,8 @@ impl StateStore for FakeStateStore {
             durable.applied = (flush.applied, flush.applied_term);
             for (key, value) in flush.writes.iter() {
                 match value {
-                    Some(value) => durable.values.insert(key.clone(), value.clone()),
-                    None => durable.values.remove(key),
+                    Some(value) => durable.values.insert(key.to_vec().into(), value.clone()),
+                    None => durable.values.remove(&key[..]),
                 };
             }
         }
@@ -197,7 +199,7 @@ pub struct FakeState {
     applied: (LogIndex, Term),
     durable: LogIndex,
     undo: Vec<(Bytes, Option<Bytes>)>,
-    active: BTreeMap<Bytes, Option<Bytes>>,
+    active: BTreeMap<BufferedKey, Option<Bytes>>,
     frozen: Option<LogIndex>,
     damaged: Option<Bytes>,
 }
@@ -241,7 +243,7 @@ impl FakeState {
             None => self.values.remove(&key),
         };
         self.undo.push((key.clone(), before));
-        self.active.insert(key, value);
+        self.active.insert(key[..].into(), value);
     }
 }
 
@@ -300,7 +302,7 @@ impl GroupState for FakeState {
                 Some(value) => self.values.insert(key.clone(), value.clone()),
                 None => self.values.remove(&key),
             };
-            self.active.insert(key, before);
+            self.active.insert(key[..].into(), before);
         }
     }
 

@@ -299,6 +299,9 @@ pub trait GroupState: State + Send {
     fn flushed(&mut self);
 }
 
+/// A key in a write buffer. Most are short, and need no allocation: neither to keep nor to compare.
+pub type BufferedKey = smallvec::SmallVec<[u8; 40]>;
+
 /// A frozen write buffer: what one group adds to one flush. A cheap clone.
 #[derive(Debug, Clone)]
 pub struct StateFlush {
@@ -309,7 +312,7 @@ pub struct StateFlush {
     /// The term of the entry at `applied`.
     pub applied_term: Term,
     /// Key to value, or `None` for a deletion; ascending by key.
-    pub writes: Arc<std::collections::BTreeMap<Bytes, Option<Bytes>>>,
+    pub writes: Arc<std::collections::BTreeMap<BufferedKey, Option<Bytes>>>,
 }
 
 /// What a disk did.

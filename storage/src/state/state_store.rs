@@ -22,7 +22,9 @@ use polyraft_core::copy::Cut;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::limits::{STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX};
-use polyraft_core::ports::{GroupState, StateCopies, StateFlush, StateStore, StorageError};
+use polyraft_core::ports::{
+    BufferedKey, GroupState, StateCopies, StateFlush, StateStore, StorageError,
+};
 use polyraft_core::state_machine::{State, StateError};
 
 use crate::field_reader::Malformed;
@@ -302,13 +304,13 @@ impl<T: TableStore> State for BufferedState<T> {
         if value.len() > STATE_VALUE_BYTES_MAX {
             return Err(StateError::ValueSize { bytes: value.len() });
         }
-        self.active.write(Bytes::copy_from_slice(key), Some(value));
+        self.active.write(key, Some(value));
         Ok(())
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), StateError> {
         check_key(key)?;
-        self.active.write(Bytes::copy_from_slice(key), None);
+        self.active.write(key, None);
         Ok(())
     }
 
@@ -343,7 +345,7 @@ impl<T: TableStore> State for BufferedState<T> {
                     break;
                 };
                 wants_more = value.as_ref().is_none_or(|value| visit(next, value));
-                if next == key {
+                if **next == *key {
                     return wants_more;
                 }
             }
@@ -419,12 +421,12 @@ impl<T: TableStore> GroupState for BufferedState<T> {
 
 /// A buffer's range, in either direction.
 struct Directed<'a> {
-    range: btree_map::Range<'a, Bytes, Option<Bytes>>,
+    range: btree_map::Range<'a, BufferedKey, Option<Bytes>>,
     reverse: bool,
 }
 
 impl<'a> Iterator for Directed<'a> {
-    type Item = (&'a Bytes, &'a Option<Bytes>);
+    type Item = (&'a BufferedKey, &'a Option<Bytes>);
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.reverse { self.range.next_back() } else { self.range.next() }
@@ -439,7 +441,7 @@ struct Layers<'a> {
 }
 
 impl<'a> Iterator for Layers<'a> {
-    type Item = (&'a Bytes, &'a Option<Bytes>);
+    type Item = (&'a BufferedKey, &'a Option<Bytes>);
 
     fn next(&mut self) -> Option<Self::Item> {
         let (Some((upper, _)), Some((lower, _))) = (self.upper.peek(), self.lower.peek()) else {
@@ -482,16 +484,20 @@ impl FullKey {
 
 /// The bounds of a scan under a group's prefix; bounds may be longer than keys.
 pub(super) struct BaseRange {
-    from: Bound<Vec<u8>>,
-    to: Bound<Vec<u8>>,
+    from: Bound<BufferedKey>,
+    to: Bound<BufferedKey>,
 }
 
 impl BaseRange {
     pub(super) fn new(group: GroupId, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Self {
         let prefix = group.get().to_be_bytes();
-        let full = |key: &[u8]| [&prefix, key].concat();
+        let full = |key: &[u8]| {
+            let mut full = BufferedKey::from_slice(&prefix);
+            full.extend_from_slice(key);
+            full
+        };
         let from = match from {
-            Bound::Unbounded => Bound::Included(prefix.to_vec()),
+            Bound::Unbounded => Bound::Included(full(&[])),
             bound => bound.map(full),
         };
         let to = match to {
@@ -502,17 +508,17 @@ impl BaseRange {
     }
 
     pub(super) fn from(&self) -> Bound<&[u8]> {
-        self.from.as_ref().map(Vec::as_slice)
+        self.from.as_ref().map(BufferedKey::as_slice)
     }
 
     pub(super) fn to(&self) -> Bound<&[u8]> {
-        self.to.as_ref().map(Vec::as_slice)
+        self.to.as_ref().map(BufferedKey::as_slice)
     }
 }
 
 /// The first key after a group's; none for the last group there can be.
-fn group_end(group: GroupId) -> Option<Vec<u8>> {
-    group.get().checked_add(1).map(|next| next.to_be_bytes().to_vec())
+fn group_end(group: GroupId) -> Option<BufferedKey> {
+    group.get().checked_add(1).map(|next| BufferedKey::from_slice(&next.to_be_bytes()))
 }
 
 fn check_key(key: &[u8]) -> Result<(), StateError> {

@@ -133,7 +133,7 @@ fn freeze_takes_only_applied_writes_and_one_flush_is_under_way_at_most() {
     state.begin();
     state.put(b"a", Bytes::from_static(b"pending")).unwrap();
     let frozen = state.freeze().unwrap();
-    let expected = BTreeMap::from([(Bytes::from("a"), Some(Bytes::from("1")))]);
+    let expected = BTreeMap::from([(b"a"[..].into(), Some(Bytes::from("1")))]);
     assert_eq!((frozen.applied.get(), frozen.writes), (1, Arc::new(expected)));
     assert_eq!(state.get(b"a").unwrap().unwrap(), "pending");
     state.rollback();

@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use bytes::Bytes;
+use polyraft_core::ports::BufferedKey;
 
 /// Key to value, or `None` for a deletion.
-pub(crate) type Writes = BTreeMap<Bytes, Option<Bytes>>;
+pub(crate) type Writes = BTreeMap<BufferedKey, Option<Bytes>>;
 
 /// Charged per buffered write beside its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 64;
@@ -26,7 +27,7 @@ pub(crate) struct WriteBuffer {
     writes: Writes,
     bytes: usize,
     /// What each write since the last mark replaced in `writes`: `None` if the key was not there.
-    undo: Vec<(Bytes, Option<Option<Bytes>>)>,
+    undo: Vec<(BufferedKey, Option<Option<Bytes>>)>,
     /// Where in `undo` the current unit of work begins.
     unit: usize,
 }
@@ -41,9 +42,9 @@ impl WriteBuffer {
     }
 
     /// Sets or deletes a key, undoably.
-    pub fn write(&mut self, key: Bytes, value: Option<Bytes>) {
-        let before = self.replace(key.clone(), Some(value));
-        self.undo.push((key, before));
+    pub fn write(&mut self, key: &[u8], value: Option<Bytes>) {
+        let before = self.replace(key, Some(value));
+        self.undo.push((BufferedKey::from_slice(key), before));
     }
 
     /// Everything so far belongs to an applied entry: it is frozen next, and never rolled back.
@@ -59,7 +60,7 @@ impl WriteBuffer {
     pub fn rollback(&mut self) {
         while self.undo.len() > self.unit {
             if let Some((key, before)) = self.undo.pop() {
-                self.replace(key, before);
+                self.replace(&key, before);
             }
         }
     }
@@ -89,19 +90,19 @@ impl WriteBuffer {
     }
 
     /// Puts `value` at `key`, or takes the key out of the buffer; returns what was there.
-    fn replace(&mut self, key: Bytes, value: Option<Option<Bytes>>) -> Option<Option<Bytes>> {
-        let charged = value.as_ref().map_or(0, |value| charge(&key, value));
+    fn replace(&mut self, key: &[u8], value: Option<Option<Bytes>>) -> Option<Option<Bytes>> {
+        let charged = value.as_ref().map_or(0, |value| charge(key, value));
         let before = match value {
-            Some(value) => self.writes.insert(key.clone(), value),
-            None => self.writes.remove(&key),
+            Some(value) => self.writes.insert(BufferedKey::from_slice(key), value),
+            None => self.writes.remove(key),
         };
-        let released = before.as_ref().map_or(0, |value| charge(&key, value));
+        let released = before.as_ref().map_or(0, |value| charge(key, value));
         self.bytes = self.bytes + charged - released;
         before
     }
 }
 
-fn charge(key: &Bytes, value: &Option<Bytes>) -> usize {
+fn charge(key: &[u8], value: &Option<Bytes>) -> usize {
     key.len() + value.as_ref().map_or(0, Bytes::len) + WRITE_OVERHEAD_BYTES
 }
 
@@ -110,11 +111,11 @@ mod tests {
     use super::*;
 
     fn put(buffer: &mut WriteBuffer, key: &'static str, value: &'static str) {
-        buffer.write(key.into(), Some(value.into()));
+        buffer.write(key.as_bytes(), Some(value.into()));
     }
 
     fn writes(pairs: &[(&'static str, Option<&'static str>)]) -> Writes {
-        pairs.iter().map(|(key, value)| ((*key).into(), value.map(Bytes::from))).collect()
+        pairs.iter().map(|(key, value)| (key.as_bytes().into(), value.map(Bytes::from))).collect()
     }
 
     #[test]
@@ -127,7 +128,7 @@ mod tests {
         put(&mut buffer, "a", "2");
         put(&mut buffer, "a", "3");
         put(&mut buffer, "b", "4");
-        buffer.write("a".into(), None);
+        buffer.write(b"a", None);
         buffer.rollback();
         assert_eq!((buffer.writes.clone(), buffer.bytes()), (before.clone(), bytes));
         buffer.rollback();
@@ -155,7 +156,7 @@ mod tests {
         buffer.begin();
         put(&mut buffer, "a", "3");
         put(&mut buffer, "c", "3");
-        buffer.write("b".into(), None);
+        buffer.write(b"b", None);
         let frozen = buffer.freeze();
         assert_eq!(frozen, writes(&[("a", Some("1")), ("b", Some("1"))]));
         assert_eq!(buffer.writes, writes(&[("a", Some("3")), ("b", None), ("c", Some("3"))]));

@@ -184,7 +184,8 @@ impl Life {
         copies.receive(GROUP, &chunk).expect(HEALTHY);
         if overwrites {
             let (applied, applied_term) = copies.applied(GROUP).expect(HEALTHY);
-            let writes = Arc::new(chunk.rows.into_iter().collect());
+            let rows = chunk.rows.into_iter().map(|(key, value)| (key[..].into(), value));
+            let writes = Arc::new(rows.collect());
             let flush = StateFlush { group: GROUP, applied, applied_term, writes };
             self.store.flush(&[flush]).expect(HEALTHY);
         }

@@ -52,10 +52,11 @@ impl Donor {
     }
 
     /// A flush has made new values of `keys` durable.
-    pub fn flushed<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>) {
-        let reached = self.reached.as_ref();
+    pub fn flushed<'a>(&mut self, keys: impl Iterator<Item = &'a (impl AsRef<[u8]> + 'a)>) {
+        let reached = self.reached.as_deref();
+        let keys = keys.map(AsRef::as_ref);
         let sent = keys.filter(|key| reached.is_none_or(|reached| *key <= reached));
-        self.changed.extend(sent.cloned());
+        self.changed.extend(sent.map(Bytes::copy_from_slice));
         if self.changed.len() > self.limits.changed_keys
             && let Some(middle) = self.changed.iter().nth(self.limits.changed_keys / 2).cloned()
         {
