@@ -1,22 +1,27 @@
 //! Group: the actor that owns one replica and does what its outputs say.
 //!
 //! ```text
-//! Tick, PeerLink, Batcher, LogWriter, Applier ─→ feed ─(dirty)→ Flush: take, dispatch
+//! links, Batcher, LogWriter, readers ─→ inbox ─┬→ feed ─→ one turn: take the output, dispatch it
+//! Tick, Steward, Applier ─→ mailbox ───────────┘
 //! ```
 //!
-//! Every handler only feeds the replica; one `Flush` behind all that is in the mailbox takes the
-//! output, so that a burst of messages makes one append and one send. The actor never waits.
+//! Every message only feeds the replica. One turn behind all of them takes the output, so that a burst of messages
+//! makes one append and one send. Inputs that would let nothing go on wait for the next turn. The actor never waits.
 //! Not here: anything about terms or quorums (`polyraft_core::raft::replica`).
 
 pub mod applier;
+mod apply_backlog;
+pub mod apply_desk;
 pub mod apply_progress;
 mod apply_slice;
 pub mod batcher;
 mod commit_linger;
 mod election_watch;
 pub(crate) mod entry_figures;
+mod flush_progress;
 pub mod group_life;
 pub mod held_answers;
+mod intake;
 pub mod log_share;
 pub(crate) mod machine_lease;
 pub mod members;
@@ -39,20 +44,20 @@ use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId};
 use polyraft_core::ports::{LogReader, StorageError};
 use polyraft_core::proposals::pending::Undecided;
 use polyraft_core::raft::log_tail::Fetch;
-use polyraft_core::raft::output::{self, Committed, Refused, StepError};
-use polyraft_core::raft::replica::Replica;
+use polyraft_core::raft::output::{self, Committed};
+use polyraft_core::raft::replica::{Patience, Replica};
 use polyraft_core::status::{GroupEvent, Role};
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::{Envelope, runs};
 
-use crate::group::apply_progress::ApplyProgress;
+use crate::group::apply_desk::ApplyDesk;
 use crate::group::commit_linger::CommitLinger;
 use crate::group::election_watch::ElectionWatch;
 use crate::group::entry_figures::EntryFigures;
 use crate::group::log_share::LogShare;
 use crate::group::messages::{
-    Applied, Apply, Campaign, CommitLearned, LeaderChanged, LeaderDenied, LogWriterReplaced,
-    PeerMessages, PeerUnreachable, Query, Read, Submit, SubmitRefused, TransferLeader,
+    Applied, Campaign, GroupMail, LeaderChanged, LeaderDenied, LogWriterReplaced, PeerUnreachable,
+    Query, SubmitRefused, TransferLeader,
 };
 use crate::group::proposal::{BatchWaiters, CommittedEntry};
 use crate::group::remote_reply::ReadReplyTo;
@@ -60,22 +65,18 @@ use crate::group::stage_clock::StageClock;
 use crate::metric_catalogue::Stage;
 use crate::node::directory::{Directory, GroupCell};
 use crate::node::log_writer_progress::LogWriterProgress;
-use crate::node::messages::{Append, AppendPersisted, Appends, GroupFailed, TakeCopy, TickGroup};
+use crate::node::messages::{Append, Appends, GroupFailed, TakeCopy, TickGroup};
 use crate::node::next_tick::NextTick;
 use crate::node::store_kind::{StoreKind, note_damage};
-use crate::runtime::address::OwnRecipient;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
-use crate::runtime::mailbox::{ActorKind, FairShare, Turn, deliver_fact, messages, offer};
+use crate::runtime::inbox::{OwnInbox, TakesTurns};
+use crate::runtime::mailbox::{ActorKind, deliver_fact, messages, offer};
 use crate::runtime::turn_end::at_turn_end;
 use crate::runtime::workers::Workers;
 
-messages!(Fetched, Flush, AnnounceCommit);
-
-/// Reads that may wait for a leader's confirmation, one queue for all of a group's callers here.
-/// Without a leader nothing else bounds them (RT-2).
-const READS_WAITING_MAX: usize = 16_384;
+messages!(Fetched, AnnounceCommit);
 
 /// Fact from a worker: durable entries that the replica asked for. One per fetch in flight.
 #[derive(Debug)]
@@ -83,9 +84,6 @@ struct Fetched {
     fetch: Fetch,
     entries: std::thread::Result<Result<Vec<LogEntry>, StorageError>>,
 }
-
-/// To itself, behind everything that is already in the mailbox.
-struct Flush;
 
 /// To itself: the followers should know by now that everything up to here is committed.
 struct AnnounceCommit(LogIndex);
@@ -105,11 +103,7 @@ pub struct GroupPorts {
     /// The ticks that the replica needs.
     pub next_tick: Arc<NextTick>,
     /// The state machine.
-    pub apply: Recipient<Apply>,
-    /// How far it is.
-    pub applying: Arc<ApplyProgress>,
-    /// Answers queries.
-    pub query: Recipient<Query>,
+    pub desk: Arc<ApplyDesk>,
     /// Links to peers, and the copier.
     pub directory: Arc<Directory>,
     /// How much of the log is kept for members that are away.
@@ -149,12 +143,12 @@ pub struct Group {
     commits_seen: u64,
     /// The version of who is near that the replica knows.
     near_seen: u64,
+    inbox: OwnInbox<GroupMail>,
+    /// Whether the replica was fed since its output was taken.
     dirty: bool,
-    announcing: bool,
+    /// The commit index that waits for an append to travel with, and its timer.
+    announcing: Option<(LogIndex, SpawnHandle)>,
     linger: CommitLinger,
-    share: FairShare,
-    persisted: OwnRecipient<AppendPersisted>,
-    turn: Turn,
     elections: ElectionWatch,
     stages: StageClock,
     reads_waiting: GaugeShare,
@@ -167,6 +161,7 @@ impl Group {
         (node, id): (NodeId, GroupId),
         replica: GroupReplica,
         ports: GroupPorts,
+        inbox: OwnInbox<GroupMail>,
         read_deadline: Duration,
         guard: DownGuard,
     ) -> Self {
@@ -181,12 +176,10 @@ impl Group {
             read_deadline,
             commits_seen: 0,
             near_seen: 0,
-            dirty: false,
-            announcing: false,
+            inbox,
+            dirty: true,
+            announcing: None,
             linger: CommitLinger::default(),
-            share: FairShare::default(),
-            persisted: OwnRecipient::new(),
-            turn: Turn::of(ActorKind::Group),
             elections,
             stages: StageClock::default(),
             reads_waiting: GaugeShare::new(metrics::gauge!("polyraft_reads_waiting")),
@@ -194,10 +187,19 @@ impl Group {
         }
     }
 
-    /// The replica, told how late it is, who is near, and how disk and applier do.
+    /// The replica, for an input from the mailbox. It has all that came to the inbox before.
     fn replica(&mut self) -> &mut GroupReplica {
+        if self.take_mail().is_none() {
+            self.observe();
+        }
+        &mut self.replica
+    }
+
+    /// Tells the replica how late it is, who is near, and how disk and machine do. Returns the time.
+    fn observe(&mut self) -> Moment {
         // The time first: a peer whose restart is noticed only now had not voted by then.
-        self.replica.set_now(self.ports.clock.now());
+        let now = self.ports.clock.now();
+        self.replica.set_now(now);
         self.replica.set_tick(self.ports.next_tick.now());
         if let Some(near) = self.ports.directory.beats.news(&mut self.near_seen) {
             self.replica.set_near(&near);
@@ -207,30 +209,18 @@ impl Group {
             self.replica.on_disk_progress();
         }
         self.learn_applied();
-        &mut self.replica
+        now
     }
 
     fn learn_applied(&mut self) {
-        let applied = self.ports.applying.applied();
+        let applied = self.ports.desk.progress.applied();
         if applied > self.replica.applied() {
             self.replica.on_applied(applied, LogIndex::ZERO);
         }
     }
 
-    /// Asks for one flush behind all that waits in the mailbox.
-    fn touched(&mut self, ctx: &mut Context<Self>) {
-        self.turn.message();
-        if !self.dirty {
-            self.dirty = true;
-            ctx.notify(Flush);
-        }
-    }
-
-    fn flush(&mut self, ctx: &mut Context<Self>) {
-        let now = self.ports.clock.now();
-        self.learn_applied();
+    fn flush(&mut self, now: Moment, ctx: &mut Context<Self>) {
         let output = self.replica.take_output();
-        self.ports.applying.set_awaited(self.replica.awaits_apply());
         let leads = self.replica.role() == Role::Leader;
         // First, so that the followers' disks and this one's work at the same time.
         self.send(output.send);
@@ -238,12 +228,12 @@ impl Group {
             if let Some(last) = append.append.entries.last().filter(|_| leads) {
                 self.stages.left(append.number, last.index, now);
             }
-            self.append(append, ctx);
+            self.append(append);
         }
         for fetch in output.fetches {
             self.fetch(fetch, ctx);
         }
-        self.apply(output.apply, now);
+        let entries = self.committed(output.apply, now);
         for (waiters, why) in output.undecided {
             waiters.fail_all(&match why {
                 Undecided::Superseded => ProposeError::Superseded { group: self.id },
@@ -252,13 +242,7 @@ impl Group {
         }
         let took = output.reads.first().map(|(reader, _)| now.since(reader.asked));
         self.ports.figures.reads(output.read_rounds, took);
-        for (ReadWaiter { query, of_leader, reply, .. }, at_least) in output.reads {
-            match query {
-                _ if of_leader && !leads => reply.send(Err(ReadError::Stopped { group: self.id })),
-                Some(query) => deliver_fact(&self.ports.query, Query { query, at_least, reply }),
-                None => reply.send(Ok(at_least.get().to_be_bytes().to_vec().into())),
-            }
-        }
+        let queries = self.confirmed(output.reads, leads);
         let status = self.replica.status();
         for waiter in output.reads_failed {
             waiter.fail(match status.has_left() {
@@ -272,9 +256,26 @@ impl Group {
         self.elections.observe(now, &status, &output.events).record();
         self.reads_waiting.set(self.replica.reads_waiting() as u64);
         self.raise(output.events);
-        self.ports.cell.publish(status);
+        self.ports.cell.publish(status, &self.ports.desk.progress);
+        // After the commit index was published: a worker may publish the entries as applied at once.
+        if !entries.is_empty() || !queries.is_empty() {
+            self.ports.desk.hand_over(entries, queries);
+        }
         self.ports.next_tick.set(self.replica.due());
         self.announce_later(ctx);
+    }
+
+    /// Answers the confirmed reads that need no state machine, and returns the others.
+    fn confirmed(&self, reads: Vec<(ReadWaiter, LogIndex)>, leads: bool) -> Vec<Query> {
+        let mut queries = Vec::with_capacity(reads.len());
+        for (ReadWaiter { query, of_leader, reply, .. }, at_least) in reads {
+            match query {
+                _ if of_leader && !leads => reply.send(Err(ReadError::Stopped { group: self.id })),
+                Some(query) => queries.push(Query { query, at_least, reply }),
+                None => reply.send(Ok(at_least.get().to_be_bytes().to_vec().into())),
+            }
+        }
+        queries
     }
 
     fn take_copy(&self, leader: Option<NodeId>) {
@@ -284,7 +285,7 @@ impl Group {
         }
     }
 
-    fn append(&self, append: output::Append, ctx: &mut Context<Self>) {
+    fn append(&self, append: output::Append) {
         failpoint::pass(Step::AppendSubmit);
         if append.append.compact.is_some() {
             failpoint::pass(Step::CompactionSubmit);
@@ -294,7 +295,7 @@ impl Group {
             append: append.append,
             incarnation: self.incarnation,
             number: append.number,
-            done: self.persisted.get(ctx),
+            done: self.inbox.address(),
         };
         at_turn_end(&self.ports.log, message, |log, mut appends| {
             // Once an actor is gone, its successor may have read the log.
@@ -303,14 +304,17 @@ impl Group {
         });
     }
 
-    /// One timer at a time: proposals that keep coming take the commit index along, and cancel
-    /// nothing.
+    /// One timer at a time, which an append cancels: it takes the commit index along.
     fn announce_later(&mut self, ctx: &mut Context<Self>) {
-        if !self.announcing
+        let announced = self.replica.announced();
+        if let Some((_, timer)) = self.announcing.take_if(|(commit, _)| *commit <= announced) {
+            ctx.cancel_future(timer);
+        }
+        if self.announcing.is_none()
             && let Some(commit) = self.replica.unannounced()
         {
-            self.announcing = true;
-            ctx.notify_later(AnnounceCommit(commit), self.linger.get());
+            let timer = ctx.notify_later(AnnounceCommit(commit), self.linger.get());
+            self.announcing = Some((commit, timer));
         }
     }
 
@@ -336,10 +340,12 @@ impl Group {
         }));
     }
 
-    fn apply(&mut self, committed: Vec<Committed<BatchWaiters>>, now: Moment) {
-        if committed.is_empty() {
-            return;
-        }
+    /// The entries with their waiters, which have reached the next stage.
+    fn committed(
+        &mut self,
+        committed: Vec<Committed<BatchWaiters>>,
+        now: Moment,
+    ) -> Vec<CommittedEntry> {
         let mut entries = Vec::with_capacity(committed.len());
         for Committed { entry, waiter } in committed {
             let durable = self.stages.committed(entry.index).filter(|_| waiter.is_some());
@@ -352,7 +358,7 @@ impl Group {
             let waiters = waiter.map(|waiters| waiters.committed(durable, now));
             entries.push(CommittedEntry { entry, waiters });
         }
-        deliver_fact(&self.ports.apply, Apply { incarnation: self.incarnation, entries });
+        entries
     }
 
     fn raise(&mut self, events: Vec<GroupEvent>) {
@@ -389,7 +395,7 @@ impl Actor for Group {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.touched(ctx);
+        Self::begin_turns(ctx);
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
@@ -406,132 +412,49 @@ impl Actor for Group {
 
 killable!(Group);
 
-impl Handler<Flush> for Group {
-    type Result = ();
+impl TakesTurns for Group {
+    type Mail = GroupMail;
 
-    fn handle(&mut self, _: Flush, ctx: &mut Self::Context) {
-        self.dirty = false;
-        self.turn.end();
-        self.flush(ctx);
+    fn inbox(&self) -> &OwnInbox<GroupMail> {
+        &self.inbox
+    }
+
+    fn turn(&mut self, ctx: &mut Context<Self>) -> Option<Patience> {
+        let now = self.take_mail().or_else(|| self.dirty.then(|| self.ports.clock.now()))?;
+        while self.dirty {
+            self.learn_applied();
+            self.flush(now, ctx);
+            let (is_awaited, applied) = (self.replica.awaits_apply(), self.replica.applied());
+            self.dirty = self.ports.desk.progress.set_awaited(is_awaited, applied);
+        }
+        Some(self.replica.patience())
     }
 }
 
 impl Handler<AnnounceCommit> for Group {
     type Result = ();
 
-    fn handle(&mut self, AnnounceCommit(upto): AnnounceCommit, ctx: &mut Self::Context) {
-        self.announcing = false;
-        if self.replica.announce_commit(upto) {
-            self.touched(ctx);
-        } else {
-            self.announce_later(ctx);
-        }
+    fn handle(&mut self, AnnounceCommit(upto): AnnounceCommit, _: &mut Self::Context) {
+        self.announcing = None;
+        self.replica().announce_commit(upto);
+        self.dirty = true;
+        self.inbox.ring();
     }
 }
 
 impl Handler<TickGroup> for Group {
     type Result = ();
 
-    fn handle(&mut self, tick: TickGroup, ctx: &mut Self::Context) {
+    fn handle(&mut self, tick: TickGroup, _: &mut Self::Context) {
         let is_copyable = self.ports.cell.is_copyable();
         let log_bytes = || self.ports.log_share.of_one_group(self.ports.directory.groups_len());
         self.replica.keep_for_members(if is_copyable { log_bytes() } else { u64::MAX });
         let tick = self.ports.next_tick.since_began(tick.tick);
         self.replica().on_tick_at(tick);
         if self.replica.has_output() {
-            self.touched(ctx);
+            self.dirty = true;
         } else {
             self.ports.next_tick.set(self.replica.due());
-        }
-    }
-}
-
-impl Handler<PeerMessages> for Group {
-    type Result = ();
-
-    fn handle(&mut self, PeerMessages { from, envelopes }: PeerMessages, ctx: &mut Self::Context) {
-        failpoint::pass(Step::MessageReceived);
-        let (group, replica) = (self.id, self.replica());
-        for envelope in envelopes {
-            if let Err(error) = replica.on_message(from, envelope) {
-                let reason = match error {
-                    StepError::Invalid(_) => "invalid",
-                    StepError::ApplyBacklogFull(_) => "apply_backlog_full",
-                    StepError::DiskBacklogFull(_) => "disk_backlog_full",
-                    _ => "raft",
-                };
-                metrics::counter!("polyraft_peer_messages_refused_total", "reason" => reason)
-                    .increment(1);
-                tracing::debug!(%group, peer = %from, %error, "peer message refused");
-            }
-        }
-        self.touched(ctx);
-    }
-}
-
-impl Handler<Submit> for Group {
-    type Result = ();
-
-    fn handle(&mut self, submit: Submit, ctx: &mut Self::Context) {
-        let Submit { batch, mut waiters } = submit;
-        let now = self.ports.clock.now();
-        let waited = waiters.since(now);
-        waiters.submitted(now);
-        self.linger.submitted(now);
-        match self.replica().propose(batch, waiters) {
-            Ok(()) => {
-                if let Some(waited) = waited {
-                    self.ports.figures.reached(Stage::Submitted, waited);
-                }
-                self.touched(ctx);
-            }
-            Err(Refused { waiter, batch, why }) => {
-                let refused = SubmitRefused { batch, waiters: waiter, why };
-                deliver_fact(&self.ports.refused, refused);
-            }
-        }
-    }
-}
-
-impl Handler<CommitLearned> for Group {
-    type Result = ();
-
-    fn handle(&mut self, learned: CommitLearned, ctx: &mut Self::Context) {
-        self.replica.learn_commit(learned.index, learned.term);
-        self.touched(ctx);
-    }
-}
-
-impl Handler<Read> for Group {
-    type Result = ();
-
-    fn handle(&mut self, Read { query, of_leader, reply }: Read, ctx: &mut Self::Context) {
-        self.share.take(ctx);
-        if of_leader && self.replica.role() != Role::Leader {
-            return reply.send(Err(ReadError::Stopped { group: self.id }));
-        }
-        let (query, asked) = (Some(query), self.ports.clock.now());
-        let waiter = ReadWaiter { query, of_leader, reply, asked };
-        if self.replica.reads_waiting() >= READS_WAITING_MAX {
-            let (group, what) = (self.id, "waiting reads");
-            return waiter.fail(ReadError::Overloaded { group, what });
-        }
-        self.replica().read(waiter);
-        self.touched(ctx);
-    }
-}
-
-impl Handler<AppendPersisted> for Group {
-    type Result = ();
-
-    fn handle(&mut self, persisted: AppendPersisted, ctx: &mut Self::Context) {
-        if persisted.incarnation == self.incarnation {
-            failpoint::pass(Step::AppendPersisted);
-            for took in self.stages.persisted(persisted.upto, self.ports.clock.now()) {
-                self.ports.figures.reached(Stage::Persisted, took);
-            }
-            self.replica().on_persisted(persisted.upto);
-            self.touched(ctx);
         }
     }
 }
@@ -539,24 +462,25 @@ impl Handler<AppendPersisted> for Group {
 impl Handler<LogWriterReplaced> for Group {
     type Result = ();
 
-    fn handle(&mut self, replaced: LogWriterReplaced, ctx: &mut Self::Context) {
+    fn handle(&mut self, replaced: LogWriterReplaced, _: &mut Self::Context) {
         self.ports.log = replaced.log;
         self.ports.reader = replaced.reader;
         self.replica().on_log_writer_replaced();
-        self.touched(ctx);
+        self.dirty = true;
     }
 }
 
 impl Handler<Applied> for Group {
     type Result = ();
 
-    fn handle(&mut self, applied: Applied, ctx: &mut Self::Context) {
+    fn handle(&mut self, applied: Applied, _: &mut Self::Context) {
         if applied.incarnation == self.incarnation {
             if applied.has_own_storage {
                 self.ports.cell.mark_own_storage();
             }
-            self.replica.on_applied(self.ports.applying.applied(), applied.durable);
-            self.touched(ctx);
+            let index = applied.index.max(self.replica.applied());
+            self.replica.on_applied(index, applied.durable);
+            self.dirty = true;
         }
     }
 }
@@ -564,11 +488,11 @@ impl Handler<Applied> for Group {
 impl Handler<Fetched> for Group {
     type Result = ();
 
-    fn handle(&mut self, Fetched { fetch, entries }: Fetched, ctx: &mut Self::Context) {
+    fn handle(&mut self, Fetched { fetch, entries }: Fetched, _: &mut Self::Context) {
         match entries.unwrap_or_else(|panic| resume_unwind(panic)) {
             Ok(entries) => {
                 self.replica.on_fetched(fetch, entries);
-                self.touched(ctx);
+                self.dirty = true;
             }
             // Compaction overtook the read: raft-rs asks again from where the log starts now.
             Err(StorageError::Compacted { .. }) => {}
@@ -584,35 +508,35 @@ impl Handler<Fetched> for Group {
 impl Handler<PeerUnreachable> for Group {
     type Result = ();
 
-    fn handle(&mut self, PeerUnreachable { node }: PeerUnreachable, ctx: &mut Self::Context) {
+    fn handle(&mut self, PeerUnreachable { node }: PeerUnreachable, _: &mut Self::Context) {
         self.replica.on_unreachable(node);
-        self.touched(ctx);
+        self.dirty = true;
     }
 }
 
 impl Handler<LeaderDenied> for Group {
     type Result = ();
 
-    fn handle(&mut self, LeaderDenied { term }: LeaderDenied, ctx: &mut Self::Context) {
+    fn handle(&mut self, LeaderDenied { term }: LeaderDenied, _: &mut Self::Context) {
         self.replica().on_denied(term);
-        self.touched(ctx);
+        self.dirty = true;
     }
 }
 
 impl Handler<TransferLeader> for Group {
     type Result = ();
 
-    fn handle(&mut self, TransferLeader { to }: TransferLeader, ctx: &mut Self::Context) {
+    fn handle(&mut self, TransferLeader { to }: TransferLeader, _: &mut Self::Context) {
         self.replica().transfer_leader(to);
-        self.touched(ctx);
+        self.dirty = true;
     }
 }
 
 impl Handler<Campaign> for Group {
     type Result = ();
 
-    fn handle(&mut self, _: Campaign, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: Campaign, _: &mut Self::Context) {
         self.replica().campaign();
-        self.touched(ctx);
+        self.dirty = true;
     }
 }

@@ -611,7 +611,7 @@ impl MemoryNode {
         let addrs = self.cell(group).addrs().ok_or(ReadError::Stopped { group })?;
         let (reply, answer) = oneshot::channel();
         addrs
-            .group
+            .group_inbox
             .try_send(Read { query, of_leader: false, reply: reply.into() })
             .map_err(|_| ReadError::Overloaded { group, what: "a mailbox" })?;
         answered(group, answer, deadline).await
@@ -696,7 +696,7 @@ pub async fn propose(
     let (reply, outcome) = oneshot::channel();
     let (priority, reply) = (Priority::Normal, UnitReply::Local(reply));
     let propose = Propose { unit, deadline, trace: None, priority, reply };
-    addrs.batcher.try_send(propose).map_err(|_| ProposeError::Stopped { group })?;
+    addrs.batcher_inbox.try_send(propose).map_err(|_| ProposeError::Stopped { group })?;
     match timeout(deadline + HUNG, outcome).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(ProposeError::Unknown { group }),

@@ -125,7 +125,11 @@ async fn propose_at(node: &polyraft::Node, group: u64, time_ms: u64, key: &str) 
         UnitWaiter { commands: 1, reply, patience, trace: None, priority: Priority::Normal };
     let batch = batch::encode(time_ms, units.iter());
     let submit = Submit { batch, waiters: BatchWaiters::new(vec![waiter], None) };
-    cell.addrs().expect("the group runs").group.try_send(submit).expect("room in the mailbox");
+    cell.addrs()
+        .expect("the group runs")
+        .group_inbox
+        .try_send(submit)
+        .expect("room in the mailbox");
     outcome.await.expect("every waiter is answered").expect("a healthy cluster");
 }
 

@@ -3,7 +3,8 @@
 //! Method: three whole nodes in virtual time, whose machines take 20 ms for an entry of up to a hundred
 //! commands. Units of twenty commands arrive at a fixed rate, each with a deadline of 2 s, whatever
 //! becomes of the earlier ones. The queue has room for 13 s of them. Apart from that, urgent proposals have bulk work
-//! beside them (BP-8), and a leader whose hand-over hangs refuses what it is sent, until it gives up.
+//! beside them (BP-8), entries follow the rate (BP-6), and a leader whose hand-over hangs refuses what it is sent, until
+//! it gives up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_tests::ledger::command;
-use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate};
+use polyraft_tests::memory_node::{self, MemoryCluster, MemoryOptions, Threads, simulate};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -66,7 +67,7 @@ async fn call(
     let reply = UnitReply::Local(reply);
     let propose = Propose { unit, deadline: DEADLINE, trace: None, priority, reply };
     let addrs = cell.addrs().expect("the group runs");
-    let error = match addrs.batcher.try_send(propose) {
+    let error = match addrs.batcher_inbox.try_send(propose) {
         Err(_) => Some(ProposeError::Overloaded { group: GROUP, what: "the batcher's mailbox" }),
         Ok(()) => match timeout(DEADLINE, outcome).await {
             Ok(outcome) => outcome.expect("every unit is answered").err(),
@@ -177,6 +178,42 @@ fn urgent_proposals_take_at_most_twice_as_long_beside_bulk_work() {
     println!("{alone:?} alone, {beside:?} beside {bulk:?}");
     assert!(beside <= 2 * alone, "{beside:?} instead of {alone:?}");
     assert!(bulk.applied * 20 >= CAPACITY * time.as_secs(), "bulk work starves: {bulk:?}");
+}
+
+/// Proposes `burst` commands every `step`, whatever becomes of the earlier ones. Returns the commands per entry.
+async fn mean_batch(cell: &Arc<GroupCell>, (burst, step): (u64, Duration), time: Duration) -> u64 {
+    let (began, before, mut calls) = (Instant::now(), cell.status().last, JoinSet::new());
+    let mut steps = tokio::time::interval(step);
+    while steps.tick().await < began + time {
+        for number in 0..burst {
+            calls.spawn(propose(cell.clone(), number));
+        }
+    }
+    calls.join_all().await.len() as u64 / cell.status().last.distance_from(before)
+}
+
+async fn propose(cell: Arc<GroupCell>, number: u64) {
+    let proposed = memory_node::propose(&cell, GROUP, command(number), DEADLINE).await;
+    proposed.expect("a healthy cluster");
+}
+
+/// Goal: BP-6. Method: 10, 10,000 and again 10 commands per second, on nodes whose machines take no time.
+#[test]
+fn entries_grow_within_a_second_and_shrink_within_two() {
+    simulate(async {
+        let mut options = MemoryOptions::new(Threads::One, 1);
+        options.settings.batch = BatchConfig::default();
+        let cluster = MemoryCluster::start(3, options);
+        cluster.create_group(GROUP).await;
+        let cell = cluster.node(cluster.leader(GROUP, Duration::from_secs(60)).await).cell(GROUP);
+        let (few, many) = ((1, Duration::from_millis(100)), (10, Duration::from_millis(1)));
+        let mut means = Vec::new();
+        for load in [few, few, many, few, few] {
+            means.push(mean_batch(&cell, load, Duration::from_secs(1)).await);
+        }
+        assert!(matches!(means[..], [_, 1, (50..), _, 1]), "commands per entry: {means:?}");
+        cluster.stop().await;
+    });
 }
 
 /// What a leader refuses goes back in line: not round and round without a pause, in which virtual time

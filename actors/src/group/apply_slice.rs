@@ -1,4 +1,4 @@
-//! Apply slice: what an applier sends to a worker, and gets back.
+//! Apply slice: what a worker takes from a desk, and brings back.
 //!
 //! ```text
 //! bench + entries + queries → [worker] → bench + what there was no time for
@@ -7,14 +7,16 @@
 //! Waiters are answered here, entry by entry, before the slice is over (AP-11).
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_core::apply::apply_bench::{ApplyBench, ApplyFault, QueryError};
-use polyraft_core::error::{ProposeError, ReadError};
+use polyraft_core::error::ReadError;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex};
 
+use crate::group::apply_desk::give_up;
 use crate::group::entry_figures::EntryFigures;
 use crate::group::messages::Query;
 use crate::group::proposal::CommittedEntry;
@@ -23,54 +25,42 @@ use crate::node::store_kind::{StoreKind, note_damage};
 use crate::runtime::clock::Clock;
 
 /// One turn of one group on a worker.
-pub(crate) struct ApplySlice {
-    group: GroupId,
+pub(super) struct ApplySlice {
+    pub group: GroupId,
     /// The machine and its state.
-    pub(crate) bench: Box<ApplyBench>,
+    pub bench: Box<ApplyBench>,
     /// To apply; afterwards, what there was no time for.
-    pub(crate) entries: VecDeque<CommittedEntry>,
+    pub entries: VecDeque<CommittedEntry>,
     /// To answer; afterwards, those whose index was not reached.
-    pub(crate) queries: Vec<Query>,
+    pub queries: Vec<Query>,
     /// The entry that could not be applied, and why. The bench is then of no use.
-    pub(crate) fault: Option<(LogIndex, ApplyFault)>,
-    open_first: bool,
-    persist: bool,
+    pub fault: Option<(LogIndex, ApplyFault)>,
+    /// Whether the machine opens its state first.
+    pub open_first: bool,
+    /// Whether its own storage is made durable in the end.
+    pub persist: bool,
+    /// After this long the slice ends with its current entry.
+    pub duration_max: Duration,
+    pub clock: Arc<dyn Clock>,
+    pub figures: Arc<EntryFigures>,
 }
 
 impl ApplySlice {
-    /// A slice that first opens the machine if `open_first`, and in the end makes its own storage
-    /// durable if `persist`.
-    pub(crate) fn new(
-        group: GroupId,
-        bench: Box<ApplyBench>,
-        entries: VecDeque<CommittedEntry>,
-        queries: Vec<Query>,
-        open_first: bool,
-        persist: bool,
-    ) -> Self {
-        Self { group, bench, entries, queries, fault: None, open_first, persist }
-    }
-
     /// Applies entries for about `duration_max`, at least one, then answers queries. Blocks.
-    pub(crate) fn run(
-        &mut self,
-        clock: &dyn Clock,
-        figures: &EntryFigures,
-        duration_max: Duration,
-    ) {
-        let started = clock.now();
+    pub fn run(&mut self) {
+        let started = self.clock.now();
         if let Err(fault) = self.open() {
             self.fault = Some((self.bench.applied().next(), fault));
         }
-        let mut applied = 0;
-        while self.fault.is_none() && (applied == 0 || clock.now().since(started) < duration_max) {
+        let (mut applied, mut took) = (0, Duration::ZERO);
+        while self.fault.is_none() && (applied == 0 || took < self.duration_max) {
             let Some(committed) = self.entries.pop_front() else {
                 break;
             };
-            self.apply(committed, clock, figures);
-            applied += 1;
+            self.apply(committed);
+            (applied, took) = (applied + 1, self.clock.now().since(started));
         }
-        figures.slice(applied, clock.now().since(started));
+        self.figures.slice(applied, took);
         self.answer_queries();
         self.persist();
         if let Some((_, fault)) = &self.fault {
@@ -95,19 +85,19 @@ impl ApplySlice {
         }
     }
 
-    fn apply(&mut self, committed: CommittedEntry, clock: &dyn Clock, figures: &EntryFigures) {
+    fn apply(&mut self, committed: CommittedEntry) {
         let CommittedEntry { entry, waiters } = committed;
         match self.bench.apply(&entry) {
             Ok(responses) => {
                 failpoint::pass(Step::ApplyDone);
-                figures.applied(&responses);
+                self.figures.applied(&responses);
                 if let Some(waiters) = waiters {
-                    let now = clock.now();
+                    let now = self.clock.now();
                     let took = waiters.since(now);
                     waiters.reached(now).resolve(entry.index, entry.term, responses);
                     failpoint::pass(Step::ReplySent);
                     if let Some(took) = took {
-                        figures.reached(Stage::Applied, took);
+                        self.figures.reached(Stage::Applied, took);
                     }
                 }
             }
@@ -121,9 +111,8 @@ impl ApplySlice {
     /// Those whose index was reached, until one meets damage.
     fn answer_queries(&mut self) {
         let reached = self.bench.applied();
-        let (due, later): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.queries).into_iter().partition(|q| q.at_least <= reached);
-        self.queries = later;
+        let mut due = std::mem::take(&mut self.queries);
+        self.queries.extend(due.extract_if(.., |query| query.at_least > reached));
         for query in due {
             let answer = self.answer(&query.query);
             query.reply.send(answer);
@@ -147,9 +136,7 @@ impl ApplySlice {
 
     fn give_up(&mut self) {
         let group = self.group;
-        for waiters in self.entries.drain(..).filter_map(|committed| committed.waiters) {
-            waiters.fail_all(&ProposeError::Unknown { group });
-        }
+        give_up(group, self.entries.drain(..));
         for query in self.queries.drain(..) {
             query.reply.send(Err(ReadError::Faulted { group }));
         }

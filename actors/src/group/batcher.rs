@@ -32,23 +32,18 @@ use tokio::sync::watch;
 use crate::group::entry_figures::EntryFigures;
 use crate::group::held_answers::HeldAnswer;
 use crate::group::messages::{
-    CommitLearned, ForwardOutcome, Forwarded, ForwardsLost, GetBatcherStats, HoldAnswers,
-    LeaderChanged, Propose, Submit, SubmitRefused,
+    BatchDecided, BatcherMail, CommitLearned, ForwardOutcome, Forwarded, ForwardsLost,
+    GetBatcherStats, GroupMail, HoldAnswers, LeaderChanged, Propose, Submit, SubmitRefused,
 };
-use crate::group::proposal::{BatchCredit, BatchDecided, BatchWaiters, UnitReply, UnitWaiter};
+use crate::group::proposal::{BatchCredit, BatchWaiters, Creditor, UnitReply, UnitWaiter};
 use crate::group::proposal_trace::{TraceOutlet, TracedUnit};
 use crate::group::remote_reply::{Asked, RemoteReply};
 use crate::node::directory::{Directory, GroupCell};
-use crate::runtime::address::OwnRecipient;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
-use crate::runtime::mailbox::{ActorKind, FairShare, Turn, deliver_fact, messages};
-
-messages!(Cut);
-
-/// To itself: cut what is due, behind everything that is already in the mailbox.
-struct Cut;
+use crate::runtime::inbox::{Inbox, OwnInbox, TakesTurns};
+use crate::runtime::mailbox::deliver_fact;
 
 /// Units forwarded and unanswered, beyond which the rest waits in the queue.
 const FORWARDS_MAX: usize = 16_384;
@@ -63,9 +58,7 @@ const VALID: &str = "the node checks its batching";
 /// Who a batcher sends to, in one life of its group.
 pub struct BatcherPorts {
     /// The group.
-    pub submit: Recipient<Submit>,
-    /// The group, about entries that another node's leader has applied.
-    pub committed: Recipient<CommitLearned>,
+    pub group: Arc<Inbox<GroupMail>>,
     /// The applier: holds answers until this replica has applied them.
     pub hold: Recipient<HoldAnswers>,
     /// Links to peers.
@@ -99,6 +92,18 @@ struct Outstanding {
     waiter: Waiter,
 }
 
+/// Brings the credits of batches back to their batcher.
+struct Credits {
+    inbox: Arc<Inbox<BatcherMail>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Creditor for Credits {
+    fn on_decided(&self) {
+        deliver_fact(&*self.inbox, BatchDecided(self.clock.now()));
+    }
+}
+
 /// The actor.
 pub struct Batcher {
     group: GroupId,
@@ -111,11 +116,11 @@ pub struct Batcher {
     held: Vec<HeldAnswer>,
     hold_until: Moment,
     sweep_at: Moment,
-    cut_notified: bool,
-    decided: OwnRecipient<BatchDecided>,
+    inbox: OwnInbox<BatcherMail>,
+    /// Whether something has changed since the last cut.
+    dirty: bool,
+    credits: Arc<Credits>,
     wake: Option<(Moment, SpawnHandle)>,
-    turn: Turn,
-    share: FairShare,
     queued: GaugeShare,
     _guard: DownGuard,
 }
@@ -126,9 +131,11 @@ impl Batcher {
         group: GroupId,
         batching: BatchConfig,
         ports: BatcherPorts,
+        inbox: OwnInbox<BatcherMail>,
         first_request: u64,
         guard: DownGuard,
     ) -> Self {
+        let credits = Arc::new(Credits { inbox: inbox.address(), clock: ports.clock.clone() });
         Self {
             group,
             batcher: ProposeBatcher::new(batching).expect(VALID),
@@ -139,11 +146,10 @@ impl Batcher {
             held: Vec::new(),
             hold_until: Moment::START,
             sweep_at: Moment::START,
-            cut_notified: false,
-            decided: OwnRecipient::new(),
+            inbox,
+            dirty: false,
+            credits,
             wake: None,
-            turn: Turn::of(ActorKind::Batcher),
-            share: FairShare::default(),
             queued: GaugeShare::new(metrics::gauge!("polyraft_propose_queue_commands")),
             _guard: guard,
         }
@@ -175,17 +181,64 @@ impl Batcher {
         }
     }
 
-    fn touched(&mut self, ctx: &mut Context<Self>) {
-        self.turn.message();
-        self.share.take(ctx);
-        if !self.cut_notified {
-            self.cut_notified = true;
-            ctx.notify(Cut);
+    /// Takes in all that has come. Returns the time, if anything has.
+    fn take_mail(&mut self) -> Option<Moment> {
+        let mail = self.inbox.take();
+        let now = (!mail.is_empty()).then(|| self.now())?;
+        self.dirty = true;
+        for mail in mail {
+            match mail {
+                BatcherMail::Propose(Propose { unit, deadline, trace, priority, reply }) => {
+                    let expires = now.after(deadline);
+                    self.push(now, unit, Waiter { reply, deadline, expires, trace, priority });
+                }
+                BatcherMail::Forwarded(forwarded) => self.on_forwarded(now, forwarded),
+                BatcherMail::ForwardOutcome(outcome) => self.on_outcome(now, outcome),
+                BatcherMail::BatchDecided(BatchDecided(at)) => self.batcher.on_decided(at),
+            }
+        }
+        Some(now)
+    }
+
+    fn on_forwarded(&mut self, now: Moment, forwarded: Forwarded) {
+        let Forwarded { peer, from, forward, trace } = forwarded;
+        let Forward { request_id, units, timeout, priority, .. } = forward;
+        let expires = now.after(timeout);
+        for unit in units {
+            let reply = UnitReply::Remote(RemoteReply::new(Asked {
+                port: self.ports.directory.clone(),
+                group: self.group,
+                replica: self.ports.cell.look(|status| status.replica),
+                by: (peer, from),
+                request_id,
+            }));
+            if self.leader.leads {
+                self.push(now, unit, Waiter { reply, deadline: timeout, expires, trace, priority });
+            } else {
+                reply.send(Err(self.not_leader()));
+            }
         }
     }
 
-    fn cut(&mut self, ctx: &mut Context<Self>) {
-        let now = self.now();
+    fn on_outcome(&mut self, now: Moment, message: ForwardOutcome) {
+        let Some(outstanding) = self.forwards.remove(&message.request_id) else { return };
+        match message.outcome {
+            // Not proposed there: it goes back in line, until its deadline.
+            Err(ProposeError::NotLeader { .. }) => {
+                self.hold_until = now.after(REFORWARD_PAUSE);
+                self.push(now, outstanding.unit, outstanding.waiter);
+            }
+            // This replica will not apply what comes after it has left.
+            Ok(unit) if self.ports.cell.has_left() => outstanding.waiter.reply.send(Ok(unit)),
+            Ok(unit) => {
+                let Waiter { reply, expires, .. } = outstanding.waiter;
+                self.held.push(HeldAnswer::new(reply, unit, now, expires));
+            }
+            outcome => outstanding.waiter.reply.send(outcome),
+        }
+    }
+
+    fn cut(&mut self, now: Moment) {
         if self.ports.batching.has_changed().unwrap_or(false)
             && let Some(batching) = *self.ports.batching.borrow_and_update()
         {
@@ -198,19 +251,18 @@ impl Batcher {
         }
         self.expire_forwards(now);
         if self.leader.leads {
-            self.submit_due(now, ctx);
+            self.submit_due(now);
         } else if let Some(leader) = self.leader.leader {
             self.forward_due(now, leader);
         }
-        self.queued.set(self.batcher.stats().pending_commands as u64);
-        self.schedule(now, ctx);
     }
 
-    fn submit_due(&mut self, now: Moment, ctx: &mut Context<Self>) {
+    fn submit_due(&mut self, now: Moment) {
         if now < self.hold_until {
             return;
         }
-        while let Some(cut) = self.batcher.poll(now, self.ports.clock.wall_ms()) {
+        let time_ms = self.ports.clock.wall_ms();
+        while let Some(cut) = self.batcher.poll(now, time_ms) {
             self.ports.figures.cut(&cut);
             let units = cut.waiters.into_iter().map(|(waiter, commands)| UnitWaiter {
                 commands: u32::try_from(commands).expect("a unit's commands are capped"),
@@ -219,11 +271,11 @@ impl Batcher {
                 trace: waiter.trace,
                 priority: waiter.priority,
             });
-            let credit = BatchCredit::new(self.decided.get(ctx));
+            let credit = BatchCredit::new(self.credits.clone());
             let waiters = BatchWaiters::new(units.collect(), Some(credit))
                 .reached(cut.oldest)
                 .told_to(self.ports.traces.as_ref());
-            deliver_fact(&self.ports.submit, Submit { batch: self.compressed(cut.batch), waiters });
+            deliver_fact(&*self.ports.group, Submit { batch: self.compressed(cut.batch), waiters });
         }
     }
 
@@ -288,7 +340,7 @@ impl Batcher {
     fn hand_over_held(&mut self) {
         if let Some((index, term)) = self.held.iter().map(HeldAnswer::at).max() {
             deliver_fact(&self.ports.hold, HoldAnswers(std::mem::take(&mut self.held)));
-            deliver_fact(&self.ports.committed, CommitLearned { index, term });
+            deliver_fact(&*self.ports.group, CommitLearned { index, term });
         }
     }
 
@@ -340,8 +392,11 @@ impl Batcher {
         if let Some((_, handle)) = self.wake.take() {
             ctx.cancel_future(handle);
         }
-        self.wake =
-            next.map(|at| (at, ctx.run_later(at.since(now), |batcher, ctx| batcher.cut(ctx))));
+        let ring = |batcher: &mut Self, _: &mut Context<Self>| {
+            batcher.dirty = true;
+            batcher.inbox.ring();
+        };
+        self.wake = next.map(|at| (at, ctx.run_later(at.since(now), ring)));
     }
 
     fn not_leader(&self) -> ProposeError {
@@ -352,6 +407,10 @@ impl Batcher {
 
 impl Actor for Batcher {
     type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        Self::begin_turns(ctx);
+    }
 
     fn stopped(&mut self, _: &mut Self::Context) {
         let group = self.group;
@@ -366,74 +425,21 @@ impl Actor for Batcher {
 
 killable!(Batcher);
 
-impl Handler<Cut> for Batcher {
-    type Result = ();
+impl TakesTurns for Batcher {
+    type Mail = BatcherMail;
 
-    fn handle(&mut self, _: Cut, ctx: &mut Self::Context) {
-        self.cut_notified = false;
-        self.turn.end();
-        self.cut(ctx);
+    fn inbox(&self) -> &OwnInbox<BatcherMail> {
+        &self.inbox
     }
-}
 
-impl Handler<Propose> for Batcher {
-    type Result = ();
-
-    fn handle(&mut self, propose: Propose, ctx: &mut Self::Context) {
-        let Propose { unit, deadline, trace, priority, reply } = propose;
-        let now = self.now();
-        let expires = now.after(deadline);
-        self.push(now, unit, Waiter { reply, deadline, expires, trace, priority });
-        self.touched(ctx);
-    }
-}
-
-impl Handler<Forwarded> for Batcher {
-    type Result = ();
-
-    fn handle(&mut self, forwarded: Forwarded, ctx: &mut Self::Context) {
-        let Forwarded { peer, from, forward, trace } = forwarded;
-        let Forward { request_id, units, timeout, priority, .. } = forward;
-        let now = self.now();
-        let expires = now.after(timeout);
-        for unit in units {
-            let reply = UnitReply::Remote(RemoteReply::new(Asked {
-                port: self.ports.directory.clone(),
-                group: self.group,
-                replica: self.ports.cell.look(|status| status.replica),
-                by: (peer, from),
-                request_id,
-            }));
-            if self.leader.leads {
-                self.push(now, unit, Waiter { reply, deadline: timeout, expires, trace, priority });
-            } else {
-                reply.send(Err(self.not_leader()));
-            }
-        }
-        self.touched(ctx);
-    }
-}
-
-impl Handler<ForwardOutcome> for Batcher {
-    type Result = ();
-
-    fn handle(&mut self, message: ForwardOutcome, ctx: &mut Self::Context) {
-        let Some(outstanding) = self.forwards.remove(&message.request_id) else { return };
-        match message.outcome {
-            // Not proposed there: it goes back in line, until its deadline.
-            Err(ProposeError::NotLeader { .. }) => {
-                self.hold_until = self.now().after(REFORWARD_PAUSE);
-                self.push(self.now(), outstanding.unit, outstanding.waiter);
-            }
-            // This replica will not apply what comes after it has left.
-            Ok(unit) if self.ports.cell.has_left() => outstanding.waiter.reply.send(Ok(unit)),
-            Ok(unit) => {
-                let Waiter { reply, expires, .. } = outstanding.waiter;
-                self.held.push(HeldAnswer::new(reply, unit, self.now(), expires));
-            }
-            outcome => outstanding.waiter.reply.send(outcome),
-        }
-        self.touched(ctx);
+    fn turn(&mut self, ctx: &mut Context<Self>) -> Option<bool> {
+        let now = self.take_mail().or_else(|| self.dirty.then(|| self.now()))?;
+        self.dirty = false;
+        self.cut(now);
+        self.schedule(now, ctx);
+        let queued = self.batcher.stats().pending_commands;
+        self.queued.set(queued as u64);
+        Some(queued == 0)
     }
 }
 
@@ -441,6 +447,7 @@ impl Handler<ForwardsLost> for Batcher {
     type Result = ();
 
     fn handle(&mut self, ForwardsLost { peer }: ForwardsLost, _: &mut Self::Context) {
+        self.take_mail(); // Answers that arrived before the connection went.
         self.forwards_lost(peer);
     }
 }
@@ -448,17 +455,17 @@ impl Handler<ForwardsLost> for Batcher {
 impl Handler<LeaderChanged> for Batcher {
     type Result = ();
 
-    fn handle(&mut self, changed: LeaderChanged, ctx: &mut Self::Context) {
+    fn handle(&mut self, changed: LeaderChanged, _: &mut Self::Context) {
         self.leader = changed;
         (self.hold_until, self.sweep_at) = (Moment::START, Moment::START);
-        self.touched(ctx);
+        self.dirty = true;
     }
 }
 
 impl Handler<SubmitRefused> for Batcher {
     type Result = ();
 
-    fn handle(&mut self, refused: SubmitRefused, ctx: &mut Self::Context) {
+    fn handle(&mut self, refused: SubmitRefused, _: &mut Self::Context) {
         let SubmitRefused { batch, waiters, why } = refused;
         let what = match why {
             Refusal::ApplyBacklogFull => "the apply backlog",
@@ -469,7 +476,8 @@ impl Handler<SubmitRefused> for Batcher {
                     self.hold_until = self.now().after(REFORWARD_PAUSE);
                 }
                 self.requeue(batch, waiters);
-                return self.touched(ctx);
+                self.dirty = true;
+                return;
             }
         };
         for unit in waiters.into_units() {
@@ -491,22 +499,11 @@ impl Batcher {
     }
 }
 
-impl Handler<BatchDecided> for Batcher {
-    type Result = ();
-
-    fn handle(&mut self, _: BatchDecided, ctx: &mut Self::Context) {
-        let now = self.now();
-        self.batcher.on_decided(now);
-        if self.batcher.stats().pending_units > 0 {
-            self.touched(ctx);
-        }
-    }
-}
-
 impl Handler<GetBatcherStats> for Batcher {
     type Result = ();
 
     fn handle(&mut self, GetBatcherStats { reply }: GetBatcherStats, _: &mut Self::Context) {
+        self.take_mail();
         // An Err means that nobody waits any more.
         let _ = reply.send(self.batcher.stats());
     }

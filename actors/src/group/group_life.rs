@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyraft_core::apply::apply_bench::ApplyBench;
 use polyraft_core::copy::Cut;
 use polyraft_core::entry::CompactionPoint;
 use polyraft_core::failpoint::{self, Step};
@@ -22,8 +23,10 @@ use polyraft_core::raft::replica::{Replica, ReplicaConfig};
 use tokio::sync::oneshot;
 
 use crate::group::applier::{Applier, ApplierPorts};
+use crate::group::apply_desk::ApplyDesk;
 use crate::group::batcher::{Batcher, BatcherPorts};
 use crate::group::machine_lease::MachineLease;
+use crate::group::messages::{BatcherMail, GroupMail};
 use crate::group::proposal_trace::TraceOutlet;
 use crate::group::{Group, GroupPorts, GroupReplica};
 use crate::node::directory::{GroupAddrs, GroupCell};
@@ -34,6 +37,7 @@ use crate::node::next_tick::NextTick;
 use crate::node::node_parts::{FaultDeskMailbox, NodeActors, NodeParts};
 use crate::runtime::address::Address;
 use crate::runtime::guard::DownGuard;
+use crate::runtime::inbox::OwnInbox;
 use crate::runtime::mailbox::{ActorKind, deliver_fact};
 use crate::runtime::spawner::{Place, Prepared, prepare};
 
@@ -241,17 +245,21 @@ impl Life {
         let group = prepare::<Group>(ActorKind::Group);
         let batcher = prepare::<Batcher>(ActorKind::Batcher);
         let applier = prepare::<Applier>(ActorKind::Applier);
+        let (group_inbox, batcher_inbox) = (OwnInbox::default(), OwnInbox::default());
+        let life = (self.group, self.incarnation);
         let addrs = GroupAddrs {
+            group_inbox: group_inbox.address(),
+            batcher_inbox: batcher_inbox.address(),
             group: group.addr.clone().into(),
             batcher: batcher.addr.clone().into(),
             applier: applier.addr.clone().into(),
             next_tick: Arc::new(NextTick::new(self.group, self.parts.slots.ticks.clone())),
-            applying: Arc::default(),
+            desk: ApplyDesk::new(life, &*state, self.parts.settings.applier),
             machine: MachineLease::default(),
         };
         self.start_applier(applier, &addrs, state);
-        self.start_batcher(batcher, &addrs);
-        self.start_group(group, &addrs, replica);
+        self.start_batcher(batcher, batcher_inbox, &addrs);
+        self.start_group(group, group_inbox, &addrs, replica);
         let to = addrs.group.recipient();
         let next = addrs.next_tick.clone();
         let register = RegisterGroup { group: self.group, to, next };
@@ -277,28 +285,32 @@ impl Life {
             workers: parts.workers.clone(),
             clock: parts.clock.clone(),
             flusher: self.actors.flusher.clone().recipient(),
-            progress: addrs.applying.clone(),
             cell: self.cell.clone(),
             applied: addrs.group.recipient(),
             failed: self.desk.recipient(),
             figures: parts.slots.figures.clone(),
         };
-        prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {
+        let desk = addrs.desk.clone();
+        prepared.start(&*self.parts.spawner, Place::Shard(group), move |ctx| {
             let machine = match group {
                 REGISTRY_GROUP => Box::new(RegistryMachine::default()),
                 _ => (parts.machine)(group, &name),
             };
-            let machine = lease.lend(machine);
-            Applier::new(group, machine, state, parts.settings.applier, ports, guard)
+            let bench = ApplyBench::new(group, lease.lend(machine), state);
+            Applier::new(desk, bench, ports, guard, ctx)
         });
     }
 
-    fn start_batcher(&self, prepared: Prepared<Batcher>, addrs: &GroupAddrs) {
+    fn start_batcher(
+        &self,
+        prepared: Prepared<Batcher>,
+        inbox: OwnInbox<BatcherMail>,
+        addrs: &GroupAddrs,
+    ) {
         let (parts, group, guard) =
             (self.parts.clone(), self.group, self.guard(ActorKind::Batcher));
         let ports = BatcherPorts {
-            submit: addrs.group.recipient(),
-            committed: addrs.group.recipient(),
+            group: addrs.group_inbox.clone(),
             hold: addrs.applier.recipient(),
             directory: parts.directory.clone(),
             cell: self.cell.clone(),
@@ -310,7 +322,7 @@ impl Life {
         };
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {
             let first_request = parts.entropy.next_u64() >> 1;
-            Batcher::new(group, parts.batching(), ports, first_request, guard)
+            Batcher::new(group, parts.batching(), ports, inbox, first_request, guard)
         });
     }
 
@@ -324,7 +336,13 @@ impl Life {
         })
     }
 
-    fn start_group(&self, prepared: Prepared<Group>, addrs: &GroupAddrs, replica: GroupReplica) {
+    fn start_group(
+        &self,
+        prepared: Prepared<Group>,
+        inbox: OwnInbox<GroupMail>,
+        addrs: &GroupAddrs,
+        replica: GroupReplica,
+    ) {
         let (parts, group, guard) = (self.parts.clone(), self.group, self.guard(ActorKind::Group));
         let ports = GroupPorts {
             log: self.actors.appends.clone(),
@@ -333,9 +351,7 @@ impl Life {
             clock: parts.clock.clone(),
             log_progress: parts.log_progress.clone(),
             next_tick: addrs.next_tick.clone(),
-            apply: addrs.applier.recipient(),
-            applying: addrs.applying.clone(),
-            query: addrs.applier.recipient(),
+            desk: addrs.desk.clone(),
             directory: parts.directory.clone(),
             log_share: parts.settings.log_share,
             cell: self.cell.clone(),
@@ -345,7 +361,14 @@ impl Life {
             figures: parts.slots.figures.clone(),
         };
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {
-            Group::new((parts.node, group), replica, ports, parts.settings.read_deadline, guard)
+            Group::new(
+                (parts.node, group),
+                replica,
+                ports,
+                inbox,
+                parts.settings.read_deadline,
+                guard,
+            )
         });
     }
 }

@@ -65,11 +65,13 @@ impl HeldAnswers {
         self.waiting.insert((answer.at.0, self.next), answer);
     }
 
-    /// Sends what waits for `applied` or less.
-    pub(crate) fn applied(&mut self, applied: LogIndex) {
-        if self.waiting.first_key_value().is_some_and(|((index, _), _)| *index <= applied) {
-            self.waiting = self.waiting.split_off(&(applied.next(), 0));
+    /// Takes out what waits for `applied` or less.
+    pub(crate) fn take_applied(&mut self, applied: LogIndex) -> Self {
+        if self.waiting.first_key_value().is_none_or(|((index, _), _)| *index > applied) {
+            return Self::default();
         }
+        let later = self.waiting.split_off(&(applied.next(), 0));
+        Self { waiting: std::mem::replace(&mut self.waiting, later), next: self.next }
     }
 
     /// Sends what has waited long enough.

@@ -5,37 +5,27 @@
 
 use actix::prelude::*;
 
-use crate::group::messages::{ChangeMembers, ConfirmIndex, GetProgress};
-use crate::group::{Group, ReadWaiter};
+use crate::group::Group;
+use crate::group::messages::{ChangeMembers, GetProgress};
 
 impl Handler<GetProgress> for Group {
     type Result = ();
 
     fn handle(&mut self, GetProgress { reply }: GetProgress, _: &mut Self::Context) {
         // An Err means that the steward has stopped waiting.
-        let _ = reply.send(self.replica.progress());
+        let _ = reply.send(self.replica().progress());
     }
 }
 
 impl Handler<ChangeMembers> for Group {
     type Result = ();
 
-    fn handle(&mut self, message: ChangeMembers, ctx: &mut Self::Context) {
+    fn handle(&mut self, message: ChangeMembers, _: &mut Self::Context) {
         let ChangeMembers { seen, change } = message;
         if self.replica.status().configuration.index == seen {
             let proposed = self.replica().propose_members(&change);
             tracing::debug!(group = %self.id, ?change, ?proposed, "change of members");
-            self.touched(ctx);
+            self.dirty = true;
         }
-    }
-}
-
-impl Handler<ConfirmIndex> for Group {
-    type Result = ();
-
-    fn handle(&mut self, ConfirmIndex { reply }: ConfirmIndex, ctx: &mut Self::Context) {
-        let asked = self.ports.clock.now();
-        self.replica.read(ReadWaiter { query: None, of_leader: false, reply, asked });
-        self.touched(ctx);
     }
 }

@@ -19,21 +19,25 @@ use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::proposals::propose_batcher::BatcherStats;
 use polyraft_core::raft::output::Refusal;
+use polyraft_core::raft::replica::Patience;
+use polyraft_core::time::Moment;
 use polyraft_core::wire::message::{AppliedUnit, Envelope, Forward};
 use tokio::sync::oneshot;
 
 use crate::group::held_answers::HeldAnswer;
-use crate::group::proposal::{BatchWaiters, CommittedEntry, UnitReply};
+use crate::group::proposal::{BatchWaiters, UnitReply};
 use crate::group::proposal_trace::TracedUnit;
 use crate::group::remote_reply::ReadReplyTo;
-use crate::node::messages::{Appends, Flush, TickGroup};
+use crate::node::messages::{AppendPersisted, Appends, Flush, TickGroup};
 use crate::node::stall::Stall;
 use crate::runtime::address::mailbox;
 use crate::runtime::guard::Kill;
-use crate::runtime::mailbox::messages;
+use crate::runtime::inbox::{Mail, mail};
+use crate::runtime::mailbox::{ActorKind, messages};
 
 messages!(
-    PeerMessages,
+    PeerMessage,
+    BatchDecided,
     Submit,
     CommitLearned,
     Read,
@@ -53,7 +57,6 @@ messages!(
     SubmitRefused,
     HoldAnswers,
     GetBatcherStats,
-    Apply,
     Applied,
     ApplyFailed,
     Query,
@@ -63,30 +66,66 @@ messages!(
 
 mailbox! {
     /// The mailbox of a group's own actor.
-    GroupMailbox: Applied, Campaign, ChangeMembers, CommitLearned, ConfirmIndex, GetProgress, Kill, LeaderDenied,
-        LogWriterReplaced, PeerMessages, PeerUnreachable, Read, Stall, Submit, TickGroup, TransferLeader
+    GroupMailbox: Applied, Campaign, ChangeMembers, GetProgress, Kill, LeaderDenied, LogWriterReplaced,
+        PeerUnreachable, Stall, TickGroup, TransferLeader
+}
+
+mail! {
+    /// What the inbox of a group's own actor takes.
+    GroupMail: AppendPersisted, CommitLearned, ConfirmIndex, PeerMessage, Read, Submit
+}
+
+impl Mail for GroupMail {
+    const ACTOR: ActorKind = ActorKind::Group;
+    type Patience = Patience;
+
+    fn can_wait(&self, patience: &Patience) -> bool {
+        match self {
+            Self::AppendPersisted(_) => patience.for_disk,
+            Self::PeerMessage(message) => patience.covers(&message.envelope),
+            _ => false,
+        }
+    }
 }
 
 mailbox! {
     /// The mailbox of a batcher.
-    BatcherMailbox: ForwardOutcome, Forwarded, ForwardsLost, GetBatcherStats, Kill, LeaderChanged, Propose, Stall,
-        SubmitRefused
+    BatcherMailbox: ForwardsLost, GetBatcherStats, Kill, LeaderChanged, Stall, SubmitRefused
+}
+
+mail! {
+    /// What the inbox of a batcher takes.
+    BatcherMail: BatchDecided, ForwardOutcome, Forwarded, Propose
+}
+
+impl Mail for BatcherMail {
+    const ACTOR: ActorKind = ActorKind::Batcher;
+    /// Whether the batcher's queue is empty.
+    type Patience = bool;
+
+    fn can_wait(&self, is_empty: &bool) -> bool {
+        *is_empty && matches!(self, Self::BatchDecided(_))
+    }
 }
 
 mailbox! {
     /// The mailbox of an applier.
-    ApplierMailbox: Apply, FlushTick, FlusherReplaced, HoldAnswers, Kill, Query, Stall
+    ApplierMailbox: FlushTick, FlusherReplaced, HoldAnswers, Kill, Query, Stall
 }
 
-/// Facts from a link: messages for this group from one peer, in order. Offered; when the mailbox is
-/// full they are dropped, as a network may, and Raft repeats them.
+/// Fact from a link: a peer's message for this group. Offered; when the inbox is full it is dropped, as a network
+/// may, and Raft repeats it.
 #[derive(Debug)]
-pub struct PeerMessages {
+pub struct PeerMessage {
     /// The authenticated sender.
     pub from: NodeId,
-    /// Its messages.
-    pub envelopes: Vec<Envelope>,
+    /// Its message.
+    pub envelope: Envelope,
 }
+
+/// Fact from a batch's credit to the batcher: the batch has ended, at this moment. One per `Submit`.
+#[derive(Debug, Clone, Copy)]
+pub struct BatchDecided(pub Moment);
 
 /// Command from the batcher: propose one batch. A fact by its credits: batches in flight are capped.
 #[derive(Debug)]
@@ -107,7 +146,7 @@ pub struct CommitLearned {
     pub term: Term,
 }
 
-/// Command from a handle: a linearizable read. Refused when the mailbox is full, or when
+/// Command from a handle: a linearizable read. Refused when the inbox is full, or when
 /// `READS_WAITING_MAX` wait.
 #[derive(Debug)]
 pub struct Read {
@@ -176,7 +215,7 @@ pub struct ConfirmIndex {
     pub reply: ReadReplyTo,
 }
 
-/// Command from a handle: propose one unit. Refused when the mailbox is full: the caller is told
+/// Command from a handle: propose one unit. Refused when the inbox is full: the caller is told
 /// that the group is overloaded.
 #[derive(Debug)]
 pub struct Propose {
@@ -254,15 +293,6 @@ pub struct HoldAnswers(pub(crate) Vec<HeldAnswer>);
 pub struct GetBatcherStats {
     /// Where they go.
     pub reply: oneshot::Sender<BatcherStats>,
-}
-
-/// Command from the group: apply these next. A fact by its credits, the group's unapplied bytes.
-#[derive(Debug)]
-pub struct Apply {
-    /// The life of the group; another life's entries are ignored.
-    pub incarnation: Incarnation,
-    /// Contiguous, and right after those sent before.
-    pub entries: Vec<CommittedEntry>,
 }
 
 /// Fact from the applier to the group: once when the state is open, then one per flush, and one per

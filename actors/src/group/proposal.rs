@@ -1,16 +1,16 @@
 //! Proposals in flight: the waiters that travel with a committed entry, and how they are answered.
 //!
 //! ```text
-//! BatchWaiters ─with the entry→ Applier ─resolve→ each caller's oneshot
+//! BatchWaiters ─with the entry→ worker ─resolve→ each caller's oneshot
 //! ```
 //!
-//! Waiters are woken by the applier itself, one per unit, as soon as the entry is applied (AP-11).
+//! Waiters are woken by the worker itself, one per unit, as soon as the entry is applied (AP-11).
 //! A waiter that is dropped unanswered tells its caller the same as [`ProposeError::Unknown`].
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::Recipient;
 use polyraft_core::entry::LogEntry;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{LogIndex, Term};
@@ -23,9 +23,6 @@ use tokio::sync::oneshot;
 use crate::group::proposal_trace::{TraceOutlet, TracedBatch, TracedUnit};
 use crate::group::remote_reply::{RemoteReplies, RemoteReply};
 use crate::group::stage_clock::Durable;
-use crate::runtime::mailbox::{deliver_fact, messages};
-
-messages!(BatchDecided);
 
 /// Where the outcome of one unit goes.
 #[derive(Debug)]
@@ -61,24 +58,31 @@ pub struct UnitWaiter {
     pub priority: Priority,
 }
 
-/// Fact from a [`BatchCredit`] to the batcher: a batch has come to an end. One per `Submit`.
-#[derive(Debug, Clone, Copy)]
-pub struct BatchDecided;
+/// Takes back the credit of a batch that has ended.
+pub trait Creditor: Send + Sync {
+    /// Called once for each credit.
+    fn on_decided(&self);
+}
 
 /// One batch in flight; gives its credit back to the batcher when dropped, whichever way it ended.
-#[derive(Debug)]
-pub struct BatchCredit(Arc<Recipient<BatchDecided>>);
+pub struct BatchCredit(Arc<dyn Creditor>);
 
 impl BatchCredit {
     /// A credit of the batcher `of`.
-    pub fn new(of: Arc<Recipient<BatchDecided>>) -> Self {
+    pub fn new(of: Arc<dyn Creditor>) -> Self {
         Self(of)
+    }
+}
+
+impl fmt::Debug for BatchCredit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BatchCredit")
     }
 }
 
 impl Drop for BatchCredit {
     fn drop(&mut self) {
-        deliver_fact(&*self.0, BatchDecided);
+        self.0.on_decided();
     }
 }
 
@@ -90,13 +94,13 @@ pub struct BatchWaiters {
     reached: Option<Moment>,
     /// If one of the units is sampled, and somebody wants to know.
     traced: Option<Box<TracedBatch>>,
-    _credit: Option<BatchCredit>,
+    credit: Option<BatchCredit>,
 }
 
 impl BatchWaiters {
     /// Waiters in the order of the batch's units.
     pub fn new(units: Vec<UnitWaiter>, credit: Option<BatchCredit>) -> Self {
-        Self { units, reached: None, traced: None, _credit: credit }
+        Self { units, reached: None, traced: None, credit }
     }
 
     /// The same waiters, whose batch has reached its next stage.
@@ -163,6 +167,8 @@ impl BatchWaiters {
         }
         // Those with the longer way first: a caller that wakes may take this thread's core.
         drop(remote);
+        // The batcher knows of the end before a caller proposes again, and needs no turn for it.
+        drop(self.credit);
         local.into_iter().for_each(|(reply, applied)| drop(reply.send(Ok(applied))));
         if let (Some((traced, units)), Some(applied)) = (trace, self.reached) {
             traced.applied(&units, applied, index);

@@ -38,17 +38,21 @@ impl StageClock {
         }
     }
 
-    /// Every append up to `upto` is durable: how long each has taken.
-    pub(crate) fn persisted(&mut self, upto: ReadyNumber, now: Moment) -> Vec<Duration> {
-        let count = self.at_disk.partition_point(|(number, ..)| *number <= upto);
-        let mut took = Vec::with_capacity(count);
-        for (_, last, left) in self.at_disk.drain(..count) {
-            took.push(now.since(left));
+    /// Every append up to `upto` is durable. Tells how long each `took`.
+    pub(crate) fn persisted(
+        &mut self,
+        upto: ReadyNumber,
+        now: Moment,
+        mut took: impl FnMut(Duration),
+    ) {
+        while let Some((_, last, left)) = self.at_disk.pop_front_if(|(number, ..)| *number <= upto)
+        {
+            took(now.since(left));
+            if self.durable.len() == MEASURED_MAX {
+                self.durable.pop_front();
+            }
             self.durable.push_back((last, Durable { left, since: now }));
         }
-        let surplus = self.durable.len().saturating_sub(MEASURED_MAX);
-        self.durable.drain(..surplus);
-        took
     }
 
     /// The entry at `index` is committed: since when it is durable here, if this leader appended it.
@@ -79,6 +83,12 @@ mod tests {
         (0..n).fold(ReadyNumber::default(), |number, _| number.next())
     }
 
+    fn persisted(clock: &mut StageClock, upto: ReadyNumber, now: Moment) -> Vec<Duration> {
+        let mut all = Vec::new();
+        clock.persisted(upto, now, |took| all.push(took));
+        all
+    }
+
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
     }
@@ -88,7 +98,7 @@ mod tests {
         let mut clock = StageClock::default();
         clock.left(number(1), LogIndex::new(5), at(10));
         clock.left(number(2), LogIndex::new(6), at(20));
-        assert_eq!(clock.persisted(number(2), at(50)), [ms(40), ms(30)]);
+        assert_eq!(persisted(&mut clock, number(2), at(50)), [ms(40), ms(30)]);
         let durable = |left| Some(Durable { left: at(left), since: at(50) });
         assert_eq!(clock.committed(LogIndex::new(5)), durable(10));
         assert_eq!(clock.committed(LogIndex::new(6)), durable(20));
@@ -100,9 +110,9 @@ mod tests {
         let mut clock = StageClock::default();
         clock.left(number(1), LogIndex::new(5), at(0));
         clock.left(number(2), LogIndex::new(6), at(0));
-        assert_eq!(clock.persisted(number(1), at(1)), [ms(1)]);
+        assert_eq!(persisted(&mut clock, number(1), at(1)), [ms(1)]);
         clock.forget();
-        assert_eq!(clock.persisted(number(2), at(2)), []);
+        assert_eq!(persisted(&mut clock, number(2), at(2)), []);
         assert_eq!(clock.committed(LogIndex::new(5)), None);
     }
 
@@ -111,7 +121,7 @@ mod tests {
         let mut clock = StageClock::default();
         for n in 1..=2 * MEASURED_MAX as u64 {
             clock.left(number(n), LogIndex::new(n), at(0));
-            assert_eq!(clock.persisted(number(n), at(0)).len(), 1);
+            assert_eq!(persisted(&mut clock, number(n), at(0)).len(), 1);
         }
         assert_eq!(clock.durable.len(), MEASURED_MAX);
     }

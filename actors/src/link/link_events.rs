@@ -1,7 +1,7 @@
 //! Link events: what arrives from peers, to the actors concerned.
 //!
 //! ```text
-//! Transport ─frame→ decode ─→ PeerMessages → Group
+//! Transport ─frame→ decode ─→ PeerMessage → Group
 //!              │           └→ Forwarded, ForwardOutcome → Batcher
 //!              └ writable, connected, disconnected → PeerLink
 //! ```
@@ -9,7 +9,7 @@
 //! This is no actor: it runs on the transport's threads, so that a message reaches its group without
 //! a stop on the way. It keeps no state.
 //!
-//! Promise: order within (peer, group, lane) is kept. A group whose mailbox is full loses messages,
+//! Promise: order within (peer, group, lane) is kept. A group whose inbox is full loses messages,
 //! as a network may, and Raft repeats them; a proposal that finds its batcher full, or its group
 //! between two lives, is answered at once: nobody waits for what nobody has.
 //! Not here: who the sender is (`polyraft-transport` has authenticated it), and whether a message is
@@ -26,18 +26,21 @@ use polyraft_core::wire;
 use polyraft_core::wire::beat_wire::{self, BeatFrame};
 use polyraft_core::wire::copy_wire::{self, CopyFrame};
 use polyraft_core::wire::founding_wire;
-use polyraft_core::wire::message::{Body, Envelope, Forward, ForwardReply, Freshness, Query, runs};
+use polyraft_core::wire::message::{Body, Envelope, Forward, ForwardReply, Freshness, Query};
 use polyraft_core::wire::registry_wire::{self, RegistryFrame};
 
-use crate::group::messages::{self, ForwardOutcome, Forwarded, PeerMessages, Read};
+use crate::group::messages::{self, ForwardOutcome, Forwarded, PeerMessage, Read};
 use crate::group::proposal_trace::TracedUnit;
 use crate::group::remote_reply::{Asked, ReadReplyTo, RemoteReader};
 use crate::link::messages::{Connection, Writable};
-use crate::node::directory::{Directory, GroupCell};
+use crate::node::directory::{Directory, GroupAddrs, GroupCell};
 use crate::node::founder::Founder;
 use crate::node::messages::{CopyArrived, RegistryArrived};
 use crate::runtime::clock::Clock;
 use crate::runtime::mailbox::{ActorKind, Offer, deliver_fact, offer};
+
+/// A group on this node, with its actors unless it is between two lives.
+type Found = (Option<Arc<GroupAddrs>>, Arc<GroupCell>);
 
 /// Receives what the transport has for this node.
 pub struct LinkEvents {
@@ -95,15 +98,34 @@ impl LinkEvents {
                 (Err(error), _) => self.refuse(from, &error),
             };
         }
-        let mut envelopes = match wire::decode_frame(frame, self.node) {
-            Ok(envelopes) => envelopes,
-            Err(error) => return self.refuse(from, &error),
-        };
-        let requests = envelopes.extract_if(.., |envelope| !matches!(envelope.body, Body::Raft(_)));
-        let mut answers: Vec<_> =
-            requests.filter_map(|one| self.deliver_request(from, one)).collect();
-        for (group, envelopes) in runs(envelopes, |envelope| envelope.group) {
-            answers.extend(self.deliver(from, group, envelopes));
+        match wire::decode_frame(frame, self.node) {
+            Ok(envelopes) => self.deliver_all(from, envelopes),
+            Err(error) => self.refuse(from, &error),
+        }
+    }
+
+    /// Neighbours of one group share the look for it.
+    fn deliver_all(&self, from: NodeId, envelopes: Vec<Envelope>) {
+        let (mut answers, mut last) = (Vec::new(), None::<(GroupId, Option<Found>)>);
+        for envelope in envelopes {
+            let group = envelope.group;
+            let is_new = last.as_ref().is_none_or(|(last, _)| *last != group);
+            if is_new {
+                let found = self.directory.group(group).map(|cell| (cell.addrs(), cell));
+                last = Some((group, found));
+            }
+            let found = last.as_ref().and_then(|(_, found)| found.as_ref());
+            match (&envelope.body, found) {
+                (Body::Raft(_), Some((Some(addrs), _))) => {
+                    let message = PeerMessage { from, envelope };
+                    let _ = offer(&*addrs.group_inbox, ActorKind::Group, message);
+                }
+                (Body::Raft(_), None) if is_new => {
+                    answers.push(reply(&envelope, from, Body::UnknownGroup));
+                }
+                (Body::Raft(_), _) => {} // Restarting: Raft repeats what was sent.
+                _ => answers.extend(self.deliver_request(from, found, envelope)),
+            }
         }
         if !answers.is_empty() {
             self.directory.send(from, answers);
@@ -123,38 +145,33 @@ impl LinkEvents {
         }
     }
 
-    /// Hands Raft messages to their group, or says that there is no such group here.
-    fn deliver(&self, from: NodeId, group: GroupId, envelopes: Vec<Envelope>) -> Option<Envelope> {
-        let Some(cell) = self.directory.group(group) else {
-            return envelopes.first().map(|first| reply(first, from, Body::UnknownGroup));
-        };
-        let addrs = cell.addrs()?; // Restarting: Raft repeats what was sent.
-        let _ = offer(&addrs.group, ActorKind::Group, PeerMessages { from, envelopes });
-        None
-    }
-
-    fn deliver_request(&self, from: NodeId, envelope: Envelope) -> Option<Envelope> {
+    fn deliver_request(
+        &self,
+        from: NodeId,
+        found: Option<&Found>,
+        mut envelope: Envelope,
+    ) -> Option<Envelope> {
         let is_request = matches!(envelope.body, Body::Forward(_) | Body::Query(_));
         if envelope.to == ReplicaId::NONE && !is_request {
             self.directory.elsewhere.answered(from, envelope);
             return None;
         }
-        let Some(cell) = self.directory.group(envelope.group) else {
+        let Some(found @ (addrs, cell)) = found else {
             let asked = !matches!(envelope.body, Body::UnknownGroup);
             return asked.then(|| reply(&envelope, from, Body::UnknownGroup));
         };
-        match &envelope.body {
-            Body::Forward(forward) => self.deliver_forward(from, &cell, &envelope, forward),
+        match std::mem::replace(&mut envelope.body, Body::UnknownGroup) {
+            Body::Forward(forward) => self.deliver_forward(from, found, &envelope, forward),
             Body::ForwardReply(ForwardReply { request_id, results }) => {
-                let addrs = cell.addrs()?; // Those who asked died with their batcher.
-                for outcome in results.iter().cloned() {
-                    let message = ForwardOutcome { request_id: *request_id, outcome };
-                    let _ = offer(&addrs.batcher, ActorKind::Batcher, message);
+                let addrs = addrs.as_ref()?; // Those who asked died with their batcher.
+                for outcome in results {
+                    let message = ForwardOutcome { request_id, outcome };
+                    let _ = offer(&*addrs.batcher_inbox, ActorKind::Batcher, message);
                 }
                 None
             }
             Body::Query(query) => {
-                self.deliver_query(from, &cell, &envelope, query);
+                self.deliver_query(from, cell, &envelope, query);
                 None
             }
             // Only nodes without a replica ask, and are answered above.
@@ -164,7 +181,7 @@ impl LinkEvents {
                 tracing::debug!(peer = %from, group = %envelope.group, "peer lacks the group");
                 None
             }
-            Body::Raft(_) => unreachable!("Raft messages go through `deliver`"),
+            Body::Raft(_) => unreachable!("Raft messages are no requests"),
         }
     }
 
@@ -173,19 +190,15 @@ impl LinkEvents {
     fn deliver_forward(
         &self,
         from: NodeId,
-        cell: &GroupCell,
+        (addrs, cell): &Found,
         envelope: &Envelope,
-        forward: &Forward,
+        forward: Forward,
     ) -> Option<Envelope> {
-        let group = envelope.group;
-        let offered = cell.addrs().map_or(Offer::Closed, |addrs| {
-            let message = Forwarded {
-                peer: from,
-                from: envelope.from,
-                forward: forward.clone(),
-                trace: forward.trace.map(|trace| TracedUnit::new(trace, self.clock.now())),
-            };
-            offer(&addrs.batcher, ActorKind::Batcher, message)
+        let (group, request_id, units) = (envelope.group, forward.request_id, forward.units.len());
+        let offered = addrs.as_ref().map_or(Offer::Closed, |addrs| {
+            let trace = forward.trace.map(|trace| TracedUnit::new(trace, self.clock.now()));
+            let message = Forwarded { peer: from, from: envelope.from, forward, trace };
+            offer(&*addrs.batcher_inbox, ActorKind::Batcher, message)
         });
         let refusal = match offered {
             Offer::Queued => return None,
@@ -194,14 +207,13 @@ impl LinkEvents {
                 ProposeError::NotLeader { group, term: cell.status().term, leader: None }
             }
         };
-        let results = vec![Err(refusal); forward.units.len()];
-        let body = ForwardReply { request_id: forward.request_id, results };
+        let body = ForwardReply { request_id, results: vec![Err(refusal); units] };
         Some(reply(envelope, from, Body::ForwardReply(body)))
     }
 
     /// Hands a query to its group. What nobody takes is answered as it is dropped: another node may serve it.
-    fn deliver_query(&self, from: NodeId, cell: &GroupCell, envelope: &Envelope, query: &Query) {
-        let Query { query, freshness, request_id } = query.clone();
+    fn deliver_query(&self, from: NodeId, cell: &GroupCell, envelope: &Envelope, query: Query) {
+        let Query { query, freshness, request_id } = query;
         let status = cell.status();
         let awaited =
             if let Freshness::AtLeast(index) = freshness { index } else { LogIndex::ZERO };
@@ -217,7 +229,7 @@ impl LinkEvents {
         let _ = match freshness {
             Freshness::Latest | Freshness::OfLeader => {
                 let of_leader = freshness == Freshness::OfLeader;
-                offer(&addrs.group, ActorKind::Group, Read { query, of_leader, reply })
+                offer(&*addrs.group_inbox, ActorKind::Group, Read { query, of_leader, reply })
             }
             Freshness::AtLeast(at_least) => {
                 let query = messages::Query { query, at_least, reply };
@@ -282,13 +294,14 @@ mod tests {
     const GROUP: GroupId = GroupId::new(1);
     const PEER: NodeId = NodeId::new(2);
 
-    /// A node with one group, which is between two lives.
-    fn restarting() -> LinkEvents {
+    /// The answer of a node whose group is between two lives.
+    fn answer_while_restarting(body: Body) -> Option<Envelope> {
         let directory = Arc::new(Directory::default());
         let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
         let status = initial_status(GROUP, &identity, Configuration::default());
-        directory.insert_group(GROUP, status);
-        LinkEvents::new(NodeId::new(1), directory, Arc::new(VirtualClock::start(0)))
+        let (cell, _) = directory.insert_group(GROUP, status);
+        let events = LinkEvents::new(NodeId::new(1), directory, Arc::new(VirtualClock::start(0)));
+        events.deliver_request(PEER, Some(&(cell.addrs(), cell)), from_peer(body))
     }
 
     fn from_peer(body: Body) -> Envelope {
@@ -302,7 +315,7 @@ mod tests {
         let timeout = Duration::from_secs(1);
         let forward =
             Forward { request_id: 7, units, timeout, trace: None, priority: Priority::Normal };
-        let answer = restarting().deliver_request(PEER, from_peer(Body::Forward(forward)));
+        let answer = answer_while_restarting(Body::Forward(forward));
         let refused =
             Err(ProposeError::NotLeader { group: GROUP, term: Term::default(), leader: None });
         let results = vec![refused.clone(), refused];
@@ -319,6 +332,6 @@ mod tests {
     #[test]
     fn an_answer_whose_asker_is_gone_is_answered_by_nothing() {
         let answer = Body::ForwardReply(ForwardReply { request_id: 7, results: Vec::new() });
-        assert_eq!(restarting().deliver_request(PEER, from_peer(answer)), None);
+        assert_eq!(answer_while_restarting(answer), None);
     }
 }

@@ -131,7 +131,7 @@ impl PeerLink {
         let outcome = Err(ProposeError::NotLeader { group, term: Term::default(), leader: None });
         addrs.is_some_and(|addrs| {
             let message = ForwardOutcome { request_id, outcome };
-            offer(&addrs.batcher, ActorKind::Batcher, message) == Offer::Queued
+            offer(&*addrs.batcher_inbox, ActorKind::Batcher, message) == Offer::Queued
         })
     }
 

@@ -167,7 +167,9 @@ impl AnyGroup {
         let patience = Patience::new(deadline);
         let traced = trace.map(|trace| TracedUnit::new(trace, self.clock.now()));
         match self.running() {
-            Some(addrs) => self.propose_here(&addrs, unit, patience, traced, priority)?.await,
+            Some(addrs) => {
+                self.propose_here(&addrs, unit, (patience, deadline), traced, priority)?.await
+            }
             None => Box::pin(self.propose_anywhere(unit, patience, traced, priority)).await,
         }
     }
@@ -184,7 +186,8 @@ impl AnyGroup {
         loop {
             match self.server(patience.until).await.map_err(|h| self.propose_error(h, deadline))? {
                 Server::Here(addrs) => {
-                    return self.propose_here(&addrs, unit, patience, traced, priority)?.await;
+                    let left = (patience, patience.left());
+                    return self.propose_here(&addrs, unit, left, traced, priority)?.await;
                 }
                 Server::Elsewhere(remote) => {
                     let unit = unit.clone();
@@ -200,20 +203,19 @@ impl AnyGroup {
         }
     }
 
-    /// Offers the unit at once; the future keeps only what the wait needs.
+    /// Offers the unit at once, with the time that is left; the future keeps only what the wait needs.
     fn propose_here(
         &self,
         addrs: &GroupAddrs,
         unit: Unit,
-        patience: Patience,
+        (patience, deadline): (Patience, Duration),
         trace: Option<TracedUnit>,
         priority: Priority,
     ) -> Result<impl Future<Output = Result<AppliedUnit, ProposeError>> + use<>, ProposeError> {
         let group = self.id;
         let (reply, outcome) = oneshot::channel();
-        let deadline = patience.left();
         let propose = Propose { unit, deadline, trace, priority, reply: UnitReply::Local(reply) };
-        match offer(&addrs.batcher, ActorKind::Batcher, propose) {
+        match offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose) {
             Offer::Queued => {}
             Offer::Dropped => {
                 return Err(ProposeError::Overloaded { group, what: "the batcher's mailbox" });
@@ -347,7 +349,7 @@ impl AnyGroup {
             offer(&addrs.applier, ActorKind::Applier, query)
         } else {
             let of_leader = freshness == Freshness::OfLeader;
-            offer(&addrs.group, ActorKind::Group, Read { query, of_leader, reply })
+            offer(&*addrs.group_inbox, ActorKind::Group, Read { query, of_leader, reply })
         };
         match sent {
             Offer::Queued => {}

@@ -20,9 +20,12 @@ use polyraft_core::status::{GroupEvent, GroupStatus, Health};
 use polyraft_core::wire::message::Envelope;
 use tokio::sync::{broadcast, watch};
 
+use crate::group::apply_desk::ApplyDesk;
 use crate::group::apply_progress::ApplyProgress;
 use crate::group::machine_lease::MachineLease;
-use crate::group::messages::{ApplierMailbox, BatcherMailbox, GroupMailbox};
+use crate::group::messages::{
+    ApplierMailbox, BatcherMail, BatcherMailbox, GroupMail, GroupMailbox,
+};
 use crate::group::remote_reply::ReplyPort;
 use crate::link::messages::{LinkMailbox, SendEnvelopes};
 use crate::node::beats::Beats;
@@ -31,6 +34,7 @@ use crate::node::messages::{CopierMailbox, StewardMailbox};
 use crate::node::next_tick::NextTick;
 use crate::runtime::address::Address;
 use crate::runtime::guard::{Kill, KillMode};
+use crate::runtime::inbox::Inbox;
 use crate::runtime::mailbox::{ActorKind, Offer, deliver_fact, offer};
 
 /// Events that a slow subscriber may fall behind before it is told that it lagged (EV-2).
@@ -42,14 +46,18 @@ const NODE_EVENTS_BUFFERED: usize = 16_384;
 pub struct GroupAddrs {
     /// Owns the replica.
     pub group: Address<dyn GroupMailbox>,
+    /// Its inbox.
+    pub group_inbox: Arc<Inbox<GroupMail>>,
     /// Cuts its batches.
     pub batcher: Address<dyn BatcherMailbox>,
+    /// Its inbox.
+    pub batcher_inbox: Arc<Inbox<BatcherMail>>,
     /// Applies its entries.
     pub applier: Address<dyn ApplierMailbox>,
     /// The ticks that the replica needs.
     pub(crate) next_tick: Arc<NextTick>,
-    /// How far the applier is.
-    pub(crate) applying: Arc<ApplyProgress>,
+    /// What waits for its state machine.
+    pub(crate) desk: Arc<ApplyDesk>,
     /// Its machine, which may outlive its applier.
     pub(crate) machine: MachineLease,
 }
@@ -269,10 +277,15 @@ impl GroupCell {
 
     /// Publishes a status, if it changed. A life that is ending cannot undo that its group is out of
     /// service.
-    pub fn publish(&self, status: GroupStatus) {
+    ///
+    /// A worker may have published a later applied index meanwhile: that of `progress` counts.
+    pub(crate) fn publish(&self, mut status: GroupStatus, progress: &ApplyProgress) {
         // It may be taken in again before it was deleted.
         self.has_left.store(status.has_left(), Ordering::Release);
-        self.change(|published| std::mem::replace(published, status) != *published);
+        self.change(|published| {
+            status.applied = status.applied.max(progress.applied());
+            std::mem::replace(published, status) != *published
+        });
     }
 
     /// Publishes an applied index ahead of the group's next turn.
@@ -494,11 +507,26 @@ mod tests {
         let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
         let status = initial_status(GroupId::new(1), &identity, Configuration::default());
         let cell = GroupCell::new(status.clone());
-        cell.publish(GroupStatus { health: Health::Healthy, ..status.clone() });
+        cell.publish(
+            GroupStatus { health: Health::Healthy, ..status.clone() },
+            &ApplyProgress::default(),
+        );
         assert_eq!(cell.status().health, Health::Healthy);
         cell.publish_health(Health::Faulted("a reason".into()));
-        cell.publish(GroupStatus { health: Health::Healthy, ..status });
+        cell.publish(GroupStatus { health: Health::Healthy, ..status }, &ApplyProgress::default());
         assert_eq!(cell.status().health, Health::Faulted("a reason".into()));
+    }
+
+    /// Goal: the published applied index never falls. Method: a worker is faster than the group's turn.
+    #[test]
+    fn a_status_does_not_undo_what_a_worker_has_published() {
+        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
+        let status = initial_status(GroupId::new(1), &identity, Configuration::default());
+        let (cell, progress) = (GroupCell::new(status.clone()), ApplyProgress::default());
+        progress.reach(LogIndex::new(7));
+        cell.publish_applied(LogIndex::new(7));
+        cell.publish(status, &progress);
+        assert_eq!(cell.status().applied, LogIndex::new(7));
     }
 
     /// Goal: a life is told to have died of what died first. Method: the deaths of one life, in the
@@ -578,7 +606,7 @@ mod tests {
         };
         let (cell, _) = directory.insert_group(group, status(3, &[1, 2]));
         for (members, has_left) in [(&[1, 2][..], true), (&[1, 2, 3], false), (&[1, 2], true)] {
-            cell.publish(status(3, members));
+            cell.publish(status(3, members), &ApplyProgress::default());
             assert_eq!(cell.has_left(), has_left, "{members:?}");
         }
         let (next, is_new) = directory.insert_group(group, status(4, &[1, 2, 4]));

@@ -17,6 +17,7 @@
 //! Not here: what is in the journal (`LogStore`), and the recent entries in memory (core).
 //! Source: Raft thesis §10.2.1.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, Incarnation, ReadyNumber};
 use polyraft_core::log_tally::LogTally;
 use polyraft_core::ports::{GroupAppend, LogStore, StorageError};
+use polyraft_core::time::Moment;
 use tokio::sync::oneshot;
 
 use crate::node::commit_figures::CommitFigures;
@@ -35,6 +37,7 @@ use crate::node::messages::{
     Append, AppendPersisted, Appends, CreateGroup, GroupRefused, Restore, StorageFailed,
 };
 use crate::node::store_kind::{StoreKind, note_damage, record_failed};
+use crate::runtime::address::Receives;
 use crate::runtime::clock::Clock;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::{ActorKind, Turn, deliver_fact, messages};
@@ -86,7 +89,11 @@ enum Queued {
 
 /// Whom a durable append is reported to.
 enum Acknowledge {
-    Group { incarnation: Incarnation, number: ReadyNumber, done: Arc<Recipient<AppendPersisted>> },
+    Group {
+        incarnation: Incarnation,
+        number: ReadyNumber,
+        done: Arc<dyn Receives<AppendPersisted>>,
+    },
     Creator(oneshot::Sender<Result<(), StorageError>>),
 }
 
@@ -200,7 +207,8 @@ impl LogWriter {
         // Before the commit: while it stalls, this is what there is to see.
         self.figures.queued(undurable);
         let result = self.store.commit(&appends);
-        let took = self.ports.progress.commit_ended(self.ports.clock.now(), self.queue.len());
+        let now = self.ports.clock.now();
+        let took = self.ports.progress.commit_ended(now, self.queue.len());
         match result {
             Ok(stats) => {
                 self.ports.progress.commit_is_durable();
@@ -208,7 +216,7 @@ impl LogWriter {
                 self.figures.committed(stats, took, appends.len());
                 self.figures.queued(self.queue.len());
                 self.figures.stored(self.store.stats());
-                acknowledge_all(&appends, acknowledgements);
+                acknowledge_all(&appends, acknowledgements, now);
             }
             Err(StorageError::Full { what }) => {
                 self.put_back(appends, acknowledgements);
@@ -364,17 +372,17 @@ fn refused_group(error: &StorageError) -> Option<GroupId> {
 }
 
 /// One fact per group and life, with the highest number; creators one by one.
-fn acknowledge_all(appends: &[GroupAppend], acknowledgements: Vec<Acknowledge>) {
+fn acknowledge_all(appends: &[GroupAppend], acknowledgements: Vec<Acknowledge>, at: Moment) {
     failpoint::pass(Step::AppendTold);
     if appends.iter().any(|append| append.compact.is_some()) {
         failpoint::pass(Step::CompactionTold);
     }
-    let mut facts = std::collections::BTreeMap::new();
+    let mut facts = Vec::with_capacity(appends.len());
     for (append, acknowledge) in appends.iter().zip(acknowledgements) {
         match acknowledge {
             Acknowledge::Group { incarnation, number, done } => {
-                let earlier = facts.insert((append.group, incarnation), (number, done));
-                debug_assert!(earlier.is_none_or(|(n, _)| n <= number), "readies out of order");
+                let fact = AppendPersisted { group: append.group, incarnation, upto: number, at };
+                facts.push((fact, done));
             }
             Acknowledge::Creator(reply) => {
                 failpoint::pass(Step::CreateTold);
@@ -383,9 +391,9 @@ fn acknowledge_all(appends: &[GroupAppend], acknowledgements: Vec<Acknowledge>) 
             }
         }
     }
-    for ((group, incarnation), (upto, done)) in facts {
-        deliver_fact(&*done, AppendPersisted { group, incarnation, upto });
-    }
+    facts.sort_unstable_by_key(|(fact, _)| (fact.group, fact.incarnation, Reverse(fact.upto)));
+    facts.dedup_by_key(|(fact, _)| (fact.group, fact.incarnation));
+    facts.into_iter().for_each(|(fact, done)| deliver_fact(&*done, fact));
 }
 
 /// Groups hear nothing, ever; those who hold a oneshot are told.

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use crate::node::next_tick::NextTick;
 use crate::node::stall::Stall;
 use crate::node::store_kind::StoreKind;
-use crate::runtime::address::mailbox;
+use crate::runtime::address::{Receives, mailbox};
 use crate::runtime::guard::Kill;
 use crate::runtime::mailbox::messages;
 
@@ -66,11 +66,9 @@ mailbox! {
 
 /// Command from the groups of a shard: make the readies of one turn durable. A fact by its credits: a group has a
 /// bounded number of unpersisted readies, so the mailbox cannot fill.
-#[derive(Debug)]
 pub struct Appends(pub Vec<Append>);
 
 /// One ready of one group.
-#[derive(Debug)]
 pub struct Append {
     /// What to write; its entries are never copied on the way.
     pub append: GroupAppend,
@@ -79,7 +77,7 @@ pub struct Append {
     /// The ready that this append belongs to; ascending within one incarnation.
     pub number: ReadyNumber,
     /// Gets the [`AppendPersisted`].
-    pub done: Arc<Recipient<AppendPersisted>>,
+    pub done: Arc<dyn Receives<AppendPersisted>>,
 }
 
 /// Fact from the log writer to a group, at most one per group and commit: durable up to here.
@@ -91,6 +89,8 @@ pub struct AppendPersisted {
     pub incarnation: Incarnation,
     /// Every ready up to and including this one is durable.
     pub upto: ReadyNumber,
+    /// Since when.
+    pub at: Moment,
 }
 
 /// Command from the supervisor: create a group durably. One per creation in progress.

@@ -32,14 +32,14 @@ use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::group::messages::{GroupMailbox, Propose, Query, Read};
+use crate::group::messages::{GroupMail, Propose, Query, Read};
 use crate::group::proposal::UnitReply;
 use crate::group::remote_reply::ReadReplyTo;
 use crate::node::creation::{AskedBy, CreateAndStart};
 use crate::node::directory::GroupCell;
 use crate::node::messages::CreateGroup;
 use crate::node::node_parts::NodeParts;
-use crate::runtime::mailbox::{ActorKind, Offer, Port, offer};
+use crate::runtime::mailbox::{ActorKind, Offer, offer};
 
 /// Longest that the registry may take to answer: an election may come first.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -189,17 +189,13 @@ pub(crate) async fn read(parts: &NodeParts, since: u64) -> Result<Bytes, String>
 }
 
 /// Asks the group actor of this node's replica something that a quorum confirms first.
-pub(crate) async fn ask<M>(
+pub(crate) async fn ask<M: actix::Message + Into<GroupMail>>(
     cell: &GroupCell,
     question: impl FnOnce(ReadReplyTo) -> M,
-) -> Option<Bytes>
-where
-    M: actix::Message,
-    dyn GroupMailbox: Port<M>,
-{
+) -> Option<Bytes> {
     let addrs = cell.addrs()?;
     let (reply, answer) = oneshot::channel();
-    wait(offer(&addrs.group, ActorKind::Group, question(reply.into())), answer).await
+    wait(offer(&*addrs.group_inbox, ActorKind::Group, question(reply.into())), answer).await
 }
 
 /// The registry, as a quorum confirms it now; `None` if the cluster has none.
@@ -301,7 +297,7 @@ async fn propose_unit(parts: &NodeParts, commands: Vec<Bytes>) -> Result<Vec<Res
                 priority: Priority::Normal,
                 reply: UnitReply::Local(reply),
             };
-            let sent = offer(&addrs.batcher, ActorKind::Batcher, propose);
+            let sent = offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose);
             why = match timeout_at(until + LEADS_POLL, applied).await {
                 Ok(Ok(Ok(unit))) => return Ok(unit.responses),
                 // Nothing was proposed. The changes of one call are many, and wait for one another.

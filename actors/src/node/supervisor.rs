@@ -562,7 +562,7 @@ impl Supervisor {
         }
         self.looked = now;
         for (_, cell) in self.parts.directory.groups() {
-            let addrs = cell.addrs().filter(|addrs| addrs.applying.wants_flush());
+            let addrs = cell.addrs().filter(|addrs| addrs.desk.progress.wants_flush());
             if let Some(addrs) = addrs {
                 let _ = offer(&addrs.applier, ActorKind::Applier, FlushTick);
             }

@@ -22,6 +22,17 @@ pub trait Takes<M: Message<Result = ()> + Send>: Mailbox + Port<M> {
     fn to_recipient(&self) -> Recipient<M>;
 }
 
+/// A mailbox or an inbox that takes messages of type `M`.
+pub trait Receives<M: Message>: Mailbox + Port<M> {}
+
+impl<M: Message, T: Mailbox + Port<M>> Receives<M> for T {}
+
+impl<M: Message<Result = ()> + Send> Mailbox for Recipient<M> {
+    fn connected(&self) -> bool {
+        Recipient::connected(self)
+    }
+}
+
 impl<A: Actor> Mailbox for Addr<A> {
     fn connected(&self) -> bool {
         Addr::connected(self)

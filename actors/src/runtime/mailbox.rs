@@ -78,7 +78,7 @@ pub enum WhenFull {
 pub struct Mailbox {
     /// Whose mailbox.
     pub actor: ActorKind,
-    /// Messages that `offer` and `try_send` let wait.
+    /// Messages that `offer` and `try_send` let wait; as many again in its [inbox](super::inbox), if it has one.
     pub capacity: usize,
     /// What happens beyond.
     pub when_full: WhenFull,
@@ -164,7 +164,7 @@ where
 }
 
 /// Sends `message` if there is room; otherwise drops it and counts the drop.
-pub fn offer<M: Message>(to: &impl Port<M>, actor: ActorKind, message: M) -> Offer {
+pub fn offer<M: Message>(to: &(impl Port<M> + ?Sized), actor: ActorKind, message: M) -> Offer {
     tally::count_message::<M>();
     match to.try_to(message) {
         Ok(()) => Offer::Queued,
@@ -181,7 +181,7 @@ pub fn offer<M: Message>(to: &impl Port<M>, actor: ActorKind, message: M) -> Off
 /// receiver's behalf, has outstanding. If the receiver is gone so is its interest.
 ///
 /// Its callers are bounded by the credits in [`MAILBOXES`].
-pub fn deliver_fact<M: Message>(to: &impl Port<M>, message: M) {
+pub fn deliver_fact<M: Message>(to: &(impl Port<M> + ?Sized), message: M) {
     tally::count_message::<M>();
     to.force(message);
 }
@@ -215,13 +215,17 @@ impl Turn {
 
     /// The mailbox was found empty.
     pub(crate) fn end(&mut self) {
-        let messages = std::mem::take(&mut self.messages);
-        crowd::note_turn(messages);
-        let most = &HIGH_WATER[self.actor as usize];
-        // All threads share it, so it is written only when it grows.
-        if messages > most.load(Relaxed) {
-            most.fetch_max(messages, Relaxed);
-        }
+        note_turn(self.actor, std::mem::take(&mut self.messages));
+    }
+}
+
+/// Records how many messages an actor took in one turn.
+pub(super) fn note_turn(actor: ActorKind, messages: u64) {
+    crowd::note_turn(messages);
+    let most = &HIGH_WATER[actor as usize];
+    // All threads share it, so it is written only when it grows.
+    if messages > most.load(Relaxed) {
+        most.fetch_max(messages, Relaxed);
     }
 }
 

@@ -7,6 +7,7 @@ mod crowd;
 pub mod entropy;
 pub mod gauge_share;
 pub mod guard;
+pub mod inbox;
 pub mod mailbox;
 pub mod spawner;
 pub mod tally;

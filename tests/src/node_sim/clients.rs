@@ -124,7 +124,7 @@ impl Asker {
         let priority = Priority::ALL[number as usize % Priority::ALL.len()];
         let propose = Propose { unit, deadline, trace: None, priority, reply };
         // A mailbox that is closed or full drops the reply: nothing was proposed.
-        let is_sent = addrs.batcher.try_send(propose).is_ok();
+        let is_sent = addrs.batcher_inbox.try_send(propose).is_ok();
         let (judge, began, waits) = (self.judge.clone(), Instant::now(), self.deadline / 2);
         self.wait(group, number, async move {
             let heard = match outcome.await {
@@ -150,7 +150,8 @@ impl Asker {
             let at_least = LogIndex::ZERO;
             let _ = addrs.applier.try_send(Query { query, at_least, reply: reply.into() });
         } else {
-            let _ = addrs.group.try_send(Read { query, of_leader: false, reply: reply.into() });
+            let _ =
+                addrs.group_inbox.try_send(Read { query, of_leader: false, reply: reply.into() });
         }
         let judge = self.judge.clone();
         self.wait(group, number, async move { heard_of_read(&judge, node, group, outcome.await) })

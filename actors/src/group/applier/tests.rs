@@ -5,12 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc as std_mpsc;
 
 use bytes::Bytes;
+use polyraft_core::apply::apply_bench::ApplyFault;
 use polyraft_core::entry::{Configuration, LogEntry};
-use polyraft_core::ids::{ReplicaId, Term};
-use polyraft_core::ports::{GroupIdentity, StateStore};
+use polyraft_core::error::{ProposeError, ReadError};
+use polyraft_core::ids::{GroupId, Incarnation, LogIndex, ReplicaId, Term};
+use polyraft_core::ports::{GroupIdentity, StateFlush, StateStore};
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::split_mix;
-use polyraft_core::state_machine::{ApplyContext, ApplyError, Response, State};
+use polyraft_core::state_machine::{ApplyContext, ApplyError, Response, State, StateMachine};
 use polyraft_core::status::initial_status;
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::AppliedUnit;
@@ -19,10 +21,10 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::group::held_answers::HeldAnswer;
-use crate::group::proposal::{BatchWaiters, UnitReply, UnitWaiter};
+use crate::group::proposal::{BatchWaiters, CommittedEntry, UnitReply, UnitWaiter};
 use crate::runtime::clock::{SystemClock, VirtualClock};
-use crate::runtime::guard::{Down, Kill, KillMode};
-use crate::runtime::mailbox::ActorKind;
+use crate::runtime::guard::{Down, KillMode};
+use crate::runtime::mailbox::{ActorKind, deliver_fact};
 use crate::runtime::workers::{Job, LocalWorkers, ThreadWorkers};
 use crate::testing::{
     Engine, EngineMachine, FakeStateStore, Ledger, Probe, batch_entry, paused, unit,
@@ -36,7 +38,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// An applier, and the far ends of everything it talks to.
 struct Rig {
     applier: Addr<Applier>,
-    progress: Arc<ApplyProgress>,
+    desk: Arc<ApplyDesk>,
     cell: Arc<GroupCell>,
     clock: Arc<dyn Clock>,
     store: Arc<FakeStateStore>,
@@ -66,13 +68,12 @@ impl Rig {
         let (flusher, flushes) = Probe::start();
         let (down_to, downs) = Probe::start();
         let guard = DownGuard::new(ActorKind::Applier, Some(GROUP), LIFE, down_to);
-        let progress = Arc::<ApplyProgress>::default();
-        progress.set_awaited(true);
+        let desk = ApplyDesk::new((GROUP, LIFE), &*state, config);
+        desk.progress.set_awaited(true, LogIndex::ZERO);
         let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(1) };
         let cell =
             Arc::new(GroupCell::new(initial_status(GROUP, &identity, Configuration::default())));
         let ports = ApplierPorts {
-            progress: progress.clone(),
             cell: cell.clone(),
             workers,
             clock: clock.clone(),
@@ -81,12 +82,14 @@ impl Rig {
             failed: failed_to,
             figures: Arc::default(),
         };
-        let applier = Applier::new(GROUP, machine, state, config, ports, guard).start();
-        Self { applier, progress, cell, clock, store, applied, failed, flushes, downs }
+        let bench = ApplyBench::new(GROUP, machine, state);
+        let applier = Applier::create(|ctx| Applier::new(desk.clone(), bench, ports, guard, ctx));
+        Self { applier, desk, cell, clock, store, applied, failed, flushes, downs }
     }
 
     async fn apply(&self, entries: Vec<CommittedEntry>) {
-        self.applier.send(Apply { incarnation: LIFE, entries }).await.expect("the applier runs");
+        self.desk.hand_over(entries, []);
+        tokio::task::yield_now().await;
     }
 
     async fn reached(&mut self, index: u64) -> Applied {
@@ -461,15 +464,62 @@ fn a_panic_of_the_machine_ends_this_life() {
 }
 
 #[test]
-fn another_lifes_entries_are_ignored() {
+fn nothing_is_applied_or_flushed_after_the_applier_has_gone() {
+    paused(async {
+        let config = ApplierConfig { flush_bytes: 1, ..ApplierConfig::default() };
+        let (workers, clock) = (LocalWorkers::current(), VirtualClock::start(0));
+        let machine = Box::new(Ledger::default());
+        let mut rig = Rig::with(machine, config, Arc::new(workers), Arc::new(clock));
+        rig.reached(0).await;
+        let ((first, waiting), (second, late)) = (awaited(1, "add a"), awaited(2, "add b"));
+        rig.desk.hand_over(vec![first], []); // A worker is called, and comes too late.
+        rig.applier.send(Kill { mode: KillMode::Stop }).await.expect("the applier runs");
+        rig.downs.recv().await.expect("reported");
+        rig.apply(vec![second]).await;
+        tokio::time::sleep(PATIENCE).await;
+        assert!(waiting.await.is_err(), "a dropped waiter means unknown");
+        assert_eq!(late.await.expect("answered"), Err(ProposeError::Unknown { group: GROUP }));
+        assert!(rig.flushes.try_recv().is_err());
+    });
+}
+
+/// Goal: a rebuilt group reads its state behind all flushes of the earlier life. Method: the applier ends while the
+/// machine blocks on a worker, with an entry that fills the buffer.
+#[test]
+fn a_slice_that_outlives_its_applier_flushes_nothing() {
+    System::new().block_on(async {
+        let config = ApplierConfig { flush_bytes: 0, ..ApplierConfig::default() };
+        let (workers, clock) = (Arc::new(ThreadWorkers::new(1)), Arc::new(SystemClock::start()));
+        let (release, wait) = std_mpsc::sync_channel(0);
+        let machine = Box::new(Stuck { release: Mutex::new(wait) });
+        let mut rig = Rig::with(machine, config, workers.clone(), clock);
+        let (entry, outcome) = awaited(2, "add b");
+        let entries = adds(1..=1).into_iter().chain([entry]).collect();
+        rig.apply(entries).await;
+        let release = tokio::task::spawn_blocking(move || release.send(()).map(|()| release));
+        let release = release.await.expect("no panic").expect("the machine waits");
+        rig.applier.send(Kill { mode: KillMode::Stop }).await.expect("the applier runs");
+        rig.downs.recv().await.expect("reported");
+        drop(release);
+        let _ = outcome.await;
+        workers.stop();
+        tokio::task::yield_now().await;
+        let flushed = std::iter::from_fn(|| rig.flushes.try_recv().ok());
+        assert!(flushed.into_iter().all(|flush| flush.flush.applied < LogIndex::new(2)));
+    });
+}
+
+#[test]
+fn nothing_is_applied_while_the_applier_stands_still() {
     paused(async {
         let mut rig = Rig::start();
-        let (entry, outcome) = awaited(1, "add a");
-        let stale = Apply { incarnation: Incarnation::new(2), entries: vec![entry] };
-        rig.applier.send(stale).await.expect("the applier runs");
-        assert_eq!(outcome.await.expect("answered"), Err(ProposeError::Unknown { group: GROUP }));
-        rig.apply(adds(1..=1)).await;
-        assert_eq!(rig.reached(1).await.index, LogIndex::new(1));
+        let (stall, handle, ..) = Stall::new(Duration::MAX);
+        rig.applier.send(stall).await.expect("the applier runs");
+        rig.apply(adds(1..=3)).await;
+        tokio::time::sleep(PATIENCE).await;
+        assert_eq!(rig.desk.progress.applied(), LogIndex::ZERO);
+        drop(handle);
+        rig.reached(3).await;
     });
 }
 
@@ -478,7 +528,7 @@ fn another_lifes_entries_are_ignored() {
 #[test]
 fn a_full_buffer_waits_for_the_flusher() {
     paused(async {
-        // An `add` buffers 4 bytes, and the entry's time 10 in all.
+        // An `add` buffers 4 bytes.
         let config =
             ApplierConfig { flush_bytes: 20, slice_bytes_max: 1, ..ApplierConfig::default() };
         let (workers, clock) = (LocalWorkers::current(), VirtualClock::start(0));
@@ -486,15 +536,15 @@ fn a_full_buffer_waits_for_the_flusher() {
         let mut rig = Rig::with(machine, config, Arc::new(workers), Arc::new(clock));
         rig.apply(adds(1..=100)).await;
         let lost = rig.flushes.recv().await.expect("the buffer is full");
-        assert_eq!(lost.flush.applied, LogIndex::new(3));
+        assert_eq!(lost.flush.applied, LogIndex::new(5));
         let count = rig.query("count", 0);
         let stalled = loop {
             let applied = rig.applied.recv().await.expect("the probe runs");
-            if applied.index == LogIndex::new(11) {
+            if applied.index == LogIndex::new(15) {
                 break applied;
             }
         };
-        assert_eq!(stalled.backlog_entries, 89);
+        assert_eq!(stalled.backlog_entries, 85);
         assert!(count.await.expect("queries are still answered").is_ok());
         assert!(rig.applied.try_recv().is_err(), "applying waits");
 
@@ -522,11 +572,11 @@ fn a_full_buffer_waits_for_the_flusher() {
 fn a_group_that_does_not_wait_is_woken_by_flushes_only() {
     paused(async {
         let (mut rig, last) = (Rig::start(), LogIndex::new(5));
-        rig.progress.set_awaited(false);
+        rig.desk.progress.set_awaited(false, LogIndex::ZERO);
         rig.reached(0).await;
         rig.apply(adds(1..=5)).await;
         tokio::time::sleep(PATIENCE).await;
-        assert_eq!((rig.progress.applied(), rig.cell.status().applied), (last, last));
+        assert_eq!((rig.desk.progress.applied(), rig.cell.status().applied), (last, last));
         rig.applier.send(FlushTick).await.expect("the applier runs");
         let flush = rig.flushes.recv().await.expect("flushed");
         rig.carry_out(flush);

@@ -14,15 +14,17 @@ use polyraft_core::proposals::priority::Priority;
 use polyraft_core::raft::output::Refusal;
 use polyraft_core::state_machine::Response;
 use polyraft_core::status::initial_status;
-use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
 
 use super::*;
 use crate::group::batcher::{Batcher, BatcherPorts};
-use crate::group::messages::{LeaderChanged, Propose, Submit, SubmitRefused};
+use crate::group::messages::{
+    BatcherMail, GroupMail, LeaderChanged, Propose, Submit, SubmitRefused,
+};
 use crate::group::proposal::{BatchWaiters, UnitReply, UnitWaiter};
 use crate::node::directory::Directory;
 use crate::runtime::clock::VirtualClock;
+use crate::runtime::inbox::{Inbox, OwnInbox};
 use crate::runtime::mailbox::ActorKind;
 use crate::testing::{Probe, guard, paused};
 
@@ -161,7 +163,8 @@ fn units_that_leave_their_batch_tell_nothing_and_keep_their_context() {
 /// A batcher that leads, and where its batches come out.
 struct Rig {
     batcher: Addr<Batcher>,
-    submits: UnboundedReceiver<Submit>,
+    inbox: Arc<Inbox<BatcherMail>>,
+    group: OwnInbox<GroupMail>,
     sink: Arc<Told>,
 }
 
@@ -171,17 +174,15 @@ impl Rig {
         let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(1) };
         let status = initial_status(GROUP, &identity, Configuration::default());
         let (cell, _) = directory.insert_group(GROUP, status);
-        let (submit, submits) = Probe::start();
+        let (group, own) = (OwnInbox::default(), OwnInbox::default());
         let (sink, outlet) = outlet(0);
         let clock = Arc::new(VirtualClock::start(0));
         let traces = Some(TraceOutlet { clock: clock.clone(), ..outlet });
-        let (committed, hold) = (Probe::start().0, Probe::start().0);
         let (_, batching) = tokio::sync::watch::channel(None);
         let figures = Arc::default();
         let ports = BatcherPorts {
-            submit,
-            committed,
-            hold,
+            group: group.address(),
+            hold: Probe::start().0,
             directory,
             cell,
             clock,
@@ -190,9 +191,9 @@ impl Rig {
             compression: Default::default(),
             figures,
         };
-        let guard = guard(ActorKind::Batcher);
-        let batcher = Batcher::new(GROUP, BatchConfig::default(), ports, 1, guard).start();
-        Self { batcher, submits, sink }
+        let (guard, inbox) = (guard(ActorKind::Batcher), own.address());
+        let batcher = Batcher::new(GROUP, BatchConfig::default(), ports, own, 1, guard).start();
+        Self { batcher, inbox, group, sink }
     }
 
     async fn lead(&self) {
@@ -209,12 +210,22 @@ impl Rig {
             priority: Priority::Normal,
             reply: UnitReply::Local(reply),
         };
-        self.batcher.send(propose).await.expect("the batcher runs");
+        assert!(self.inbox.try_send(propose).is_ok(), "the batcher runs");
+        tokio::task::yield_now().await;
+    }
+
+    async fn next_batch(&self) -> Submit {
+        loop {
+            match self.group.take().pop() {
+                Some(GroupMail::Submit(submit)) => return submit,
+                _ => tokio::time::sleep(Duration::from_millis(1)).await,
+            }
+        }
     }
 
     /// Says of the next batch that it was not proposed.
-    async fn refuse_next(&mut self, why: Refusal) {
-        let Submit { batch, waiters } = self.submits.recv().await.expect("a batch");
+    async fn refuse_next(&self, why: Refusal) {
+        let Submit { batch, waiters } = self.next_batch().await;
         let refused = SubmitRefused { batch, waiters, why };
         self.batcher.send(refused).await.expect("the batcher runs");
     }
@@ -225,12 +236,12 @@ impl Rig {
 #[test]
 fn a_unit_that_goes_back_in_line_keeps_its_context() {
     paused(async {
-        let mut rig = Rig::start();
+        let rig = Rig::start();
         rig.lead().await;
         rig.propose().await;
         tokio::time::advance(Duration::from_millis(3)).await;
         rig.refuse_next(Refusal::NotLeader).await;
-        let Submit { waiters, .. } = rig.submits.recv().await.expect("it was in line again");
+        let Submit { waiters, .. } = rig.next_batch().await;
         assert_eq!(rig.sink.take(), [], "nothing was told of the refused batch");
         waiters.fail_all(&ProposeError::Unknown { group: GROUP });
         let told = rig.sink.take();
@@ -245,7 +256,7 @@ fn a_unit_that_goes_back_in_line_keeps_its_context() {
 #[test]
 fn a_batch_that_was_never_submitted_tells_nothing() {
     paused(async {
-        let mut rig = Rig::start();
+        let rig = Rig::start();
         rig.lead().await;
         rig.propose().await;
         rig.refuse_next(Refusal::UncommittedFull).await;

@@ -81,6 +81,8 @@ pub struct ApplyBench {
     machine: Box<dyn StateMachine>,
     state: MachineState,
     time_ms: u64,
+    /// Whether the state has an earlier time. It is written for a flush, not with each entry.
+    is_time_new: bool,
     /// What the machine's own storage has durable; `None` if it has none.
     own_durable: Option<LogIndex>,
 }
@@ -89,7 +91,7 @@ impl ApplyBench {
     /// Puts a machine on its state. [`ApplyBench::open`] comes next, where blocking is allowed.
     pub fn new(group: GroupId, machine: Box<dyn StateMachine>, state: Box<dyn GroupState>) -> Self {
         let state = MachineState { state, is_read_only: false, damage: RefCell::default() };
-        Self { group, machine, state, time_ms: 0, own_durable: None }
+        Self { group, machine, state, time_ms: 0, is_time_new: false, own_durable: None }
     }
 
     /// Lets the machine build what it keeps in memory, or open its own storage.
@@ -148,9 +150,21 @@ impl ApplyBench {
         self.state.state.applied().0
     }
 
+    /// Bytes in the state's write buffer.
+    pub fn buffered_bytes(&self) -> usize {
+        self.state.state.buffered_bytes()
+    }
+
     /// The group's state, for flushing.
     pub fn state(&mut self) -> &mut dyn GroupState {
-        &mut *self.state.state
+        let state = &mut *self.state.state;
+        if std::mem::take(&mut self.is_time_new) {
+            let (index, term) = state.applied();
+            let time = Bytes::copy_from_slice(&self.time_ms.to_be_bytes());
+            state.put(TIME_KEY, time).expect("only sizes are refused, and these are small");
+            state.set_applied(index, term);
+        }
+        state
     }
 
     /// Applies one entry and returns one response per command, in order.
@@ -198,7 +212,7 @@ impl ApplyBench {
         let batch = CheckedBatch::new(entry.data.clone())?;
         let commands = batch.parse()?;
         let mut responses = Vec::with_capacity(commands.all.len());
-        self.advance_time(batch.time_ms)?;
+        self.advance_time(batch.time_ms);
         if self.own_durable.is_some_and(|durable| entry.index <= durable) {
             // Answered in an earlier life.
             return Ok(responses);
@@ -235,12 +249,9 @@ impl ApplyBench {
         }
     }
 
-    fn advance_time(&mut self, time_ms: u64) -> Result<(), ApplyFault> {
-        if time_ms > self.time_ms {
-            self.time_ms = time_ms;
-            self.state.state.put(TIME_KEY, Bytes::copy_from_slice(&time_ms.to_be_bytes()))?;
-        }
-        Ok(())
+    fn advance_time(&mut self, time_ms: u64) {
+        self.is_time_new |= time_ms > self.time_ms;
+        self.time_ms = self.time_ms.max(time_ms);
     }
 
     fn apply_each(

@@ -45,6 +45,8 @@ use crate::status::{GroupEvent, GroupStatus, Health, Role};
 use crate::time::Moment;
 use crate::wire::message::{Body, Envelope, RaftKind, RaftMessage};
 
+pub use patience::Patience;
+
 /// What a replica must be told that its log does not say.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaConfig {
@@ -430,6 +432,11 @@ impl<W, R> Replica<W, R> {
         self.heed_resets();
     }
 
+    /// The last commit index that this replica has sent to followers.
+    pub fn announced(&self) -> LogIndex {
+        self.announced
+    }
+
     /// The commit index of this leader, if its followers have not been sent it. It goes out with the
     /// next append; where none follows, the shell asks for it after a while.
     pub fn unannounced(&self) -> Option<LogIndex> {
@@ -688,6 +695,7 @@ mod floor;
 mod loyalty;
 mod members;
 mod outgoing;
+mod patience;
 mod reads;
 mod rest;
 mod time;

@@ -358,6 +358,7 @@ mod contacts;
 mod events;
 mod leases;
 mod logs;
+mod patience;
 mod reads;
 mod recoveries;
 mod rest;

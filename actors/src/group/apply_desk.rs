@@ -1,0 +1,383 @@
+//! Apply desk: what waits for one group's state machine. Group, applier and workers meet here.
+//!
+//! ```text
+//! Group ─entries, queries→ [desk] ←─takes a slice, brings it back─ worker: ApplyBench ─→ waiters, readers
+//!                            │ └─Flush→ StateFlusher
+//!                            └─Applied→ Group, only if that waits for it
+//! ```
+//!
+//! An entry gets from its group to a worker without a message, and wakes nobody on the way back. The lock is held to
+//! move work in and out, never while the machine runs.
+//!
+//! Promise: index order, exactly once per life, one slice at a time (AP-1). A fault stops applying for good, without
+//! advancing; queries are then answered `Faulted` (AP-5). A closed desk starts no slice and no flush.
+//!
+//! Bounds: the group keeps its unapplied bytes below a credit, which [`Applied`] gives back; the write buffer is bounded
+//! by not applying while a flush is outstanding and the buffer is full.
+//! Not here: timers, stalls and panics ([`super::applier`]).
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use actix::Recipient;
+use polyraft_core::apply::apply_bench::{ApplyBench, ApplyFault};
+use polyraft_core::error::{ProposeError, ReadError};
+use polyraft_core::ids::{GroupId, Incarnation, LogIndex};
+use polyraft_core::ports::GroupState;
+
+use crate::group::applier::{ApplierConfig, ApplierPorts, Panicked};
+use crate::group::apply_backlog::Backlog;
+use crate::group::apply_progress::ApplyProgress;
+use crate::group::apply_slice::ApplySlice;
+use crate::group::flush_progress::FlushProgress;
+use crate::group::held_answers::{HeldAnswer, HeldAnswers};
+use crate::group::messages::{Applied, ApplyFailed, Query};
+use crate::group::proposal::CommittedEntry;
+use crate::node::messages::{Flush, Flushed};
+use crate::runtime::mailbox::deliver_fact;
+use crate::runtime::turn_end::at_turn_end;
+use crate::runtime::workers::{Job, Workers};
+
+/// Of one life of a group.
+pub struct ApplyDesk {
+    /// How far the machine is.
+    pub(crate) progress: ApplyProgress,
+    work: Mutex<Work>,
+}
+
+/// What an applier brings to its desk, and takes away when it goes.
+pub(super) struct Staff {
+    pub ports: ApplierPorts,
+    pub flushed: Recipient<Flushed>,
+    pub panicked: Recipient<Panicked>,
+}
+
+struct Work {
+    group: GroupId,
+    incarnation: Incarnation,
+    config: ApplierConfig,
+    staff: Option<Staff>,
+    bench: Bench,
+    /// Whether a worker has a job of this desk, or is about to get one.
+    is_called: bool,
+    is_paused: bool,
+    opened: bool,
+    backlog: Backlog,
+    held: HeldAnswers,
+    applied: LogIndex,
+    durable: LogIndex,
+    has_own_storage: bool,
+    flush: FlushProgress,
+    reported: Option<Applied>,
+}
+
+/// Where the bench is.
+enum Bench {
+    Here(Box<ApplyBench>),
+    /// With a slice on a worker, or with an applier that has not started.
+    Away,
+    /// Dropped after a fault.
+    Faulted,
+    /// Dropped with the applier.
+    Closed,
+}
+
+impl ApplyDesk {
+    /// A desk for what follows the applied index of `state`. Nothing is applied before an applier has opened it.
+    pub fn new(
+        (group, incarnation): (GroupId, Incarnation),
+        state: &dyn GroupState,
+        config: ApplierConfig,
+    ) -> Arc<Self> {
+        let (applied, durable) = (state.applied().0, state.durable_applied());
+        let work = Work {
+            group,
+            incarnation,
+            config,
+            staff: None,
+            bench: Bench::Away,
+            is_called: false,
+            is_paused: false,
+            opened: false,
+            backlog: Backlog::new(group, applied),
+            held: HeldAnswers::default(),
+            applied,
+            durable,
+            has_own_storage: false,
+            flush: FlushProgress::default(),
+            reported: None,
+        };
+        Arc::new(Self { progress: ApplyProgress::default(), work: Mutex::new(work) })
+    }
+
+    fn work(&self) -> MutexGuard<'_, Work> {
+        self.work.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes committed entries, right after those before, and queries. For an actor's thread.
+    pub(crate) fn hand_over(
+        self: &Arc<Self>,
+        entries: Vec<CommittedEntry>,
+        queries: impl IntoIterator<Item = Query>,
+    ) {
+        self.change(|work| {
+            work.add_entries(entries);
+            queries.into_iter().for_each(|query| work.add_query(query));
+        });
+    }
+
+    /// The machine opens its state at once, before the first entry.
+    pub(super) fn open(self: &Arc<Self>, bench: Box<ApplyBench>, staff: Staff) {
+        self.change(|work| (work.bench, work.staff) = (Bench::Here(bench), Some(staff)));
+    }
+
+    /// Drops all that waits. A slice that runs ends, and is dropped then.
+    pub(super) fn close(&self) {
+        let mut work = self.work();
+        let bench = std::mem::replace(&mut work.bench, Bench::Closed);
+        let left = (work.backlog.clear(), std::mem::take(&mut work.held), bench, work.staff.take());
+        drop(work);
+        drop(left);
+    }
+
+    /// Starts no slice while it is paused.
+    pub(super) fn pause(self: &Arc<Self>, is_paused: bool) {
+        self.change(|work| work.is_paused = is_paused);
+    }
+
+    /// Keeps the answers whose entries are not applied yet, and sends the others. Returns whether any wait.
+    pub(super) fn hold(&self, mut answers: Vec<HeldAnswer>) -> bool {
+        let mut work = self.work();
+        let is_faulted = matches!(work.bench, Bench::Faulted);
+        let room = work.config.queries_max.saturating_sub(work.held.len());
+        let applied = work.applied;
+        let ahead = answers.extract_if(.., |answer| !is_faulted && answer.at().0 > applied);
+        ahead.take(room).for_each(|answer| work.held.hold(answer));
+        work.held.len() > 0
+    }
+
+    /// Sends the answers that have waited long enough. Returns whether any wait on.
+    pub(super) fn sweep_held(&self) -> bool {
+        let Work { staff, held, .. } = &mut *self.work();
+        if let Some(staff) = staff {
+            held.expire(staff.ports.clock.now());
+        }
+        held.len() > 0
+    }
+
+    /// A flush interval has passed.
+    pub(super) fn on_interval(self: &Arc<Self>) {
+        self.change(|work| {
+            if let Some(staff) = &work.staff {
+                work.backlog.end_old_queries(staff.ports.clock.now());
+            }
+            work.flush.on_interval(work.durable < work.applied);
+            work.turn_flush();
+        });
+    }
+
+    /// The state is durable up to `applied`.
+    pub(super) fn on_flushed(self: &Arc<Self>, applied: LogIndex) {
+        self.change(|work| {
+            if work.flush.on_flushed(applied) {
+                work.durable = applied;
+                work.turn_flush();
+                work.report(&self.progress);
+            }
+        });
+    }
+
+    /// Sends the outstanding flush again, to the flusher's successor.
+    pub(super) fn on_flusher_replaced(&self, flusher: Recipient<Flush>) {
+        let mut work = self.work();
+        if let Some(staff) = &mut work.staff {
+            staff.ports.flusher = flusher;
+        }
+        work.submit_flush();
+    }
+
+    /// Calls a worker at the end of this thread's turn, if `change` leaves work for one.
+    fn change(self: &Arc<Self>, change: impl FnOnce(&mut Work)) {
+        let mut work = self.work();
+        change(&mut work);
+        if let Some(workers) = work.calls_worker(&self.progress) {
+            at_turn_end(workers, self.job(), Workers::run_all);
+        }
+    }
+
+    /// A panic drops the slice with its state, and is raised again in the applier.
+    fn job(self: &Arc<Self>) -> Job {
+        let desk = self.clone();
+        Box::new(move || {
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| desk.run_slice()))
+                && let Some(staff) = &desk.work().staff
+            {
+                deliver_fact(&staff.panicked, Panicked(panic));
+            }
+        })
+    }
+
+    /// On a worker. What comes meanwhile is the next job, behind those of other groups.
+    fn run_slice(self: &Arc<Self>) {
+        let mut slice = self.work().take_slice();
+        if let Some(slice) = &mut slice {
+            slice.run();
+        }
+        let mut work = self.work();
+        // What is left is dropped after the lock: answers wake threads, and a machine may take long to close.
+        let answers = work.take_back(&mut slice, &self.progress);
+        work.is_called = false;
+        if let Some(workers) = work.calls_worker(&self.progress) {
+            workers.run(self.job());
+        }
+        drop(work);
+        drop(answers);
+    }
+}
+
+impl Work {
+    fn add_entries(&mut self, entries: Vec<CommittedEntry>) {
+        match self.bench {
+            Bench::Here(_) | Bench::Away => self.backlog.add_entries(entries),
+            Bench::Faulted | Bench::Closed => give_up(self.group, entries),
+        }
+    }
+
+    fn add_query(&mut self, query: Query) {
+        let group = self.group;
+        let refusal = match self.bench {
+            Bench::Faulted => ReadError::Faulted { group },
+            Bench::Closed => ReadError::Stopped { group },
+            _ if self.backlog.queries_len() >= self.config.queries_max => {
+                ReadError::Overloaded { group, what: "queries" }
+            }
+            _ => return self.backlog.add_query(query),
+        };
+        query.reply.send(Err(refusal));
+    }
+
+    /// Who is to get a job now, if there is a slice and nobody was called for it.
+    fn calls_worker(&mut self, progress: &ApplyProgress) -> Option<&Arc<dyn Workers>> {
+        progress.set_wants_flush(self.durable < self.applied || self.backlog.queries_len() > 0);
+        if self.is_called || !self.has_slice() {
+            return None;
+        }
+        self.is_called = true;
+        self.staff.as_ref().map(|staff| &staff.ports.workers)
+    }
+
+    fn has_slice(&self) -> bool {
+        let Bench::Here(bench) = &self.bench else { return false };
+        let may_apply = !self.flush.is_buffer_full(self.config.flush_bytes);
+        let has_work = !self.opened
+            || may_apply && self.backlog.entries_len() > 0
+            || self.backlog.has_query_within(self.applied)
+            || bench.must_persist() && self.flush.may_begin();
+        has_work && !self.is_paused
+    }
+
+    fn take_slice(&mut self) -> Option<ApplySlice> {
+        let ports = &self.staff.as_ref().filter(|_| self.has_slice())?.ports;
+        let Bench::Here(bench) = std::mem::replace(&mut self.bench, Bench::Away) else {
+            unreachable!("a slice needs the bench");
+        };
+        let entries = match self.flush.is_buffer_full(self.config.flush_bytes) {
+            true => Default::default(),
+            false => self.backlog.take_entries(self.config.slice_bytes_max),
+        };
+        let reach = entries.back().map_or(self.applied, |committed| committed.entry.index);
+        Some(ApplySlice {
+            group: self.group,
+            queries: self.backlog.take_queries(reach),
+            entries,
+            fault: None,
+            open_first: !std::mem::replace(&mut self.opened, true),
+            persist: bench.must_persist() && self.flush.may_begin(),
+            bench,
+            duration_max: self.config.slice_duration_max,
+            clock: ports.clock.clone(),
+            figures: ports.figures.clone(),
+        })
+    }
+
+    /// Takes back the bench, and what the slice had no time for, unless it failed or the desk was closed meanwhile.
+    /// Returns the answers that need not wait any longer.
+    fn take_back(
+        &mut self,
+        slice: &mut Option<ApplySlice>,
+        progress: &ApplyProgress,
+    ) -> HeldAnswers {
+        let Some(ended) = slice.as_mut().filter(|_| matches!(self.bench, Bench::Away)) else {
+            return HeldAnswers::default();
+        };
+        if let Some((index, reason)) = ended.fault.take() {
+            self.fault(index, reason);
+            return std::mem::take(&mut self.held);
+        }
+        let ApplySlice { bench, entries, queries, .. } = slice.take().expect("it was just seen");
+        (self.applied, self.has_own_storage) = (bench.applied(), bench.has_own_storage());
+        self.bench = Bench::Here(bench);
+        self.backlog.put_back(entries, queries);
+        self.turn_flush();
+        self.report(progress);
+        self.held.take_applied(self.applied)
+    }
+
+    /// Ends a flush that became durable and starts the next if it is due, while the bench is here.
+    fn turn_flush(&mut self) {
+        if let Bench::Here(bench) = &mut self.bench
+            && self.flush.turn(bench, self.config.flush_bytes)
+        {
+            self.submit_flush();
+        }
+    }
+
+    fn submit_flush(&self) {
+        if let (Some(staff), Some(flush)) = (&self.staff, self.flush.to_submit()) {
+            deliver_fact(&staff.ports.flusher, Flush { flush, done: staff.flushed.clone() });
+        }
+    }
+
+    /// Wakes the group only if it waits for the machine, or may compact its log.
+    fn report(&mut self, progress: &ApplyProgress) {
+        let Some(Staff { ports, .. }) = &self.staff else { return };
+        let applied = Applied {
+            group: self.group,
+            incarnation: self.incarnation,
+            index: self.applied,
+            durable: self.durable,
+            backlog_entries: self.backlog.entries_len(),
+            backlog_bytes: self.backlog.entry_bytes(),
+            has_own_storage: self.has_own_storage,
+        };
+        let is_awaited = progress.reach(self.applied);
+        match self.reported.replace(applied) {
+            Some(before) if before == applied => {} // The slice answered queries only.
+            Some(before) if before.durable == self.durable && !is_awaited => {
+                ports.cell.publish_applied(self.applied);
+            }
+            _ => deliver_fact(&ports.applied, applied),
+        }
+    }
+
+    /// The end of applying: what waits is answered.
+    fn fault(&mut self, index: LogIndex, reason: ApplyFault) {
+        let (group, incarnation) = (self.group, self.incarnation);
+        tracing::error!(%group, %index, %reason, "cannot apply: the group is faulted");
+        metrics::counter!("polyraft_apply_faults_total").increment(1);
+        (self.bench, self.applied) = (Bench::Faulted, index.prev());
+        let (entries, queries) = self.backlog.clear();
+        give_up(group, entries);
+        queries.into_iter().for_each(|query| query.reply.send(Err(ReadError::Faulted { group })));
+        if let Some(staff) = &self.staff {
+            deliver_fact(&staff.ports.failed, ApplyFailed { group, incarnation, index, reason });
+        }
+    }
+}
+
+/// The entries are committed, so their effect is real elsewhere; the result is unknown here.
+pub(super) fn give_up(group: GroupId, entries: impl IntoIterator<Item = CommittedEntry>) {
+    for waiters in entries.into_iter().filter_map(|committed| committed.waiters) {
+        waiters.fail_all(&ProposeError::Unknown { group });
+    }
+}

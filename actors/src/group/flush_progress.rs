@@ -1,0 +1,79 @@
+//! Flush progress: when a group's write buffer is frozen and flushed.
+//!
+//! Promise: one flush is outstanding at most, and none begins before the machine's own storage has persisted.
+
+use polyraft_core::apply::apply_bench::ApplyBench;
+use polyraft_core::ids::LogIndex;
+use polyraft_core::ports::StateFlush;
+
+/// A write buffer that grows by this much in a flush interval may wait for the next one, up to [`PUT_OFF_MAX`] times. A
+/// flush writes each page that has changed, so that one large flush writes far less than several small ones.
+const FILLS_FAST_BYTES: usize = 128 << 10;
+const PUT_OFF_MAX: u32 = 4;
+
+/// The flush under way, if any, and whether the next one is due.
+#[derive(Default)]
+pub(super) struct FlushProgress {
+    outstanding: Option<StateFlush>,
+    /// It has become durable, and the state does not know yet.
+    completed: bool,
+    /// An interval has passed, or the buffer is full.
+    due: bool,
+    /// In the write buffer, as of the last turn.
+    buffered_bytes: usize,
+    /// Intervals that were left out since the last flush, and the buffer's bytes at the last of them.
+    put_off: (u32, usize),
+}
+
+impl FlushProgress {
+    /// Whether applying has to wait for the outstanding flush.
+    pub fn is_buffer_full(&self, flush_bytes: usize) -> bool {
+        self.outstanding.is_some() && self.buffered_bytes >= 2 * flush_bytes
+    }
+
+    /// Whether a flush is due, and none is outstanding.
+    pub fn may_begin(&self) -> bool {
+        self.due && self.outstanding.is_none()
+    }
+
+    /// The flush that a flusher still has to carry out.
+    pub fn to_submit(&self) -> Option<StateFlush> {
+        self.outstanding.clone().filter(|_| !self.completed)
+    }
+
+    /// A flush interval has passed, with or without something to flush.
+    pub fn on_interval(&mut self, is_behind: bool) {
+        let (intervals, before) = self.put_off;
+        let fills_fast = self.buffered_bytes >= before + FILLS_FAST_BYTES;
+        let puts_off = intervals < PUT_OFF_MAX && fills_fast;
+        if is_behind {
+            self.put_off = (intervals + u32::from(puts_off), self.buffered_bytes);
+        }
+        self.due = is_behind && !puts_off;
+    }
+
+    /// A flush up to `applied` is durable. Returns whether that is the outstanding one: two flushers may report the same.
+    pub fn on_flushed(&mut self, applied: LogIndex) -> bool {
+        let is_ours = self.outstanding.as_ref().is_some_and(|flush| flush.applied == applied);
+        self.completed |= is_ours;
+        is_ours
+    }
+
+    /// Tells the state of a flush that is durable, and freezes its buffer if the next one is due, or if the buffer has
+    /// `flush_bytes`. Returns whether there is a new flush to submit.
+    pub fn turn(&mut self, bench: &mut ApplyBench, flush_bytes: usize) -> bool {
+        if std::mem::take(&mut self.completed) {
+            bench.state().flushed();
+            self.outstanding = None;
+        }
+        self.buffered_bytes = bench.buffered_bytes();
+        self.due |= self.buffered_bytes >= flush_bytes;
+        // The machine's own storage comes first, on a worker.
+        let begins = self.may_begin() && !bench.must_persist();
+        if begins {
+            let outstanding = bench.state().freeze();
+            *self = Self { outstanding, buffered_bytes: bench.buffered_bytes(), ..Self::default() };
+        }
+        begins
+    }
+}

@@ -1,0 +1,98 @@
+//! Intake: what comes to a group's inbox, fed to its replica.
+
+use polyraft_core::error::ReadError;
+use polyraft_core::failpoint::{self, Step};
+use polyraft_core::raft::output::{Refused, StepError};
+use polyraft_core::status::Role;
+use polyraft_core::time::Moment;
+
+use crate::group::messages::{
+    CommitLearned, ConfirmIndex, GroupMail, PeerMessage, Read, Submit, SubmitRefused,
+};
+use crate::group::{Group, ReadWaiter};
+use crate::metric_catalogue::Stage;
+use crate::node::messages::AppendPersisted;
+use crate::runtime::mailbox::deliver_fact;
+
+/// Reads that may wait for a leader's confirmation, one queue for all of a group's callers here.
+/// Without a leader nothing else bounds them (RT-2).
+const READS_WAITING_MAX: usize = 16_384;
+
+impl Group {
+    /// Feeds all that has come. Returns the time, if anything has.
+    pub(super) fn take_mail(&mut self) -> Option<Moment> {
+        let mail = self.inbox.take();
+        // After the mail was taken: a lease answers reads as of this moment, which must not be before any of them.
+        let now = (!mail.is_empty()).then(|| self.observe())?;
+        self.dirty = true;
+        for mail in mail {
+            match mail {
+                GroupMail::PeerMessage(message) => self.on_message(message),
+                GroupMail::Submit(submit) => self.on_submit(now, submit),
+                GroupMail::AppendPersisted(persisted) => self.on_persisted(persisted),
+                GroupMail::Read(read) => self.on_read(now, read),
+                GroupMail::ConfirmIndex(ConfirmIndex { reply }) => {
+                    self.replica.read(ReadWaiter {
+                        query: None,
+                        of_leader: false,
+                        reply,
+                        asked: now,
+                    });
+                }
+                GroupMail::CommitLearned(CommitLearned { index, term }) => {
+                    self.replica.learn_commit(index, term);
+                }
+            }
+        }
+        Some(now)
+    }
+
+    fn on_message(&mut self, PeerMessage { from, envelope }: PeerMessage) {
+        failpoint::pass(Step::MessageReceived);
+        let Err(error) = self.replica.on_message(from, envelope) else { return };
+        let reason = match error {
+            StepError::Invalid(_) => "invalid",
+            StepError::ApplyBacklogFull(_) => "apply_backlog_full",
+            StepError::DiskBacklogFull(_) => "disk_backlog_full",
+            _ => "raft",
+        };
+        metrics::counter!("polyraft_peer_messages_refused_total", "reason" => reason).increment(1);
+        tracing::debug!(group = %self.id, peer = %from, %error, "peer message refused");
+    }
+
+    fn on_submit(&mut self, now: Moment, Submit { batch, mut waiters }: Submit) {
+        let waited = waiters.since(now);
+        waiters.submitted(now);
+        self.linger.submitted(now);
+        match self.replica.propose(batch, waiters) {
+            Ok(()) => {
+                if let Some(waited) = waited {
+                    self.ports.figures.reached(Stage::Submitted, waited);
+                }
+            }
+            Err(Refused { waiter, batch, why }) => {
+                deliver_fact(&self.ports.refused, SubmitRefused { batch, waiters: waiter, why });
+            }
+        }
+    }
+
+    fn on_persisted(&mut self, AppendPersisted { incarnation, upto, at, .. }: AppendPersisted) {
+        if incarnation == self.incarnation {
+            failpoint::pass(Step::AppendPersisted);
+            let figures = &self.ports.figures;
+            self.stages.persisted(upto, at, |took| figures.reached(Stage::Persisted, took));
+            self.replica.on_persisted(upto);
+        }
+    }
+
+    fn on_read(&mut self, asked: Moment, Read { query, of_leader, reply }: Read) {
+        let (group, waiter) = (self.id, ReadWaiter { query: Some(query), of_leader, reply, asked });
+        if of_leader && self.replica.role() != Role::Leader {
+            waiter.fail(ReadError::Stopped { group });
+        } else if self.replica.reads_waiting() >= READS_WAITING_MAX {
+            waiter.fail(ReadError::Overloaded { group, what: "waiting reads" });
+        } else {
+            self.replica.read(waiter);
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! Inbox: where an actor gets the messages that come with every proposal and every read.
+//!
+//! ```text
+//! senders ─offer, deliver_fact→ [mail] ─all at once→ one turn of the actor ─→ what can wait from now on
+//!                                  └ wakes the actor, unless the message can wait
+//! ```
+//!
+//! A message in actix's mailbox costs two allocations, and a turn. Here it costs a place in a vector, and a turn only
+//! if the actor needs it now. Rare messages stay in the mailbox, which is emptied before each turn.
+//!
+//! Promise: mail is taken in order. A message that can wait is taken with the next one that cannot, or when the actor
+//! runs for another reason. An actor that stands still takes nothing; one that is gone drops what it has not taken.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{self, Poll, Waker};
+
+use actix::dev::SendError;
+use actix::{Actor, ActorFuture, AsyncContext, Context, Message};
+
+use crate::runtime::address::Mailbox;
+use crate::runtime::mailbox::{ActorKind, Port, capacity, note_turn};
+
+/// The messages of an inbox.
+pub trait Mail: Send + 'static {
+    /// Whose inbox it is. That actor's mailbox has the same capacity.
+    const ACTOR: ActorKind;
+
+    /// Says which messages can wait. The default lets none wait.
+    type Patience: Default + Send;
+
+    /// Whether the actor can sleep on.
+    fn can_wait(&self, patience: &Self::Patience) -> bool;
+}
+
+/// The end where messages go in.
+pub struct Inbox<M: Mail>(Mutex<State<M>>);
+
+struct State<M: Mail> {
+    mail: Vec<M>,
+    patience: M::Patience,
+    /// Set while the actor sleeps.
+    waker: Option<Waker>,
+    is_closed: bool,
+}
+
+impl<M: Mail> Inbox<M> {
+    fn state(&self) -> MutexGuard<'_, State<M>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends if there is room.
+    ///
+    /// # Errors
+    /// The inbox is full or closed; the message comes back.
+    pub fn try_send<T: Into<M>>(&self, message: T) -> Result<(), SendError<T>> {
+        self.put(message, capacity(M::ACTOR))
+    }
+
+    fn put<T: Into<M>>(&self, message: T, len_max: usize) -> Result<(), SendError<T>> {
+        let mut state = self.state();
+        if state.is_closed {
+            return Err(SendError::Closed(message));
+        }
+        if state.mail.len() >= len_max {
+            return Err(SendError::Full(message));
+        }
+        let mail = message.into();
+        let waker = if mail.can_wait(&state.patience) { None } else { state.waker.take() };
+        state.mail.push(mail);
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        Ok(())
+    }
+}
+
+impl<M: Mail, T: Message + Into<M>> Port<T> for Inbox<M> {
+    fn try_to(&self, message: T) -> Result<(), SendError<T>> {
+        self.try_send(message)
+    }
+
+    fn force(&self, message: T) {
+        let _ = self.put(message, usize::MAX);
+    }
+}
+
+impl<M: Mail> Mailbox for Inbox<M> {
+    fn connected(&self) -> bool {
+        !self.state().is_closed
+    }
+}
+
+/// The actor's end. Dropping it closes the inbox.
+pub struct OwnInbox<M: Mail>(Arc<Inbox<M>>);
+
+impl<M: Mail> Default for OwnInbox<M> {
+    fn default() -> Self {
+        let patience = M::Patience::default();
+        let state = State { mail: Vec::new(), patience, waker: None, is_closed: false };
+        Self(Arc::new(Inbox(Mutex::new(state))))
+    }
+}
+
+impl<M: Mail> OwnInbox<M> {
+    /// The other end.
+    pub fn address(&self) -> Arc<Inbox<M>> {
+        self.0.clone()
+    }
+
+    /// All that has come, in order.
+    pub(crate) fn take(&self) -> Vec<M> {
+        let mail = std::mem::take(&mut self.0.state().mail);
+        note_turn(M::ACTOR, mail.len() as u64);
+        mail
+    }
+
+    /// Gives the actor a turn. Its timers need this: they may run after the turn.
+    pub(crate) fn ring(&self) {
+        let waker = self.0.state().waker.take();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Ends a turn. If mail has come meanwhile, the next turn is behind all else that is ready on this thread, so that a
+    /// flooded actor does not hold it (RT-3).
+    fn sleep(&self, patience: Option<M::Patience>, waker: &Waker) {
+        let mut state = self.0.state();
+        if let Some(patience) = patience {
+            state.patience = patience;
+        }
+        if state.mail.iter().all(|mail| mail.can_wait(&state.patience)) {
+            state.waker.get_or_insert_with(|| waker.clone());
+            return;
+        }
+        state.waker = None;
+        drop(state);
+        waker.wake_by_ref();
+    }
+}
+
+impl<M: Mail> Drop for OwnInbox<M> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.is_closed = true;
+        let left = (std::mem::take(&mut state.mail), state.waker.take());
+        drop(state);
+        drop(left);
+    }
+}
+
+/// An actor with an inbox.
+pub(crate) trait TakesTurns: Actor<Context = Context<Self>> {
+    /// What its inbox takes.
+    type Mail: Mail;
+
+    /// Its inbox.
+    fn inbox(&self) -> &OwnInbox<Self::Mail>;
+
+    /// Takes the mail and acts on it, and on what the handlers have left to do. Returns what can wait from now on;
+    /// `None` if nothing has changed.
+    fn turn(&mut self, ctx: &mut Context<Self>) -> Option<<Self::Mail as Mail>::Patience>;
+
+    /// From now on the actor has a turn whenever it runs, after the messages of its mailbox.
+    fn begin_turns(ctx: &mut Context<Self>) {
+        ctx.spawn(Turns);
+    }
+}
+
+struct Turns;
+
+impl<A: TakesTurns> ActorFuture<A> for Turns {
+    type Output = ();
+
+    fn poll(
+        self: Pin<&mut Self>,
+        actor: &mut A,
+        ctx: &mut Context<A>,
+        task: &mut task::Context<'_>,
+    ) -> Poll<()> {
+        let patience = actor.turn(ctx);
+        actor.inbox().sleep(patience, task.waker());
+        Poll::Pending
+    }
+}
+
+/// Declares the messages of an inbox as an enum, with a variant of the same name for each.
+macro_rules! mail {
+    ($(#[$doc:meta])* $name:ident: $($message:ident),+ $(,)?) => {
+        $(#[$doc])*
+        #[derive(Debug)]
+        #[allow(clippy::large_enum_variant)] // The largest are the most frequent.
+        pub enum $name {
+            $(#[doc = concat!("See [`", stringify!($message), "`].")] $message($message)),+
+        }
+
+        $(impl From<$message> for $name {
+            fn from(message: $message) -> Self {
+                Self::$message(message)
+            }
+        })+
+    };
+}
+pub(crate) use mail;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use actix::Addr;
+    use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+    use super::*;
+    use crate::node::stall::Stall;
+    use crate::runtime::guard::{Kill, KillMode, killable};
+    use crate::runtime::mailbox::{deliver_fact, messages};
+    use crate::testing::paused;
+
+    /// Can wait if it is less than the patience.
+    struct Number(u32);
+
+    messages!(Number);
+
+    impl Mail for Number {
+        const ACTOR: ActorKind = ActorKind::Applier;
+        type Patience = u32;
+
+        fn can_wait(&self, patience: &u32) -> bool {
+            self.0 < *patience
+        }
+    }
+
+    /// Tells the numbers of each turn, and lets those below the last one wait.
+    struct Teller(OwnInbox<Number>, UnboundedSender<Vec<u32>>);
+
+    impl Actor for Teller {
+        type Context = Context<Self>;
+
+        fn started(&mut self, ctx: &mut Self::Context) {
+            Self::begin_turns(ctx);
+        }
+    }
+
+    killable!(Teller);
+
+    impl TakesTurns for Teller {
+        type Mail = Number;
+
+        fn inbox(&self) -> &OwnInbox<Number> {
+            &self.0
+        }
+
+        fn turn(&mut self, _: &mut Context<Self>) -> Option<u32> {
+            let numbers: Vec<_> = self.0.take().iter().map(|number| number.0).collect();
+            let last = *numbers.last()?;
+            self.1.send(numbers).unwrap();
+            Some(last)
+        }
+    }
+
+    fn start() -> (Addr<Teller>, Arc<Inbox<Number>>, UnboundedReceiver<Vec<u32>>) {
+        let (own, (tell, turns)) = (OwnInbox::default(), unbounded_channel());
+        let inbox = own.address();
+        (Teller(own, tell).start(), inbox, turns)
+    }
+
+    async fn next(turns: &mut UnboundedReceiver<Vec<u32>>) -> Option<Vec<u32>> {
+        tokio::time::timeout(Duration::from_secs(1), turns.recv()).await.ok().flatten()
+    }
+
+    #[test]
+    fn mail_that_can_wait_comes_with_the_next_that_cannot() {
+        paused(async {
+            let (_teller, inbox, mut turns) = start();
+            deliver_fact(&*inbox, Number(5));
+            assert_eq!(next(&mut turns).await, Some(vec![5]));
+            for number in [3, 4] {
+                deliver_fact(&*inbox, Number(number));
+                assert_eq!(next(&mut turns).await, None);
+            }
+            deliver_fact(&*inbox, Number(6));
+            assert_eq!(next(&mut turns).await, Some(vec![3, 4, 6]));
+        });
+    }
+
+    #[test]
+    fn mail_that_came_during_a_turn_is_judged_by_the_new_patience() {
+        let own = OwnInbox::<Number>::default();
+        own.sleep(Some(5), Waker::noop());
+        deliver_fact(&*own.address(), Number(3));
+        assert!(own.0.state().waker.is_some());
+        own.sleep(Some(2), Waker::noop());
+        assert!(own.0.state().waker.is_none(), "it was woken");
+    }
+
+    #[test]
+    fn a_stalled_actor_takes_nothing_and_its_inbox_refuses_offers_only() {
+        paused(async {
+            let (teller, inbox, mut turns) = start();
+            let (stall, handle, ..) = Stall::new(Duration::MAX);
+            teller.send(stall).await.unwrap();
+            let taken = (0..).take_while(|_| inbox.try_send(Number(1)).is_ok()).count();
+            assert_eq!(taken, capacity(Number::ACTOR));
+            deliver_fact(&*inbox, Number(1));
+            assert_eq!(next(&mut turns).await, None);
+            drop(handle);
+            assert_eq!(next(&mut turns).await.unwrap().len(), taken + 1);
+        });
+    }
+
+    #[test]
+    fn the_inbox_closes_with_its_actor() {
+        paused(async {
+            let (teller, inbox, mut turns) = start();
+            teller.send(Kill { mode: KillMode::Stop }).await.unwrap();
+            assert_eq!(turns.recv().await, None);
+            assert!(!inbox.connected());
+            assert!(matches!(inbox.try_send(Number(1)), Err(SendError::Closed(_))));
+        });
+    }
+}
