@@ -12,6 +12,10 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+/// Rounds of the scheduler that a turn lasts while each brings more. In one round tokio runs up to 61 tasks and polls the
+/// sockets, so a frame for many groups takes several. The limit keeps a busy thread from holding anything back for long.
+const ROUNDS_MAX: usize = 8;
+
 type Piles = RefCell<Vec<Box<dyn AnyPile>>>;
 
 thread_local! {
@@ -27,10 +31,16 @@ struct Pile<R: ?Sized, T> {
 }
 
 trait AnyPile: Any {
+    fn len(&self) -> usize;
+
     fn deliver(self: Box<Self>);
 }
 
 impl<R: ?Sized + 'static, T: 'static> AnyPile for Pile<R, T> {
+    fn len(&self) -> usize {
+        self.items.len()
+    }
+
     fn deliver(self: Box<Self>) {
         (self.deliver)(&self.to, self.items);
     }
@@ -62,8 +72,14 @@ fn begin_turn() -> Rc<Piles> {
     TURN.set(Rc::downgrade(&piles));
     let kept = piles.clone();
     actix::spawn(async move {
-        // The scheduler goes on with a task that yields after all others.
-        tokio::task::yield_now().await;
+        let items = || kept.borrow().iter().map(|pile| pile.len()).sum::<usize>();
+        for _ in 0..ROUNDS_MAX {
+            let before = items();
+            tokio::task::yield_now().await;
+            if items() == before {
+                break;
+            }
+        }
         let piles = Rc::into_inner(kept).expect("others keep it for a moment only");
         piles.into_inner().into_iter().for_each(AnyPile::deliver);
     });
@@ -85,8 +101,9 @@ mod tests {
     }
 
     async fn end_turn() {
-        tokio::task::yield_now().await;
-        tokio::task::yield_now().await;
+        for _ in 0..2 * ROUNDS_MAX {
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Goal: each receiver gets the items of a turn at once, in order. Method: tasks that are ready together.
@@ -104,6 +121,22 @@ mod tests {
         });
         assert_eq!(*got[0].lock().unwrap(), [vec![0, 2, 4], vec![9]]);
         assert_eq!(*got[1].lock().unwrap(), [vec![1, 3]]);
+    }
+
+    /// Goal: a turn lasts while it brings more, but not for ever. Method: a task with an item in each round.
+    #[test]
+    fn a_turn_goes_on_for_some_rounds() {
+        let got = Arc::<Got>::default();
+        System::new().block_on(async {
+            for n in 0..4 * ROUNDS_MAX {
+                at_turn_end(&got, n, note);
+                tokio::task::yield_now().await;
+            }
+            end_turn().await;
+        });
+        let lens: Vec<_> = got.lock().unwrap().iter().map(Vec::len).collect();
+        assert!((ROUNDS_MAX..2 * ROUNDS_MAX).contains(&lens[0]), "{lens:?}");
+        assert_eq!(lens.iter().sum::<usize>(), 4 * ROUNDS_MAX);
     }
 
     /// A simulation runs many systems on one thread.
