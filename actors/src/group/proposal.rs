@@ -167,9 +167,9 @@ impl BatchWaiters {
         }
         // Those with the longer way first: a caller that wakes may take this thread's core.
         drop(remote);
-        // The batcher knows of the end before a caller proposes again, and needs no turn for it.
-        drop(self.credit);
         local.into_iter().for_each(|(reply, applied)| drop(reply.send(Ok(applied))));
+        // Last, so that callers who propose again at once share the next batch with those that wait for this one.
+        drop(self.credit);
         if let (Some((traced, units)), Some(applied)) = (trace, self.reached) {
             traced.applied(&units, applied, index);
         }
