@@ -29,7 +29,7 @@ static ALLOCATOR: StatsAlloc<MiMalloc> = StatsAlloc::new(MiMalloc);
 const WARM_UP: Duration = Duration::from_secs(2);
 const COUNTED: Duration = Duration::from_secs(3);
 /// The budget of allocations: for an entry on three nodes, and for each of its commands.
-const ALLOCATIONS_MAX: (f64, f64) = (260.0, 5.0);
+const ALLOCATIONS_MAX: (f64, f64) = (130.0, 3.0);
 
 struct Sink;
 
