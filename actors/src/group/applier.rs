@@ -121,7 +121,7 @@ impl Actor for Applier {
     type Context = Context<Self>;
 }
 
-/// Before the mailbox closes: whoever finds this actor gone knows that no flush of its desk will follow.
+/// The desk closes before the mailbox does. So no flush can follow once a rebuild finds this actor gone.
 impl Drop for Applier {
     fn drop(&mut self) {
         self.desk.close();

@@ -224,7 +224,7 @@ impl ApplyDesk {
             slice.run();
         }
         let mut work = self.work();
-        // What is left is dropped after the lock: answers wake threads, and a machine may take long to close.
+        // Answers and a failed slice are dropped after the lock: answers wake threads, and a machine may close slowly.
         let answers = work.take_back(&mut slice, &self.progress);
         work.is_called = false;
         if let Some(workers) = work.calls_worker(&self.progress) {

@@ -104,7 +104,7 @@ impl LinkEvents {
         }
     }
 
-    /// Neighbours of one group share the look for it.
+    /// Consecutive envelopes of one group share one lookup in the directory.
     fn deliver_all(&self, from: NodeId, envelopes: Vec<Envelope>) {
         let (mut answers, mut last) = (Vec::new(), None::<(GroupId, Option<Found>)>);
         for envelope in envelopes {
