@@ -28,7 +28,7 @@ use crate::descriptors;
 use crate::etcd::{self, Keyspaces, Lessor};
 use crate::event_log::EventLog;
 use crate::event_watch;
-use crate::listener::{self, Listener};
+use crate::listener::{self, Listener, Shortcut};
 use crate::otlp::Otlp;
 pub use crate::recorder::install_metrics;
 pub use crate::server_config::{ServerConfig, ServerSettings};
@@ -227,7 +227,8 @@ impl Instance {
         otlp: Option<&Otlp>,
         metrics: PrometheusHandle,
     ) {
-        let shortcut = otlp.is_none().then(|| etcd::kv_shortcut(keyspaces.clone()));
+        let shortcut =
+            otlp.is_none().then(|| etcd::KvCalls::new(keyspaces.clone()) as Arc<dyn Shortcut>);
         let routes = etcd::client_routes(keyspaces, otlp, metrics, self.stopped());
         let listener = Listener::new(listener, "etcd", descriptors::for_clients())
             .secured(self.client_tls.clone())

@@ -58,18 +58,17 @@ pub const DRAIN_MAX: Duration = Duration::from_secs(8);
 pub(crate) type Answer = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
 
 /// Serves the most frequent requests past the router. They come without their peer's address.
-#[derive(Clone)]
-pub(crate) struct Shortcut {
-    /// What their paths begin with.
-    pub prefix: &'static str,
-    pub serve: Arc<dyn Fn(Request<Incoming>) -> Answer + Send + Sync>,
+pub(crate) trait Shortcut: Send + Sync {
+    /// Begins to answer `request`, or gives it back for the router.
+    fn serve(self: Arc<Self>, request: Request<Incoming>)
+    -> Result<Answer, Box<Request<Incoming>>>;
 }
 
 /// What a port serves.
 #[derive(Clone)]
 struct Handlers {
     routes: Router,
-    shortcut: Option<Shortcut>,
+    shortcut: Option<Arc<dyn Shortcut>>,
 }
 
 impl Handlers {
@@ -77,10 +76,11 @@ impl Handlers {
         if let Some(user) = &client.user {
             request.extensions_mut().insert(user.clone());
         }
-        if let Some(Shortcut { prefix, serve }) = &self.shortcut
-            && request.uri().path().starts_with(prefix)
-        {
-            return serve(request);
+        if let Some(shortcut) = self.shortcut.clone() {
+            match shortcut.serve(request) {
+                Ok(answer) => return answer,
+                Err(other) => request = *other,
+            }
         }
         request.extensions_mut().insert(ConnectInfo(client.peer));
         Box::pin(self.routes.clone().call(request))
@@ -93,7 +93,7 @@ pub struct Listener {
     api: &'static str,
     places: &'static Semaphore,
     tls: Option<Arc<ClientTls>>,
-    shortcut: Option<Shortcut>,
+    shortcut: Option<Arc<dyn Shortcut>>,
 }
 
 impl Listener {
@@ -111,7 +111,7 @@ impl Listener {
 
     /// The same, with a shortcut.
     #[must_use]
-    pub(crate) fn with_shortcut(self, shortcut: Option<Shortcut>) -> Self {
+    pub(crate) fn with_shortcut(self, shortcut: Option<Arc<dyn Shortcut>>) -> Self {
         Self { shortcut, ..self }
     }
 

@@ -248,16 +248,19 @@ impl KeyspaceHandle {
 
     /// Proposes a command and returns its answer once it is committed and applied, with the term of
     /// its entry.
-    pub async fn propose(&self, command: CommandKind) -> Result<(AnswerKind, u64), Status> {
+    pub fn propose(
+        &self,
+        command: CommandKind,
+    ) -> impl Future<Output = Result<(AnswerKind, u64), Status>> {
+        // Before the future is made, which then keeps neither the request nor the connection's buffer.
         let (token, certified_user) = (self.token.clone(), self.user.clone());
         let command = Command { kind: Some(command), token, certified_user, quota: self.quota };
-        validate::check_size(command.encoded_len())?;
-        let applied = self
-            .group
-            .propose(command.encode_to_vec())
-            .await
-            .map_err(|error| statuses::of_propose(&error))?;
-        Ok((opened(applied.response.body())?, applied.term.get()))
+        let command = validate::check_size(command.encoded_len()).map(|()| command.encode_to_vec());
+        async {
+            let applied = self.group.propose(command?).await;
+            let applied = applied.map_err(|error| statuses::of_propose(&error))?;
+            Ok((opened(applied.response.body())?, applied.term.get()))
+        }
     }
 
     /// Answers a query: with everything acknowledged before it, or, if `serializable`, with what

@@ -21,6 +21,7 @@ mod health_service;
 mod http_routes;
 mod keyspaces;
 mod kv;
+mod kv_calls;
 mod lease;
 mod lessor;
 mod lock;
@@ -45,11 +46,11 @@ mod watch;
 pub(crate) use client_urls::advertised;
 pub use keyspaces::Keyspaces;
 pub(crate) use keyspaces::PROGRESS_INTERVAL;
+pub(crate) use kv_calls::KvCalls;
 pub use lessor::Lessor;
 pub use polyraft_api::etcd_words::{DEFAULT_KEYSPACE, KEYSPACE_METADATA};
 #[cfg(feature = "otlp")]
 pub(crate) use request_figures::code_of;
-pub(crate) use routes::kv_shortcut;
 pub use routes::{client_routes, routes};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

@@ -1,16 +1,12 @@
 //! The routes of the client port: what is served, and a plain refusal of everything else.
 
-use std::sync::Arc;
-
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, Request, StatusCode, Uri};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use hyper::body::Incoming;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::Service;
 use tonic::service::Routes;
 
 use super::auth::AuthService;
@@ -26,7 +22,6 @@ use super::lock::LockService;
 use super::maintenance::MaintenanceService;
 use super::request_figures::{self, RequestFigures};
 use super::watch::WatchService;
-use crate::listener::{Answer, Shortcut};
 use crate::otlp::Otlp;
 use crate::proto::etcdserverpb::auth_server::AuthServer;
 use crate::proto::etcdserverpb::cluster_server::ClusterServer;
@@ -39,16 +34,19 @@ use crate::proto::v3lockpb::lock_server::LockServer;
 
 /// Frames above this are refused unread. Above etcd's request limit, so that a request somewhat too
 /// large still gets etcd's answer.
-const FRAME_BYTES_MAX: usize = 4 << 20;
+pub(super) const FRAME_BYTES_MAX: usize = 4 << 20;
 /// Ranges have no limit of their own, as in etcd.
-const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+pub(super) const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// The etcd v3 API over `keyspaces`, for a tonic server, traced if there is somewhere to trace to.
 pub fn routes(keyspaces: Keyspaces, otlp: Option<&Otlp>) -> Routes {
     let node = keyspaces.node().id();
     let watches = WatchServer::new(WatchService(keyspaces.clone()))
         .max_encoding_message_size(RESPONSE_BYTES_MAX);
-    let served = Routes::new(kv_server(keyspaces.clone()))
+    let kv = KvServer::new(KvService(keyspaces.clone()))
+        .max_decoding_message_size(FRAME_BYTES_MAX)
+        .max_encoding_message_size(RESPONSE_BYTES_MAX);
+    let served = Routes::new(kv)
         .add_service(watches)
         .add_service(AuthServer::new(AuthService(keyspaces.clone())))
         .add_service(LeaseServer::new(LeaseService(keyspaces.clone())))
@@ -62,23 +60,6 @@ pub fn routes(keyspaces: Keyspaces, otlp: Option<&Otlp>) -> Routes {
         Some(otlp) => otlp.around(served, node),
         None => served,
     })
-}
-
-fn kv_server(keyspaces: Keyspaces) -> KvServer<KvService> {
-    KvServer::new(KvService(keyspaces))
-        .max_decoding_message_size(FRAME_BYTES_MAX)
-        .max_encoding_message_size(RESPONSE_BYTES_MAX)
-}
-
-/// Serves gRPC's calls of KV as [`routes`] does without traces, but without the router and its layers.
-pub(crate) fn kv_shortcut(keyspaces: Keyspaces) -> Shortcut {
-    let (kv, figures) = (kv_server(keyspaces), RequestFigures::new());
-    let serve = move |request: Request<Incoming>| -> Answer {
-        let counted = figures.clone().begin(request.uri().path());
-        let answer = kv.clone().call(request);
-        Box::pin(async move { answer.await.map(IntoResponse::into_response).inspect(counted) })
-    };
-    Shortcut { prefix: "/etcdserverpb.KV/", serve: Arc::new(serve) }
 }
 
 /// All that clients find on their port: [`routes`], the same as JSON, gRPC's health checks, and what etcd serves there over

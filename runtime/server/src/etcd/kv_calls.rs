@@ -1,0 +1,252 @@
+//! KV calls: gRPC's framing for the most frequent requests, without tonic's.
+//!
+//! ```text
+//! body ─one message→ KvService ─one message→ body, then `grpc-status: 0`
+//!                        └ a Status ─→ headers alone
+//! ```
+//!
+//! tonic treats every call as a stream, with a buffer of 8 KiB for each direction. A put has some hundred bytes, and those
+//! buffers and wrappers cost more than the service does.
+//!
+//! Promise: a call gets the answer and the code that [`super::routes`] gives it, and is counted in the same way.
+//! Not here: traces. A server that exports them serves KV through its routes.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request};
+use axum::response::Response;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::body::{Body, Frame, Incoming};
+use prost::Message;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use super::keyspaces::Keyspaces;
+use super::kv::KvService;
+use super::request_figures::RequestFigures;
+use super::routes::{FRAME_BYTES_MAX, RESPONSE_BYTES_MAX};
+use crate::listener::{Answer, Shortcut};
+use crate::proto::etcdserverpb::kv_server::Kv;
+
+/// Before each message: whether it is compressed, and its length.
+const PREFIX_BYTES: usize = 5;
+
+/// The answer of a method of [`Kv`].
+type Answering<'a, T> =
+    Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send + 'a>>;
+type Method<Q, A> = for<'a> fn(&'a KvService, tonic::Request<Q>) -> Answering<'a, A>;
+
+/// Serves uncompressed calls of `Range`, `Put`, `DeleteRange` and `Txn`.
+pub(crate) struct KvCalls {
+    kv: KvService,
+    figures: Arc<RequestFigures>,
+}
+
+impl KvCalls {
+    pub fn new(keyspaces: Keyspaces) -> Arc<Self> {
+        Arc::new(Self { kv: KvService(keyspaces), figures: RequestFigures::new() })
+    }
+
+    fn call<Q, A>(self: Arc<Self>, request: Request<Incoming>, method: Method<Q, A>) -> Answer
+    where
+        Q: Message + Default + 'static,
+        A: Message + 'static,
+    {
+        let counted = self.figures.clone().begin(request.uri().path());
+        let (head, body) = request.into_parts();
+        let (metadata, extensions) = (MetadataMap::from_headers(head.headers), head.extensions);
+        Box::pin(async move {
+            let answered = async {
+                let message = read_message(body).await?;
+                let request = tonic::Request::from_parts(metadata, extensions, message);
+                respond(method(&self.kv, request).await?.get_ref())
+            };
+            let response = answered.await.unwrap_or_else(Status::into_http);
+            counted(&response);
+            Ok(response)
+        })
+    }
+}
+
+impl Shortcut for KvCalls {
+    fn serve(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Answer, Box<Request<Incoming>>> {
+        let is_plain = !request.headers().contains_key("grpc-encoding");
+        Ok(match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| is_plain) {
+            Some("Range") => self.call(request, |kv, request| kv.range(request)),
+            Some("Put") => self.call(request, |kv, request| kv.put(request)),
+            Some("DeleteRange") => self.call(request, |kv, request| kv.delete_range(request)),
+            Some("Txn") => self.call(request, |kv, request| kv.txn(request)),
+            _ => return Err(Box::new(request)),
+        })
+    }
+}
+
+/// Reads a request's body to its end, and decodes the first message. One that is too large is refused by its prefix.
+async fn read_message<Q: Message + Default>(mut body: Incoming) -> Result<Q, Status> {
+    let (mut read, mut len) = (Bytes::new(), None);
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| Status::from_error(error.into()))?;
+        let is_whole = len.is_some_and(|len| PREFIX_BYTES + len <= read.len());
+        if let Some(data) = frame.into_data().ok().filter(|_| !is_whole) {
+            read = joined(read, data);
+            len = read.first_chunk().map(message_len).transpose()?;
+        }
+    }
+    let Some(len) = len.filter(|len| PREFIX_BYTES + len <= read.len()) else {
+        let bytes = read.len();
+        return Err(Status::internal(format!("polyraft: a request of {bytes} bytes is cut short")));
+    };
+    read.advance(PREFIX_BYTES);
+    read.truncate(len);
+    Q::decode(read).map_err(|error| Status::internal(error.to_string()))
+}
+
+/// A body in one frame is not copied. Later frames are appended to the copy that the second one made.
+fn joined(read: Bytes, more: Bytes) -> Bytes {
+    if read.is_empty() {
+        return more;
+    }
+    let mut all = BytesMut::from(read);
+    all.extend_from_slice(&more);
+    all.freeze()
+}
+
+fn message_len(&[flag, a, b, c, d]: &[u8; PREFIX_BYTES]) -> Result<usize, Status> {
+    match u32::from_be_bytes([a, b, c, d]) as usize {
+        _ if flag != 0 => Err(Status::internal(format!(
+            "polyraft: a message has the flag {flag}; without grpc-encoding it must be 0"
+        ))),
+        len if len > FRAME_BYTES_MAX => Err(Status::out_of_range(format!(
+            "polyraft: a message of {len} bytes; at most {FRAME_BYTES_MAX} are read"
+        ))),
+        len => Ok(len),
+    }
+}
+
+fn respond(message: &impl Message) -> Result<Response, Status> {
+    let len = message.encoded_len();
+    if len > RESPONSE_BYTES_MAX {
+        return Err(Status::out_of_range(format!(
+            "polyraft: an answer of {len} bytes; at most {RESPONSE_BYTES_MAX} are sent"
+        )));
+    }
+    let mut data = Vec::with_capacity(PREFIX_BYTES + len);
+    data.put_u8(0);
+    data.put_u32(len as u32);
+    message.encode(&mut data).expect("a vector grows");
+    let body = OneMessage { data: Some(data.into()), is_over: false };
+    let mut response = Response::new(axum::body::Body::new(body));
+    *response.headers_mut() = one_header(CONTENT_TYPE, "application/grpc");
+    Ok(response)
+}
+
+fn one_header(name: HeaderName, value: &'static str) -> HeaderMap {
+    let mut headers = HeaderMap::with_capacity(1);
+    headers.insert(name, HeaderValue::from_static(value));
+    headers
+}
+
+/// The body of a call that has succeeded.
+struct OneMessage {
+    data: Option<Bytes>,
+    is_over: bool,
+}
+
+impl Body for OneMessage {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let frame = self.data.take().map(Frame::data).or_else(|| {
+            let was_over = std::mem::replace(&mut self.is_over, true);
+            (!was_over).then(|| Frame::trailers(one_header(Status::GRPC_STATUS, "0")))
+        });
+        Poll::Ready(frame.map(Ok))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+    use crate::etcd::api_tests::Lone;
+    use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
+
+    fn framed(message: &impl Message) -> Vec<u8> {
+        let len = message.encoded_len() as u32;
+        [&[0][..], &len.to_be_bytes(), &message.encode_to_vec()].concat()
+    }
+
+    /// The code and the body of the answer to a request in these frames. An encoding sends it through the routes.
+    async fn ask(node: &Lone, method: &str, frames: &[&[u8]], by_routes: bool) -> (Code, Vec<u8>) {
+        let stream = tokio::net::TcpStream::connect(node.instance.client_address()).await.unwrap();
+        let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        let mut request = Request::post(format!("http://node/etcdserverpb.KV/{method}"));
+        if by_routes {
+            request = request.header("grpc-encoding", "identity");
+        }
+        let request = request.header(CONTENT_TYPE, "application/grpc").body(()).unwrap();
+        let (response, mut body) = client.send_request(request, false).unwrap();
+        // A server that refuses early ends the stream.
+        for frame in frames {
+            let _ = body.send_data(Bytes::copy_from_slice(frame), false);
+        }
+        let _ = body.send_data(Bytes::new(), true);
+        let (head, mut body) = response.await.unwrap().into_parts();
+        assert_eq!(head.headers[CONTENT_TYPE], "application/grpc");
+        if let Some(status) = Status::from_header_map(&head.headers) {
+            return (status.code(), Vec::new());
+        }
+        let mut answer = Vec::new();
+        while let Some(data) = body.data().await {
+            let data = data.unwrap();
+            body.flow_control().release_capacity(data.len()).unwrap();
+            answer.extend(data);
+        }
+        let trailers = body.trailers().await.unwrap().unwrap();
+        (Status::from_header_map(&trailers).unwrap().code(), answer)
+    }
+
+    /// Goal: a client cannot tell which of the two ways its call took. Method: whole, split and broken requests on both.
+    #[tokio::test]
+    async fn calls_end_as_they_do_through_the_routes() {
+        let node = Lone::start(1).await;
+        let value = Bytes::from_iter((0..100_000).map(|n| (n % 251) as u8));
+        let put =
+            framed(&PutRequest { key: "a".into(), value: value.clone(), ..Default::default() });
+        assert_eq!(ask(&node, "Put", &[&put], false).await.0, Code::Ok);
+        let get = framed(&RangeRequest { key: "a".into(), ..RangeRequest::default() });
+        let too_large = [&[0][..], &(FRAME_BYTES_MAX as u32 + 1).to_be_bytes()].concat();
+        let cases: [(&str, Vec<&[u8]>, Code); 10] = [
+            ("whole", vec![&get], Code::Ok),
+            ("byte by byte", get.chunks(1).collect(), Code::Ok),
+            ("twice", vec![&get, &get], Code::Ok),
+            ("without a key", vec![&[0; PREFIX_BYTES]], Code::InvalidArgument),
+            ("nothing", vec![], Code::Internal),
+            ("half a prefix", vec![&get[..3]], Code::Internal),
+            ("half a message", vec![&get[..PREFIX_BYTES + 1]], Code::Internal),
+            ("compressed", vec![&[1], &get[1..]], Code::Internal),
+            ("no message", vec![&[0, 0, 0, 0, 1, 0xff]], Code::Internal),
+            ("too large", vec![&too_large], Code::OutOfRange),
+        ];
+        for (name, frames, code) in cases {
+            let own = ask(&node, "Range", &frames, false).await;
+            assert_eq!(own.0, code, "{name}");
+            assert!(own == ask(&node, "Range", &frames, true).await, "{name}");
+            assert_eq!(own.1.windows(value.len()).any(|part| part == value), code == Code::Ok);
+        }
+    }
+}
