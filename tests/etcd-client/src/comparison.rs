@@ -9,6 +9,7 @@
 //! spread over all nodes, the first at the leader's. Both systems are three processes on the loopback
 //! interface, and both sync every write.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -196,6 +197,34 @@ fn quantile(sorted: &[Duration], q: f64) -> Duration {
     sorted.get(at.min(sorted.len().saturating_sub(1))).copied().unwrap_or_default()
 }
 
+/// The middle one of `values`; the greater one of two.
+///
+/// # Panics
+/// Without any.
+pub fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// For each load, the medians of the second system's rate and processor time per call, in those of the first. `all`
+/// has the figures of both in turn.
+pub fn ratios(all: &[Figures]) -> Vec<String> {
+    let mut loads = BTreeMap::<_, Vec<_>>::new();
+    for [first, second] in all.as_chunks().0 {
+        let rate = second.calls_per_second / first.calls_per_second;
+        let cpu = second.cpu_per_call.div_duration_f64(first.cpu_per_call);
+        loads.entry((first.call, first.clients)).or_default().push([rate, cpu]);
+    }
+    let line = |((call, clients), rounds): (_, Vec<[f64; 2]>)| {
+        let [rate, cpu] = [0, 1].map(|at| median(rounds.iter().map(|round| round[at])));
+        format!(
+            "{call}, {clients} clients: {rate:.2} times the calls per second, {cpu:.2} of the CPU"
+        )
+    };
+    loads.into_iter().map(line).collect()
+}
+
 /// Processor seconds of `processes` so far, together.
 ///
 /// # Errors
@@ -328,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_fit_under_the_head() {
+    fn lines_fit_under_the_head_and_ratios_are_those_of_each_round() {
         let figures = Figures {
             system: "polyraft",
             call: "put",
@@ -345,6 +374,14 @@ mod tests {
         };
         let (header, line) = (Figures::header(), figures.line());
         assert_eq!(header.chars().count(), line.chars().count(), "\n{header}\n{line}");
+        let of = |calls_per_second, cpu| Figures {
+            calls_per_second,
+            cpu_per_call: Duration::from_micros(cpu),
+            ..figures.clone()
+        };
+        let rounds = [of(1.0, 8), of(2.0, 4), of(10.0, 4), of(30.0, 1), of(5.0, 2), of(45.0, 2)];
+        let said = "put, 1000 clients: 3.00 times the calls per second, 0.50 of the CPU";
+        assert_eq!(ratios(&rounds), [said]);
         assert!(figures.json().contains("\"cpu_ns_per_call\":145000,"), "{}", figures.json());
     }
 }

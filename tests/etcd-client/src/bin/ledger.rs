@@ -96,11 +96,13 @@ async fn compare(arguments: &Arguments) -> Result<bool, Box<dyn Error>> {
                 let figures =
                     comparison::measure(system, round, endpoints, servers, load, sync).await?;
                 println!("{}", figures.line());
-                all.push(figures.json());
+                all.push(figures);
             }
         }
     }
+    println!("\nmedians of the rounds, polyraft to etcd:\n{}", comparison::ratios(&all).join("\n"));
     if let Ok(out) = arguments.require::<PathBuf>("out") {
+        let all: Vec<_> = all.iter().map(Figures::json).collect();
         std::fs::write(out, format!("[\n{}\n]\n", all.join(",\n")))?;
     }
     Ok(true)

@@ -4,9 +4,12 @@
 //! streams --binary PATH/polyraft [--etcd etcd] [--watchers 10000] [--leases 10000] [--seconds 5] [--rounds 3]
 //! ```
 //!
-//! Three processes of each system, in turn; medians of the rounds are printed. Watchers share a hundred streams to node 1,
-//! and 64 clients put random ones of their keys. The time counts until every event has arrived. Then leases are granted,
-//! left alone, and kept alive as fast as the cluster answers. CPU is that of the three servers.
+//! Three processes of each system run side by side, and each load goes to one after the other: a machine's speed changes
+//! from one minute to the next. The medians of the rounds are printed, of the figures and of their ratios.
+//!
+//! Watchers share a hundred streams to node 1, and 64 clients put random ones of their keys. The time counts until every
+//! event has arrived. Then leases are granted, left alone, and kept alive as fast as the cluster answers. CPU is that of
+//! the three servers.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -17,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, LeaseGrantOptions, WatchOptions};
 use polyraft_etcd_client_tests::arguments::Arguments;
-use polyraft_etcd_client_tests::comparison::{memory_kib, processor_seconds};
+use polyraft_etcd_client_tests::comparison::{median, memory_kib, processor_seconds};
 use polyraft_etcd_client_tests::dice::Dice;
 use polyraft_etcd_client_tests::endpoints::connect;
 use polyraft_etcd_client_tests::etcd_process::EtcdCluster;
@@ -33,9 +36,29 @@ const CLIENTS: usize = 64;
 const REST: Duration = Duration::from_secs(4);
 /// Longest that events may take after the last put.
 const EVENTS_MAX: Duration = Duration::from_secs(120);
-/// What the watchers watch: a name, whether it is a prefix, and how many watch each.
-const SHAPES: [(&str, bool, usize); 3] =
-    [("a key each", false, 1), ("a prefix each", true, 1), ("100 to a key", false, 100)];
+/// What is measured, in this order.
+const STEPS: [Step; 7] = [
+    Step::Watch { name: "a key each", is_prefix: false, share: 1 },
+    Step::Watch { name: "a prefix each", is_prefix: true, share: 1 },
+    Step::Watch { name: "100 to a key", is_prefix: false, share: 100 },
+    Step::Rest("at rest"),
+    Step::Grant,
+    Step::Rest("leases at rest"),
+    Step::KeepAlive,
+];
+
+#[derive(Clone, Copy)]
+enum Step {
+    /// Events of watchers, of which `share` watch each key or prefix.
+    Watch {
+        name: &'static str,
+        is_prefix: bool,
+        share: usize,
+    },
+    Rest(&'static str),
+    Grant,
+    KeepAlive,
+}
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
 /// What was measured, by name.
@@ -64,62 +87,99 @@ async fn run() -> Fallible<bool> {
         leases: arguments.get_or("leases", 10_000)?,
         length: Duration::from_secs(arguments.get_or("seconds", 5)?),
     };
-    let (mut theirs, mut ours) = (Vec::new(), Vec::new());
+    let mut rounds = Vec::new();
     for _ in 0..arguments.get_or("rounds", 3)?.max(1) {
         let (etcd_dir, own_dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
-        let mut cluster = EtcdCluster::prepare(&etcd, etcd_dir.path())?;
-        cluster.start()?;
-        theirs.push(measure(cluster.endpoints(), &cluster.process_ids(), load).await?);
-        drop(cluster);
-        let mut cluster = Cluster::prepare(&binary, own_dir.path(), &[1])?;
-        cluster.start_all().await?;
-        ours.push(measure(cluster.endpoints(), &cluster.process_ids(), load).await?);
+        let mut theirs = EtcdCluster::prepare(&etcd, etcd_dir.path())?;
+        theirs.start()?;
+        let mut ours = Cluster::prepare(&binary, own_dir.path(), &[1])?;
+        ours.start_all().await?;
+        let mut systems = [
+            System::connect(theirs.endpoints(), theirs.process_ids()).await?,
+            System::connect(ours.endpoints(), ours.process_ids()).await?,
+        ];
+        for step in STEPS {
+            for system in &mut systems {
+                system.measure(step, load).await?;
+            }
+        }
+        rounds.push(systems.map(|system| system.figures));
     }
-    println!("| | etcd | polyraft | ratio |\n|---|---|---|---|");
-    for (at, (name, _)) in ours[0].iter().enumerate() {
-        let (theirs, ours) = (median(&theirs, at), median(&ours, at));
-        println!("| {name} | {theirs:.1} | {ours:.1} | {:.2} |", ours / theirs);
+    println!("| | etcd | polyraft | ratio | ratio of each round |\n|---|---|---|---|---|");
+    for (at, (name, _)) in rounds[0][0].iter().enumerate() {
+        let of = |system: usize| rounds.iter().map(move |round| round[system][at].1);
+        let ratios = || of(1).zip(of(0)).map(|(ours, theirs)| ours / theirs);
+        let (theirs, ours, ratio) = (median(of(0)), median(of(1)), median(ratios()));
+        let each: Vec<_> = ratios().map(|ratio| format!("{ratio:.2}")).collect();
+        println!("| {name} | {theirs:.1} | {ours:.1} | {ratio:.2} | {} |", each.join(" "));
     }
     Ok(true)
 }
 
-fn median(rounds: &[Figures], at: usize) -> f64 {
-    let mut values: Vec<f64> = rounds.iter().map(|round| round[at].1).collect();
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+/// One of the two clusters, and what was measured of it.
+struct System {
+    first_node: String,
+    processes: Vec<u32>,
+    clients: Vec<Client>,
+    figures: Figures,
 }
 
-async fn measure(endpoints: &[String], processes: &[u32], load: Load) -> Fallible<Figures> {
-    for endpoint in endpoints {
-        wait_until_serving(endpoint).await?;
+impl System {
+    async fn connect(endpoints: &[String], processes: Vec<u32>) -> Fallible<Self> {
+        for endpoint in endpoints {
+            wait_until_serving(endpoint).await?;
+        }
+        let mut clients = Vec::new();
+        for endpoint in endpoints.iter().cycle().take(CLIENTS) {
+            clients.push(connect(endpoint).await?);
+        }
+        Ok(Self { first_node: endpoints[0].clone(), processes, clients, figures: Figures::new() })
     }
-    let mut clients = Vec::new();
-    for endpoint in endpoints.iter().cycle().take(CLIENTS) {
-        clients.push(connect(endpoint).await?);
+
+    async fn measure(&mut self, step: Step, load: Load) -> Fallible<()> {
+        let Self { processes, clients, .. } = &*self;
+        let figures = match step {
+            Step::Watch { name, is_prefix, share } => {
+                self.watch(name, is_prefix, share, load).await?
+            }
+            Step::Rest(name) => vec![(format!("{name}: % of a core"), at_rest(processes).await?)],
+            Step::Grant => {
+                timed("leases: grants", processes, grant_all(clients, load.leases)).await?
+            }
+            Step::KeepAlive => {
+                timed("leases: keep-alives", processes, keep_alive(clients, load)).await?
+            }
+        };
+        self.figures.extend(figures);
+        Ok(())
     }
-    let mut figures = Figures::new();
-    for (at, (name, is_prefix, share)) in SHAPES.into_iter().enumerate() {
+
+    async fn watch(
+        &self,
+        name: &str,
+        is_prefix: bool,
+        share: usize,
+        load: Load,
+    ) -> Fallible<Figures> {
+        let (at, node) = (self.figures.len(), self.processes[0]);
         let keys: Arc<[String]> =
             (0..load.watchers / share).map(|n| format!("{at}/{n}/")).collect();
-        let (before, heard) = (memory_kib(processes[0])?, Arc::default());
+        let (before, heard) = (memory_kib(node)?, Arc::default());
         let watched: Vec<_> = keys.iter().flat_map(|key| vec![key; share]).collect();
-        let _watchers = watch_all(&endpoints[0], &watched, is_prefix, &heard).await?;
+        let _watchers = watch_all(&self.first_node, &watched, is_prefix, &heard).await?;
+        let mut figures = Figures::new();
         // Later watchers use the memory of these again.
         if at == 0 {
-            let each = (memory_kib(processes[0])? - before) / load.watchers as f64;
+            let each = (memory_kib(node)? - before) / load.watchers as f64;
             figures.push(("KiB per watcher".into(), each));
         }
         let events = async {
-            let puts = put_some(&clients, &keys, load.length).await?;
+            let puts = put_some(&self.clients, &keys, load.length).await?;
             await_events(&heard, puts * share as u64).await
         };
-        figures.extend(timed(&format!("{name}: events"), processes, events).await?);
+        figures.extend(timed(&format!("{name}: events"), &self.processes, events).await?);
+        Ok(figures)
     }
-    figures.push(("at rest: % of a core".into(), at_rest(processes).await?));
-    figures.extend(timed("leases: grants", processes, grant_all(&clients, load.leases)).await?);
-    figures.push(("leases at rest: % of a core".into(), at_rest(processes).await?));
-    figures.extend(timed("leases: keep-alives", processes, keep_alive(&clients, load)).await?);
-    Ok(figures)
 }
 
 /// The rate and the cost of `work`, which returns how much it has done.
