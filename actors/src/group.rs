@@ -48,7 +48,6 @@ use polyraft_core::raft::output::{self, Committed};
 use polyraft_core::raft::replica::{Patience, Replica};
 use polyraft_core::status::{GroupEvent, Role};
 use polyraft_core::time::Moment;
-use polyraft_core::wire::message::{Envelope, runs};
 
 use crate::group::apply_desk::ApplyDesk;
 use crate::group::commit_linger::CommitLinger;
@@ -62,6 +61,7 @@ use crate::group::messages::{
 use crate::group::proposal::{BatchWaiters, CommittedEntry};
 use crate::group::remote_reply::ReadReplyTo;
 use crate::group::stage_clock::StageClock;
+use crate::link::outgoing;
 use crate::metric_catalogue::Stage;
 use crate::node::directory::{Directory, GroupCell};
 use crate::node::log_writer_progress::LogWriterProgress;
@@ -223,7 +223,7 @@ impl Group {
         let output = self.replica.take_output();
         let leads = self.replica.role() == Role::Leader;
         // First, so that the followers' disks and this one's work at the same time.
-        self.send(output.send);
+        outgoing::send(&self.ports.directory, output.send);
         for append in output.appends {
             if let Some(last) = append.append.entries.last().filter(|_| leads) {
                 self.stages.left(append.number, last.index, now);
@@ -297,7 +297,7 @@ impl Group {
             number: append.number,
             done: self.inbox.address(),
         };
-        at_turn_end(&self.ports.log, message, |log, mut appends| {
+        at_turn_end(&self.ports.log, [message], |log, mut appends| {
             // Once an actor is gone, its successor may have read the log.
             appends.retain(|append| append.done.connected());
             deliver_fact(log, Appends(appends));
@@ -315,17 +315,6 @@ impl Group {
         {
             let timer = ctx.notify_later(AnnounceCommit(commit), self.linger.get());
             self.announcing = Some((commit, timer));
-        }
-    }
-
-    /// A link that cannot take the messages has dropped them: Raft must know (TR-4).
-    fn send(&mut self, mut envelopes: Vec<Envelope>) {
-        envelopes.sort_by_key(|envelope| envelope.to_node);
-        for (node, envelopes) in runs(envelopes, |envelope| envelope.to_node) {
-            failpoint::pass(Step::MessageSend);
-            if !self.ports.directory.send(node, envelopes) {
-                self.replica.on_unreachable(node);
-            }
         }
     }
 

@@ -629,10 +629,7 @@ impl MemoryNode {
     ) -> Result<Bytes, ReadError> {
         let addrs = self.cell(group).addrs().ok_or(ReadError::Stopped { group })?;
         let (reply, answer) = oneshot::channel();
-        addrs
-            .applier
-            .try_send(Query { query, at_least: LogIndex::ZERO, reply: reply.into() })
-            .map_err(|_| ReadError::Overloaded { group, what: "a mailbox" })?;
+        addrs.desk.ask(Query { query, at_least: LogIndex::ZERO, reply: reply.into() });
         answered(group, answer, deadline).await
     }
 

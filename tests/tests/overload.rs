@@ -13,12 +13,16 @@ use polyraft::{GroupId, NodeId};
 use polyraft_actors::group::messages::{Propose, TransferLeader};
 use polyraft_actors::group::proposal::UnitReply;
 use polyraft_actors::node::directory::GroupCell;
+use polyraft_actors::runtime::actor_target::{ActorTarget, Disturbance};
+use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_core::error::ProposeError;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_tests::ledger::command;
-use polyraft_tests::memory_node::{self, MemoryCluster, MemoryOptions, Threads, simulate};
+use polyraft_tests::memory_node::{
+    self, MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
+};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -237,6 +241,26 @@ fn a_hand_over_that_hangs_costs_neither_a_core_nor_a_deadline() {
         let (patient, (hasty, took)) = tokio::join!(patient, hasty);
         assert!(patient.is_ok(), "the hand-over is given up: {patient:?}");
         assert!(hasty.is_err() && took < 2 * short, "{hasty:?} after {took:?}");
+        cluster.stop().await;
+    });
+}
+
+/// Goal: a proposal that never left its node is known not to be proposed. Method: a follower whose link to the leader
+/// is dead, and stays so.
+#[test]
+fn a_proposal_that_no_link_takes_goes_back_in_line() {
+    simulate(async {
+        let cluster = MemoryCluster::start(3, MemoryOptions::new(Threads::One, 7));
+        cluster.create_group(GROUP).await;
+        let leader = cluster.leader(GROUP, Duration::from_secs(60)).await;
+        let node = cluster.node(leader % 3 + 1);
+        node.parts.stop_supervision();
+        let kill = Disturbance::Kill(Kill { mode: KillMode::Stop });
+        let is_gone = ActorTarget::LinkTo(NodeId::new(leader)).disturb(&node.parts, kill).unwrap();
+        wait_until("the link is gone", DEADLINE, is_gone).await;
+        let deadline = Duration::from_millis(95);
+        let outcome = node.propose(GROUP, command(1), deadline).await;
+        assert_eq!(outcome, Err(ProposeError::Expired { group: GROUP, deadline }));
         cluster.stop().await;
     });
 }

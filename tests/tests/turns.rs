@@ -1,15 +1,22 @@
-//! Goal: an entry and a read give the actors of a data group no more turns than they need.
-//! Method: three whole nodes in virtual time, with one caller. The tally counts for the whole process, so this file has
+//! Goal: an entry and a read give the actors of a data group no more turns than they need, and busy groups share
+//! those of the links.
+//! Method: three whole nodes in virtual time, with one caller for each group. The tally counts for the whole process, so this file has
 //! one test.
 
+use std::any::type_name;
+use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::GroupId;
+use polyraft_actors::link::messages::SendEnvelopes;
+use polyraft_actors::node::directory::GroupCell;
 use polyraft_actors::runtime::tally::{self, Tally};
 use polyraft_tests::ledger::command;
-use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate};
+use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, propose, simulate};
+use tokio::task::JoinSet;
 
 const GROUP: GroupId = GroupId::new(1);
+const GROUPS: u64 = 100;
 const CALLS: u64 = 200;
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -18,6 +25,21 @@ fn turns_per_call(tally: &Tally) -> [u64; 3] {
     println!("{tally:?}");
     let turns = |actor| tally.turns.get(actor).copied().unwrap_or(0);
     ["group", "batcher", "applier"].map(|actor| (turns(actor) + CALLS / 2) / CALLS)
+}
+
+/// Counts one entry of each of many groups, all at once.
+async fn entries_of_many_groups(cluster: &MemoryCluster) -> Tally {
+    let mut led = Vec::new();
+    for group in (2..).map(GroupId::new).take(GROUPS as usize) {
+        cluster.create_group(group).await;
+        led.push((cluster.node(cluster.leader(group, DEADLINE).await).cell(group), group));
+    }
+    tally::begin();
+    let call = |(cell, group): (Arc<GroupCell>, _)| async move {
+        propose(&cell, group, command(0), DEADLINE).await.expect("a healthy cluster");
+    };
+    led.into_iter().map(call).collect::<JoinSet<_>>().join_all().await;
+    tally::end()
 }
 
 #[test]
@@ -43,6 +65,17 @@ fn an_entry_takes_seven_turns_on_three_nodes_and_a_read_one() {
             leader.read(GROUP, command(0), DEADLINE).await.expect("a healthy cluster");
         }
         assert_eq!(turns_per_call(&tally::end()), [1, 0, 0]);
+
+        tally::begin();
+        for _ in 0..CALLS {
+            leader.read_stale(GROUP, command(0), DEADLINE).await.expect("a healthy cluster");
+        }
+        assert_eq!(turns_per_call(&tally::end()), [0, 0, 0]);
+
+        // An entry's appends and acknowledgements are four envelopes.
+        let tally = entries_of_many_groups(&cluster).await;
+        let to_links = tally.messages[type_name::<SendEnvelopes>()];
+        assert!(to_links < GROUPS && tally.turns["peer_link"] < GROUPS, "{tally:?}");
         cluster.stop().await;
     });
 }

@@ -1,7 +1,7 @@
 //! Applier: the actor that keeps one group's state machine, and its [desk](super::apply_desk).
 //!
 //! ```text
-//! stale reads, held answers, flush intervals, Flushed ─→ Applier ─→ desk ←─ Group, workers
+//! held answers, flush intervals, Flushed ─→ Applier ─→ desk ←─ Group, stale reads, workers
 //! ```
 //!
 //! The machine never runs on this actor's thread: slices, bounded in bytes and time, run on workers. So a slow machine
@@ -21,15 +21,13 @@ use polyraft_core::apply::apply_bench::ApplyBench;
 use crate::group::apply_desk::{ApplyDesk, Staff};
 use crate::group::entry_figures::EntryFigures;
 use crate::group::held_answers::HOLD_SWEEP;
-use crate::group::messages::{
-    Applied, ApplyFailed, FlushTick, FlusherReplaced, HoldAnswers, Query,
-};
+use crate::group::messages::{Applied, ApplyFailed, FlushTick, FlusherReplaced, HoldAnswers};
 use crate::node::directory::GroupCell;
 use crate::node::messages::{Flush, Flushed};
 use crate::node::stall::Stall;
 use crate::runtime::clock::Clock;
 use crate::runtime::guard::{DownGuard, Kill};
-use crate::runtime::mailbox::{FairShare, messages};
+use crate::runtime::mailbox::messages;
 use crate::runtime::workers::Workers;
 
 messages!(Panicked, Resume, SweepHeld);
@@ -90,7 +88,6 @@ pub struct ApplierPorts {
 pub struct Applier {
     desk: Arc<ApplyDesk>,
     sweeping: bool,
-    share: FairShare,
     _guard: DownGuard,
 }
 
@@ -105,7 +102,7 @@ impl Applier {
     ) -> Self {
         let (flushed, panicked) = (ctx.address().recipient(), ctx.address().recipient());
         desk.open(Box::new(bench), Staff { ports, flushed, panicked });
-        Self { desk, sweeping: false, share: FairShare::default(), _guard: guard }
+        Self { desk, sweeping: false, _guard: guard }
     }
 
     /// One timer at a time, and none while nothing waits.
@@ -159,15 +156,6 @@ impl Handler<Panicked> for Applier {
 
     fn handle(&mut self, Panicked(panic): Panicked, _: &mut Self::Context) {
         resume_unwind(panic);
-    }
-}
-
-impl Handler<Query> for Applier {
-    type Result = ();
-
-    fn handle(&mut self, query: Query, ctx: &mut Self::Context) {
-        self.share.take(ctx);
-        self.desk.hand_over(Vec::new(), [query]);
     }
 }
 

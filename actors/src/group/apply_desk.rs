@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Group ─entries, queries→ [desk] ←─takes a slice, brings it back─ worker: ApplyBench ─→ waiters, readers
-//!                            │ └─Flush→ StateFlusher
+//! stale reads ──────────────┘│ └─Flush→ StateFlusher
 //!                            └─Applied→ Group, only if that waits for it
 //! ```
 //!
@@ -16,6 +16,7 @@
 //! by not applying while a flush is outstanding and the buffer is full.
 //! Not here: timers, stalls and panics ([`super::applier`]).
 
+use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -126,6 +127,18 @@ impl ApplyDesk {
         });
     }
 
+    /// Takes a query from any thread, and calls a worker at once if its index is applied. A query that is refused gets
+    /// its error.
+    pub fn ask(self: &Arc<Self>, query: Query) {
+        let mut work = self.work();
+        work.add_query(query);
+        let workers = work.calls_worker(&self.progress).cloned();
+        drop(work);
+        if let Some(workers) = workers {
+            workers.run(self.job());
+        }
+    }
+
     /// The machine opens its state at once, before the first entry.
     pub(super) fn open(self: &Arc<Self>, bench: Box<ApplyBench>, staff: Staff) {
         self.change(|work| (work.bench, work.staff) = (Bench::Here(bench), Some(staff)));
@@ -135,7 +148,7 @@ impl ApplyDesk {
     pub(super) fn close(&self) {
         let mut work = self.work();
         let bench = std::mem::replace(&mut work.bench, Bench::Closed);
-        let left = (work.backlog.clear(), std::mem::take(&mut work.held), bench, work.staff.take());
+        let left = (work.backlog.clear(), take(&mut work.held), bench, work.staff.take());
         drop(work);
         drop(left);
     }
@@ -201,7 +214,7 @@ impl ApplyDesk {
         let mut work = self.work();
         change(&mut work);
         if let Some(workers) = work.calls_worker(&self.progress) {
-            at_turn_end(workers, self.job(), Workers::run_all);
+            at_turn_end(workers, [self.job()], Workers::run_all);
         }
     }
 
@@ -311,8 +324,9 @@ impl Work {
             return HeldAnswers::default();
         };
         if let Some((index, reason)) = ended.fault.take() {
+            self.backlog.put_back(take(&mut ended.entries), take(&mut ended.queries));
             self.fault(index, reason);
-            return std::mem::take(&mut self.held);
+            return take(&mut self.held);
         }
         let ApplySlice { bench, entries, queries, .. } = slice.take().expect("it was just seen");
         (self.applied, self.has_own_storage) = (bench.applied(), bench.has_own_storage());
@@ -376,7 +390,7 @@ impl Work {
 }
 
 /// The entries are committed, so their effect is real elsewhere; the result is unknown here.
-pub(super) fn give_up(group: GroupId, entries: impl IntoIterator<Item = CommittedEntry>) {
+fn give_up(group: GroupId, entries: impl IntoIterator<Item = CommittedEntry>) {
     for waiters in entries.into_iter().filter_map(|committed| committed.waiters) {
         waiters.fail_all(&ProposeError::Unknown { group });
     }

@@ -16,7 +16,6 @@ use polyraft_core::error::ReadError;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex};
 
-use crate::group::apply_desk::give_up;
 use crate::group::entry_figures::EntryFigures;
 use crate::group::messages::Query;
 use crate::group::proposal::CommittedEntry;
@@ -63,11 +62,8 @@ impl ApplySlice {
         self.figures.slice(applied, took);
         self.answer_queries();
         self.persist();
-        if let Some((_, fault)) = &self.fault {
-            if let ApplyFault::Damaged(damage) = fault {
-                note_damage(StoreKind::State, damage);
-            }
-            self.give_up();
+        if let Some((_, ApplyFault::Damaged(damage))) = &self.fault {
+            note_damage(StoreKind::State, damage);
         }
     }
 
@@ -132,13 +128,5 @@ impl ApplySlice {
                 ReadError::Damaged { group, what }
             }
         })
-    }
-
-    fn give_up(&mut self) {
-        let group = self.group;
-        give_up(group, self.entries.drain(..));
-        for query in self.queries.drain(..) {
-            query.reply.send(Err(ReadError::Faulted { group }));
-        }
     }
 }

@@ -38,6 +38,7 @@ use crate::group::messages::{
 use crate::group::proposal::{BatchCredit, BatchWaiters, Creditor, UnitReply, UnitWaiter};
 use crate::group::proposal_trace::{TraceOutlet, TracedUnit};
 use crate::group::remote_reply::{Asked, RemoteReply};
+use crate::link::outgoing;
 use crate::node::directory::{Directory, GroupCell};
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
@@ -295,7 +296,7 @@ impl Batcher {
             envelopes.extend(self.forward(now, leader, unit, waiter));
         }
         self.ports.figures.forwarded.increment(envelopes.len() as u64);
-        self.send(now, leader, envelopes);
+        outgoing::send(&self.ports.directory, envelopes);
     }
 
     fn forward(
@@ -315,24 +316,6 @@ impl Batcher {
         self.forwards.insert(request_id, Outstanding { peer, unit, waiter });
         let body = Body::Forward(Forward { request_id, units, timeout, trace, priority });
         Some(Envelope { group: self.group, from, to, to_node: peer, body })
-    }
-
-    fn send(&mut self, now: Moment, peer: NodeId, envelopes: Vec<Envelope>) {
-        if envelopes.is_empty() {
-            return;
-        }
-        let first = self.next_request - envelopes.len() as u64;
-        if !self.ports.directory.send(peer, envelopes) {
-            self.forwards_refused(now, first);
-        }
-    }
-
-    /// The link did not take the requests from `first` on: they go back in line, for a while.
-    fn forwards_refused(&mut self, now: Moment, first: u64) {
-        self.hold_until = now.after(REFORWARD_PAUSE);
-        for (_, outstanding) in self.forwards.split_off(&first) {
-            self.push(now, outstanding.unit, outstanding.waiter);
-        }
     }
 
     /// The applier answers once it has applied them. That the leader has done so proves that they are

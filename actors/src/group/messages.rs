@@ -59,7 +59,6 @@ messages!(
     GetBatcherStats,
     Applied,
     ApplyFailed,
-    Query,
     FlushTick,
     FlusherReplaced
 );
@@ -110,7 +109,7 @@ impl Mail for BatcherMail {
 
 mailbox! {
     /// The mailbox of an applier.
-    ApplierMailbox: FlushTick, FlusherReplaced, HoldAnswers, Kill, Query, Stall
+    ApplierMailbox: FlushTick, FlusherReplaced, HoldAnswers, Kill, Stall
 }
 
 /// Fact from a link: a peer's message for this group. Offered; when the inbox is full it is dropped, as a network
@@ -328,7 +327,7 @@ pub struct ApplyFailed {
     pub reason: ApplyFault,
 }
 
-/// Command from a reader: answer a query. Refused when too many wait.
+/// A query for the applier's desk. Refused when too many wait.
 #[derive(Debug)]
 pub struct Query {
     /// For the machine.

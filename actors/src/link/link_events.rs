@@ -128,7 +128,7 @@ impl LinkEvents {
             }
         }
         if !answers.is_empty() {
-            self.directory.send(from, answers);
+            let _ = self.directory.send(from, answers); // The peer asks again.
         }
     }
 
@@ -226,16 +226,15 @@ impl LinkEvents {
         };
         let reply = ReadReplyTo::Remote(RemoteReader::new(asked, status.applied.max(awaited)));
         let Some(addrs) = cell.addrs().filter(|_| !cell.has_left()) else { return };
-        let _ = match freshness {
+        match freshness {
             Freshness::Latest | Freshness::OfLeader => {
-                let of_leader = freshness == Freshness::OfLeader;
-                offer(&*addrs.group_inbox, ActorKind::Group, Read { query, of_leader, reply })
+                let read = Read { query, of_leader: freshness == Freshness::OfLeader, reply };
+                let _ = offer(&*addrs.group_inbox, ActorKind::Group, read);
             }
             Freshness::AtLeast(at_least) => {
-                let query = messages::Query { query, at_least, reply };
-                offer(&addrs.applier, ActorKind::Applier, query)
+                addrs.desk.ask(messages::Query { query, at_least, reply });
             }
-        };
+        }
     }
 }
 

@@ -16,8 +16,8 @@ mailbox! {
     LinkMailbox: Connection, HeartbeatInterval, Kill, SendEnvelopes, Stall, Writable
 }
 
-/// Command from groups and batchers: send these to the peer. Offered; dropped when the mailbox is
-/// full, and the sender reports the peer unreachable.
+/// Command from groups and batchers: send these to the peer. Offered; when the mailbox is full, their
+/// groups are told that the peer is unreachable.
 #[derive(Debug)]
 pub struct SendEnvelopes {
     /// The messages, in order.

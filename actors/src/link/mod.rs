@@ -2,4 +2,5 @@
 
 pub mod link_events;
 pub mod messages;
+pub(crate) mod outgoing;
 pub mod peer_link;

@@ -17,22 +17,20 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 use metrics::{Counter, Histogram};
-use polyraft_core::error::ProposeError;
-use polyraft_core::ids::{GroupId, NodeId, Term};
+use polyraft_core::ids::NodeId;
 use polyraft_core::ports::{Lane, SendError, Transport};
 use polyraft_core::status::Role;
-use polyraft_core::wire::message::{Body, Envelope};
+use polyraft_core::wire::message::Envelope;
 use polyraft_core::wire::outbox::{Outbox, OutboxLimits};
 
-use crate::group::messages::{ForwardOutcome, ForwardsLost, PeerUnreachable};
+use crate::group::messages::{ForwardsLost, PeerUnreachable};
 use crate::link::messages::{Connection, SendEnvelopes, Writable};
+use crate::link::outgoing::{refuse_forward, report_unreachable};
 use crate::node::directory::Directory;
 use crate::node::messages::HeartbeatInterval;
-use crate::runtime::address::OwnRecipient;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
-use crate::runtime::mailbox::{ActorKind, Offer, Turn, deliver_fact, messages, offer};
-use crate::runtime::turn_end::at_turn_end;
+use crate::runtime::mailbox::{ActorKind, Turn, messages, offer};
 
 messages!(Flush, ReleaseHeartbeats);
 
@@ -56,7 +54,6 @@ pub struct PeerLink {
     blocked: BTreeMap<Lane, Bytes>,
     connected: bool,
     flush_notified: bool,
-    flush: OwnRecipient<Flush>,
     /// An interval has passed for which no heartbeat has arrived yet.
     heartbeats_due: bool,
     queue_bytes: GaugeShare,
@@ -88,7 +85,6 @@ impl PeerLink {
             blocked: BTreeMap::new(),
             connected,
             flush_notified: false,
-            flush: OwnRecipient::new(),
             heartbeats_due: false,
             queue_bytes: GaugeShare::new(queue_bytes),
             frames: Lane::ALL.map(|lane| (lane, frames(lane))).into(),
@@ -102,7 +98,7 @@ impl PeerLink {
         self.turn.message();
         if !self.flush_notified {
             self.flush_notified = true;
-            at_turn_end(&self.flush.get(ctx), (), |link, _| deliver_fact(link, Flush));
+            ctx.notify(Flush);
         }
     }
 
@@ -110,7 +106,7 @@ impl PeerLink {
         let mut unreachable = BTreeSet::new();
         for envelope in envelopes {
             let group = envelope.group;
-            if !self.connected && self.refuse_forward(&envelope) {
+            if !self.connected && refuse_forward(&self.directory, &envelope) {
                 continue;
             }
             if self.outbox.push(envelope).is_err() {
@@ -118,21 +114,7 @@ impl PeerLink {
                 unreachable.insert(group);
             }
         }
-        self.report_unreachable(unreachable);
-    }
-
-    /// A proposal that cannot leave goes back to its batcher, which knows then that it was not
-    /// proposed.
-    fn refuse_forward(&self, envelope: &Envelope) -> bool {
-        let Body::Forward(forward) = &envelope.body else { return false };
-        let group = envelope.group;
-        let addrs = self.directory.group(group).and_then(|cell| cell.addrs());
-        let request_id = forward.request_id;
-        let outcome = Err(ProposeError::NotLeader { group, term: Term::default(), leader: None });
-        addrs.is_some_and(|addrs| {
-            let message = ForwardOutcome { request_id, outcome };
-            offer(&*addrs.batcher_inbox, ActorKind::Batcher, message) == Offer::Queued
-        })
+        report_unreachable(&self.directory, self.peer, unreachable);
     }
 
     fn flush(&mut self) {
@@ -162,15 +144,6 @@ impl PeerLink {
                 metrics::counter!("polyraft_link_dropped_total", "reason" => "disconnected")
                     .increment(1);
                 // The groups were told when the connection went; Raft repeats what matters.
-            }
-        }
-    }
-
-    fn report_unreachable(&self, groups: impl IntoIterator<Item = GroupId>) {
-        let node = self.peer;
-        for group in groups {
-            if let Some(addrs) = self.directory.group(group).and_then(|cell| cell.addrs()) {
-                let _ = offer(&addrs.group, ActorKind::Group, PeerUnreachable { node });
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Any group: proposals and reads for one group of the cluster, wherever its replicas are.
 //!
 //! ```text
-//! with a replica here:  Propose → Batcher,  Read → Group,  Query → Applier
+//! with a replica here:  Propose → Batcher,  Read → Group,  Query → the applier's desk
 //! without one:          Forward, Query ═link═→ the leader's node, one hop; answers tell when it is another
 //! ```
 //!
@@ -60,14 +60,24 @@ enum Server {
     Elsewhere(Arc<RemoteGroup>),
 }
 
+/// What a caller proposes.
+#[derive(Clone)]
+struct Proposal {
+    unit: Unit,
+    /// How long it may wait before it is proposed.
+    deadline: Duration,
+    trace: Option<TracedUnit>,
+    priority: Priority,
+}
+
 /// How long a caller waits.
 #[derive(Clone, Copy)]
-struct Patience {
+struct Wait {
     deadline: Duration,
     until: Instant,
 }
 
-impl Patience {
+impl Wait {
     fn new(deadline: Duration) -> Self {
         Self { deadline, until: Instant::now() + deadline }
     }
@@ -164,53 +174,47 @@ impl AnyGroup {
         trace: Option<TraceContext>,
         priority: Priority,
     ) -> Result<AppliedUnit, ProposeError> {
-        let patience = Patience::new(deadline);
-        let traced = trace.map(|trace| TracedUnit::new(trace, self.clock.now()));
+        let wait = Wait::new(deadline);
+        let trace = trace.map(|trace| TracedUnit::new(trace, self.clock.now()));
+        let proposal = Proposal { unit, deadline, trace, priority };
         match self.running() {
-            Some(addrs) => {
-                self.propose_here(&addrs, unit, (patience, deadline), traced, priority)?.await
-            }
-            None => Box::pin(self.propose_anywhere(unit, patience, traced, priority)).await,
+            Some(addrs) => self.propose_here(&addrs, proposal, wait)?.await,
+            None => Box::pin(self.propose_anywhere(proposal, wait)).await,
         }
     }
 
     async fn propose_anywhere(
         &self,
-        unit: Unit,
-        patience: Patience,
-        traced: Option<TracedUnit>,
-        priority: Priority,
+        proposal: Proposal,
+        wait: Wait,
     ) -> Result<AppliedUnit, ProposeError> {
-        let (deadline, trace) = (patience.deadline, traced.map(|traced| traced.context()));
+        let deadline = wait.deadline;
         let mut asked = 0;
         loop {
-            match self.server(patience.until).await.map_err(|h| self.propose_error(h, deadline))? {
+            match self.server(wait.until).await.map_err(|h| self.propose_error(h, deadline))? {
                 Server::Here(addrs) => {
-                    let left = (patience, patience.left());
-                    return self.propose_here(&addrs, unit, left, traced, priority)?.await;
+                    let proposal = Proposal { deadline: wait.left(), ..proposal };
+                    return self.propose_here(&addrs, proposal, wait)?.await;
                 }
                 Server::Elsewhere(remote) => {
-                    let unit = unit.clone();
-                    let there = self.propose_there(&remote, unit, patience, trace, priority);
+                    let there = self.propose_there(&remote, proposal.clone(), wait);
                     if let Some(outcome) = there.await {
                         return outcome;
                     }
                 }
             }
-            if !next_turn(&mut asked, patience).await {
+            if !next_turn(&mut asked, wait).await {
                 return Err(ProposeError::Expired { group: self.id, deadline });
             }
         }
     }
 
-    /// Offers the unit at once, with the time that is left; the future keeps only what the wait needs.
+    /// Offers the unit at once; the future keeps only what the wait needs.
     fn propose_here(
         &self,
         addrs: &GroupAddrs,
-        unit: Unit,
-        (patience, deadline): (Patience, Duration),
-        trace: Option<TracedUnit>,
-        priority: Priority,
+        Proposal { unit, deadline, trace, priority }: Proposal,
+        wait: Wait,
     ) -> Result<impl Future<Output = Result<AppliedUnit, ProposeError>> + use<>, ProposeError> {
         let group = self.id;
         let (reply, outcome) = oneshot::channel();
@@ -223,11 +227,11 @@ impl AnyGroup {
             Offer::Closed => return Err(ProposeError::Stopped { group }),
         }
         Ok(async move {
-            match timeout_at(patience.until + ANSWER_GRACE, outcome).await {
+            match timeout_at(wait.until + ANSWER_GRACE, outcome).await {
                 Ok(Ok(outcome)) => outcome,
                 // The actor that held the waiter died: nobody knows.
                 Ok(Err(_)) => Err(ProposeError::Unknown { group }),
-                Err(_) => Err(ProposeError::TimedOut { group, deadline: patience.deadline }),
+                Err(_) => Err(ProposeError::TimedOut { group, deadline: wait.deadline }),
             }
         })
     }
@@ -236,20 +240,19 @@ impl AnyGroup {
     async fn propose_there(
         &self,
         remote: &RemoteGroup,
-        unit: Unit,
-        patience: Patience,
-        trace: Option<TraceContext>,
-        priority: Priority,
+        Proposal { unit, trace, priority, .. }: Proposal,
+        wait: Wait,
     ) -> Option<Result<AppliedUnit, ProposeError>> {
-        let (group, deadline) = (self.id, patience.deadline);
+        let (group, deadline) = (self.id, wait.deadline);
         let mut call = self.directory.elsewhere.call(remote)?;
-        let (request_id, timeout) = (call.id, patience.left());
+        let (request_id, timeout) = (call.id, wait.left());
+        let trace = trace.map(|trace| trace.context());
         let forward = Forward { request_id, units: vec![unit], timeout, trace, priority };
         metrics::counter!("polyraft_proposals_forwarded_total").increment(1);
         if !self.send(&call, Body::Forward(forward)) {
             return None;
         }
-        let outcome = match timeout_at(patience.until + ANSWER_GRACE, call.answers.recv()).await {
+        let outcome = match timeout_at(wait.until + ANSWER_GRACE, call.answers.recv()).await {
             Ok(Some(Body::ForwardReply(mut reply))) => reply.results.pop()?,
             Ok(Some(_)) => Err(ProposeError::Stopped { group }),
             Ok(None) => Err(ProposeError::Unknown { group }),
@@ -287,13 +290,13 @@ impl AnyGroup {
         freshness: Freshness,
         deadline: Duration,
     ) -> Result<Bytes, ReadError> {
-        let patience = Patience::new(deadline);
+        let wait = Wait::new(deadline);
         let mut asked = 0;
         loop {
-            let server = self.server(patience.until).await;
+            let server = self.server(wait.until).await;
             match self.leading(server.map_err(|h| self.read_error(h, deadline))?, freshness) {
                 Server::Here(addrs) => {
-                    let answer = self.read_here(&addrs, query.clone(), freshness, patience).await;
+                    let answer = self.read_here(&addrs, query.clone(), freshness, wait).await;
                     let is_stopped = matches!(answer, Err(ReadError::Stopped { .. }));
                     let may_move = freshness == Freshness::OfLeader;
                     if !is_stopped || !may_move && !self.cell().is_none_or(|cell| cell.has_left()) {
@@ -303,13 +306,13 @@ impl AnyGroup {
                 Server::Elsewhere(remote) => {
                     let query = query.clone();
                     if let Some(answer) =
-                        Box::pin(self.read_there(&remote, query, freshness, patience)).await
+                        Box::pin(self.read_there(&remote, query, freshness, wait)).await
                     {
                         return answer;
                     }
                 }
             }
-            if !next_turn(&mut asked, patience).await {
+            if !next_turn(&mut asked, wait).await {
                 return Err(ReadError::TimedOut { group: self.id, deadline });
             }
         }
@@ -339,14 +342,15 @@ impl AnyGroup {
         addrs: &GroupAddrs,
         query: Bytes,
         freshness: Freshness,
-        patience: Patience,
+        wait: Wait,
     ) -> Result<Bytes, ReadError> {
-        let (group, deadline) = (self.id, patience.deadline);
+        let (group, deadline) = (self.id, wait.deadline);
         let (reader, answer) = oneshot::channel();
         let reply = reader.into();
         let sent = if let Freshness::AtLeast(at_least) = freshness {
             let query = messages::Query { query, at_least, reply };
-            offer(&addrs.applier, ActorKind::Applier, query)
+            addrs.desk.ask(query);
+            Offer::Queued
         } else {
             let of_leader = freshness == Freshness::OfLeader;
             offer(&*addrs.group_inbox, ActorKind::Group, Read { query, of_leader, reply })
@@ -356,7 +360,7 @@ impl AnyGroup {
             Offer::Dropped => return Err(ReadError::Overloaded { group, what: "a mailbox" }),
             Offer::Closed => return Err(ReadError::Stopped { group }),
         }
-        match timeout_at(patience.until, answer).await {
+        match timeout_at(wait.until, answer).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => Err(ReadError::Stopped { group }),
             Err(_) => Err(ReadError::TimedOut { group, deadline }),
@@ -369,7 +373,7 @@ impl AnyGroup {
         remote: &RemoteGroup,
         query: Bytes,
         freshness: Freshness,
-        patience: Patience,
+        wait: Wait,
     ) -> Option<Result<Bytes, ReadError>> {
         let mut call = self.directory.elsewhere.call(remote)?;
         let mut is_awaited = false;
@@ -384,8 +388,8 @@ impl AnyGroup {
         if !self.send(&call, Body::Query(query)) {
             return None;
         }
-        let (group, deadline) = (self.id, patience.deadline);
-        let until = if is_awaited { patience.until } else { Instant::now() + patience.left() / 2 };
+        let (group, deadline) = (self.id, wait.deadline);
+        let until = if is_awaited { wait.until } else { Instant::now() + wait.left() / 2 };
         let answer = match timeout_at(until, gather(&mut call, remote)).await {
             Ok(Some(answer)) => answer,
             Err(_) if is_awaited => Err(ReadError::TimedOut { group, deadline }),
@@ -405,7 +409,7 @@ impl AnyGroup {
     fn send(&self, call: &Call<'_>, body: Body) -> bool {
         let (group, to_node) = (self.id, call.at);
         let (from, to) = (ReplicaId::NONE, ReplicaId::NONE);
-        self.directory.send(to_node, vec![Envelope { group, from, to, to_node, body }])
+        self.directory.send(to_node, vec![Envelope { group, from, to, to_node, body }]).is_ok()
     }
 
     fn propose_error(&self, health: Health, deadline: Duration) -> ProposeError {
@@ -467,10 +471,10 @@ async fn gather(call: &mut Call<'_>, remote: &RemoteGroup) -> Option<Result<Byte
 }
 
 /// Whether another node may be asked: the second one at once, later ones after a pause.
-async fn next_turn(asked: &mut u32, patience: Patience) -> bool {
+async fn next_turn(asked: &mut u32, wait: Wait) -> bool {
     *asked += 1;
     if *asked > 1 {
         sleep(ASK_PAUSE).await;
     }
-    Instant::now() < patience.until
+    Instant::now() < wait.until
 }

@@ -35,7 +35,7 @@ use crate::node::next_tick::NextTick;
 use crate::runtime::address::Address;
 use crate::runtime::guard::{Kill, KillMode};
 use crate::runtime::inbox::Inbox;
-use crate::runtime::mailbox::{ActorKind, Offer, deliver_fact, offer};
+use crate::runtime::mailbox::{ActorKind, deliver_fact, offer_or_keep};
 
 /// Events that a slow subscriber may fall behind before it is told that it lagged (EV-2).
 const EVENTS_BUFFERED: usize = 256;
@@ -57,7 +57,7 @@ pub struct GroupAddrs {
     /// The ticks that the replica needs.
     pub(crate) next_tick: Arc<NextTick>,
     /// What waits for its state machine.
-    pub(crate) desk: Arc<ApplyDesk>,
+    pub desk: Arc<ApplyDesk>,
     /// Its machine, which may outlive its applier.
     pub(crate) machine: MachineLease,
 }
@@ -457,11 +457,11 @@ impl Directory {
         self.links.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
     }
 
-    /// Offers messages to the link to a peer. Returns whether it has taken them; else they are dropped.
-    pub(crate) fn send(&self, peer: NodeId, envelopes: Vec<Envelope>) -> bool {
-        self.link(peer).is_some_and(|link| {
-            offer(&link, ActorKind::PeerLink, SendEnvelopes { envelopes }) == Offer::Queued
-        })
+    /// Offers messages to the link to a peer. They come back if it has not taken them.
+    pub(crate) fn send(&self, peer: NodeId, envelopes: Vec<Envelope>) -> Result<(), Vec<Envelope>> {
+        let Some(link) = self.link(peer) else { return Err(envelopes) };
+        offer_or_keep(&link, ActorKind::PeerLink, SendEnvelopes { envelopes })
+            .map_err(|refused| refused.into_inner().envelopes)
     }
 
     /// Every link, ascending by peer.
@@ -483,7 +483,7 @@ impl Directory {
 
 impl ReplyPort for Directory {
     fn answer(&self, peer: NodeId, envelopes: Vec<Envelope>) {
-        self.send(peer, envelopes);
+        let _ = self.send(peer, envelopes); // The caller has a deadline.
     }
 
     fn leader(&self, group: GroupId) -> (Term, Option<NodeId>) {

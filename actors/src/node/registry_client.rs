@@ -168,13 +168,12 @@ pub(crate) async fn read_stale(parts: &NodeParts) -> Option<Bytes> {
     let addrs = registry_here(parts)?.addrs()?;
     let (reply, answer) = oneshot::channel();
     let (query, at_least) = (codec::encode_query(0), LogIndex::ZERO);
-    let query = Query { query, at_least, reply: reply.into() };
-    wait(offer(&addrs.applier, ActorKind::Applier, query), answer).await
+    addrs.desk.ask(Query { query, at_least, reply: reply.into() });
+    wait(answer).await
 }
 
-/// What a group's actor answers to a question that was offered to it.
-async fn wait(sent: Offer, answer: oneshot::Receiver<Result<Bytes, ReadError>>) -> Option<Bytes> {
-    let answer = (sent == Offer::Queued).then_some(answer)?;
+/// The answer to a question. One that was refused has dropped its sender.
+async fn wait(answer: oneshot::Receiver<Result<Bytes, ReadError>>) -> Option<Bytes> {
     timeout(ANSWER_MAX, answer).await.ok()?.ok()?.ok()
 }
 
@@ -195,7 +194,8 @@ pub(crate) async fn ask<M: actix::Message + Into<GroupMail>>(
 ) -> Option<Bytes> {
     let addrs = cell.addrs()?;
     let (reply, answer) = oneshot::channel();
-    wait(offer(&*addrs.group_inbox, ActorKind::Group, question(reply.into())), answer).await
+    let _ = offer(&*addrs.group_inbox, ActorKind::Group, question(reply.into()));
+    wait(answer).await
 }
 
 /// The registry, as a quorum confirms it now; `None` if the cluster has none.

@@ -2,11 +2,10 @@
 //!
 //! Senders so import messages only, and the compiler still checks that the receiver handles each of them.
 
-use std::cell::OnceCell;
 use std::sync::Arc;
 
 use actix::dev::SendError;
-use actix::{Actor, Addr, AsyncContext, Context, Handler, Message, Recipient};
+use actix::{Actor, Addr, Context, Handler, Message, Recipient};
 
 use crate::runtime::mailbox::Port;
 
@@ -91,22 +90,6 @@ impl<M: Message, T: Port<M> + ?Sized> Port<M> for Address<T> {
 
     fn force(&self, message: M) {
         self.0.force(message);
-    }
-}
-
-/// An actor's own recipient, for the answers to its work. It is made once: each copy of one takes three allocations.
-pub(crate) struct OwnRecipient<M: Message<Result = ()> + Send>(OnceCell<Arc<Recipient<M>>>);
-
-impl<M: Message<Result = ()> + Send + 'static> OwnRecipient<M> {
-    pub fn new() -> Self {
-        Self(OnceCell::new())
-    }
-
-    pub fn get<A: Actor<Context = Context<A>> + Handler<M>>(
-        &self,
-        ctx: &Context<A>,
-    ) -> Arc<Recipient<M>> {
-        self.0.get_or_init(|| Arc::new(ctx.address().recipient())).clone()
     }
 }
 

@@ -12,7 +12,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use actix::dev::SendError;
-use actix::{Actor, Addr, AsyncContext, Context, Handler, Message, Recipient};
+use actix::{Actor, Addr, Context, Handler, Message, Recipient};
 
 use crate::runtime::{crowd, tally};
 
@@ -165,16 +165,25 @@ where
 
 /// Sends `message` if there is room; otherwise drops it and counts the drop.
 pub fn offer<M: Message>(to: &(impl Port<M> + ?Sized), actor: ActorKind, message: M) -> Offer {
-    tally::count_message::<M>();
-    match to.try_to(message) {
+    match offer_or_keep(to, actor, message) {
         Ok(()) => Offer::Queued,
-        Err(SendError::Full(_)) => {
-            metrics::counter!("polyraft_mailbox_dropped_total", "actor" => actor.as_str())
-                .increment(1);
-            Offer::Dropped
-        }
+        Err(SendError::Full(_)) => Offer::Dropped,
         Err(SendError::Closed(_)) => Offer::Closed,
     }
+}
+
+/// As [`offer`], but a message that was not taken comes back.
+pub(crate) fn offer_or_keep<M: Message>(
+    to: &(impl Port<M> + ?Sized),
+    actor: ActorKind,
+    message: M,
+) -> Result<(), SendError<M>> {
+    tally::count_message::<M>();
+    let sent = to.try_to(message);
+    if let Err(SendError::Full(_)) = sent {
+        metrics::counter!("polyraft_mailbox_dropped_total", "actor" => actor.as_str()).increment(1);
+    }
+    sent
 }
 
 /// Sends a fact that must not be lost: the answer to work that the receiver, or a cap on the
@@ -229,26 +238,6 @@ pub(super) fn note_turn(actor: ActorKind, messages: u64) {
     }
 }
 
-/// Messages after which an actor lets the rest of its thread work.
-const SHARE_MESSAGES: u32 = 512;
-
-/// Keeps an actor that callers can flood from holding its thread. actix takes messages for as long as there are any, and
-/// meanwhile neither other groups nor the transport would run (RT-3).
-#[derive(Debug, Default)]
-pub(crate) struct FairShare {
-    taken: u32,
-}
-
-impl FairShare {
-    /// One more message was taken. After a share of them, the next one waits for all else that is ready.
-    pub(crate) fn take<A: Actor<Context = Context<A>>>(&mut self, ctx: &mut Context<A>) {
-        self.taken = (self.taken + 1) % SHARE_MESSAGES;
-        if self.taken == 0 {
-            ctx.wait(actix::fut::wrap_future(tokio::task::yield_now()));
-        }
-    }
-}
-
 /// Makes types messages without an answer: the only kind that crosses between actors, so that none
 /// ever waits for another.
 macro_rules! messages {
@@ -298,33 +287,6 @@ mod tests {
         long.message();
         long.end();
         assert_eq!(take_high_water(kind), 1);
-    }
-
-    struct Flooded(FairShare, std::rc::Rc<std::cell::Cell<u32>>);
-
-    impl Actor for Flooded {
-        type Context = Context<Self>;
-    }
-
-    impl Handler<Ping> for Flooded {
-        type Result = ();
-
-        fn handle(&mut self, _: Ping, ctx: &mut Self::Context) {
-            self.1.update(|handled| handled + 1);
-            self.0.take(ctx);
-        }
-    }
-
-    #[test]
-    fn a_flooded_actor_lets_others_work_and_loses_nothing() {
-        System::new().block_on(async {
-            let flooded = Flooded(FairShare::default(), Default::default());
-            let (handled, seen, flooded) = (flooded.1.clone(), flooded.1.clone(), flooded.start());
-            (0..10_000).for_each(|_| deliver_fact(&flooded, Ping));
-            assert_eq!(actix::spawn(async move { seen.get() }).await.unwrap(), SHARE_MESSAGES);
-            flooded.send(Ping).await.unwrap();
-            assert_eq!(handled.get(), 10_001);
-        });
     }
 
     #[test]

@@ -12,15 +12,22 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use tokio::sync::Notify;
+
 /// Rounds of the scheduler that a turn lasts while each brings more. In one round tokio runs up to 61 tasks and polls the
 /// sockets, so a frame for many groups takes several. The limit keeps a busy thread from holding anything back for long.
 const ROUNDS_MAX: usize = 8;
 
-type Piles = RefCell<Vec<Box<dyn AnyPile>>>;
+/// What this thread has for others.
+#[derive(Default)]
+struct Turn {
+    piles: RefCell<Vec<Box<dyn AnyPile>>>,
+    begun: Notify,
+}
 
 thread_local! {
-    /// Kept by the task that ends the turn, so that nothing is left of a turn whose arbiter has stopped.
-    static TURN: RefCell<Weak<Piles>> = const { RefCell::new(Weak::new()) };
+    /// Kept by the task that ends the turns, so that nothing is left of an arbiter that has stopped.
+    static TURN: RefCell<Weak<Turn>> = const { RefCell::new(Weak::new()) };
 }
 
 /// What one receiver gets at the end of this turn.
@@ -46,44 +53,56 @@ impl<R: ?Sized + 'static, T: 'static> AnyPile for Pile<R, T> {
     }
 }
 
-/// Keeps `item` until the end of this thread's turn. Then one call of `deliver` takes all items of this type for the
+/// Keeps `items` until the end of this thread's turn. Then one call of `deliver` takes all items of this type for the
 /// same `to`, in order. If the arbiter stops first, they are dropped.
 ///
 /// # Panics
 /// Outside an arbiter.
 pub(crate) fn at_turn_end<R: ?Sized + 'static, T: 'static>(
     to: &Arc<R>,
-    item: T,
+    items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
     deliver: fn(&R, Vec<T>),
 ) {
-    let piles = TURN.with_borrow(Weak::upgrade).unwrap_or_else(begin_turn);
-    let mut piles = piles.borrow_mut();
+    let items = items.into_iter();
+    if items.len() == 0 {
+        return;
+    }
+    let turn = TURN.with_borrow(Weak::upgrade).unwrap_or_else(begin_turns);
+    let mut piles = turn.piles.borrow_mut();
+    if piles.is_empty() {
+        turn.begun.notify_one();
+    }
     let mut alike = piles
         .iter_mut()
         .filter_map(|pile| (&mut **pile as &mut dyn Any).downcast_mut::<Pile<R, T>>());
     match alike.find(|pile| Arc::ptr_eq(&pile.to, to)) {
-        Some(pile) => pile.items.push(item),
-        None => piles.push(Box::new(Pile { to: to.clone(), items: vec![item], deliver })),
+        Some(pile) => pile.items.extend(items),
+        None => piles.push(Box::new(Pile { to: to.clone(), items: items.collect(), deliver })),
     }
 }
 
-fn begin_turn() -> Rc<Piles> {
-    let piles = Rc::<Piles>::default();
-    TURN.set(Rc::downgrade(&piles));
-    let kept = piles.clone();
-    actix::spawn(async move {
-        let items = || kept.borrow().iter().map(|pile| pile.len()).sum::<usize>();
-        for _ in 0..ROUNDS_MAX {
-            let before = items();
-            tokio::task::yield_now().await;
-            if items() == before {
-                break;
+fn begin_turns() -> Rc<Turn> {
+    let turn = Rc::<Turn>::default();
+    TURN.set(Rc::downgrade(&turn));
+    actix::spawn(turn.clone().end_each());
+    turn
+}
+
+impl Turn {
+    async fn end_each(self: Rc<Self>) {
+        let items = || self.piles.borrow().iter().map(|pile| pile.len()).sum::<usize>();
+        loop {
+            self.begun.notified().await;
+            for _ in 0..ROUNDS_MAX {
+                let before = items();
+                tokio::task::yield_now().await;
+                if items() == before {
+                    break;
+                }
             }
+            self.piles.take().into_iter().for_each(AnyPile::deliver);
         }
-        let piles = Rc::into_inner(kept).expect("others keep it for a moment only");
-        piles.into_inner().into_iter().for_each(AnyPile::deliver);
-    });
-    piles
+    }
 }
 
 #[cfg(test)]
@@ -113,10 +132,10 @@ mod tests {
         System::new().block_on(async {
             for n in 0..5 {
                 let to = got[n % 2].clone();
-                actix::spawn(async move { at_turn_end(&to, n, note) });
+                actix::spawn(async move { at_turn_end(&to, [n], note) });
             }
             end_turn().await;
-            at_turn_end(&got[0], 9, note);
+            at_turn_end(&got[0], [9], note);
             end_turn().await;
         });
         assert_eq!(*got[0].lock().unwrap(), [vec![0, 2, 4], vec![9]]);
@@ -129,7 +148,7 @@ mod tests {
         let got = Arc::<Got>::default();
         System::new().block_on(async {
             for n in 0..4 * ROUNDS_MAX {
-                at_turn_end(&got, n, note);
+                at_turn_end(&got, [n], note);
                 tokio::task::yield_now().await;
             }
             end_turn().await;
@@ -143,9 +162,9 @@ mod tests {
     #[test]
     fn a_turn_that_was_cut_short_leaves_nothing_behind() {
         let got = Arc::<Got>::default();
-        System::new().block_on(async { at_turn_end(&got, 1, note) });
+        System::new().block_on(async { at_turn_end(&got, [1], note) });
         System::new().block_on(async {
-            at_turn_end(&got, 2, note);
+            at_turn_end(&got, [2], note);
             end_turn().await;
         });
         assert_eq!(*got.lock().unwrap(), [vec![2]]);

@@ -148,7 +148,7 @@ impl Asker {
         let query = query(key);
         if self.sabotage == Some(Sabotage::UnconfirmedReads) {
             let at_least = LogIndex::ZERO;
-            let _ = addrs.applier.try_send(Query { query, at_least, reply: reply.into() });
+            addrs.desk.ask(Query { query, at_least, reply: reply.into() });
         } else {
             let _ =
                 addrs.group_inbox.try_send(Read { query, of_leader: false, reply: reply.into() });
@@ -165,7 +165,7 @@ impl Asker {
     ) -> oneshot::Receiver<bool> {
         let (reply, outcome) = oneshot::channel();
         let query = Query { query: query(0), at_least: LogIndex::ZERO, reply: reply.into() };
-        let _ = addrs.applier.try_send(query);
+        addrs.desk.ask(query);
         let (told, done) = oneshot::channel();
         let judge = self.judge.clone();
         let (began, own) = (Instant::now(), judge.lock().acknowledged(node, group));
@@ -205,7 +205,7 @@ impl Asker {
 pub async fn history(node: &MemoryNode, group: GroupId) -> Option<History> {
     let (reply, outcome) = oneshot::channel();
     let query = Query { query: query(0), at_least: LogIndex::ZERO, reply: reply.into() };
-    node.cell(group).addrs()?.applier.try_send(query).ok()?;
+    node.cell(group).addrs()?.desk.ask(query);
     answer(&outcome.await.ok()?.ok()?).map(|(_, history)| history)
 }
 

@@ -1,8 +1,7 @@
 //! The applier with a small ledger, on one thread under paused time or with real workers.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc as std_mpsc;
+use std::sync::{Mutex, OnceLock, mpsc as std_mpsc};
 
 use bytes::Bytes;
 use polyraft_core::apply::apply_bench::ApplyFault;
@@ -21,6 +20,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::group::held_answers::HeldAnswer;
+use crate::group::messages::Query;
 use crate::group::proposal::{BatchWaiters, CommittedEntry, UnitReply, UnitWaiter};
 use crate::runtime::clock::{SystemClock, VirtualClock};
 use crate::runtime::guard::{Down, KillMode};
@@ -110,7 +110,7 @@ impl Rig {
         let at_least = LogIndex::new(at_least);
         let message =
             Query { query: Bytes::from_static(query.as_bytes()), at_least, reply: reply.into() };
-        assert!(self.applier.try_send(message).is_ok(), "the mailbox has room");
+        self.desk.ask(message);
         answer
     }
 
@@ -483,29 +483,42 @@ fn nothing_is_applied_or_flushed_after_the_applier_has_gone() {
     });
 }
 
-/// Goal: a rebuilt group reads its state behind all flushes of the earlier life. Method: the applier ends while the
-/// machine blocks on a worker, with an entry that fills the buffer.
+/// Closes its own desk in `apply`, as an applier does that ends meanwhile.
+struct Closing(Arc<OnceLock<Arc<ApplyDesk>>>);
+
+impl StateMachine for Closing {
+    fn apply(
+        &mut self,
+        _: &mut dyn State,
+        _: &ApplyContext,
+        _: &[u8],
+    ) -> Result<Response, ApplyError> {
+        self.0.get().expect("it was set before the first entry").close();
+        Ok(Response::Accepted(Bytes::new()))
+    }
+
+    fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(Bytes::new())
+    }
+}
+
+/// Goal: a rebuilt group reads its state behind all flushes of the earlier life, and does not wait for its machine.
+/// Method: the desk closes during an entry that fills the buffer.
 #[test]
-fn a_slice_that_outlives_its_applier_flushes_nothing() {
-    System::new().block_on(async {
+fn a_slice_that_outlives_its_applier_is_dropped_without_a_flush() {
+    paused(async {
         let config = ApplierConfig { flush_bytes: 0, ..ApplierConfig::default() };
-        let (workers, clock) = (Arc::new(ThreadWorkers::new(1)), Arc::new(SystemClock::start()));
-        let (release, wait) = std_mpsc::sync_channel(0);
-        let machine = Box::new(Stuck { release: Mutex::new(wait) });
-        let mut rig = Rig::with(machine, config, workers.clone(), clock);
-        let (entry, outcome) = awaited(2, "add b");
-        let entries = adds(1..=1).into_iter().chain([entry]).collect();
-        rig.apply(entries).await;
-        let release = tokio::task::spawn_blocking(move || release.send(()).map(|()| release));
-        let release = release.await.expect("no panic").expect("the machine waits");
-        rig.applier.send(Kill { mode: KillMode::Stop }).await.expect("the applier runs");
-        rig.downs.recv().await.expect("reported");
-        drop(release);
-        let _ = outcome.await;
-        workers.stop();
-        tokio::task::yield_now().await;
-        let flushed = std::iter::from_fn(|| rig.flushes.try_recv().ok());
-        assert!(flushed.into_iter().all(|flush| flush.flush.applied < LogIndex::new(2)));
+        let (workers, clock) = (LocalWorkers::current(), VirtualClock::start(0));
+        let desk = Arc::new(OnceLock::new());
+        let machine = Box::new(Closing(desk.clone()));
+        let mut rig = Rig::with(machine, config, Arc::new(workers), Arc::new(clock));
+        desk.get_or_init(|| rig.desk.clone());
+        let (entry, outcome) = awaited(1, "add a");
+        rig.apply(vec![entry]).await;
+        assert!(outcome.await.expect("answered").is_ok());
+        tokio::time::sleep(PATIENCE).await;
+        assert!(rig.flushes.try_recv().is_err());
+        assert_eq!(Arc::strong_count(&desk), 1, "the machine was dropped");
     });
 }
 

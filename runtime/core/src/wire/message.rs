@@ -234,19 +234,6 @@ const MESSAGE_OVERHEAD_BYTES: usize = 160;
 /// Charged per item of a list beside its bytes: tag, length and small fields.
 const ITEM_OVERHEAD_BYTES: usize = 48;
 
-/// Splits envelopes into runs of neighbours with the same key, in order. Most runs have one envelope, and no room for more.
-pub fn runs<K: PartialEq>(
-    envelopes: Vec<Envelope>,
-    key: impl Fn(&Envelope) -> K,
-) -> impl Iterator<Item = (K, Vec<Envelope>)> {
-    let mut rest = envelopes.into_iter();
-    std::iter::from_fn(move || {
-        let first = key(rest.as_slice().first()?);
-        let len = rest.as_slice().iter().take_while(|next| key(next) == first).count();
-        Some((first, rest.by_ref().take(len).collect()))
-    })
-}
-
 impl Envelope {
     /// The lane that the envelope belongs on. Messages of a lane stay in order, so everything that
     /// must not overtake an append is in [`Lane::Append`].

@@ -1,0 +1,63 @@
+//! Outgoing: the envelopes of a thread's groups and batchers, on their way to the links.
+//!
+//! ```text
+//! groups, batchers ─send→ [this turn's] ─one SendEnvelopes for each peer→ PeerLink
+//! ```
+//!
+//! Promise: envelopes for one peer keep their order. The sender of one that no link takes is told so (TR-4).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use polyraft_core::error::ProposeError;
+use polyraft_core::failpoint::{self, Step};
+use polyraft_core::ids::{GroupId, NodeId, Term};
+use polyraft_core::wire::message::{Body, Envelope};
+
+use crate::group::messages::{ForwardOutcome, PeerUnreachable};
+use crate::node::directory::Directory;
+use crate::runtime::mailbox::{ActorKind, Offer, offer};
+use crate::runtime::turn_end::at_turn_end;
+
+/// Sends envelopes at the end of this thread's turn, together with those of other groups.
+pub(crate) fn send(directory: &Arc<Directory>, envelopes: Vec<Envelope>) {
+    at_turn_end(directory, envelopes, hand_over);
+}
+
+fn hand_over(directory: &Directory, envelopes: Vec<Envelope>) {
+    let mut by_peer = BTreeMap::<NodeId, Vec<Envelope>>::new();
+    let share = envelopes.len().div_ceil(2);
+    for envelope in envelopes {
+        by_peer.entry(envelope.to_node).or_insert_with(|| Vec::with_capacity(share)).push(envelope);
+    }
+    for (peer, envelopes) in by_peer {
+        failpoint::pass(Step::MessageSend);
+        if let Err(left) = directory.send(peer, envelopes) {
+            let steps = left.iter().filter(|envelope| !refuse_forward(directory, envelope));
+            report_unreachable(directory, peer, steps.map(|envelope| envelope.group).collect());
+        }
+    }
+}
+
+/// Gives a proposal that cannot leave back to its batcher, which knows then that it was not proposed. Returns false for
+/// any other envelope, and if the batcher did not take it.
+pub(super) fn refuse_forward(directory: &Directory, envelope: &Envelope) -> bool {
+    let Body::Forward(forward) = &envelope.body else { return false };
+    let group = envelope.group;
+    let addrs = directory.group(group).and_then(|cell| cell.addrs());
+    let request_id = forward.request_id;
+    let outcome = Err(ProposeError::NotLeader { group, term: Term::default(), leader: None });
+    addrs.is_some_and(|addrs| {
+        let message = ForwardOutcome { request_id, outcome };
+        offer(&*addrs.batcher_inbox, ActorKind::Batcher, message) == Offer::Queued
+    })
+}
+
+/// Tells groups that their messages to `node` were dropped.
+pub(super) fn report_unreachable(directory: &Directory, node: NodeId, groups: BTreeSet<GroupId>) {
+    for group in groups {
+        if let Some(addrs) = directory.group(group).and_then(|cell| cell.addrs()) {
+            let _ = offer(&addrs.group, ActorKind::Group, PeerUnreachable { node });
+        }
+    }
+}
