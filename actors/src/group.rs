@@ -48,6 +48,7 @@ use polyraft_core::raft::output::{self, Committed};
 use polyraft_core::raft::replica::{Patience, Replica};
 use polyraft_core::status::{GroupEvent, Role};
 use polyraft_core::time::Moment;
+use polyraft_core::wire::message::Envelope;
 
 use crate::group::apply_desk::ApplyDesk;
 use crate::group::commit_linger::CommitLinger;
@@ -223,7 +224,7 @@ impl Group {
         let output = self.replica.take_output();
         let leads = self.replica.role() == Role::Leader;
         // First, so that the followers' disks and this one's work at the same time.
-        outgoing::send(&self.ports.directory, output.send);
+        self.send(output.send);
         for append in output.appends {
             if let Some(last) = append.append.entries.last().filter(|_| leads) {
                 self.stages.left(append.number, last.index, now);
@@ -315,6 +316,13 @@ impl Group {
         {
             let timer = ctx.notify_later(AnnounceCommit(commit), self.linger.get());
             self.announcing = Some((commit, timer));
+        }
+    }
+
+    fn send(&self, envelopes: Vec<Envelope>) {
+        if !envelopes.is_empty() {
+            failpoint::pass(Step::MessageSend);
+            outgoing::send(&self.ports.directory, envelopes);
         }
     }
 

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use polyraft_core::error::ProposeError;
-use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::wire::message::{Body, Envelope};
 
@@ -26,15 +25,13 @@ pub(crate) fn send(directory: &Arc<Directory>, envelopes: Vec<Envelope>) {
 
 fn hand_over(directory: &Directory, envelopes: Vec<Envelope>) {
     let mut by_peer = BTreeMap::<NodeId, Vec<Envelope>>::new();
-    let share = envelopes.len().div_ceil(2);
     for envelope in envelopes {
-        by_peer.entry(envelope.to_node).or_insert_with(|| Vec::with_capacity(share)).push(envelope);
+        by_peer.entry(envelope.to_node).or_default().push(envelope);
     }
     for (peer, envelopes) in by_peer {
-        failpoint::pass(Step::MessageSend);
         if let Err(left) = directory.send(peer, envelopes) {
-            let steps = left.iter().filter(|envelope| !refuse_forward(directory, envelope));
-            report_unreachable(directory, peer, steps.map(|envelope| envelope.group).collect());
+            let dropped = left.iter().filter(|envelope| !refuse_forward(directory, envelope));
+            report_unreachable(directory, peer, dropped.map(|envelope| envelope.group).collect());
         }
     }
 }
