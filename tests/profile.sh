@@ -6,7 +6,7 @@
 # A sample counts for the first stage below that its thread's name or its stack matches.
 set -euo pipefail
 
-readonly pids="${1:?the ids of the processes, with commas between them}" seconds="${2:-3}" HERTZ=1000
+readonly pids="${1:?the ids of the processes, with commas between them}" seconds="${2:-3}"
 readonly STAGES='log writers: full redo files into LMDB=redo::Inner.*::settle|collect_one_piece
 log writers: the redo log and its sync=LogWriter
 workers, the state machine, its flushes=StateFlusher|workers::Pool::work
@@ -18,9 +18,9 @@ waking threads, scheduling tasks=.'
 
 data="$(mktemp)"
 trap 'rm -f "$data" "$data.old"' EXIT
-perf record --quiet -p "$pids" -e cpu-clock -F "$HERTZ" --call-graph dwarf,16000 -o "$data" -- sleep "$seconds"
+perf record --quiet -p "$pids" -e cpu-clock -F 1000 --call-graph dwarf,16000 -o "$data" -- sleep "$seconds"
 perf script -i "$data" -F comm,ip,sym --no-inline 2>/dev/null |
-    STAGES_TEXT="$STAGES" awk -v RS= -v per_core="$((HERTZ * seconds))" '
+    STAGES_TEXT="$STAGES" awk -v RS= '
         BEGIN { stages = split(ENVIRON["STAGES_TEXT"], line, "\n") }
         {
             for (at = 1; $0 !~ substr(line[at], index(line[at], "=") + 1); at++) {}
@@ -30,5 +30,4 @@ perf script -i "$data" -F comm,ip,sym --no-inline 2>/dev/null |
             if (NR == 0) { print "no samples: do these processes run?" > "/dev/stderr"; exit 1 }
             for (at = 1; at <= stages; at++)
                 printf "%3.0f %%  %s\n", 100 * samples[at] / NR, substr(line[at], 1, index(line[at], "=") - 1)
-            printf "%.2f cores were busy\n", NR / per_core
         }'
