@@ -6,7 +6,7 @@
 //! ```
 //!
 //! tonic treats every call as a stream, with a buffer of 8 KiB for each direction. A put has some hundred bytes, and those
-//! buffers and wrappers cost more than the service does.
+//! buffers and wrappers cost about as much as the service does.
 //!
 //! Promise: a call gets the answer and the code that [`super::routes`] gives it, and is counted in the same way.
 //! Not here: traces. A server that exports them serves KV through its routes.
