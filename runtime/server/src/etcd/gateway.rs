@@ -19,9 +19,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
-use prost::Message;
 use prost_reflect::{
     DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
     SerializeOptions,
@@ -32,14 +31,13 @@ use tonic::codegen::Service;
 use tonic::{Code, Status};
 
 use super::KEYSPACE_METADATA;
+use super::framing::{PREFIX_BYTES, prefix_of, put_message};
 use super::received::Received;
 
 /// Largest body of a request. More than the largest request takes in base64.
 const BODY_BYTES_MAX: usize = 8 << 20;
 /// Responses that wait for a client that reads slowly.
 const QUEUE_MAX: usize = 8;
-/// Before each message in gRPC: whether it is compressed, and its length.
-const FRAME_HEAD_BYTES: usize = 5;
 
 /// Paths below `/v3/` and `/v3beta/`, and the methods that they stand for.
 const CALLS: [(&str, &str); 51] = [
@@ -190,14 +188,10 @@ async fn ask(
     from: &Parts,
     messages: Vec<DynamicMessage>,
 ) -> Result<Response, Status> {
-    let mut body = BytesMut::new();
-    for message in messages {
-        body.put_u8(0);
-        body.put_u32(message.encoded_len() as u32);
-        message.encode(&mut body).map_err(|error| Status::internal(error.to_string()))?;
-    }
+    let mut body = Vec::new();
+    messages.iter().for_each(|message| put_message(&mut body, message));
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-    let mut request = Request::new(Body::from(body.freeze()));
+    let mut request = Request::new(Body::from(body));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = path.parse().map_err(|_| Status::internal("polyraft: no path"))?;
     if let Some(client) = from.extensions.get::<ConnectInfo<SocketAddr>>() {
@@ -237,12 +231,11 @@ impl Frames {
     /// The next message; `None` at a good end.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(mut head) = self.read.get(..FRAME_HEAD_BYTES) {
-                let _is_compressed = head.get_u8();
-                let whole = FRAME_HEAD_BYTES + head.get_u32() as usize;
+            if let Some((_, len)) = prefix_of(&self.read) {
+                let whole = PREFIX_BYTES + len;
                 if self.read.len() >= whole {
                     let mut frame = self.read.split_to(whole);
-                    frame.advance(FRAME_HEAD_BYTES);
+                    frame.advance(PREFIX_BYTES);
                     return Ok(Some(frame.freeze()));
                 }
             }
@@ -330,6 +323,8 @@ pub(super) fn http_status(code: Code) -> StatusCode {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
+
     use super::*;
 
     #[test]

@@ -19,22 +19,20 @@ use std::task::{Context, Poll};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request};
 use axum::response::Response;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
 use prost::Message;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use super::framing::{PREFIX_BYTES, prefix_of, put_message};
 use super::keyspaces::Keyspaces;
 use super::kv::KvService;
 use super::request_figures::RequestFigures;
 use super::routes::{FRAME_BYTES_MAX, RESPONSE_BYTES_MAX};
 use crate::listener::{Answer, Shortcut};
 use crate::proto::etcdserverpb::kv_server::Kv;
-
-/// Before each message: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
 
 /// The answer of a method of [`Kv`].
 type Answering<'a, T> =
@@ -97,7 +95,7 @@ async fn read_message<Q: Message + Default>(mut body: Incoming) -> Result<Q, Sta
         let is_whole = len.is_some_and(|len| PREFIX_BYTES + len <= read.len());
         if let Some(data) = frame.into_data().ok().filter(|_| !is_whole) {
             read = joined(read, data);
-            len = read.first_chunk().map(message_len).transpose()?;
+            len = prefix_of(&read).map(checked_len).transpose()?;
         }
     }
     let Some(len) = len.filter(|len| PREFIX_BYTES + len <= read.len()) else {
@@ -119,8 +117,8 @@ fn joined(read: Bytes, more: Bytes) -> Bytes {
     all.freeze()
 }
 
-fn message_len(&[flag, a, b, c, d]: &[u8; PREFIX_BYTES]) -> Result<usize, Status> {
-    match u32::from_be_bytes([a, b, c, d]) as usize {
+fn checked_len((flag, len): (u8, usize)) -> Result<usize, Status> {
+    match len {
         _ if flag != 0 => Err(Status::internal(format!(
             "polyraft: a message has the flag {flag}; without grpc-encoding it must be 0"
         ))),
@@ -139,9 +137,7 @@ fn respond(message: &impl Message) -> Result<Response, Status> {
         )));
     }
     let mut data = Vec::with_capacity(PREFIX_BYTES + len);
-    data.put_u8(0);
-    data.put_u32(len as u32);
-    message.encode(&mut data).expect("a vector grows");
+    put_message(&mut data, message);
     let body = OneMessage { data: Some(data.into()), is_over: false };
     let mut response = Response::new(axum::body::Body::new(body));
     *response.headers_mut() = one_header(CONTENT_TYPE, "application/grpc");
@@ -154,7 +150,7 @@ fn one_header(name: HeaderName, value: &'static str) -> HeaderMap {
     headers
 }
 
-/// The body of a call that has succeeded.
+/// The body of a call that has succeeded. It has no size hint, unlike `Full`, so hyper adds no `content-length`.
 struct OneMessage {
     data: Option<Bytes>,
     is_over: bool,
@@ -189,8 +185,13 @@ mod tests {
         [&[0][..], &len.to_be_bytes(), &message.encode_to_vec()].concat()
     }
 
-    /// The code and the body of the answer to a request in these frames. An encoding sends it through the routes.
-    async fn ask(node: &Lone, method: &str, frames: &[&[u8]], by_routes: bool) -> (Code, Vec<u8>) {
+    /// The status and the body of the answer to a request in these frames. An encoding sends it through the routes.
+    async fn ask(
+        node: &Lone,
+        method: &str,
+        frames: &[&[u8]],
+        by_routes: bool,
+    ) -> (Status, Vec<u8>) {
         let stream = tokio::net::TcpStream::connect(node.instance.client_address()).await.unwrap();
         let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
         tokio::spawn(connection);
@@ -208,7 +209,7 @@ mod tests {
         let (head, mut body) = response.await.unwrap().into_parts();
         assert_eq!(head.headers[CONTENT_TYPE], "application/grpc");
         if let Some(status) = Status::from_header_map(&head.headers) {
-            return (status.code(), Vec::new());
+            return (status, Vec::new());
         }
         let mut answer = Vec::new();
         while let Some(data) = body.data().await {
@@ -217,17 +218,18 @@ mod tests {
             answer.extend(data);
         }
         let trailers = body.trailers().await.unwrap().unwrap();
-        (Status::from_header_map(&trailers).unwrap().code(), answer)
+        (Status::from_header_map(&trailers).unwrap(), answer)
     }
 
-    /// Goal: a client cannot tell which of the two ways its call took. Method: whole, split and broken requests on both.
+    /// Goal: both ways give the same code and answer. Method: whole, split and broken requests on both. The text of a
+    /// refusal shows which way a call took.
     #[tokio::test]
     async fn calls_end_as_they_do_through_the_routes() {
         let node = Lone::start(1).await;
         let value = Bytes::from_iter((0..100_000).map(|n| (n % 251) as u8));
         let put =
             framed(&PutRequest { key: "a".into(), value: value.clone(), ..Default::default() });
-        assert_eq!(ask(&node, "Put", &[&put], false).await.0, Code::Ok);
+        assert_eq!(ask(&node, "Put", &[&put], false).await.0.code(), Code::Ok);
         let get = framed(&RangeRequest { key: "a".into(), ..RangeRequest::default() });
         let too_large = [&[0][..], &(FRAME_BYTES_MAX as u32 + 1).to_be_bytes()].concat();
         let cases: [(&str, Vec<&[u8]>, Code); 10] = [
@@ -243,10 +245,15 @@ mod tests {
             ("too large", vec![&too_large], Code::OutOfRange),
         ];
         for (name, frames, code) in cases {
-            let own = ask(&node, "Range", &frames, false).await;
-            assert_eq!(own.0, code, "{name}");
-            assert!(own == ask(&node, "Range", &frames, true).await, "{name}");
-            assert_eq!(own.1.windows(value.len()).any(|part| part == value), code == Code::Ok);
+            let (status, body) = ask(&node, "Range", &frames, false).await;
+            let (routed_status, routed_body) = ask(&node, "Range", &frames, true).await;
+            assert_eq!((status.code(), routed_status.code()), (code, code), "{name}");
+            assert!(body == routed_body, "{name}");
+            assert_eq!(body.windows(value.len()).any(|part| part == value), code == Code::Ok);
+            if code == Code::OutOfRange {
+                let is_ours = |status: &Status| status.message().starts_with("polyraft: ");
+                assert!(is_ours(&status) && !is_ours(&routed_status), "{status}, {routed_status}");
+            }
         }
     }
 }

@@ -16,6 +16,7 @@ mod auth;
 mod client_urls;
 mod cluster;
 mod election;
+mod framing;
 mod gateway;
 mod health_service;
 mod http_routes;

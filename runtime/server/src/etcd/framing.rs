@@ -1,0 +1,26 @@
+//! Framing: the prefix that gRPC puts before each message.
+//!
+//! ```text
+//! │ flag: 1 if compressed │ length: u32, big-endian │ message │
+//! ```
+
+use bytes::BufMut;
+use prost::Message;
+
+/// Bytes of the flag and the length.
+pub(super) const PREFIX_BYTES: usize = 5;
+
+/// Appends an uncompressed message with its prefix. The message has less than 4 GiB.
+pub(super) fn put_message(body: &mut Vec<u8>, message: &impl Message) {
+    let start = body.len();
+    body.put_bytes(0, PREFIX_BYTES);
+    message.encode(body).expect("a vector grows");
+    let len = (body.len() - start - PREFIX_BYTES) as u32;
+    body[start + 1..start + PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
+}
+
+/// The flag and the length of the first message in `body`; `None` until its whole prefix is there.
+pub(super) fn prefix_of(body: &[u8]) -> Option<(u8, usize)> {
+    let &[flag, a, b, c, d] = body.first_chunk::<PREFIX_BYTES>()?;
+    Some((flag, u32::from_be_bytes([a, b, c, d]) as usize))
+}
