@@ -116,11 +116,7 @@ impl ApplyDesk {
     }
 
     /// Takes committed entries, right after those before, and queries. For an actor's thread.
-    pub(crate) fn hand_over(
-        self: &Arc<Self>,
-        entries: Vec<CommittedEntry>,
-        queries: impl IntoIterator<Item = Query>,
-    ) {
+    pub(crate) fn hand_over(self: &Arc<Self>, entries: Vec<CommittedEntry>, queries: Vec<Query>) {
         self.change(|work| {
             work.add_entries(entries);
             queries.into_iter().for_each(|query| work.add_query(query));

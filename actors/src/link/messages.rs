@@ -16,8 +16,8 @@ mailbox! {
     LinkMailbox: Connection, HeartbeatInterval, Kill, SendEnvelopes, Stall, Writable
 }
 
-/// Command from groups and batchers: send these to the peer. Offered; when the mailbox is full, their
-/// groups are told that the peer is unreachable.
+/// Command from groups and batchers: send these to the peer. Offered; if the mailbox is full, forwards
+/// return to their batchers, and the groups of other envelopes get `PeerUnreachable`.
 #[derive(Debug)]
 pub struct SendEnvelopes {
     /// The messages, in order.

@@ -4,7 +4,9 @@
 //! groups, batchers ─send→ [this turn's] ─one SendEnvelopes for each peer→ PeerLink
 //! ```
 //!
-//! Promise: envelopes for one peer keep their order. The sender of one that no link takes is told so (TR-4).
+//! Promise: envelopes for one peer keep their order. If the link does not take them, forwards return to their batchers, and
+//! the groups of the others get `PeerUnreachable` (TR-4). Both are offered: a forward that finds its batcher's inbox full
+//! ends at its deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

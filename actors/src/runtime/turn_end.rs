@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 /// sockets, so a frame for many groups takes several. The limit keeps a busy thread from holding anything back for long.
 const ROUNDS_MAX: usize = 8;
 
-/// What this thread has for others.
+/// The piles that this thread hands over at the end of its turn.
 #[derive(Default)]
 struct Turn {
     piles: RefCell<Vec<Box<dyn AnyPile>>>,
