@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft::{GroupId, LogIndex, NodeId};
 use polyraft_actors::node::registry_client;
+use polyraft_actors::node::stall::Stall;
 use polyraft_core::error::ProposeError;
 use polyraft_core::membership::registry::{Accepted, Command, Placement};
 use polyraft_core::ports::Lane;
@@ -21,7 +22,8 @@ use polyraft_tests::ledger::{Outcomes, command, counts};
 use polyraft_tests::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
 };
-use tokio::time::Instant;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
 const FIRST: GroupId = GroupId::new(1);
 const NAME: &str = "elsewhere";
@@ -104,6 +106,60 @@ fn a_call_goes_to_the_leader_and_no_further() {
         }
         let state = read(cluster.node(1), false).await.expect("it is served");
         assert_eq!(counts(&state).len(), 22);
+        cluster.stop().await;
+    });
+}
+
+/// Calls share timers. Each one ends at its own deadline all the same, even if no actor looks at it.
+#[test]
+fn calls_to_a_group_that_stands_still_end_at_their_own_deadlines() {
+    simulate(async {
+        let (cluster, group) = start(MemoryOptions::new(Threads::One, 5), &[2]).await;
+        let node = cluster.node(2);
+        write(node, 1).await.expect("it is served");
+        let (stall, _stalled, ..) = Stall::new(PATIENCE);
+        let addrs = node.cell(group).addrs().expect("it runs");
+        addrs.batcher.try_send(stall).expect("there is room");
+        let call = |number: u64| {
+            let group = node.any_group(NAME).expect("it is known");
+            let deadline = Duration::from_millis(100 + number * 7 % 40 * 100);
+            async move {
+                let (began, unit) = (Instant::now(), Unit::single(command(number)));
+                let outcome = group.propose(unit, deadline, None, Priority::Normal).await;
+                assert_eq!(outcome, Err(ProposeError::TimedOut { group: group.id(), deadline }));
+                let late = began.elapsed().checked_sub(deadline).expect("it is not early");
+                assert!(late < Duration::from_millis(60), "{late:?} after {deadline:?}");
+            }
+        };
+        (2..42).map(call).collect::<JoinSet<_>>().join_all().await;
+        cluster.stop().await;
+    });
+}
+
+/// More of them than a batcher's inbox takes from callers.
+#[test]
+fn forwards_that_find_their_link_down_all_go_back_in_line() {
+    const BURST: u64 = 3_000;
+    simulate(async {
+        let (mut cluster, group) = start(MemoryOptions::new(Threads::One, 5), &[2, 3, 4]).await;
+        let leader = cluster.leader(group, PATIENCE).await;
+        let follower = if leader == 2 { 3 } else { 2 };
+        write(cluster.node(follower), 0).await.expect("it is served");
+        let link = (NodeId::new(leader), NodeId::new(follower));
+        cluster.network.disconnect(link.0, link.1);
+        let mut calls = JoinSet::new();
+        for number in 1..=2 * BURST {
+            if number % BURST == 1 {
+                sleep(Duration::from_millis(5)).await;
+            }
+            let group = cluster.node(follower).any_group(NAME).expect("it is known");
+            let unit = Unit::single(command(number));
+            calls.spawn(async move { group.propose(unit, DEADLINE, None, Priority::Normal).await });
+        }
+        sleep(Duration::from_millis(50)).await;
+        cluster.reconnect(link.0, link.1);
+        let errors: Vec<_> = calls.join_all().await.into_iter().filter_map(Result::err).collect();
+        assert!(errors.is_empty(), "{} failed: {}", errors.len(), errors[0]);
         cluster.stop().await;
     });
 }

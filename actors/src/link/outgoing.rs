@@ -5,8 +5,7 @@
 //! ```
 //!
 //! Promise: envelopes for one peer keep their order. If the link does not take them, forwards return to their batchers, and
-//! the groups of the others get `PeerUnreachable` (TR-4). Both are offered: a forward that finds its batcher's inbox full
-//! ends at its deadline.
+//! the groups of the others get `PeerUnreachable` (TR-4).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,11 +16,14 @@ use polyraft_core::wire::message::{Body, Envelope};
 
 use crate::group::messages::{ForwardOutcome, PeerUnreachable};
 use crate::node::directory::Directory;
-use crate::runtime::mailbox::{ActorKind, Offer, offer};
+use crate::runtime::mailbox::{ActorKind, deliver_fact, offer};
 use crate::runtime::turn_end::at_turn_end;
 
 /// Sends envelopes at the end of this thread's turn, together with those of other groups.
-pub(crate) fn send(directory: &Arc<Directory>, envelopes: Vec<Envelope>) {
+pub(crate) fn send(
+    directory: &Arc<Directory>,
+    envelopes: impl IntoIterator<Item = Envelope, IntoIter: ExactSizeIterator>,
+) {
     at_turn_end(directory, envelopes, hand_over);
 }
 
@@ -39,17 +41,16 @@ fn hand_over(directory: &Directory, envelopes: Vec<Envelope>) {
 }
 
 /// Gives a proposal that cannot leave back to its batcher, which knows then that it was not proposed. Returns false for
-/// any other envelope, and if the batcher did not take it.
+/// any other envelope, and if the group has no batcher. The forwards that a batcher has outstanding bound these facts.
 pub(super) fn refuse_forward(directory: &Directory, envelope: &Envelope) -> bool {
     let Body::Forward(forward) = &envelope.body else { return false };
     let group = envelope.group;
     let addrs = directory.group(group).and_then(|cell| cell.addrs());
     let request_id = forward.request_id;
     let outcome = Err(ProposeError::NotLeader { group, term: Term::default(), leader: None });
-    addrs.is_some_and(|addrs| {
-        let message = ForwardOutcome { request_id, outcome };
-        offer(&*addrs.batcher_inbox, ActorKind::Batcher, message) == Offer::Queued
-    })
+    addrs
+        .map(|addrs| deliver_fact(&*addrs.batcher_inbox, ForwardOutcome { request_id, outcome }))
+        .is_some()
 }
 
 /// Tells groups that their messages to `node` were dropped.
