@@ -9,6 +9,7 @@
 //! makes one append and one send. Inputs that would let nothing go on wait for the next turn. The actor never waits.
 //! Not here: anything about terms or quorums (`polyraft_core::raft::replica`).
 
+pub mod answer_sheet;
 pub mod applier;
 mod apply_backlog;
 pub mod apply_desk;
@@ -31,6 +32,7 @@ pub mod proposal_trace;
 pub mod remote_reply;
 mod stage_clock;
 
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,9 +44,10 @@ use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId};
 use polyraft_core::ports::{LogReader, StorageError};
+use polyraft_core::prefetch;
 use polyraft_core::proposals::pending::Undecided;
 use polyraft_core::raft::log_tail::Fetch;
-use polyraft_core::raft::output::{self, Committed};
+use polyraft_core::raft::output::{self, Committed, Output};
 use polyraft_core::raft::replica::{Patience, Replica};
 use polyraft_core::status::{GroupEvent, Role};
 use polyraft_core::time::Moment;
@@ -131,6 +134,11 @@ pub struct ReadWaiter {
 
 /// A replica with those who wait for it.
 pub(crate) type GroupReplica = Replica<BatchWaiters, ReadWaiter>;
+
+thread_local! {
+    /// What is left of this thread's last output. Its memory is still in the cache.
+    static SPENT: Cell<Output<BatchWaiters, ReadWaiter>> = Cell::default();
+}
 
 /// The actor.
 pub struct Group {
@@ -221,11 +229,11 @@ impl Group {
     }
 
     fn flush(&mut self, now: Moment, ctx: &mut Context<Self>) {
-        let output = self.replica.take_output();
+        let mut output = self.replica.take_output();
         let leads = self.replica.role() == Role::Leader;
         // First, so that the followers' disks and this one's work at the same time.
-        self.send(output.send);
-        for append in output.appends {
+        self.send(&mut output.send);
+        for append in output.appends.drain(..) {
             if let Some(last) = append.append.entries.last().filter(|_| leads) {
                 self.stages.left(append.number, last.index, now);
             }
@@ -234,7 +242,9 @@ impl Group {
         for fetch in output.fetches {
             self.fetch(fetch, ctx);
         }
-        let entries = self.committed(output.apply, now);
+        let entries = self.committed(&mut output.apply, now);
+        let Output { appends, send, apply, .. } = output;
+        SPENT.set(Output { appends, send, apply, ..Output::default() });
         for (waiters, why) in output.undecided {
             waiters.fail_all(&match why {
                 Undecided::Superseded => ProposeError::Superseded { group: self.id },
@@ -319,10 +329,10 @@ impl Group {
         }
     }
 
-    fn send(&self, envelopes: Vec<Envelope>) {
+    fn send(&self, envelopes: &mut Vec<Envelope>) {
         if !envelopes.is_empty() {
             failpoint::pass(Step::MessageSend);
-            outgoing::send(&self.ports.directory, envelopes);
+            outgoing::send(&self.ports.directory, envelopes.drain(..));
         }
     }
 
@@ -340,11 +350,11 @@ impl Group {
     /// The entries with their waiters, which have reached the next stage.
     fn committed(
         &mut self,
-        committed: Vec<Committed<BatchWaiters>>,
+        committed: &mut Vec<Committed<BatchWaiters>>,
         now: Moment,
     ) -> Vec<CommittedEntry> {
         let mut entries = Vec::with_capacity(committed.len());
-        for Committed { entry, waiter } in committed {
+        for Committed { entry, waiter } in committed.drain(..) {
             let durable = self.stages.committed(entry.index).filter(|_| waiter.is_some());
             if let Some(durable) = durable {
                 self.ports.figures.reached(Stage::Committed, now.since(durable.since));
@@ -417,6 +427,12 @@ impl TakesTurns for Group {
     }
 
     fn turn(&mut self, ctx: &mut Context<Self>) -> Option<Patience> {
+        self.inbox.prefetch();
+        prefetch::shared(&self.ports.next_tick);
+        prefetch::shared(&self.ports.cell);
+        prefetch::shared(&self.ports.desk);
+        self.stages.prefetch();
+        self.replica.prefetch();
         let now = self.take_mail().or_else(|| self.dirty.then(|| self.ports.clock.now()))?;
         while self.dirty {
             self.learn_applied();

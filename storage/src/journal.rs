@@ -218,6 +218,7 @@ impl<T: TableStore> Journal<T> {
         written?;
         failpoint::pass(Step::JournalAppended);
         let mut index = self.shared.index_mut();
+        index.prefetch(blocks.iter().map(|block| block.group));
         blocks.iter().for_each(|block| index.apply(block, sequence));
         drop(index);
         self.next_sequence += 1;

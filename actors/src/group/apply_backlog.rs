@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use polyraft_core::error::ReadError;
 use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::prefetch;
 use polyraft_core::time::Moment;
 
 use crate::group::messages::Query;
-use crate::group::proposal::CommittedEntry;
+use crate::group::proposal::{BatchWaiters, CommittedEntry};
 
 /// Longest that a query waits for its index, but for a flush interval or two.
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -30,6 +31,14 @@ impl Backlog {
     pub fn new(group: GroupId, applied: LogIndex) -> Self {
         let (entries, queries) = Default::default();
         Self { group, entries, bytes: 0, last: applied, queries, queries_len: 0 }
+    }
+
+    /// Asks the processor for the first entry and its waiters.
+    pub fn prefetch(&self) {
+        if let Some(CommittedEntry { entry, waiters }) = self.entries.front() {
+            prefetch::read(&entry.data);
+            waiters.iter().for_each(BatchWaiters::prefetch);
+        }
     }
 
     pub fn entries_len(&self) -> usize {

@@ -25,6 +25,7 @@ use polyraft_core::apply::apply_bench::{ApplyBench, ApplyFault};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex};
 use polyraft_core::ports::GroupState;
+use polyraft_core::prefetch;
 
 use crate::group::applier::{ApplierConfig, ApplierPorts, Panicked};
 use crate::group::apply_backlog::Backlog;
@@ -228,6 +229,7 @@ impl ApplyDesk {
 
     /// On a worker. What comes meanwhile is the next job, behind those of other groups.
     fn run_slice(self: &Arc<Self>) {
+        prefetch::shared(self);
         let mut slice = self.work().take_slice();
         if let Some(slice) = &mut slice {
             slice.run();
@@ -286,6 +288,12 @@ impl Work {
     }
 
     fn take_slice(&mut self) -> Option<ApplySlice> {
+        if let (Bench::Here(bench), Some(staff)) = (&self.bench, &self.staff) {
+            prefetch::value(&**bench);
+            prefetch::shared(&staff.ports.cell);
+            self.backlog.prefetch();
+            bench.prefetch();
+        }
         let ports = &self.staff.as_ref().filter(|_| self.has_slice())?.ports;
         let Bench::Here(bench) = std::mem::replace(&mut self.bench, Bench::Away) else {
             unreachable!("a slice needs the bench");

@@ -19,6 +19,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, NodeId, Term};
+use polyraft_core::prefetch;
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::compression::CompressionConfig;
@@ -40,6 +41,7 @@ use crate::group::proposal_trace::{TraceOutlet, TracedUnit};
 use crate::group::remote_reply::{Asked, RemoteReply};
 use crate::link::outgoing;
 use crate::node::directory::{Directory, GroupCell};
+use crate::runtime::address::Mailbox;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
@@ -82,7 +84,8 @@ struct Waiter {
     reply: UnitReply,
     deadline: Duration,
     expires: Moment,
-    trace: Option<TracedUnit>,
+    /// Boxed, as few have one and waiters are moved several times.
+    trace: Option<Box<TracedUnit>>,
     priority: Priority,
 }
 
@@ -162,7 +165,7 @@ impl Batcher {
 
     fn push(&mut self, now: Moment, unit: Unit, mut waiter: Waiter) {
         let expires = waiter.expires;
-        waiter.trace = waiter.trace.map(|trace| trace.queued(now));
+        waiter.trace = waiter.trace.map(|trace| Box::new(trace.queued(now)));
         let pushed = self.batcher.push_with(waiter.priority, now, unit, Some(expires), waiter);
         if let Err(Refused { waiter, reason }) = pushed {
             let error = self.refusal(&reason, waiter.deadline);
@@ -184,13 +187,19 @@ impl Batcher {
 
     /// Takes in all that has come. Returns the time, if anything has.
     fn take_mail(&mut self) -> Option<Moment> {
-        let mail = self.inbox.take();
+        let mut mail = self.inbox.take();
         let now = (!mail.is_empty()).then(|| self.now())?;
         self.dirty = true;
-        for mail in mail {
+        for mail in &mail {
+            if let BatcherMail::Propose(propose) = mail {
+                prefetch::value(&*propose.unit.commands);
+            }
+        }
+        for mail in mail.drain(..) {
             match mail {
                 BatcherMail::Propose(Propose { unit, deadline, trace, priority, reply }) => {
                     let expires = now.after(deadline);
+                    let trace = trace.map(Box::new);
                     self.push(now, unit, Waiter { reply, deadline, expires, trace, priority });
                 }
                 BatcherMail::Forwarded(forwarded) => self.on_forwarded(now, forwarded),
@@ -198,6 +207,7 @@ impl Batcher {
                 BatcherMail::BatchDecided(BatchDecided(at)) => self.batcher.on_decided(at),
             }
         }
+        self.inbox.reuse(mail);
         Some(now)
     }
 
@@ -214,6 +224,7 @@ impl Batcher {
                 request_id,
             }));
             if self.leader.leads {
+                let trace = trace.map(Box::new);
                 self.push(now, unit, Waiter { reply, deadline: timeout, expires, trace, priority });
             } else {
                 reply.send(Err(self.not_leader()));
@@ -262,6 +273,7 @@ impl Batcher {
         if now < self.hold_until {
             return;
         }
+        self.ports.group.prefetch();
         let time_ms = self.ports.clock.wall_ms();
         while let Some(cut) = self.batcher.poll(now, time_ms) {
             self.ports.figures.cut(&cut);
@@ -269,7 +281,7 @@ impl Batcher {
                 commands: u32::try_from(commands).expect("a unit's commands are capped"),
                 reply: waiter.reply,
                 patience: (waiter.deadline, waiter.expires),
-                trace: waiter.trace,
+                trace: waiter.trace.map(|trace| *trace),
                 priority: waiter.priority,
             });
             let credit = BatchCredit::new(self.credits.clone());
@@ -312,7 +324,7 @@ impl Batcher {
         self.next_request += 1;
         let timeout = waiter.expires.since(now);
         let units = vec![unit.clone()];
-        let (trace, priority) = (waiter.trace.map(|trace| trace.context()), waiter.priority);
+        let (trace, priority) = (waiter.trace.as_deref().map(TracedUnit::context), waiter.priority);
         self.forwards.insert(request_id, Outstanding { peer, unit, waiter });
         let body = Body::Forward(Forward { request_id, units, timeout, trace, priority });
         Some(Envelope { group: self.group, from, to, to_node: peer, body })
@@ -416,6 +428,10 @@ impl TakesTurns for Batcher {
     }
 
     fn turn(&mut self, ctx: &mut Context<Self>) -> Option<bool> {
+        self.inbox.prefetch();
+        prefetch::shared(&self.ports.group);
+        prefetch::shared(&self.credits);
+        self.batcher.prefetch();
         let now = self.take_mail().or_else(|| self.dirty.then(|| self.now()))?;
         self.dirty = false;
         self.cut(now);
@@ -477,6 +493,7 @@ impl Batcher {
         for (unit, waiter) in batch.units.into_iter().zip(waiters.into_units()) {
             let (deadline, expires) = waiter.patience;
             let UnitWaiter { reply, trace, priority, .. } = waiter;
+            let trace = trace.map(Box::new);
             self.push(self.now(), unit, Waiter { reply, deadline, expires, trace, priority });
         }
     }

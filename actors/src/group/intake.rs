@@ -9,7 +9,7 @@ use polyraft_core::time::Moment;
 use crate::group::messages::{
     CommitLearned, ConfirmIndex, GroupMail, PeerMessage, Read, Submit, SubmitRefused,
 };
-use crate::group::{Group, ReadWaiter};
+use crate::group::{Group, ReadWaiter, SPENT};
 use crate::metric_catalogue::Stage;
 use crate::node::messages::AppendPersisted;
 use crate::runtime::mailbox::deliver_fact;
@@ -21,11 +21,12 @@ const READS_WAITING_MAX: usize = 16_384;
 impl Group {
     /// Feeds all that has come. Returns the time, if anything has.
     pub(super) fn take_mail(&mut self) -> Option<Moment> {
-        let mail = self.inbox.take();
+        let mut mail = self.inbox.take();
         // After the mail was taken: a lease answers reads as of this moment, which must not be before any of them.
         let now = (!mail.is_empty()).then(|| self.observe())?;
         self.dirty = true;
-        for mail in mail {
+        self.replica.reuse(SPENT.take());
+        for mail in mail.drain(..) {
             match mail {
                 GroupMail::PeerMessage(message) => self.on_message(message),
                 GroupMail::Submit(submit) => self.on_submit(now, submit),
@@ -44,6 +45,7 @@ impl Group {
                 }
             }
         }
+        self.inbox.reuse(mail);
         Some(now)
     }
 

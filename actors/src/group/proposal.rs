@@ -1,7 +1,7 @@
 //! Proposals in flight: the waiters that travel with a committed entry, and how they are answered.
 //!
 //! ```text
-//! BatchWaiters ─with the entry→ worker ─resolve→ each caller's oneshot
+//! BatchWaiters ─with the entry→ worker ─resolve→ each caller's slot
 //! ```
 //!
 //! Waiters are woken by the worker itself, one per unit, as soon as the entry is applied (AP-11).
@@ -9,17 +9,20 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use polyraft_core::entry::LogEntry;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{LogIndex, Term};
+use polyraft_core::prefetch;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::state_machine::Response;
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::AppliedUnit;
 use tokio::sync::oneshot;
 
+use crate::group::answer_sheet::{CallerReply, Outcome};
 use crate::group::proposal_trace::{TraceOutlet, TracedBatch, TracedUnit};
 use crate::group::remote_reply::{RemoteReplies, RemoteReply};
 use crate::group::stage_clock::Durable;
@@ -27,7 +30,9 @@ use crate::group::stage_clock::Durable;
 /// Where the outcome of one unit goes.
 #[derive(Debug)]
 pub enum UnitReply {
-    /// A caller on this node, who may have gone.
+    /// A caller of a handle on this node, who may have gone.
+    Caller(CallerReply),
+    /// Anybody else on this node; it has a timer of its own.
     Local(oneshot::Sender<Result<AppliedUnit, ProposeError>>),
     /// A caller's node, which forwarded the unit.
     Remote(RemoteReply),
@@ -37,6 +42,7 @@ impl UnitReply {
     /// Answers. An answer that cannot be delivered is of no interest any more.
     pub fn send(self, outcome: Result<AppliedUnit, ProposeError>) {
         match self {
+            Self::Caller(mut reply) => reply.send(Outcome::Any(outcome)),
             Self::Local(reply) => drop(reply.send(outcome)),
             Self::Remote(reply) => reply.send(outcome),
         }
@@ -117,6 +123,11 @@ impl BatchWaiters {
         self
     }
 
+    pub(crate) fn prefetch(&self) {
+        prefetch::value(&*self.units);
+        self.credit.iter().for_each(|credit| prefetch::shared(&credit.0));
+    }
+
     /// The batch is in the leader's log.
     pub(crate) fn submitted(&mut self, now: Moment) {
         if let Some(traced) = &mut self.traced {
@@ -155,18 +166,31 @@ impl BatchWaiters {
         let trace = self.trace();
         let mut responses = responses.into_iter();
         let (mut first_sub_index, mut remote) = (0, RemoteReplies::default());
-        let mut local = Vec::with_capacity(self.units.len());
-        for unit in self.units {
-            let responses = responses.by_ref().take(unit.commands as usize).collect();
-            let applied = AppliedUnit { index, term, first_sub_index, responses };
-            match unit.reply {
-                UnitReply::Local(reply) => local.push((reply, applied)),
-                UnitReply::Remote(reply) => remote.add(reply, applied),
+        let (mut callers, mut local) = (Vec::with_capacity(self.units.len()), Vec::new());
+        for unit in &self.units {
+            if let UnitReply::Caller(reply) = &unit.reply {
+                reply.prefetch();
             }
-            first_sub_index += unit.commands;
+        }
+        for UnitWaiter { commands, reply, .. } in self.units {
+            let mut own = responses.by_ref().take(commands as usize);
+            let applied = |responses| AppliedUnit { index, term, first_sub_index, responses };
+            match reply {
+                UnitReply::Caller(mut reply) => {
+                    let outcome = match (commands == 1).then(|| own.next()).flatten() {
+                        Some(response) => Outcome::One(index, term, first_sub_index, response),
+                        None => Outcome::Any(Ok(applied(own.collect()))),
+                    };
+                    callers.extend(reply.fill(outcome).inspect(prefetch::waker));
+                }
+                UnitReply::Local(reply) => local.push((reply, applied(own.collect()))),
+                UnitReply::Remote(reply) => remote.add(reply, applied(own.collect())),
+            }
+            first_sub_index += commands;
         }
         // Those with the longer way first: a caller that wakes may take this thread's core.
         drop(remote);
+        callers.into_iter().for_each(Waker::wake);
         local.into_iter().for_each(|(reply, applied)| drop(reply.send(Ok(applied))));
         // Last, so that callers who propose again at once share the next batch with those that wait for this one.
         drop(self.credit);

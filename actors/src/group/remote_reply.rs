@@ -66,13 +66,13 @@ impl Asked {
 
 /// Answers a forwarded unit.
 pub struct RemoteReply {
-    asked: Option<Asked>,
+    asked: Option<Box<Asked>>,
 }
 
 impl RemoteReply {
     /// Answers this request.
     pub fn new(asked: Asked) -> Self {
-        Self { asked: Some(asked) }
+        Self { asked: Some(Box::new(asked)) }
     }
 
     pub(super) fn send(mut self, outcome: Result<AppliedUnit, ProposeError>) {

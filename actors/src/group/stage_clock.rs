@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use polyraft_core::ids::{LogIndex, ReadyNumber};
+use polyraft_core::prefetch;
 use polyraft_core::time::Moment;
 
 /// Appends whose stages are measured at a time. Beyond it the oldest is forgotten, not waited for.
@@ -31,6 +32,11 @@ pub(crate) struct StageClock {
 }
 
 impl StageClock {
+    pub(crate) fn prefetch(&self) {
+        prefetch::queue(&self.at_disk);
+        prefetch::queue(&self.durable);
+    }
+
     /// An append with entries up to `last` has left for the disk.
     pub(crate) fn left(&mut self, number: ReadyNumber, last: LogIndex, now: Moment) {
         if self.at_disk.len() < MEASURED_MAX {

@@ -106,6 +106,10 @@ impl LinkEvents {
 
     /// Consecutive envelopes of one group share one lookup in the directory.
     fn deliver_all(&self, from: NodeId, envelopes: Vec<Envelope>) {
+        let groups = envelopes.chunk_by(|one, next| one.group == next.group);
+        if groups.clone().nth(1).is_some() {
+            self.directory.prefetch(groups.map(|run| run[0].group));
+        }
         let (mut answers, mut last) = (Vec::new(), None::<(GroupId, Option<Found>)>);
         for envelope in envelopes {
             let group = envelope.group;

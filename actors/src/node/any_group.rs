@@ -24,6 +24,7 @@ use polyraft_core::wire::message::{AppliedUnit, Body, Envelope, Forward, Freshne
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::group::answer_sheet::{self, NoAnswer};
 use crate::group::messages::{self, Propose, Read};
 use crate::group::proposal::UnitReply;
 use crate::group::proposal_trace::TracedUnit;
@@ -217,8 +218,8 @@ impl AnyGroup {
         wait: Wait,
     ) -> Result<impl Future<Output = Result<AppliedUnit, ProposeError>> + use<>, ProposeError> {
         let group = self.id;
-        let (reply, outcome) = oneshot::channel();
-        let propose = Propose { unit, deadline, trace, priority, reply: UnitReply::Local(reply) };
+        let (reply, answer) = answer_sheet::slot(wait.until + ANSWER_GRACE);
+        let propose = Propose { unit, deadline, trace, priority, reply: UnitReply::Caller(reply) };
         match offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose) {
             Offer::Queued => {}
             Offer::Dropped => {
@@ -226,13 +227,13 @@ impl AnyGroup {
             }
             Offer::Closed => return Err(ProposeError::Stopped { group }),
         }
+        let deadline = wait.deadline;
         Ok(async move {
-            match timeout_at(wait.until + ANSWER_GRACE, outcome).await {
-                Ok(Ok(outcome)) => outcome,
+            answer.await.map_err(|why| match why {
                 // The actor that held the waiter died: nobody knows.
-                Ok(Err(_)) => Err(ProposeError::Unknown { group }),
-                Err(_) => Err(ProposeError::TimedOut { group, deadline: wait.deadline }),
-            }
+                NoAnswer::Dropped => ProposeError::Unknown { group },
+                NoAnswer::TimedOut => ProposeError::TimedOut { group, deadline },
+            })?
         })
     }
 

@@ -16,6 +16,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
 use polyraft_core::membership::registry::{GroupRecord, Registry, ReplicaState};
+use polyraft_core::prefetch;
 use polyraft_core::status::{GroupEvent, GroupStatus, Health};
 use polyraft_core::wire::message::Envelope;
 use tokio::sync::{broadcast, watch};
@@ -32,7 +33,7 @@ use crate::node::beats::Beats;
 use crate::node::elsewhere::Elsewhere;
 use crate::node::messages::{CopierMailbox, StewardMailbox};
 use crate::node::next_tick::NextTick;
-use crate::runtime::address::Address;
+use crate::runtime::address::{Address, Mailbox};
 use crate::runtime::guard::{Kill, KillMode};
 use crate::runtime::inbox::Inbox;
 use crate::runtime::mailbox::{ActorKind, deliver_fact, offer_or_keep};
@@ -117,7 +118,9 @@ pub struct GroupCell {
     lives: AtomicU64,
     /// Which life ended last, and which of its actors was the first to go.
     first_down: RwLock<Option<(Incarnation, ActorKind)>>,
-    status: watch::Sender<GroupStatus>,
+    status: RwLock<GroupStatus>,
+    /// A copy of it, once somebody follows it.
+    followed: OnceLock<watch::Sender<GroupStatus>>,
     /// Once somebody follows them: most groups have nobody who does.
     events: OnceLock<broadcast::Sender<GroupEvent>>,
     group: GroupId,
@@ -144,7 +147,8 @@ impl GroupCell {
             retired: RwLock::default(),
             lives: AtomicU64::new(0),
             first_down: RwLock::default(),
-            status: watch::Sender::new(status),
+            status: RwLock::new(status),
+            followed: OnceLock::new(),
             events: OnceLock::new(),
         }
     }
@@ -183,7 +187,7 @@ impl GroupCell {
 
     /// The registry says that it has left for good. The replica itself may not have heard of it.
     fn note_retired(&self, record: &GroupRecord) {
-        let replica = record.replicas.get(&self.status.borrow().replica);
+        let replica = record.replicas.get(&self.look(|status| status.replica));
         if replica.is_some_and(|replica| replica.state == ReplicaState::Retired) {
             self.is_retired.store(true, Ordering::Release);
         }
@@ -214,17 +218,19 @@ impl GroupCell {
 
     /// Looks at the status as last published, without a copy.
     pub(crate) fn look<T>(&self, at: impl FnOnce(&GroupStatus) -> T) -> T {
-        at(&self.status.borrow())
+        at(&self.status.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The status as last published.
     pub fn status(&self) -> GroupStatus {
-        self.status.borrow().clone()
+        self.look(GroupStatus::clone)
     }
 
     /// Follows the status.
     pub fn watch(&self) -> watch::Receiver<GroupStatus> {
-        self.status.subscribe()
+        self.look(|status| {
+            self.followed.get_or_init(|| watch::Sender::new(status.clone())).subscribe()
+        })
     }
 
     /// Follows the events, from now on.
@@ -249,7 +255,7 @@ impl GroupCell {
 
     /// Whether the group was taken out of service here, for good.
     pub(crate) fn is_out(&self) -> bool {
-        self.status.borrow().health.is_out()
+        self.look(|status| status.health.is_out())
     }
 
     /// An actor of one of the lives is gone. The others of its life are then told to end: only the
@@ -284,31 +290,35 @@ impl GroupCell {
         self.has_left.store(status.has_left(), Ordering::Release);
         self.change(|published| {
             status.applied = status.applied.max(progress.applied());
-            std::mem::replace(published, status) != *published
+            !published.health.is_out() && std::mem::replace(published, status) != *published
         });
     }
 
     /// Publishes an applied index ahead of the group's next turn.
     pub(crate) fn publish_applied(&self, applied: LogIndex) {
-        self.change(|published| std::mem::replace(&mut published.applied, applied) != applied);
+        self.change(|published| {
+            !published.health.is_out()
+                && std::mem::replace(&mut published.applied, applied) != applied
+        });
     }
 
     /// `change` returns whether the status differs from before.
     fn change(&self, change: impl FnOnce(&mut GroupStatus) -> bool) {
-        self.status.send_if_modified(|published| {
-            let changed = !published.health.is_out() && change(published);
-            if changed {
-                self.news.changed();
+        let mut published = self.status.write().unwrap_or_else(PoisonError::into_inner);
+        if change(&mut published) {
+            self.news.changed();
+            if let Some(followed) = self.followed.get() {
+                followed.send_replace(published.clone());
             }
-            // Waking takes eight locks even if nobody waits. Who subscribes from now on reads the new status.
-            changed && self.status.receiver_count() > 0
-        });
+        }
     }
 
     /// Publishes the health alone.
     pub fn publish_health(&self, health: Health) {
-        self.status.send_modify(|published| published.health = health);
-        self.news.changed();
+        self.change(|published| {
+            published.health = health;
+            true
+        });
     }
 
     /// Ends the group's actors for good: calls from now on fail as stopped.
@@ -376,6 +386,23 @@ impl Directory {
     /// The cell of a group on this node.
     pub fn group(&self, group: GroupId) -> Option<Arc<GroupCell>> {
         self.groups.read().unwrap_or_else(PoisonError::into_inner).cells.get(&group).cloned()
+    }
+
+    /// Asks the processor for the way to the inboxes of many groups: each step for all of them, then the next.
+    pub(crate) fn prefetch(&self, groups: impl Iterator<Item = GroupId>) {
+        let known = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let cells: Vec<_> = groups.filter_map(|group| known.cells.get(&group)).collect();
+        cells.iter().for_each(|cell| prefetch::shared(cell));
+        let steps: [fn(&Arc<GroupAddrs>); 3] = [
+            prefetch::shared,
+            |addrs| prefetch::shared(&addrs.group_inbox),
+            |addrs| addrs.group_inbox.prefetch(),
+        ];
+        for step in steps {
+            for cell in &cells {
+                cell.addrs.read().unwrap_or_else(PoisonError::into_inner).iter().for_each(step);
+            }
+        }
     }
 
     /// The group with this name, and its cell. Its cost does not grow with the groups: the server

@@ -28,6 +28,7 @@ use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, Incarnation, ReadyNumber};
 use polyraft_core::log_tally::LogTally;
 use polyraft_core::ports::{GroupAppend, LogStore, StorageError};
+use polyraft_core::prefetch;
 use polyraft_core::time::Moment;
 use tokio::sync::oneshot;
 
@@ -381,6 +382,7 @@ fn acknowledge_all(appends: &[GroupAppend], acknowledgements: Vec<Acknowledge>, 
     for (append, acknowledge) in appends.iter().zip(acknowledgements) {
         match acknowledge {
             Acknowledge::Group { incarnation, number, done } => {
+                prefetch::shared(&done);
                 let fact = AppendPersisted { group: append.group, incarnation, upto: number, at };
                 facts.push((fact, done));
             }
@@ -393,6 +395,7 @@ fn acknowledge_all(appends: &[GroupAppend], acknowledgements: Vec<Acknowledge>, 
     }
     facts.sort_unstable_by_key(|(fact, _)| (fact.group, fact.incarnation, Reverse(fact.upto)));
     facts.dedup_by_key(|(fact, _)| (fact.group, fact.incarnation));
+    facts.iter().for_each(|(_, done)| done.prefetch());
     facts.into_iter().for_each(|(fact, done)| deliver_fact(&*done, fact));
 }
 
@@ -435,6 +438,7 @@ impl Handler<Appends> for LogWriter {
     type Result = ();
 
     fn handle(&mut self, Appends(appends): Appends, ctx: &mut Self::Context) {
+        appends.iter().for_each(|Append { append, .. }| prefetch::value(&*append.entries));
         for Append { append, incarnation, number, done } in appends {
             let acknowledge = Acknowledge::Group { incarnation, number, done };
             self.enqueue(Queued::Append(append, acknowledge), ctx);

@@ -13,6 +13,9 @@ use crate::runtime::mailbox::Port;
 pub trait Mailbox: Send + Sync {
     /// Whether the actor still runs.
     fn connected(&self) -> bool;
+
+    /// Asks the processor for the memory that the next message will need.
+    fn prefetch(&self) {}
 }
 
 /// A mailbox that takes messages of type `M`.

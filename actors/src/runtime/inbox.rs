@@ -11,15 +11,20 @@
 //! Promise: mail is taken in order. A message that can wait is taken with the next one that cannot, or when the actor
 //! runs for another reason. An actor that stands still takes nothing; one that is gone drops what it has not taken.
 
+use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{self, Poll, Waker};
 
 use actix::dev::SendError;
 use actix::{Actor, ActorFuture, AsyncContext, Context, Message};
+use polyraft_core::prefetch;
 
 use crate::runtime::address::Mailbox;
 use crate::runtime::mailbox::{ActorKind, Port, capacity, note_turn};
+
+/// Places of a buffer that is used again. A larger one costs little for each message, and an idle actor would keep it.
+const SPARE_LEN_MAX: usize = 32;
 
 /// The messages of an inbox.
 pub trait Mail: Send + 'static {
@@ -90,35 +95,61 @@ impl<M: Mail> Mailbox for Inbox<M> {
     fn connected(&self) -> bool {
         !self.state().is_closed
     }
+
+    fn prefetch(&self) {
+        let state = self.state();
+        prefetch::room(&state.mail);
+        if let Some(waker) = &state.waker {
+            prefetch::waker(waker);
+        }
+    }
 }
 
 /// The actor's end. Dropping it closes the inbox.
-pub struct OwnInbox<M: Mail>(Arc<Inbox<M>>);
+pub struct OwnInbox<M: Mail> {
+    inbox: Arc<Inbox<M>>,
+    /// An empty buffer, for the mail of the next turn.
+    spare: Cell<Vec<M>>,
+}
 
 impl<M: Mail> Default for OwnInbox<M> {
     fn default() -> Self {
         let patience = M::Patience::default();
         let state = State { mail: Vec::new(), patience, waker: None, is_closed: false };
-        Self(Arc::new(Inbox(Mutex::new(state))))
+        Self { inbox: Arc::new(Inbox(Mutex::new(state))), spare: Cell::default() }
     }
 }
 
 impl<M: Mail> OwnInbox<M> {
     /// The other end.
     pub fn address(&self) -> Arc<Inbox<M>> {
-        self.0.clone()
+        self.inbox.clone()
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::shared(&self.inbox);
     }
 
     /// All that has come, in order.
     pub(crate) fn take(&self) -> Vec<M> {
-        let mail = std::mem::take(&mut self.0.state().mail);
+        let mut state = self.inbox.state();
+        let mail = if state.mail.is_empty() { Vec::new() } else { std::mem::take(&mut state.mail) };
+        drop(state);
+        prefetch::value(&*mail);
         note_turn(M::ACTOR, mail.len() as u64);
         mail
     }
 
+    /// Takes back the emptied buffer of [`Self::take`], for the next turn.
+    pub(crate) fn reuse(&self, buffer: Vec<M>) {
+        if buffer.capacity() <= SPARE_LEN_MAX {
+            self.spare.set(buffer);
+        }
+    }
+
     /// Gives the actor a turn. Its timers need this: they may run after the turn.
     pub(crate) fn ring(&self) {
-        let waker = self.0.state().waker.take();
+        let waker = self.inbox.state().waker.take();
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -127,7 +158,10 @@ impl<M: Mail> OwnInbox<M> {
     /// Ends a turn. If mail has come meanwhile, the next turn is behind all else that is ready on this thread, so that a
     /// flooded actor does not hold it (RT-3).
     fn sleep(&self, patience: Option<M::Patience>, waker: &Waker) {
-        let mut state = self.0.state();
+        let mut state = self.inbox.state();
+        if state.mail.capacity() == 0 {
+            state.mail = self.spare.take();
+        }
         if let Some(patience) = patience {
             state.patience = patience;
         }
@@ -143,7 +177,7 @@ impl<M: Mail> OwnInbox<M> {
 
 impl<M: Mail> Drop for OwnInbox<M> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.inbox.state();
         state.is_closed = true;
         let left = (std::mem::take(&mut state.mail), state.waker.take());
         drop(state);
@@ -290,9 +324,25 @@ mod tests {
         let own = OwnInbox::<Number>::default();
         own.sleep(Some(5), Waker::noop());
         deliver_fact(&*own.address(), Number(3));
-        assert!(own.0.state().waker.is_some());
+        assert!(own.inbox.state().waker.is_some());
         own.sleep(Some(2), Waker::noop());
-        assert!(own.0.state().waker.is_none(), "it was woken");
+        assert!(own.inbox.state().waker.is_none(), "it was woken");
+    }
+
+    #[test]
+    fn a_small_buffer_is_used_again_and_that_of_a_burst_is_not() {
+        let own = OwnInbox::<Number>::default();
+        let room_after = |messages| {
+            (0..messages).for_each(|number| deliver_fact(&*own.address(), Number(number)));
+            let mut mail = own.take();
+            mail.clear();
+            own.reuse(mail);
+            own.sleep(None, Waker::noop());
+            assert!(own.take().is_empty());
+            own.inbox.state().mail.capacity()
+        };
+        assert!(room_after(3) >= 3);
+        assert_eq!(room_after(1_000), 0);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use actix::dev::channel::{self, AddressReceiver};
 use actix::prelude::*;
 use polyraft_core::ids::GroupId;
+use polyraft_core::prefetch;
 use tokio::runtime::{Builder, Handle};
 
 use crate::runtime::mailbox::{ActorKind, capacity};
@@ -107,6 +108,7 @@ impl<A: Actor<Context = Context<A>>> Prepared<A> {
             let actor = factory(&mut ctx);
             let mut running = ctx.into_future(actor);
             let life = std::future::poll_fn(move |task| {
+                prefetch::value(&running);
                 tally::count_turn(kind.as_str());
                 Pin::new(&mut running).poll(task)
             });

@@ -15,6 +15,7 @@ pub mod limits;
 pub mod log_tally;
 pub mod membership;
 pub mod ports;
+pub mod prefetch;
 pub mod proposals;
 pub mod raft;
 pub mod split_mix;

@@ -26,7 +26,7 @@ use std::num::{NonZeroU64, NonZeroU128};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use prost::Message as _;
+use prost::encoding;
 
 use crate::entry::{EntryKind, LogEntry};
 use crate::error::ProposeError;
@@ -40,8 +40,9 @@ use crate::wire::message::{
     AppliedUnit, Body, Envelope, Forward, ForwardReply, RaftKind, RaftMessage,
 };
 
-/// The generated types. Private: everything outside sees the domain types.
-#[allow(missing_docs, clippy::all)]
+/// The generated types. Private: everything outside sees the domain types. `Frame` is written and read envelope by
+/// envelope, and never built.
+#[allow(missing_docs, dead_code, clippy::all)]
 pub(crate) mod proto {
     include!("../proto/polyraft.peer.rs");
 }
@@ -134,19 +135,29 @@ pub enum WireError {
 /// empty frame.
 pub fn append_envelope(frame: &mut BytesMut, envelope: Envelope) {
     let message = envelope_to_proto(envelope);
-    prost::encoding::message::encode(FRAME_ENVELOPES_TAG, &message, frame);
+    encoding::message::encode(FRAME_ENVELOPES_TAG, &message, frame);
 }
 
 /// Decodes a frame that arrived at node `to_node`. Payloads are slices of `frame`.
 ///
 /// # Errors
 /// The frame, or any envelope in it, is not what a correct peer sends; none of it may be used.
-pub fn decode_frame(frame: Bytes, to_node: NodeId) -> Result<Vec<Envelope>, WireError> {
+pub fn decode_frame(mut frame: Bytes, to_node: NodeId) -> Result<Vec<Envelope>, WireError> {
     if frame.len() > FRAME_BYTES_MAX {
         return Err(WireError::FrameTooLarge { bytes: frame.len() });
     }
-    let frame = proto::Frame::decode(frame)?;
-    frame.envelopes.into_iter().map(|envelope| envelope_from_proto(envelope, to_node)).collect()
+    let mut envelopes = Vec::new();
+    while !frame.is_empty() {
+        let (tag, wire_type) = encoding::decode_key(&mut frame)?;
+        if tag != FRAME_ENVELOPES_TAG {
+            encoding::skip_field(wire_type, tag, &mut frame, Default::default())?;
+            continue;
+        }
+        let mut raw = proto::Envelope::default();
+        encoding::message::merge(wire_type, &mut raw, &mut frame, Default::default())?;
+        envelopes.push(envelope_from_proto(raw, to_node)?);
+    }
+    Ok(envelopes)
 }
 
 fn envelope_to_proto(envelope: Envelope) -> proto::Envelope {

@@ -15,6 +15,7 @@ use std::ops::Range;
 use polyraft_core::entry::{CompactionPoint, Configuration, HardState};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::GroupIdentity;
+use polyraft_core::prefetch;
 
 use crate::journal::record::{Block, Compaction, EntryRun};
 
@@ -297,6 +298,16 @@ pub(crate) struct JournalIndex {
 }
 
 impl JournalIndex {
+    /// Asks the processor for what the next blocks of these groups will need.
+    pub fn prefetch(&self, groups: impl Iterator<Item = GroupId>) {
+        let groups: Vec<_> = groups.filter_map(|group| self.groups.get(&group)).collect();
+        groups.iter().copied().for_each(prefetch::value);
+        for group in groups {
+            prefetch::queue(&group.spans);
+            prefetch::queue(&group.shape.runs);
+        }
+    }
+
     /// Applies one group's part of the record `sequence`.
     pub fn apply(&mut self, block: &Block, sequence: u64) {
         let group = self.groups.entry(block.group).or_default();

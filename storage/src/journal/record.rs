@@ -17,6 +17,8 @@ use polyraft_core::entry::{
 };
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::ports::{GroupAppend, GroupIdentity};
+use polyraft_core::prefetch;
+use smallvec::SmallVec;
 
 use crate::field_reader::{FieldReader, Malformed, len_u32};
 
@@ -53,8 +55,11 @@ pub(crate) struct EntryRun {
     /// Where the first one starts, in bytes from the start of the record.
     pub offset: u32,
     /// The first index of each term, ascending.
-    pub terms: Vec<(LogIndex, Term)>,
+    pub terms: Terms,
 }
+
+/// Nearly always one.
+type Terms = SmallVec<[(LogIndex, Term); 1]>;
 
 /// A compaction as decided when it was written; replay must not decide again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +90,11 @@ pub(crate) fn encode_record(
     out.resize(header_bytes, 0);
     let mut blocks = Vec::with_capacity(appends.len());
     let mut table = HEADER_FIXED_BYTES;
+    let mut later = appends.iter().skip(1);
     for &(append, resets) in appends {
+        if let Some(entry) = later.next().and_then(|(next, _)| next.entries.first()) {
+            prefetch::read(&entry.data);
+        }
         let start = out.len();
         blocks.push(encode_block(out, append, resets));
         let crc = crc32c::crc32c(&out[start..]);
@@ -266,7 +275,7 @@ fn encode_run(out: &mut Vec<u8>, append: &GroupAppend) -> Option<EntryRun> {
     out.extend_from_slice(&first.get().to_le_bytes());
     out.extend_from_slice(&len_u32(append.entries.len()).to_le_bytes());
     let offset = len_u32(out.len());
-    let mut terms = Vec::new();
+    let mut terms = Terms::new();
     for entry in &append.entries {
         push_term(&mut terms, entry.index, entry.term);
         encode_entry(out, append.group, entry);
@@ -345,7 +354,7 @@ fn decode_run(reader: &mut FieldReader<'_>, frame: &BlockFrame) -> Result<EntryR
         return Err(Malformed("entry index"));
     }
     let offset = frame.offset + frame.len - len_u32(reader.remaining());
-    let mut terms = Vec::new();
+    let mut terms = Terms::new();
     for index in first.get()..end {
         let index = LogIndex::new(index);
         let entry = RawEntry::split(reader, frame.group, index)?;
@@ -357,7 +366,7 @@ fn decode_run(reader: &mut FieldReader<'_>, frame: &BlockFrame) -> Result<EntryR
 }
 
 /// Extends run-length encoded terms by one entry.
-fn push_term(terms: &mut Vec<(LogIndex, Term)>, index: LogIndex, term: Term) {
+fn push_term(terms: &mut Terms, index: LogIndex, term: Term) {
     if terms.last().is_none_or(|(_, last)| *last != term) {
         terms.push((index, term));
     }

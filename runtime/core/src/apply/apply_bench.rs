@@ -25,6 +25,7 @@ use crate::failpoint::{self, Step};
 use crate::ids::{GroupId, LogIndex};
 use crate::limits::STATE_KEY_RESERVED;
 use crate::ports::{GroupState, StorageError};
+use crate::prefetch;
 use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
 use crate::state_machine::{ApplyContext, ApplyError, Response, State, StateError, StateMachine};
 use bytes::Bytes;
@@ -117,6 +118,12 @@ impl ApplyBench {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Asks the processor for the machine and its state, without what they point to.
+    pub fn prefetch(&self) {
+        prefetch::value(&*self.machine);
+        prefetch::value(&*self.state.state);
     }
 
     /// Whether the machine keeps its state in storage of its own.

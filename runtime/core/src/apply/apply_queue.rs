@@ -14,6 +14,7 @@ use raft::eraftpb::{Entry, EntryType};
 
 use crate::entry::ENTRY_OVERHEAD_BYTES;
 use crate::ids::LogIndex;
+use crate::prefetch;
 
 /// Committed entries of one group between commit and apply.
 #[derive(Debug)]
@@ -50,6 +51,11 @@ impl ApplyQueue {
             applied,
             configured: applied,
         }
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::queue(&self.queued);
+        prefetch::queue(&self.in_flight);
     }
 
     /// Adds committed entries, in order.

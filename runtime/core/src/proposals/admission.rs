@@ -29,6 +29,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::prefetch;
 use crate::time::Moment;
 
 /// Busy time after which the pace is renewed.
@@ -78,6 +79,10 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
+    pub(crate) fn prefetch(&self) {
+        prefetch::queue(&self.in_flight);
+    }
+
     /// A batch was cut.
     pub(crate) fn on_cut(&mut self, now: Moment, commands: usize, oldest: Oldest) {
         self.in_flight_commands += commands;

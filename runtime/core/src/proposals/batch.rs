@@ -31,6 +31,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use smallvec::SmallVec;
 
 use crate::limits::{BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
 use crate::proposals::compression::Codec;
@@ -232,8 +233,8 @@ pub(crate) struct CheckedBatch {
 /// The commands of a batch, borrowed: every replica reads every command, so that none is worth an allocation.
 pub(crate) struct Commands<'a> {
     /// Of all units, in order.
-    pub all: Vec<&'a [u8]>,
-    units: Vec<(bool, Range<usize>)>,
+    pub all: SmallVec<[&'a [u8]; 4]>,
+    units: SmallVec<[(bool, Range<usize>); 4]>,
 }
 
 impl CheckedBatch {
@@ -252,7 +253,7 @@ impl CheckedBatch {
         reader.require_room(count, UNIT_BYTES_MIN)?;
         let room = count.min(BATCH_COMMANDS_MAX);
         let mut commands =
-            Commands { all: Vec::with_capacity(room), units: Vec::with_capacity(room) };
+            Commands { all: SmallVec::with_capacity(room), units: SmallVec::with_capacity(room) };
         for _ in 0..count {
             reader.unit(&mut commands)?;
         }

@@ -5,6 +5,8 @@
 
 use std::collections::VecDeque;
 
+use crate::prefetch;
+
 const CHUNK_LEN: usize = 1_024;
 
 #[derive(Debug)]
@@ -18,6 +20,10 @@ pub(crate) struct ChunkedQueue<T> {
 impl<T> ChunkedQueue<T> {
     pub fn new() -> Self {
         Self { first: VecDeque::new(), later: VecDeque::new() }
+    }
+
+    pub fn prefetch(&self) {
+        prefetch::queue(&self.first);
     }
 
     pub fn len(&self) -> usize {

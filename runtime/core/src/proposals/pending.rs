@@ -13,6 +13,7 @@
 use std::collections::VecDeque;
 
 use crate::ids::{LogIndex, Term};
+use crate::prefetch;
 
 /// How a proposal ended without being applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +37,10 @@ impl<W> Default for PendingProposals<W> {
 }
 
 impl<W> PendingProposals<W> {
+    pub(crate) fn prefetch(&self) {
+        prefetch::queue(&self.waiting);
+    }
+
     /// Registers a waiter, before its entry is proposed.
     pub fn register(&mut self, index: LogIndex, term: Term, waiter: W) {
         if let Some(&(last, _, _)) = self.waiting.back() {

@@ -81,6 +81,10 @@ impl<W> Default for Line<W> {
 }
 
 impl<W> Line<W> {
+    pub(crate) fn prefetch(&self) {
+        self.units.prefetch();
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.units.len()
     }

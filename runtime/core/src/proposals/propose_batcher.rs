@@ -34,6 +34,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::limits::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX, ENTRY_BYTES_MAX};
+use crate::prefetch;
 use crate::proposals::admission::{Admission, Oldest};
 use crate::proposals::batch::{self, BATCH_OVERHEAD_BYTES_MAX, Unit};
 use crate::proposals::batch_config::{BatchConfig, BatchConfigError};
@@ -229,6 +230,13 @@ impl<W> ProposeBatcher<W> {
         Ok(())
     }
 
+    /// Asks the processor for the memory that the next inputs will need, beside the batcher itself.
+    pub fn prefetch(&self) {
+        prefetch::queue(&self.in_flight);
+        self.admission.prefetch();
+        self.lines.iter().for_each(Line::prefetch);
+    }
+
     /// The configuration in force.
     pub fn config(&self) -> &BatchConfig {
         &self.config
@@ -297,14 +305,12 @@ impl<W> ProposeBatcher<W> {
         let Queued { pushed, deadline, .. } = *line.front()?;
         let (queued, wait) = (line.commands, self.adaptive_linger(priority, now));
         self.lines.of_mut(priority).linger.on_cut(now, queued, wait);
-        let taken = self.take(priority, now, reason);
+        let (units, waiters) = self.take(priority, now, reason);
         self.lines.on_cut(priority);
         self.in_flight.push_back(priority);
         self.time_ms = self.time_ms.max(time_ms);
-        let batch = batch::encode(self.time_ms, taken.iter().map(|queued| &queued.unit));
+        let batch = batch::encode(self.time_ms, units.iter());
         let waited = now.since(pushed);
-        let waiters: Vec<_> =
-            taken.into_iter().map(|queued| (queued.waiter, queued.unit.commands.len())).collect();
         let commands = waiters.iter().map(|(_, commands)| commands).sum();
         self.admission.on_cut(now, commands, Oldest { pushed, deadline });
         self.record_cut(&batch, commands, waiters.len(), reason, waited);
@@ -496,24 +502,33 @@ impl<W> ProposeBatcher<W> {
         (lingered && !self.is_patient(priority)).then_some(FlushReason::Linger)
     }
 
-    /// Takes units of one priority for one batch: the first, and more while they fit.
-    fn take(&mut self, priority: Priority, now: Moment, reason: FlushReason) -> Vec<Queued<W>> {
+    /// Takes units of one priority for one batch, with their waiters: the first, and more while they fit.
+    fn take(
+        &mut self,
+        priority: Priority,
+        now: Moment,
+        reason: FlushReason,
+    ) -> (Vec<Unit>, Vec<(W, usize)>) {
         let units_max = if reason == FlushReason::Off { 1 } else { usize::MAX };
         let bytes_max = self.config.bytes_max.min(ENTRY_BYTES_MAX - BATCH_OVERHEAD_BYTES_MAX);
-        let mut taken: Vec<Queued<W>> = Vec::new();
+        let room = self.lines.of(priority).len().min(self.config.commands_max).min(units_max);
+        let (mut units, mut waiters) = (Vec::with_capacity(room), Vec::with_capacity(room));
         let (mut commands, mut bytes) = (0, 0);
         while let Some(next) = self.lines.of(priority).front() {
             commands += next.unit.commands.len();
             bytes += next.encoded_bytes;
             let fits = commands <= self.config.commands_max && bytes <= bytes_max;
-            if !taken.is_empty() && !fits || taken.len() == units_max {
+            if !units.is_empty() && !fits || units.len() == units_max {
                 break;
             }
-            taken.extend(self.lines.of_mut(priority).pop());
+            let Queued { unit, waiter, .. } =
+                self.lines.of_mut(priority).pop().expect("it was just seen");
+            waiters.push((waiter, unit.commands.len()));
+            units.push(unit);
             self.drop_expired_front(priority, now);
         }
         self.forget_deadlines();
-        taken
+        (units, waiters)
     }
 
     /// Moves expired units from a line's front aside, so that they cannot be cut.

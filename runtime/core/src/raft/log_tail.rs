@@ -20,6 +20,7 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::entry::{CompactionPoint, ENTRY_OVERHEAD_BYTES};
 use crate::ids::{LogIndex, Term};
+use crate::prefetch;
 
 /// A read of durable entries that raft-rs waits for, to be handed to a [`crate::ports::LogReader`].
 #[derive(Debug)]
@@ -72,6 +73,11 @@ impl LogTail {
             fetches: RefCell::new(Vec::new()),
             fetching: RefCell::new(Vec::new()),
         }
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::queue(&self.entries);
+        prefetch::queue(&self.term_runs);
     }
 
     /// The last entry compacted away.
@@ -223,7 +229,7 @@ pub(crate) fn charged_bytes(entry: &Entry) -> usize {
 
 fn limited<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: u64) -> Vec<Entry> {
     let mut bytes = 0;
-    let mut taken = Vec::new();
+    let mut taken = Vec::with_capacity(1); // Mostly enough; a push would make room for four.
     for entry in entries {
         bytes += charged_bytes(entry) as u64;
         if bytes > bytes_max && !taken.is_empty() {

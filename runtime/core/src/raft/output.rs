@@ -40,6 +40,21 @@ pub struct Output<W, R> {
     pub events: Vec<GroupEvent>,
 }
 
+impl<W, R> Output<W, R> {
+    /// Takes the memory of a spent output's busiest lists, where this one has none.
+    pub(crate) fn reuse(&mut self, spent: Self) {
+        fn reuse<T>(own: &mut Vec<T>, spent: Vec<T>) {
+            assert!(spent.is_empty(), "an output was not acted on");
+            if own.capacity() == 0 {
+                *own = spent;
+            }
+        }
+        reuse(&mut self.appends, spent.appends);
+        reuse(&mut self.send, spent.send);
+        reuse(&mut self.apply, spent.apply);
+    }
+}
+
 impl<W, R> Default for Output<W, R> {
     fn default() -> Self {
         Self {

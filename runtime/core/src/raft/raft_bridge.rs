@@ -112,7 +112,7 @@ fn split_append(
     head: RaftMessage,
     entries: Vec<eraftpb::Entry>,
 ) -> Result<Vec<RaftMessage>, BridgeError> {
-    let mut messages = vec![head];
+    let mut messages = vec![RaftMessage { entries: Vec::with_capacity(entries.len()), ..head }];
     let mut bytes = 0;
     for entry in entries {
         let entry = entry_from_raft(entry)?;

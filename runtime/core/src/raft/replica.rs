@@ -26,6 +26,7 @@ use crate::apply::apply_queue::{ApplyQueue, Next};
 use crate::entry::{Configuration, HardState, LogEntry, Member};
 use crate::ids::{GroupId, LogIndex, NodeId, ReadyNumber, ReplicaId, Term};
 use crate::ports::{GroupAppend, RestoredLog};
+use crate::prefetch;
 use crate::proposals::pending::{PendingProposals, Undecided};
 use crate::raft::append_window::AppendWindows;
 use crate::raft::compaction::{Compaction, Retention};
@@ -196,6 +197,23 @@ impl<W, R> Replica<W, R> {
         }
         replica.heed_resets();
         Ok(replica)
+    }
+
+    /// Asks the processor for the memory that the next inputs will need, beside the replica itself.
+    pub fn prefetch(&self) {
+        prefetch::shared(&self.name);
+        prefetch::shared(&self.configuration);
+        prefetch::queue(&self.held);
+        prefetch::room(&self.raft.raft.raft_log.unstable.entries);
+        self.raft.store().prefetch();
+        self.applying.prefetch();
+        self.pending.prefetch();
+        prefetch::value(&*self.configuration.members);
+        prefetch::value(&*self.configuration.voters);
+        if let Some(held) = self.held.front() {
+            prefetch::value(&*held.messages);
+        }
+        self.raft.raft.prs().iter().for_each(|(_, progress)| prefetch::value(progress));
     }
 
     /// A message from the replica's peer on the authenticated node `from`.
@@ -484,6 +502,14 @@ impl<W, R> Replica<W, R> {
         self.compact();
         self.output.fetches = self.raft.mut_store().take_fetches();
         std::mem::take(&mut self.output)
+    }
+
+    /// Builds the next output in the memory of an earlier one, of any replica.
+    ///
+    /// # Panics
+    /// If appends, messages or entries are left in `spent`.
+    pub fn reuse(&mut self, spent: Output<W, R>) {
+        self.output.reuse(spent);
     }
 
     /// Takes every waiter and reader: the replica stops.

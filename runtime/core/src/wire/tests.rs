@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use proptest::prelude::*;
+use prost::Message as _;
 
 use super::*;
 

@@ -24,7 +24,7 @@ pub(super) struct Held {
     needs: ReadyNumber,
     /// raft-rs's number of the ready that they came with; 0 if they came without.
     ready: u64,
-    messages: Vec<Message>,
+    pub(super) messages: Vec<Message>,
 }
 
 impl<W, R> Replica<W, R> {
