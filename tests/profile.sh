@@ -3,15 +3,16 @@
 #
 #   tests/profile.sh PID[,PID…] [SECONDS]
 #
-# A sample counts for the first stage below that its thread's name or its stack matches.
+# A sample counts for the first stage below that its thread's name or its stack matches. The actors' handlers are
+# inlined into actix, so stages are known by what they call.
 set -euo pipefail
 
 readonly pids="${1:?the ids of the processes, with commas between them}" seconds="${2:-3}"
-readonly STAGES='log writers: full redo files into LMDB=redo::Inner.*::settle|collect_one_piece
-log writers: the redo log and its sync=LogWriter
-workers, the state machine, its flushes=StateFlusher|workers::Pool::work
-batchers=batcher::Batcher
-groups: raft-rs, messages, status=group::Group|Applier
+readonly STAGES='log writers: full redo files into LMDB=redo::Inner.*::settle|collect_garbage
+log writers: the redo log and its sync=LentLog|log_writer::
+workers, the state machine, its flushes=state_flusher::|StateStore|workers::Pool::work
+batchers=batcher::
+groups: raft-rs, messages, status=group::Group|Applier|inbox::Turns
 links, QUIC, encryption=quinn|LaneTask|PeerLink|LinkEvents|link::outgoing
 callers; HTTP/2, gRPC and their sockets=^bench-callers|h2::|hyper|tonic|listener::|etcd::
 waking threads, scheduling tasks=.'
