@@ -1,11 +1,11 @@
 //! Answer sheet: where the proposals of a thread's callers get their outcomes, and their timeouts.
 //!
 //! ```text
-//! caller ─slot→ [sheet: 16 slots, one alarm] ←─outcome─ worker, or whoever refuses the proposal
+//! caller ─slot→ [sheet: 16 slots, one alarm] ←─outcome─ worker; group or batcher, with an error
 //!                              └ rings → each caller that still waits sets a timer of its own
 //! ```
 //!
-//! A channel and a timer for each call would take a tenth of a busy group's time. Calls that follow each other on a thread
+//! A channel and a timer for each call would cost several cache misses. Calls that follow each other on a thread
 //! share one allocation instead, and one timer that is due no later than any of their own. Most end before it rings.
 //!
 //! Promise: a call ends with its outcome, or at its own time, whatever becomes of the other calls of its sheet.

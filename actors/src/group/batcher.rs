@@ -165,7 +165,9 @@ impl Batcher {
 
     fn push(&mut self, now: Moment, unit: Unit, mut waiter: Waiter) {
         let expires = waiter.expires;
-        waiter.trace = waiter.trace.map(|trace| Box::new(trace.queued(now)));
+        if let Some(trace) = &mut waiter.trace {
+            **trace = trace.queued(now);
+        }
         let pushed = self.batcher.push_with(waiter.priority, now, unit, Some(expires), waiter);
         if let Err(Refused { waiter, reason }) = pushed {
             let error = self.refusal(&reason, waiter.deadline);

@@ -45,12 +45,11 @@ fn hand_over(directory: &Directory, envelopes: Vec<Envelope>) {
 pub(super) fn refuse_forward(directory: &Directory, envelope: &Envelope) -> bool {
     let Body::Forward(forward) = &envelope.body else { return false };
     let group = envelope.group;
-    let addrs = directory.group(group).and_then(|cell| cell.addrs());
+    let Some(addrs) = directory.group(group).and_then(|cell| cell.addrs()) else { return false };
     let request_id = forward.request_id;
     let outcome = Err(ProposeError::NotLeader { group, term: Term::default(), leader: None });
-    addrs
-        .map(|addrs| deliver_fact(&*addrs.batcher_inbox, ForwardOutcome { request_id, outcome }))
-        .is_some()
+    deliver_fact(&*addrs.batcher_inbox, ForwardOutcome { request_id, outcome });
+    true
 }
 
 /// Tells groups that their messages to `node` were dropped.

@@ -290,20 +290,22 @@ impl GroupCell {
         self.has_left.store(status.has_left(), Ordering::Release);
         self.change(|published| {
             status.applied = status.applied.max(progress.applied());
-            !published.health.is_out() && std::mem::replace(published, status) != *published
+            std::mem::replace(published, status) != *published
         });
     }
 
     /// Publishes an applied index ahead of the group's next turn.
     pub(crate) fn publish_applied(&self, applied: LogIndex) {
-        self.change(|published| {
-            !published.health.is_out()
-                && std::mem::replace(&mut published.applied, applied) != applied
-        });
+        self.change(|published| std::mem::replace(&mut published.applied, applied) != applied);
+    }
+
+    /// Changes the status, unless the group is out of service.
+    fn change(&self, change: impl FnOnce(&mut GroupStatus) -> bool) {
+        self.write(|published| !published.health.is_out() && change(published));
     }
 
     /// `change` returns whether the status differs from before.
-    fn change(&self, change: impl FnOnce(&mut GroupStatus) -> bool) {
+    fn write(&self, change: impl FnOnce(&mut GroupStatus) -> bool) {
         let mut published = self.status.write().unwrap_or_else(PoisonError::into_inner);
         if change(&mut published) {
             self.news.changed();
@@ -315,7 +317,7 @@ impl GroupCell {
 
     /// Publishes the health alone.
     pub fn publish_health(&self, health: Health) {
-        self.change(|published| {
+        self.write(|published| {
             published.health = health;
             true
         });
@@ -388,7 +390,7 @@ impl Directory {
         self.groups.read().unwrap_or_else(PoisonError::into_inner).cells.get(&group).cloned()
     }
 
-    /// Asks the processor for the way to the inboxes of many groups: each step for all of them, then the next.
+    /// Prefetches the cells, addresses and inboxes of many groups, one level of pointers at a time.
     pub(crate) fn prefetch(&self, groups: impl Iterator<Item = GroupId>) {
         let known = self.groups.read().unwrap_or_else(PoisonError::into_inner);
         let cells: Vec<_> = groups.filter_map(|group| known.cells.get(&group)).collect();

@@ -76,7 +76,7 @@ fn bytes(start: *const u8, len: usize) {
     lines(start, len).for_each(branches::prefetch_write_data::<_, 0>);
 }
 
-/// An address in each cache line of so many bytes.
+/// Returns one address per cache line of the `len` bytes at `start`, up to [`BYTES_MAX`].
 #[inline]
 fn lines(start: *const u8, len: usize) -> impl Iterator<Item = *const u8> {
     let before = if len == 0 { 0 } else { start.addr() % LINE_BYTES };
