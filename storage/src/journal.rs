@@ -17,6 +17,7 @@ mod gc;
 mod index;
 mod meta;
 pub(crate) mod record;
+mod sweep;
 #[cfg(test)]
 mod tests;
 
@@ -62,9 +63,10 @@ const READ_ATTEMPTS: usize = 16;
 pub struct JournalOptions {
     /// Garbage is collected beyond this many bytes of records: what a start has to scan.
     pub journal_bytes_max: u64,
-    /// Bytes of records that one piece of garbage collection deletes, but at least one record.
+    /// Bytes of records that one piece of garbage collection deletes, but at least one record. It deletes as many
+    /// bytes of dead rows from the cold table.
     pub gc_step_bytes: u64,
-    /// Records that one piece deletes at most, and rows of the cold table.
+    /// Records that one piece deletes at most.
     pub gc_step_rows: usize,
 }
 

@@ -10,10 +10,9 @@
 //! quarantined stays so after its damaged record is gone. Once a record is lost, what shows it (the gap,
 //! the record of which nothing can be read) is about to go too: every group's meta row is then written, once.
 //! A removed replica is forgotten together with its last record.
-//! Not here: when to collect. The log writer calls between commits.
+//! Not here: when to collect, which the log writer does between commits; dead rows of the cold table (`sweep`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, Range};
 
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::GroupId;
@@ -22,6 +21,7 @@ use polyraft_core::ports::StorageError;
 use crate::journal::index::{JournalIndex, Place};
 use crate::journal::meta::encode_meta;
 use crate::journal::record::decode_frames;
+use crate::journal::sweep::sweep;
 use crate::journal::{
     COLD, JOURNAL, Journal, LOST_RECORD_KEY, META, cold_key, cold_value, visit_span,
 };
@@ -31,9 +31,8 @@ use crate::table::{TableRead, TableStore, WriteSize};
 pub(crate) fn collect<T: TableStore>(journal: &mut Journal<T>) -> Result<bool, StorageError> {
     if journal.record_bytes > journal.options.journal_bytes_max {
         collect_records(journal)?;
-    } else if !journal.shared.index().garbage.is_empty() {
-        collect_cold_rows(journal)?;
     }
+    sweep(journal)?;
     let has_garbage = !journal.shared.index().garbage.is_empty();
     Ok(has_garbage || journal.record_bytes > journal.options.journal_bytes_max)
 }
@@ -179,69 +178,9 @@ fn meta_rows(
 ) -> Vec<([u8; 8], Vec<u8>)> {
     let known = groups.iter().filter_map(|group| Some((*group, index.groups.get(group)?)));
     let rows = known.map(|(group, group_index)| {
-        let mut after = group_index.clone();
-        after.moved_to_cold(upto);
-        let row = encode_meta(group, &after, sequence, after.cold_live().end, &after.cold_rows);
+        let (live, rows) = group_index.cold_after(upto);
+        let row = encode_meta(group, group_index, sequence, live.end, &rows);
         (group.get().to_be_bytes(), row)
     });
     rows.collect()
-}
-
-/// Deletes some dead rows of one group from the cold table.
-fn collect_cold_rows<T: TableStore>(journal: &mut Journal<T>) -> Result<(), StorageError> {
-    let (group, mut after) = {
-        let index = journal.shared.index();
-        let Some(&group) = index.garbage.first() else { return Ok(()) };
-        (group, index.groups.get(&group).cloned().unwrap_or_default())
-    };
-    if let Some(dead) = after.cold_garbage() {
-        let from_above = dead.start > after.cold_rows.start;
-        let (keys, gone) = dead_rows(journal, group, dead, from_above)?;
-        after.cold_deleted(&gone);
-        let sequence = journal.next_sequence - 1;
-        after.meta_sequence = sequence;
-        // The meta row alone knows of the rows: it must not speak of entries still in the journal.
-        let row = encode_meta(group, &after, sequence, after.cold_live().end, &after.cold_rows);
-        let operations = keys.len() as u64;
-        let mut size = WriteSize { operations, ..WriteSize::MAKES_ROOM };
-        size.add(&[], &row);
-        journal.write(size, &mut |write| {
-            keys.iter().try_for_each(|key| write.delete(COLD, key))?;
-            failpoint::hit(Step::ColdInside)?;
-            write.put(META, &group.get().to_be_bytes(), &row)
-        })?;
-    }
-    let mut index = journal.shared.index_mut();
-    if after.cold_garbage().is_none() {
-        index.garbage.remove(&group);
-    }
-    if let Some(stored) = index.groups.get_mut(&group) {
-        stored.cold_rows = after.cold_rows;
-        stored.meta_sequence = after.meta_sequence;
-    }
-    Ok(())
-}
-
-/// The keys of one piece of `dead`, and the part of it that is then free of rows.
-fn dead_rows<T: TableStore>(
-    journal: &Journal<T>,
-    group: GroupId,
-    dead: Range<u64>,
-    from_above: bool,
-) -> Result<(Vec<Vec<u8>>, Range<u64>), StorageError> {
-    let mut keys = Vec::new();
-    let limit = journal.options.gc_step_rows.max(1);
-    let (from, to) = (cold_key(group, dead.start), cold_key(group, dead.end));
-    let (from, to) = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
-    journal.shared.table.read()?.scan(COLD, from, to, from_above, &mut |key, _| {
-        keys.push(key.to_vec());
-        keys.len() < limit
-    })?;
-    let last = keys.last().and_then(|key| key[8..].try_into().ok()).map(u64::from_be_bytes);
-    let gone = match last {
-        Some(last) if keys.len() == limit && from_above => last..dead.end,
-        Some(last) if keys.len() == limit => dead.start..last + 1,
-        _ => dead,
-    };
-    Ok((keys, gone))
 }

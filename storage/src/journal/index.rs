@@ -178,27 +178,38 @@ impl GroupIndex {
         }
     }
 
-    /// Records that the rows of `gone`, as returned by `cold_garbage`, are deleted.
-    pub fn cold_deleted(&mut self, gone: &Range<u64>) {
-        if gone.start <= self.cold_rows.start {
-            self.cold_rows.start = gone.end.min(self.cold_rows.end);
-        } else {
-            self.cold_rows.end = gone.start;
+    /// What `cold_rows` becomes once the rows of `gone`, an end of `cold_garbage`, are deleted.
+    pub fn cold_rows_without(&self, gone: &Range<u64>) -> Range<u64> {
+        let rows = &self.cold_rows;
+        match gone.start <= rows.start {
+            true => gone.end.min(rows.end)..rows.end,
+            false => rows.start..gone.start,
         }
+    }
+
+    /// What `cold_live` and `cold_rows` become once everything up to `sequence` is moved to the cold table.
+    pub fn cold_after(&self, sequence: u64) -> (Range<LogIndex>, Range<u64>) {
+        let rows = &self.cold_rows;
+        let Some(last) = self.journal_prefix(sequence).last() else {
+            return (self.cold_live(), rows.clone());
+        };
+        let live = self.shape.first()..last.range.end;
+        let rows = match rows.is_empty() {
+            true => live.start.get()..live.end.get(),
+            false => rows.start.min(live.start.get())..rows.end.max(live.end.get()),
+        };
+        (live, rows)
     }
 
     /// Records that everything up to `sequence` was moved to the cold table.
     pub fn moved_to_cold(&mut self, sequence: u64) {
         let moved = self.journal_prefix(sequence).count();
-        let Some(last) = moved.checked_sub(1).map(|at| &self.spans[at]) else { return };
-        let range = self.shape.first()..last.range.end;
-        self.spans.drain(..moved);
-        let rows = &mut self.cold_rows;
-        *rows = match rows.is_empty() {
-            true => range.start.get()..range.end.get(),
-            false => rows.start.min(range.start.get())..rows.end.max(range.end.get()),
-        };
-        self.spans.push_front(Span { range, place: Place::Cold });
+        if moved > 0 {
+            let (range, rows) = self.cold_after(sequence);
+            self.cold_rows = rows;
+            self.spans.drain(..moved);
+            self.spans.push_front(Span { range, place: Place::Cold });
+        }
     }
 
     fn apply(&mut self, block: &Block, sequence: u64) -> Result<(), &'static str> {
