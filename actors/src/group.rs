@@ -110,7 +110,7 @@ pub struct GroupPorts {
     pub desk: Arc<ApplyDesk>,
     /// Links to peers, and the copier.
     pub directory: Arc<Directory>,
-    /// How much of the log is kept for members that are away.
+    /// How much of the log is kept.
     pub log_share: LogShare,
     /// Where the group is published.
     pub cell: Arc<GroupCell>,
@@ -289,6 +289,16 @@ impl Group {
         queries
     }
 
+    /// Bounds the log by its share of the node's. A group whose state cannot be copied has nothing but its log for new
+    /// members.
+    fn share_log(&mut self) {
+        if self.ports.cell.is_copyable() {
+            let (share, groups) = (self.ports.log_share, self.ports.directory.groups_len());
+            self.replica.keep_for_members(share.of_one_group(groups));
+            self.replica.keep_for_catch_up(share.catch_up_of_one_group(groups));
+        }
+    }
+
     fn take_copy(&self, leader: Option<NodeId>) {
         if let (Some(copier), Some(from)) = (self.ports.directory.copier(), leader) {
             let take = TakeCopy { group: self.id, from, create: None };
@@ -459,9 +469,6 @@ impl Handler<TickGroup> for Group {
     type Result = ();
 
     fn handle(&mut self, tick: TickGroup, _: &mut Self::Context) {
-        let is_copyable = self.ports.cell.is_copyable();
-        let log_bytes = || self.ports.log_share.of_one_group(self.ports.directory.groups_len());
-        self.replica.keep_for_members(if is_copyable { log_bytes() } else { u64::MAX });
         let tick = self.ports.next_tick.since_began(tick.tick);
         self.replica().on_tick_at(tick);
         if self.replica.has_output() {
@@ -491,6 +498,7 @@ impl Handler<Applied> for Group {
             if applied.has_own_storage {
                 self.ports.cell.mark_own_storage();
             }
+            self.share_log();
             let index = applied.index.max(self.replica.applied());
             self.replica.on_applied(index, applied.durable);
             self.dirty = true;

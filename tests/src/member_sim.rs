@@ -159,8 +159,12 @@ fn options(
     if dice.per_mille(500) {
         let settings = &mut options.settings;
         settings.retention = Retention { keep_entries: 4, keep_bytes: 1 << 10, step_entries: 2 };
-        settings.log_share =
-            LogShare { bytes: 4 << 10, group_bytes_min: 0, group_bytes_max: 1 << 10 };
+        settings.log_share = LogShare {
+            bytes: 4 << 10,
+            group_bytes_min: 0,
+            group_bytes_max: 1 << 10,
+            catch_up_bytes: 1 << 10,
+        };
         judge.log_entries_max = Some(LOG_ENTRIES_MAX);
     }
     options

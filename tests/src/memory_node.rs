@@ -168,7 +168,12 @@ pub fn settings(tick: Duration, heartbeat_ticks: u64, election_ticks: u64) -> No
         read_lease: read_lease(tick, u32::try_from(election_ticks).expect("a few ticks")),
         read_deadline: Duration::from_secs(5),
         retention: Retention { keep_entries: 1_000, keep_bytes: 64 << 20, step_entries: 250 },
-        log_share: LogShare { bytes: 1 << 30, group_bytes_min: 64 << 20, group_bytes_max: 1 << 30 },
+        log_share: LogShare {
+            bytes: 1 << 30,
+            group_bytes_min: 64 << 20,
+            group_bytes_max: 1 << 30,
+            catch_up_bytes: 256 << 20,
+        },
         tail_bytes_max: 4 << 20,
         apply_in_flight_bytes_max: 8 << 20,
         apply_backlog_bytes_max: 32 << 20,

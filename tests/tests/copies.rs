@@ -29,7 +29,12 @@ const DEADLINE: Duration = Duration::from_secs(120);
 /// Logs keep 4 KiB for members that are away.
 fn keep_little(settings: &mut NodeSettings) {
     settings.retention = Retention { keep_entries: 4, keep_bytes: 1 << 10, step_entries: 4 };
-    settings.log_share = LogShare { bytes: 4 << 10, group_bytes_min: 0, group_bytes_max: 4 << 10 };
+    settings.log_share = LogShare {
+        bytes: 4 << 10,
+        group_bytes_min: 0,
+        group_bytes_max: 4 << 10,
+        catch_up_bytes: 4 << 10,
+    };
 }
 
 fn options(seed: u64) -> MemoryOptions {

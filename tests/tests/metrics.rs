@@ -494,7 +494,8 @@ async fn wear_a_node_out(scraper: &mut Scraper) {
 async fn return_by_a_copy(scraper: &mut Scraper) {
     let shape = Shape::new(3, 1).settings(|settings| {
         settings.retention = Retention { keep_entries: 1, keep_bytes: 1, step_entries: 1 };
-        settings.log_share = LogShare { bytes: 1, group_bytes_min: 1, group_bytes_max: 1 };
+        settings.log_share =
+            LogShare { bytes: 1, group_bytes_min: 1, group_bytes_max: 1, catch_up_bytes: 1 };
     });
     let mut cluster = Cluster::start(shape).await;
     let left_at = cluster.group(3, 1).status().last;

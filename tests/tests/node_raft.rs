@@ -9,7 +9,8 @@ use polyraft::{
     StorageConfig,
 };
 use polyraft_tests::cluster::{
-    Cluster, DEADLINE, Machines, Shape, insist, stale_number, wait_for, wait_until, write,
+    Cluster, DEADLINE, Machines, Shape, insist, log_entries, stale_number, wait_for, wait_until,
+    write,
 };
 use polyraft_tests::machines::{Ledger, add, count_of, create, number, total, weight};
 
@@ -118,6 +119,33 @@ async fn the_log_is_bounded_over_many_writes() {
     cluster.start_all().await;
     let found = cluster.leading(1).await.read(total()).await.expect("a healthy cluster");
     assert_eq!(number(&found), WRITES);
+    cluster.stop_all().await;
+}
+
+/// Goal: the tails of many groups fit the journal together, so that none is copied out of it.
+/// Method: each group writes less than its retention alone would keep. All of them write twice the journal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_groups_share_a_quarter_of_the_journal_for_their_tails() {
+    const GROUPS: u64 = 16;
+    const WRITES: u64 = 32;
+    const COMMAND_BYTES: u64 = 16 << 10;
+    const JOURNAL_BYTES: u64 = 4 << 20;
+    let limits = LimitsConfig { catch_up_bytes: 1 << 20, ..LimitsConfig::default() };
+    let storage = StorageConfig { journal_bytes_max: JOURNAL_BYTES, ..StorageConfig::default() };
+    let mut cluster = Cluster::start(Shape::new(3, GROUPS).limits(limits).storage(storage)).await;
+    for group in 1..=GROUPS {
+        write(&cluster.leading(group).await, 1, WRITES, COMMAND_BYTES as usize).await;
+    }
+    let replicas: Vec<_> = (1..=GROUPS).flat_map(|group| cluster.everywhere(group)).collect();
+    let share = JOURNAL_BYTES / 4 / GROUPS;
+    let fits = |replica| log_entries(replica) * COMMAND_BYTES <= share;
+    wait_until(DEADLINE, "every log is within its share", || replicas.iter().all(fits)).await;
+    cluster.running().into_iter().for_each(|node| cluster.kill(node));
+    cluster.start_all().await;
+    for group in 1..=GROUPS {
+        let found = cluster.leading(group).await.read(total()).await.expect("a healthy cluster");
+        assert_eq!(number(&found), WRITES);
+    }
     cluster.stop_all().await;
 }
 

@@ -27,6 +27,9 @@ pub struct LimitsConfig {
     /// Charged bytes (data and 32 per entry) of a log beyond which fewer than those entries are kept.
     /// Within a sixteenth and one entry; entries applied before the last start count as nothing. At
     /// most `storage.journal_bytes_max`. From 1. Default 64 MiB.
+    ///
+    /// A node's groups also share a quarter of `storage.journal_bytes_max` evenly, or this value if it is more. A group
+    /// then keeps between half of its share and all of it. Groups whose machines have storage of their own are exempt.
     pub catch_up_bytes: u64,
 }
 

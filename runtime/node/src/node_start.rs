@@ -381,6 +381,7 @@ fn settings(config: &NodeConfig) -> NodeSettings {
             bytes: config.storage().log_map_bytes / 4,
             group_bytes_min: limits.catch_up_bytes,
             group_bytes_max: MEMBER_LOG_BYTES_MAX,
+            catch_up_bytes: limits.catch_up_bytes.max(config.storage().journal_bytes_max / 4),
         },
         tail_bytes_max: TAIL_BYTES_MAX,
         apply_in_flight_bytes_max: APPLY_IN_FLIGHT_BYTES_MAX,

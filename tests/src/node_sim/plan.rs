@@ -83,8 +83,12 @@ impl Plan {
             settings.retention =
                 Retention { keep_entries: 4, keep_bytes: 1 << 10, step_entries: 2 };
             // A member that is away for a moment needs a copy.
-            settings.log_share =
-                LogShare { bytes: 1 << 10, group_bytes_min: 0, group_bytes_max: 1 << 10 };
+            settings.log_share = LogShare {
+                bytes: 1 << 10,
+                group_bytes_min: 0,
+                group_bytes_max: 1 << 10,
+                catch_up_bytes: 512,
+            };
             settings.tail_bytes_max = 256;
             settings.apply_in_flight_bytes_max = 1 << 10;
             settings.append_in_flight_bytes_max = 2 << 10;

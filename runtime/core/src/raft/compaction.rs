@@ -6,14 +6,14 @@
 //!
 //! A log keeps what some replica lacks and what is not durably applied here: everything after `safe`.
 //! Before it, it keeps a tail for replicas that will lag, of at most `keep_entries` entries, and only
-//! while the log as a whole has at most `keep_bytes` (RF-9). The floor is what every replica has
-//! durably, as its leader says with every append and heartbeat. What a replica lacks is kept up to a
+//! while the log as a whole has at most `keep_bytes` (RF-9), or its share if that is less. The floor is what every replica
+//! has durably, as its leader says with every append and heartbeat. What a replica lacks is kept up to a
 //! limit: beyond it the oldest entries go, and the replica will need a copy of the state.
 //!
 //! Bytes are known for the entries that this incarnation has appended or restored into memory. They are marked a sixteenth
-//! of the cap apart, so a log may be cut that much, plus one entry, too far. Older entries count as nothing for the tail,
-//! whose length is bounded anyway. For the limit they count with the mean size of the known ones: otherwise each restart
-//! would allow a log the whole limit again.
+//! of the cap apart, or half of the share, so a log may be cut that much, plus one entry, too far. Older entries count as
+//! nothing for the tail, whose length is bounded anyway. For the limit they count with the mean size of the known ones:
+//! otherwise each restart would allow a log the whole limit again.
 
 use std::collections::VecDeque;
 
@@ -32,6 +32,8 @@ pub struct Retention {
 
 /// Marks per cap: what a mark costs against how closely the cap is used.
 const MARKS_PER_CAP: u64 = 16;
+/// A share may be a few entries only, and each mark leads to a compaction.
+const MARKS_PER_SHARE: u64 = 2;
 
 /// The bounds of one log's compaction; both only grow.
 #[derive(Debug)]
@@ -40,6 +42,8 @@ pub struct Compaction {
     floor: LogIndex,
     /// Charged bytes of a log beyond which entries go although a replica lacks them.
     needed_bytes: u64,
+    /// Charged bytes of a log beyond which its tail is cut, to leave room for the tails of other logs.
+    share_bytes: u64,
     durable_applied: LogIndex,
     /// Indexes, ascending, with the bytes of the log up to and including each.
     marks: VecDeque<(LogIndex, u64)>,
@@ -58,6 +62,7 @@ impl Compaction {
             retention,
             floor: LogIndex::ZERO,
             needed_bytes: u64::MAX,
+            share_bytes: u64::MAX,
             durable_applied,
             marks: VecDeque::new(),
             start_bytes: 0,
@@ -82,6 +87,12 @@ impl Compaction {
         self.needed_bytes = bytes;
     }
 
+    /// What every replica has is kept only while the log has at most this many charged bytes. The retention's own bounds
+    /// hold too.
+    pub fn keep_for_catch_up(&mut self, bytes: u64) {
+        self.share_bytes = bytes;
+    }
+
     /// The state of this replica is durable up to `index`.
     pub fn durable_applied(&mut self, index: LogIndex) {
         self.durable_applied = self.durable_applied.max(index);
@@ -96,7 +107,10 @@ impl Compaction {
         self.known_from.get_or_insert(first);
         self.end_bytes = end_bytes;
         let marked = self.marks.back().map_or(self.start_bytes, |&(_, bytes)| bytes);
-        if (end_bytes - marked) * MARKS_PER_CAP >= self.retention.keep_bytes {
+        let unmarked = end_bytes - marked;
+        if unmarked * MARKS_PER_CAP >= self.retention.keep_bytes
+            || unmarked * MARKS_PER_SHARE >= self.share_bytes
+        {
             self.marks.push_back((last, end_bytes));
         }
     }
@@ -111,7 +125,7 @@ impl Compaction {
         let gain = by_entries.distance_from(compacted);
         let by_entries = (gain > 0 && gain >= self.retention.step_entries).then_some(by_entries);
         let by_bytes = self
-            .first_mark_to_keep(safe, self.retention.keep_bytes)
+            .first_mark_to_keep(safe, self.retention.keep_bytes.min(self.share_bytes))
             .filter(|mark| *mark > compacted);
         let target = by_entries.max(by_bytes).max(self.cut_of_older(compacted, last))?;
         while let Some(&(_, bytes)) = self.marks.front().filter(|(at, _)| *at <= target) {

@@ -60,6 +60,24 @@ fn bounds_never_fall() {
     assert_eq!(compaction.due(LogIndex::ZERO, LogIndex::new(20)), Some(LogIndex::new(9)));
 }
 
+#[test]
+fn a_share_cuts_the_tail_in_few_steps_but_not_what_a_replica_lacks() {
+    let cuts = |floor| {
+        let mut compaction = Compaction::new(retention(1_000, 1 << 20, 1_000), LAST);
+        compaction.raise_floor(LogIndex::new(floor));
+        compaction.keep_for_catch_up(100);
+        let mut cuts = Vec::new();
+        for last in (1..=30).map(LogIndex::new) {
+            compaction.log_changed(last, last, last.get() * 10);
+            let compacted = LogIndex::new(cuts.last().copied().unwrap_or(0));
+            cuts.extend(compaction.due(compacted, last).map(LogIndex::get));
+        }
+        cuts
+    };
+    assert_eq!(cuts(30), [5, 10, 15, 20]);
+    assert_eq!(cuts(12), [5, 10]);
+}
+
 /// A log of `entries` entries of 10 bytes, one per append, that may keep 160 bytes and 1,000
 /// entries; everyone has everything up to `safe`.
 fn heavy(entries: u64, safe: u64) -> Compaction {

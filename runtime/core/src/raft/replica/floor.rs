@@ -21,6 +21,12 @@ impl<W, R> Replica<W, R> {
         self.compaction.keep_for_members(bytes);
     }
 
+    /// What every member has is kept only while the log has at most so many charged bytes, even if its retention allows
+    /// more.
+    pub fn keep_for_catch_up(&mut self, bytes: u64) {
+        self.compaction.keep_for_catch_up(bytes);
+    }
+
     pub(super) fn compact(&mut self) {
         if self.raft.raft.state == StateRole::Leader {
             self.compaction.raise_floor(self.replicated_floor());
