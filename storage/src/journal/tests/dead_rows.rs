@@ -1,0 +1,31 @@
+//! Tests of the cold table under constant load.
+
+use super::*;
+
+/// Goal: dead rows do not pile up while there is no quiet moment. Method: every entry outlasts the journal, as for a
+/// member that is away. One piece is collected for each half of a piece that is written, as the log writer does.
+#[test]
+fn dead_rows_are_deleted_as_fast_as_they_come() {
+    const GROUPS: u64 = 20;
+    const KEPT: u64 = 30;
+    let table = disk();
+    let options =
+        JournalOptions { journal_bytes_max: 16 << 10, gc_step_bytes: 16 << 10, gc_step_rows: 256 };
+    let mut journal = Journal::open(table.clone(), options).unwrap();
+    journal.commit(&(1..=GROUPS).map(create).collect::<Vec<_>>()).unwrap();
+    let mut uncollected = 0;
+    for at in 1..=300_u64 {
+        let of_group = |raw| [append(raw, at..=at, 1), compact(raw, at.saturating_sub(KEPT), 1)];
+        let appends: Vec<_> = (1..=GROUPS).flat_map(of_group).collect();
+        uncollected += journal.commit(&appends).unwrap().bytes;
+        if uncollected >= 8 << 10 {
+            uncollected = 0;
+            journal.collect_garbage().unwrap();
+        }
+    }
+    let rows = table.rows(COLD).len() as u64;
+    assert!((GROUPS * KEPT / 2..=GROUPS * KEPT).contains(&rows), "{rows} rows");
+    let live: Vec<_> = (300 - KEPT + 1..=300).map(|at| (at, 1)).collect();
+    let reopened = open(&table);
+    (1..=GROUPS).for_each(|raw| assert_eq!(indexes(&reopened, raw), live));
+}
