@@ -124,11 +124,24 @@ pub async fn keyspaces(address: &str) -> Result<Vec<Keyspace>, AdminError> {
 /// # Errors
 /// The node does not answer, or has no replica yet.
 pub async fn replica(address: &str) -> Result<Replica, AdminError> {
+    let first = replicas(address).await?.into_iter().next();
+    first.ok_or_else(|| malformed(address, STATUS, "no group".to_owned()))
+}
+
+/// The node at `address` and each of its replicas, ascending by group. The registry's is the last.
+///
+/// # Errors
+/// The node does not answer, or not with a status.
+pub async fn replicas(address: &str) -> Result<Vec<Replica>, AdminError> {
     let NodeStatus { storage_failure, groups } = status(address).await?;
-    let missing = || malformed(address, STATUS, "no group".to_owned());
-    let ReplicaStatus { health, term, leader, commit, applied } =
-        groups.into_iter().next().ok_or_else(missing)?;
-    Ok(Replica { storage_failure, health, term, leader, is_current: applied == commit })
+    let replica = |ReplicaStatus { health, term, leader, commit, applied }| Replica {
+        storage_failure: storage_failure.clone(),
+        health,
+        term,
+        leader,
+        is_current: applied == commit,
+    };
+    Ok(groups.into_iter().map(replica).collect())
 }
 
 /// How many elections the replicas of all three nodes have won since their processes started.

@@ -261,11 +261,13 @@ impl Rig {
             return expect_end(&mut self.cluster, at, case).await;
         }
         let admin = self.cluster.admin(at).to_owned();
-        wait("what must follow", PATIENCE, async || match admin::replica(&admin).await {
-            Ok(replica) => follows(&replica, remedy),
-            Err(_) => false,
-        })
-        .await?;
+        // A step fails for the group that passes it, which may be the registry.
+        let candidates = if remedy == Remedy::Faulted { usize::MAX } else { 1 };
+        let followed = wait("what must follow", PATIENCE, async || {
+            let replicas = admin::replicas(&admin).await.unwrap_or_default();
+            replicas.iter().take(candidates).any(|replica| follows(replica, remedy))
+        });
+        followed.await.map_err(|error| format!("{error}:\n{}", self.cluster.output(at)))?;
         let endpoint = self.cluster.endpoints()[at].clone();
         let mut client = Client::connect([&endpoint], None).await?;
         let answer = tokio::time::timeout(ANSWER_MAX, client.get("probe", None)).await;
