@@ -14,13 +14,13 @@ pub struct LogShare {
 }
 
 impl LogShare {
-    /// What each of so many groups may keep for members that are away, in charged bytes.
+    /// Returns one group's limit for entries that absent members lack, in charged bytes. The node has `groups` groups.
     pub fn of_one_group(&self, groups: usize) -> u64 {
         let even = self.bytes / (groups as u64).max(1);
         even.min(self.group_bytes_max).max(self.group_bytes_min)
     }
 
-    /// What each of so many groups may keep while no member is away, in charged bytes.
+    /// Returns one group's limit for its catch-up tail, in charged bytes. The node has `groups` groups.
     pub fn catch_up_of_one_group(&self, groups: usize) -> u64 {
         self.catch_up_bytes / (groups as u64).max(1)
     }

@@ -87,8 +87,7 @@ impl Compaction {
         self.needed_bytes = bytes;
     }
 
-    /// What every replica has is kept only while the log has at most this many charged bytes. The retention's own bounds
-    /// hold too.
+    /// Cuts the catch-up tail once the log exceeds `bytes` charged bytes. The limits of [`Retention`] still apply.
     pub fn keep_for_catch_up(&mut self, bytes: u64) {
         self.share_bytes = bytes;
     }

@@ -21,8 +21,7 @@ impl<W, R> Replica<W, R> {
         self.compaction.keep_for_members(bytes);
     }
 
-    /// What every member has is kept only while the log has at most so many charged bytes, even if its retention allows
-    /// more.
+    /// Compacts entries that all members have once the log exceeds `bytes` charged bytes. The retention's limits still apply.
     pub fn keep_for_catch_up(&mut self, bytes: u64) {
         self.compaction.keep_for_catch_up(bytes);
     }
