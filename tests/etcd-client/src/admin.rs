@@ -65,40 +65,34 @@ struct Status {
     groups: Vec<Keyspace>,
 }
 
-/// How a node is, and its replica of its first group.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Replica {
+/// How a node and its replicas are.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Node {
     /// Why the node acknowledges nothing any more, if a store has failed.
     pub storage_failure: Option<String>,
+    /// Its replicas, ascending by group. The registry's is the last.
+    pub groups: Vec<Replica>,
+}
+
+/// How a replica is.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Replica {
     /// `healthy`, or `faulted: ` and why, or another word.
     pub health: String,
     /// Its term.
     pub term: u64,
     /// The node that leads, if known.
     pub leader: Option<u64>,
-    /// Whether it has applied everything that it knows to be committed.
-    pub is_current: bool,
+    /// The last entry that it knows to be committed.
+    pub commit: u64,
+    /// The last entry that it has applied.
+    pub applied: u64,
 }
 
 #[derive(Deserialize)]
 struct Fault {
     ended_ms: Option<u64>,
     effects: BTreeMap<String, i64>,
-}
-
-#[derive(Deserialize)]
-struct NodeStatus {
-    storage_failure: Option<String>,
-    groups: Vec<ReplicaStatus>,
-}
-
-#[derive(Deserialize)]
-struct ReplicaStatus {
-    health: String,
-    term: u64,
-    leader: Option<u64>,
-    commit: u64,
-    applied: u64,
 }
 
 /// The groups of the node at `address`, ascending by id: its keyspaces, and the cluster's registry once there is one.
@@ -119,29 +113,21 @@ pub async fn keyspaces(address: &str) -> Result<Vec<Keyspace>, AdminError> {
     Ok(keyspaces)
 }
 
-/// The node at `address` and its first replica.
+/// The first replica of the node at `address`.
 ///
 /// # Errors
 /// The node does not answer, or has no replica yet.
 pub async fn replica(address: &str) -> Result<Replica, AdminError> {
-    let first = replicas(address).await?.into_iter().next();
+    let first = node(address).await?.groups.into_iter().next();
     first.ok_or_else(|| malformed(address, STATUS, "no group".to_owned()))
 }
 
-/// The node at `address` and each of its replicas, ascending by group. The registry's is the last.
+/// The node at `address` and its replicas.
 ///
 /// # Errors
 /// The node does not answer, or not with a status.
-pub async fn replicas(address: &str) -> Result<Vec<Replica>, AdminError> {
-    let NodeStatus { storage_failure, groups } = status(address).await?;
-    let replica = |ReplicaStatus { health, term, leader, commit, applied }| Replica {
-        storage_failure: storage_failure.clone(),
-        health,
-        term,
-        leader,
-        is_current: applied == commit,
-    };
-    Ok(groups.into_iter().map(replica).collect())
+pub async fn node(address: &str) -> Result<Node, AdminError> {
+    status(address).await
 }
 
 /// How many elections the replicas of all three nodes have won since their processes started.

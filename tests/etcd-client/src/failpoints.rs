@@ -91,8 +91,8 @@ const STEPS: &[(&str, &[Role], Option<Remedy>)] = &[
     ("redo-write", ALSO_CANDIDATE, Some(StoreFailed)),
     ("redo-written", ALSO_CANDIDATE, Some(StoreFailed)),
     // A group's first record is its creation.
-    ("redo-write", &[Creating], Some(Ended)),
-    ("redo-written", &[Creating], Some(Ended)),
+    ("redo-write", &[Creating], Some(StoreFailed)),
+    ("redo-written", &[Creating], Some(StoreFailed)),
     ("settle-start", BOTH, Some(StoreFailed)),
     ("settle-start", &[Starting], Some(Ended)),
     ("settle-inside", BOTH, Some(StoreFailed)),

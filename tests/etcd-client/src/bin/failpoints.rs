@@ -43,6 +43,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 const LOOK_PAUSE: Duration = Duration::from_millis(10);
 /// Cases between two verifications.
 const VERIFY_EVERY: usize = 10;
+/// How often a case is tried if its step strikes the registry, and not the keyspace.
+const TRIES_MAX: usize = 3;
 const SIGABRT: i32 = 6;
 
 #[tokio::main]
@@ -75,7 +77,7 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     let (mut dice, began) = (Dice::new(seed), Instant::now());
     let chosen = choose(&arguments, &mut dice)?;
     let mut counts = Counts::default();
-    let mut rig = Rig::start(&binary, &dir.join("cluster-0"), clients, None).await?;
+    let mut rig = Rig::start(&binary, &dir.join("cluster-0"), clients).await?;
     for case in chosen.iter().take_while(|_| began.elapsed() < within) {
         let from = Instant::now();
         let outcome = match try_case(&binary, &dir, case, &mut rig, &mut dice).await {
@@ -83,7 +85,7 @@ async fn run() -> Result<bool, Box<dyn Error>> {
             Err(error) => {
                 counts.failed += 1;
                 let next = dir.join(format!("cluster-{}", counts.failed));
-                rig = Rig::start(&binary, &next, clients, None).await?;
+                rig = Rig::start(&binary, &next, clients).await?;
                 format!("FAILED: {error}")
             }
         };
@@ -145,18 +147,37 @@ async fn try_case(
     dice: &mut Dice,
 ) -> Result<String, Box<dyn Error>> {
     if case.role != Role::Creating {
-        return rig.strike(case, dice).await;
+        for _ in 0..TRIES_MAX {
+            let victim = rig.choose_victim(case, dice).await?;
+            if let Some(outcome) = rig.strike(case, victim).await? {
+                return Ok(outcome);
+            }
+            println!("{case} struck the registry, and is tried again");
+        }
+        return Err("the step never struck the keyspace".into());
     }
     let dir = dir.join(format!("{}-{}", case.step, action_name(case)));
-    let at = dice.roll(3) as usize;
-    let mut new = Rig::start(binary, &dir, 4, Some((case, at))).await?;
+    let victim = Victim { at: dice.roll(3) as usize, hits: 1, started: vec![0, 1, 2] };
+    let mut new = Rig::prepare(binary, &dir)?;
+    new.start_load(4);
+    let outcome = new.strike(case, victim).await?.ok_or("the step struck the registry")?;
     new.leader().await?;
     let mut counts = Counts::default();
     new.verify(&mut counts, 1).await?;
     match counts.violations {
-        0 => Ok(format!("node {} ended, created again", at + 1)),
+        0 => Ok(outcome),
         violations => Err(format!("{violations} violations in the new cluster").into()),
     }
+}
+
+/// Which process is struck, and how it comes to its step.
+struct Victim {
+    /// The node, counted from 0.
+    at: usize,
+    /// At which hit of the step, from 1.
+    hits: u64,
+    /// The nodes that are killed if they run, and started once the victim is armed.
+    started: Vec<usize>,
 }
 
 /// A cluster under load.
@@ -170,14 +191,8 @@ struct Rig {
 }
 
 impl Rig {
-    /// Starts a cluster in `dir`, and a load on it; with a case, one of which a process ends as
-    /// it is created.
-    async fn start(
-        binary: &Path,
-        dir: &Path,
-        clients: usize,
-        creating: Option<(&Case, usize)>,
-    ) -> Result<Self, Box<dyn Error>> {
+    /// A cluster in `dir` of which nothing runs yet.
+    fn prepare(binary: &Path, dir: &Path) -> Result<Self, Box<dyn Error>> {
         let points = dir.join("failpoints");
         std::fs::create_dir_all(&points)?;
         let settings = Settings { groups: &[1], profile: "low_latency", tables: TABLES };
@@ -186,56 +201,58 @@ impl Rig {
         let ledger = dir.join("ledger");
         let leaders = Leaders::watch(&cluster);
         let load = Load::open(&ledger)?;
-        if let Some((case, at)) = creating {
-            arm(&points, at, case, 1)?;
-            (0..3).try_for_each(|at| cluster.start(at))?;
-            match case.action {
-                Action::Abort => expect_abort(&mut cluster, at, case, 0).await?,
-                Action::Fail(_) => expect_end(&mut cluster, at, case).await?,
-            }
-            disarm(&points, at)?;
-            cluster.start(at)?;
-            for at in 0..3 {
-                cluster.wait_until_serving(at).await?;
-            }
-        } else {
-            cluster.start_all().await?;
-        }
-        let running = load::start(&load, clients, cluster.endpoints());
-        Ok(Self { cluster, points, ledger, load, running, leaders })
+        Ok(Self { cluster, points, ledger, load, running: Vec::new(), leaders })
     }
 
-    /// Arms a process, waits for what becomes of it, and brings everything back.
-    async fn strike(&mut self, case: &Case, dice: &mut Dice) -> Result<String, Box<dyn Error>> {
+    /// Starts a cluster in `dir`, and a load on it.
+    async fn start(binary: &Path, dir: &Path, clients: usize) -> Result<Self, Box<dyn Error>> {
+        let mut rig = Self::prepare(binary, dir)?;
+        rig.cluster.start_all().await?;
+        rig.start_load(clients);
+        Ok(rig)
+    }
+
+    fn start_load(&mut self, clients: usize) {
+        self.running = load::start(&self.load, clients, self.cluster.endpoints());
+    }
+
+    /// The process that has the case's role, once the cluster serves.
+    async fn choose_victim(&self, case: &Case, dice: &mut Dice) -> Result<Victim, Box<dyn Error>> {
         let leader = self.leader().await?;
         self.load.wait_for_progress().await?;
         let other = (leader + 1 + dice.roll(2) as usize) % 3;
-        let (at, hits) = match case.role {
-            Role::Leader => (leader, 1 + dice.roll(3)),
-            Role::Follower => (other, 1 + dice.roll(3)),
-            Role::Candidate => (leader, 1),
-            Role::Peer => (other, 1),
-            Role::Starting | Role::Creating => (dice.roll(3) as usize, 1),
+        let (at, hits, started) = match case.role {
+            Role::Leader => (leader, 1 + dice.roll(3), vec![]),
+            Role::Follower => (other, 1 + dice.roll(3), vec![]),
+            Role::Candidate => (leader, 1, vec![0, 1, 2]),
+            Role::Peer => (other, 1, vec![leader]),
+            Role::Starting | Role::Creating => {
+                let at = dice.roll(3) as usize;
+                (at, 1, vec![at])
+            }
         };
+        Ok(Victim { at, hits, started })
+    }
+
+    /// Arms a process, waits for what becomes of it, and brings everything back. `None` if the step struck the registry.
+    async fn strike(
+        &mut self,
+        case: &Case,
+        Victim { at, hits, started }: Victim,
+    ) -> Result<Option<String>, Box<dyn Error>> {
         let seen = times_hit(&self.cluster, at, case);
-        let again: &[usize] = match case.role {
-            Role::Candidate => &[0, 1, 2],
-            Role::Starting => &[at],
-            Role::Peer => &[leader],
-            _ => &[],
-        };
-        again.iter().try_for_each(|at| self.cluster.kill(*at))?;
+        started.iter().try_for_each(|at| self.cluster.kill(*at))?;
         arm(&self.points, at, case, hits)?;
-        again.iter().try_for_each(|at| self.cluster.start(*at))?;
+        started.iter().try_for_each(|at| self.cluster.start(*at))?;
         let outcome = match case.action {
             Action::Abort => {
                 expect_abort(&mut self.cluster, at, case, seen).await?;
-                format!("node {} died at hit {hits}", at + 1)
+                Some(format!("node {} died at hit {hits}", at + 1))
             }
             Action::Fail(remedy) => {
-                self.expect_remedy(at, case, seen, remedy).await?;
+                let counts = self.expect_remedy(at, case, seen, remedy).await?;
                 self.cluster.end(at)?;
-                format!("node {} failed at hit {hits}", at + 1)
+                counts.then(|| format!("node {} failed at hit {hits}", at + 1))
             }
         };
         disarm(&self.points, at)?;
@@ -247,27 +264,28 @@ impl Rig {
         Ok(outcome)
     }
 
-    /// A failed step: it was passed, what must follow has followed, nobody hangs, the others go on.
+    /// A failed step: it was passed, what must follow has followed, nobody hangs, the others go on. False if the step
+    /// struck the registry, which passes it too.
     async fn expect_remedy(
         &mut self,
         at: usize,
         case: &Case,
         seen: usize,
         remedy: Remedy,
-    ) -> Result<(), Box<dyn Error>> {
+    ) -> Result<bool, Box<dyn Error>> {
         let cluster = &self.cluster;
         wait("the step", PATIENCE, async || times_hit(cluster, at, case) > seen).await?;
         if remedy == Remedy::Ended {
-            return expect_end(&mut self.cluster, at, case).await;
+            return expect_end(&mut self.cluster, at, case).await.map(|()| true);
         }
-        let admin = self.cluster.admin(at).to_owned();
-        // A step fails for the group that passes it, which may be the registry.
-        let candidates = if remedy == Remedy::Faulted { usize::MAX } else { 1 };
-        let followed = wait("what must follow", PATIENCE, async || {
-            let replicas = admin::replicas(&admin).await.unwrap_or_default();
-            replicas.iter().take(candidates).any(|replica| follows(replica, remedy))
+        let mut has_followed = false;
+        let struck = wait("what must follow", PATIENCE, async || {
+            let Ok(node) = admin::node(cluster.admin(at)).await else { return false };
+            has_followed = follows(&node, remedy);
+            has_followed
+                || (remedy == Remedy::Faulted && node.groups.get(1).is_some_and(is_faulted))
         });
-        followed.await.map_err(|error| format!("{error}:\n{}", self.cluster.output(at)))?;
+        struck.await.map_err(|error| format!("{error}:\n{}", cluster.output(at)))?;
         let endpoint = self.cluster.endpoints()[at].clone();
         let mut client = Client::connect([&endpoint], None).await?;
         let answer = tokio::time::timeout(ANSWER_MAX, client.get("probe", None)).await;
@@ -276,7 +294,8 @@ impl Rig {
         if remedy == Remedy::Healthy {
             answer?;
         }
-        Ok(self.load.wait_for_progress().await?)
+        self.load.wait_for_progress().await?;
+        Ok(has_followed)
     }
 
     /// The node that leads, counted from 0, once all three say the same and are well.
@@ -309,20 +328,24 @@ impl Rig {
         counts.verifications += 1;
         counts.violations += verdict.violations.len() + twice.len();
         self.load = Load::open(&self.ledger)?;
-        self.running = load::start(&self.load, clients, self.cluster.endpoints());
+        self.start_load(clients);
         Ok(())
     }
 }
 
-fn follows(replica: &admin::Replica, remedy: Remedy) -> bool {
+/// Whether the node and its replica of the keyspace are as `remedy` says. A node that fails as it is created has no replica.
+fn follows(node: &admin::Node, remedy: Remedy) -> bool {
+    let keyspace = node.groups.first().filter(|_| node.storage_failure.is_none());
     match remedy {
-        Remedy::StoreFailed => replica.storage_failure.is_some(),
-        Remedy::Faulted => {
-            replica.storage_failure.is_none() && replica.health.starts_with("faulted: ")
-        }
-        Remedy::Healthy => replica.storage_failure.is_none() && replica.health == "healthy",
+        Remedy::StoreFailed => node.storage_failure.is_some(),
+        Remedy::Faulted => keyspace.is_some_and(is_faulted),
+        Remedy::Healthy => keyspace.is_some_and(|replica| replica.health == "healthy"),
         Remedy::Ended => false,
     }
+}
+
+fn is_faulted(replica: &admin::Replica) -> bool {
+    replica.health.starts_with("faulted: ")
 }
 
 /// It appears whole, as the process reads it once.
@@ -447,21 +470,24 @@ mod tests {
     /// Negative controls: none of the remedies is taken for another.
     #[test]
     fn what_must_follow_is_told_apart() {
-        let replica = |failure: Option<&str>, health: &str| admin::Replica {
-            storage_failure: failure.map(str::to_owned),
-            health: health.to_owned(),
-            term: 1,
-            leader: Some(1),
-            is_current: true,
-        };
-        let (failed, faulted) =
-            (replica(Some("EIO"), "faulted: EIO"), replica(None, "faulted: entry 3"));
-        let (healthy, hung) = (replica(None, "healthy"), replica(None, "restarting"));
         let remedies = [Remedy::StoreFailed, Remedy::Faulted, Remedy::Healthy];
-        let which = |replica| remedies.map(|remedy| follows(&replica, remedy));
-        assert_eq!(which(failed), [true, false, false]);
-        assert_eq!(which(faulted), [false, true, false]);
-        assert_eq!(which(healthy), [false, false, true]);
-        assert_eq!(which(hung), [false; 3]);
+        let which = |failure: Option<&str>, healths: &[&str]| {
+            let replica = |health: &&str| admin::Replica {
+                health: (*health).to_owned(),
+                term: 1,
+                leader: None,
+                commit: 1,
+                applied: 1,
+            };
+            let groups = healths.iter().map(replica).collect();
+            let node = admin::Node { storage_failure: failure.map(str::to_owned), groups };
+            remedies.map(|remedy| follows(&node, remedy))
+        };
+        assert_eq!(which(Some("EIO"), &["faulted: EIO"]), [true, false, false]);
+        assert_eq!(which(Some("EIO"), &[]), [true, false, false]);
+        assert_eq!(which(None, &["faulted: entry 3"]), [false, true, false]);
+        assert_eq!(which(None, &["healthy"]), [false, false, true]);
+        assert_eq!(which(None, &["restarting"]), [false; 3]);
+        assert_eq!(which(None, &["restarting", "faulted: the registry"]), [false; 3]);
     }
 }

@@ -147,12 +147,16 @@ impl Rig {
             let stale = GetOptions::new().with_serializable();
             let read = connect(endpoint).await?.get("probe", Some(stale)).await;
             read.map_err(|error| format!("a stale read through node {node}: {error}"))?;
-            let replica = admin::replica(self.cluster.admin(at)).await?;
-            if replica.storage_failure.is_some() || replica.health != "healthy" {
-                return Err(format!("node {node} is not well: {replica:?}").into());
-            }
+            let status = admin::node(self.cluster.admin(at)).await?;
+            let is_well = |replica: &&admin::Replica| {
+                status.storage_failure.is_none() && replica.health == "healthy"
+            };
+            let Some(replica) = status.groups.first().filter(is_well) else {
+                return Err(format!("node {node} is not well: {status:?}").into());
+            };
             let leads = replica.leader == Some(node) && replica.term == term;
-            can_confirm = can_confirm.or((leads && replica.is_current).then_some(endpoint));
+            can_confirm =
+                can_confirm.or((leads && replica.applied == replica.commit).then_some(endpoint));
         }
         if let Some(endpoint) = can_confirm {
             let read = connect(endpoint).await?.get("probe", None).await;
