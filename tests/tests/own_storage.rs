@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{
-    ApplyContext, ApplyError, GroupHandle, LogIndex, OwnStorage, Response, State, StateMachine,
+    ApplyContext, ApplyError, GroupHandle, LimitsConfig, LogIndex, OwnStorage, Response, State,
+    StateMachine, StorageConfig,
 };
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_tests::actor_kill::{is_whole, kill};
-use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, wait_until};
+use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, log_entries, wait_until, write};
 use polyraft_tests::ledger::block_for;
+use polyraft_tests::machines::Ledger;
 use tokio::task::JoinSet;
 
 /// How often each number was applied.
@@ -42,6 +44,12 @@ struct Numbers {
     directory: Arc<Directory>,
     counts: Counts,
     is_open: bool,
+}
+
+impl Numbers {
+    fn over(directory: Arc<Directory>) -> Self {
+        Self { directory, counts: Counts::new(), is_open: false }
+    }
 }
 
 impl Drop for Numbers {
@@ -134,10 +142,7 @@ async fn own_storage_has_one_user_and_misses_and_repeats_nothing() {
     const DEATHS: usize = 12;
     let directory = Arc::new(Directory::default());
     let of_machines = directory.clone();
-    let machines: Machines = Arc::new(move |_, _| {
-        let directory = of_machines.clone();
-        Box::new(Numbers { directory, counts: Counts::new(), is_open: false })
-    });
+    let machines: Machines = Arc::new(move |_, _| Box::new(Numbers::over(of_machines.clone())));
     let mut cluster = Cluster::prepare(Shape::new(1, 1), machines).await;
     cluster.start_all().await;
     let group = cluster.leading(1).await;
@@ -169,5 +174,35 @@ async fn own_storage_has_one_user_and_misses_and_repeats_nothing() {
     let (seen, lives) = (directory.users_seen.load(SeqCst), directory.lives.load(SeqCst));
     println!("{} acknowledged over {lives} lives", acknowledged.len());
     assert_eq!(seen, 1, "two machines over one directory");
+    cluster.stop_all().await;
+}
+
+/// Goal: a group whose state cannot be copied keeps its whole catch-up tail, while the others share the journal.
+/// Method: two of eight groups write one and a half times the tail. Only the first has storage of its own.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn own_storage_keeps_its_whole_tail() {
+    const GROUPS: u64 = 8;
+    const COMMAND_BYTES: u64 = 16 << 10;
+    const TAIL_BYTES: u64 = 1 << 20;
+    let directory = Arc::new(Directory::default());
+    let of_machines = directory.clone();
+    let machines: Machines = Arc::new(move |_, spec| match spec.id().get() {
+        1 => Box::new(Numbers::over(of_machines.clone())),
+        _ => Box::new(Ledger::new(Arc::default())),
+    });
+    let limits = LimitsConfig { catch_up_bytes: TAIL_BYTES, ..LimitsConfig::default() };
+    let storage = StorageConfig { journal_bytes_max: 4 * TAIL_BYTES, ..StorageConfig::default() };
+    let shape = Shape::new(1, GROUPS).limits(limits).storage(storage);
+    let mut cluster = Cluster::prepare(shape, machines).await;
+    cluster.start_all().await;
+    let (own, other) = (cluster.leading(1).await, cluster.leading(2).await);
+    let writes = 3 * TAIL_BYTES / 2 / COMMAND_BYTES;
+    let kept = |group| log_entries(group) * COMMAND_BYTES;
+    write(&own, 1, writes, COMMAND_BYTES as usize).await;
+    let is_cut = || directory.durable().0 == own.status().last && kept(&own) <= TAIL_BYTES;
+    wait_until(DEADLINE, "the state is durable, and the log is cut", is_cut).await;
+    write(&other, 1, writes, COMMAND_BYTES as usize).await;
+    wait_until(DEADLINE, "a log within its share", || kept(&other) <= TAIL_BYTES / GROUPS).await;
+    assert!(kept(&own) > TAIL_BYTES * 3 / 4, "only {} bytes are kept", kept(&own));
     cluster.stop_all().await;
 }
