@@ -5,10 +5,11 @@
 //! ```
 //!
 //! Whatever is handed over wakes another thread. If each of many busy groups did so by itself, the log writer would
-//! commit, and a link send, a few entries at a time. With one busy group nothing else is ready, and the turn ends at once.
+//! commit, and a link send, a few entries at a time. So a thread with several busy actors polls its sockets for more before
+//! it ends a turn. A thread with one busy group does not: each poll would only delay that group.
 
 use std::any::Any;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -17,12 +18,15 @@ use tokio::sync::Notify;
 /// Rounds of the scheduler that a turn lasts while each brings more. In one round tokio runs up to 61 tasks and polls the
 /// sockets, so a frame for many groups takes several. The limit keeps a busy thread from holding anything back for long.
 const ROUNDS_MAX: usize = 8;
+/// Turns that wait for more after two senders have met in one pile. Under load, many turns begin with one sender only.
+const WAITING_TURNS: u32 = 16;
 
 /// The piles that this thread hands over at the end of its turn.
 #[derive(Default)]
 struct Turn {
     piles: RefCell<Vec<Box<dyn AnyPile>>>,
     begun: Notify,
+    waiting_turns_left: Cell<u32>,
 }
 
 thread_local! {
@@ -76,7 +80,10 @@ pub(crate) fn at_turn_end<R: ?Sized + 'static, T: 'static>(
         .iter_mut()
         .filter_map(|pile| (&mut **pile as &mut dyn Any).downcast_mut::<Pile<R, T>>());
     match alike.find(|pile| Arc::ptr_eq(&pile.to, to)) {
-        Some(pile) => pile.items.extend(items),
+        Some(pile) => {
+            pile.items.extend(items);
+            turn.waiting_turns_left.set(WAITING_TURNS);
+        }
         None => piles.push(Box::new(Pile { to: to.clone(), items: items.collect(), deliver })),
     }
 }
@@ -90,17 +97,25 @@ fn begin_turns() -> Rc<Turn> {
 
 impl Turn {
     async fn end_each(self: Rc<Self>) {
-        let items = || self.piles.borrow().iter().map(|pile| pile.len()).sum::<usize>();
         loop {
             self.begun.notified().await;
-            for _ in 0..ROUNDS_MAX {
-                let before = items();
-                tokio::task::yield_now().await;
-                if items() == before {
-                    break;
-                }
+            if let Some(left) = self.waiting_turns_left.get().checked_sub(1) {
+                self.waiting_turns_left.set(left);
+                self.wait_for_more().await;
             }
             self.piles.take().into_iter().for_each(AnyPile::deliver);
+        }
+    }
+
+    /// Lets the scheduler run until a round brings nothing.
+    async fn wait_for_more(&self) {
+        let items = || self.piles.borrow().iter().map(|pile| pile.len()).sum::<usize>();
+        for _ in 0..ROUNDS_MAX {
+            let before = items();
+            tokio::task::yield_now().await;
+            if items() == before {
+                break;
+            }
         }
     }
 }
@@ -142,20 +157,44 @@ mod tests {
         assert_eq!(*got[1].lock().unwrap(), [vec![1, 3]]);
     }
 
-    /// Goal: a turn lasts while it brings more, but not for ever. Method: a task with an item in each round.
+    /// Goal: a turn lasts while it brings more, but not for ever. Method: a task with two items in each round.
     #[test]
     fn a_turn_goes_on_for_some_rounds() {
         let got = Arc::<Got>::default();
         System::new().block_on(async {
             for n in 0..4 * ROUNDS_MAX {
                 at_turn_end(&got, [n], note);
+                at_turn_end(&got, [n], note);
                 tokio::task::yield_now().await;
             }
             end_turn().await;
         });
-        let lens: Vec<_> = got.lock().unwrap().iter().map(Vec::len).collect();
-        assert!((ROUNDS_MAX..2 * ROUNDS_MAX).contains(&lens[0]), "{lens:?}");
-        assert_eq!(lens.iter().sum::<usize>(), 4 * ROUNDS_MAX);
+        let rounds: Vec<_> = got.lock().unwrap().iter().map(|items| items.len() / 2).collect();
+        assert!((ROUNDS_MAX..2 * ROUNDS_MAX).contains(&rounds[0]), "{rounds:?}");
+        assert_eq!(rounds.iter().sum::<usize>(), 4 * ROUNDS_MAX);
+    }
+
+    /// Goal: a lone sender waits for no round of the scheduler, but for a while after it had company.
+    /// Method: a task that was spawned after the turn began looks whether the turn has ended.
+    #[test]
+    fn a_turn_waits_only_for_a_while_after_two_senders_have_met() {
+        let got = Arc::<Got>::default();
+        let waits = async |senders| {
+            got.lock().unwrap().clear();
+            (0..senders).for_each(|n| at_turn_end(&got, [n], note));
+            let seen = got.clone();
+            let waits = actix::spawn(async move { seen.lock().unwrap().is_empty() }).await.unwrap();
+            end_turn().await;
+            waits
+        };
+        System::new().block_on(async {
+            assert!(!waits(1).await);
+            assert!(waits(2).await);
+            for _ in 1..WAITING_TURNS {
+                assert!(waits(1).await);
+            }
+            assert!(!waits(1).await);
+        });
     }
 
     /// A simulation runs many systems on one thread.
