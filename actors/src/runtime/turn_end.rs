@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(rounds.iter().sum::<usize>(), 4 * ROUNDS_MAX);
     }
 
-    /// Goal: a lone sender waits for no round of the scheduler, but for a while after it had company.
+    /// Goal: the turn of a lone sender ends at once, unless two senders have met shortly before.
     /// Method: a task that was spawned after the turn began looks whether the turn has ended.
     #[test]
     fn a_turn_waits_only_for_a_while_after_two_senders_have_met() {
