@@ -18,7 +18,7 @@
 //! Source: Raft thesis §10.2.1.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -124,6 +124,8 @@ pub struct LogWriter {
     config: LogWriterConfig,
     ports: LogWriterPorts,
     queue: VecDeque<Queued>,
+    /// Groups whose appends were dropped. Later ones would leave a gap, so they go too, until the group is restored.
+    refused: BTreeSet<GroupId>,
     mode: Mode,
     flush_notified: bool,
     garbage_notified: bool,
@@ -148,6 +150,7 @@ impl LogWriter {
             config,
             ports,
             queue: VecDeque::new(),
+            refused: BTreeSet::new(),
             mode: Mode::Writing,
             flush_notified: false,
             garbage_notified: false,
@@ -242,6 +245,7 @@ impl LogWriter {
         tracing::error!(%group, %error, "the log refuses this group");
         note_damage(StoreKind::Log, &error);
         self.queue.retain(|queued| !matches!(queued, Queued::Append(a, _) if a.group == group));
+        self.refused.insert(group);
         deliver_fact(&self.ports.refused, GroupRefused { group, error });
     }
 
@@ -300,6 +304,7 @@ impl LogWriter {
             let Some(Queued::Restore(restore)) = self.queue.pop_front() else {
                 unreachable!("the front was a restore a moment ago");
             };
+            self.refused.remove(&restore.group);
             let restored = self.store.restore(restore.group, restore.applied);
             let _ = restored.as_ref().inspect_err(|error| note_damage(StoreKind::Log, error));
             // An Err means that the supervisor has stopped waiting.
@@ -440,8 +445,10 @@ impl Handler<Appends> for LogWriter {
     fn handle(&mut self, Appends(appends): Appends, ctx: &mut Self::Context) {
         appends.iter().for_each(|Append { append, .. }| prefetch::value(&*append.entries));
         for Append { append, incarnation, number, done } in appends {
-            let acknowledge = Acknowledge::Group { incarnation, number, done };
-            self.enqueue(Queued::Append(append, acknowledge), ctx);
+            if !self.refused.contains(&append.group) {
+                let acknowledge = Acknowledge::Group { incarnation, number, done };
+                self.enqueue(Queued::Append(append, acknowledge), ctx);
+            }
         }
     }
 }

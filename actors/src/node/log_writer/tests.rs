@@ -396,6 +396,24 @@ fn a_refused_group_is_dropped_from_its_batch() {
     });
 }
 
+/// Goal: a refused group leaves no gap in its log. Method: it appends again before it has been ended.
+#[test]
+fn a_refused_group_appends_nothing_until_it_is_restored() {
+    paused(async {
+        let mut bench = Bench::start();
+        bench.append(2, 1).await;
+        assert_eq!(bench.persisted().await, (2, 1));
+        bench.log.disk().script.push_back(Answer::Corrupt(GroupId::new(2)));
+        bench.append(2, 2).await;
+        bench.refused.recv().await.expect("reported");
+        bench.append(2, 3).await;
+        let restored = bench.restore(2).await.await.expect("answered").expect("restored");
+        assert_eq!(restored.last, LogIndex::new(1));
+        bench.append(2, 2).await;
+        assert_eq!(bench.persisted().await, (2, 2));
+    });
+}
+
 /// Goal: the journal cannot outgrow its cap because the writer is never idle. Method: one append per
 /// commit and all of them queued from the start.
 #[test]
