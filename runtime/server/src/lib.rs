@@ -26,6 +26,7 @@ pub mod client_tls;
 pub mod cluster_report;
 mod cluster_routes;
 pub mod commands;
+mod config_review;
 pub mod descriptors;
 pub mod etcd;
 pub mod event_log;

@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::chaos::FaultRecord;
-use polyraft::{CopyStatus, GroupStatus, Health, Node};
+use polyraft::{CopyStatus, GroupStatus, Health, Node, REGISTRY_GROUP};
 use serde::Serialize;
 
 use crate::cluster_report::state_of;
@@ -56,7 +56,8 @@ impl SummarySource {
     /// The node as of now.
     pub fn look(&self, node: &Node, metrics: &PrometheusHandle, groups_expected: usize) -> Summary {
         let uptime = self.started.elapsed();
-        let status = node.status();
+        let mut status = node.status();
+        status.groups.retain(|group| group.group != REGISTRY_GROUP);
         let groups = GroupCounts::of(&status.groups, groups_expected);
         let lagging = lagging(&status.groups);
         Summary {
@@ -122,7 +123,7 @@ pub struct Summary {
     pub chaos: Option<Vec<FaultRecord>>,
 }
 
-/// Groups, counted.
+/// Groups, counted. The registry is not one of them.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct GroupCounts {
     /// With a replica here.

@@ -1,9 +1,10 @@
 //! `polyraft node`: one node, as configured.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
-use polyraft::{NodeConfig, ReloadError, with_causes};
+use polyraft::{NodeConfig, ReloadError, config_text, with_causes};
 
 use super::CommandError;
 use super::chaos_args::ChaosArgs;
@@ -11,11 +12,16 @@ use super::signals::{ReloadSignals, StopSignals};
 use crate::access::{Access, AdminAccessConfig};
 use crate::access_token::AccessToken;
 use crate::client_tls::ClientTls;
+use crate::config_review::{Finding, Severity, review};
 use crate::instance::{Instance, InstanceError, ServerSettings, install_metrics};
 use crate::otlp::Otlp;
-use crate::output::say;
+use crate::output::{complain, say};
 use crate::server_config::ConsistentSettings;
 use crate::systemd::Notifier;
+
+/// The variable with how long a node serves on after the signal to stop. It is neither a flag nor a key, because older
+/// versions refuse those that they do not know, and must start in the same pod after a rollback.
+const STOP_DELAY: &str = "STOP_DELAY";
 
 /// Arguments of `polyraft node`.
 #[derive(Debug, Args)]
@@ -23,14 +29,14 @@ pub struct NodeArgs {
     /// The node's TOML file; POLYRAFT_… environment variables override it.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Print the configuration in force, judge the files that it names, and start nothing.
+    /// Print the configuration in force, judge its keys and the files that it names, and start nothing.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
     chaos: ChaosArgs,
 }
 
-/// Prints the configuration, and fails with everything that is wrong with the files that it names.
+/// Prints the configuration, and fails with everything that is wrong with it and the files that it names.
 fn check(
     config: &NodeConfig,
     server: &ServerSettings,
@@ -46,7 +52,41 @@ fn check(
     if let Err(error) = Access::load(&access, server.admin_listen, token) {
         problems.push(with_causes(&error));
     }
+    problems.extend(stop_delay().err());
+    for Finding { severity, text } in review(config, server) {
+        match severity {
+            Severity::Note => complain(&format!("note: {text}")),
+            Severity::Warning => complain(&format!("warning: {text}")),
+            Severity::Error | Severity::Fatal => problems.push(text),
+        }
+    }
+    refuse(problems)
+}
+
+/// Refuses what cannot start, and logs the other mistakes: the node may still serve some clients, and its peers.
+fn check_start(config: &NodeConfig, server: &ServerSettings) -> Result<(), CommandError> {
+    let mut problems = Vec::new();
+    for Finding { severity, text } in review(config, server) {
+        match severity {
+            Severity::Note => {}
+            Severity::Warning | Severity::Error => tracing::warn!("{text}"),
+            Severity::Fatal => problems.push(text),
+        }
+    }
+    refuse(problems)
+}
+
+fn refuse(problems: Vec<String>) -> Result<(), CommandError> {
     if problems.is_empty() { Ok(()) } else { Err(CommandError::Check { problems }) }
+}
+
+/// The value of [`STOP_DELAY`], or the rule that it breaks.
+fn stop_delay() -> Result<Duration, String> {
+    let Some(text) = std::env::var_os(STOP_DELAY).filter(|text| !text.is_empty()) else {
+        return Ok(Duration::ZERO);
+    };
+    let delay = text.to_str().and_then(config_text::parse_duration);
+    delay.ok_or_else(|| format!("{STOP_DELAY} = {text:?}: expected a duration such as 5s"))
 }
 
 pub(super) async fn run(args: NodeArgs) -> Result<(), CommandError> {
@@ -56,6 +96,8 @@ pub(super) async fn run(args: NodeArgs) -> Result<(), CommandError> {
     if args.check {
         return check(&config, &server, token);
     }
+    check_start(&config, &server)?;
+    let delay = stop_delay().map_err(|rule| CommandError::Check { problems: vec![rule] })?;
     let (mut signals, reloads) = (StopSignals::new()?, ReloadSignals::new()?);
     let notifier = Notifier::from_env()?;
     let otlp = Otlp::from_env()?;
@@ -77,6 +119,7 @@ pub(super) async fn run(args: NodeArgs) -> Result<(), CommandError> {
     notifier.tell_stopping();
     tracing::info!("stopping; once more forces it");
     signals.force_from_now_on();
+    tokio::time::sleep(delay).await;
     instance.stop().await;
     if let Some(otlp) = otlp {
         otlp.stop().await;

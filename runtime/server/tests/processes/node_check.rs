@@ -1,11 +1,12 @@
-//! `polyraft node --check` tells what a start would find, and starts nothing.
+//! `polyraft node --check` tells what a start would find, and starts nothing; and what a start makes of the same.
 
 use std::path::Path;
 use std::process::Output;
 
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::process::polyraft;
+use crate::process::{NodeFiles, Process, get, polyraft, wait_for};
 
 /// A directory with the files of nodes 1 and 2, and the configuration of node 1.
 fn node() -> TempDir {
@@ -100,5 +101,94 @@ fn a_file_that_cannot_be_read_is_told_with_its_path_and_the_reason() {
             !output.status.success() && told.contains(&path) && told.contains(reason),
             "{told}"
         );
+    }
+}
+
+/// Whether `--check` passes, and what it says on the standard error stream.
+fn verdict(dir: &Path, vars: &[(&str, &str)]) -> (bool, String) {
+    let output = check(dir, "node.toml", vars);
+    (output.status.success(), text(&output.stderr).to_owned())
+}
+
+#[test]
+fn two_listeners_on_one_port_are_refused_by_the_check_and_by_the_start() {
+    let files = NodeFiles::new(1, "");
+    let everywhere = format!(":{}", files.addresses.admin.port());
+    for args in [&["--check"][..], &[]] {
+        let mut node = files.command();
+        let output = node.args(args).env("POLYRAFT_SERVER__CLIENT_LISTEN", &everywhere).output();
+        let output = output.expect("it starts");
+        let told = text(&output.stderr);
+        let names_both = told.contains("server.admin_listen") && told.contains("client_listen");
+        assert!(!output.status.success() && names_both, "{args:?}: {told}");
+    }
+    assert!(!files.path("data").exists());
+}
+
+#[test]
+fn an_endpoint_needs_a_keyspace_unless_the_cluster_may_have_it_already() {
+    let dir = node();
+    let endpoint =
+        ("POLYRAFT_SERVER__ENDPOINTS", r#"[{ keyspace = "bills", listen = "127.0.0.1:2479" }]"#);
+    let (passes, told) = verdict(dir.path(), &[endpoint]);
+    assert!(!passes && told.contains(r#"server.endpoints[0].keyspace = "bills""#), "{told}");
+
+    let group = ("POLYRAFT_CLUSTER__GROUPS", r#"[{ id = 1, name = "bills" }]"#);
+    assert_eq!(verdict(dir.path(), &[endpoint, group]), (true, String::new()));
+
+    std::fs::create_dir(dir.path().join("data")).expect("there is room");
+    std::fs::write(dir.path().join("data/cluster"), "").expect("there is room");
+    let (passes, told) = verdict(dir.path(), &[endpoint]);
+    assert!(passes && told.starts_with("note: server.endpoints[0].keyspace"), "{told}");
+}
+
+#[test]
+fn client_urls_must_fit_client_tls() {
+    let dir = node();
+    let tls = ("POLYRAFT_SERVER__CLIENT_TLS", r#"{ cert = "~/node-1.pem", key = "~/node-1.key" }"#);
+    let plain = ("POLYRAFT_SERVER__CLIENT_URLS", r#"{ 1 = "http://127.0.0.1:2379" }"#);
+    let secure = ("POLYRAFT_SERVER__CLIENT_URLS", r#"{ 1 = "https://127.0.0.1:2379" }"#);
+    for (vars, wanted) in [(&[tls, plain][..], "with https://"), (&[secure], "with http://")] {
+        let (passes, told) = verdict(dir.path(), vars);
+        assert!(!passes && told.contains("client_urls.1") && told.contains(wanted), "{told}");
+    }
+    assert_eq!(verdict(dir.path(), &[tls, secure]), (true, String::new()));
+}
+
+/// Goal: the file of a first node is pointed out, and more strongly once the node has met another one.
+#[test]
+fn a_file_that_would_found_a_new_cluster_is_pointed_out() {
+    let files = NodeFiles::pair();
+    let listen = files[0].command().arg("--check").output().expect("it starts").stdout;
+    let listen = text(&listen).lines().find_map(|line| line.strip_prefix("listen = "));
+    let alone = format!("[{{ id = 1, address = {} }}]", listen.expect("it is printed"));
+    let alone = ("POLYRAFT_CLUSTER__NODES", alone.as_str());
+    let dir = files[0].dir.path();
+    let (passes, told) = verdict(dir, &[alone]);
+    assert!(passes && told.starts_with("note: ") && told.contains("founds a new"), "{told}");
+
+    let _nodes = files.each_ref().map(|files| Process::start(&mut files.command()));
+    wait_for("a cluster of two", || get(files[0].addresses.admin, "/readyz").ok());
+    let (passes, told) = verdict(dir, &[alone]);
+    assert!(passes && told.starts_with("warning: ") && told.contains("nodes (2)"), "{told}");
+    let join = ("POLYRAFT_CLUSTER__JOIN", "127.0.0.1:7401");
+    assert_eq!(verdict(dir, &[alone, join]), (true, String::new()));
+}
+
+/// Goal: a node serves on for `STOP_DELAY`. Method: an hour of it, and many more requests than a stop leaves time for.
+#[test]
+fn a_stop_delay_is_checked_and_kept() {
+    let files = NodeFiles::new(1, "");
+    let (passes, told) = verdict(files.dir.path(), &[("STOP_DELAY", "soon")]);
+    assert!(!passes && told.contains(r#"STOP_DELAY = "soon": expected a duration"#), "{told}");
+
+    let log = std::fs::File::create(files.path("log")).expect("there is room");
+    let node = Process::start(files.command().env("STOP_DELAY", "1h").stderr(log));
+    wait_for("the node", || get(files.addresses.admin, "/readyz").ok());
+    node.signal(Signal::TERM);
+    let log = || std::fs::read_to_string(files.path("log")).expect("it is there");
+    wait_for("the signal", || log().contains("stopping; once more").then_some(()));
+    for _ in 0..500 {
+        get(files.addresses.admin, "/readyz").expect("it serves on");
     }
 }

@@ -1,12 +1,20 @@
-//! Data that the release stored are opened, read whole and written to by this version.
+//! Data that the releases stored are opened, read whole and written to by this version.
 //!
 //! `tests/testdata/f8da836` holds the directories, certificates and configurations of three nodes, written by the
 //! binary of commit f8da836. Node 3 was killed while it wrote, so part of its log is only in the redo file.
 //! `expected.txt` lists what the keyspaces held then, also at earlier revisions and after a compaction.
+//!
+//! `tests/testdata/6c851b7` holds the same cluster after the binary of that commit used it further: with a registry,
+//! keyspaces that were created, moved and removed at run time, leases, users and compressed entries. `expected.json`
+//! has a digest of each keyspace, as the JSON gateway lists it.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::io::Read;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use polyraft::NodeId;
@@ -14,9 +22,10 @@ use polyraft::certificates::{AuthorityDir, Validity};
 use polyraft_server::chaos::endpoint::{KeyspaceEndpoint, connection};
 use polyraft_server::chaos::nodes::NodeAddresses;
 use polyraft_server::proto::etcdserverpb::{PutRequest, RangeRequest};
+use serde_json::{Value, json};
 
 use crate::members::settled;
-use crate::process::{DEADLINE, POLL, Process, polyraft};
+use crate::process::{DEADLINE, POLL, Process, polyraft, wait_for};
 
 /// A node's process over the stored directory.
 struct Node {
@@ -97,12 +106,12 @@ fn ascii(bytes: &[u8]) -> String {
     })
 }
 
-fn stored() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/testdata/f8da836")
+fn stored(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/testdata").join(release)
 }
 
-fn unpack(into: &Path) {
-    let archive = std::fs::File::open(stored().join("data.tar.zst")).expect("it is there");
+fn unpack(release: &str, into: &Path) {
+    let archive = std::fs::File::open(stored(release).join("data.tar.zst")).expect("it is there");
     let mut bytes = ruzstd::decoding::StreamingDecoder::new(archive).expect("zstd");
     let mut tar = Command::new("tar")
         .args(["--extract", "--sparse", "--no-same-owner", "--directory"])
@@ -116,9 +125,12 @@ fn unpack(into: &Path) {
     assert!(tar.wait().expect("a child").success(), "tar failed");
 }
 
-/// A loopback address of this process alone, so that the stored ports are free on it.
+/// A loopback address of one test alone, so that the stored ports are free on it. Process ids have 22 bits.
 fn own_host() -> String {
-    let [_, a, b, c] = std::process::id().to_be_bytes();
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    let test = TAKEN.fetch_add(1, Ordering::Relaxed);
+    assert!(test < 4, "two bits tell the tests of one process apart");
+    let [_, a, b, c] = (test << 22 | std::process::id()).to_be_bytes();
     format!("127.{a}.{b}.{c}")
 }
 
@@ -126,9 +138,10 @@ fn own_host() -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_the_release_are_read_whole_and_go_on() {
     let (dir, host) = (tempfile::tempdir().expect("a directory"), own_host());
-    unpack(dir.path());
+    unpack("f8da836", dir.path());
     let nodes = [1, 2, 3].map(|id| Node::start(dir.path(), id, &host));
-    let expected = std::fs::read_to_string(stored().join("expected.txt")).expect("it is there");
+    let expected =
+        std::fs::read_to_string(stored("f8da836").join("expected.txt")).expect("it is there");
     let asked: Vec<&str> = expected.lines().filter_map(|line| line.strip_prefix("= ")).collect();
     for node in &nodes {
         node.wait_until_serving().await;
@@ -173,7 +186,7 @@ fn with_fourth(dir: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_the_release_come_to_a_new_node() {
     let (dir, host) = (tempfile::tempdir().expect("a directory"), own_host());
-    unpack(dir.path());
+    unpack("f8da836", dir.path());
     with_fourth(dir.path());
     let certs = dir.path().join("certs");
     std::fs::remove_dir_all(&certs).expect("it is there");
@@ -181,12 +194,118 @@ async fn data_of_the_release_come_to_a_new_node() {
     let nodes = [1, 2, 3, 4];
     nodes.iter().for_each(|id| drop(authority.issue(NodeId::new(*id)).expect("it is new")));
     let nodes = nodes.map(|id| Node::start(dir.path(), id as u16, &host));
-    let expected = std::fs::read_to_string(stored().join("expected.txt")).expect("it is there");
+    let expected =
+        std::fs::read_to_string(stored("f8da836").join("expected.txt")).expect("it is there");
     let admin = nodes[3].addresses.admin.to_string();
     for name in ["default", "inventory", "odd-keys"] {
         settled(&admin, name, &[1, 2, 3, 4]).await;
         let found = nodes[3].listing(name).await;
         assert!(expected.contains(&found), "{name}: {found}");
+    }
+    nodes.into_iter().for_each(Node::stop);
+}
+
+/// A client of one keyspace at one node, by the JSON gateway.
+struct Gateway<'a> {
+    node: &'a Node,
+    keyspace: &'a str,
+    /// The header with its token, once it has signed in.
+    authorization: String,
+}
+
+impl<'a> Gateway<'a> {
+    /// Signs in as `user` if the keyspace has users.
+    fn open(node: &'a Node, keyspace: &'a str, user: &str) -> Self {
+        let mut gateway = Self { node, keyspace, authorization: String::new() };
+        if keyspace == "guarded" {
+            let credentials = json!({ "name": user, "password": format!("{user}-pw") });
+            let token = &gateway.call("auth/authenticate", &credentials)["token"];
+            let token = token.as_str().expect("a token");
+            gateway.authorization = format!("Authorization: {token}\r\n");
+        }
+        gateway
+    }
+
+    /// Repeats a call until it succeeds: the node may still be starting.
+    fn call(&self, path: &str, body: &Value) -> Value {
+        let (Self { node, keyspace, authorization }, body) = (self, body.to_string());
+        let request = format!(
+            "POST /v3/{path} HTTP/1.0\r\npolyraft-keyspace: {keyspace}\r\n{authorization}\
+             Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        wait_for(&format!("{path} in {keyspace} at node {}", node.addresses.node), || {
+            let (mut stream, mut answer) =
+                (TcpStream::connect(node.addresses.client).ok()?, String::new());
+            stream.set_read_timeout(Some(DEADLINE)).ok()?;
+            std::io::Write::write_all(&mut stream, request.as_bytes()).ok()?;
+            stream.read_to_string(&mut answer).ok()?;
+            let (head, body) = answer.split_once("\r\n\r\n")?;
+            head.starts_with("HTTP/1.0 200").then(|| serde_json::from_str(body).expect("JSON"))
+        })
+    }
+
+    /// What the keyspace holds, as `expected.json` has it.
+    fn listing(&self) -> Value {
+        let rows = self.call("kv/range", &json!({ "key": "AA==", "range_end": "AA==" }));
+        let (mut leases, mut users) = (BTreeMap::new(), BTreeMap::new());
+        for lease in list(&self.call("lease/leases", &json!({}))["leases"]) {
+            let found = self.call("lease/timetolive", &json!({ "ID": lease["ID"], "keys": true }));
+            let mut keys: Vec<_> = list(&found["keys"]).iter().map(string).collect();
+            keys.sort();
+            leases.insert(string(&lease["ID"]), keys);
+        }
+        for name in list(&self.call("auth/user/list", &json!({}))["users"]) {
+            let user = self.call("auth/user/get", &json!({ "name": name }));
+            users.insert(string(name), user["roles"].clone());
+        }
+        let (revision, rows) = (&rows["header"]["revision"], list(&rows["kvs"]));
+        json!({ "revision": revision, "keys": rows.len(), "sha256": digest(rows), "leases": leases, "users": users })
+    }
+}
+
+/// The gateway leaves empty lists out.
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn string(value: &Value) -> String {
+    value.as_str().expect("a string").to_owned()
+}
+
+/// SHA-256 of the rows as JSON, with sorted fields and a space after each comma and colon.
+fn digest(rows: &[Value]) -> String {
+    let row = |row: &Value| {
+        let fields = row.as_object().expect("an object").iter();
+        let mut fields: Vec<_> = fields.map(|(name, value)| format!("{name:?}: {value}")).collect();
+        fields.sort();
+        format!("{{{}}}", fields.join(", "))
+    };
+    let text = format!("[{}]", rows.iter().map(row).collect::<Vec<_>>().join(", "));
+    let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+/// Goal: keys, leases and users of a cluster with a registry are read back through each node, and it goes on from there.
+#[test]
+fn data_with_a_registry_leases_and_users_are_read_whole_and_go_on() {
+    let (dir, host) = (tempfile::tempdir().expect("a directory"), own_host());
+    unpack("6c851b7", dir.path());
+    let nodes = [1, 2, 3].map(|id| Node::start(dir.path(), id, &host));
+    let expected = std::fs::read(stored("6c851b7").join("expected.json")).expect("it is there");
+    let expected: BTreeMap<String, Value> = serde_json::from_slice(&expected).expect("JSON");
+    for node in &nodes {
+        for (keyspace, stored) in &expected {
+            let found = Gateway::open(node, keyspace, "root").listing();
+            assert_eq!(found, *stored, "{keyspace} at node {}", node.addresses.node);
+        }
+    }
+    // "app/new", which the user `app` may write.
+    let row = json!({ "key": "YXBwL25ldw==" });
+    for keyspace in expected.keys() {
+        Gateway::open(&nodes[0], keyspace, "app").call("kv/put", &row);
+        let found = Gateway::open(&nodes[2], keyspace, "app").call("kv/range", &row);
+        assert_eq!(found["count"], "1", "{keyspace}");
     }
     nodes.into_iter().for_each(Node::stop);
 }

@@ -1,0 +1,199 @@
+//! Review of a node's configuration: keys that are valid one by one, and do not fit together.
+//!
+//! Promise: it reads the data directory's file names and changes nothing.
+//! Not here: single keys ([`crate::server_config`]), certificates and tokens (`commands::node`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
+
+use polyraft::NodeConfig;
+
+use crate::server_config::ServerSettings;
+
+/// How much a finding matters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Severity {
+    /// Right for some clusters. Only `--check` prints it.
+    Note,
+    /// Probably a mistake.
+    Warning,
+    /// The node can start, but some of its clients cannot be served. `--check` fails.
+    Error,
+    /// The node cannot start.
+    Fatal,
+}
+
+/// One thing that does not fit.
+#[derive(Debug)]
+pub(crate) struct Finding {
+    pub severity: Severity,
+    /// The keys, their values and the rule.
+    pub text: String,
+}
+
+/// Everything that does not fit.
+pub(crate) fn review(config: &NodeConfig, server: &ServerSettings) -> Vec<Finding> {
+    let mut findings = shared_ports(server);
+    findings.extend(wrong_schemes(server));
+    findings.extend(unknown_keyspaces(config, server));
+    findings.extend(bootstrap(config));
+    findings
+}
+
+/// The TCP listeners by their keys. The port between nodes is UDP, and may have the same number.
+fn listeners(server: &ServerSettings) -> Vec<(String, SocketAddr)> {
+    let own = [("client_listen", server.client_listen), ("admin_listen", server.admin_listen)];
+    let own = own.map(|(key, address)| (format!("server.{key}"), address));
+    let endpoints = server.endpoints.iter().enumerate();
+    let endpoints = endpoints.map(|(at, e)| (format!("server.endpoints[{at}].listen"), e.listen));
+    own.into_iter().chain(endpoints).collect()
+}
+
+fn shared_ports(server: &ServerSettings) -> Vec<Finding> {
+    let listeners = listeners(server);
+    let with_earlier = |(at, (key, address)): (usize, &(String, SocketAddr))| {
+        let (other, taken) = listeners[..at].iter().find(|(_, taken)| overlap(*address, *taken))?;
+        let text = format!(
+            "{key} = \"{address}\": {other} = \"{taken}\" has this port; each listener needs its own"
+        );
+        Some(Finding { severity: Severity::Fatal, text })
+    };
+    listeners.iter().enumerate().filter_map(with_earlier).collect()
+}
+
+/// Whether only one of the two can be bound. Port 0 is any free port, and `[::]` includes IPv4.
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let covers = |wide: SocketAddr, other: SocketAddr| {
+        let (wide, other) = (wide.ip().to_canonical(), other.ip().to_canonical());
+        wide == other || wide.is_unspecified() && (wide.is_ipv6() || other.is_ipv4())
+    };
+    a.port() != 0 && a.port() == b.port() && (covers(a, b) || covers(b, a))
+}
+
+fn wrong_schemes(server: &ServerSettings) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut look = |table: &str, urls: &BTreeMap<String, String>, listen: SocketAddr| {
+        for (node, url) in urls {
+            if let Some((severity, rule)) = scheme_rule(url, listen, server.client_tls.is_some()) {
+                let text = format!("{table}.client_urls.{node} = {url:?}: {rule}");
+                findings.push(Finding { severity, text });
+            }
+        }
+    };
+    look("server", &server.client_urls, server.client_listen);
+    for (at, endpoint) in server.endpoints.iter().enumerate() {
+        look(&format!("server.endpoints[{at}]"), &endpoint.client_urls, endpoint.listen);
+    }
+    findings
+}
+
+/// The rule that `url` breaks, if any.
+fn scheme_rule(url: &str, listen: SocketAddr, has_tls: bool) -> Option<(Severity, &'static str)> {
+    let (scheme, address) = url.split_once("://")?;
+    let is_listener = address.trim_end_matches('/').parse() == Ok(listen);
+    match (scheme.to_ascii_lowercase().as_str(), has_tls) {
+        ("http", true) => {
+            Some((Severity::Error, "must begin with https://, because server.client_tls is set"))
+        }
+        ("https", false) if is_listener => {
+            Some((Severity::Error, "must begin with http://, because server.client_tls is not set"))
+        }
+        ("https", false) => Some((
+            Severity::Warning,
+            "server.client_tls is not set, so this URL works only through a proxy with TLS",
+        )),
+        _ => None,
+    }
+}
+
+fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Finding> {
+    let cluster = config.cluster();
+    // FORMAT.md: the file `cluster` is there once the cluster has a registry.
+    let has_registry = !cluster.join().is_empty() || config.data_dir().join("cluster").exists();
+    let mut findings = Vec::new();
+    for (at, endpoint) in server.endpoints.iter().enumerate() {
+        let name = &endpoint.keyspace;
+        if cluster.groups().iter().any(|group| group.name() == name) {
+            continue;
+        }
+        let (severity, rule) = if name.is_empty() || name.starts_with("__") {
+            (Severity::Error, "a keyspace's name is not empty and does not begin with __")
+        } else if has_registry {
+            (
+                Severity::Note,
+                "not in cluster.groups; make sure that `polyraft keyspace list` has it",
+            )
+        } else {
+            (Severity::Error, "a new cluster has no such keyspace; add it to cluster.groups")
+        };
+        let text = format!("server.endpoints[{at}].keyspace = {name:?}: {rule}");
+        findings.push(Finding { severity, text });
+    }
+    findings
+}
+
+fn bootstrap(config: &NodeConfig) -> Option<Finding> {
+    if !(config.cluster().join().is_empty() && config.cluster().nodes().len() == 1) {
+        return None;
+    }
+    let what = "cluster.nodes lists only this node and cluster.join is not set: with an empty data \
+                directory it founds a new cluster, unless a member of its own reaches it first";
+    let peers: Vec<_> = peers_in(config.data_dir()).iter().map(u64::to_string).collect();
+    Some(match peers.join(", ") {
+        peers if peers.is_empty() => Finding {
+            severity: Severity::Note,
+            text: format!("{what}. Set cluster.join when the cluster gets more nodes"),
+        },
+        peers => Finding {
+            severity: Severity::Warning,
+            text: format!("{what}. This cluster HAS other nodes ({peers}): set cluster.join now"),
+        },
+    })
+}
+
+/// The nodes that this one has met, by the files `peers/ID` of FORMAT.md; none if the directory cannot be read.
+fn peers_in(data_dir: &Path) -> BTreeSet<u64> {
+    let files = std::fs::read_dir(data_dir.join("peers")).into_iter().flatten().flatten();
+    files.filter_map(|file| file.file_name().to_str()?.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listeners_overlap_where_only_one_can_be_bound() {
+        for (a, b, expected) in [
+            ("127.0.0.1:1", "127.0.0.1:1", true),
+            ("0.0.0.0:1", "127.0.0.1:1", true),
+            ("[::]:1", "127.0.0.1:1", true),
+            ("[::]:1", "0.0.0.0:1", true),
+            ("[::]:1", "[::1]:1", true),
+            ("[::ffff:127.0.0.1]:1", "127.0.0.1:1", true),
+            ("0.0.0.0:1", "[::1]:1", false),
+            ("127.0.0.1:1", "127.0.0.2:1", false),
+            ("[::]:1", "[::]:2", false),
+            ("127.0.0.1:0", "127.0.0.1:0", false),
+        ] {
+            let (a, b) = (a.parse().unwrap(), b.parse().unwrap());
+            assert_eq!((overlap(a, b), overlap(b, a)), (expected, expected), "{a} and {b}");
+        }
+    }
+
+    #[test]
+    fn a_url_has_the_scheme_of_its_listener_unless_a_proxy_may_stand_between() {
+        let listen = "10.0.0.1:2379".parse().unwrap();
+        for (url, has_tls, expected) in [
+            ("http://a:2379", false, None),
+            ("https://a:2379", true, None),
+            ("a:2379", true, None),
+            ("HTTP://a:2379", true, Some(Severity::Error)),
+            ("https://10.0.0.1:2379/", false, Some(Severity::Error)),
+            ("https://proxy:443", false, Some(Severity::Warning)),
+        ] {
+            let found = scheme_rule(url, listen, has_tls).map(|(severity, _)| severity);
+            assert_eq!(found, expected, "{url}");
+        }
+    }
+}
