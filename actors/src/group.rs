@@ -69,7 +69,7 @@ use crate::link::outgoing;
 use crate::metric_catalogue::Stage;
 use crate::node::directory::{Directory, GroupCell};
 use crate::node::log_writer_progress::LogWriterProgress;
-use crate::node::messages::{Append, Appends, GroupFailed, TakeCopy, TickGroup};
+use crate::node::messages::{Append, Appends, GroupFailed, ReplicaStale, TakeCopy, TickGroup};
 use crate::node::next_tick::NextTick;
 use crate::node::store_kind::{StoreKind, note_damage};
 use crate::runtime::clock::Clock;
@@ -120,6 +120,8 @@ pub struct GroupPorts {
     pub refused: Recipient<SubmitRefused>,
     /// Hears that the group cannot go on.
     pub failed: Recipient<GroupFailed>,
+    /// Gets the report that the replica is stale, once.
+    pub stale: Option<Recipient<ReplicaStale>>,
     pub(crate) figures: Arc<EntryFigures>,
 }
 

@@ -145,7 +145,7 @@ const TURNING_NAMES: [&str; TURNING.len()] = {
 };
 
 /// Why a handshake failed or an authenticated connection was given up, as the transport says it.
-pub const HANDSHAKE_FAILURES: [&str; 23] = [
+pub const HANDSHAKE_FAILURES: [&str; 24] = [
     "no_certificate",
     "untrusted_issuer",
     "expired",
@@ -169,6 +169,7 @@ pub const HANDSHAKE_FAILURES: [&str; 23] = [
     "frame_truncated",
     "frame_stalled",
     "lane_closed",
+    "older_version",
 ];
 
 const ACTOR: Label = label("actor", &ACTORS);
@@ -302,6 +303,14 @@ table! {
         => "Nodes and groups that are not yet as they were asked to be, as this node's view of the registry has it.";
     Counter "polyraft_checksum_failures_total" Count [STORE] None "damaged data"
         => "Damaged data that was met, by store.";
+    Gauge "polyraft_cluster_groups_lacking_replicas" Count [] None "a node that was added and has not joined"
+        => "Groups of the cluster with fewer live voters than they are to have, as of this node's last survey.";
+    Gauge "polyraft_cluster_groups_without_quorum" Count [] None "the loss of a group's majority"
+        => "Groups of the cluster most of whose voters do not serve, as of this node's last survey.";
+    Gauge "polyraft_cluster_nodes_down" Count [] None "a node that was added and has not joined"
+        => "Nodes of the cluster that no node is connected to, as of this node's last survey.";
+    Gauge "polyraft_cluster_version" Count [] None "a start"
+        => "The cluster version: 2 once every node has run this release.";
     Counter "polyraft_compactions_total" Count [] None "load that outgrows the kept tail"
         => "Logs of groups that were cut at their beginning.";
     Gauge "polyraft_config_election_timeout_seconds" Seconds [] None "a start"
@@ -410,6 +419,8 @@ table! {
         => "Messages that found a mailbox full, by kind of actor.";
     Gauge "polyraft_mailbox_high_water_messages" Count [TURN] None LOAD
         => "Most messages that one actor of the kind took in one turn within the last half minute.";
+    Gauge "polyraft_node_fenced" Count [] None "a start on an older copy of the data directory"
+        => "1 if this node is out of service because its data is stale, else 0.";
     Counter "polyraft_output_lines_lost_total" Count [OUTPUT] None "a log or an audit file that cannot be written"
         => "Lines that the binary could not write, by output.";
     Counter "polyraft_peer_messages_refused_total" Count [REFUSED] None "a faulty or overloaded peer"
@@ -450,6 +461,8 @@ table! {
         => "Reads that wait for their index, of all groups.";
     Counter "polyraft_rejected_commands_total" Count [] Applied "commands that break a machine's rules"
         => "Commands that machines rejected.";
+    Gauge "polyraft_replicas_diverged" Count [] None "a committed log that contradicts its leader's"
+        => "Replicas of this node that are out of service because their committed log contradicts their leader's.";
     Gauge "polyraft_replication_lag_max_entries" Count [] Submitted "a follower that is away"
         => "Entries that the slowest member of a group led here lacks, of the group that has most.";
     Histogram "polyraft_request_duration_seconds" Seconds [METHOD] None "requests of etcd clients"

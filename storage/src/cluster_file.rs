@@ -4,7 +4,7 @@
 //! DIR/cluster       revision, one line per node, checksum; replaced atomically
 //! ```
 //!
-//! Promise: once a map is saved, peers are held to the data that it gives them.
+//! Promise: once a map is saved, peers are held to the data that it gives them, and to its cluster version.
 //!
 //! Not here: what follows from it (`polyraft_core::membership::cluster_map`).
 
@@ -15,8 +15,11 @@ use std::sync::Arc;
 
 use polyraft_core::ids::NodeId;
 use polyraft_core::membership::cluster_map::{ClusterMap, ClusterMapStore, MappedNode};
+use polyraft_core::membership::cluster_version::{WITH_CHECKS, WITH_REGISTRY};
 
-use crate::identity::{IdentityError, load_file, replace_file, with_sum, without_sum};
+use crate::identity::{
+    IdentityError, load_file, raise_format, replace_file, with_sum, without_sum,
+};
 use crate::peer_register::FilePeerRegister;
 
 const FILE: &str = "cluster";
@@ -41,22 +44,31 @@ impl ClusterFile {
     /// # Errors
     /// The file cannot be read, or is damaged.
     pub fn load(&self) -> Result<ClusterMap, IdentityError> {
-        load_file(&self.dir, FILE, decode)
+        let map = load_file(&self.dir, FILE, decode)?;
+        self.register.set_cluster_version(map.version);
+        Ok(map)
     }
 }
 
 impl ClusterMapStore for ClusterFile {
     fn save(&self, map: &ClusterMap) -> io::Result<()> {
+        if map.version >= WITH_CHECKS {
+            raise_format(&self.dir)?;
+        }
         replace_file(&self.dir, FILE, encode(map).as_bytes())?;
+        self.register.set_cluster_version(map.version);
         let has_data =
             |(node, place): &(&NodeId, &MappedNode)| **node != self.node && place.data != 0;
         let peers = map.nodes.iter().filter(has_data);
-        self.register.bind(peers.map(|(node, place)| (*node, place.data)))
+        self.register.hold(peers.map(|(node, place)| (*node, place.data)))
     }
 }
 
 pub(crate) fn encode(map: &ClusterMap) -> String {
     let mut text = format!("{MAGIC}\nrevision {}\n", map.revision);
+    if map.version > WITH_REGISTRY {
+        let _ = writeln!(text, "version {}", map.version);
+    }
     for (node, MappedNode { address, data, has_registry }) in &map.nodes {
         let what = if *has_registry { "registry" } else { "node" };
         let _ = writeln!(text, "{what} {node} {data:016x} {address}");
@@ -65,9 +77,14 @@ pub(crate) fn encode(map: &ClusterMap) -> String {
 }
 
 pub(crate) fn decode(text: &str) -> Option<ClusterMap> {
-    let mut lines =
-        without_sum(text)?.strip_prefix(MAGIC)?.strip_prefix('\n')?.split_terminator('\n');
+    let mut lines = without_sum(text)?
+        .strip_prefix(MAGIC)?
+        .strip_prefix('\n')?
+        .split_terminator('\n')
+        .peekable();
     let revision = lines.next()?.strip_prefix("revision ")?.parse().ok()?;
+    let version = lines.next_if(|line| line.starts_with("version "));
+    let version = version.map_or(Some(0), |line| line.split_once(' ')?.1.parse().ok())?;
     let node = |line: &str| {
         let mut words = line.splitn(4, ' ');
         let has_registry = match words.next()? {
@@ -79,7 +96,8 @@ pub(crate) fn decode(text: &str) -> Option<ClusterMap> {
         let data = u64::from_str_radix(words.next()?, 16).ok()?;
         Some((node, MappedNode { address: words.next()?.to_owned(), data, has_registry }))
     };
-    Some(ClusterMap { revision, nodes: lines.map(node).collect::<Option<_>>()? })
+    let version = WITH_REGISTRY.max(version);
+    Some(ClusterMap { revision, version, nodes: lines.map(node).collect::<Option<_>>()? })
 }
 
 #[cfg(test)]
@@ -96,7 +114,11 @@ mod tests {
             MappedNode { address, data, has_registry }
         };
         let nodes = [(1, place("db-1:7400", 7, true)), (20, place("[::1]:7400", u64::MAX, false))];
-        ClusterMap { revision: 7, nodes: nodes.map(|(id, place)| (NodeId::new(id), place)).into() }
+        ClusterMap {
+            revision: 7,
+            version: 2,
+            nodes: nodes.map(|(id, place)| (NodeId::new(id), place)).into(),
+        }
     }
 
     fn file(dir: &Path) -> ClusterFile {
@@ -116,12 +138,13 @@ mod tests {
     fn a_peer_is_held_to_the_data_that_the_registry_knows() {
         let dir = tempfile::tempdir().unwrap();
         let file = file(dir.path());
-        let (peer, mark) = (NodeId::new(20), |data| DataMark { data, incarnation: 3, boot: 4 });
-        file.register.admit(peer, mark(5)).expect("it is met for the first time");
-        file.register.admit(peer, mark(u64::MAX)).expect_err("it lost its data");
+        let (peer, mark) =
+            (NodeId::new(20), |data| DataMark { data, incarnation: 3, boot: 4 }.into());
+        file.register.admit(peer, &mark(5)).expect("it is met for the first time");
+        file.register.admit(peer, &mark(u64::MAX)).expect_err("it lost its data");
         file.save(&map()).unwrap();
-        file.register.admit(peer, mark(u64::MAX)).expect("the registry has taken it back");
-        file.register.admit(peer, mark(5)).expect_err("its old data is void");
+        file.register.admit(peer, &mark(u64::MAX)).expect("the registry has taken it back");
+        file.register.admit(peer, &mark(5)).expect_err("its old data is void");
     }
 
     #[test]

@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(store.load().unwrap(), FoundingRecord::default());
         store.save(&record()).unwrap();
         assert_eq!(store.load().unwrap(), record());
-        let (peer, other) = (NodeId::new(2), DataMark { data: 9, incarnation: 1, boot: 1 });
+        let (peer, other) = (NodeId::new(2), &DataMark { data: 9, incarnation: 1, boot: 1 }.into());
         store.register.admit(peer, other).expect("nothing depends on it yet");
         store.found(&record()).unwrap();
         assert!(store.register.admit(peer, other).is_err());

@@ -24,8 +24,8 @@ pub fn redo_rows(file: &[u8], generation: u64) -> Vec<(Box<[u8]>, Bytes)> {
 
 /// An identity file, encoded again after it was decoded.
 pub fn identity(bytes: &[u8]) -> Option<Vec<u8>> {
-    let identity = identity::decode(bytes, Path::new("identity")).ok()?;
-    Some(identity::encode(&identity))
+    let (identity, format) = identity::decode(bytes, Path::new("identity")).ok()?;
+    Some(identity::encode(&identity, format))
 }
 
 /// A file of the cluster's nodes, encoded again after it was decoded.

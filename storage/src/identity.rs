@@ -17,10 +17,14 @@ use polyraft_core::ids::NodeId;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
+use crate::set_aside;
 use crate::table::lmdb::overwrite_in_place;
 
 /// The version of everything on disk, raised when a format changes incompatibly.
 pub const FORMAT_VERSION: u32 = 1;
+/// The format of a directory whose cluster has version 2. Its records are the same, but earlier versions, which keep
+/// neither its starts nor its fences, refuse it.
+pub const FORMAT_WITH_STARTS: u32 = 2;
 
 const MAGIC: &str = "polyraft data directory";
 const CLUSTER_BYTES_MAX: usize = 255;
@@ -127,7 +131,7 @@ pub struct DirectoryLock {
 }
 
 /// Locks `dir`, creating it if it is missing, and checks or creates its identity. The incarnation is
-/// durably raised before this returns.
+/// durably raised before this returns. Data that was found to be an older copy is set aside first.
 ///
 /// # Errors
 /// See [`IdentityError`]; nothing was changed but the directory's existence.
@@ -144,12 +148,17 @@ pub fn claim(
     fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
     let lock = lock(dir)?;
     let log = dir.join(LOG_FILE);
-    let (incarnation, data) = match read(dir)? {
-        Some(stored) => check(dir, stored, cluster, node)?,
+    if set_aside::is_due(dir)? {
+        // Without an identity, an earlier start has begun to.
+        read_file(dir)?.map(|(stored, _)| check(dir, stored, cluster, node)).transpose()?;
+        set_aside::set_aside(dir).map_err(|e| io_error(dir, e))?;
+    }
+    let ((incarnation, data), format) = match read(dir)? {
+        Some((stored, format)) => (check(dir, stored, cluster, node)?, format),
         None => {
             // From now on an identity without this file is one whose log was lost.
             create_empty(&log).map_err(|e| io_error(&log, e))?;
-            (0, draw_data())
+            ((0, draw_data()), FORMAT_VERSION)
         }
     };
     if !log.exists() {
@@ -158,10 +167,20 @@ pub fn claim(
     let identity =
         DataIdentity { cluster: cluster.into(), node, incarnation: incarnation + 1, data };
     failpoint::hit(Step::IdentityWrite).map_err(|e| io_error(dir, e.into()))?;
-    replace_file(dir, "identity", &encode(&identity))
+    replace_file(dir, "identity", &encode(&identity, format))
         .map_err(|e| io_error(&dir.join("identity"), e))?;
     failpoint::pass(Step::IdentityWritten);
     Ok((lock, identity))
+}
+
+/// Gives a directory that this process has claimed [`FORMAT_WITH_STARTS`], durably.
+pub(crate) fn raise_format(dir: &Path) -> io::Result<()> {
+    match read_file(dir).map_err(io::Error::other)? {
+        Some((identity, format)) if format < FORMAT_WITH_STARTS => {
+            replace_file(dir, "identity", &encode(&identity, FORMAT_WITH_STARTS))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn lock(dir: &Path) -> Result<DirectoryLock, IdentityError> {
@@ -175,17 +194,20 @@ fn lock(dir: &Path) -> Result<DirectoryLock, IdentityError> {
     }
 }
 
-/// The stored identity; `None` for a directory that holds nothing yet.
-fn read(dir: &Path) -> Result<Option<DataIdentity>, IdentityError> {
+/// The stored identity and its format; `None` for a directory that holds nothing yet.
+fn read(dir: &Path) -> Result<Option<(DataIdentity, u32)>, IdentityError> {
+    let stored = read_file(dir)?;
+    if stored.is_none() && ["log", "state"].iter().any(|sub| holds_data(&dir.join(sub))) {
+        return Err(IdentityError::Missing { dir: dir.into() });
+    }
+    Ok(stored)
+}
+
+fn read_file(dir: &Path) -> Result<Option<(DataIdentity, u32)>, IdentityError> {
     let path = dir.join("identity");
     match fs::read(&path) {
         Ok(bytes) => decode(&bytes, &path).map(Some),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            if ["log", "state"].iter().any(|sub| holds_data(&dir.join(sub))) {
-                return Err(IdentityError::Missing { dir: dir.into() });
-            }
-            Ok(None)
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(io_error(&path, error)),
     }
 }
@@ -229,25 +251,25 @@ fn draw_data() -> u64 {
     rand::random_range(1..=u64::MAX)
 }
 
-pub(crate) fn encode(identity: &DataIdentity) -> Vec<u8> {
+pub(crate) fn encode(identity: &DataIdentity, format: u32) -> Vec<u8> {
     let DataIdentity { cluster, node, incarnation, data } = identity;
     let text = format!(
-        "{MAGIC}\nformat {FORMAT_VERSION}\ncluster {cluster}\nnode {node}\nincarnation {incarnation}\n\
+        "{MAGIC}\nformat {format}\ncluster {cluster}\nnode {node}\nincarnation {incarnation}\n\
          data {data:016x}\n"
     );
     with_sum(text).into_bytes()
 }
 
-pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<DataIdentity, IdentityError> {
+pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<(DataIdentity, u32), IdentityError> {
     let damaged = || IdentityError::Damaged { path: path.into() };
     let text = std::str::from_utf8(bytes).map_err(|_| damaged())?;
     let mut lines = without_sum(text).ok_or_else(damaged)?.split('\n');
     let mut field = |name: &str| lines.next().and_then(|line| line.strip_prefix(name));
     field(MAGIC).ok_or_else(damaged)?;
     let stored: u32 = field("format ").and_then(|v| v.parse().ok()).ok_or_else(damaged)?;
-    if stored != FORMAT_VERSION {
+    if !(FORMAT_VERSION..=FORMAT_WITH_STARTS).contains(&stored) {
         let path = path.into();
-        return Err(IdentityError::FormatMismatch { path, stored, supported: FORMAT_VERSION });
+        return Err(IdentityError::FormatMismatch { path, stored, supported: FORMAT_WITH_STARTS });
     }
     let cluster = field("cluster ").ok_or_else(damaged)?.to_owned();
     let node = field("node ").and_then(|v| v.parse().ok()).ok_or_else(damaged)?;
@@ -257,7 +279,7 @@ pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<DataIdentity, Identity
         Some(data) => u64::from_str_radix(data, 16).map_err(|_| damaged())?,
         None => draw_data(),
     };
-    Ok(DataIdentity { cluster, node: NodeId::new(node), incarnation, data })
+    Ok((DataIdentity { cluster, node: NodeId::new(node), incarnation, data }, stored))
 }
 
 /// Replaces the file `name` so that a crash leaves the old or the new one, durably the new one once
@@ -301,7 +323,7 @@ pub(crate) fn without_sum(text: &str) -> Option<&str> {
     (sum == format!("{:08x}\n", crc32c::crc32c(body.as_bytes()))).then_some(body)
 }
 
-fn io_error(path: &Path, source: io::Error) -> IdentityError {
+pub(crate) fn io_error(path: &Path, source: io::Error) -> IdentityError {
     IdentityError::Io { path: path.into(), source }
 }
 
@@ -356,9 +378,9 @@ mod tests {
     fn every_damaged_byte_is_refused() {
         let identity =
             DataIdentity { cluster: "blue".into(), node: NodeId::new(7), incarnation: 12, data: 5 };
-        let good = encode(&identity);
+        let good = encode(&identity, 1);
         let path = Path::new("identity");
-        assert_eq!(decode(&good, path).unwrap(), identity);
+        assert_eq!(decode(&good, path).unwrap(), (identity, 1));
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -371,7 +393,7 @@ mod tests {
     fn a_carriage_return_is_no_end_of_a_line() {
         let node = NodeId::new(7);
         let written = DataIdentity { cluster: "blue\r".into(), node, incarnation: 12, data: 5 };
-        assert_eq!(decode(&encode(&written), Path::new("identity")).unwrap(), written);
+        assert_eq!(decode(&encode(&written, 1), Path::new("identity")).unwrap().0, written);
     }
 
     #[test]
@@ -402,10 +424,22 @@ mod tests {
     }
 
     #[test]
+    fn a_raised_format_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let format = || read_file(dir.path()).unwrap().unwrap().1;
+        let (lock, first) = claim(dir.path(), "blue", NodeId::new(7)).unwrap();
+        assert_eq!(format(), 1);
+        raise_format(dir.path()).unwrap();
+        drop(lock);
+        let (_lock, second) = claim(dir.path(), "blue", NodeId::new(7)).unwrap();
+        assert_eq!((format(), second.data), (2, first.data));
+    }
+
+    #[test]
     fn a_newer_format_is_refused() {
         let mut text = format!("{MAGIC}\nformat 9\ncluster blue\nnode 7\nincarnation 1\n");
         text.push_str(&format!("crc32c {:08x}\n", crc32c::crc32c(text.as_bytes())));
         let error = decode(text.as_bytes(), Path::new("identity")).unwrap_err();
-        assert!(matches!(error, IdentityError::FormatMismatch { stored: 9, supported: 1, .. }));
+        assert!(matches!(error, IdentityError::FormatMismatch { stored: 9, supported: 2, .. }));
     }
 }

@@ -315,6 +315,7 @@ impl<T: TableStore> LogStore for Journal<T> {
             bytes: self.record_bytes,
             bytes_max: self.options.journal_bytes_max,
             collected_bytes: self.collected_bytes,
+            sequence: self.next_sequence - 1,
         }
     }
 }

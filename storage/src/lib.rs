@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! DIR/lock, identity      one process, one node        identity
+//! DIR/starts              its last starts              starts_file
+//! DIR/fenced              what is out of service       fence_file
 //! DIR/peers/              which data peers showed      peer_register
 //! DIR/founding            before the first group       founding_file
 //! DIR/cluster             where the nodes are          cluster_file
@@ -17,6 +19,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod cluster_file;
+pub mod fence_file;
 mod field_reader;
 pub mod founding_file;
 #[cfg(feature = "fuzzing")]
@@ -26,6 +29,8 @@ pub mod identity;
 pub mod journal;
 pub mod peer_register;
 pub mod redo;
+mod set_aside;
+mod starts_file;
 pub mod state;
 pub mod table;
 

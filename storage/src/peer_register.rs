@@ -1,7 +1,7 @@
 //! Peer register: the data that each peer has shown, one small file per peer (ST-9).
 //!
 //! ```text
-//! DIR/peers/ID      data, incarnation, boot, checksum; replaced atomically when a peer's life changes
+//! DIR/peers/ID      data, incarnation, boot, sequence, checksum; replaced atomically
 //! ```
 //!
 //! Promise: a peer's first mark is durable before it is admitted; without its file a peer is met for
@@ -14,13 +14,17 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::peer_data::{DataMark, ForeignData, PeerRegister, Replacement};
+use polyraft_core::membership::peer_data::{
+    DataMark, ForeignData, Hello, PeerRegister, Replacement, Seen, Starts,
+};
 
-use crate::identity::{replace_file, with_sum, without_sum};
+use crate::identity::{IdentityError, replace_file, with_sum, without_sum};
+use crate::starts_file;
 
 /// The register in a data directory.
 #[derive(Debug)]
@@ -30,6 +34,19 @@ pub struct FilePeerRegister {
     is_binding: Mutex<bool>,
     /// Peers that came with an empty directory.
     refused: Mutex<BTreeMap<NodeId, Replacement>>,
+    /// What peers have reported and their files may lack. Never held while a file is written.
+    reported: Mutex<BTreeMap<NodeId, Reported>>,
+    has_groups: AtomicBool,
+    cluster_version: AtomicU32,
+    starts: Starts,
+}
+
+/// The last durable record of a peer's journal, in one start of one directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Reported {
+    of: (u64, u64),
+    sequence: u64,
+    is_saved: bool,
 }
 
 /// A file that is no record of a peer.
@@ -42,46 +59,79 @@ struct Damaged {
 impl FilePeerRegister {
     /// The register of the data directory `dir`, which this process has claimed.
     pub fn new(dir: &Path) -> Self {
-        let dir = dir.join("peers");
-        Self { dir, is_binding: Mutex::new(true), refused: Mutex::default() }
+        Self { is_binding: Mutex::new(true), has_groups: true.into(), ..Self::unbound(dir) }
     }
 
     /// The register of a node without groups: it admits every peer, and remembers none, until [`Self::bind`].
     pub fn unbound(dir: &Path) -> Self {
-        Self { is_binding: Mutex::new(false), ..Self::new(dir) }
+        let (is_binding, refused, reported, has_groups, cluster_version, starts) =
+            Default::default();
+        let dir = dir.join("peers");
+        Self { dir, is_binding, refused, reported, has_groups, cluster_version, starts }
     }
 
-    /// From now on peers are held to their data, and `peers` to these directories. Durable once it returns.
+    /// Adds the present start to those of the directory, durably. `sequence` is the last record of its journal.
+    ///
+    /// # Errors
+    /// The file of starts is damaged, or cannot be read or written.
+    pub fn started(self, incarnation: u64, sequence: u64) -> Result<Self, IdentityError> {
+        let dir = self.dir.parent().unwrap_or(&self.dir);
+        Ok(Self { starts: starts_file::add(dir, incarnation, sequence)?, ..self })
+    }
+
+    /// From now on this node counts as one with groups. Peers are held to their data, and `peers` to these directories.
+    /// Durable once it returns.
     ///
     /// # Errors
     /// What the disk said; the register binds nobody yet.
     pub fn bind(&self, peers: impl IntoIterator<Item = (NodeId, u64)>) -> io::Result<()> {
+        self.hold(peers)?;
+        self.has_groups.store(true, SeqCst);
+        Ok(())
+    }
+
+    /// As [`Self::bind`], for a node that may still have no groups.
+    pub(crate) fn hold(&self, peers: impl IntoIterator<Item = (NodeId, u64)>) -> io::Result<()> {
         let mut is_binding = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
         for (peer, data) in peers {
-            if !matches!(self.read(peer), Ok(Some(known)) if known.data == data) {
+            if !matches!(self.read(peer), Ok(Some(known)) if known.mark.data == data) {
                 // Any life of the directory follows this one.
-                self.write(peer, DataMark { data, incarnation: 0, boot: 0 })?;
+                self.write(peer, DataMark { data, incarnation: 0, boot: 0 }.into())?;
             }
         }
         *is_binding = true;
         Ok(())
     }
 
+    pub(crate) fn set_cluster_version(&self, version: u32) {
+        self.cluster_version.fetch_max(version, SeqCst);
+    }
+
     /// Whether `peer` is known by this data directory, or not at all.
     pub fn knows(&self, peer: NodeId, data: u64) -> bool {
         let _one_at_a_time = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
-        self.read(peer).is_ok_and(|known| known.is_none_or(|known| known.data == data))
+        self.read(peer).is_ok_and(|known| known.is_none_or(|known| known.mark.data == data))
     }
 
     fn refused(&self) -> MutexGuard<'_, BTreeMap<NodeId, Replacement>> {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn read(&self, peer: NodeId) -> Result<Option<DataMark>, ForeignData> {
+    fn reported(&self) -> MutexGuard<'_, BTreeMap<NodeId, Reported>> {
+        self.reported.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The peer's file, with what the peer has reported since.
+    fn read(&self, peer: NodeId) -> Result<Option<Seen>, ForeignData> {
         let path = self.dir.join(peer.to_string());
         match fs::read_to_string(&path) {
             Ok(text) => match decode(&text) {
-                Some(mark) => Ok(Some(mark)),
+                Some(Seen { mark, sequence }) => {
+                    let reported = self.reported().get(&peer).copied();
+                    let since = reported.filter(|it| it.of == (mark.data, mark.incarnation));
+                    let sequence = since.map_or(0, |it| it.sequence).max(sequence);
+                    Ok(Some(Seen { mark, sequence }))
+                }
                 None => Err(ForeignData::Unusable(Box::new(Damaged { path }))),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -89,10 +139,10 @@ impl FilePeerRegister {
         }
     }
 
-    fn write(&self, peer: NodeId, mark: DataMark) -> io::Result<()> {
+    fn write(&self, peer: NodeId, seen: Seen) -> io::Result<()> {
         failpoint::hit(Step::RegisterWrite)?;
         fs::create_dir_all(&self.dir)?;
-        replace_file(&self.dir, &peer.to_string(), encode(mark).as_bytes())?;
+        replace_file(&self.dir, &peer.to_string(), encode(seen).as_bytes())?;
         failpoint::pass(Step::RegisterWritten);
         Ok(())
     }
@@ -100,7 +150,42 @@ impl FilePeerRegister {
 
 impl PeerRegister for FilePeerRegister {
     fn has_groups(&self) -> bool {
-        *self.is_binding.lock().unwrap_or_else(PoisonError::into_inner)
+        self.has_groups.load(SeqCst)
+    }
+
+    fn seen(&self, peer: NodeId) -> Option<Seen> {
+        let is_binding = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
+        self.read(peer).ok().flatten().filter(|_| *is_binding)
+    }
+
+    fn starts(&self) -> Starts {
+        self.starts.clone()
+    }
+
+    fn cluster_version(&self) -> u32 {
+        self.cluster_version.load(SeqCst)
+    }
+
+    fn note_sequence(&self, peer: NodeId, of: (u64, u64), sequence: u64) {
+        let mut reported = self.reported();
+        if reported.get(&peer).is_none_or(|known| known.of != of || known.sequence < sequence) {
+            reported.insert(peer, Reported { of, sequence, is_saved: false });
+        }
+    }
+
+    fn save_sequences(&self) {
+        let is_new = |(peer, reported): (&NodeId, &mut Reported)| {
+            (!std::mem::replace(&mut reported.is_saved, true)).then_some(*peer)
+        };
+        let peers: Vec<NodeId> = self.reported().iter_mut().filter_map(is_new).collect();
+        for peer in peers {
+            let _one_at_a_time = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Ok(Some(seen)) = self.read(peer)
+                && let Err(error) = self.write(peer, seen)
+            {
+                tracing::debug!(%peer, %error, "a peer's progress cannot be recorded");
+            }
+        }
     }
 
     fn refused_empty(&self, replacement: Replacement) {
@@ -111,19 +196,20 @@ impl PeerRegister for FilePeerRegister {
         self.refused().values().copied().collect()
     }
 
-    fn admit(&self, peer: NodeId, shown: DataMark) -> Result<(), ForeignData> {
+    fn admit(&self, peer: NodeId, hello: &Hello) -> Result<(), ForeignData> {
+        let shown = hello.mark;
         let is_binding = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_binding {
             return Ok(());
         }
         let Some(known) = self.read(peer)? else {
-            return self.write(peer, shown).map_err(|e| ForeignData::Unusable(Box::new(e)));
+            return self.write(peer, shown.into()).map_err(|e| ForeignData::Unusable(Box::new(e)));
         };
-        shown.follows(known)?;
+        hello.continues(known)?;
         self.refused().remove(&peer);
-        if shown != known {
+        if shown != known.mark {
             // A full disk must not keep a peer out that is known; an older record refuses less.
-            if let Err(error) = self.write(peer, shown) {
+            if let Err(error) = self.write(peer, shown.into()) {
                 tracing::warn!(%peer, %error, "a peer's new life cannot be recorded");
             }
         }
@@ -131,38 +217,65 @@ impl PeerRegister for FilePeerRegister {
     }
 }
 
-pub(crate) fn encode(DataMark { data, incarnation, boot }: DataMark) -> String {
-    with_sum(format!("data {data:016x}\nincarnation {incarnation}\nboot {boot:016x}\n"))
+pub(crate) fn encode(Seen { mark, sequence }: Seen) -> String {
+    let DataMark { data, incarnation, boot } = mark;
+    with_sum(format!(
+        "data {data:016x}\nincarnation {incarnation}\nboot {boot:016x}\nsequence {sequence}\n"
+    ))
 }
 
-pub(crate) fn decode(text: &str) -> Option<DataMark> {
+pub(crate) fn decode(text: &str) -> Option<Seen> {
     let mut lines = without_sum(text)?.split('\n');
     let mut field = |name: &str| lines.next()?.strip_prefix(name);
     let hex = |text: &str| u64::from_str_radix(text, 16).ok();
     let data = hex(field("data ")?)?;
     let incarnation = field("incarnation ")?.parse().ok()?;
-    Some(DataMark { data, incarnation, boot: hex(field("boot ")?)? })
+    let mark = DataMark { data, incarnation, boot: hex(field("boot ")?)? };
+    // Earlier versions write no such line.
+    let sequence = field("sequence ").map_or(Some(0), |sequence| sequence.parse().ok())?;
+    Some(Seen { mark, sequence })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn mark(data: u64, incarnation: u64, boot: u64) -> DataMark {
-        DataMark { data, incarnation, boot }
+    fn mark(data: u64, incarnation: u64, boot: u64) -> Hello {
+        DataMark { data, incarnation, boot }.into()
+    }
+
+    /// Goal: a snapshot of a running peer is refused, by this process and the next. Method: the peer reports record 50;
+    /// its next start finds 49.
+    #[test]
+    fn what_a_peer_reported_of_its_journal_is_remembered() {
+        let (dir, of_peer) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let start = |incarnation, sequence| {
+            let own = FilePeerRegister::new(of_peer.path()).started(incarnation, sequence);
+            let starts = own.unwrap().starts();
+            let hello = mark(7, incarnation, starts.0[&incarnation].boot);
+            Hello { starts, ..hello }
+        };
+        let (register, peer) = (FilePeerRegister::new(dir.path()), NodeId::new(3));
+        register.admit(peer, &start(1, 0)).unwrap();
+        register.note_sequence(peer, (7, 1), 50);
+        assert!(matches!(register.admit(peer, &start(2, 49)), Err(ForeignData::Older { .. })));
+        register.save_sequences();
+        let next = FilePeerRegister::new(dir.path());
+        assert!(matches!(next.admit(peer, &start(2, 49)), Err(ForeignData::Older { .. })));
+        next.admit(peer, &start(2, 50)).expect("it has all that it reported");
     }
 
     #[test]
     fn what_a_peer_showed_is_remembered_across_restarts() {
         let dir = tempfile::tempdir().unwrap();
         let peer = NodeId::new(3);
-        let admit = |shown| FilePeerRegister::new(dir.path()).admit(peer, shown);
+        let admit = |shown| FilePeerRegister::new(dir.path()).admit(peer, &shown);
         admit(mark(7, 1, 10)).unwrap();
         admit(mark(7, 1, 10)).unwrap();
         admit(mark(7, 2, 11)).unwrap();
         assert!(matches!(admit(mark(7, 1, 10)), Err(ForeignData::Older { known: 2, shown: 1 })));
         assert!(matches!(admit(mark(8, 5, 12)), Err(ForeignData::Replaced { .. })));
-        FilePeerRegister::new(dir.path()).admit(NodeId::new(4), mark(8, 5, 12)).unwrap();
+        FilePeerRegister::new(dir.path()).admit(NodeId::new(4), &mark(8, 5, 12)).unwrap();
         fs::remove_file(dir.path().join("peers/3")).unwrap();
         admit(mark(8, 5, 12)).expect("its record was removed: it is met for the first time");
     }
@@ -172,14 +285,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let register = FilePeerRegister::unbound(dir.path());
         let peer = NodeId::new(3);
-        register.admit(peer, mark(7, 1, 10)).unwrap();
-        register.admit(peer, mark(8, 1, 11)).unwrap();
+        register.admit(peer, &mark(7, 1, 10)).unwrap();
+        register.admit(peer, &mark(8, 1, 11)).unwrap();
         assert!(register.knows(peer, 7) && register.knows(peer, 8));
         register.bind([(peer, 8)]).unwrap();
-        assert!(matches!(register.admit(peer, mark(7, 1, 10)), Err(ForeignData::Replaced { .. })));
-        register.admit(peer, mark(8, 1, 11)).expect("it is the life that was there");
+        assert!(matches!(register.admit(peer, &mark(7, 1, 10)), Err(ForeignData::Replaced { .. })));
+        register.admit(peer, &mark(8, 1, 11)).expect("it is the life that was there");
         register.bind([(peer, 8)]).unwrap();
-        let older = FilePeerRegister::new(dir.path()).admit(peer, mark(8, 1, 10));
+        let older = FilePeerRegister::new(dir.path()).admit(peer, &mark(8, 1, 10));
         assert!(matches!(older, Err(ForeignData::Older { .. })), "what was known stays known");
         assert!(register.knows(peer, 8) && !register.knows(peer, 7));
     }
@@ -189,7 +302,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let register = FilePeerRegister::new(dir.path());
         let (peer, shown) = (NodeId::new(3), mark(7, 1, 10));
-        register.admit(peer, shown).unwrap();
+        register.admit(peer, &shown).unwrap();
         let path = dir.path().join("peers/3");
         let good = fs::read(&path).unwrap();
         for bit in 0..good.len() * 8 {
@@ -197,7 +310,7 @@ mod tests {
             bad[bit / 8] ^= 1 << (bit % 8);
             fs::write(&path, bad).unwrap();
             assert!(
-                matches!(register.admit(peer, shown), Err(ForeignData::Unusable(_))),
+                matches!(register.admit(peer, &shown), Err(ForeignData::Unusable(_))),
                 "bit {bit}"
             );
         }

@@ -26,6 +26,7 @@ use polyraft_actors::node::any_group::AnyGroup;
 use polyraft_actors::node::cluster_memory::ClusterMemory;
 use polyraft_actors::node::creation::{AskedBy, CreateAndStart};
 use polyraft_actors::node::directory::{Directory, GroupCell};
+use polyraft_actors::node::fencing::Fencing;
 use polyraft_actors::node::founder::Founder;
 use polyraft_actors::node::log_writer::LogWriterConfig;
 use polyraft_actors::node::messages::CreateGroup;
@@ -66,7 +67,7 @@ use tokio::time::{Instant, timeout};
 use crate::gate::{Gate, GatedSpawner, GatedWorkers};
 use crate::ledger::Ledger;
 use crate::lossy_transport::{LossyTransport, NetworkWeather, ObserveFrame};
-use crate::memory_records::{FoundingDisk, MapDisk, Newcomers};
+use crate::memory_records::{FenceDisk, FoundingDisk, MapDisk, Newcomers};
 use crate::store_faults::StoreFaults;
 
 /// First replica id of every group; node n holds this plus n.
@@ -227,6 +228,7 @@ pub struct NodeRemains {
     /// What it remembers of the cluster.
     cluster: Arc<MapDisk>,
     newcomers: Arc<Newcomers>,
+    fences: Arc<FenceDisk>,
 }
 
 impl NodeRemains {
@@ -261,7 +263,16 @@ impl NodeRemains {
         let (store_faults, known) = (Arc::default(), self.known.clone());
         let (founding, cluster) = (self.founding.clone(), self.cluster.clone());
         let newcomers = self.newcomers.clone();
-        Self { disks, store_faults, known, founding, cluster, newcomers, ..*self }
+        Self {
+            disks,
+            store_faults,
+            known,
+            founding,
+            cluster,
+            newcomers,
+            fences: Arc::default(),
+            ..*self
+        }
     }
 
     /// Whether a node was started on them.
@@ -490,6 +501,7 @@ impl MemoryNode {
             .expect("a disk in memory can be read");
         let founder = founder(id, ids, options, &remains, &storage);
         let map = remains.cluster.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let fences = remains.fences.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let directory = Arc::new(Directory::new(entropy.next_u64() >> 1));
         let had_groups = !storage.journal.groups().is_empty();
         for (group, identity) in storage.journal.groups() {
@@ -533,6 +545,8 @@ impl MemoryNode {
             founder,
             register: remains.newcomers.clone(),
             cluster: Arc::new(ClusterMemory::new(remains.cluster.clone(), map)),
+            fencing: Arc::new(Fencing::new(remains.fences.clone(), fences)),
+            would_bootstrap: false,
             slots: Slots::default(),
         });
         start_supervisor(&parts);

@@ -6,8 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::ids::NodeId;
 use polyraft_core::membership::cluster_map::{ClusterMap, ClusterMapStore};
+use polyraft_core::membership::fence::{FenceStore, Fences};
 use polyraft_core::membership::founding::{FoundingRecord, FoundingStore};
-use polyraft_core::membership::peer_data::{DataMark, ForeignData, PeerRegister, Replacement};
+use polyraft_core::membership::peer_data::{ForeignData, Hello, PeerRegister, Replacement};
 
 /// Peers that were refused with an empty directory.
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ impl Newcomers {
 
 impl PeerRegister for Newcomers {
     /// The cluster connects nobody who is refused.
-    fn admit(&self, _: NodeId, _: DataMark) -> Result<(), ForeignData> {
+    fn admit(&self, _: NodeId, _: &Hello) -> Result<(), ForeignData> {
         Ok(())
     }
 
@@ -58,5 +59,16 @@ impl FoundingStore for FoundingDisk {
     /// The cluster connects nobody who is not.
     fn knows(&self, _: NodeId, _: u64) -> bool {
         true
+    }
+}
+
+/// Fences in memory.
+#[derive(Debug, Default)]
+pub(crate) struct FenceDisk(pub(crate) Mutex<Fences>);
+
+impl FenceStore for FenceDisk {
+    fn save(&self, fences: &Fences) -> io::Result<()> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = fences.clone();
+        Ok(())
     }
 }

@@ -19,6 +19,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, NodeId, Term};
+use polyraft_core::membership::cluster_version::WITH_REGISTRY;
 use polyraft_core::prefetch;
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::batch_config::BatchConfig;
@@ -296,7 +297,8 @@ impl Batcher {
 
     fn compressed(&self, batch: Bytes) -> Bytes {
         let CompressionConfig { codec, bytes_min } = self.ports.compression;
-        let is_wanted = batch.len() >= bytes_min && self.ports.directory.beats.all_decompress();
+        let is_wanted = batch.len() >= bytes_min
+            && self.ports.directory.beats.cluster_version() >= WITH_REGISTRY;
         if is_wanted { batch::compress(batch, codec) } else { batch }
     }
 

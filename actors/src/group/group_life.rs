@@ -20,6 +20,7 @@ use polyraft_core::membership::registry::REGISTRY_GROUP;
 use polyraft_core::membership::registry::machine::RegistryMachine;
 use polyraft_core::ports::{GroupAppend, GroupIdentity, GroupState, RestoredLog, StorageError};
 use polyraft_core::raft::replica::{Replica, ReplicaConfig};
+use polyraft_core::status::GroupStatus;
 use tokio::sync::oneshot;
 
 use crate::group::applier::{Applier, ApplierPorts};
@@ -257,7 +258,7 @@ impl Life {
             desk: ApplyDesk::new(life, &*state, self.parts.settings.applier),
             machine: MachineLease::default(),
         };
-        self.start_applier(applier, &addrs, state);
+        self.start_applier(applier, &addrs, state, &replica.status());
         self.start_batcher(batcher, batcher_inbox, &addrs);
         self.start_group(group, group_inbox, &addrs, replica);
         let to = addrs.group.recipient();
@@ -277,7 +278,10 @@ impl Life {
         prepared: Prepared<Applier>,
         addrs: &GroupAddrs,
         state: Box<dyn GroupState>,
+        restored: &GroupStatus,
     ) {
+        let (last, fence) =
+            (restored.last, self.parts.fencing.of_replica(self.group, restored.replica));
         let (parts, group, guard) =
             (self.parts.clone(), self.group, self.guard(ActorKind::Applier));
         let (name, lease) = (self.cell.status().name, addrs.machine.clone());
@@ -296,7 +300,7 @@ impl Life {
                 REGISTRY_GROUP => Box::new(RegistryMachine::default()),
                 _ => (parts.machine)(group, &name),
             };
-            let bench = ApplyBench::new(group, lease.lend(machine), state);
+            let bench = ApplyBench::new(group, lease.lend(machine), state).behind_log(last, fence);
             Applier::new(desk, bench, ports, guard, ctx)
         });
     }
@@ -358,6 +362,7 @@ impl Life {
             leader_changed: addrs.batcher.recipient(),
             refused: addrs.batcher.recipient(),
             failed: self.desk.recipient(),
+            stale: Some(self.desk.recipient()),
             figures: parts.slots.figures.clone(),
         };
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {

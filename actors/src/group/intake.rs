@@ -11,7 +11,7 @@ use crate::group::messages::{
 };
 use crate::group::{Group, ReadWaiter, SPENT};
 use crate::metric_catalogue::Stage;
-use crate::node::messages::AppendPersisted;
+use crate::node::messages::{AppendPersisted, ReplicaStale};
 use crate::runtime::mailbox::deliver_fact;
 
 /// Reads that may wait for a leader's confirmation, one queue for all of a group's callers here.
@@ -52,8 +52,13 @@ impl Group {
     fn on_message(&mut self, PeerMessage { from, envelope }: PeerMessage) {
         failpoint::pass(Step::MessageReceived);
         let Err(error) = self.replica.on_message(from, envelope) else { return };
+        if let StepError::Stale(fence) = error
+            && let Some(desk) = self.ports.stale.take()
+        {
+            deliver_fact(&desk, ReplicaStale { group: self.id, fence });
+        }
         let reason = match error {
-            StepError::Invalid(_) => "invalid",
+            StepError::Invalid(_) | StepError::Stale(_) => "invalid",
             StepError::ApplyBacklogFull(_) => "apply_backlog_full",
             StepError::DiskBacklogFull(_) => "disk_backlog_full",
             _ => "raft",

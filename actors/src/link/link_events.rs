@@ -21,7 +21,8 @@ use bytes::Bytes;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::log_tally::LogTally;
-use polyraft_core::ports::{Lane, TransportEvents};
+use polyraft_core::membership::peer_data::Caller;
+use polyraft_core::ports::{Lane, PeerAddress, TransportEvents};
 use polyraft_core::wire;
 use polyraft_core::wire::beat_wire::{self, BeatFrame};
 use polyraft_core::wire::copy_wire::{self, CopyFrame};
@@ -35,7 +36,7 @@ use crate::group::remote_reply::{Asked, ReadReplyTo, RemoteReader};
 use crate::link::messages::{Connection, Writable};
 use crate::node::directory::{Directory, GroupAddrs, GroupCell};
 use crate::node::founder::Founder;
-use crate::node::messages::{CopyArrived, RegistryArrived};
+use crate::node::messages::{Called, CopyArrived, RegistryArrived};
 use crate::runtime::clock::Clock;
 use crate::runtime::mailbox::{ActorKind, Offer, deliver_fact, offer};
 
@@ -140,6 +141,12 @@ impl LinkEvents {
         metrics::counter!("polyraft_link_refused_frames_total").increment(1);
         if let Some(since_last_line) = self.refused.add(self.clock.now()) {
             tracing::warn!(peer = %from, %error, since_last_line, "frame refused");
+        }
+    }
+
+    fn wake_steward(&self) {
+        if let Some(steward) = self.directory.steward() {
+            let _ = offer(&steward, ActorKind::Steward, Called);
         }
     }
 
@@ -277,6 +284,23 @@ impl TransportEvents for LinkEvents {
 
     fn on_removed(&self, peer: NodeId) {
         self.directory.elsewhere.removed(peer);
+    }
+
+    fn on_caller(&self, caller: Caller) -> bool {
+        let is_removed = self.directory.elsewhere.has_removed(caller.node);
+        if caller.has_groups && !is_removed {
+            let member = PeerAddress { node: caller.node, address: caller.address.clone() };
+            if !self.founder.as_ref().is_some_and(|founder| founder.met_member(member)) {
+                self.directory.callers.called(&caller);
+            }
+            self.wake_steward();
+        }
+        is_removed
+    }
+
+    fn on_older_copy(&self, peer: NodeId) {
+        self.directory.callers.knows_later(peer);
+        self.wake_steward();
     }
 }
 

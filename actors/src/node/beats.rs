@@ -12,11 +12,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use metrics::Histogram;
 use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::membership::cluster_version::NEWEST;
 use polyraft_core::membership::node_support::{NearNodes, NodeSupport};
 use polyraft_core::ports::Lane;
 use polyraft_core::status::Role;
@@ -39,7 +40,8 @@ pub struct Beats {
     near: RwLock<Arc<NearNodes>>,
     /// Counts what `near` has been.
     version: AtomicU64,
-    all_decompress: AtomicBool,
+    /// The cluster version, as of the last beat.
+    cluster_version: AtomicU32,
 }
 
 struct Table {
@@ -53,8 +55,8 @@ struct Peer {
     looked_at: GroupId,
     /// To be told with the next beat.
     denied: Vec<Lead>,
-    /// What its last beat said.
-    decompresses: bool,
+    /// What its last beat said: the cluster version that it supports, and how far which start of its journal is.
+    said: Option<(u32, (u64, u64), u64)>,
     sent: Interval,
     heard: Interval,
 }
@@ -80,7 +82,7 @@ impl Peer {
         Self {
             looked_at: GroupId::new(0),
             denied: Vec::new(),
-            decompresses: false,
+            said: None,
             sent: interval(metrics::histogram!(
                 "polyraft_heartbeat_sent_interval_seconds",
                 &label()
@@ -116,9 +118,16 @@ impl Beats {
         self.near.read().unwrap_or_else(PoisonError::into_inner).away.contains(&peer)
     }
 
-    /// Whether every other node has said, since this one started, that it reads compressed batches.
-    pub(crate) fn all_decompress(&self) -> bool {
-        self.all_decompress.load(SeqCst)
+    /// [`NodeParts::cluster_version`] as of the last beat, for what asks often.
+    pub(crate) fn cluster_version(&self) -> u32 {
+        self.cluster_version.load(SeqCst)
+    }
+
+    /// The cluster version that each peer has announced last, since this node started.
+    pub(crate) fn versions(&self) -> BTreeMap<NodeId, u32> {
+        let table = self.table();
+        let peers = table.iter().flat_map(|table| &table.peers);
+        peers.filter_map(|(node, peer)| Some((*node, peer.said?.0))).collect()
     }
 
     fn table(&self) -> MutexGuard<'_, Option<Table>> {
@@ -128,13 +137,15 @@ impl Beats {
     /// Publishes which nodes are near, and then sends each peer a beat if `is_beat`. Groups must know of a peer's restart
     /// before a beat tells the peer so, since it votes from then on. Returns whether other nodes are near than before.
     pub(crate) fn pulse(&self, parts: &NodeParts, now: Moment, is_beat: bool) -> bool {
+        if is_beat {
+            self.cluster_version.store(parts.cluster_version(), SeqCst);
+        }
         let mut table = self.table();
         let Some(table) = table.as_mut() else { return false };
         table.support.set_stall(parts.log_progress.stalled_for(now));
         let has_changed = self.publish(table.support.near(now));
         if is_beat {
             table.send(parts, now);
-            self.all_decompress.store(table.peers.values().all(|peer| peer.decompresses), SeqCst);
         }
         has_changed
     }
@@ -156,7 +167,7 @@ impl Beats {
         let Some(peer) = peers.get_mut(&from) else { return };
         support.on_beat(from, &frame.beat, now);
         peer.heard.ends(now);
-        peer.decompresses = frame.decompresses;
+        peer.said = Some((frame.version, (frame.beat.data, frame.beat.life), frame.sequence));
         let leads = |(group, term): &Lead| {
             directory.group(*group).is_some_and(|cell| {
                 cell.look(|s| s.role == Role::Leader && s.term == *term && !s.health.is_out())
@@ -191,8 +202,11 @@ impl Table {
             let known = known.entry(peer).or_insert_with(|| Peer::of(peer));
             let asked = known.questions(&parts.directory, peer);
             let beat = support.beat(peer, now, asks);
-            let frame =
-                BeatFrame { beat, asked, denied: take(&mut known.denied), decompresses: true };
+            if let Some((_, start, sequence)) = known.said {
+                parts.register.note_sequence(peer, start, sequence);
+            }
+            let (denied, sequence) = (take(&mut known.denied), parts.log_progress.sequence());
+            let frame = BeatFrame { beat, asked, denied, version: NEWEST, sequence };
             if parts.transport.try_send(peer, Lane::Control, frame.encode()).is_ok() {
                 known.sent.ends(now);
             }

@@ -38,14 +38,15 @@ impl ClusterMemory {
         self.known().map.clone()
     }
 
-    /// Takes over what is newer, and has a worker write it down if nodes have changed. Returns whether the disk
+    /// Takes over what is newer, and has a worker write it down if nodes or version have changed. Returns whether the disk
     /// has it; if not, ask again.
     pub(crate) fn learn(self: &Arc<Self>, map: ClusterMap, workers: &dyn Workers) -> bool {
         let mut known = self.known();
         if map.revision >= known.map.revision {
             known.map = Arc::new(map);
         }
-        let is_saved = known.saved.nodes == known.map.nodes;
+        let is_saved =
+            known.saved.nodes == known.map.nodes && known.saved.version == known.map.version;
         if !is_saved && !known.is_saving {
             known.is_saving = true;
             let (memory, map) = (self.clone(), known.map.clone());

@@ -30,6 +30,7 @@ use crate::group::messages::{
 use crate::group::remote_reply::ReplyPort;
 use crate::link::messages::{LinkMailbox, SendEnvelopes};
 use crate::node::beats::Beats;
+use crate::node::callers::Callers;
 use crate::node::elsewhere::Elsewhere;
 use crate::node::messages::{CopierMailbox, StewardMailbox};
 use crate::node::next_tick::NextTick;
@@ -352,6 +353,8 @@ pub struct Directory {
     pub elsewhere: Elsewhere,
     /// The nodes that are near.
     pub beats: Beats,
+    /// What nodes without a link have said about this one.
+    pub callers: Callers,
     groups: RwLock<Groups>,
     news: Arc<News>,
     links: RwLock<BTreeMap<NodeId, Address<dyn LinkMailbox>>>,

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::membership::registry::{
-    GroupRecord, NodeRecord, REGISTRY_GROUP, Registry, ReplicaState,
+    GroupRecord, NodeRecord, NodeState, REGISTRY_GROUP, Registry, ReplicaState,
 };
 use polyraft_core::ports::GroupIdentity;
 use polyraft_core::status::{GroupStatus, Health, initial_status};
@@ -136,6 +136,7 @@ struct Table {
     /// The cluster's nodes, as the registry has them.
     nodes: BTreeMap<NodeId, NodeRecord>,
     open_changes: usize,
+    revision: u64,
     is_closed: bool,
 }
 
@@ -210,6 +211,17 @@ impl Elsewhere {
         self.table.read().unwrap_or_else(PoisonError::into_inner).nodes.clone()
     }
 
+    /// Whether the registry has removed a node, as far as this one knows.
+    pub(crate) fn has_removed(&self, node: NodeId) -> bool {
+        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        table.nodes.get(&node).is_some_and(|record| record.state == NodeState::Removed)
+    }
+
+    /// The revision of the registry that the names and places are from.
+    pub fn revision(&self) -> u64 {
+        self.table.read().unwrap_or_else(PoisonError::into_inner).revision
+    }
+
     /// Takes over where the registry places groups. Those that were added since it was read stay.
     pub(crate) fn learn(&self, registry: &Registry) {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
@@ -218,7 +230,7 @@ impl Elsewhere {
         }
         let mut known = std::mem::take(&mut *table);
         table.nodes = registry.nodes().clone();
-        table.open_changes = registry.open_changes();
+        (table.open_changes, table.revision) = (registry.open_changes(), registry.revision());
         let placed = registry.groups().iter().filter(|(id, _)| **id != REGISTRY_GROUP);
         for (id, record) in placed.filter(|(_, record)| !record.is_removed) {
             let group = known.groups.remove(id);

@@ -1,7 +1,7 @@
 //! Fault desk: where actors report deaths and failures, whichever supervisor is alive.
 //!
 //! ```text
-//! group, applier, log writer ─GroupFailed, ApplyFailed, GroupRefused→ desk → quarantine
+//! group, applier, log writer ─GroupFailed, ReplicaStale, ApplyFailed, GroupRefused→ desk → quarantine
 //! log writer, flusher ─StorageFailed→ desk → the node stops acknowledging
 //! DownGuard ─Down→ desk → the current Supervisor
 //! ```
@@ -15,9 +15,10 @@ use std::sync::Arc;
 use actix::prelude::*;
 use polyraft_core::apply::apply_bench::ApplyFault;
 use polyraft_core::error::with_causes;
+use polyraft_core::membership::fence::ReplicaFence;
 
 use crate::group::messages::ApplyFailed;
-use crate::node::messages::{GroupFailed, GroupRefused, StorageFailed};
+use crate::node::messages::{GroupFailed, GroupRefused, ReplicaStale, StorageFailed};
 use crate::node::node_parts::NodeParts;
 use crate::runtime::guard::Down;
 use crate::runtime::mailbox::deliver_fact;
@@ -56,6 +57,9 @@ impl Handler<ApplyFailed> for FaultDesk {
 
     fn handle(&mut self, failed: ApplyFailed, _: &mut Self::Context) {
         let ApplyFailed { group, index, reason, .. } = failed;
+        if let ApplyFault::OwnStorageAhead { applied, durable } = reason {
+            self.parts.note_fence(group, ReplicaFence::StorageAhead { applied, durable });
+        }
         let is_damaged = matches!(reason, ApplyFault::Damaged(_));
         let reason =
             format!("applied up to {}, and no further: {}", index.prev(), with_causes(&reason));
@@ -78,6 +82,17 @@ impl Handler<GroupFailed> for FaultDesk {
     fn handle(&mut self, GroupFailed { group, error }: GroupFailed, _: &mut Self::Context) {
         let reason = format!("the log cannot be read: {}", with_causes(&error));
         self.parts.quarantine(group, reason, error.is_damage());
+    }
+}
+
+impl Handler<ReplicaStale> for FaultDesk {
+    type Result = ();
+
+    fn handle(&mut self, ReplicaStale { group, fence }: ReplicaStale, _: &mut Self::Context) {
+        self.parts.note_fence(group, fence);
+        if let Some(cell) = self.parts.directory.group(group) {
+            self.parts.heed_fence(group, cell.look(|status| status.replica));
+        }
     }
 }
 

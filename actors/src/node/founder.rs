@@ -20,14 +20,15 @@ use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::log_tally::LogTally;
 use polyraft_core::membership::founding::{
-    Agreement, Contact, Founding, FoundingRecord, FoundingStatus, FoundingStore, GroupWish,
+    Agreement, Contact, Founding, FoundingRecord, FoundingStatus, FoundingStore, GroupWish, LISTEN,
     LeaveOutError, Step, WaitsFor,
 };
-use polyraft_core::ports::{GroupAppend, Lane, StorageError};
+use polyraft_core::ports::{GroupAppend, Lane, PeerAddress, StorageError};
 use polyraft_core::time::Moment;
 use polyraft_core::wire::founding_wire;
 use tokio::sync::oneshot;
 
+use crate::node::callers::CALLERS_MAX;
 use crate::node::creation::{AskedBy, CreateAndStart};
 use crate::node::directory::{Directory, GroupCell};
 use crate::node::messages::{CreateGroup, LookAtFounding};
@@ -61,6 +62,8 @@ struct State {
     told: BTreeMap<NodeId, FoundingStatus>,
     /// Peers without groups that wait for an answer, each with its data.
     asked_by: BTreeMap<NodeId, u64>,
+    /// Members of an existing cluster that the configuration does not list, each with its address.
+    members: BTreeMap<NodeId, String>,
     waits_for: Vec<WaitsFor>,
     looks: u32,
 }
@@ -102,6 +105,7 @@ impl Founder {
             ready: Vec::new(),
             told: BTreeMap::new(),
             asked_by: BTreeMap::new(),
+            members: BTreeMap::new(),
             waits_for: Vec::new(),
             looks: 0,
         };
@@ -139,6 +143,46 @@ impl Founder {
         Ok(())
     }
 
+    /// A member of an existing cluster has called, or was found: this node joins that cluster, and founds none. Returns
+    /// false if it is too late for that.
+    pub fn met_member(&self, PeerAddress { node, address }: PeerAddress) -> bool {
+        let mut state = self.lock();
+        if state.has_founded {
+            return false;
+        }
+        if state.members.len() < CALLERS_MAX && state.founding.met_member(node) {
+            state.members.entry(node).or_insert_with(|| {
+                tracing::info!(%node, address, "found a member");
+                address
+            });
+        }
+        drop(state);
+        self.wake();
+        true
+    }
+
+    /// Those members, until the cluster has taken this node in.
+    pub fn members(&self) -> Vec<PeerAddress> {
+        let state = self.lock();
+        let members = state.members.iter().filter(|_| !state.has_founded);
+        members
+            .map(|(node, address)| PeerAddress { node: *node, address: address.clone() })
+            .collect()
+    }
+
+    /// Whether this node is blank, and cannot know yet whether members of an existing cluster call it.
+    pub fn is_listening(&self, now: Moment) -> bool {
+        let state = self.lock();
+        !state.has_founded && state.members.is_empty() && now.since_start() < LISTEN
+    }
+
+    /// Whether this node has no groups only because nobody has asked for any, and knows of no existing cluster.
+    pub(crate) fn has_nothing_to_found(&self, now: Moment) -> bool {
+        let state = self.lock();
+        let has_listened = now.since_start() >= LISTEN && state.members.is_empty();
+        state.has_begun && state.pending.is_empty() && has_listened
+    }
+
     /// A peer without groups says how it stands, or one with groups answers.
     pub(crate) fn heard(&self, from: NodeId, status: FoundingStatus) {
         let mut state = self.lock();
@@ -168,9 +212,12 @@ impl Founder {
     }
 
     /// Notes a group that is asked for, or gives it back if it may be created now.
-    pub(crate) fn admit(&self, message: CreateAndStart) -> Option<CreateAndStart> {
+    pub(crate) fn admit(&self, message: CreateAndStart, now: Moment) -> Option<CreateAndStart> {
         let mut state = self.lock();
-        if !state.has_founded && state.founding.is_alone() && self.found_alone(&mut state) {
+        // Groups that wait already are founded together, at the next look.
+        let is_alone =
+            now.since_start() >= LISTEN && state.pending.is_empty() && state.founding.is_alone();
+        if !state.has_founded && is_alone && self.found_alone(&mut state) {
             state.has_founded = true;
         }
         if state.has_founded {
@@ -248,12 +295,13 @@ impl Founder {
         match step {
             Step::Idle => {}
             Step::Wait(waits) => waits_for = waits,
+            _ if parts.clock.now().since_start() < LISTEN => {}
             Step::Agree(agreement) => self.save(&mut state, parts, Save::Agreed(agreement)),
             Step::Found(agreement, groups) => {
                 self.save(&mut state, parts, Save::Founded(agreement, groups));
             }
         }
-        if state.pending.is_empty() {
+        if state.pending.is_empty() && state.members.is_empty() {
             waits_for.clear();
         }
         note_waits(&mut state, waits_for);

@@ -215,11 +215,12 @@ impl LogWriter {
         let took = self.ports.progress.commit_ended(now, self.queue.len());
         match result {
             Ok(stats) => {
-                self.ports.progress.commit_is_durable();
+                let stored = self.store.stats();
+                self.ports.progress.commit_is_durable(stored.sequence);
                 self.uncollected_bytes += stats.bytes.max(self.config.collection_bytes / 64);
                 self.figures.committed(stats, took, appends.len());
                 self.figures.queued(self.queue.len());
-                self.figures.stored(self.store.stats());
+                self.figures.stored(stored);
                 acknowledge_all(&appends, acknowledgements, now);
             }
             Err(StorageError::Full { what }) => {

@@ -13,6 +13,7 @@ pub struct LogWriterProgress {
     queued: AtomicU64,
     commits: AtomicU64,
     durable_commits: AtomicU64,
+    sequence: AtomicU64,
     last_commit_us: AtomicU64,
     /// Microseconds of the node's clock plus one; 0 while no commit or collection is in progress.
     commit_since: AtomicU64,
@@ -37,7 +38,13 @@ impl LogWriterProgress {
         self.durable_commits.load(Relaxed)
     }
 
-    pub(crate) fn commit_is_durable(&self) {
+    /// The journal's last durable record; 0 before this process has written one.
+    pub fn sequence(&self) -> u64 {
+        self.sequence.load(Relaxed)
+    }
+
+    pub(crate) fn commit_is_durable(&self, sequence: u64) {
+        self.sequence.store(sequence, Relaxed);
         self.durable_commits.fetch_add(1, Relaxed);
     }
 

@@ -10,6 +10,7 @@ use actix::Recipient;
 use polyraft_core::copy::Cut;
 use polyraft_core::copy::chunk::Chunk;
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, ReadyNumber, ReplicaId, Term};
+use polyraft_core::membership::fence::ReplicaFence;
 use polyraft_core::ports::{
     GroupAppend, GroupIdentity, GroupState, RestoredLog, StateFlush, StorageError,
 };
@@ -51,7 +52,9 @@ messages!(
     TakeCopy,
     CopyArrived,
     RegistryArrived,
-    GroupFailed
+    Called,
+    GroupFailed,
+    ReplicaStale
 );
 
 mailbox! {
@@ -61,7 +64,7 @@ mailbox! {
 
 mailbox! {
     /// The mailbox of the steward.
-    StewardMailbox: Kill, RegistryArrived, Stall
+    StewardMailbox: Called, Kill, RegistryArrived, Stall
 }
 
 /// Command from the groups of a shard: make the readies of one turn durable. A fact by its credits: a group has a
@@ -331,3 +334,15 @@ pub struct GroupFailed {
     /// Why.
     pub error: StorageError,
 }
+
+/// Fact from a group: its leader has shown that the replica's log is stale. At most one per life.
+#[derive(Debug)]
+pub struct ReplicaStale {
+    /// The group.
+    pub group: GroupId,
+    /// What is wrong with it.
+    pub fence: ReplicaFence,
+}
+
+/// To the steward, from the transport: another node has said something about this one. Offered; the next look finds it too.
+pub struct Called;

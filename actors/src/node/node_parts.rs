@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use actix::Addr;
 use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::membership::cluster_version;
 use polyraft_core::membership::founding::Contact;
 use polyraft_core::membership::peer_data::{PeerRegister, Replacement};
 use polyraft_core::ports::{LogReader, LogStore, PeerAddress, StateStore, StorageError, Transport};
@@ -27,16 +28,19 @@ use crate::group::proposal_trace::TraceSink;
 use crate::node::cluster_memory::ClusterMemory;
 use crate::node::creation::CreateAndStart;
 use crate::node::directory::Directory;
+use crate::node::fencing::Fencing;
 use crate::node::founder::Founder;
 use crate::node::lent_log::LogLender;
 use crate::node::log_writer::{LogWriter, LogWriterConfig};
 use crate::node::log_writer_progress::LogWriterProgress;
 use crate::node::lost_data::LostData;
 use crate::node::messages::{
-    Appends, GroupFailed, GroupRefused, InstallGroup, LookAround, RemoveGroup, StorageFailed,
+    Appends, GroupFailed, GroupRefused, InstallGroup, LookAround, RemoveGroup, ReplicaStale,
+    StorageFailed,
 };
 use crate::node::next_tick::Ticks;
 use crate::node::registry_client::RegistryCalls;
+use crate::node::registry_view::RegistryView;
 use crate::node::stall::Stall;
 use crate::node::state_flusher::{StateFlusher, StateFlusherConfig};
 use crate::node::tick::Tick;
@@ -55,7 +59,7 @@ mailbox! {
 
 mailbox! {
     /// The mailbox of the fault desk.
-    FaultDeskMailbox: ApplyFailed, Down, GroupFailed, GroupRefused, StorageFailed
+    FaultDeskMailbox: ApplyFailed, Down, GroupFailed, GroupRefused, ReplicaStale, StorageFailed
 }
 
 /// Election timeouts after which a directory that nobody has heard of is lost, if its node has an empty one.
@@ -143,6 +147,8 @@ pub struct NodeParts {
     pub incarnation: u64,
     /// The nodes of the configuration, this one included. The cluster may have others by now.
     pub listed: Vec<PeerAddress>,
+    /// Whether the configuration names no other node, not even to join.
+    pub would_bootstrap: bool,
     /// The groups that the configuration wants on all of these, be they there or not.
     pub everywhere: BTreeSet<GroupId>,
     /// What is the same for every group.
@@ -177,6 +183,8 @@ pub struct NodeParts {
     pub register: Arc<dyn PeerRegister>,
     /// Which nodes the cluster has, if it has a registry.
     pub cluster: Arc<ClusterMemory>,
+    /// What is out of service for its stale data.
+    pub fencing: Arc<Fencing>,
     /// Empty at first; filled while the node runs.
     pub slots: Slots,
 }
@@ -196,6 +204,9 @@ pub struct Slots {
     batching: watch::Sender<Option<BatchConfig>>,
     pub(crate) figures: Arc<EntryFigures>,
     pub(crate) registry_calls: RegistryCalls,
+    registry_view: RegistryView,
+    /// Whether the replicas that the node had at its start, or replaces, have voted.
+    pub(crate) has_arrived: AtomicBool,
     lost_data: LostData,
     /// Groups that were founded here apart from the cluster's.
     apart: Mutex<BTreeSet<GroupId>>,
@@ -243,11 +254,37 @@ impl NodeParts {
         self.settings.tick * u32::try_from(self.settings.election_ticks).unwrap_or(u32::MAX)
     }
 
-    /// Peers whose data is lost, as far as anybody can tell.
-    pub(crate) fn lost_data(&self) -> Vec<Replacement> {
+    /// Peers that are refused because they came with an empty directory.
+    pub(crate) fn new_disks(&self) -> Vec<Replacement> {
         let is_away = |r: &Replacement| self.transport.contact(r.peer) != Contact::Connected;
-        let refused: Vec<_> = self.register.replacements().into_iter().filter(is_away).collect();
-        self.slots.lost_data.look(&refused, self.election_timeout() * LOST_AFTER_ELECTIONS)
+        self.register.replacements().into_iter().filter(is_away).collect()
+    }
+
+    /// Those whose data is lost, as far as anybody can tell.
+    pub(crate) fn lost_data(&self) -> Vec<Replacement> {
+        self.slots.lost_data.look(&self.new_disks(), self.election_timeout() * LOST_AFTER_ELECTIONS)
+    }
+
+    /// The registry as this node has read it last.
+    pub fn registry_view(&self) -> &RegistryView {
+        &self.slots.registry_view
+    }
+
+    /// Whether the cluster goes on without this node.
+    pub fn is_removed(&self) -> bool {
+        // A node that joins may meet peers that do not know it yet.
+        self.directory.elsewhere.is_removed() && self.cluster.map().has_registry()
+    }
+
+    /// The cluster version: the registry's, or without one the lowest that this node's peers have announced.
+    pub fn cluster_version(&self) -> u32 {
+        let map = self.cluster.map();
+        if map.has_registry() {
+            return map.version;
+        }
+        let announced = self.directory.beats.versions();
+        let of = |peer| announced.get(&peer).copied().unwrap_or(0);
+        self.peers().into_iter().map(of).fold(cluster_version::NEWEST, u32::min)
     }
 
     /// Whether this node has looked in vain for its cluster ever since its start. The nodes that it remembers may all have

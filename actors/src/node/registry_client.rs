@@ -18,6 +18,7 @@ use bytes::Bytes;
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId};
+use polyraft_core::membership::cluster_version::NEWEST;
 use polyraft_core::membership::founding::{Contact, WaitReason};
 use polyraft_core::membership::registry::{
     Accepted, Command, FIRST_REPLICA, REGISTRY_GROUP, REGISTRY_NAME, Refusal, Registry,
@@ -39,6 +40,7 @@ use crate::node::creation::{AskedBy, CreateAndStart};
 use crate::node::directory::GroupCell;
 use crate::node::messages::CreateGroup;
 use crate::node::node_parts::NodeParts;
+use crate::node::survey;
 use crate::runtime::mailbox::{ActorKind, Offer, offer};
 
 /// Longest that the registry may take to answer: an election may come first.
@@ -53,6 +55,9 @@ const LEADS_POLL: Duration = Duration::from_millis(10);
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 /// Between two questions whether every node has said which groups it stores.
 const REGISTERED_POLL: Duration = Duration::from_millis(100);
+
+/// An objection to a registry that only a person can end. Earlier versions use the same words.
+const FILES_DIFFER: &str = "its configuration lists other nodes";
 
 /// Requests about the registry that peers have not answered yet.
 #[derive(Debug, Default)]
@@ -134,8 +139,31 @@ async fn call_holder(
 }
 
 /// Whether this node has groups, or had some.
-fn has_founded(parts: &NodeParts) -> bool {
+pub(crate) fn has_founded(parts: &NodeParts) -> bool {
     parts.founder.as_ref().is_none_or(|founder| founder.has_founded())
+}
+
+/// Whether this node has groups, or has none only because there are none for it. A node with an empty directory may just
+/// not have heard of its cluster: it cannot tell before all nodes of its configuration have let it in.
+pub fn knows_cluster(parts: &NodeParts) -> bool {
+    let is_connected = |peer: NodeId| parts.transport.contact(peer) == Contact::Connected;
+    has_founded(parts)
+        || has_nothing_to_found(parts)
+            && !is_in_reach(parts)
+            && parts.peers().into_iter().all(is_connected)
+}
+
+fn has_nothing_to_found(parts: &NodeParts) -> bool {
+    parts.founder.as_ref().is_some_and(|founder| founder.has_nothing_to_found(parts.clock.now()))
+}
+
+/// Refuses what a node cannot do because it is no longer part of its cluster.
+fn check_member(parts: &NodeParts) -> Result<(), RegistryError> {
+    match parts.fencing.of_node() {
+        Some(_) => Err(Refusal::OtherData(parts.node).into()),
+        None if parts.is_removed() => Err(Refusal::RemovedNode(parts.node).into()),
+        None => Ok(()),
+    }
 }
 
 /// The configured nodes whose data is not known to be lost.
@@ -206,8 +234,9 @@ pub(crate) async fn ask<M: actix::Message + Into<GroupMail>>(
 /// # Cancellation
 /// Dropping the future is safe.
 pub async fn registry(parts: &NodeParts) -> Result<Option<Registry>, RegistryError> {
+    check_member(parts)?;
     if !is_in_reach(parts) {
-        return match has_founded(parts) {
+        return match knows_cluster(parts) {
             true => Ok(None),
             false => {
                 Err(unavailable("this node has no groups yet, and no other node has told of it"))
@@ -220,6 +249,34 @@ pub async fn registry(parts: &NodeParts) -> Result<Option<Registry>, RegistryErr
     Ok((registry.revision() > 0).then_some(registry))
 }
 
+/// Waits until this node knows every group that the cluster had when this was called.
+///
+/// # Errors
+/// It cannot tell: the registry does not answer, or the node has not joined its cluster.
+///
+/// # Cancellation
+/// Dropping the future is safe.
+pub async fn catch_up(parts: &NodeParts, patience: Duration) -> Result<(), RegistryError> {
+    check_member(parts)?;
+    if !knows_cluster(parts) {
+        return Err(unavailable("this node has not joined its cluster yet"));
+    }
+    let caught_up = async {
+        let known = || parts.directory.elsewhere.revision();
+        let news = read(parts, known()).await.map_err(unavailable)?;
+        let revision =
+            codec::decode_revision(&news).map_err(|error| unavailable(error.to_string()))?;
+        while known() < revision {
+            sleep(LEADS_POLL).await;
+        }
+        Ok(())
+    };
+    match is_in_reach(parts) {
+        true => timeout(patience, caught_up).await.map_err(|_| unavailable("it has no quorum"))?,
+        false => Ok(()),
+    }
+}
+
 /// As [`tell`], but waits for nodes that have yet to say which groups they store, as after the founding.
 ///
 /// # Errors
@@ -228,7 +285,13 @@ pub async fn registry(parts: &NodeParts) -> Result<Option<Registry>, RegistryErr
 /// # Cancellation
 /// As for [`tell`].
 pub async fn insist(parts: &Arc<NodeParts>, command: Command) -> Result<Accepted, RegistryError> {
+    check_member(parts)?;
     let until = Instant::now() + ANSWER_MAX;
+    while parts.founder.as_ref().is_some_and(|founder| founder.is_listening(parts.clock.now()))
+        && !is_in_reach(parts)
+    {
+        sleep(REGISTERED_POLL).await;
+    }
     loop {
         let outcome = tell(parts, command.clone()).await;
         let waits = matches!(outcome, Err(RegistryError::Refused(Refusal::NotRegistered(_))));
@@ -322,7 +385,8 @@ fn outcome(response: &Response) -> Result<Accepted, RegistryError> {
     }
 }
 
-async fn call(
+/// Asks a peer, and waits for its answer for `patience`.
+pub(crate) async fn call(
     parts: &NodeParts,
     to: NodeId,
     body: RegistryBody,
@@ -337,14 +401,14 @@ async fn call(
         }
         calls.last += 1;
         let request = calls.last;
+        // Those that got no answer, or were given up.
+        calls.waiting.retain(|_, waiting| !waiting.is_closed());
         calls.waiting.insert(request, answer);
         request
     };
     let frame = RegistryFrame { request, body }.encode();
     let asked = async { send(parts, to, frame).await.then_some(answered.await.ok()).flatten() };
-    let answer = timeout(patience, asked).await.ok().flatten();
-    parts.slots.registry_calls.lock().waiting.remove(&request);
-    answer
+    timeout(patience, asked).await.ok().flatten()
 }
 
 /// Sends a frame on the lane of requests as soon as that has room; false if the peer cannot be reached.
@@ -397,9 +461,15 @@ async fn found(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
         let consent = RegistryBody::Consent(listed(parts));
         match call(parts, node, consent, CONSENT_MAX).await {
             Some(RegistryBody::Consented(None)) => {}
+            Some(RegistryBody::Consented(Some(objection))) if objection == FILES_DIFFER => {
+                return Err(Refusal::FilesDiffer(node).into());
+            }
             Some(RegistryBody::Consented(Some(objection))) => {
                 let why = format!("it cannot be founded: node {node}: {objection}");
                 return Err(unavailable(why));
+            }
+            _ if parts.transport.contact(node) == Contact::Older => {
+                return Err(Refusal::OlderNode(node).into());
             }
             _ => {
                 let why = "it cannot be founded before every node answers: node";
@@ -423,7 +493,13 @@ async fn found(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
 async fn begin(parts: &NodeParts) -> Result<(), RegistryError> {
     let nodes = parts.listed.iter().map(|peer| (peer.node, peer.address.clone())).collect();
     let found = Command::Found { founder: parts.node, nodes };
-    match propose(parts, vec![found]).await.remove(0) {
+    // A new cluster starts at the newest version, if all nodes support it. This one has the only replica.
+    let raise = Command::RaiseVersion { version: NEWEST, nodes: survey::upgraded(parts) };
+    let is_new = listed(parts).is_subset(&survey::upgraded(parts));
+    match propose(parts, [found].into_iter().chain(is_new.then_some(raise)).collect())
+        .await
+        .remove(0)
+    {
         Ok(_) | Err(RegistryError::Refused(Refusal::Founded)) => Ok(()),
         Err(error) => Err(error),
     }
@@ -453,10 +529,11 @@ pub(crate) fn objection(
     if founder.is_some() && parts.slots.registry_calls.founding.try_lock().is_err() {
         return Some("it founds one itself".into());
     }
-    if !has_founded(parts) && !founder.is_some_and(|founder| waits_beside(parts, founder)) {
-        return Some("it has no groups yet".into());
+    let is_beside = founder.is_some_and(|founder| waits_beside(parts, founder));
+    if !has_founded(parts) && !has_nothing_to_found(parts) && !is_beside {
+        return Some("it has not founded its groups yet".into());
     }
-    (listed(parts) != *nodes).then(|| "its configuration lists other nodes".into())
+    (listed(parts) != *nodes).then(|| FILES_DIFFER.into())
 }
 
 /// Creates this node's replica of a group, durably, and has it started.

@@ -18,6 +18,7 @@ use actix::prelude::*;
 use polyraft_core::entry::Configuration;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::membership::cluster_map::ClusterMap;
+use polyraft_core::membership::cluster_version::NEWEST;
 use polyraft_core::membership::founding::{Contact, GroupWish};
 use polyraft_core::membership::peer_data::Replacement;
 use polyraft_core::membership::registry::{
@@ -36,9 +37,10 @@ use crate::group::messages::{
 };
 use crate::node::any_group::AnyGroup;
 use crate::node::directory::GroupCell;
-use crate::node::messages::{RegistryArrived, RemoveGroup, TakeCopy};
+use crate::node::messages::{Called, RegistryArrived, RemoveGroup, TakeCopy};
 use crate::node::node_parts::NodeParts;
 use crate::node::registry_client::{self, ANSWER_MAX, serving_here};
+use crate::node::{callers, readiness, survey};
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::{ActorKind, Offer, Port, messages, offer};
 
@@ -86,9 +88,12 @@ impl Steward {
     }
 
     fn look(&mut self, ctx: &mut Context<Self>) {
-        if self.is_looking || self.parts.is_stopping() {
+        self.heed_callers();
+        self.parts.save_fences();
+        if self.is_looking || self.parts.is_stopping() || self.parts.fencing.of_node().is_some() {
             return;
         }
+        readiness::arrive(&self.parts);
         if !registry_client::is_in_reach(&self.parts) {
             return find(&self.parts);
         }
@@ -116,6 +121,14 @@ impl Steward {
         ctx.spawn(looked);
     }
 
+    /// Fences the node if others have shown that it is stale, and links a blank node to the members that it has met.
+    fn heed_callers(&self) {
+        callers::judge(&self.parts);
+        if self.parts.founder.as_ref().is_some_and(|founder| !founder.members().is_empty()) {
+            connect(&self.parts);
+        }
+    }
+
     /// Looks as soon as this node's replica of the registry has applied something, if there is one.
     fn listen(&mut self, ctx: &mut Context<Self>) {
         let cell = registry_client::registry_here(&self.parts).filter(|_| !self.is_listening);
@@ -138,7 +151,13 @@ impl Steward {
             RegistryBody::Map(map) => {
                 parts.cluster.learn(map, &*parts.workers);
             }
-            RegistryBody::State(_) | RegistryBody::Outcome(_) | RegistryBody::Consented(_) => {
+            RegistryBody::Survey => self.answer(from, request, ctx, async move {
+                RegistryBody::Inventory(survey::inventory(&parts))
+            }),
+            RegistryBody::State(_)
+            | RegistryBody::Outcome(_)
+            | RegistryBody::Consented(_)
+            | RegistryBody::Inventory(_) => {
                 parts.slots.registry_calls.answered(request, frame.body);
             }
             RegistryBody::Read { since } => self.answer(from, request, ctx, async move {
@@ -194,26 +213,12 @@ async fn look(
     is_settled: bool,
 ) -> (Arc<Registry>, bool) {
     connect(&parts);
-    let registry = match registry_client::read(&parts, known.revision()).await {
-        Ok(bytes) if bytes.is_empty() && is_settled => return (known, false),
-        Ok(bytes) if bytes.is_empty() => known,
-        Ok(bytes) => match codec::decode_registry(&bytes) {
-            Ok(registry) => {
-                parts.directory.learn(&registry);
-                Arc::new(registry)
-            }
-            Err(error) => {
-                tracing::error!(%error, "the registry cannot be read");
-                return (known, false);
-            }
-        },
-        Err(why) => {
-            tracing::debug!(why, "the registry does not answer");
-            learn_from_own(&parts).await;
-            find(&parts);
-            return (known, false);
-        }
-    };
+    let Some(registry) = read(&parts, &known).await else { return (known, false) };
+    let raise = registry.raise(NEWEST, survey::upgraded(&parts)).ok();
+    let raise = raise.filter(|_| (1..NEWEST).contains(&registry.version()));
+    if is_settled && Arc::ptr_eq(&registry, &known) && raise.is_none() {
+        return (known, false);
+    }
     if registry.revision() == 0 {
         return (registry, false);
     }
@@ -224,12 +229,14 @@ async fn look(
         // A node with groups of a registry that it forgets could found a second one.
         return (registry, true);
     }
-    let mut steps: Vec<Step> = steward::replaced(&registry, &lost).collect();
+    let lost = dispensable(&parts, lost).await;
+    let mut steps: Vec<Step> = raise.into_iter().map(Step::Tell).collect();
+    steps.extend(steward::replaced(&registry, &lost));
     if registry.nodes().get(&parts.node).is_some_and(|node| node.data == parts.data) {
         steps.extend(wishes_of_file(&parts, &registry).into_iter().map(Step::Tell));
         steps.extend(nodes_of_file(&parts, &registry));
     }
-    let local = survey(&parts, &registry).await;
+    let local = local_node(&parts, &registry).await;
     parts.note_apart(steward::founded_apart(&registry, &local));
     // The registry has refused these groups already: it has others of the same ids or names.
     let apart = parts.apart();
@@ -240,6 +247,38 @@ async fn look(
     let is_busy = !steps.is_empty();
     carry_out(&parts, steps).await;
     (registry, is_busy)
+}
+
+/// The registry as a quorum confirms it, which is `known` unless it has changed.
+async fn read(parts: &NodeParts, known: &Arc<Registry>) -> Option<Arc<Registry>> {
+    let registry = match registry_client::read(parts, known.revision()).await {
+        Ok(bytes) if bytes.is_empty() => known.clone(),
+        Ok(bytes) => {
+            let decoded = codec::decode_registry(&bytes);
+            let told = |error: &_| tracing::error!(%error, "the registry cannot be read");
+            let registry = decoded.inspect_err(told).ok()?;
+            parts.directory.learn(&registry);
+            Arc::new(registry)
+        }
+        Err(why) => {
+            tracing::debug!(why, "the registry does not answer");
+            learn_from_own(parts).await;
+            find(parts);
+            return None;
+        }
+    };
+    parts.registry_view().learn(&registry, true);
+    Some(registry)
+}
+
+/// The lost directories whose groups all have a quorum without them. To give up another one would be final, and its disk
+/// may just not be mounted.
+async fn dispensable(parts: &Arc<NodeParts>, mut lost: Vec<Replacement>) -> Vec<Replacement> {
+    if !lost.is_empty() {
+        let groups = survey::survey(parts).await.groups;
+        lost.retain(|lost| groups.values().all(|g| g.has_quorum || !g.voters.contains(&lost.peer)));
+    }
+    lost
 }
 
 /// Without the registry's quorum, this node's replica of it may still know a node that the quorum needs.
@@ -275,6 +314,9 @@ fn connect(parts: &NodeParts) {
     let map = parts.cluster.map();
     let known = map.nodes.iter().map(|(node, place)| (*node, place.address.clone()));
     let mut peers: BTreeMap<NodeId, String> = known.collect();
+    for member in parts.founder.iter().flat_map(|founder| founder.members()) {
+        peers.insert(member.node, member.address);
+    }
     let is_trusted = map.has_registry() && !parts.is_stranded();
     let is_left = |node: &NodeId| is_trusted && !map.nodes.contains_key(node);
     let listed = parts.listed.iter().filter(|peer| !is_left(&peer.node));
@@ -303,7 +345,10 @@ fn wishes_of_file(parts: &NodeParts, registry: &Registry) -> Vec<Command> {
 
 /// Nodes that the registry has never heard of, and that this node's file lists: somebody has added them there.
 fn nodes_of_file(parts: &NodeParts, registry: &Registry) -> impl Iterator<Item = Step> {
-    let new = parts.listed.iter().filter(|peer| !registry.nodes().contains_key(&peer.node));
+    let is_new = |peer: &&PeerAddress| {
+        !registry.nodes().contains_key(&peer.node) && registry.node_at(&peer.address).is_none()
+    };
+    let new = parts.listed.iter().filter(is_new);
     new.map(|PeerAddress { node, address }| {
         Step::Tell(Command::AddNode { node: *node, address: address.clone() })
     })
@@ -316,7 +361,7 @@ pub fn placement(parts: &NodeParts, nodes: std::collections::BTreeSet<NodeId>) -
 }
 
 /// What is on this node. Of groups that are led here and have something open, also how their members stand.
-async fn survey(parts: &NodeParts, registry: &Registry) -> LocalNode {
+async fn local_node(parts: &NodeParts, registry: &Registry) -> LocalNode {
     let mut replicas = BTreeMap::new();
     for (group, cell) in parts.directory.groups().into_iter().filter(|(_, cell)| cell.is_stored()) {
         let status = cell.status();
@@ -505,6 +550,14 @@ impl Handler<Look> for Steward {
 
     fn handle(&mut self, _: Look, ctx: &mut Self::Context) {
         self.look(ctx);
+    }
+}
+
+impl Handler<Called> for Steward {
+    type Result = ();
+
+    fn handle(&mut self, _: Called, _: &mut Self::Context) {
+        self.heed_callers();
     }
 }
 

@@ -106,6 +106,7 @@ pub struct Supervisor {
 /// Starts a node's supervisor, which starts everything else.
 pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
     parts.directory.beats.begin(parts);
+    parts.heed_node_fence();
     let for_actor = parts.clone();
     let place = Place::Supervisor;
     let addr = start(&*parts.spawner, place, ActorKind::Supervisor, move |_| Supervisor {
@@ -418,6 +419,9 @@ impl Supervisor {
         if !dead || cell.is_out() || !cell.is_stored() || self.rebuilding.contains_key(&group) {
             return;
         }
+        if self.parts.heed_fence(group, cell.look(|status| status.replica)) {
+            return;
+        }
         let row = self.rows.entry(group).or_default();
         let excused = self.excused.remove(&group);
         let deaths = if excused { row.deaths } else { row.add(now, cell.status().applied) };
@@ -476,6 +480,7 @@ impl Supervisor {
         let removed = async move {
             group_life::remove(&actors, &cell, group, replica).await.map(|()| {
                 tracing::info!(%group, %replica, "replica removed");
+                parts.forget_fence(group);
                 parts.directory.remove_group(group);
                 // An Err means that the steward has stopped waiting.
                 let _ = done.send(());
@@ -647,7 +652,9 @@ impl Handler<CreateAndStart> for Supervisor {
 
     fn handle(&mut self, message: CreateAndStart, _: &mut Self::Context) {
         let admitted = match &self.parts.founder {
-            Some(founder) if message.asked_by != AskedBy::Registry => founder.admit(message),
+            Some(founder) if message.asked_by != AskedBy::Registry => {
+                founder.admit(message, self.parts.clock.now())
+            }
             _ => Some(message),
         };
         if let Some(message) = admitted {

@@ -223,14 +223,20 @@ impl From<&GroupStatus> for GroupReport {
     }
 }
 
-/// The [`readiness`] of `node` now.
+/// Whether `node` is ready now ([`Node::unready`]). Without a registry it also needs `groups_expected` groups.
 ///
 /// # Errors
 /// One line per reason why it is not ready.
 pub fn readiness_of(node: &Node, groups_expected: usize) -> Result<(), Vec<String>> {
-    readiness(&NodeReport::of(node), groups_expected)
+    let mut reasons = node.unready();
+    if !node.has_registry() && node.groups().len() < groups_expected {
+        reasons.push(format!("{} of {groups_expected} groups are open", node.groups().len()));
+    }
+    if reasons.is_empty() { Ok(()) } else { Err(reasons) }
 }
 
+/// What a report shows of readiness; [`readiness_of`] also knows which replicas the node still lacks.
+///
 /// Whether a node serves all of its groups: at least `groups_expected`, each healthy and led, over
 /// stores that work. Once the cluster has a registry, its keyspaces are not those of the configuration any more,
 /// and their number says nothing. A node that its cluster has removed is never ready.

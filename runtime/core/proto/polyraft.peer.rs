@@ -186,9 +186,15 @@ pub struct Beat {
     /// the sender's disk stands still
     #[prost(bool, tag = "10")]
     pub is_stalled: bool,
-    /// the sender reads batches with lz4 and zstd
+    /// the sender supports cluster version 1 at least
     #[prost(bool, tag = "11")]
     pub decompresses: bool,
+    /// the newest cluster version that the sender supports
+    #[prost(uint32, tag = "12")]
+    pub version: u32,
+    /// the last durable record of the sender's journal
+    #[prost(uint64, tag = "13")]
+    pub sequence: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeardBeat {

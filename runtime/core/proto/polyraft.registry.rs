@@ -2,7 +2,10 @@
 /// A change, as one command of the registry's log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
-    #[prost(oneof = "command::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(
+        oneof = "command::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+    )]
     pub kind: ::core::option::Option<command::Kind>,
 }
 /// Nested message and enum types in `Command`.
@@ -35,6 +38,15 @@ pub mod command {
         ReplicaGone(super::ReplicaGone),
         #[prost(message, tag = "13")]
         ReplaceReplica(super::ReplaceReplica),
+        /// From cluster version 2 on.
+        #[prost(message, tag = "14")]
+        RaiseVersion(super::RaiseVersion),
+        #[prost(message, tag = "15")]
+        CheckedChange(super::CheckedChange),
+        #[prost(message, tag = "16")]
+        CancelRemoval(super::CancelRemoval),
+        #[prost(message, tag = "17")]
+        CancelMove(super::CancelMove),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -160,6 +172,44 @@ pub struct ReplaceReplica {
     #[prost(uint64, tag = "2")]
     pub replica: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaiseVersion {
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    /// those that have announced it
+    #[prost(uint64, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckedChange {
+    /// nodes
+    #[prost(uint64, repeated, tag = "3")]
+    pub running: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "4")]
+    pub is_forced: bool,
+    #[prost(oneof = "checked_change::Change", tags = "1, 2")]
+    pub change: ::core::option::Option<checked_change::Change>,
+}
+/// Nested message and enum types in `CheckedChange`.
+pub mod checked_change {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        RemoveNode(super::RemoveNode),
+        #[prost(message, tag = "2")]
+        MoveGroup(super::MoveGroup),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelRemoval {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelMove {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+}
 /// Why a command changed nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Refusal {
@@ -202,6 +252,11 @@ pub mod refusal {
         IdTaken = 14,
         RemovedGroup = 15,
         BadAddress = 16,
+        AddressTaken = 17,
+        OlderNode = 18,
+        NothingToCancel = 19,
+        FilesDiffer = 20,
+        OlderCluster = 21,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -227,6 +282,11 @@ pub mod refusal {
                 Self::IdTaken => "KIND_ID_TAKEN",
                 Self::RemovedGroup => "KIND_REMOVED_GROUP",
                 Self::BadAddress => "KIND_BAD_ADDRESS",
+                Self::AddressTaken => "KIND_ADDRESS_TAKEN",
+                Self::OlderNode => "KIND_OLDER_NODE",
+                Self::NothingToCancel => "KIND_NOTHING_TO_CANCEL",
+                Self::FilesDiffer => "KIND_FILES_DIFFER",
+                Self::OlderCluster => "KIND_OLDER_CLUSTER",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -249,6 +309,11 @@ pub mod refusal {
                 "KIND_ID_TAKEN" => Some(Self::IdTaken),
                 "KIND_REMOVED_GROUP" => Some(Self::RemovedGroup),
                 "KIND_BAD_ADDRESS" => Some(Self::BadAddress),
+                "KIND_ADDRESS_TAKEN" => Some(Self::AddressTaken),
+                "KIND_OLDER_NODE" => Some(Self::OlderNode),
+                "KIND_NOTHING_TO_CANCEL" => Some(Self::NothingToCancel),
+                "KIND_FILES_DIFFER" => Some(Self::FilesDiffer),
+                "KIND_OLDER_CLUSTER" => Some(Self::OlderCluster),
                 _ => None,
             }
         }
@@ -278,7 +343,7 @@ pub struct Message {
     /// drawn by who asks, and repeated in the answer
     #[prost(uint64, tag = "1")]
     pub request: u64,
-    #[prost(oneof = "message::Body", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "message::Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub body: ::core::option::Option<message::Body>,
 }
 /// Nested message and enum types in `Message`.
@@ -302,7 +367,46 @@ pub mod message {
         Consented(super::Consented),
         #[prost(message, tag = "9")]
         Map(super::Map),
+        /// Only to nodes that have announced cluster version 2.
+        #[prost(message, tag = "10")]
+        Survey(super::Survey),
+        #[prost(message, tag = "11")]
+        Inventory(super::Inventory),
     }
+}
+/// Asks a node what it has.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Survey {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Inventory {
+    /// nodes
+    #[prost(uint64, repeated, tag = "1")]
+    pub connected: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "2")]
+    pub would_bootstrap: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<HeldReplica>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HeldReplica {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub replica: u64,
+    #[prost(bool, tag = "3")]
+    pub serves: bool,
+    /// term; 0 if it does not lead
+    #[prost(uint64, tag = "4")]
+    pub leads_in: u64,
+    #[prost(uint64, tag = "5")]
+    pub commit: u64,
+    /// its index
+    #[prost(uint64, tag = "6")]
+    pub configuration: u64,
+    #[prost(message, repeated, tag = "7")]
+    pub voters: ::prost::alloc::vec::Vec<Member>,
+    #[prost(message, repeated, tag = "8")]
+    pub voters_outgoing: ::prost::alloc::vec::Vec<Member>,
 }
 /// Where the nodes of the cluster are.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -311,6 +415,9 @@ pub struct Map {
     pub revision: u64,
     #[prost(message, repeated, tag = "2")]
     pub places: ::prost::alloc::vec::Vec<Place>,
+    /// of the cluster; 0 stands for 1
+    #[prost(uint32, tag = "3")]
+    pub version: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Place {
@@ -387,6 +494,12 @@ pub struct Snapshot {
     #[prost(uint64, repeated, tag = "4")]
     pub forgotten: ::prost::alloc::vec::Vec<u64>,
 }
+/// The beginning of a Snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotHead {
+    #[prost(message, optional, tag = "1")]
+    pub counts: ::core::option::Option<Counts>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Counts {
     #[prost(uint64, tag = "1")]
@@ -395,6 +508,9 @@ pub struct Counts {
     pub next_group: u64,
     #[prost(uint64, tag = "3")]
     pub next_replica: u64,
+    /// of the cluster; 0 stands for 1
+    #[prost(uint32, tag = "4")]
+    pub version: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
@@ -443,6 +559,20 @@ pub struct Group {
     pub generation: u64,
     #[prost(bool, tag = "8")]
     pub is_settled: bool,
+    /// from cluster version 2 on
+    #[prost(message, optional, tag = "9")]
+    pub change: ::core::option::Option<OpenChange>,
+}
+/// The last change of a group, until it is carried out.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenChange {
+    #[prost(message, optional, tag = "1")]
+    pub before: ::core::option::Option<Placement>,
+    /// the node whose removal caused it; 0 for a move
+    #[prost(uint64, tag = "2")]
+    pub removal: u64,
+    #[prost(bool, tag = "3")]
+    pub is_forced: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -24,6 +24,7 @@ use crate::copy::chunk::Chunk;
 use crate::entry::{CompactionPoint, Configuration, HardState, LogEntry};
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use crate::membership::founding::Contact;
+use crate::membership::peer_data::Caller;
 use crate::state_machine::State;
 
 /// What one group wants made durable, as part of one commit. Applied in the order of the fields.
@@ -124,6 +125,8 @@ pub struct LogStats {
     pub bytes_max: u64,
     /// Bytes of records that garbage collection removed. Only grows.
     pub collected_bytes: u64,
+    /// The number of the last durable record. It only grows, across restarts too.
+    pub sequence: u64,
 }
 
 /// The durable log of every group on a node. One writer owns it; it lives on a thread of its own.
@@ -471,6 +474,18 @@ pub trait TransportEvents: Send + Sync + 'static {
     /// Follows [`Self::on_disconnected`] where `peer` has closed the connection because this node is no longer one of its
     /// peers.
     fn on_removed(&self, peer: NodeId) {
+        let _ = peer;
+    }
+
+    /// A node of the cluster's name that is no peer has dialled, and is refused. Returns whether the cluster has removed
+    /// it, which the caller then learns.
+    fn on_caller(&self, caller: Caller) -> bool {
+        let _ = caller;
+        false
+    }
+
+    /// This node's data directory is an older copy: `peer` has met a later state of it.
+    fn on_older_copy(&self, peer: NodeId) {
         let _ = peer;
     }
 }

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use polyraft_actors::group::proposal_trace::TraceSink;
 use polyraft_core::ids::NodeId;
-use polyraft_core::ports::PeerAddress;
 use polyraft_core::proposals::compression::CompressionConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -137,9 +136,10 @@ impl NodeConfig {
         &self.cluster
     }
 
-    /// The same with `members` that the file does not list.
-    pub(crate) fn with_members(self, members: Vec<PeerAddress>) -> Self {
-        Self { cluster: self.cluster.with_members(members), ..self }
+    /// Whether the configuration names no other node: it lists only this one, and has no `join`. With an empty data
+    /// directory such a node founds a new cluster, unless members of an existing one call it within two seconds.
+    pub fn would_bootstrap(&self) -> bool {
+        self.cluster.nodes().len() == 1 && self.cluster.join().is_empty()
     }
 
     /// This node; one of the cluster's.

@@ -49,18 +49,6 @@ impl ClusterConfig {
         &self.join
     }
 
-    /// The same cluster with `members` that the file did not list. Groups on every node are on them too.
-    pub(crate) fn with_members(mut self, members: Vec<PeerAddress>) -> Self {
-        let all: Vec<_> = self.nodes.iter().map(|peer| peer.node).collect();
-        let new = members.into_iter().filter(|member| !all.contains(&member.node));
-        self.nodes.extend(new);
-        self.nodes.sort_by_key(|peer| peer.node);
-        for group in self.groups.iter_mut().filter(|group| group.nodes == all) {
-            group.nodes = self.nodes.iter().map(|peer| peer.node).collect();
-        }
-        self
-    }
-
     /// The address of `node`, if it is in the cluster.
     pub fn address_of(&self, node: NodeId) -> Option<&str> {
         self.nodes.iter().find(|peer| peer.node == node).map(|peer| peer.address.as_str())

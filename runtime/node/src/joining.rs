@@ -1,8 +1,14 @@
-//! Joining: how a new node finds members of its cluster at the addresses of `cluster.join`.
+//! Joining: how a node with an empty directory finds out whether its cluster exists already.
+//!
+//! ```text
+//! cluster.join ─→ members that answer there ─┐
+//! members that dial this node ───────────────┴→ the founder: it joins them, and founds nothing
+//! ```
 
 use std::time::Duration;
 
-use polyraft_core::ports::PeerAddress;
+use polyraft_actors::node::founder::Founder;
+use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_transport::QuicConfig;
 use tokio::time::{Instant, sleep};
 
@@ -13,34 +19,43 @@ use crate::node_error::StartError;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Between two looks.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Between two looks whether a member has called.
+const CALLED_POLL: Duration = Duration::from_millis(10);
 
-/// `config` with the members that answer; as it is if it says nowhere to look.
+/// Returns once a new node has met a member, or may found a cluster. A node that lists others has to ask those anyway, and
+/// listens meanwhile.
 ///
 /// # Errors
-/// Nobody answers: a node that is to join begins no cluster of its own.
-pub(crate) async fn with_members(
+/// Nobody answers or calls: a node that is to join begins no cluster of its own.
+pub(crate) async fn look_for_cluster(
     config: &NodeConfig,
     quic: &QuicConfig,
-) -> Result<NodeConfig, StartError> {
+    parts: &NodeParts,
+    founder: &Founder,
+) -> Result<(), StartError> {
+    while config.would_bootstrap() && founder.is_listening(parts.clock.now()) {
+        sleep(CALLED_POLL).await;
+    }
     let addresses = config.cluster().join();
     if addresses.is_empty() {
-        return Ok(config.clone());
+        return Ok(());
     }
     tracing::info!(at = addresses.join(", "), "looking for members of the cluster");
     let until = Instant::now() + PATIENCE;
     loop {
-        let (mut members, mut failure): (Vec<PeerAddress>, _) = (Vec::new(), None);
+        let (mut is_found, mut failure) = (false, None);
         for address in addresses {
             match quic.members_at(address).await {
-                Ok(found) => members.extend(found),
+                Ok(found) => {
+                    is_found |= !found.is_empty();
+                    found.into_iter().for_each(|member| _ = founder.met_member(member));
+                }
                 Err(error) => failure = Some(error),
             }
         }
-        if !members.is_empty() {
-            for PeerAddress { node, address } in &members {
-                tracing::info!(%node, address, "found a member");
-            }
-            return Ok(config.clone().with_members(members));
+        // A member that calls may have taken it in already.
+        if is_found || !founder.members().is_empty() || parts.cluster.map().has_registry() {
+            return Ok(());
         }
         if Instant::now() >= until {
             return Err(StartError::NoMember { addresses: addresses.join(", "), source: failure });

@@ -72,6 +72,7 @@ pub mod config_text;
 mod config_variables;
 mod group_figures;
 mod group_handle;
+mod health;
 mod joining;
 mod membership;
 mod node;
@@ -83,6 +84,7 @@ mod process_figures;
 mod profile;
 #[doc(hidden)]
 pub mod seams;
+mod surveyor;
 mod text_file;
 
 pub use config::{NodeConfig, NodeConfigBuilder, TlsPaths};
@@ -104,10 +106,12 @@ pub use polyraft_core::failpoint;
 pub use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 pub use polyraft_core::limits;
 pub use polyraft_core::membership::founding::{LeaveOutError, WaitReason, WaitsFor};
+pub use polyraft_core::membership::health::{ClusterHealth, GroupHealth, NodeHealth};
 pub use polyraft_core::membership::registry::{
-    GroupRecord, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Refusal as RegistryRefusal,
-    Registry, RegistryError, ReplicaRecord, ReplicaState,
+    Change, GroupRecord, NodeRecord, NodeState, Placement, REGISTRY_GROUP,
+    Refusal as RegistryRefusal, Registry, RegistryError, ReplicaRecord, ReplicaState,
 };
+pub use polyraft_core::membership::risk::{Loss, Risk};
 pub use polyraft_core::ports::{
     CertificateFacts, LinkCertificates, LinkStatus, LinkTraffic, PeerAddress, StorageError,
 };

@@ -15,7 +15,7 @@ use polyraft_actors::node::registry_client;
 use polyraft_actors::node::steward;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::membership::registry::{
-    Command, NodeRecord, Placement, Registry, RegistryError,
+    Change, Command, NodeRecord, Placement, Registry, RegistryError,
 };
 use polyraft_core::status::CopyStatus;
 use tokio::task::JoinSet;
@@ -72,7 +72,7 @@ impl Node {
     /// that are meant for every node get a replica there.
     ///
     /// # Errors
-    /// See [`RegistryError`]. The first change of a cluster needs every configured node.
+    /// See [`RegistryError`]. The first change of a cluster needs every configured node. Another node's address is refused.
     ///
     /// # Cancellation
     /// Dropping the future is safe; the change may be made all the same.
@@ -91,12 +91,12 @@ impl Node {
     /// With `is_dead` its data is given up at once: for a node that will never answer.
     ///
     /// # Errors
-    /// See [`RegistryError`].
+    /// See [`RegistryError`]. It is checked first, as by [`Node::change`].
     ///
     /// # Cancellation
     /// As for [`Node::add_node`].
     pub async fn remove_node(&self, node: NodeId, is_dead: bool) -> Result<(), RegistryError> {
-        self.wish(Command::RemoveNode { node, is_dead }).await.map(drop)
+        self.change(Change::RemoveNode { node, is_dead }).await
     }
 
     /// Has a node lead no group that another one can lead, or lets it lead again: before maintenance, and after.
@@ -216,7 +216,8 @@ impl Node {
         self.parts().copies()
     }
 
-    /// Moves a group's replicas to `nodes`, or to every node if there are none. The group serves meanwhile.
+    /// Moves a group's replicas to `nodes`, or to every node if there are none. The group serves meanwhile. The move
+    /// waits while those nodes do not run; [`Node::change`] refuses it instead.
     ///
     /// # Errors
     /// See [`RegistryError`].

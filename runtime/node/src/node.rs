@@ -37,11 +37,13 @@ use crate::config_batching::BatchingConfig;
 use crate::config_cluster::GroupSpec;
 use crate::config_error::ConfigErrors;
 use crate::group_handle::GroupHandle;
+use crate::joining;
 use crate::node_error::{CreateGroupError, ReloadError, StartError};
 use crate::node_start::{self, Started};
 use crate::node_status::{LogWriterStatus, NodeStatus};
 use crate::observer::Observer;
 use crate::seams::Seams;
+use crate::surveyor::{LastHealth, Surveyor};
 
 /// Replica ids of a group's first members count from here, in the order of their nodes: far from
 /// most node ids, so that the two are not taken for each other.
@@ -68,6 +70,7 @@ struct Inner {
     certificates: Arc<CertificateFiles>,
     chaos: Option<Chaos>,
     figures: Arc<CallFigures>,
+    surveyed: LastHealth,
     creating: Mutex<()>,
     running: Mutex<Option<Running>>,
 }
@@ -77,11 +80,15 @@ pub(crate) struct Running {
     pub(crate) stop: oneshot::Sender<()>,
     pub(crate) thread: JoinHandle<()>,
     pub(crate) observer: Observer,
+    pub(crate) surveyor: Surveyor,
 }
 
 impl Node {
     /// Starts a node: opens its data directory, listens, starts the groups that are stored there,
     /// and creates the configured ones that are not. Does not wait for leaders or peers (TR-10).
+    ///
+    /// A node with an empty directory founds no group for 2 s, in which members of an existing cluster of its name would
+    /// call it. If it lists only itself, the start takes that long. With `cluster.join` it lasts until a member is found.
     ///
     /// `machine` makes the state machine of a group; it is called again whenever one is rebuilt, on
     /// a thread of the node's that it should not block. The spec it is given names the group, not
@@ -113,7 +120,8 @@ impl Node {
         let (certificates, identity) = CertificateFiles::open(&config)?;
         let certificates = Arc::new(certificates);
         let started = node_start::start(&config, identity, Box::new(machine), seams).await?;
-        let Started { config, parts, transport, tables, chaos, running, wishes } = started;
+        let Started { parts, transport, tables, chaos, running, surveyed, wishes, seeker } =
+            started;
         parts.set_peers(parts.listed.clone());
         let (files, link) = (Arc::downgrade(&certificates), Arc::downgrade(&transport));
         transport.spawn(certificate_files::watch(files, link, config.tls_reload_interval()));
@@ -126,10 +134,18 @@ impl Node {
                 certificates,
                 chaos,
                 figures: CallFigures::new(),
+                surveyed,
                 creating: Mutex::new(()),
                 running: Mutex::new(Some(running)),
             }),
         };
+        if let Some((quic, founder)) = seeker.as_ref().zip(node.parts().founder.as_ref())
+            && let Err(error) =
+                joining::look_for_cluster(node.config(), quic, node.parts(), founder).await
+        {
+            node.stop().await;
+            return Err(error);
+        }
         for spec in node.inner.config.cluster().groups().to_vec() {
             if node.has_registry() {
                 node.wish_configured(&spec);
@@ -137,7 +153,8 @@ impl Node {
                 node.ask_for(&spec, AskedBy::Configuration).await?;
             }
         }
-        wishes.into_iter().for_each(|wish| node.ask_again(wish));
+        // A registry knows of them, and may have removed them.
+        wishes.into_iter().filter(|_| !node.has_registry()).for_each(|wish| node.ask_again(wish));
         if let Some(founder) = &node.inner.parts.founder {
             founder.begin();
         }
@@ -265,11 +282,9 @@ impl Node {
     }
 
     /// Whether the cluster goes on without this node: its peers have said so. Calls then end with an error at once,
-    /// and the node may be stopped. After a restart it does not know any more, and finds no peer.
+    /// and the node may be stopped. After a restart it knows as soon as a member has refused it.
     pub fn is_removed(&self) -> bool {
-        let parts = &self.inner.parts;
-        // A node that joins may meet peers that do not know it yet.
-        parts.cluster.map().has_registry() && parts.directory.elsewhere.is_removed()
+        self.inner.parts.is_removed()
     }
 
     /// The groups of this node that the cluster leaves alone, ascending: they were founded apart from it, and it has
@@ -408,10 +423,11 @@ impl Node {
             cell.stop();
         }
         let running = self.inner.running.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(Running { stop, thread, observer }) = running {
+        if let Some(Running { stop, thread, observer, surveyor }) = running {
             let _ = stop.send(());
             let (tables, transport) = (self.inner.tables.clone(), self.inner.transport.clone());
             let join = move || {
+                surveyor.join();
                 observer.join();
                 let ended = thread.join();
                 tables.iter().for_each(LmdbTable::close);
@@ -423,6 +439,10 @@ impl Node {
                 tracing::error!("the node's thread panicked");
             }
         }
+    }
+
+    pub(crate) fn surveyed(&self) -> &LastHealth {
+        &self.inner.surveyed
     }
 
     pub(crate) fn handle(&self, id: GroupId, cell: Arc<GroupCell>) -> GroupHandle {

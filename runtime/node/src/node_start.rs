@@ -14,6 +14,7 @@ use polyraft_actors::link::link_events::LinkEvents;
 use polyraft_actors::metric_catalogue;
 use polyraft_actors::node::cluster_memory::ClusterMemory;
 use polyraft_actors::node::directory::Directory;
+use polyraft_actors::node::fencing::Fencing;
 use polyraft_actors::node::founder::Founder;
 use polyraft_actors::node::log_writer::LogWriterConfig;
 use polyraft_actors::node::node_parts::{NodeParts, NodeSettings, OpenLog, Slots};
@@ -33,8 +34,9 @@ use polyraft_core::raft::read_lease::read_lease;
 use polyraft_core::state_machine::StateMachine;
 use polyraft_core::wire::outbox::OutboxLimits;
 use polyraft_storage::cluster_file::ClusterFile;
+use polyraft_storage::fence_file::FenceFile;
 use polyraft_storage::founding_file::FileFoundingStore;
-use polyraft_storage::identity::DataIdentity;
+use polyraft_storage::identity::{DataIdentity, IdentityError};
 use polyraft_storage::journal::{Journal, JournalOptions};
 use polyraft_storage::peer_register::FilePeerRegister;
 use polyraft_storage::table::lmdb::{LmdbOptions, LmdbTable};
@@ -46,11 +48,11 @@ use tokio::sync::oneshot;
 use crate::chaos::{Chaos, ChaosPorts};
 use crate::config::NodeConfig;
 use crate::config_cluster::{ClusterConfig, GroupSpec};
-use crate::joining::with_members;
 use crate::node::Running;
 use crate::node_error::StartError;
 use crate::observer::{Observed, Observer};
 use crate::seams::{Seams, WrapLog};
+use crate::surveyor::{LastHealth, Surveyor};
 
 /// Applied entries kept in memory for followers that lag, per group.
 const TAIL_BYTES_MAX: usize = 4 << 20;
@@ -73,8 +75,6 @@ pub(crate) type Machine = Box<dyn Fn(&GroupSpec) -> Box<dyn StateMachine> + Send
 
 /// A node that has come up.
 pub(crate) struct Started {
-    /// With the members that a new node has found.
-    pub(crate) config: NodeConfig,
     pub(crate) parts: Arc<NodeParts>,
     pub(crate) transport: Arc<QuicTransport>,
     pub(crate) tables: [LmdbTable; 2],
@@ -82,6 +82,9 @@ pub(crate) struct Started {
     pub(crate) running: Running,
     /// Groups that the program asked for in an earlier life, before there could be any.
     pub(crate) wishes: Vec<GroupWish>,
+    pub(crate) surveyed: LastHealth,
+    /// What members are looked for with, if the node has never been part of a cluster.
+    pub(crate) seeker: Option<QuicConfig>,
 }
 
 /// What the node's own thread starts from.
@@ -89,10 +92,40 @@ struct Opened {
     storage: Storage<LogTable, LmdbTable>,
     quic: QuicConfig,
     founder: Arc<Founder>,
-    register: Arc<FilePeerRegister>,
-    cluster: Arc<ClusterMemory>,
+    records: Records,
     machine: Machine,
     seams: Seams,
+}
+
+/// What a data directory remembers beside its logs and states.
+struct Records {
+    register: Arc<FilePeerRegister>,
+    cluster: Arc<ClusterMemory>,
+    fencing: Arc<Fencing>,
+}
+
+impl Records {
+    /// Reads them, and adds the present start.
+    fn open(
+        config: &NodeConfig,
+        storage: &Storage<LogTable, LmdbTable>,
+    ) -> Result<Self, IdentityError> {
+        let dir = config.data_dir();
+        let register = match storage.journal.groups().is_empty() {
+            false => FilePeerRegister::new(dir),
+            true => FilePeerRegister::unbound(dir),
+        };
+        let sequence = storage.journal.stats().sequence;
+        let register = Arc::new(register.started(storage.identity.incarnation, sequence)?);
+        let (cluster, fenced) =
+            (ClusterFile::new(dir, config.node_id(), register.clone()), FenceFile::new(dir));
+        let (map, fences) = (cluster.load()?, fenced.load()?);
+        Ok(Self {
+            register,
+            cluster: Arc::new(ClusterMemory::new(Arc::new(cluster), map)),
+            fencing: Arc::new(Fencing::new(Arc::new(fenced), fences)),
+        })
+    }
 }
 
 /// What the node's own thread reports: what it has assembled, or why there is nothing.
@@ -120,22 +153,13 @@ pub(crate) async fn start(
     failpoint::pass(Step::StoresOpen);
     let tables = [storage.journal.table().table().clone(), storage.state.table().clone()];
     let DataIdentity { data, incarnation, .. } = storage.identity;
-    let has_groups = !storage.journal.groups().is_empty();
-    let register = Arc::new(match has_groups {
-        true => FilePeerRegister::new(config.data_dir()),
-        false => FilePeerRegister::unbound(config.data_dir()),
-    });
-    let cluster_file = ClusterFile::new(config.data_dir(), node, register.clone());
-    let map = cluster_file.load().map_err(OpenError::from)?;
-    let is_new = !has_groups && map.nodes.is_empty();
-    let memory = Arc::new(ClusterMemory::new(Arc::new(cluster_file), map));
-    let quic = QuicConfig::new(node, cluster, config.listen(), identity).mtu(mtu(config)).data(
-        data,
-        incarnation,
-        register.clone(),
-    );
-    let config = if is_new { with_members(config, &quic).await? } else { config.clone() };
-    let FirstGroups { founder, wishes } = first_groups(&config, &storage, register.clone())?;
+    let records = Records::open(config, &storage).map_err(OpenError::from)?;
+    let is_new = storage.journal.groups().is_empty() && records.cluster.map().nodes.is_empty();
+    let identity = Arc::new(identity);
+    let quic = || QuicConfig::new(node, cluster.clone(), config.listen(), identity.clone());
+    let seeker = is_new.then(quic);
+    let quic = quic().mtu(mtu(config)).data(data, incarnation, records.register.clone());
+    let FirstGroups { founder, wishes } = first_groups(config, &storage, records.register.clone())?;
     let (ready, started) = oneshot::channel();
     let (stop, stopped) = oneshot::channel();
     let (node_config, observed_config) = (config.clone(), config.clone());
@@ -144,7 +168,7 @@ pub(crate) async fn start(
         .spawn(move || {
             run(
                 &node_config,
-                Opened { storage, quic, founder, register, cluster: memory, machine, seams },
+                Opened { storage, quic, founder, records, machine, seams },
                 ready,
                 stopped,
             )
@@ -160,8 +184,11 @@ pub(crate) async fn start(
                 config: observed_config,
             };
             let observer = Observer::start(observed).map_err(StartError::Thread)?;
-            let running = Running { stop, thread, observer };
-            Ok(Started { config, parts, transport, tables, chaos, running, wishes })
+            let surveyed = LastHealth::default();
+            let surveyor =
+                Surveyor::start(parts.clone(), surveyed.clone()).map_err(StartError::Thread)?;
+            let running = Running { stop, thread, observer, surveyor };
+            Ok(Started { parts, transport, tables, chaos, running, wishes, surveyed, seeker })
         }
         Err(error) => {
             // Its thread holds the data directory until it ends.
@@ -244,7 +271,8 @@ fn run(
 
 /// Starts the threads, and the transport on one of them. Needs the current actix `System`.
 fn assemble(config: &NodeConfig, opened: Opened) -> Report {
-    let Opened { storage, quic, founder, register, cluster, machine, seams } = opened;
+    let Opened { storage, quic, founder, records, machine, seams } = opened;
+    let Records { register, cluster, fencing } = records;
     let DataIdentity { data, incarnation, .. } = storage.identity;
     let threads = config.threads();
     let spawner = ArbiterSpawner::new(threads.shards()).map_err(StartError::Thread)?;
@@ -267,6 +295,7 @@ fn assemble(config: &NodeConfig, opened: Opened) -> Report {
         data,
         incarnation,
         listed: config.cluster().nodes().to_vec(),
+        would_bootstrap: config.would_bootstrap(),
         everywhere: groups_everywhere(config.cluster()),
         settings,
         spawner: Arc::new(spawner),
@@ -290,6 +319,7 @@ fn assemble(config: &NodeConfig, opened: Opened) -> Report {
         founder: Some(founder),
         register,
         cluster,
+        fencing,
         slots: Slots::default(),
     });
     let chaos = ports.map(|ports| Chaos::new(parts.clone(), ports));

@@ -32,6 +32,8 @@ use crate::process_figures::ProcessFigures;
 
 /// Between two looks.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Looks between two times that the progress of peers' journals is written down: it may wait for the disk here.
+const SAVE_LOOKS: u64 = 5;
 /// Looks over which a mailbox's high-water mark is the highest: longer than scrapes are apart.
 const HIGH_WATER_LOOKS: usize = 30;
 
@@ -100,6 +102,8 @@ struct Looks {
     links: BTreeMap<NodeId, LinkFigures>,
     refusals: Vec<Grown>,
     stores: [StoreFigures; 2],
+    fenced: GaugeShare,
+    diverged: GaugeShare,
     /// Of each kind of [`TURNING`].
     high_water: [VecDeque<u64>; TURNING.len()],
 }
@@ -119,6 +123,8 @@ impl Looks {
             changes: None,
             links: BTreeMap::new(),
             stores: [StoreKind::Log, StoreKind::State].map(StoreFigures::of),
+            fenced: GaugeShare::new(metrics::gauge!("polyraft_node_fenced")),
+            diverged: GaugeShare::new(metrics::gauge!("polyraft_replicas_diverged")),
             high_water: Default::default(),
         };
         looks.record_settings();
@@ -126,9 +132,13 @@ impl Looks {
     }
 
     fn run(mut self, stopped: &Receiver<()>) {
-        loop {
+        for looks in 1.. {
             self.look();
-            if stopped.recv_timeout(LOOK_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+            let is_stopped = stopped.recv_timeout(LOOK_INTERVAL) != Err(RecvTimeoutError::Timeout);
+            if is_stopped || looks % SAVE_LOOKS == 0 {
+                self.observed.parts.register.save_sequences();
+            }
+            if is_stopped {
                 return;
             }
         }
@@ -161,6 +171,9 @@ impl Looks {
             process.record();
         }
         let parts = &self.observed.parts;
+        metrics::gauge!("polyraft_cluster_version").set(parts.cluster_version());
+        self.fenced.set(u64::from(parts.fencing.of_node().is_some()));
+        self.diverged.set(parts.fencing.diverged() as u64);
         let age = parts.log_progress.in_commit_for(parts.clock.now()).unwrap_or_default();
         metrics::gauge!("polyraft_log_commit_age_seconds").set(age);
         // Last: they may wait for a disk.

@@ -43,7 +43,7 @@ fn check<T: Clone + Debug + PartialEq>(
 pub fn seeds() -> Vec<Vec<u8>> {
     let (node, address) = (NodeId::new(4), "db-4:7400".to_owned());
     let place = MappedNode { address: address.clone(), data: 7, has_registry: true };
-    let map = ClusterMap { revision: 9, nodes: BTreeMap::from([(node, place)]) };
+    let map = ClusterMap { revision: 9, version: 2, nodes: BTreeMap::from([(node, place)]) };
     let placement = Placement::Nodes([node].into());
     let add = Command::AddGroup { group: None, name: "a".into(), placement };
     let frame = |body| RegistryFrame { request: 3, body }.encode();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::ids::NodeId;
+use polyraft_core::membership::cluster_version;
 use polyraft_core::membership::node_support::{Beat, NearNodes, NodeSupport};
 use polyraft_core::membership::peer_data::DataMark;
 use polyraft_core::status::Role;
@@ -63,7 +64,8 @@ impl Beats {
         let follows = status.filter(|s| s.role == Role::Follower && s.leader == Some(to));
         let asked = follows.map(|status| (GROUP, status.term)).into_iter().collect();
         let denied = take(self.denied.entry(to).or_default());
-        BeatFrame { beat: self.support.beat(to, now, true), asked, denied, decompresses: true }
+        let beat = self.support.beat(to, now, true);
+        BeatFrame { beat, asked, denied, version: cluster_version::NEWEST, sequence: 0 }
     }
 
     /// Who is near now.

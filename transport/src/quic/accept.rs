@@ -1,8 +1,10 @@
 //! Accepts connections: address validated, peer authenticated, lanes open, then up to the peer task.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use polyraft_core::ids::NodeId;
+use polyraft_core::membership::peer_data::Caller;
 use quinn::{Connection, Incoming};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -10,9 +12,8 @@ use tokio::time::timeout;
 
 use super::Shared;
 use super::close::CloseCode;
-use super::establish::{EstablishError, admit, establish};
+use super::establish::{EstablishError, admit, establish, receive};
 use super::identity::node_uri;
-use super::peers::Link;
 use super::refusal::Refusal;
 use super::tls::peer_chain;
 
@@ -67,13 +68,17 @@ async fn accept_one(shared: &Shared, incoming: Incoming) -> Result<(), Refusal> 
         CloseCode::Violation.close(&connection, refusal.label());
         Err(refusal)
     };
-    // The verifier knew the peer; it may have been removed since.
-    let Some(link) = peer_of(shared, &connection) else { return refuse(Refusal::UnknownPeer) };
-    let (mark, has_groups) = (shared.mark, shared.has_groups());
-    let established = establish(connection.clone(), link.peer, mark, has_groups, round);
-    match timeout(limit, established).await {
+    let Some(node) = authenticated_node(&connection) else { return refuse(Refusal::NoNodeUri) };
+    let Some(link) = shared.peers.get(node) else {
+        if hear_caller(shared, &connection, node).await {
+            CloseCode::Removed.close(&connection, "");
+            return Err(Refusal::UnknownPeer);
+        }
+        return refuse(Refusal::UnknownPeer);
+    };
+    match timeout(limit, establish(shared, connection.clone(), (node, node), round)).await {
         Ok(Ok(candidate)) => {
-            if let Err(refusal) = admit(shared.register.clone(), link.peer, &candidate).await {
+            if let Err(refusal) = admit(shared, node, &candidate).await {
                 return refuse(refusal);
             }
             // Its streams live until it is closed: their end alone would look like a violation.
@@ -82,14 +87,24 @@ async fn accept_one(shared: &Shared, incoming: Incoming) -> Result<(), Refusal> 
             }
             Ok(())
         }
-        Ok(Err(EstablishError::Lost(error))) => Refusal::of(&error).map_or(Ok(()), Err),
+        Ok(Err(EstablishError::Lost(error))) => {
+            shared.closed_by(node, &error);
+            Refusal::of(&error).map_or(Ok(()), Err)
+        }
         Ok(Err(EstablishError::Refused(refusal))) => refuse(refusal),
         Err(_) => refuse(Refusal::HandshakeTimeout),
     }
 }
 
-fn peer_of(shared: &Shared, connection: &Connection) -> Option<Arc<Link>> {
-    shared.peers.get(authenticated_node(connection)?)
+/// Reads the hello of a node that is no peer, and passes it on; nothing is sent to it. Returns whether the cluster has
+/// removed that node.
+async fn hear_caller(shared: &Shared, connection: &Connection, node: NodeId) -> bool {
+    let heard = timeout(shared.handshake_timeout, receive(connection)).await;
+    let Ok(Ok((hello, _, _lanes))) = heard else { return false };
+    let remote = connection.remote_address();
+    let address = SocketAddr::new(remote.ip().to_canonical(), remote.port()).to_string();
+    let (has_groups, knows) = (hello.has_groups, hello.seen.map(|seen| seen.mark.data));
+    node != shared.node && shared.events.on_caller(Caller { node, address, has_groups, knows })
 }
 
 /// The node that the peer's certificate names; the verifier has checked it.

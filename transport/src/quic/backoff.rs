@@ -1,9 +1,11 @@
-//! Pauses between dials: 100 ms, doubled up to 5 s, with 20 % jitter (TR-5).
+//! Pauses between dials: 100 ms, doubled up to 1 s, with 20 % jitter (TR-5).
+//!
+//! A node with an empty directory counts on the limit: it listens only briefly for the members of its cluster.
 
 use std::time::Duration;
 
 pub(super) const DELAY_MIN: Duration = Duration::from_millis(100);
-pub(super) const DELAY_MAX: Duration = Duration::from_secs(5);
+const DELAY_MAX: Duration = Duration::from_secs(1);
 const JITTER: f64 = 0.2;
 
 #[derive(Debug)]
@@ -37,7 +39,7 @@ mod tests {
     fn doubles_up_to_the_limit_and_starts_over() {
         let mut backoff = Backoff::new();
         let delays: Vec<u128> = (0..8).map(|_| backoff.next_delay(0.5).as_millis()).collect();
-        assert_eq!(delays, [100, 200, 400, 800, 1600, 3200, 5000, 5000]);
+        assert_eq!(delays, [100, 200, 400, 800, 1000, 1000, 1000, 1000]);
         backoff.reset();
         assert_eq!(backoff.next_delay(0.5).as_millis(), 100);
     }

@@ -28,6 +28,9 @@ const JUMBO_UDP_PAYLOAD_BYTES: u16 = 6_400;
 /// acknowledges costs both nodes as much as one with messages.
 const ACK_PACKETS: u32 = 8;
 const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
+/// What is assumed before the first answer. A dial that gets none then repeats its first packet every 1.2 s at least, so
+/// that a node which has just started hears it; with QUIC's default there are pauses of 2 s.
+const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// Beats per idle timeout: that many may be lost before a healthy link is given up.
 const BEATS_PER_IDLE_TIMEOUT: u32 = 6;
 
@@ -188,6 +191,7 @@ impl QuicConfig {
             .send_window(u64::from(CONNECTION_WINDOW_BYTES))
             .keep_alive_interval(Some(self.beat_interval()))
             .max_idle_timeout(Some(idle))
+            .initial_rtt(INITIAL_ROUND_TRIP)
             .mtu_discovery_config(Some(mtu))
             .ack_frequency_config(Some(acks))
             .enable_segmentation_offload(true);

@@ -45,6 +45,12 @@ pub(super) enum DialError {
     Lost(#[from] ConnectionError),
     #[error("refused by the peer: {0}: {OTHER_DATA}")]
     OtherData(Refusal),
+    #[error(
+        "refused by the peer: it does not list this node; `polyraft cluster add` lets a node join"
+    )]
+    Unlisted,
+    #[error("refused by the peer: the cluster has removed this node")]
+    Removed,
     #[error("own certificate: {0}")]
     Identity(#[from] IdentityError),
 }
@@ -54,7 +60,8 @@ impl DialError {
     /// judgement.
     pub(super) fn contact(&self, is_acceptable: impl FnOnce() -> bool) -> Contact {
         match self {
-            // A peer of the same cluster that denies a good certificate does not list its node.
+            Self::Unlisted | Self::Removed => Contact::Unlisted,
+            // A peer of an earlier version that denies a good certificate does not list its node.
             Self::Lost(ConnectionError::ConnectionClosed(close))
                 if close.error_code == TransportErrorCode::crypto(ALERT_ACCESS_DENIED)
                     && is_acceptable() =>
@@ -111,48 +118,66 @@ async fn dial_one(
     let connection = timeout(limit, connecting).await.map_err(|_| DialError::TimedOut)?;
     let connection = connection.map_err(|error| match objection.get() {
         Some(fault) => DialError::Certificate(fault.clone()),
-        None => lost(shared, remote, error),
+        None => lost(shared, (peer, remote), error),
     })?;
-    let (mark, has_groups) = (shared.mark, shared.has_groups());
-    let established = establish(connection.clone(), shared.node, mark, has_groups, tls.round());
+    let established = establish(shared, connection.clone(), (peer, shared.node), tls.round());
     let established = timeout(limit, established).await;
     match established {
-        Ok(Ok(candidate)) => match admit(shared.register.clone(), peer, &candidate).await {
+        Ok(Ok(candidate)) => match admit(shared, peer, &candidate).await {
             Ok(()) => Ok(candidate),
             Err(refusal) => Err(refuse(shared, &connection, refusal)),
         },
-        Ok(Err(EstablishError::Lost(error))) => Err(lost(shared, remote, error)),
+        Ok(Err(EstablishError::Lost(error))) => Err(lost(shared, (peer, remote), error)),
         Ok(Err(EstablishError::Refused(refusal))) => Err(refuse(shared, &connection, refusal)),
         Err(_) => Err(refuse(shared, &connection, Refusal::HandshakeTimeout)),
     }
 }
 
-fn lost(shared: &Shared, remote: SocketAddr, error: ConnectionError) -> DialError {
+fn lost(
+    shared: &Shared,
+    (peer, remote): (NodeId, SocketAddr),
+    error: ConnectionError,
+) -> DialError {
+    shared.closed_by(peer, &error);
     let other_data = other_data(&error);
     if let Some(refusal) = Refusal::of(&error) {
         let advice = other_data.is_some().then_some(OTHER_DATA);
         shared.refusals.record_with_advice(refusal, Some(remote), advice);
     }
-    other_data.map_or(DialError::Lost(error), DialError::OtherData)
+    match other_data {
+        Some(refusal) => DialError::OtherData(refusal),
+        None if CloseCode::of_peer(&error) == Some(CloseCode::Removed) => DialError::Removed,
+        None if is_closed_for(&error, Refusal::UnknownPeer) => DialError::Unlisted,
+        None => DialError::Lost(error),
+    }
 }
 
 /// How the end of a connection is reported.
 pub(super) fn told(error: &ConnectionError) -> String {
     match other_data(error) {
         Some(refusal) => DialError::OtherData(refusal).to_string(),
+        None if CloseCode::of_peer(error) == Some(CloseCode::Removed) => {
+            DialError::Removed.to_string()
+        }
         None => error.to_string(),
     }
 }
 
 /// Whether the peer refuses this node's data.
-fn other_data(error: &ConnectionError) -> Option<Refusal> {
-    let ConnectionError::ApplicationClosed(close) = error else { return None };
-    let mut reasons = [Refusal::ReplacedData, Refusal::OlderData].into_iter();
-    reasons.find(|refusal| close.reason == refusal.label().as_bytes())
+pub(super) fn other_data(error: &ConnectionError) -> Option<Refusal> {
+    [Refusal::ReplacedData, Refusal::OlderData].into_iter().find(|why| is_closed_for(error, *why))
+}
+
+fn is_closed_for(error: &ConnectionError, refusal: Refusal) -> bool {
+    let label = refusal.label().as_bytes();
+    matches!(error, ConnectionError::ApplicationClosed(close) if close.reason == label)
 }
 
 fn refuse(shared: &Shared, connection: &quinn::Connection, refusal: Refusal) -> DialError {
     shared.refusals.record(refusal, Some(connection.remote_address()));
     CloseCode::Violation.close(connection, refusal.label());
-    DialError::Refused(refusal)
+    match refusal {
+        Refusal::RefusedByPeer => DialError::OtherData(Refusal::OlderData),
+        _ => DialError::Refused(refusal),
+    }
 }

@@ -2,29 +2,26 @@
 //!
 //! ```text
 //! each side: open 4 unidirectional streams, each starting | version u8 | stream u8 | boot u64 BE |
-//!              the first goes on | data u64 BE | incarnation u64 BE | round of certificates u64 BE |
-//!                                | whether there are groups u64 BE, from version 3 on |
+//!              the first goes on with the hello
 //!            accept 4, one of each kind, all of one boot: beats and a lane each
 //! ```
 //!
 //! A dialler learns only here that its own certificate was accepted: with TLS 1.3 its handshake is
 //! complete before the other side has judged it.
 
-use std::sync::Arc;
-
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::peer_data::{DataMark, ForeignData, PeerRegister, Replacement};
+use polyraft_core::membership::cluster_version::WITH_CHECKS;
+use polyraft_core::membership::peer_data::{ForeignData, Hello, Replacement};
 use polyraft_core::ports::Lane;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, ReadExactError, RecvStream, SendStream, WriteError};
 
 use super::refusal::Refusal;
 use super::tie_break::Origin;
-use super::wire_version::{EMPTINESS, WireVersion};
+use super::wire_version::{STARTS, WireVersion};
+use super::{Shared, hello};
 
 pub(crate) const PREAMBLE_BYTES: usize = 10;
-/// Numbers that follow the preamble of the beats, in the newest version.
-const HELLO_PARTS_MAX: usize = 4;
 /// Streams each side opens: beats first, then a stream per lane in the lanes' order.
 pub(super) const STREAMS: usize = 1 + Lane::ALL.len();
 
@@ -32,10 +29,8 @@ pub(super) const STREAMS: usize = 1 + Lane::ALL.len();
 pub(super) struct Candidate {
     pub(super) connection: Connection,
     pub(super) origin: Origin,
-    /// The data that the peer shows.
-    pub(super) mark: DataMark,
-    /// Whether it says that there are no groups in this data.
-    pub(super) is_empty: bool,
+    /// What the peer says of its data, and of this node's.
+    pub(super) hello: Hello,
     pub(super) version: WireVersion,
     /// Beats first, then by lane.
     pub(super) sends: Vec<SendStream>,
@@ -43,40 +38,51 @@ pub(super) struct Candidate {
     pub(super) receives: Vec<RecvStream>,
 }
 
-/// Opens and accepts the lanes of a connection dialled by `dialler`, on which this node showed its
-/// certificate of `round`. `has_groups`: whether there are any in this node's data. Callers bound the time.
+/// Opens and accepts the lanes of a connection with `peer` that `dialler` has dialled, on which this node showed its
+/// certificate of `round`. Callers bound the time.
 ///
 /// # Errors
 /// The connection was lost or the peer broke the wire format.
 pub(super) async fn establish(
+    shared: &Shared,
     connection: Connection,
-    dialler: NodeId,
-    mark: DataMark,
-    has_groups: bool,
+    (peer, dialler): (NodeId, NodeId),
     round: u64,
 ) -> Result<Candidate, EstablishError> {
-    let version = wire_version(&connection)?;
-    let own = [mark.data, mark.incarnation, round, u64::from(has_groups)];
+    let (version, own) = (wire_version(&connection)?, shared.hello_for(peer).await);
     let mut sends = Vec::with_capacity(STREAMS);
     for stream in 0..STREAMS as u8 {
         let mut send = connection.open_uni().await?;
-        let mut hello = Preamble { version, stream, boot: mark.boot }.encode().to_vec();
+        let mut bytes = Preamble { version, stream, boot: own.mark.boot }.encode().to_vec();
         if stream == 0 {
-            let parts = own.iter().take(hello_parts(version));
-            hello.extend(parts.flat_map(|part| part.to_be_bytes()));
+            bytes.extend(hello::encode(&own, round, version));
         }
-        send.write_all(&hello).await.map_err(|error| match error {
+        send.write_all(&bytes).await.map_err(|error| match error {
             WriteError::ConnectionLost(lost) => lost.into(),
             _ => EstablishError::Refused(Refusal::LaneClosed),
         })?;
         sends.push(send);
     }
+    let (hello, peer_round, receives) = receive(&connection).await?;
+    let origin = Origin { dialler, peer_boot: hello.mark.boot, round, peer_round };
+    Ok(Candidate { connection, origin, hello, version, sends, receives })
+}
+
+/// Accepts the other side's lanes; returns its hello and its round of certificates with them.
+///
+/// # Errors
+/// As for [`establish`].
+pub(super) async fn receive(
+    connection: &Connection,
+) -> Result<(Hello, u64, Vec<RecvStream>), EstablishError> {
+    let version = wire_version(connection)?;
+    let failed = |error| read_error(connection, error);
     let mut receives: [Option<RecvStream>; STREAMS] = Default::default();
-    let (mut peer_boot, mut hello) = (None, [0; HELLO_PARTS_MAX]);
+    let (mut peer_boot, mut said) = (None, vec![0; hello::head_bytes(version)]);
     for _ in 0..STREAMS {
         let mut receive = connection.accept_uni().await?;
         let mut bytes = [0; PREAMBLE_BYTES];
-        receive.read_exact(&mut bytes).await.map_err(|error| read_error(&connection, error))?;
+        receive.read_exact(&mut bytes).await.map_err(failed)?;
         let preamble = Preamble::decode(bytes).ok_or(BAD_PREAMBLE)?;
         let expected = *peer_boot.get_or_insert(preamble.boot);
         let slot = &mut receives[usize::from(preamble.stream)];
@@ -84,51 +90,41 @@ pub(super) async fn establish(
             return Err(BAD_PREAMBLE);
         }
         if preamble.stream == 0 {
-            hello = read_hello(&connection, &mut receive, version).await?;
+            receive.read_exact(&mut said).await.map_err(failed)?;
+            let mut starts = vec![0; hello::starts_bytes(&said, version).ok_or(BAD_PREAMBLE)?];
+            receive.read_exact(&mut starts).await.map_err(failed)?;
+            said.extend(starts);
         }
         *slot = Some(receive);
     }
-    let receives = receives.into_iter().flatten().collect();
     let boot = peer_boot.expect("there is more than one stream");
-    let [data, incarnation, peer_round, peer_has_groups] = hello;
-    let mark = DataMark { data, incarnation, boot };
-    let origin = Origin { dialler, peer_boot: boot, round, peer_round };
-    let is_empty = version >= EMPTINESS && peer_has_groups == 0;
-    Ok(Candidate { connection, origin, mark, is_empty, version, sends, receives })
+    let (hello, round) = hello::decode(&said, boot, version);
+    Ok((hello, round, receives.into_iter().flatten().collect()))
 }
 
-fn hello_parts(version: WireVersion) -> usize {
-    if version >= EMPTINESS { HELLO_PARTS_MAX } else { HELLO_PARTS_MAX - 1 }
-}
-
-/// The peer's data, the number of its life, its round of certificates, and whether it has groups.
-async fn read_hello(
-    connection: &Connection,
-    receive: &mut RecvStream,
-    version: WireVersion,
-) -> Result<[u64; HELLO_PARTS_MAX], EstablishError> {
-    let mut parts = [[0; 8]; HELLO_PARTS_MAX];
-    for part in parts.iter_mut().take(hello_parts(version)) {
-        receive.read_exact(part).await.map_err(|error| read_error(connection, error))?;
-    }
-    Ok(parts.map(u64::from_be_bytes))
-}
-
-/// Whether the peer still has the data that it had: until then nothing that it says is used.
+/// Whether both sides still have the data that they had: until then nothing that the peer says is used.
 ///
 /// # Errors
-/// It has not, or nobody can tell.
+/// One has not, or nobody can tell.
 pub(super) async fn admit(
-    register: Option<Arc<dyn PeerRegister>>,
+    shared: &Shared,
     peer: NodeId,
     candidate: &Candidate,
 ) -> Result<(), Refusal> {
-    let Some(register) = register else { return Ok(()) };
-    let (shown, is_empty) = (candidate.mark, candidate.is_empty);
+    let Some(register) = shared.register.clone() else { return Ok(()) };
+    if shared.own.is_older_than(candidate.hello.seen) {
+        shared.events.on_older_copy(peer);
+        return Err(Refusal::RefusedByPeer);
+    }
+    if candidate.version < STARTS && register.cluster_version() >= WITH_CHECKS {
+        return Err(Refusal::OlderVersion);
+    }
+    let hello = candidate.hello.clone();
     // It may sync a file: not on a thread that moves frames.
     let admitted = tokio::task::spawn_blocking(move || {
-        let admitted = register.admit(peer, shown);
-        if let (Err(ForeignData::Replaced { known, shown }), true) = (&admitted, is_empty) {
+        let admitted = register.admit(peer, &hello);
+        if let (Err(ForeignData::Replaced { known, shown }), false) = (&admitted, hello.has_groups)
+        {
             register.refused_empty(Replacement { peer, known: *known, shown: *shown });
         }
         admitted

@@ -19,6 +19,7 @@ mod close;
 mod config;
 mod dial;
 mod establish;
+mod hello;
 mod identity;
 mod identity_error;
 mod lanes;
@@ -43,7 +44,7 @@ use bytes::Bytes;
 use polyraft_core::ids::NodeId;
 use polyraft_core::limits::FRAME_BYTES_MAX;
 use polyraft_core::membership::founding::Contact;
-use polyraft_core::membership::peer_data::{DataMark, PeerRegister};
+use polyraft_core::membership::peer_data::{DataMark, Hello, PeerRegister};
 use polyraft_core::ports::{Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents};
 use quinn::{Endpoint, ServerConfig, TokioRuntime, TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -73,7 +74,6 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// A node's QUIC endpoint. Dropping it shuts it down.
 pub struct QuicTransport {
     shared: Arc<Shared>,
-    events: Arc<dyn TransportEvents>,
     handle: Handle,
     tasks: Mutex<BTreeMap<NodeId, JoinHandle<()>>>,
 }
@@ -81,8 +81,9 @@ pub struct QuicTransport {
 /// What the tasks of one endpoint share.
 struct Shared {
     node: NodeId,
-    /// What peers are told: the boot tells this process from its earlier lives.
-    mark: DataMark,
+    /// What every peer is told: the boot tells this process from its earlier lives.
+    own: Hello,
+    events: Arc<dyn TransportEvents>,
     register: Option<Arc<dyn PeerRegister>>,
     /// `None` once the socket was let go.
     endpoint: Mutex<Option<Endpoint>>,
@@ -105,8 +106,21 @@ struct Material {
 }
 
 impl Shared {
-    fn has_groups(&self) -> bool {
-        self.register.as_ref().is_none_or(|register| register.has_groups())
+    /// This node's hello for one peer.
+    async fn hello_for(&self, peer: NodeId) -> Hello {
+        let Some(register) = self.register.clone() else { return self.own.clone() };
+        // It reads a file, and may wait for one that is synced.
+        let known =
+            tokio::task::spawn_blocking(move || (register.has_groups(), register.seen(peer)));
+        let (has_groups, seen) = known.await.unwrap_or((true, None));
+        Hello { has_groups, seen, ..self.own.clone() }
+    }
+
+    /// Passes on what `peer` has said of this node's data by closing a connection.
+    fn closed_by(&self, peer: NodeId, error: &quinn::ConnectionError) {
+        if dial::other_data(error) == Some(Refusal::OlderData) {
+            self.events.on_older_copy(peer);
+        }
     }
 
     fn material(&self) -> RwLockReadGuard<'_, Material> {
@@ -155,10 +169,12 @@ impl QuicTransport {
             Some(own) => (own.data, own.incarnation, Some(own.register)),
             None => (0, 0, None),
         };
+        let starts = register.as_ref().map(|register| register.starts()).unwrap_or_default();
+        let boot = starts.0.get(&incarnation).map_or_else(rand::random, |start| start.boot);
         let (peers, refusals) = (Arc::new(Peers::default()), Arc::new(Refusals::default()));
         let versions = &config.wire_versions;
         let tls = Tls::new(config.identity, config.cluster, versions, refusals.clone());
-        let server = server_config(&tls, &peers, transport.clone())?;
+        let server = server_config(&tls, transport.clone())?;
         let bind = |source| StartError::Bind { address: config.listen, source };
         let socket = bind_socket(config.listen).map_err(bind)?;
         let _runtime = handle.enter();
@@ -167,7 +183,8 @@ impl QuicTransport {
             Endpoint::new(endpoint_config, Some(server.clone()), socket, runtime).map_err(bind)?;
         let shared = Arc::new(Shared {
             node: config.node,
-            mark: DataMark { data, incarnation, boot: rand::random() },
+            own: Hello { starts, ..DataMark { data, incarnation, boot }.into() },
+            events,
             register,
             local_address: endpoint.local_addr().map_err(bind)?,
             endpoint: Mutex::new(Some(endpoint)),
@@ -182,7 +199,7 @@ impl QuicTransport {
             frame_timeout: config.frame_timeout,
         });
         handle.spawn(accept_all(shared.clone()));
-        Ok(Self { shared, events, handle, tasks: Mutex::default() })
+        Ok(Self { shared, handle, tasks: Mutex::default() })
     }
 
     /// Where it listens, with the port that the system picked.
@@ -220,7 +237,7 @@ impl QuicTransport {
         identity.check(material.tls.cluster(), self.shared.node)?;
         let tls = material.tls.with_identity(identity);
         tls.judge_own().map_err(|fault| IdentityError::ForPeers { fault })?;
-        let server = server_config(&tls, &self.shared.peers, self.shared.transport.clone())?;
+        let server = server_config(&tls, self.shared.transport.clone())?;
         *material = Material { tls, server: Arc::new(server) };
         drop(material);
         // Also a link that is down: its connection may be coming up with the old ones at this moment.
@@ -257,8 +274,8 @@ impl QuicTransport {
 
     fn spawn_peer(&self, peer: &PeerAddress) -> Arc<Link> {
         let (link, candidates) = Link::new(peer.node, peer.address.clone());
-        let task =
-            PeerTask::new(self.shared.clone(), self.events.clone(), link.clone(), candidates);
+        let events = self.shared.events.clone();
+        let task = PeerTask::new(self.shared.clone(), events, link.clone(), candidates);
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         let predecessor = tasks.remove(&peer.node);
         tasks.insert(peer.node, spawn_after(predecessor, peer.node, task, &self.handle));
@@ -329,10 +346,9 @@ impl Drop for QuicTransport {
 
 fn server_config(
     tls: &Tls,
-    peers: &Arc<Peers>,
     transport: Arc<TransportConfig>,
 ) -> Result<ServerConfig, IdentityError> {
-    let mut server = ServerConfig::with_crypto(Arc::new(tls.server(peers)?));
+    let mut server = ServerConfig::with_crypto(Arc::new(tls.server()?));
     server.transport_config(transport).migration(false).max_incoming(HANDSHAKES_MAX);
     Ok(server)
 }

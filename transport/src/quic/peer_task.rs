@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::ids::NodeId;
+use polyraft_core::membership::founding::Contact;
 use polyraft_core::ports::{Lane, TransportEvents};
 use quinn::{ConnectionError, RecvStream, SendStream};
 use tokio::sync::{mpsc, watch};
@@ -24,7 +25,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
 
 use super::Shared;
-use super::backoff::{Backoff, DELAY_MAX, DELAY_MIN};
+use super::backoff::{Backoff, DELAY_MIN};
 use super::close::CloseCode;
 use super::dial::{self, DialError, dial};
 use super::establish::Candidate;
@@ -39,6 +40,8 @@ use super::tie_break::{self, Origin, Verdict};
 const DRAIN: Duration = Duration::from_secs(2);
 /// Connections that are emptied at once: a peer that dials over and over must not gather more.
 const DRAINING_MAX: usize = 4;
+/// A connection that has lasted this long was no failed attempt.
+const STABLE: Duration = Duration::from_secs(5);
 /// What the higher node of a pair waits longer before it dials.
 const HEAD_START: Duration = DELAY_MIN;
 
@@ -134,6 +137,9 @@ impl PeerTask {
                     let is_acceptable = || self.shared.tls().judge_own().is_ok();
                     self.link.set_refusal(error.contact(is_acceptable));
                     self.link.set_error(error.to_string());
+                    if matches!(error, DialError::Removed) {
+                        self.events.on_removed(self.link.peer);
+                    }
                 }
                 Event::DialDue => self.dial(&followed.address),
                 Event::Drained => self.end_first_drain().await,
@@ -331,6 +337,12 @@ impl PeerTask {
     async fn end(&mut self, end: End) {
         let lived = self.current.as_ref().map_or(Duration::ZERO, |c| c.since.elapsed());
         let is_removed = matches!(&end, End::Closed(error) if CloseCode::of_peer(error) == Some(CloseCode::Removed));
+        if let End::Closed(error) = &end {
+            self.shared.closed_by(self.link.peer, error);
+            // A peer judges this node's data a moment after this node has taken the connection into use.
+            let is_foreign = dial::other_data(error).is_some();
+            self.link.set_refusal(if is_foreign { Contact::Foreign } else { Contact::Unreached });
+        }
         let (code, error) = match end {
             End::Closed(error) if CloseCode::is_benign(&error) => (CloseCode::Duplicate, None),
             End::Closed(error) => (CloseCode::Duplicate, Some(dial::told(&error))),
@@ -346,7 +358,7 @@ impl PeerTask {
             self.events.on_removed(self.link.peer);
         }
         // A link that keeps breaking must not be dialled ever faster.
-        if lived >= DELAY_MAX || error.is_none() {
+        if lived >= STABLE || error.is_none() {
             self.backoff.reset();
         }
         if let Some(error) = error {

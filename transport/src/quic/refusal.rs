@@ -82,6 +82,8 @@ refusals! {
     FrameStalled = "frame_stalled",
     /// A lane's stream ended while the connection lived.
     LaneClosed = "lane_closed",
+    /// The peer runs a version that the cluster has left behind.
+    OlderVersion = "older_version",
 }
 
 impl std::fmt::Display for Refusal {

@@ -4,7 +4,7 @@
 //! addresses, and an address proves nothing. Sessions are not resumed and 0-RTT is off, so that every
 //! connection is judged by the roots and revocation lists of its moment.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use polyraft_core::ids::NodeId;
 use quinn::Connection;
@@ -18,7 +18,6 @@ use webpki::KeyUsage;
 
 use super::identity::{Identity, node_uri};
 use super::identity_error::IdentityError;
-use super::peers::Peers;
 use super::refusal::{Refusal, Refusals};
 use super::seek::Met;
 use super::trust::CertificateFault;
@@ -90,15 +89,15 @@ impl Tls {
         &self.cluster
     }
 
-    /// For accepting any of `peers`.
+    /// For accepting any node of the cluster. Whether it is a peer is judged once it has proved its id.
     ///
     /// # Errors
     /// [`IdentityError::Key`] if the key does not fit the certificate.
-    pub(super) fn server(&self, peers: &Arc<Peers>) -> Result<QuicServerConfig, IdentityError> {
+    pub(super) fn server(&self) -> Result<QuicServerConfig, IdentityError> {
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("ring speaks TLS 1.3")
-            .with_client_cert_verifier(self.verifier(Expected::AnyOf(Arc::downgrade(peers))))
+            .with_client_cert_verifier(self.verifier(Expected::Caller))
             .with_single_cert(self.identity.chain.clone(), self.identity.key.clone_key())
             .map_err(key_error)?;
         config.alpn_protocols.clone_from(&self.alpn);
@@ -180,8 +179,8 @@ pub(super) type Objection = Arc<OnceLock<CertificateFault>>;
 #[derive(Debug)]
 enum Expected {
     Node(NodeId, Objection),
-    /// Weak, for a connection keeps its TLS configuration, and a peer keeps its connection.
-    AnyOf(Weak<Peers>),
+    /// Any node of the cluster.
+    Caller,
     /// Any node but this one, which is noted.
     Anyone {
         own: NodeId,
@@ -240,10 +239,7 @@ impl PeerVerifier {
             Expected::Anyone { .. } => {
                 refused(Refusal::WrongNode, format!("it is this node's own, {uri}"))
             }
-            Expected::AnyOf(peers) if is_peer(peers, uri.node) => Ok(()),
-            Expected::AnyOf(_) => {
-                refused(Refusal::UnknownPeer, format!("it is that of {uri}, which is no peer"))
-            }
+            Expected::Caller => Ok(()),
         }
     }
 
@@ -255,10 +251,6 @@ impl PeerVerifier {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         verify_tls13_signature(message, certificate, signature, &self.algorithms)
     }
-}
-
-fn is_peer(peers: &Weak<Peers>, node: NodeId) -> bool {
-    peers.upgrade().is_some_and(|peers| peers.get(node).is_some())
 }
 
 const TLS12_REFUSED: rustls::Error =

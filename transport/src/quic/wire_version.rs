@@ -7,7 +7,10 @@ use std::fmt;
 pub struct WireVersion(u8);
 
 /// What this build speaks, newest first.
-pub const SUPPORTED_WIRE_VERSIONS: &[WireVersion] = &[EMPTINESS, FOUNDING, WireVersion(1)];
+pub const SUPPORTED_WIRE_VERSIONS: &[WireVersion] = &[STARTS, EMPTINESS, FOUNDING, WireVersion(1)];
+
+/// From this version on, a node shows the starts of its data directory, and what it knows of the peer's.
+pub(super) const STARTS: WireVersion = WireVersion(4);
 
 /// From this version on, a node says in its preamble whether its data directory has groups.
 pub(super) const EMPTINESS: WireVersion = WireVersion(3);

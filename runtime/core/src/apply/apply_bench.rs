@@ -24,6 +24,7 @@ use crate::entry::{EntryKind, LogEntry};
 use crate::failpoint::{self, Step};
 use crate::ids::{GroupId, LogIndex};
 use crate::limits::STATE_KEY_RESERVED;
+use crate::membership::fence::ReplicaFence;
 use crate::ports::{GroupState, StorageError};
 use crate::prefetch;
 use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
@@ -57,6 +58,22 @@ pub enum ApplyFault {
         /// What it had when the applied index became durable.
         applied: LogIndex,
     },
+    /// The machine's own storage has entries that this replica never had: it is left over from another one.
+    #[error(
+        "the machine's own storage ends at {durable}, beyond this replica's log: it is another replica's"
+    )]
+    OwnStorageAhead {
+        /// What the storage has.
+        durable: LogIndex,
+        /// What the runtime has applied.
+        applied: LogIndex,
+    },
+    /// The machine's own storage says that it belongs to another group.
+    #[error("the machine's own storage belongs to group {group}")]
+    OwnStorageOfOther {
+        /// That group.
+        group: GroupId,
+    },
     /// The machine's own storage could not be made durable.
     #[error("the state machine cannot persist")]
     Persist(#[source] ApplyError),
@@ -86,13 +103,30 @@ pub struct ApplyBench {
     is_time_new: bool,
     /// What the machine's own storage has durable; `None` if it has none.
     own_durable: Option<LogIndex>,
+    /// The end of the log when the replica was restored, and the replica's fence.
+    restored: Option<(LogIndex, Option<ReplicaFence>)>,
 }
 
 impl ApplyBench {
     /// Puts a machine on its state. [`ApplyBench::open`] comes next, where blocking is allowed.
     pub fn new(group: GroupId, machine: Box<dyn StateMachine>, state: Box<dyn GroupState>) -> Self {
         let state = MachineState { state, is_read_only: false, damage: RefCell::default() };
-        Self { group, machine, state, time_ms: 0, is_time_new: false, own_durable: None }
+        Self {
+            group,
+            machine,
+            state,
+            time_ms: 0,
+            is_time_new: false,
+            own_durable: None,
+            restored: None,
+        }
+    }
+
+    /// Holds the machine's own storage to a log that ends at `last`: only durable entries are applied. `fence` is what
+    /// an earlier start has found.
+    #[must_use]
+    pub fn behind_log(self, last: LogIndex, fence: Option<ReplicaFence>) -> Self {
+        Self { restored: Some((last, fence)), ..self }
     }
 
     /// Lets the machine build what it keeps in memory, or open its own storage.
@@ -112,9 +146,21 @@ impl ApplyBench {
         let applied = self.applied();
         self.own_durable = self.machine.own_storage().map(|own| own.durable());
         self.state.is_read_only = self.own_durable.is_some();
+        let owner = self.machine.own_storage().and_then(|own| own.group());
+        if let Some(group) = owner.filter(|owner| *owner != self.group) {
+            return Err(ApplyFault::OwnStorageOfOther { group });
+        }
+        let is_ahead = |durable| {
+            self.restored.is_some_and(|(last, fence)| {
+                durable > last || fence == Some(ReplicaFence::StorageAhead { applied, durable })
+            })
+        };
         match self.own_durable {
             Some(durable) if durable < applied => {
                 Err(ApplyFault::OwnStorageBehind { durable, applied })
+            }
+            Some(durable) if is_ahead(durable) => {
+                Err(ApplyFault::OwnStorageAhead { durable, applied })
             }
             _ => Ok(()),
         }

@@ -11,7 +11,7 @@
 //! is compacted, becomes durable only after [`OwnStorage::persist`] has returned.
 //! Not here: the engine. Most machines need none: see [`crate::state_machine::State`].
 
-use crate::ids::LogIndex;
+use crate::ids::{GroupId, LogIndex};
 use crate::state_machine::ApplyError;
 
 /// What a machine with storage of its own does for the runtime.
@@ -24,6 +24,15 @@ pub trait OwnStorage {
     /// The last entry whose effects are durable, with those of all before it and of none behind it;
     /// zero for empty storage. Asked once, after `StateMachine::open`.
     fn durable(&self) -> LogIndex;
+
+    /// The group whose entries are in the storage, if the machine records it: it gets the id with every command
+    /// ([`ApplyContext::group`](crate::state_machine::ApplyContext::group)). Asked once, after `StateMachine::open`.
+    ///
+    /// Storage of another group faults the replica, as storage that is ahead of its log always does. A name may be
+    /// given to a new group, an id never: record the id, or make it part of the storage's path.
+    fn group(&self) -> Option<GroupId> {
+        None
+    }
 
     /// Starts a unit of work, which ends the one before: [`OwnStorage::rollback`] returns to here.
     fn begin(&mut self);

@@ -19,6 +19,8 @@ use crate::membership::registry::{NodeState, REGISTRY_GROUP, Registry, ReplicaSt
 pub struct ClusterMap {
     /// The registry's revision that it was taken from; 0 if no registry is known of.
     pub revision: u64,
+    /// The [cluster version](super::cluster_version); 0 if no registry is known of.
+    pub version: u32,
     /// Every node that has not been removed.
     pub nodes: BTreeMap<NodeId, MappedNode>,
 }
@@ -48,7 +50,7 @@ impl ClusterMap {
             let (address, data) = (record.address.clone(), record.data);
             (*node, MappedNode { address, data, has_registry: has_registry(*node) })
         });
-        Self { revision: registry.revision(), nodes: nodes.collect() }
+        Self { revision: registry.revision(), version: registry.version(), nodes: nodes.collect() }
     }
 
     /// Whether the cluster has a registry.

@@ -9,6 +9,9 @@
 //! what was acknowledged would be gone from view. So a blank node creates nothing beside data that its
 //! groups do not continue, nor beside silence: no majority is enough, for the data may be with the rest.
 //!
+//! A file may be older than its cluster, and list none of the members that have the data. Those dial the node. So a blank
+//! node listens for [`LISTEN`] first, and founds nothing once a node with groups has called.
+//!
 //! Promise: groups are founded only by directories that all agreed, durably, to the same set of
 //! directories. An agreement is given up only when every node in it has answered, and none of them has
 //! founded. A node that has groups says with whom it founded them, so that a founder that was late joins.
@@ -17,10 +20,14 @@
 //! ([`crate::wire::founding_wire`]), and what they write (the storage).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use std::{fmt, io};
 
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId};
+
+/// How long a blank node listens for members of an existing cluster. These dial it every 1.2 s at least.
+pub const LISTEN: Duration = Duration::from_secs(2);
 
 /// The nodes that found groups together, each with the number of its data directory.
 pub type Founders = BTreeMap<NodeId, u64>;
@@ -153,6 +160,8 @@ pub enum WaitReason {
     },
     /// This node agreed to found groups with it, and its configuration no longer lists it.
     Dropped,
+    /// It belongs to an existing cluster of this name, which this node joins instead.
+    Member,
 }
 
 impl fmt::Display for WaitsFor {
@@ -177,6 +186,9 @@ impl fmt::Display for WaitsFor {
                     "node {node} has data: group {group} with members on nodes {}",
                     list(nodes)
                 )
+            }
+            WaitReason::Member => {
+                write!(f, "node {node} belongs to an existing cluster, which this node joins")
             }
             WaitReason::Undecided => write!(f, "node {node} has not agreed yet"),
             WaitReason::LeavesOut { node: out } => {
@@ -240,6 +252,8 @@ pub struct Founding {
     wishes: BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// What each connected node said last.
     peers: BTreeMap<NodeId, FoundingStatus>,
+    /// Members of an existing cluster that the configuration does not list.
+    members: BTreeSet<NodeId>,
     revision: u64,
 }
 
@@ -252,8 +266,8 @@ impl Founding {
         agreement: Agreement,
     ) -> Self {
         let listed = listed.into_iter().chain([node]).collect();
-        let (wishes, peers) = Default::default();
-        Self { node, data, listed, agreement, wishes, peers, revision: 0 }
+        let (wishes, peers, members) = Default::default();
+        Self { node, data, listed, agreement, wishes, peers, members, revision: 0 }
     }
 
     /// What this node tells the others; `stored` are its groups.
@@ -271,7 +285,26 @@ impl Founding {
     /// Whether there is nobody to ask.
     pub fn is_alone(&self) -> bool {
         let mut others = self.listed.iter().chain(self.agreement.founders.keys());
-        others.all(|node| *node == self.node || self.agreement.without.contains(node))
+        self.members.is_empty()
+            && others.all(|node| *node == self.node || self.agreement.without.contains(node))
+    }
+
+    /// A member of an existing cluster has called, or was found. Returns whether it is one that the configuration does
+    /// not list: the others are asked anyway.
+    pub fn met_member(&mut self, node: NodeId) -> bool {
+        let is_unlisted = !self.listed.contains(&node);
+        self.members.extend(is_unlisted.then_some(node));
+        is_unlisted
+    }
+
+    /// What keeps this node from the existing cluster that it has met; empty if it has met none.
+    pub fn joins(&self, contact: &dyn Fn(NodeId) -> Contact) -> Vec<WaitsFor> {
+        let reason = |node| match contact(node) {
+            Contact::Unlisted => WaitReason::Unlisted,
+            Contact::Foreign => WaitReason::Foreign,
+            _ => WaitReason::Member,
+        };
+        self.members.iter().map(|node| WaitsFor { node: *node, reason: reason(*node) }).collect()
     }
 
     /// Whether a connected node has groups, as far as it said.
@@ -338,6 +371,9 @@ impl Founding {
     pub fn next(&self, contact: &dyn Fn(NodeId) -> Contact) -> Step {
         if let Some(step) = self.join() {
             return step;
+        }
+        if !self.members.is_empty() {
+            return Step::Wait(self.joins(contact));
         }
         if self.wishes.is_empty() && !self.peers.values().any(|peer| peer.has_wishes) {
             return Step::Idle;

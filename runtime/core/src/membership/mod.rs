@@ -1,9 +1,13 @@
 //! Who belongs to a group and to the cluster.
 
 pub mod cluster_map;
+pub mod cluster_version;
 pub mod conf_change;
+pub mod fence;
 pub mod founding;
+pub mod health;
 pub mod node_support;
 pub mod peer_data;
 pub mod registry;
+pub mod risk;
 pub mod steward;

@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::membership::cluster_version::{WITH_CHECKS, WITH_REGISTRY};
+use crate::membership::risk::{self, Risk};
 
 pub mod codec;
 pub mod machine;
@@ -156,6 +158,37 @@ pub struct StoredGroup {
     pub is_everywhere: bool,
 }
 
+/// A change that can cost data or a quorum, and is checked first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// A node leaves for good; its replicas go to other nodes.
+    RemoveNode {
+        /// The node.
+        node: NodeId,
+        /// Whether it will never answer: its data is given up at once.
+        is_dead: bool,
+    },
+    /// A group goes to other nodes.
+    MoveGroup {
+        /// The group.
+        group: GroupId,
+        /// Where.
+        placement: Placement,
+    },
+}
+
+/// The last change of a group, until it is carried out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct OpenChange {
+    /// Where the group was to be before.
+    pub(crate) before: Placement,
+    /// The node whose removal caused it; `None` for a move.
+    pub(crate) removal: Option<NodeId>,
+    /// Whether it may leave the group with fewer live voters than are asked for.
+    pub(crate) is_forced: bool,
+}
+
 /// A change of the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -255,6 +288,44 @@ pub enum Command {
         /// The replica.
         replica: ReplicaId,
     },
+    /// The cluster has a later [version](super::cluster_version) from now on.
+    RaiseVersion {
+        /// That version.
+        version: u32,
+        /// The nodes that have announced it.
+        nodes: BTreeSet<NodeId>,
+    },
+    /// A change, with what its check has found. Needs cluster version 2.
+    Checked {
+        /// The change.
+        change: Change,
+        /// The nodes that ran: they take over the replicas of a node that leaves.
+        running: BTreeSet<NodeId>,
+        /// Whether it may leave groups with fewer live voters than are asked for.
+        is_forced: bool,
+    },
+    /// A node that is leaving stays. Needs cluster version 2.
+    CancelRemoval {
+        /// The node.
+        node: NodeId,
+    },
+    /// A group that is moving stays where it was. Needs cluster version 2.
+    CancelMove {
+        /// The group.
+        group: GroupId,
+    },
+}
+
+impl Command {
+    /// The cluster version that every replica of the registry must support.
+    pub fn version(&self) -> u32 {
+        match self {
+            Self::Checked { .. } | Self::CancelRemoval { .. } | Self::CancelMove { .. } => {
+                WITH_CHECKS
+            }
+            _ => WITH_REGISTRY,
+        }
+    }
 }
 
 /// What an accepted command says.
@@ -309,7 +380,7 @@ pub enum Refusal {
     #[error("a node's address is host:port, with at most {ADDRESS_BYTES_MAX} bytes and no space")]
     BadAddress,
     /// A group would be left without a node.
-    #[error("group {0} would be on no node")]
+    #[error("{} would be on no node", group_title(*.0))]
     NoNodes(GroupId),
     /// Too many nodes for one group.
     #[error("a group has replicas on at most {REPLICAS_MAX} nodes")]
@@ -320,6 +391,28 @@ pub enum Refusal {
     /// The registry has changed since; look again.
     #[error("the registry has changed since")]
     Outdated,
+    /// Another node of the cluster is reached there.
+    #[error("node {0} has this address")]
+    AddressTaken(NodeId),
+    /// The change needs a cluster version that a member has not announced.
+    #[error(
+        "node {0} is down or runs an earlier version; this needs all nodes upgraded and running once"
+    )]
+    OlderNode(NodeId),
+    /// The command needs a later cluster version.
+    #[error("the cluster's version is too low for this")]
+    OlderCluster,
+    /// No such change is under way, or it is past the point where it can be taken back.
+    #[error("there is nothing to cancel: the change is complete, final, or was never made")]
+    NothingToCancel,
+    /// The cluster cannot get a registry while its nodes' configurations differ.
+    #[error("the configuration of node {0} lists other nodes; all must list the same")]
+    FilesDiffer(NodeId),
+}
+
+/// How messages call a group.
+pub(crate) fn group_title(group: GroupId) -> String {
+    if group == REGISTRY_GROUP { "the registry".to_owned() } else { format!("group {group}") }
 }
 
 /// Why a wish did not become part of the registry, as far as is known.
@@ -332,6 +425,9 @@ pub enum RegistryError {
     /// The registry did not answer. The wish may still be carried out; to repeat it is safe.
     #[error("the registry does not answer: {0}")]
     Unavailable(String),
+    /// The change could cost data, a quorum or replicas; nothing has changed.
+    #[error("{}", risk::summary(.0))]
+    AtRisk(Vec<Risk>),
 }
 
 /// The cluster as the registry knows it.
@@ -345,12 +441,43 @@ pub struct Registry {
     pub(crate) groups: BTreeMap<GroupId, GroupRecord>,
     /// Groups with ids from files that were removed: a file does not bring them back.
     pub(crate) forgotten: BTreeSet<GroupId>,
+    /// 0 until it is raised for the first time.
+    pub(crate) raised_to: u32,
+    pub(crate) changes: BTreeMap<GroupId, OpenChange>,
 }
 
 impl Registry {
     /// Grows with every accepted command; 0 before the registry was founded.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// The cluster version: which commands every member understands. 0 before the registry was founded.
+    pub fn version(&self) -> u32 {
+        if self.revision == 0 { 0 } else { self.raised_to.max(WITH_REGISTRY) }
+    }
+
+    /// The nodes that must support a cluster version before it counts. Those that have yet to join are refused if they
+    /// do not.
+    pub(crate) fn version_holders(&self) -> impl Iterator<Item = NodeId> {
+        let counts = |node: &NodeRecord| node.data != 0 || !node.has_registered;
+        self.nodes.iter().filter(move |(_, node)| counts(node)).map(|(id, _)| *id)
+    }
+
+    /// The command that raises the cluster version, given the nodes that have announced `version`.
+    ///
+    /// # Errors
+    /// A member has not.
+    pub fn raise(&self, version: u32, nodes: BTreeSet<NodeId>) -> Result<Command, Refusal> {
+        match self.version_holders().find(|node| !nodes.contains(node)) {
+            Some(node) => Err(Refusal::OlderNode(node)),
+            None => Ok(Command::RaiseVersion { version, nodes }),
+        }
+    }
+
+    /// Whether a group's open change was forced.
+    pub(crate) fn is_forced(&self, group: GroupId) -> bool {
+        self.changes.get(&group).is_some_and(|change| change.is_forced)
     }
 
     /// Every node that was ever part of the cluster.
@@ -409,7 +536,10 @@ impl Registry {
             }
         };
         let mut nodes: BTreeSet<NodeId> = named.filter(is_member).collect();
-        for (node, record) in &self.nodes {
+        let mut others: Vec<_> = self.nodes.iter().collect();
+        // Nodes that have started come first.
+        others.sort_by_key(|(_, record)| self.raised_to >= WITH_CHECKS && record.data == 0);
+        for (node, record) in others {
             if nodes.len() < REPLICAS_MAX && record.state == NodeState::Member {
                 nodes.insert(*node);
             }
@@ -433,6 +563,9 @@ impl Registry {
             (0, true) | (_, false) => {}
             (_, true) => return Err(Refusal::Founded),
         }
+        if !is_founding && command.version() > self.version() {
+            return Err(Refusal::OlderCluster);
+        }
         let accepted = self.carry_out(command)?;
         self.revision += 1;
         Ok(Accepted { revision: self.revision, ..accepted })
@@ -444,7 +577,7 @@ impl Registry {
             Command::AddNode { node, address } => self.add_node(node, address)?,
             Command::JoinNode { node, data, replaces } => self.join_node(node, data, replaces)?,
             Command::DrainNode { node, is_draining } => self.drain_node(node, is_draining)?,
-            Command::RemoveNode { node, is_dead } => self.remove_node(node, is_dead)?,
+            Command::RemoveNode { node, is_dead } => self.remove_node(node, is_dead, None)?,
             Command::RegisterGroups { node, groups } => {
                 let conflicts = self.register_groups(node, groups)?;
                 return Ok(Accepted { conflicts, ..Accepted::default() });
@@ -453,7 +586,7 @@ impl Registry {
                 let group = Some(self.add_group(group, name, placement)?);
                 return Ok(Accepted { group, ..Accepted::default() });
             }
-            Command::MoveGroup { group, placement } => self.move_group(group, placement)?,
+            Command::MoveGroup { group, placement } => self.move_group(group, placement, false)?,
             Command::RemoveGroup { group } => self.remove_group(group)?,
             Command::OfferCopy { group, replica, donor } => {
                 self.offer_copy(group, replica, donor)?;
@@ -461,6 +594,20 @@ impl Registry {
             Command::Settle { group, generation } => self.settle(group, generation)?,
             Command::ReplicaGone { group, replica } => self.replica_gone(group, replica)?,
             Command::ReplaceReplica { group, replica } => self.replace_replica(group, replica)?,
+            Command::RaiseVersion { version, nodes } => {
+                self.raise(version, nodes)?;
+                self.raised_to = self.raised_to.max(version);
+            }
+            Command::Checked { change, running, is_forced } => match change {
+                Change::RemoveNode { node, is_dead } => {
+                    self.remove_node(node, is_dead, Some((&running, is_forced)))?;
+                }
+                Change::MoveGroup { group, placement } => {
+                    self.move_group(group, placement, is_forced)?;
+                }
+            },
+            Command::CancelRemoval { node } => self.cancel_removal(node)?,
+            Command::CancelMove { group } => self.cancel_move(group)?,
         }
         Ok(Accepted::default())
     }
@@ -489,6 +636,7 @@ impl Registry {
     }
 }
 
+mod changes;
 mod groups;
 mod nodes;
 

@@ -130,6 +130,9 @@ pub enum StepError {
     /// It carries entries, and too many are waiting for the disk here.
     #[error("group {0}: too many entries wait for the disk")]
     DiskBacklogFull(GroupId),
+    /// It shows that this replica's data is stale: the replica must leave service.
+    #[error("the replica is stale: {0}")]
+    Stale(crate::membership::fence::ReplicaFence),
     /// raft-rs refused it.
     #[error("raft refused it")]
     Raft(#[source] raft::Error),

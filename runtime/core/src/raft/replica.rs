@@ -116,6 +116,7 @@ pub struct Replica<W, R> {
     strangers: VecDeque<Member>,
     /// Since which tick the leader keeps no entries up to an index that is not known to be committed here.
     gap: Option<(u64, LogIndex)>,
+    doubt: Option<staleness::Doubt>,
     seen: (Role, Term, Option<NodeId>),
     output: Output<W, R>,
 }
@@ -186,6 +187,7 @@ impl<W, R> Replica<W, R> {
             saved_hard_state: restored.hard_state,
             strangers: VecDeque::new(),
             gap: None,
+            doubt: None,
             seen: (Role::Follower, restored.hard_state.term, None),
             output: Output::default(),
             config,
@@ -223,7 +225,8 @@ impl<W, R> Replica<W, R> {
     pub fn on_message(&mut self, from: NodeId, envelope: Envelope) -> Result<(), StepError> {
         let Envelope { from: sender, to, body, .. } = envelope;
         let Body::Raft(mut message) = body else { return Err(StepError::NotRaft) };
-        validate(&self.view(), from, sender, to, &message)?;
+        let valid = validate(&self.view(), from, sender, to, &message);
+        self.check_own_log(sender, &message, valid)?;
         if self.is_of_other_group(sender) {
             return Err(InvalidMessage::OtherGroup { from: sender }.into());
         }
@@ -234,7 +237,7 @@ impl<W, R> Replica<W, R> {
         if !message.entries.is_empty() && self.is_disk_behind(backlog_max) {
             return Err(StepError::DiskBacklogFull(self.config.group));
         }
-        if self.would_break_loyalty(sender, &message) {
+        if self.would_break_loyalty(sender, &message) || self.takes_back(sender, &message) {
             return Ok(());
         }
         self.meet(Member { replica: sender, node: from });
@@ -724,6 +727,7 @@ mod outgoing;
 mod patience;
 mod reads;
 mod rest;
+mod staleness;
 mod time;
 
 #[cfg(test)]

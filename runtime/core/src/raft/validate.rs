@@ -162,6 +162,12 @@ pub enum InvalidMessage {
         /// The last index here.
         last: LogIndex,
     },
+    /// An append gives another term to an entry that this replica knows to be committed.
+    #[error("entry {index} is committed here in another term")]
+    Contradiction {
+        /// The entry.
+        index: LogIndex,
+    },
     /// A follower acknowledges what this leader does not have.
     #[error("acknowledges {index}, the log ends at {last}")]
     AckBeyondLast {

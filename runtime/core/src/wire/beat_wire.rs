@@ -14,6 +14,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::ids::{GroupId, Term};
+use crate::membership::cluster_version::WITH_REGISTRY;
 use crate::membership::node_support::{Beat, Epoch};
 use crate::time::Moment;
 use crate::wire::{WireError, nonzero, proto, term};
@@ -33,8 +34,10 @@ pub struct BeatFrame {
     pub asked: Vec<Lead>,
     /// What the sender does not lead, although the receiver believed so.
     pub denied: Vec<Lead>,
-    /// Whether the sender reads compressed batches. Earlier versions do not.
-    pub decompresses: bool,
+    /// The newest [cluster version](crate::membership::cluster_version) that the sender supports.
+    pub version: u32,
+    /// The last durable record of its journal; 0 if it does not say.
+    pub sequence: u64,
 }
 
 /// Whether a frame holds a beat.
@@ -65,7 +68,9 @@ impl BeatFrame {
             denied,
             patience,
             is_stalled,
-            decompresses: self.decompresses,
+            decompresses: self.version >= WITH_REGISTRY,
+            version: self.version,
+            sequence: self.sequence,
         };
         proto::BeatFrame { beat: Some(beat) }.encode_to_vec().into()
     }
@@ -86,7 +91,8 @@ impl BeatFrame {
         let (patience, is_stalled) = (Duration::from_nanos(raw.patience), raw.is_stalled);
         let beat = Beat { data, life, sent, heard, support, asks, patience, is_stalled };
         let (asked, denied) = (leads_from_proto(raw.asked)?, leads_from_proto(raw.denied)?);
-        Ok(Self { beat, asked, denied, decompresses: raw.decompresses })
+        let version = raw.version.max(if raw.decompresses { WITH_REGISTRY } else { 0 });
+        Ok(Self { beat, asked, denied, version, sequence: raw.sequence })
     }
 }
 
@@ -125,19 +131,28 @@ mod tests {
             beat,
             asked: vec![lead(1, 5), lead(2, 6)],
             denied: vec![lead(7, 1)],
-            decompresses: true,
+            version: 2,
+            sequence: 8,
         }
     }
 
     #[test]
     fn a_beat_arrives_as_it_left() {
         let silent = Beat { heard: None, support: None, asks: false, ..frame().beat };
-        let silent = BeatFrame { beat: silent, asked: vec![], denied: vec![], decompresses: false };
+        let silent =
+            BeatFrame { beat: silent, asked: vec![], denied: vec![], version: 0, sequence: 0 };
         for frame in [frame(), silent] {
             let bytes = frame.encode();
             assert!(is_beat_frame(&bytes));
             assert_eq!(BeatFrame::decode(bytes), Ok(frame));
         }
+    }
+
+    #[test]
+    fn a_node_that_only_says_that_it_decompresses_supports_version_1() {
+        let beat = Some(proto::Beat { decompresses: true, ..proto::Beat::default() });
+        let frame = BeatFrame::decode(proto::BeatFrame { beat }.encode_to_vec().into());
+        assert_eq!(frame.map(|frame| frame.version), Ok(1));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! node that does not know where the registry is ─Find→ any peer ─Map→
 //! node without a replica ─Read, Command→ node with a replica ─State, Outcome→
 //! founder ─Consent→ every node of its file ─Consented→
+//! any node ─Survey→ every connected peer ─Inventory→
 //! ```
 //!
 //! A node that knows nothing of the registry skips such a frame as an unknown field, and is asked in vain.
@@ -13,8 +14,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::ids::NodeId;
+use crate::entry::Member;
+use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use crate::membership::cluster_map::{ClusterMap, MappedNode};
+use crate::membership::cluster_version::WITH_REGISTRY;
+use crate::membership::health::{HeldReplica, Inventory};
 use crate::membership::registry::codec::{
     self, CodecError, accepted_from_proto, accepted_to_proto, proto, refusal_from_proto,
     refusal_to_proto,
@@ -58,6 +62,10 @@ pub enum RegistryBody {
     Consent(BTreeSet<NodeId>),
     /// What speaks against it, if anything.
     Consented(Option<String>),
+    /// Asks a node what it has. Needs cluster version 2 of the receiver.
+    Survey,
+    /// What it has.
+    Inventory(Inventory),
 }
 
 /// Whether a frame is about the registry.
@@ -86,6 +94,8 @@ impl RegistryFrame {
             RegistryBody::Consented(objection) => {
                 Body::Consented(proto::Consented { objection: objection.unwrap_or_default() })
             }
+            RegistryBody::Survey => Body::Survey(proto::Survey {}),
+            RegistryBody::Inventory(inventory) => Body::Inventory(inventory_to_proto(inventory)),
         };
         let message = proto::Message { request: self.request, body: Some(body) };
         proto::Frame { message: Some(message) }.encode_to_vec().into()
@@ -118,6 +128,8 @@ impl RegistryFrame {
                 let objection = (!answer.objection.is_empty()).then_some(answer.objection);
                 RegistryBody::Consented(objection)
             }
+            Body::Survey(_) => RegistryBody::Survey,
+            Body::Inventory(inventory) => RegistryBody::Inventory(inventory_from_proto(inventory)?),
         };
         Ok(Self { request: raw.request, body })
     }
@@ -127,14 +139,57 @@ fn map_to_proto(map: ClusterMap) -> proto::Map {
     let places = map.nodes.into_iter().map(|(node, MappedNode { address, data, has_registry })| {
         proto::Place { node: node.get(), address, has_registry, data }
     });
-    proto::Map { revision: map.revision, places: places.collect() }
+    proto::Map { revision: map.revision, version: map.version, places: places.collect() }
 }
 
 fn map_from_proto(map: proto::Map) -> ClusterMap {
     let nodes = map.places.into_iter().map(|proto::Place { node, address, has_registry, data }| {
         (NodeId::new(node), MappedNode { address, data, has_registry })
     });
-    ClusterMap { revision: map.revision, nodes: nodes.collect() }
+    let version = map.version.max(WITH_REGISTRY);
+    ClusterMap { revision: map.revision, version, nodes: nodes.collect() }
+}
+
+fn inventory_to_proto(inventory: Inventory) -> proto::Inventory {
+    let members = |members: &[Member]| members.iter().map(codec::member_to_proto).collect();
+    let replicas = inventory.replicas.iter().map(|(group, held)| proto::HeldReplica {
+        group: group.get(),
+        replica: held.replica.get(),
+        serves: held.serves,
+        leads_in: held.leads_in.unwrap_or_default().get(),
+        commit: held.commit.get(),
+        configuration: held.configuration.get(),
+        voters: members(&held.voters),
+        voters_outgoing: members(&held.voters_outgoing),
+    });
+    proto::Inventory {
+        connected: inventory.connected.iter().map(|node| node.get()).collect(),
+        would_bootstrap: inventory.would_bootstrap,
+        replicas: replicas.collect(),
+    }
+}
+
+fn inventory_from_proto(raw: proto::Inventory) -> Result<Inventory, CodecError> {
+    let members = |raw: &[proto::Member]| -> Result<Vec<Member>, CodecError> {
+        raw.iter().map(codec::member_from_proto).collect()
+    };
+    let held = |raw: &proto::HeldReplica| {
+        let held = HeldReplica {
+            replica: ReplicaId::new(raw.replica),
+            serves: raw.serves,
+            leads_in: (raw.leads_in != 0).then(|| Term::new(raw.leads_in)),
+            commit: LogIndex::new(raw.commit),
+            configuration: LogIndex::new(raw.configuration),
+            voters: members(&raw.voters)?,
+            voters_outgoing: members(&raw.voters_outgoing)?,
+        };
+        Ok((GroupId::new(raw.group), held))
+    };
+    Ok(Inventory {
+        replicas: raw.replicas.iter().map(held).collect::<Result<_, CodecError>>()?,
+        connected: raw.connected.into_iter().map(NodeId::new).collect(),
+        would_bootstrap: raw.would_bootstrap,
+    })
 }
 
 fn outcome_to_proto(outcome: Result<Accepted, RegistryError>) -> proto::Outcome {
@@ -143,6 +198,8 @@ fn outcome_to_proto(outcome: Result<Accepted, RegistryError>) -> proto::Outcome 
         Ok(accepted) => Result::Accepted(accepted_to_proto(&accepted)),
         Err(RegistryError::Refused(refusal)) => Result::Refused(refusal_to_proto(refusal)),
         Err(RegistryError::Unavailable(why)) => Result::Failed(why),
+        // The node that a caller asks makes the check, and no other.
+        Err(error @ RegistryError::AtRisk(_)) => Result::Failed(error.to_string()),
     };
     proto::Outcome { result: Some(result) }
 }
@@ -161,7 +218,6 @@ fn outcome_from_proto(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::GroupId;
     use crate::membership::registry::Refusal;
     use crate::wire::decode_frame;
 
@@ -171,7 +227,18 @@ mod tests {
         let (group, conflicts) = (Some(GroupId::new(7)), vec![GroupId::new(8)]);
         let accepted = Accepted { group, conflicts, revision: 9 };
         let place = MappedNode { address: "db-2:7400".into(), data: 9, has_registry: true };
-        let map = ClusterMap { revision: 7, nodes: [(NodeId::new(2), place)].into() };
+        let map = ClusterMap { revision: 7, version: 2, nodes: [(NodeId::new(2), place)].into() };
+        let member = Member { replica: ReplicaId::new(101), node: NodeId::new(1) };
+        let held = HeldReplica {
+            replica: member.replica,
+            serves: true,
+            leads_in: Some(Term::new(3)),
+            commit: LogIndex::new(9),
+            configuration: LogIndex::new(4),
+            voters: vec![member],
+            voters_outgoing: vec![member, member],
+        };
+        let (connected, replicas) = ([NodeId::new(2)].into(), [(GroupId::new(5), held)].into());
         let bodies = [
             RegistryBody::Find { since: 6 },
             RegistryBody::Map(map),
@@ -186,6 +253,8 @@ mod tests {
             RegistryBody::Consent([NodeId::new(1), NodeId::new(2)].into()),
             RegistryBody::Consented(None),
             RegistryBody::Consented(Some("it has one".into())),
+            RegistryBody::Survey,
+            RegistryBody::Inventory(Inventory { connected, would_bootstrap: true, replicas }),
         ];
         for body in bodies {
             let sent = RegistryFrame { request: 9, body };

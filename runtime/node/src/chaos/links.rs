@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft_core::ids::NodeId;
 use polyraft_core::membership::founding::Contact;
+use polyraft_core::membership::peer_data::Caller;
 use polyraft_core::ports::{Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -405,5 +406,13 @@ impl TransportEvents for FaultyEvents {
 
     fn on_removed(&self, peer: NodeId) {
         self.inner.on_removed(peer);
+    }
+
+    fn on_caller(&self, caller: Caller) -> bool {
+        self.inner.on_caller(caller)
+    }
+
+    fn on_older_copy(&self, peer: NodeId) {
+        self.inner.on_older_copy(peer);
     }
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{
-    Accepted, Command, GroupRecord, NodeRecord, NodeState, Placement, Refusal, Registry,
-    ReplicaRecord, ReplicaState, StoredGroup,
+    Accepted, Change, Command, GroupRecord, NodeRecord, NodeState, OpenChange, Placement, Refusal,
+    Registry, ReplicaRecord, ReplicaState, StoredGroup,
 };
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
@@ -113,7 +113,51 @@ fn command_to_proto(command: &Command) -> Kind {
             let (group, replica) = (group.get(), replica.get());
             Kind::ReplaceReplica(proto::ReplaceReplica { group, replica })
         }
+        Command::RaiseVersion { version, nodes } => {
+            Kind::RaiseVersion(proto::RaiseVersion { version: *version, nodes: raw_nodes(nodes) })
+        }
+        Command::Checked { change, running, is_forced } => checked(change, running, *is_forced),
+        Command::CancelRemoval { node } => {
+            Kind::CancelRemoval(proto::CancelRemoval { node: node.get() })
+        }
+        Command::CancelMove { group } => Kind::CancelMove(proto::CancelMove { group: group.get() }),
     }
+}
+
+fn checked(change: &Change, running: &BTreeSet<NodeId>, is_forced: bool) -> Kind {
+    use proto::checked_change::Change::{MoveGroup, RemoveNode};
+    let change = Some(match change {
+        Change::RemoveNode { node, is_dead } => {
+            RemoveNode(proto::RemoveNode { node: node.get(), is_dead: *is_dead })
+        }
+        Change::MoveGroup { group, placement } => {
+            let placement = Some(placement_to_proto(placement));
+            MoveGroup(proto::MoveGroup { group: group.get(), placement })
+        }
+    });
+    Kind::CheckedChange(proto::CheckedChange { change, running: raw_nodes(running), is_forced })
+}
+
+fn checked_from_proto(raw: proto::CheckedChange) -> Result<Command, CodecError> {
+    use proto::checked_change::Change::{MoveGroup, RemoveNode};
+    let change = match raw.change.ok_or(CodecError::Missing("change"))? {
+        RemoveNode(proto::RemoveNode { node, is_dead }) => {
+            Change::RemoveNode { node: id(node, NodeId::new)?, is_dead }
+        }
+        MoveGroup(proto::MoveGroup { group, placement }) => Change::MoveGroup {
+            group: id(group, GroupId::new)?,
+            placement: placement_from_proto(placement)?,
+        },
+    };
+    Ok(Command::Checked { change, running: nodes(raw.running)?, is_forced: raw.is_forced })
+}
+
+fn raw_nodes(nodes: &BTreeSet<NodeId>) -> Vec<u64> {
+    nodes.iter().map(|node| node.get()).collect()
+}
+
+fn nodes(raw: Vec<u64>) -> Result<BTreeSet<NodeId>, CodecError> {
+    raw.into_iter().map(|node| id(node, NodeId::new)).collect()
 }
 
 /// Reads a command.
@@ -151,6 +195,11 @@ pub(crate) fn from_proto(command: proto::Command) -> Result<Command, CodecError>
             node: id(raw.node, NodeId::new)?,
             groups: raw.groups.into_iter().map(stored_from_proto).collect::<Result<_, _>>()?,
         },
+        Kind::RaiseVersion(raw) => {
+            Command::RaiseVersion { version: raw.version, nodes: nodes(raw.nodes)? }
+        }
+        Kind::CheckedChange(raw) => checked_from_proto(raw)?,
+        Kind::CancelRemoval(raw) => Command::CancelRemoval { node: id(raw.node, NodeId::new)? },
         kind => group_command(kind)?,
     })
 }
@@ -183,6 +232,7 @@ fn group_command(kind: Kind) -> Result<Command, CodecError> {
             group: id(raw.group, GroupId::new)?,
             replica: id(raw.replica, ReplicaId::new)?,
         },
+        Kind::CancelMove(raw) => Command::CancelMove { group: id(raw.group, GroupId::new)? },
         _ => return Err(CodecError::Missing("kind")),
     })
 }
@@ -209,11 +259,11 @@ fn stored_from_proto(raw: proto::StoredGroup) -> Result<StoredGroup, CodecError>
     })
 }
 
-fn member_to_proto(member: &Member) -> proto::Member {
+pub(crate) fn member_to_proto(member: &Member) -> proto::Member {
     proto::Member { replica: member.replica.get(), node: member.node.get() }
 }
 
-fn member_from_proto(raw: &proto::Member) -> Result<Member, CodecError> {
+pub(crate) fn member_from_proto(raw: &proto::Member) -> Result<Member, CodecError> {
     Ok(Member { replica: id(raw.replica, ReplicaId::new)?, node: id(raw.node, NodeId::new)? })
 }
 
@@ -221,8 +271,7 @@ fn placement_to_proto(placement: &Placement) -> proto::Placement {
     match placement {
         Placement::Everywhere => proto::Placement { is_everywhere: true, nodes: Vec::new() },
         Placement::Nodes(nodes) => {
-            let nodes = nodes.iter().map(|node| node.get()).collect();
-            proto::Placement { is_everywhere: false, nodes }
+            proto::Placement { is_everywhere: false, nodes: raw_nodes(nodes) }
         }
     }
 }
@@ -232,8 +281,7 @@ fn placement_from_proto(raw: Option<proto::Placement>) -> Result<Placement, Code
     if raw.is_everywhere {
         return Ok(Placement::Everywhere);
     }
-    let nodes = raw.nodes.into_iter().map(|node| id(node, NodeId::new));
-    Ok(Placement::Nodes(nodes.collect::<Result<BTreeSet<_>, _>>()?))
+    Ok(Placement::Nodes(nodes(raw.nodes)?))
 }
 
 /// Writes what an accepted command says.
@@ -287,6 +335,11 @@ pub(crate) fn refusal_to_proto(refusal: Refusal) -> proto::Refusal {
         Refusal::Outdated => (Kind::Outdated, none, no_group),
         Refusal::IdTaken(group) => (Kind::IdTaken, none, group),
         Refusal::RemovedGroup(group) => (Kind::RemovedGroup, none, group),
+        Refusal::AddressTaken(node) => (Kind::AddressTaken, node, no_group),
+        Refusal::OlderNode(node) => (Kind::OlderNode, node, no_group),
+        Refusal::OlderCluster => (Kind::OlderCluster, none, no_group),
+        Refusal::NothingToCancel => (Kind::NothingToCancel, none, no_group),
+        Refusal::FilesDiffer(node) => (Kind::FilesDiffer, node, no_group),
     };
     proto::Refusal { kind: kind.into(), node: node.get(), group: group.get() }
 }
@@ -319,6 +372,11 @@ pub(crate) fn refusal_from_proto(raw: proto::Refusal) -> Result<Refusal, CodecEr
         Ok(Kind::Outdated) => Refusal::Outdated,
         Ok(Kind::IdTaken) => Refusal::IdTaken(group),
         Ok(Kind::RemovedGroup) => Refusal::RemovedGroup(group),
+        Ok(Kind::AddressTaken) => Refusal::AddressTaken(node),
+        Ok(Kind::OlderNode) => Refusal::OlderNode(node),
+        Ok(Kind::OlderCluster) => Refusal::OlderCluster,
+        Ok(Kind::NothingToCancel) => Refusal::NothingToCancel,
+        Ok(Kind::FilesDiffer) => Refusal::FilesDiffer(node),
         Ok(Kind::Unspecified) | Err(_) => {
             return Err(CodecError::Unknown { field: "refusal", value: raw.kind });
         }
@@ -343,6 +401,7 @@ fn counts(registry: &Registry) -> proto::Counts {
         revision: registry.revision,
         next_group: registry.next_group.get(),
         next_replica: registry.next_replica.get(),
+        version: registry.raised_to,
     }
 }
 
@@ -350,6 +409,7 @@ fn set_counts(registry: &mut Registry, raw: proto::Counts) {
     registry.revision = raw.revision;
     registry.next_group = GroupId::new(raw.next_group);
     registry.next_replica = ReplicaId::new(raw.next_replica);
+    registry.raised_to = raw.version;
 }
 
 pub(super) fn encode_counts(registry: &Registry) -> Bytes {
@@ -366,7 +426,7 @@ pub fn encode_registry(registry: &Registry) -> Bytes {
     bytes(&proto::Snapshot {
         counts: Some(counts(registry)),
         nodes: registry.nodes.iter().map(|(node, record)| node_to_proto(*node, record)).collect(),
-        groups: registry.groups.iter().map(|(group, g)| group_to_proto(*group, g)).collect(),
+        groups: registry.groups.iter().map(|(id, g)| group_to_proto(registry, *id, g)).collect(),
         forgotten: registry.forgotten.iter().map(|group| group.get()).collect(),
     })
 }
@@ -380,10 +440,20 @@ pub fn decode_registry(snapshot: &[u8]) -> Result<Registry, CodecError> {
     let mut registry = Registry::default();
     set_counts(&mut registry, raw.counts.ok_or(CodecError::Missing("counts"))?);
     registry.nodes = raw.nodes.into_iter().map(node_from_proto).collect::<Result<_, _>>()?;
-    registry.groups = raw.groups.into_iter().map(group_from_proto).collect::<Result<_, _>>()?;
+    for group in raw.groups {
+        add_group(&mut registry, group)?;
+    }
     let forgotten = raw.forgotten.into_iter().map(|group| id(group, GroupId::new));
     registry.forgotten = forgotten.collect::<Result<_, _>>()?;
     Ok(registry)
+}
+
+/// The revision of a whole registry, whose records are skipped; 0 for no bytes.
+///
+/// # Errors
+/// See [`CodecError`].
+pub fn decode_revision(snapshot: &[u8]) -> Result<u64, CodecError> {
+    Ok(proto::SnapshotHead::decode(snapshot)?.counts.map_or(0, |counts| counts.revision))
 }
 
 pub(super) fn encode_node(node: NodeId, record: &NodeRecord) -> Bytes {
@@ -426,15 +496,21 @@ fn node_from_proto(raw: proto::Node) -> Result<(NodeId, NodeRecord), CodecError>
     Ok((id(raw.node, NodeId::new)?, record))
 }
 
-pub(super) fn encode_group(group: GroupId, record: &GroupRecord) -> Bytes {
-    bytes(&group_to_proto(group, record))
+pub(super) fn encode_group(registry: &Registry, group: GroupId, record: &GroupRecord) -> Bytes {
+    bytes(&group_to_proto(registry, group, record))
 }
 
-pub(super) fn decode_group(row: Bytes) -> Result<(GroupId, GroupRecord), CodecError> {
-    group_from_proto(proto::Group::decode(row)?)
+/// Adds the group of a row to `registry`.
+pub(super) fn decode_group(registry: &mut Registry, row: Bytes) -> Result<GroupId, CodecError> {
+    add_group(registry, proto::Group::decode(row)?)
 }
 
-fn group_to_proto(group: GroupId, record: &GroupRecord) -> proto::Group {
+fn group_to_proto(registry: &Registry, group: GroupId, record: &GroupRecord) -> proto::Group {
+    let change = registry.changes.get(&group).map(|change| proto::OpenChange {
+        before: Some(placement_to_proto(&change.before)),
+        removal: change.removal.map_or(0, NodeId::get),
+        is_forced: change.is_forced,
+    });
     let replicas = record.replicas.iter().map(|(id, r)| replica_to_proto(*id, r));
     proto::Group {
         group: group.get(),
@@ -445,10 +521,17 @@ fn group_to_proto(group: GroupId, record: &GroupRecord) -> proto::Group {
         is_removed: record.is_removed,
         is_settled: record.is_settled,
         generation: record.generation,
+        change,
     }
 }
 
-fn group_from_proto(raw: proto::Group) -> Result<(GroupId, GroupRecord), CodecError> {
+fn add_group(registry: &mut Registry, raw: proto::Group) -> Result<GroupId, CodecError> {
+    let group = id(raw.group, GroupId::new)?;
+    if let Some(proto::OpenChange { before, removal, is_forced }) = raw.change {
+        let removal = (removal != 0).then(|| NodeId::new(removal));
+        let before = placement_from_proto(before)?;
+        registry.changes.insert(group, OpenChange { before, removal, is_forced });
+    }
     let record = GroupRecord {
         name: raw.name,
         placement: placement_from_proto(raw.placement)?,
@@ -458,7 +541,8 @@ fn group_from_proto(raw: proto::Group) -> Result<(GroupId, GroupRecord), CodecEr
         is_settled: raw.is_settled,
         generation: raw.generation,
     };
-    Ok((id(raw.group, GroupId::new)?, record))
+    registry.groups.insert(group, record);
+    Ok(group)
 }
 
 fn replica_to_proto(replica: ReplicaId, record: &ReplicaRecord) -> proto::Replica {

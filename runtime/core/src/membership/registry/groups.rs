@@ -29,7 +29,7 @@ impl Registry {
 
     /// Brings a group's replicas in line with what is wished. Does nothing before all stored groups are
     /// known: a new replica could take the place of one that has data.
-    fn plan(&mut self, group: GroupId) {
+    pub(super) fn plan(&mut self, group: GroupId) {
         if self.unregistered().is_some() {
             return;
         }
@@ -71,6 +71,7 @@ impl Registry {
             }
         });
         self.next_replica = next;
+        self.close_change(group);
         self.forget_if_gone(group);
     }
 
@@ -78,6 +79,7 @@ impl Registry {
     fn forget_if_gone(&mut self, group: GroupId) {
         if self.groups.get(&group).is_some_and(|g| g.is_removed && g.replicas.is_empty()) {
             self.groups.remove(&group);
+            self.changes.remove(&group);
             if !self.has_numbered_group(group) {
                 self.forgotten.insert(group);
             }
@@ -239,7 +241,7 @@ impl Registry {
     }
 
     /// A group that people may change.
-    fn find(&self, group: GroupId) -> Result<(), Refusal> {
+    pub(super) fn find(&self, group: GroupId) -> Result<(), Refusal> {
         match self.groups.get(&group) {
             _ if group == REGISTRY_GROUP => Err(Refusal::ReservedGroup),
             Some(record) if !record.is_removed => Ok(()),
@@ -251,10 +253,11 @@ impl Registry {
         &mut self,
         group: GroupId,
         placement: Placement,
+        is_forced: bool,
     ) -> Result<(), Refusal> {
         self.find(group)?;
         self.check(group, &placement)?;
-        self.change_group(group, |record| record.placement = placement);
+        self.place(group, placement, None, is_forced);
         self.plan(group);
         Ok(())
     }

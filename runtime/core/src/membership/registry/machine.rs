@@ -94,7 +94,7 @@ fn write_rows(
         state.put(&key(NODE, node.get()), codec::encode_node(*node, record))?;
     }
     for (group, record) in registry.groups.iter().filter(|(_, record)| record.generation > before) {
-        state.put(&key(GROUP, group.get()), codec::encode_group(*group, record))?;
+        state.put(&key(GROUP, group.get()), codec::encode_group(registry, *group, record))?;
     }
     for group in groups.iter().filter(|group| !registry.groups.contains_key(group)) {
         state.delete(&key(GROUP, group.get()))?;
@@ -118,8 +118,7 @@ fn read_row(registry: &mut Registry, key: &[u8], value: &Bytes) -> Result<(), Co
             (node == NodeId::new(id)).then_some(()).ok_or(CodecError::Key)
         }
         GROUP => {
-            let (group, record) = codec::decode_group(value.clone())?;
-            registry.groups.insert(group, record);
+            let group = codec::decode_group(registry, value.clone())?;
             (group == GroupId::new(id)).then_some(()).ok_or(CodecError::Key)
         }
         FORGOTTEN => {

@@ -7,6 +7,10 @@ use super::{
     Registry, ReplicaState,
 };
 use crate::ids::{GroupId, NodeId};
+use crate::membership::cluster_version::WITH_CHECKS;
+
+/// The nodes that ran when a removal was checked, and whether it was forced.
+type Check<'a> = (&'a BTreeSet<NodeId>, bool);
 
 /// Whether this is `host:port`.
 fn is_address(text: &str) -> bool {
@@ -26,6 +30,14 @@ impl Registry {
         Ok(record)
     }
 
+    /// The node that has this address and has not been removed.
+    pub fn node_at(&self, address: &str) -> Option<NodeId> {
+        let is_there = |record: &NodeRecord| {
+            record.state != NodeState::Removed && record.address.eq_ignore_ascii_case(address)
+        };
+        self.nodes.iter().find(|(_, record)| is_there(record)).map(|(node, _)| *node)
+    }
+
     /// Changes a node's record, and notes that if anything is different afterwards.
     pub(super) fn change_node(&mut self, node: NodeId, change: impl FnOnce(&mut NodeRecord)) {
         let Some(record) = self.nodes.get_mut(&node) else { return };
@@ -42,6 +54,10 @@ impl Registry {
         }
         if self.nodes.get(&node).is_some_and(|record| !record.is_member()) {
             return Err(Refusal::RemovedNode(node));
+        }
+        let other = self.node_at(&address).filter(|other| *other != node);
+        if let Some(other) = other.filter(|_| self.version() >= WITH_CHECKS) {
+            return Err(Refusal::AddressTaken(other));
         }
         // A node that joins a cluster with a registry has no groups that it would have to register first.
         let new = || NodeRecord { has_registered: true, ..NodeRecord::default() };
@@ -95,7 +111,12 @@ impl Registry {
         Ok(())
     }
 
-    pub(super) fn remove_node(&mut self, node: NodeId, is_dead: bool) -> Result<(), Refusal> {
+    pub(super) fn remove_node(
+        &mut self,
+        node: NodeId,
+        is_dead: bool,
+        check: Option<Check<'_>>,
+    ) -> Result<(), Refusal> {
         if !is_dead && !self.node(node)?.has_registered {
             return Err(Refusal::NotRegistered(node));
         }
@@ -104,7 +125,8 @@ impl Registry {
         if !self.nodes.keys().any(stays) {
             return Err(Refusal::NoNodes(REGISTRY_GROUP));
         }
-        let moved = |(id, group): (&GroupId, &GroupRecord)| Some((*id, self.without(group, node)?));
+        let moved =
+            |(id, group): (&GroupId, &GroupRecord)| Some((*id, self.without(group, node, check)?));
         let moved: Vec<(GroupId, Placement)> = self.groups.iter().filter_map(moved).collect();
         let is_nowhere = |placement: &Placement| *placement == Placement::Nodes(BTreeSet::new());
         if let Some((group, _)) = moved.iter().find(|(_, placement)| is_nowhere(placement)) {
@@ -117,20 +139,32 @@ impl Registry {
             }
         });
         for (group, placement) in moved {
-            self.change_group(group, |record| record.placement = placement);
+            self.place(group, placement, Some(node), check.is_some_and(|(_, is_forced)| is_forced));
         }
         self.plan_all();
         Ok(())
     }
 
-    /// Where a group goes that names a node which leaves: to the node with the fewest replicas instead, if
-    /// there is another one.
-    fn without(&self, group: &GroupRecord, node: NodeId) -> Option<Placement> {
-        let Placement::Nodes(nodes) = &group.placement else { return None };
-        let mut nodes = nodes.clone();
-        if !nodes.remove(&node) {
-            return None;
-        }
+    /// Where a group goes that is on a node which leaves: to the running node with the fewest replicas instead, if there
+    /// is another one. A forced removal does not wait for one that is down.
+    fn without(
+        &self,
+        group: &GroupRecord,
+        node: NodeId,
+        check: Option<Check<'_>>,
+    ) -> Option<Placement> {
+        let is_there = || group.replicas.values().any(|replica| replica.node == node);
+        let mut nodes = match &group.placement {
+            Placement::Nodes(nodes) if nodes.contains(&node) => nodes.clone(),
+            // A removal that is repeated may be a forced one.
+            placement => return (check.is_some() && is_there()).then(|| placement.clone()),
+        };
+        nodes.remove(&node);
+        let is_down = |other: NodeId| match check {
+            Some((running, _)) => !running.contains(&other),
+            None => self.version() >= WITH_CHECKS && self.nodes[&other].data == 0,
+        };
+        let is_forced = check.is_some_and(|(_, is_forced)| is_forced);
         let replicas = |node: NodeId| {
             let all = self.groups.values().flat_map(|group| group.replicas.values());
             all.filter(|r| r.node == node && r.state == ReplicaState::Wished).count()
@@ -139,7 +173,8 @@ impl Registry {
             **other != node && !nodes.contains(other) && record.state == NodeState::Member
         };
         let free = self.nodes.iter().filter(is_free).map(|(other, _)| *other);
-        nodes.extend(free.min_by_key(|other| (replicas(*other), *other)));
+        let free = free.filter(|other| !(is_forced && is_down(*other)));
+        nodes.extend(free.min_by_key(|other| (is_down(*other), replicas(*other), *other)));
         Some(Placement::Nodes(nodes))
     }
 

@@ -79,14 +79,15 @@ impl Led<'_> {
         let old =
             voters.iter().chain(learners).filter(|r| !target.contains(r) && !wished.contains(r));
         let changes: Vec<_> = new.chain(old.map(|r| (ConfChangeKind::Remove, *r))).collect();
-        (!changes.is_empty() && self.is_quorum(&target)).then(|| self.change(changes))
+        let is_safe = self.is_quorum(&target) && self.keeps_voters(&voters, &target);
+        (!changes.is_empty() && is_safe).then(|| self.change(changes))
     }
 
     /// The voters to go to now.
     ///
     /// - Every wished replica has caught up: these, unless more nodes are still to join a growing group.
     /// - A growing group takes in as many as leave it with an odd number of voters.
-    /// - A group that loses voters waits, so that it never has fewer than it should.
+    /// - A group that loses voters waits for all new ones. Meanwhile a lost voter makes way for its successor.
     fn target(
         &self,
         voters: &BTreeSet<ReplicaId>,
@@ -103,7 +104,9 @@ impl Led<'_> {
             return wished.iter().copied().chain([self.replica.replica]).collect();
         }
         if !is_growing {
-            return voters.clone();
+            let node_of = |replica: &ReplicaId| self.configuration().node_of(*replica);
+            let successor = |old| ready.iter().find(|new| node_of(new) == node_of(old));
+            return voters.iter().map(|old| *successor(old).unwrap_or(old)).collect();
         }
         let len = voters.len() + ready.len();
         let count = if len % 2 == 1 { ready.len() } else { ready.len().saturating_sub(1) };
@@ -112,8 +115,28 @@ impl Led<'_> {
 
     /// Whether more than half of `voters` answer.
     fn is_quorum(&self, voters: &BTreeSet<ReplicaId>) -> bool {
-        let is_active = |r: &&ReplicaId| self.progress.get(r).is_some_and(|p| p.is_active);
-        voters.iter().filter(is_active).count() * 2 > voters.len()
+        self.live(voters) * 2 > voters.len()
+    }
+
+    fn live(&self, voters: &BTreeSet<ReplicaId>) -> usize {
+        voters.iter().filter(|r| self.progress.get(r).is_some_and(|p| p.is_active)).count()
+    }
+
+    /// Whether `target` has as many voters as are asked for or as there are now: those that answer, and those that have
+    /// their data. A forced change only needs somewhere to go.
+    fn keeps_voters(&self, voters: &BTreeSet<ReplicaId>, target: &BTreeSet<ReplicaId>) -> bool {
+        if self.registry.is_forced(self.group) {
+            return !self.record.wished().is_empty();
+        }
+        let asked = self.registry.nodes_of(self.record).len();
+        let has_data = |replica: &&ReplicaId| {
+            let record = self.record.replicas.get(replica);
+            record.filter(|r| r.state != ReplicaState::Retired && r.data != 0).is_some_and(|r| {
+                self.registry.nodes().get(&r.node).is_some_and(|node| node.data == r.data)
+            })
+        };
+        self.live(target) >= self.live(voters).min(asked)
+            && target.len() >= voters.iter().filter(has_data).count().min(asked)
     }
 
     fn has_caught_up(&self, replica: ReplicaId) -> bool {

@@ -1,0 +1,126 @@
+//! Fence file: what is out of service in this data directory, across restarts.
+//!
+//! ```text
+//! DIR/fenced        one line per fence, checksum; replaced atomically, absent without fences
+//! ```
+//!
+//! Not here: what fences are for (`polyraft_core::membership::fence`).
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+use polyraft_core::membership::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
+
+use crate::identity::{IdentityError, load_file, replace_file, with_sum, without_sum};
+
+pub(crate) const FILE: &str = "fenced";
+const MAGIC: &str = "polyraft fenced\n";
+
+/// The fence file of a data directory.
+#[derive(Debug)]
+pub struct FenceFile {
+    dir: PathBuf,
+}
+
+impl FenceFile {
+    /// The file in the directory `dir`, which this process has claimed.
+    pub fn new(dir: &Path) -> Self {
+        Self { dir: dir.to_owned() }
+    }
+
+    /// What was saved last; none in a directory without the file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is damaged.
+    pub fn load(&self) -> Result<Fences, IdentityError> {
+        load_file(&self.dir, FILE, decode)
+    }
+}
+
+impl FenceStore for FenceFile {
+    fn save(&self, fences: &Fences) -> io::Result<()> {
+        if *fences != Fences::default() {
+            return replace_file(&self.dir, FILE, encode(fences).as_bytes());
+        }
+        // If a crash brings it back, its lines are about replicas that are gone.
+        match fs::remove_file(self.dir.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+fn encode(fences: &Fences) -> String {
+    let mut text = MAGIC.to_owned();
+    let _ = match fences.node {
+        Some(NodeFence::OlderCopy { by }) => writeln!(text, "older-copy {by}"),
+        Some(NodeFence::FoundedBeside { by }) => writeln!(text, "founded-beside {by}"),
+        None => Ok(()),
+    };
+    for (group, (replica, fence)) in &fences.replicas {
+        let _ = match fence {
+            ReplicaFence::Lost => writeln!(text, "lost {group} {replica}"),
+            ReplicaFence::Diverged => writeln!(text, "diverged {group} {replica}"),
+            ReplicaFence::StorageAhead { applied, durable } => {
+                writeln!(text, "storage-ahead {group} {replica} {applied} {durable}")
+            }
+        };
+    }
+    with_sum(text)
+}
+
+fn decode(text: &str) -> Option<Fences> {
+    let mut fences = Fences::default();
+    for line in without_sum(text)?.strip_prefix(MAGIC)?.split_terminator('\n') {
+        let (what, rest) = line.split_once(' ')?;
+        let numbers: Vec<u64> = rest.split(' ').map(|n| n.parse().ok()).collect::<Option<_>>()?;
+        let mut replica = |group, replica, fence| {
+            fences.replicas.insert(GroupId::new(group), (ReplicaId::new(replica), fence));
+        };
+        match (what, &numbers[..]) {
+            ("lost", &[group, id]) => replica(group, id, ReplicaFence::Lost),
+            ("diverged", &[group, id]) => replica(group, id, ReplicaFence::Diverged),
+            ("storage-ahead", &[group, id, applied, durable]) => {
+                let (applied, durable) = (LogIndex::new(applied), LogIndex::new(durable));
+                replica(group, id, ReplicaFence::StorageAhead { applied, durable });
+            }
+            ("older-copy", &[by]) => {
+                fences.node = Some(NodeFence::OlderCopy { by: NodeId::new(by) })
+            }
+            ("founded-beside", &[by]) => {
+                fences.node = Some(NodeFence::FoundedBeside { by: NodeId::new(by) });
+            }
+            _ => return None,
+        }
+    }
+    Some(fences)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_saved_is_loaded() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, by) = (FenceFile::new(dir.path()), NodeId::new(2));
+        let (applied, durable) = (LogIndex::new(3), LogIndex::new(20));
+        let kinds = [
+            ReplicaFence::Lost,
+            ReplicaFence::Diverged,
+            ReplicaFence::StorageAhead { applied, durable },
+        ];
+        let replicas =
+            (1..).zip(kinds).map(|(id, kind)| (GroupId::new(id), (ReplicaId::new(9), kind)));
+        for node in [Some(NodeFence::OlderCopy { by }), Some(NodeFence::FoundedBeside { by }), None]
+        {
+            let fences = Fences { node, replicas: replicas.clone().collect() };
+            file.save(&fences).unwrap();
+            assert_eq!(file.load().unwrap(), fences);
+        }
+        file.save(&Fences::default()).unwrap();
+        assert!(!dir.path().join(FILE).exists());
+    }
+}
