@@ -134,7 +134,7 @@ fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
 }
 
 fn bootstrap(config: &NodeConfig) -> Option<Finding> {
-    if !(config.cluster().join().is_empty() && config.cluster().nodes().len() == 1) {
+    if !config.would_bootstrap() {
         return None;
     }
     let what = "cluster.nodes lists only this node and cluster.join is not set: with an empty data \

@@ -33,6 +33,7 @@ pub mod event_log;
 pub mod event_watch;
 pub mod group_ranking;
 mod group_rates;
+mod health_summary;
 pub mod http2_authority;
 pub mod instance;
 pub mod latency;

@@ -3,7 +3,7 @@
 //! | path | answers |
 //! |---|---|
 //! | `/` | the page: one file that needs nothing else, readable without a token because it holds no data |
-//! | `/summary` | what the page shows, as JSON: see [`crate::summary`] |
+//! | `/summary` | what the page shows, as JSON: see [`crate::summary`]; with the cluster's `health`, and why the node is `fenced` |
 //! | `/events?after=SEQ` | rows of the event log after a number, ascending: see [`crate::event_log`] |
 //!
 //! ```text
@@ -21,10 +21,11 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::admin::Admin;
 use crate::event_log::Event;
+use crate::health_summary::HealthSummary;
 use crate::summary::Summary;
 
 const PAGE: &str = include_str!("page.html");
@@ -64,8 +65,23 @@ fn policy(nonce: &str) -> String {
     )
 }
 
-async fn summary(State(admin): State<Admin>) -> Json<Summary> {
-    Json(admin.summary.look(&admin.node, &admin.metrics, admin.groups_expected))
+/// The answer of `/summary`.
+#[derive(Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    summary: Summary,
+    /// None until the node's first survey has ended.
+    health: Option<HealthSummary>,
+    fenced: Option<String>,
+}
+
+async fn summary(State(admin): State<Admin>) -> Json<Shown> {
+    let Admin { node, metrics, groups_expected, summary, .. } = &admin;
+    Json(Shown {
+        summary: summary.look(node, metrics, *groups_expected),
+        health: node.last_health().as_deref().map(HealthSummary::of),
+        fenced: node.fenced(),
+    })
 }
 
 #[derive(Deserialize)]

@@ -4,7 +4,8 @@
 //! ```text
 //! page --binary PATH/polyraft [--screenshots DIR] [--keyspaces K]
 //! node 1 → its page → nodes 2, 3 → load → node 3 killed, back → link cut, ended by keyboard
-//!        → an actor killed by keyboard → node 3 drained → phone, dark → node 1 killed: the page says that it is stale
+//!        → an actor killed by keyboard → node 3 drained → phone, dark → nodes 2, 3 killed: no quorum
+//!        → node 1 killed: the page says that it is stale → its graph with 1 to 9 nodes
 //! ```
 //!
 //! Fails unless each is seen on the page; unless the page fits a phone's width, is dark where dark is
@@ -78,7 +79,9 @@ async fn run() -> Outcome<bool> {
     looks(&mut page).await?;
     page.expect_silence().await?;
     load.abort();
+    lost_quorum(&mut page, &mut cluster).await?;
     staleness(&mut page, &mut cluster).await?;
+    graphs(&mut page).await?;
     Ok(true)
 }
 
@@ -126,8 +129,12 @@ async fn lost_node(page: &mut Page, cluster: &mut Cluster) -> Outcome<()> {
     page.sees("its end is an event", "text('#events').includes('lost the connection to node 3')")
         .await?;
     page.sees("the others lead on", "text('#groups-leaderless') === '0'").await?;
+    let lacking = "text('#members').includes('node 3: down') && text('#without-quorum') === '0'
+        && text('#at-risk').includes('2 of 3 replicas live')";
+    page.sees("its groups lack a replica", lacking).await?;
     page.screenshot("node-down", DESK).await?;
     cluster.start(2)?;
+    page.sees("no replica is lacking", "text('#lacking-replicas') === '0'").await?;
     page.sees("it is back", &format!("{} === 'good'", look_of(3))).await
 }
 
@@ -211,6 +218,26 @@ async fn looks(page: &mut Page) -> Outcome<()> {
     page.expect_names().await
 }
 
+async fn lost_quorum(page: &mut Page, cluster: &mut Cluster) -> Outcome<()> {
+    cluster.kill(1)?;
+    cluster.kill(2)?;
+    let lost =
+        "text('#nodes-down') === '2' && text('#at-risk').includes('the registry: no quorum')";
+    page.sees("groups without a quorum", lost).await?;
+    page.sees("the age of the view", "/^last confirmed .* ago$/.test(text('#view'))").await
+}
+
+/// The page draws clusters of every size; no answer of a node draws over them any more.
+async fn graphs(page: &mut Page) -> Outcome<()> {
+    for count in 1..=9 {
+        for (first, leads) in [(1_000_000_000, 20_000), (1, 12)] {
+            let question = format!("(drawGraph({first}, {count}, {leads}), graphIsClear({count}))");
+            page.sees(&format!("{count} nodes from id {first} do not overlap"), &question).await?;
+        }
+    }
+    page.screenshot("nine-nodes", DESK).await
+}
+
 async fn staleness(page: &mut Page, cluster: &mut Cluster) -> Outcome<()> {
     cluster.kill(0)?;
     page.sees("a page without its node is stale", "text('#state').startsWith('stale')").await
@@ -253,6 +280,26 @@ const WORDS: &str = r"
     const lowestContrast = () => Math.min(...[...document.querySelectorAll('body *')].filter(element =>
         element.checkVisibility() && !element.closest('svg, script, .unseen, .skip, option') &&
         [...element.childNodes].some(node => node.nodeType === 3 && node.data.trim())).map(contrast));
+    const drawGraph = (node, count, leads) => {
+        const ids = Array.from({length: count}, (_, at) => node + at);
+        const links = ids.slice(1).map((node, at) => ({node, connected: at !== 1}));
+        showMap({node, links, groups: {leaders: Object.fromEntries(ids.map(id => [id, leads]))}});
+    };
+    // Boxes are apart and in the picture, labels in their boxes, and a line touches only the boxes at its ends.
+    const graphIsClear = count => {
+        const map = document.querySelector('#map'), nodes = [...map.querySelectorAll('g')];
+        const boxes = nodes.map(node => node.querySelector('rect').getBBox());
+        const has = (box, {x, y}) => x >= box.x && x <= box.x + box.width && y >= box.y && y <= box.y + box.height;
+        const holds = (box, {x, y, width, height}) => has(box, {x, y}) && has(box, {x: x + width, y: y + height});
+        const apart = (a, b) => a.x + a.width + 4 < b.x || b.x + b.width + 4 < a.x
+            || a.y + a.height + 4 < b.y || b.y + b.height + 4 < a.y;
+        const points = line => Array.from({length: 101}, (_, at) => line.getPointAtLength(line.getTotalLength() * at / 100));
+        return boxes.length === count
+            && boxes.every(a => holds(map.viewBox.baseVal, a) && boxes.every(b => a === b || apart(a, b)))
+            && nodes.every((node, at) => [...node.querySelectorAll('text')].every(label => holds(boxes[at], label.getBBox())))
+            && [...map.querySelectorAll('line')].every(line =>
+                boxes.filter(box => points(line).some(point => has(box, point))).length === 2);
+    };
 ";
 
 /// The page in a browser.
