@@ -39,6 +39,44 @@ groups:
           summary: 'Node {{ $labels.node }} of {{ $labels.cluster }} keeps restarting'
           description: 'The process started {{ $value }} times in a quarter of an hour.'
           runbook_url: https://runbooks.example/polyraft/PolyraftNodeRestarting.md
+  - name: polyraft-cluster
+    rules:
+      - alert: PolyraftGroupsWithoutQuorum
+        expr: max by (cluster) (polyraft_cluster_groups_without_quorum) >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value }} groups of {{ $labels.cluster }} have no quorum'
+          description: 'Most of their voters are down or out of service, as at least one node sees it. They take no writes and answer no linearizable reads.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftGroupsWithoutQuorum.md
+      - alert: PolyraftGroupsLackReplicas
+        expr: max by (cluster) (polyraft_cluster_groups_lacking_replicas) >= 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $value }} groups of {{ $labels.cluster }} lack live replicas'
+          description: 'They have had fewer live voters than they should for a quarter of an hour. Another failure may cost them their quorum.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftGroupsLackReplicas.md
+      - alert: PolyraftNodeFenced
+        expr: polyraft_node_fenced >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Node {{ $labels.node }} of {{ $labels.cluster }} is fenced'
+          description: 'Its data directory is an older copy, or it founded a second cluster. It serves nothing until an operator acts.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftNodeFenced.md
+      - alert: PolyraftReplicaDiverged
+        expr: polyraft_replicas_diverged >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value }} replicas on node {{ $labels.node }} of {{ $labels.cluster }} have diverged'
+          description: 'Their committed logs contradict those of their leaders, so acknowledged writes may be lost. They are out of service and keep their data.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftReplicaDiverged.md
   - name: polyraft-raft
     rules:
       - alert: PolyraftGroupWithoutLeader

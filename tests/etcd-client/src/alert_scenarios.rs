@@ -65,12 +65,12 @@ const fn scenario(
 }
 
 /// Every scenario, in the order of its stage.
-pub const SCENARIOS: [Scenario; 26] = [
+pub const SCENARIOS: [Scenario; 28] = [
     scenario(
         "processes",
         "a node is dead",
         Killed(&[2]),
-        &["PolyraftNodeDown", "PolyraftLinkDown"],
+        &["PolyraftNodeDown", "PolyraftLinkDown", "PolyraftGroupsLackReplicas"],
     ),
     scenario(
         "processes",
@@ -79,6 +79,7 @@ pub const SCENARIOS: [Scenario; 26] = [
         &[
             "PolyraftNodesInsufficient",
             "PolyraftGroupWithoutLeader",
+            "PolyraftGroupsWithoutQuorum",
             "PolyraftProposalFailures",
             "PolyraftProposalFailuresMany",
             "PolyraftProposalsPending",
@@ -101,6 +102,7 @@ pub const SCENARIOS: [Scenario; 26] = [
         ),
         &["PolyraftHeartbeatsLate"],
     ),
+    scenario("processes", "two nodes go back in time", Forked, &["PolyraftReplicaDiverged"]),
     scenario(
         "disks",
         "every disk is slow",
@@ -169,6 +171,7 @@ pub const SCENARIOS: [Scenario; 26] = [
         Wiped(2),
         &["PolyraftPeerDataReplaced", "PolyraftLinkFlapping"],
     ),
+    scenario("identity", "a node runs on an older copy", Rewound(1), &["PolyraftNodeFenced"]),
     scenario(
         "identity",
         "a byte of the journal is wrong, and nobody can replace the group",

@@ -30,6 +30,10 @@ const FILLING_CLIENTS: usize = 16;
 const FILLING_VALUE_BYTES: usize = 8_000;
 /// Of a lease that nobody keeps alive: long enough for the fault behind it to be in force.
 const LEASE_SECONDS: i64 = 5;
+/// Entries that only one side of a fork has: more than the traffic adds to the other side during its elections.
+const FORKED_ENTRIES: usize = 300;
+/// Further elections of the other side, so that its term is the later one.
+const FORKED_TERMS: usize = 2;
 /// Between a kill and the start behind it.
 const RESTART_PAUSE: Duration = Duration::from_secs(2);
 
@@ -70,6 +74,11 @@ pub enum Trouble {
     SpoiledCertificate(usize),
     /// A node has lost its data.
     Wiped(usize),
+    /// A node runs on an older copy of its data. Its end is a restart, at which the node sets the copy aside.
+    Rewound(usize),
+    /// Two nodes go back to older copies and commit other entries; the third has forgotten what it knew of them. Its
+    /// end gives the third an empty directory.
+    Forked,
     /// A byte of a node's journal is not what was written. Its end puts the byte back: on a stage whose
     /// journal is smaller than what is written meanwhile the record may be collected by then, and its
     /// group stays quarantined.
@@ -128,10 +137,9 @@ impl Trouble {
                 fs::copy(beside(&key), key)?;
                 fs::write(certificate, "not a certificate\n")?;
             }
-            Self::Wiped(at) => {
-                let data = stage.cluster.data_dir(at);
-                stage.restart_with(at, |_| Ok(fs::rename(&data, beside(&data))?))?;
-            }
+            Self::Wiped(at) => stage.restart_with(at, |stage| set_data_aside(stage, at))?,
+            Self::Rewound(at) => rewind(stage, at).await?,
+            Self::Forked => fork(stage).await?,
             Self::Damaged(at) => damage(stage, at).await?,
             Self::Expected => stage.expect_node().await?,
             Self::Together(troubles) => {
@@ -190,6 +198,11 @@ impl Trouble {
             Self::Damaged(at) => {
                 stage.restart_with(at, |stage| set_marked(stage, at, b'~').map(drop))?;
             }
+            Self::Rewound(at) => stage.restart_with(at, |_| Ok(()))?,
+            Self::Forked => {
+                stage
+                    .restart_with(2, |stage| Ok(fs::remove_dir_all(stage.cluster.data_dir(2))?))?;
+            }
             Self::Expected => stage.forget_node().await?,
             // The cluster takes the node back by itself, and never its old data.
             Self::Wiped(at) => fs::remove_dir_all(beside(&stage.cluster.data_dir(at)))?,
@@ -234,6 +247,53 @@ async fn restart(stage: &mut Stage, at: usize, times: u32) -> Result<(), Box<dyn
         tokio::time::sleep(RESTART_PAUSE).await;
     }
     Ok(())
+}
+
+fn set_data_aside(stage: &Stage, at: usize) -> Result<(), Box<dyn Error>> {
+    let data = stage.cluster.data_dir(at);
+    Ok(fs::rename(&data, beside(&data))?)
+}
+
+/// Copies the data of a node that does not run.
+fn back_up(stage: &Stage, at: usize) -> Result<(), Box<dyn Error>> {
+    let data = stage.cluster.data_dir(at);
+    run(Command::new("cp").arg("--archive").arg(&data).arg(beside(&data)))
+}
+
+/// Replaces the data of a node that does not run by its copy.
+fn restore(stage: &Stage, at: usize) -> Result<(), Box<dyn Error>> {
+    let data = stage.cluster.data_dir(at);
+    fs::remove_dir_all(&data)?;
+    Ok(fs::rename(beside(&data), data)?)
+}
+
+async fn rewind(stage: &mut Stage, at: usize) -> Result<(), Box<dyn Error>> {
+    stage.restart_with(at, |stage| back_up(stage, at))?;
+    stage.cluster.wait_until_serving(at).await?;
+    stage.restart_with(at, |stage| restore(stage, at))
+}
+
+/// The third node commits a long run of entries in one term. The others commit entries of later terms in their place.
+async fn fork(stage: &mut Stage) -> Result<(), Box<dyn Error>> {
+    (0..3).try_for_each(|at| stage.cluster.end(at))?;
+    (0..2).try_for_each(|at| back_up(stage, at))?;
+    stage.cluster.start_all().await?;
+    let mut client = connect(&stage.cluster.endpoints()[2]).await?;
+    for _ in 0..FORKED_ENTRIES {
+        // A few may fail, if a leader changes.
+        let _ = client.put("forked", "", None).await;
+    }
+    (0..3).try_for_each(|at| stage.cluster.end(at))?;
+    (0..2).try_for_each(|at| restore(stage, at))?;
+    fs::remove_dir_all(stage.cluster.data_dir(2).join("peers"))?;
+    (0..2).try_for_each(|at| stage.cluster.start(at))?;
+    for _ in 0..FORKED_TERMS {
+        stage.cluster.wait_until_serving(0).await?;
+        (0..2).try_for_each(|at| stage.cluster.end(at))?;
+        (0..2).try_for_each(|at| stage.cluster.start(at))?;
+    }
+    stage.cluster.wait_until_serving(0).await?;
+    Ok(stage.cluster.start(2)?)
 }
 
 /// Where something is kept until it is put back.
