@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::{GroupEvent, GroupHandle, Node, NodeId, TraceContext};
+use polyraft::{GroupHandle, Node, NodeId, TraceContext};
 use prost::Message;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
 use super::client_urls::ClientUrls;
+use super::leader_loss::leader_lost;
 use super::members::Operators;
 use super::watch::Feeds;
 use super::{DEFAULT_KEYSPACE, KEYSPACE_METADATA, statuses, validate};
@@ -139,7 +139,11 @@ impl Keyspaces {
     ) -> impl Future<Output = Status> + Send + 'static {
         let (stopped, needs_leader) = (self.stopped(), keyspace.requires_leader);
         let election_timeout = self.node.config().cluster().effective_timing().election_timeout;
-        let lost = leader_lost(keyspace.group.clone(), LEADERLESS_ELECTIONS * election_timeout);
+        let group = keyspace.group.clone();
+        let lost = async move {
+            let timeout = LEADERLESS_ELECTIONS * election_timeout;
+            leader_lost(group.subscribe(), || is_leaderless(&group), timeout).await;
+        };
         async move {
             tokio::select! {
                 () = stopped => statuses::stopped(),
@@ -379,27 +383,9 @@ fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.get(REQUIRE_LEADER_METADATA).is_some_and(|value| value == "true")
 }
 
-/// Resolves once this node's replica has known no leader for as long as `patience`. Without a replica here, never:
-/// reads go elsewhere.
-async fn leader_lost(group: GroupHandle, patience: Duration) {
-    let mut events = group.subscribe();
-    loop {
-        if group.is_here() && group.status().leader.is_none() {
-            tokio::time::sleep(patience).await;
-            if group.status().leader.is_none() {
-                return;
-            }
-        }
-        loop {
-            match events.recv().await {
-                Ok(GroupEvent::LeaderChanged { leader: None, .. }) | Err(RecvError::Lagged(_)) => {
-                    break;
-                }
-                Ok(_) => {}
-                Err(RecvError::Closed) => std::future::pending().await,
-            }
-        }
-    }
+/// Whether this node's replica knows no leader. Without a replica here, only a request can tell.
+fn is_leaderless(group: &GroupHandle) -> bool {
+    group.is_here() && group.status().leader.is_none()
 }
 
 /// FNV-1a of the cluster's name: stable, equal on all nodes, never 0 in practice.

@@ -23,6 +23,7 @@ mod http_routes;
 mod keyspaces;
 mod kv;
 mod kv_calls;
+mod leader_loss;
 mod lease;
 mod lessor;
 mod lock;
