@@ -11,7 +11,7 @@ use crate::access_token::AccessToken;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// For a change, which the cluster has to agree on.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// More than 10,000 groups take.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
@@ -29,7 +29,7 @@ pub enum AdminError {
         source: std::io::Error,
     },
     /// It did not answer in time.
-    #[error("no answer from {address} within {TIMEOUT:?}")]
+    #[error("no answer from {address} in time")]
     TimedOut {
         /// The address asked.
         address: String,
@@ -54,6 +54,13 @@ impl AdminError {
     /// Whether the node says that the same may succeed in a moment.
     pub fn is_passing(&self) -> bool {
         self.code() == Some("503")
+    }
+
+    /// The node's own words, if it has understood the request and refuses it, for good or for now.
+    pub fn reason(&self) -> Option<&str> {
+        let Self::Status { status, .. } = self else { return None };
+        let (_, reason) = status.split_once(": ")?;
+        matches!(self.code()?, "409" | "503").then_some(reason)
     }
 
     /// What a person can do about it, if that can be told.
@@ -137,16 +144,29 @@ pub async fn get_as(
     path: &str,
     token: Option<&AccessToken>,
 ) -> Result<Vec<u8>, AdminError> {
+    get_within(address, path, token, TIMEOUT).await
+}
+
+/// As [`get_as`], for an answer that may take as long as `limit`: the node asks others first.
+///
+/// # Errors
+/// As for [`get`].
+pub async fn get_within(
+    address: &str,
+    path: &str,
+    token: Option<&AccessToken>,
+    limit: Duration,
+) -> Result<Vec<u8>, AdminError> {
     let shown = token.map(|token| format!("Authorization: Bearer {}\r\n", token.as_str()));
     let shown = shown.unwrap_or_default();
     let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n{shown}\r\n");
-    ask(address, request, TIMEOUT).await
+    ask(address, request, limit).await
 }
 
 /// Sends `request` to the admin interface at `address`; returns the answer's body.
 ///
 /// # Errors
-/// As for [`get`], but that it may take 30 s.
+/// As for [`get`], but that it may take a minute.
 pub async fn send(address: &str, request: Authorized<'_>) -> Result<Vec<u8>, AdminError> {
     let Authorized { method, path, token, body } = request;
     let head = format!(
@@ -218,6 +238,17 @@ mod tests {
         };
         assert!(refused("HTTP/1.0 503 Service Unavailable: try again"));
         assert!(!refused("HTTP/1.0 400 Bad Request: 503 is no node"));
+    }
+
+    #[test]
+    fn a_refusal_has_the_nodes_own_words() {
+        let reason = |status: &str| {
+            let (address, status) = (String::new(), status.to_owned());
+            AdminError::Status { address, status }.reason().map(str::to_owned)
+        };
+        assert_eq!(reason("HTTP/1.0 409 Conflict: no: \"a\"\n  b").unwrap(), "no: \"a\"\n  b");
+        assert_eq!(reason("HTTP/1.0 503 Service Unavailable"), None);
+        assert_eq!(reason("HTTP/1.0 500 Internal Server Error: x"), None);
     }
 
     #[tokio::test]

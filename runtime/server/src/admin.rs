@@ -7,17 +7,19 @@
 //! | `/` | none | the status page: see [`crate::page`] |
 //! | `/summary`, `/events` | read | what it shows |
 //! | `/metrics` | read | Prometheus text |
-//! | `/status` | read | the node, its links and its groups as JSON |
+//! | `/status` | read | the node, its links, its groups and why it is not ready, as JSON |
 //! | `/groups?top=20&by=hottest` | read | the first groups, at most 1000, by `hottest`, `lag`, `term` or `name`: see [`crate::group_ranking`]; 400 and why if it is asked otherwise |
 //! | `POST /certificates/reload` | operate | 200 once the configured files are in force, 409 and why if they cannot be |
 //! | `/batching`, `POST /batching` | read, operate | when batches are cut, as in `[batching]`; 400 and everything that is wrong with what was sent |
 //! | `/cluster`, `POST /cluster/changes`, `POST /cluster/removals` | read, operate, destroy | nodes and keyspaces of the running cluster: see `cluster_routes` |
+//! | `/cluster/check?without=3,4` | read | 200 if these nodes may be stopped now, 503 and the groups at risk if not: see `cluster_check` |
 //! | `POST /cluster/found?without=3,4` | destroy | 200 once the node founds its first groups without these nodes, 409 and why if it cannot |
 //! | `/chaos/…` | destroy | fault injection, if it is enabled: see [`crate::chaos_routes`] |
 //!
 //! Roles, their tokens and the audit log are told by [`crate::access`].
 //!
-//! Promise: nothing that only looks waits for a group, a disk or a peer (RT-7, OB-2).
+//! Promise: nothing that only looks waits for a group, a disk or a peer (RT-7, OB-2), except below `/cluster`, which
+//! asks the other nodes for some seconds at most.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -39,7 +41,8 @@ use crate::group_ranking::{RankedGroup, RankedGroups, Ranking};
 use crate::group_rates::GroupRates;
 use crate::listener::Listener;
 use crate::page;
-use crate::report::{GroupReport, NodeReport, readiness_of};
+use crate::report::{GroupReport, readiness_of};
+use crate::status_report::StatusReport;
 use crate::summary::SummarySource;
 
 /// A node whose threads have been silent for this long hangs.
@@ -132,8 +135,8 @@ async fn metrics(State(admin): State<Admin>) -> String {
     admin.metrics.render()
 }
 
-async fn status(State(admin): State<Admin>) -> Json<NodeReport> {
-    Json(NodeReport::of(&admin.node))
+async fn status(State(admin): State<Admin>) -> Json<StatusReport> {
+    Json(StatusReport::of(&admin.node, admin.groups_expected))
 }
 
 async fn batching(State(admin): State<Admin>) -> String {

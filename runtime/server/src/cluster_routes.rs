@@ -2,26 +2,40 @@
 //!
 //! | path | role | |
 //! |---|---|---|
-//! | `GET /cluster` | read | a [`ClusterReport`] |
-//! | `POST /cluster/changes` | operate | a [`ClusterChange`] |
-//! | `POST /cluster/removals` | destroy | a [`ClusterRemoval`] |
+//! | `GET /cluster` | read | a [`ClusterView`]; 503 if no quorum confirms it, unless `?stale=true` is given |
+//! | `GET /cluster/check` | read | see [`crate::cluster_check`] |
+//! | `POST /cluster/changes` | operate | a [`ClusterChange`], with the options of a [`ChangeRequest`] |
+//! | `POST /cluster/removals` | destroy | a [`ClusterRemoval`], likewise |
 //!
 //! Changes are answered once they are decided; `GET /cluster` tells how far they are carried out. 409: the change
-//! breaks a rule, which the answer names. 503: the registry does not answer; to ask again is safe.
+//! breaks a rule or puts groups at risk, which the answer names. 400: an option does not go with the change. 503: the
+//! registry does not answer; to ask again is safe.
 
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use polyraft::{GroupId, Node, NodeId, RegistryError, RegistryRefusal};
+use polyraft::{
+    Change, GroupId, Node, NodeId, NodeState, Placement, REGISTRY_GROUP, Registry, RegistryError,
+    RegistryRefusal, Risk,
+};
+use serde::Deserialize;
 
 use crate::access::{Access, AccessRole};
-use crate::cluster_report::{ClusterChange, ClusterRemoval, ClusterReport, MemberReport};
+use crate::change_request::{ChangeOptions, ChangeRequest};
+use crate::cluster_report::{ClusterChange, ClusterRemoval};
+use crate::cluster_view::{ClusterView, HealthView, out_of_service};
+use crate::{change_refusal, cluster_check, keyspace_name, wording};
 
-type Answer = (StatusCode, String);
+pub(crate) type Answer = (StatusCode, String);
+/// What was done, or why not.
+type Outcome = Result<String, Answer>;
 
 pub(crate) fn routes(node: Node, access: &Access) -> Router {
-    let read = Router::new().route("/cluster", get(report)).with_state(node.clone());
+    let read = Router::new()
+        .route("/cluster", get(view))
+        .route("/cluster/check", get(cluster_check::check))
+        .with_state(node.clone());
     let change = Router::new().route("/cluster/changes", post(change)).with_state(node.clone());
     let remove = Router::new().route("/cluster/removals", post(remove)).with_state(node);
     access
@@ -30,110 +44,237 @@ pub(crate) fn routes(node: Node, access: &Access) -> Router {
         .merge(access.guard(AccessRole::Destroy, remove))
 }
 
-async fn report(State(node): State<Node>) -> Result<Json<ClusterReport>, Answer> {
-    let registry = node.registry().await.map_err(|error| refusal(&error))?;
-    let report = registry.map(|registry| ClusterReport::of(&registry));
-    let mut report = report.unwrap_or_else(|| configured(&node));
-    for leader in node.groups().iter().filter_map(|group| group.status().leader) {
-        let member = report.nodes.iter_mut().find(|member| member.node == leader.get());
-        member.into_iter().for_each(|member| member.leads += 1);
+#[derive(Deserialize)]
+struct ViewQuery {
+    /// Whether the caller looks at the view's age. Callers that do not know of it take every answer as current.
+    #[serde(default)]
+    stale: bool,
+}
+
+async fn view(
+    State(node): State<Node>,
+    Query(query): Query<ViewQuery>,
+) -> Result<Json<ClusterView>, Answer> {
+    let view = ClusterView::of(&node).await;
+    match view.health.as_ref().and_then(HealthView::staleness) {
+        Some(why) if !query.stale => Err((StatusCode::SERVICE_UNAVAILABLE, why + "\n")),
+        _ => Ok(Json(view)),
     }
-    Ok(Json(report))
 }
 
-/// A cluster without a registry.
-fn configured(node: &Node) -> ClusterReport {
-    let replicas = node.groups().len();
-    let members = node.config().cluster().nodes().iter().map(|peer| MemberReport {
-        node: peer.node.get(),
-        address: peer.address.clone(),
-        state: "member".to_owned(),
-        replicas,
-        leaving: 0,
-        leads: 0,
-    });
-    ClusterReport { nodes: members.collect(), ..ClusterReport::default() }
-}
-
-async fn change(State(node): State<Node>, Json(change): Json<ClusterChange>) -> Answer {
-    let changed = match change {
-        ClusterChange::AddNode { node: id, address } => {
-            let added = node.add_node(NodeId::new(id), &address).await;
-            added.map(|()| format!("node {id} at {address} may join\n"))
+async fn change(
+    State(node): State<Node>,
+    Json(ChangeRequest { change, options }): Json<ChangeRequest<ClusterChange>>,
+) -> Outcome {
+    in_service(&node)?;
+    match change {
+        ClusterChange::MoveKeyspace { name, nodes } => {
+            move_keyspace(&node, &name, &nodes, options).await
         }
+        _ if !options.is_plain() => Err(bad_request("only move_keyspace takes options")),
+        ClusterChange::AddNode { node: id, address } => add_node(&node, id, &address).await,
         ClusterChange::DrainNode { node: id, is_draining } => {
-            let drained = node.drain_node(NodeId::new(id), is_draining).await;
+            decided(&node, "", node.drain_node(NodeId::new(id), is_draining).await).await?;
             let what = if is_draining { "hands its leaderships over" } else { "may lead again" };
-            drained.map(|()| format!("node {id} {what}\n"))
+            Ok(format!("node {id} {what}\n"))
         }
         ClusterChange::CreateKeyspace { name, nodes } => {
+            keyspace_name::check(&name).map_err(conflict)?;
             let created = node.add_group(&name, nodes.into_iter().map(NodeId::new)).await;
-            created.map(|group| format!("keyspace {name:?} is group {group}\n"))
+            let group = decided(&node, &about(&name), created).await?;
+            Ok(format!("keyspace {name:?} is group {group}\n"))
         }
-        ClusterChange::CreateKeyspaces { names, nodes } => {
-            return create_all(&node, names, &nodes).await;
-        }
-        ClusterChange::MoveKeyspace { name, nodes } => match group_of(&node, &name).await {
-            Ok(group) => {
-                let moved = node.move_group(group, nodes.into_iter().map(NodeId::new)).await;
-                moved.map(|()| format!("keyspace {name:?} moves\n"))
-            }
-            Err(answer) => return answer,
-        },
-    };
-    answer(changed)
-}
-
-/// Answers with the first refusal, if there is one; the others are created all the same.
-async fn create_all(node: &Node, names: Vec<String>, nodes: &[u64]) -> Answer {
-    let nodes: Vec<_> = nodes.iter().copied().map(NodeId::new).collect();
-    let wishes = names.iter().map(|name| (name.clone(), nodes.clone()));
-    let outcomes = node.add_groups(wishes).await;
-    let refused = names.iter().zip(&outcomes).find_map(|(name, outcome)| match outcome {
-        Ok(_) | Err(RegistryError::Refused(RegistryRefusal::NameTaken(_))) => None,
-        Err(error) => Some((name, error)),
-    });
-    match refused {
-        Some((name, error)) => {
-            let (status, why) = refusal(error);
-            (status, format!("keyspace {name:?}: {why}"))
-        }
-        None => (StatusCode::OK, format!("{} keyspaces exist\n", names.len())),
+        ClusterChange::CreateKeyspaces { names, nodes } => create_all(&node, names, &nodes).await,
     }
 }
 
-async fn remove(State(node): State<Node>, Json(removal): Json<ClusterRemoval>) -> Answer {
-    answer(match removal {
+async fn remove(
+    State(node): State<Node>,
+    Json(ChangeRequest { change, options }): Json<ChangeRequest<ClusterRemoval>>,
+) -> Outcome {
+    match change {
         ClusterRemoval::Node { node: id, is_dead } => {
-            let removed = node.remove_node(NodeId::new(id), is_dead).await;
-            removed.map(|()| format!("node {id} leaves\n"))
+            remove_node(&node, NodeId::new(id), is_dead, options).await
         }
-        ClusterRemoval::Keyspace { name } => match group_of(&node, &name).await {
-            Ok(group) => {
-                node.remove_group(group).await.map(|()| format!("keyspace {name:?} is deleted\n"))
-            }
-            Err(answer) => return answer,
-        },
+        ClusterRemoval::Keyspace { name } => remove_keyspace(&node, &name, options).await,
+    }
+}
+
+async fn add_node(node: &Node, id: u64, address: &str) -> Outcome {
+    let before = match registry(node).await? {
+        Some(registry) => registry.nodes().get(&NodeId::new(id)).map(|known| known.address.clone()),
+        None => node.address_of(NodeId::new(id)),
+    };
+    decided(node, "", node.add_node(NodeId::new(id), address).await).await?;
+    let done = match before.filter(|before| before != address && !before.is_empty()) {
+        Some(before) => {
+            format!("node {id} exists: its address changes from {before} to {address}\n")
+        }
+        None => format!("node {id} at {address} may join\n"),
+    };
+    let health = ClusterView::of(node).await.health.unwrap_or_default();
+    Ok(done + &health.bootstrap_warnings())
+}
+
+/// Answers with the first refusal, if there is one; the others are created all the same. One bad name creates none.
+async fn create_all(node: &Node, names: Vec<String>, nodes: &[u64]) -> Outcome {
+    names.iter().try_for_each(|name| keyspace_name::check(name)).map_err(conflict)?;
+    let nodes: Vec<_> = nodes.iter().copied().map(NodeId::new).collect();
+    let outcomes = node.add_groups(names.iter().map(|name| (name.clone(), nodes.clone()))).await;
+    for (name, outcome) in names.iter().zip(outcomes) {
+        if !matches!(outcome, Err(RegistryError::Refused(RegistryRefusal::NameTaken(_)))) {
+            decided(node, &about(name), outcome).await?;
+        }
+    }
+    Ok(format!("{} keyspaces exist\n", names.len()))
+}
+
+async fn move_keyspace(node: &Node, name: &str, nodes: &[u64], options: ChangeOptions) -> Outcome {
+    let group = group_of(node, name).await?;
+    let group = group.ok_or_else(|| conflict(format!("there is no keyspace {name:?}")))?;
+    if is_cancel(options)? {
+        decided(node, &about(name), node.cancel_move(group).await).await?;
+        return Ok(format!("the move of keyspace {name:?} is cancelled\n"));
+    }
+    let (placement, to) = match nodes {
+        [] => (Placement::Everywhere, "every node".to_owned()),
+        _ => (
+            Placement::Nodes(nodes.iter().copied().map(NodeId::new).collect()),
+            wording::nodes(nodes),
+        ),
+    };
+    let accepted = checked(node, Change::MoveGroup { group, placement }, options).await;
+    let accepted = accepting(&decided(node, &about(name), accepted).await?);
+    Ok(match options.dry_run {
+        true => format!("keyspace {name:?} would move to {to}\n{accepted}"),
+        false => format!("keyspace {name:?} moves\n{accepted}"),
     })
 }
 
-async fn group_of(node: &Node, name: &str) -> Result<GroupId, Answer> {
-    let registry = node.registry().await.map_err(|error| refusal(&error))?;
-    let group = match registry {
-        Some(registry) => registry.group_named(name),
+async fn remove_node(node: &Node, id: NodeId, is_dead: bool, options: ChangeOptions) -> Outcome {
+    let removed = || Ok(format!("node {id} is removed already\n"));
+    if id == node.id() && node.is_removed() && !options.cancel {
+        return removed();
+    }
+    in_service(node)?;
+    if is_cancel(options)? {
+        decided(node, "", node.cancel_removal(id).await).await?;
+        return Ok(format!("node {id} stays\n"));
+    }
+    let state = registry(node).await?.and_then(|registry| Some(registry.nodes().get(&id)?.state));
+    if state == Some(NodeState::Removed) {
+        return removed();
+    }
+    let accepted = checked(node, Change::RemoveNode { node: id, is_dead }, options).await;
+    let accepted = accepting(&decided(node, "", accepted).await?);
+    Ok(match (options.dry_run, is_dead) {
+        (true, true) => {
+            format!("node {id} would leave for good, and its data be given up\n{accepted}")
+        }
+        (true, false) => format!("node {id} would leave for good\n{accepted}"),
+        (false, _) => format!("node {id} leaves\n{accepted}"),
+    })
+}
+
+/// A keyspace that is gone is no error: the request may be a repetition.
+async fn remove_keyspace(node: &Node, name: &str, options: ChangeOptions) -> Outcome {
+    if !(ChangeOptions { dry_run: false, ..options }).is_plain() {
+        return Err(bad_request("the removal of a keyspace takes no option but dry_run"));
+    }
+    in_service(node)?;
+    let Some(group) = group_of(node, name).await? else {
+        return Ok(format!("there is no keyspace {name:?}: nothing to delete\n"));
+    };
+    if options.dry_run {
+        return Ok(format!("keyspace {name:?} would be deleted, with all that it holds\n"));
+    }
+    match node.remove_group(group).await {
+        Err(RegistryError::Refused(RegistryRefusal::UnknownGroup(_))) => {}
+        outcome => decided(node, &about(name), outcome).await?,
+    }
+    Ok(format!("keyspace {name:?} is deleted\n"))
+}
+
+/// Makes or tries a change, unless it has a risk that is not accepted. Returns the accepted ones.
+async fn checked(
+    node: &Node,
+    change: Change,
+    options: ChangeOptions,
+) -> Result<Vec<Risk>, RegistryError> {
+    let risks = match options.dry_run {
+        true => node.risks_of(&change).await?,
+        false => match node.change(change.clone()).await {
+            Err(RegistryError::AtRisk(risks)) => risks,
+            outcome => return outcome.map(|()| Vec::new()),
+        },
+    };
+    let (accepted, open): (Vec<_>, Vec<_>) = risks.into_iter().partition(|r| options.accepts(r));
+    if !open.is_empty() {
+        return Err(RegistryError::AtRisk(open));
+    }
+    if !options.dry_run {
+        node.force_change(change).await?;
+    }
+    Ok(accepted)
+}
+
+fn accepting(risks: &[Risk]) -> String {
+    match risks {
+        [] => String::new(),
+        _ => format!("accepted:\n{}", change_refusal::listed(risks)),
+    }
+}
+
+fn is_cancel(options: ChangeOptions) -> Result<bool, Answer> {
+    match options.cancel && !(ChangeOptions { cancel: false, ..options }).is_plain() {
+        true => Err(bad_request("cancel goes with no other option")),
+        false => Ok(options.cancel),
+    }
+}
+
+/// A node that is out of service will never reach the registry.
+fn in_service(node: &Node) -> Result<(), Answer> {
+    out_of_service(node).map_or(Ok(()), |why| Err(conflict(format!("{why}: ask another node"))))
+}
+
+async fn registry(node: &Node) -> Result<Option<Registry>, Answer> {
+    decided(node, "", node.registry().await).await
+}
+
+async fn group_of(node: &Node, name: &str) -> Result<Option<GroupId>, Answer> {
+    Ok(match registry(node).await? {
+        Some(registry) => registry.group_named(name).filter(|id| *id != REGISTRY_GROUP),
         None => node.group(name).map(|group| group.id()),
-    };
-    group.ok_or_else(|| (StatusCode::CONFLICT, format!("there is no keyspace {name:?}\n")))
+    })
 }
 
-fn answer(result: Result<String, RegistryError>) -> Answer {
-    result.map_or_else(|error| refusal(&error), |told| (StatusCode::OK, told))
+/// What begins a refusal that concerns one keyspace.
+fn about(name: &str) -> String {
+    format!("keyspace {name:?}: ")
 }
 
-fn refusal(error: &RegistryError) -> Answer {
-    let status = match error {
-        RegistryError::Refused(_) => StatusCode::CONFLICT,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
+/// What the registry has decided; its error as an answer that begins with `about`.
+async fn decided<T>(
+    node: &Node,
+    about: &str,
+    result: Result<T, RegistryError>,
+) -> Result<T, Answer> {
+    let error = match result {
+        Ok(value) => return Ok(value),
+        Err(error) => error,
     };
-    (status, format!("{error}\n"))
+    let why = format!("{about}{}", change_refusal::explain(node, &error).await);
+    Err(match &error {
+        RegistryError::AtRisk(risks) => conflict(why + "\n" + &change_refusal::way_past(risks)),
+        _ if change_refusal::is_passing(&error) => (StatusCode::SERVICE_UNAVAILABLE, why + "\n"),
+        _ => conflict(why),
+    })
+}
+
+fn conflict(why: impl std::fmt::Display) -> Answer {
+    (StatusCode::CONFLICT, format!("{why}\n"))
+}
+
+fn bad_request(rule: &str) -> Answer {
+    (StatusCode::BAD_REQUEST, format!("{rule}\n"))
 }

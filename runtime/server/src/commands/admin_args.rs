@@ -20,6 +20,10 @@ use crate::admin_client;
 
 /// What names the token's file.
 pub(super) const TOKEN_ARGUMENT: &str = "--token-file";
+/// The cluster, whether or not a quorum confirms it. An older node ignores the query.
+pub(super) const VIEW_PATH: &str = "/cluster?stale=true";
+/// Longest wait for a node that asks others first. One of an older version waits 10 s for a quorum.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(25);
 /// Clears a terminal, and goes to its first line.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
@@ -65,12 +69,29 @@ pub(super) fn host_port(text: &str) -> Result<String, String> {
     }
 }
 
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    let duration = polyraft::config_text::parse_duration(text);
+    duration.ok_or_else(|| "is a duration such as 500ms or 2s".to_owned())
+}
+
 fn interval(text: &str) -> Result<Duration, String> {
-    match polyraft::config_text::parse_duration(text) {
-        Some(interval) if !interval.is_zero() => Ok(interval),
-        Some(_) => Err("is longer than nothing".to_owned()),
-        None => Err("is a duration such as 500ms or 2s".to_owned()),
-    }
+    let interval = Some(duration(text)?).filter(|interval| !interval.is_zero());
+    interval.ok_or_else(|| "is longer than nothing".to_owned())
+}
+
+/// The JSON at `path` of the node at `admin`: as a `T`, and as it came.
+pub(super) async fn fetch<T: DeserializeOwned>(
+    admin: &str,
+    path: &str,
+    token: Option<&AccessToken>,
+) -> Result<(T, Vec<u8>), CommandError> {
+    let body = match path == VIEW_PATH {
+        true => admin_client::get_within(admin, path, token, ANSWER_MAX).await?,
+        false => admin_client::get_as(admin, path, token).await?,
+    };
+    let answer = serde_json::from_slice(&body)
+        .map_err(|source| CommandError::Answer { address: admin.to_owned(), source })?;
+    Ok((answer, body))
 }
 
 impl AdminArgs {
@@ -101,9 +122,7 @@ impl AdminArgs {
         token: Option<&AccessToken>,
         table: impl Fn(&T) -> String,
     ) -> Result<String, CommandError> {
-        let body = admin_client::get_as(&self.admin, path, token).await?;
-        let answer = serde_json::from_slice(&body)
-            .map_err(|source| CommandError::Answer { address: self.admin.clone(), source })?;
+        let (answer, body) = fetch(&self.admin, path, token).await?;
         if self.json {
             return Ok(format!("{}\n", String::from_utf8_lossy(&body)));
         }

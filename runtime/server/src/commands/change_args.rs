@@ -1,20 +1,18 @@
-//! The arguments of commands that change a running cluster, and how they tell of it.
+//! The arguments of commands that change a running cluster, and how they ask for the change.
 
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
 
 use super::CommandError;
-use super::admin_args::{TOKEN_ARGUMENT, host_port, print};
+use super::admin_args::{TOKEN_ARGUMENT, VIEW_PATH, fetch, host_port, print};
+use super::change_error::ChangeError;
 use crate::access_token::AccessToken;
-use crate::admin_client::{self, AdminError, Authorized};
-use crate::cluster_report::ClusterReport;
-
-/// Between two looks how far a change is.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+use crate::admin_client::{self, Authorized};
+use crate::change_request::{ChangeOptions, ChangeRequest};
+use crate::cluster_view::ClusterView;
 
 /// Whom to tell, and what allows it.
 #[derive(Debug, Args)]
@@ -25,6 +23,38 @@ pub(super) struct ChangeArgs {
     /// The file with a token: of the role operate, or destroy for what cannot be taken back.
     #[arg(long, value_name = "FILE")]
     token_file: PathBuf,
+}
+
+/// How a change is confirmed that can cost data.
+#[derive(Debug, Args)]
+pub(super) struct ConfirmArgs {
+    /// Say what would happen and change nothing. Fails if the change would be refused.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask. Only a terminal is asked.
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// What a change may cost, and its way back.
+#[derive(Debug, Args)]
+pub(super) struct RiskArgs {
+    /// Go on whatever is at risk: KEYSPACES MAY LOSE ACKNOWLEDGED WRITES OR THEIR QUORUM.
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// Go on though keyspaces are left with fewer live replicas, if each keeps its data and a quorum.
+    #[arg(long)]
+    accept_fewer_replicas: bool,
+    /// Take back the change that is under way.
+    #[arg(long, conflicts_with_all = ["accept_data_loss", "accept_fewer_replicas", "dry_run"])]
+    cancel: bool,
+}
+
+impl RiskArgs {
+    pub(super) fn options(&self) -> ChangeOptions {
+        let Self { accept_data_loss, accept_fewer_replicas, cancel } = *self;
+        ChangeOptions { accept_data_loss, accept_fewer_replicas, cancel, dry_run: false }
+    }
 }
 
 impl ChangeArgs {
@@ -50,51 +80,59 @@ impl ChangeArgs {
         Ok(String::from_utf8_lossy(&answer).into_owned())
     }
 
-    /// Waits until `left` finds nothing left to do, and says each time how much there is. A node that cannot tell at
-    /// the moment is asked again. Interrupting it changes nothing.
-    pub(super) async fn watch(
+    /// Sends a change that can cost data, once a person at a terminal has confirmed it. Returns the cluster as it was
+    /// before, if there is now something to wait for.
+    pub(super) async fn send_confirmed(
         &self,
-        left: impl Fn(&ClusterReport) -> Option<String>,
-    ) -> Result<(), CommandError> {
-        let token = AccessToken::from_file(TOKEN_ARGUMENT, &self.token_file)?;
-        let mut told = String::new();
-        loop {
-            match admin_client::get_as(&self.admin, "/cluster", Some(&token)).await {
-                Ok(body) => {
-                    let report = serde_json::from_slice(&body).map_err(|source| {
-                        CommandError::Answer { address: self.admin.clone(), source }
-                    })?;
-                    let Some(now) = left(&report) else { break };
-                    if now != told {
-                        progress(&now);
-                        told = now;
-                    }
-                }
-                Err(error)
-                    if error.is_passing() || matches!(error, AdminError::TimedOut { .. }) => {}
-                Err(error) => return Err(error.into()),
-            }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+        path: &str,
+        change: &impl Serialize,
+        options: ChangeOptions,
+        confirm: &ConfirmArgs,
+    ) -> Result<Option<ClusterView>, CommandError> {
+        let options = ChangeOptions { dry_run: confirm.dry_run, ..options };
+        let before = self.view().await?;
+        let can_check = before.health.is_some();
+        if !can_check && !options.is_plain() {
+            return Err(ChangeError::OlderNode { address: self.admin.clone() }.into());
         }
-        end_progress();
-        Ok(())
+        if !can_check {
+            tell(&format!(
+                "warning: {} runs an older version, which checks no risks\n",
+                self.admin
+            ));
+        }
+        let is_real = !options.dry_run && !options.cancel;
+        let is_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+        if is_real && is_terminal && !confirm.yes {
+            if can_check {
+                let tried = ChangeRequest::new(change, ChangeOptions { dry_run: true, ..options });
+                tell(&self.ask(path, &tried).await?);
+            }
+            agree().await?;
+        }
+        self.send(path, &ChangeRequest::new(change, options)).await?;
+        Ok(is_real.then_some(before))
+    }
+
+    /// The cluster as the node sees it.
+    pub(super) async fn view(&self) -> Result<ClusterView, CommandError> {
+        let token = AccessToken::from_file(TOKEN_ARGUMENT, &self.token_file)?;
+        Ok(fetch(&self.admin, VIEW_PATH, Some(&token)).await?.0)
     }
 }
 
-/// Takes the line away that tells of progress, before anything else is said on the terminal.
-pub(super) fn end_progress() {
-    if std::io::stderr().is_terminal() {
-        progress("");
+/// Asks the person at the terminal. Anything but a yes is a no.
+async fn agree() -> Result<(), ChangeError> {
+    tell("Go on? [y/N] ");
+    let line = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()?.ok()).await;
+    match line.ok().flatten().unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(ChangeError::Declined),
     }
 }
 
-/// On a terminal one line that changes; elsewhere a line each time.
-pub(super) fn progress(text: &str) {
-    let mut err = std::io::stderr().lock();
+/// Writes to the standard error stream at once.
+pub(super) fn tell(text: &str) {
     // An Err means that the terminal has gone.
-    let _ = match err.is_terminal() {
-        true => write!(err, "\r\x1b[K{text}"),
-        false => writeln!(err, "{text}"),
-    };
-    let _ = err.flush();
+    let _ = std::io::stderr().lock().write_all(text.as_bytes());
 }

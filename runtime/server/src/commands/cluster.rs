@@ -1,21 +1,18 @@
 //! `polyraft cluster`: the nodes of a running cluster, and a person's word where nodes cannot know.
 
-use std::cell::Cell;
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 
-use super::CommandError;
-use super::admin_args::{AdminArgs, TOKEN_ARGUMENT, Table, host_port, print};
-use super::change_args::ChangeArgs;
+use super::admin_args::{AdminArgs, TOKEN_ARGUMENT, VIEW_PATH, host_port};
+use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs};
+use super::cluster_check::{self, CheckArgs};
+use super::wait::WaitArgs;
+use super::{CommandError, cluster_tables, goals};
 use crate::access_token::AccessToken;
 use crate::admin_client::{self, Authorized};
-use crate::cluster_report::{ClusterChange, ClusterRemoval, ClusterReport};
-
-/// How long a node that is drained may lead as many groups as before, until that counts as all that can be done.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(10);
+use crate::cluster_report::{ClusterChange, ClusterRemoval};
 
 /// Arguments of `polyraft cluster`.
 #[derive(Debug, Args)]
@@ -26,8 +23,13 @@ pub struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Show the cluster's nodes, and how far changes are.
+    /// Show the cluster's nodes, which of them are up, and which groups lack replicas or a quorum.
+    ///
+    /// Works without a quorum, and then says how old the node's view is.
     Status(AdminArgs),
+    /// Exit with 0 if every group has all of its replicas, or, with --without, if these nodes may be stopped or wiped
+    /// now. Else exit with 1, and name the groups at risk.
+    Check(CheckArgs),
     /// Let a node join, or tell where it lives now.
     ///
     /// Then start it, with a certificate of the cluster and a configuration that lists itself and any one member.
@@ -36,10 +38,14 @@ enum ClusterCommand {
     Add(AddArgs),
     /// Take a node out for good, and wait until its replicas are elsewhere.
     ///
+    /// It is refused if it would cost a keyspace its data, its quorum or live replicas.
+    ///
     /// Its id is not used again. Interrupting the command changes nothing: `polyraft cluster status` says how far
     /// it is. Afterwards the node may be stopped, and its data deleted.
     Remove(RemoveArgs),
-    /// Have a node lead nothing that another one can lead: before maintenance. Waits until it is so.
+    /// Have a node lead nothing: before maintenance. Waits until it is so.
+    ///
+    /// Fails if the node has the only replica of a keyspace; it stays drained all the same.
     Drain(DrainArgs),
     /// Found a new cluster's groups without nodes that are gone for good.
     ///
@@ -70,8 +76,14 @@ struct RemoveArgs {
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
     /// It will never answer: what only it has is given up at once.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "cancel")]
     dead: bool,
+    #[command(flatten)]
+    risk: RiskArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -84,6 +96,8 @@ struct DrainArgs {
     /// It may lead again.
     #[arg(long)]
     end: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -104,65 +118,31 @@ struct FoundArgs {
 
 pub(super) async fn run(args: ClusterArgs) -> Result<(), CommandError> {
     match args.command {
-        ClusterCommand::Status(admin) => admin.show("/cluster", table).await,
+        ClusterCommand::Status(admin) => admin.show(VIEW_PATH, cluster_tables::nodes).await,
+        ClusterCommand::Check(check) => cluster_check::run(check).await,
         ClusterCommand::Add(AddArgs { node, address, change }) => {
             change.send("/cluster/changes", &ClusterChange::AddNode { node, address }).await
         }
-        ClusterCommand::Remove(RemoveArgs { node, dead, change }) => {
-            let removal = ClusterRemoval::Node { node, is_dead: dead };
-            change.send("/cluster/removals", &removal).await?;
-            change.watch(|report| remains(report, node)).await
-        }
-        ClusterCommand::Drain(DrainArgs { node, end, change }) => {
+        ClusterCommand::Remove(args) => remove(args).await,
+        ClusterCommand::Drain(DrainArgs { node, end, wait, change }) => {
             let drain = ClusterChange::DrainNode { node, is_draining: !end };
             change.send("/cluster/changes", &drain).await?;
-            if end { Ok(()) } else { hand_over(&change, node).await }
+            if end {
+                return Ok(());
+            }
+            wait.until(&change, |view| goals::node_drained(view, node)).await
         }
         ClusterCommand::Found(found) => found_without(found).await,
     }
 }
 
-/// Waits until a node that is drained leads nothing, or nothing changes any more: others may be down.
-async fn hand_over(change: &ChangeArgs, node: u64) -> Result<(), CommandError> {
-    let last = Cell::new((usize::MAX, Instant::now()));
-    let left = |report: &ClusterReport| {
-        let leads = report.nodes.iter().find(|member| member.node == node)?.leads;
-        if leads != last.get().0 {
-            last.set((leads, Instant::now()));
-        }
-        let is_moving = leads > 0 && last.get().1.elapsed() < HAND_OVER_PATIENCE;
-        is_moving.then(|| format!("node {node}: leads {leads} keyspaces"))
-    };
-    change.watch(left).await?;
-    print(&match last.get().0 {
-        0 => format!("node {node} leads nothing\n"),
-        leads => {
-            format!("node {node} still leads {leads} keyspaces that no other node takes now\n")
-        }
-    })
-}
-
-/// What a node that leaves still has.
-fn remains(report: &ClusterReport, node: u64) -> Option<String> {
-    let member = report.nodes.iter().find(|member| member.node == node)?;
-    let left = member.replicas + member.leaving;
-    (member.state != "removed").then(|| format!("node {node}: {left} replicas left"))
-}
-
-fn table(report: &ClusterReport) -> String {
-    let mut table = Table::new([">node", "address", "state", ">replicas", ">leaving", ">leads"]);
-    for member in &report.nodes {
-        let (address, state) = (member.address.clone(), member.state.clone());
-        let counts = [member.replicas, member.leaving, member.leads];
-        let [replicas, leaving, leads] = counts.map(|count| count.to_string());
-        table.push([member.node.to_string(), address, state, replicas, leaving, leads]);
+async fn remove(args: RemoveArgs) -> Result<(), CommandError> {
+    let RemoveArgs { node, dead, risk, confirm, wait, change } = args;
+    let removal = ClusterRemoval::Node { node, is_dead: dead };
+    match change.send_confirmed("/cluster/removals", &removal, risk.options(), &confirm).await? {
+        Some(_) => wait.until(&change, |view| goals::node_removed(view, node, dead)).await,
+        None => Ok(()),
     }
-    let changing = report.keyspaces.iter().filter(|keyspace| !keyspace.is_settled).count();
-    let note = match changing {
-        0 => String::new(),
-        _ => format!("\n{changing} keyspaces are changing: see `polyraft keyspace list`\n"),
-    };
-    table.text() + &note
 }
 
 async fn found_without(args: FoundArgs) -> Result<(), CommandError> {

@@ -1,13 +1,16 @@
 //! `polyraft keyspace`: the keyspaces of a running cluster.
 
-use std::collections::BTreeSet;
-
 use clap::{Args, Subcommand};
 
-use super::CommandError;
-use super::admin_args::{AdminArgs, Table, print};
-use super::change_args::{ChangeArgs, end_progress, progress};
-use crate::cluster_report::{ClusterChange, ClusterRemoval, ClusterReport, KeyspaceReport};
+use super::admin_args::{AdminArgs, VIEW_PATH};
+use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs, tell};
+use super::change_error::ChangeError;
+use super::placed_names::PlacedNames;
+use super::wait::{WaitArgs, end_progress, progress};
+use super::{CommandError, cluster_tables, goals};
+use crate::change_request::ChangeOptions;
+use crate::cluster_report::{ClusterChange, ClusterRemoval};
+use crate::keyspace_name;
 
 /// Keyspaces of one request, which is answered within seconds.
 const CREATED_AT_ONCE: usize = 250;
@@ -21,37 +24,39 @@ pub struct KeyspaceArgs {
 
 #[derive(Debug, Subcommand)]
 enum KeyspaceCommand {
-    /// Show every keyspace and the nodes that it is on.
+    /// Show every keyspace, the nodes that it is on, and which of its replicas are live.
     List(AdminArgs),
-    /// Create keyspaces: one, or thousands at once, as in `create shard-{1..1000}`.
+    /// Create keyspaces: one, or thousands at once, as in `create shard-{1..1000}`. Waits until they serve.
     Create(CreateArgs),
-    /// Move a keyspace to other nodes. It serves meanwhile.
-    Move(PlacedArgs),
+    /// Move a keyspace to other nodes, and wait until it votes there. It serves meanwhile.
+    ///
+    /// It is refused if it would cost the keyspace its data, its quorum or live replicas.
+    Move(MoveArgs),
     /// DELETE a keyspace with all that it holds.
     Remove(RemoveArgs),
 }
 
 #[derive(Debug, Args)]
 struct CreateArgs {
-    /// Their names.
-    #[arg(required = true, value_name = "NAME")]
-    names: Vec<String>,
-    /// The ids of the nodes of each, 1 to 7. Default: every node.
-    #[arg(long, value_name = "NODES", value_delimiter = ',',
-          value_parser = clap::value_parser!(u64).range(1..))]
-    nodes: Vec<u64>,
+    #[command(flatten)]
+    placed: PlacedNames,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     change: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
-struct PlacedArgs {
-    /// Its name.
-    name: String,
-    /// The ids of its nodes, 1 to 7. Default: every node.
-    #[arg(long, value_name = "NODES", value_delimiter = ',',
-          value_parser = clap::value_parser!(u64).range(1..))]
-    nodes: Vec<u64>,
+#[command(mut_arg("cancel", |cancel| cancel.conflicts_with("nodes")))]
+struct MoveArgs {
+    #[command(flatten)]
+    placed: PlacedNames,
+    #[command(flatten)]
+    risk: RiskArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -61,73 +66,88 @@ struct RemoveArgs {
     /// Its name.
     name: String,
     #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[command(flatten)]
     change: ChangeArgs,
 }
 
 pub(super) async fn run(args: KeyspaceArgs) -> Result<(), CommandError> {
     match args.command {
-        KeyspaceCommand::List(admin) => admin.show("/cluster", table).await,
+        KeyspaceCommand::List(admin) => admin.show(VIEW_PATH, cluster_tables::keyspaces).await,
         KeyspaceCommand::Create(args) => create(args).await,
-        KeyspaceCommand::Move(PlacedArgs { name, nodes, change }) => {
-            let moved = ClusterChange::MoveKeyspace { name: name.clone(), nodes };
-            change.send("/cluster/changes", &moved).await?;
-            change.watch(|report| unsettled(report, &name)).await
-        }
-        KeyspaceCommand::Remove(RemoveArgs { name, change }) => {
-            let removal = ClusterRemoval::Keyspace { name: name.clone() };
-            change.send("/cluster/removals", &removal).await?;
-            let is_it = |keyspace: &KeyspaceReport| keyspace.name == name;
-            let left = |report: &ClusterReport| report.keyspaces.iter().any(is_it);
-            change
-                .watch(|report| left(report).then(|| format!("keyspace {name:?}: being deleted")))
-                .await
-        }
+        KeyspaceCommand::Move(args) => move_to(args).await,
+        KeyspaceCommand::Remove(args) => remove(args).await,
     }
 }
 
-async fn create(CreateArgs { names, nodes, change }: CreateArgs) -> Result<(), CommandError> {
+async fn create(CreateArgs { placed, wait, change }: CreateArgs) -> Result<(), CommandError> {
+    let (names, nodes) = placed.split()?;
+    names.iter().try_for_each(|name| keyspace_name::check(name)).map_err(ChangeError::Name)?;
     if let [name] = &names[..] {
         let create = ClusterChange::CreateKeyspace { name: name.clone(), nodes };
         change.send("/cluster/changes", &create).await?;
-        return change.watch(|report| unsettled(report, name)).await;
+    } else {
+        for (at, some) in names.chunks(CREATED_AT_ONCE).enumerate() {
+            progress(&format!("{} of {} keyspaces created", at * CREATED_AT_ONCE, names.len()));
+            let (names, nodes) = (some.to_vec(), nodes.clone());
+            let create = ClusterChange::CreateKeyspaces { names, nodes };
+            let created = change.ask("/cluster/changes", &create).await;
+            end_progress();
+            created?;
+        }
     }
-    for (at, some) in names.chunks(CREATED_AT_ONCE).enumerate() {
-        progress(&format!("{} of {} keyspaces created", at * CREATED_AT_ONCE, names.len()));
-        let create = ClusterChange::CreateKeyspaces { names: some.to_vec(), nodes: nodes.clone() };
-        let created = change.ask("/cluster/changes", &create).await;
-        end_progress();
-        created?;
+    wait.until(&change, |view| goals::keyspaces_served(view, &names)).await?;
+    if let [name] = &names[..] {
+        // Scripts take the group's id from the end of the standard output.
+        tell(&format!("keyspace {name:?} serves\n"));
     }
-    let wanted: BTreeSet<_> = names.iter().map(String::as_str).collect();
-    let unsettled = |report: &ClusterReport| {
-        let is_open = |k: &&KeyspaceReport| !k.is_settled && wanted.contains(k.name.as_str());
-        let open = report.keyspaces.iter().filter(is_open).count();
-        (open > 0).then(|| format!("{open} of {} keyspaces wait for their replicas", names.len()))
-    };
-    change.watch(unsettled).await?;
-    print(&format!("{} keyspaces created\n", names.len()))
+    Ok(())
 }
 
-/// What a keyspace still waits for.
-fn unsettled(report: &ClusterReport, name: &str) -> Option<String> {
-    let keyspace = report.keyspaces.iter().find(|keyspace| keyspace.name == name)?;
-    let nodes = list(&keyspace.nodes);
-    (!keyspace.is_settled).then(|| format!("keyspace {name:?} is on its way to nodes {nodes}"))
+async fn move_to(args: MoveArgs) -> Result<(), CommandError> {
+    let MoveArgs { placed, risk, confirm, wait, change } = args;
+    let (name, nodes) = placed.split_one()?;
+    let moved = ClusterChange::MoveKeyspace { name: name.clone(), nodes: nodes.clone() };
+    let sent = change.send_confirmed("/cluster/changes", &moved, risk.options(), &confirm).await?;
+    let Some(before) = sent else { return Ok(()) };
+    let group = goals::by_name(&before).get(name.as_str()).map(|keyspace| keyspace.group);
+    wait.until(&change, |view| goals::keyspace_moved(view, &name, group, &nodes)).await
 }
 
-fn list(nodes: &[u64]) -> String {
-    nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
+async fn remove(args: RemoveArgs) -> Result<(), CommandError> {
+    let RemoveArgs { name, confirm, wait, change } = args;
+    let (removal, plain) =
+        (ClusterRemoval::Keyspace { name: name.clone() }, ChangeOptions::default());
+    let sent = change.send_confirmed("/cluster/removals", &removal, plain, &confirm).await?;
+    let Some(before) = sent else { return Ok(()) };
+    // By id: the name is free at once, and may be given to another keyspace.
+    let named = before.report.keyspaces.iter().filter(|keyspace| keyspace.name == name);
+    let groups: Vec<_> = named.map(|keyspace| keyspace.group).collect();
+    if groups.is_empty() {
+        return Ok(());
+    }
+    wait.until(&change, |view| goals::keyspace_deleted(view, &name, &groups)).await
 }
 
-fn table(report: &ClusterReport) -> String {
-    if !report.has_registry {
-        return "each node has the keyspaces of its configuration: see `polyraft status`\n".into();
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use crate::commands::Cli;
+
+    #[test]
+    fn a_cancel_goes_with_nothing_that_asks_for_a_change() {
+        let parses = |line: &str| {
+            Cli::try_parse_from(format!("polyraft {line} --token-file t").split(' ')).is_ok()
+        };
+        for command in ["keyspace move a", "cluster remove 3"] {
+            assert!(parses(&format!("{command} --cancel")));
+            assert!(parses(&format!("{command} --dry-run --accept-data-loss --timeout 5s")));
+            for other in ["--dry-run", "--accept-data-loss", "--dead", "--nodes 1"] {
+                assert!(!parses(&format!("{command} --cancel {other}")), "{command} {other}");
+            }
+        }
     }
-    let mut table = Table::new(["keyspace", ">group", "nodes", "state"]);
-    for keyspace in &report.keyspaces {
-        let state = if keyspace.is_settled { "settled" } else { "changing" };
-        let (name, group) = (keyspace.name.clone(), keyspace.group.to_string());
-        table.push([name, group, list(&keyspace.nodes), state.into()]);
-    }
-    table.text()
 }

@@ -12,17 +12,23 @@ mod bench_servers;
 mod bench_target;
 mod certs;
 mod change_args;
+mod change_error;
 mod chaos;
 mod chaos_args;
 mod cluster;
+mod cluster_check;
+mod cluster_tables;
 mod dev;
 mod dev_data;
+mod goals;
 mod groups;
 mod keyspace;
 mod man;
 mod node;
+mod placed_names;
 mod signals;
 mod status;
+mod wait;
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -135,6 +141,9 @@ pub enum CommandError {
         #[source]
         source: serde_json::Error,
     },
+    /// A change was not asked for, or is not known to be done.
+    #[error(transparent)]
+    Change(#[from] change_error::ChangeError),
     /// A benchmark could not be run.
     #[error(transparent)]
     Bench(#[from] bench::BenchError),
@@ -161,9 +170,10 @@ impl CommandError {
     pub fn told(&self) -> String {
         let text = format!("polyraft: {}", with_causes(self));
         match self {
-            Self::Admin(error) => match error.advice() {
-                Some(advice) => text + "\n  " + advice,
-                None => text,
+            Self::Admin(error) => match (error.advice(), error.reason()) {
+                (Some(advice), _) => text + "\n  " + advice,
+                (None, Some(reason)) => format!("polyraft: {reason}"),
+                (None, None) => text,
             },
             _ => text,
         }

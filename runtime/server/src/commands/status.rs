@@ -3,10 +3,13 @@
 use std::fmt::Write;
 
 use clap::Args;
+use polyraft::REGISTRY_GROUP;
 
 use super::CommandError;
 use super::admin_args::{AdminArgs, Table};
-use crate::report::{NodeReport, PeerReport};
+use crate::report::PeerReport;
+use crate::status_report::StatusReport;
+use crate::wording;
 
 /// Arguments of `polyraft status`.
 #[derive(Debug, Args)]
@@ -19,7 +22,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<(), CommandError> {
     args.admin.show("/status", table).await
 }
 
-fn table(report: &NodeReport) -> String {
+fn table(StatusReport { report, fenced, unready }: &StatusReport) -> String {
     let mut text = format!(
         "node {} of cluster {:?}, {} groups, {} KiB on disk\n",
         report.node,
@@ -30,6 +33,9 @@ fn table(report: &NodeReport) -> String {
     if let Some(failure) = &report.storage_failure {
         let _ = writeln!(text, "  acknowledges nothing any more, restart it: {failure}");
     }
+    if let Some(why) = fenced {
+        let _ = writeln!(text, "  fenced, and serves nothing any more: {why}");
+    }
     if report.is_removed {
         text += "  the cluster has removed this node: stop it\n";
     }
@@ -37,11 +43,17 @@ fn table(report: &NodeReport) -> String {
         let _ = writeln!(text, "  no group is founded yet: {why}");
     }
     for group in &report.founded_apart {
-        let _ =
-            writeln!(text, "  group {group} was founded apart from the cluster's: both have data");
+        let group = match *group == REGISTRY_GROUP.get() {
+            true => "the registry".to_owned(),
+            false => format!("group {group}"),
+        };
+        let _ = writeln!(text, "  {group} was founded apart from the cluster's: both have data");
     }
     for peer in &report.peers {
         let _ = writeln!(text, "  peer {} at {}: {}", peer.node, peer.address, link(peer));
+    }
+    if !unready.is_empty() {
+        let _ = write!(text, "\nnot ready:\n{}", wording::lines(unready));
     }
     let mut groups =
         Table::new(["keyspace", "role", ">term", ">leader", ">commit", ">applied", "health"]);
@@ -71,7 +83,12 @@ fn link(peer: &PeerReport) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::GroupReport;
+    use crate::report::{GroupReport, NodeReport};
+
+    /// As a node of an older version tells it.
+    fn table(report: &NodeReport) -> String {
+        super::table(&serde_json::from_slice(&serde_json::to_vec(report).unwrap()).unwrap())
+    }
 
     #[test]
     fn a_table_shows_links_and_groups() {
@@ -120,6 +137,13 @@ default   follower     3    none       9        8  healthy
         assert!(table(&apart).contains("\n  group 7 was founded apart from the cluster's: "));
         let removed = NodeReport { is_removed: true, ..report.clone() };
         assert!(table(&removed).contains("\n  the cluster has removed this node: stop it\n"));
+        let (fenced, unready) = (Some("an older copy".into()), vec!["a: no leader".into()]);
+        let told = super::table(&StatusReport { report: report.clone(), fenced, unready });
+        assert!(
+            told.contains("\n  fenced, and serves nothing any more: an older copy\n"),
+            "{told}"
+        );
+        assert!(told.contains("\nnot ready:\n  a: no leader\n"), "{told}");
         let failed = NodeReport { storage_failure: Some("the log: EIO".into()), ..report };
         assert!(
             table(&failed)

@@ -33,7 +33,7 @@ impl AuthService {
         request: &Request<T>,
         command: CommandKind,
     ) -> Result<Option<ResponseHeader>, Status> {
-        let keyspace = self.0.pick(request)?;
+        let keyspace = self.0.pick(request).await?;
         wait_until_ready(&self.0).await?;
         match keyspace.propose(command).await? {
             (AnswerKind::Done(header), term) => Ok(keyspace.header_in(Some(header), term)),
@@ -47,7 +47,7 @@ impl AuthService {
         request: &Request<T>,
         query: QueryKind,
     ) -> Result<(AnswerKind, Option<ResponseHeader>), Status> {
-        let keyspace = self.0.pick(request)?;
+        let keyspace = self.0.pick(request).await?;
         let answer = keyspace.read(query, false).await?;
         let header = match &answer {
             AnswerKind::AuthStatus(answer) => answer.header,
@@ -124,7 +124,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
-        let keyspace = self.0.pick_for(&request, || Some(request.get_ref().name.clone()))?;
+        let keyspace = self.0.pick_for(&request, || Some(request.get_ref().name.clone())).await?;
         let AuthenticateRequest { name, password } = request.into_inner();
         let asked = QueryKind::Credentials(AskCredentials { name: name.clone() });
         let AnswerKind::Credentials(known) = keyspace.read(asked, false).await? else {

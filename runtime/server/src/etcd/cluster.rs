@@ -21,7 +21,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let is_linearizable = request.into_inner().linearizable;
         let header = if is_linearizable { Some(keyspace.position(false).await?) } else { None };
         let members = members(&self.0, &keyspace.group().status().configuration);

@@ -32,7 +32,7 @@ impl Election for ElectionService {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let CampaignRequest { name, lease, value } = request.into_inner();
         let place = queue::take_turn(&self.0, &keyspace, (&name, lease), value).await?;
         let header = keyspace.header(Some(keyspace.position(false).await?));
@@ -45,7 +45,7 @@ impl Election for ElectionService {
         &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let ProclaimRequest { leader, value } = request.into_inner();
         let header = proclaim(&keyspace, &named(leader)?, value).await?;
         Ok(Response::new(ProclaimResponse { header }))
@@ -55,7 +55,7 @@ impl Election for ElectionService {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let found = range(&keyspace, queue::first_of(&request.into_inner().name)).await?;
         match found.kvs.into_iter().next() {
             Some(kv) => Ok(Response::new(LeaderResponse { header: found.header, kv: Some(kv) })),
@@ -69,7 +69,7 @@ impl Election for ElectionService {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let (out, leaders) = mpsc::channel(QUEUE_MAX);
         let (keyspaces, name) = (self.0.clone(), request.into_inner().name);
         tokio::spawn(async move {
@@ -89,7 +89,7 @@ impl Election for ElectionService {
         &self,
         request: Request<ResignRequest>,
     ) -> Result<Response<ResignResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let LeaderKey { key, rev, .. } = named(request.into_inner().leader)?;
         let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
         let request = TxnRequest {

@@ -1,7 +1,7 @@
 //! `grpc.health.v1.Health`: whether clients should use this node.
 //!
-//! The node serves until a store has failed, its cluster has removed it, or it is told to stop. A keyspace without a
-//! leader changes nothing here, as in etcd: another node would not serve it either.
+//! The node serves until a store has failed, its cluster has removed it, it is fenced, or it is told to stop. A keyspace
+//! without a leader changes nothing here, as in etcd: another node would not serve it either.
 
 use std::time::Duration;
 
@@ -9,6 +9,8 @@ use polyraft::Node;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::{HealthReporter, health_reporter};
+
+use crate::cluster_view::out_of_service;
 
 /// Between two looks at the stores.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +39,7 @@ async fn report(node: &Node, reporter: &HealthReporter) -> std::convert::Infalli
     let mut told = ServingStatus::Serving;
     loop {
         interval.tick().await;
-        let is_out = node.storage_failure().is_some() || node.is_removed();
+        let is_out = node.storage_failure().is_some() || out_of_service(node).is_some();
         let status = if is_out { ServingStatus::NotServing } else { ServingStatus::Serving };
         // Every call notifies all watchers.
         if status != told {

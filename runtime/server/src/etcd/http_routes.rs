@@ -72,9 +72,12 @@ async fn health(
 }
 
 /// The keyspace that a plain request names.
-pub(super) fn picked(keyspaces: &Keyspaces, headers: HeaderMap) -> Result<KeyspaceHandle, Status> {
+pub(super) async fn picked(
+    keyspaces: &Keyspaces,
+    headers: HeaderMap,
+) -> Result<KeyspaceHandle, Status> {
     let metadata = MetadataMap::from_headers(headers);
-    keyspaces.pick(&Request::from_parts(metadata, Extensions::default(), ()))
+    keyspaces.pick(&Request::from_parts(metadata, Extensions::default(), ())).await
 }
 
 /// Why a keyspace cannot be read.
@@ -84,7 +87,7 @@ async fn trouble(
     serializable: bool,
     may_be_full: bool,
 ) -> Option<String> {
-    let keyspace = match picked(keyspaces, headers) {
+    let keyspace = match picked(keyspaces, headers).await {
         Ok(keyspace) => keyspace,
         Err(status) => return Some(status.message().to_owned()),
     };

@@ -30,6 +30,9 @@ const REQUIRE_LEADER_METADATA: &str = "hasleader";
 /// Election timeouts without a leader after which streams end that require one, as in etcd.
 const LEADERLESS_ELECTIONS: u32 = 3;
 
+/// Between two looks whether the node has left service.
+const SERVICE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Between two progress notifications to a watcher that asks for them, as in etcd.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -49,6 +52,8 @@ pub struct Keyspaces {
     operators: Option<Operators>,
     feeds: Arc<Feeds>,
     stopping: watch::Sender<bool>,
+    /// Whether the node was out of service at the last look.
+    is_out: watch::Sender<bool>,
 }
 
 fn urls_in(node: &Node, urls: BTreeMap<NodeId, String>) -> Arc<ClientUrls> {
@@ -78,6 +83,7 @@ impl Keyspaces {
             operators: None,
             feeds,
             stopping,
+            is_out: watch::Sender::new(false),
         }
     }
 
@@ -131,13 +137,38 @@ impl Keyspaces {
         }
     }
 
-    /// Resolves when a stream of `keyspace` is to end, and says why: the node stops, or it has lost the leader, which the
-    /// client requires.
+    /// Whether the cluster has removed this node, or it is fenced: its data gets older, and nothing will tell.
+    pub(super) fn is_out_of_service(&self) -> bool {
+        self.node.is_removed() || self.node.fenced().is_some()
+    }
+
+    /// Ends streams and waits whenever the node is out of service.
+    pub(super) async fn follow_service(&self) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep(SERVICE_INTERVAL).await;
+            let is_out = self.is_out_of_service();
+            self.is_out.send_if_modified(|was| std::mem::replace(was, is_out) != is_out);
+        }
+    }
+
+    /// Resolves when clients that wait here are to go to another node: this one stops, or is out of service.
+    pub(super) fn service_end(&self) -> impl Future<Output = ()> + Send + 'static {
+        let (stopped, mut is_out) = (self.stopped(), self.is_out.subscribe());
+        async move {
+            tokio::select! {
+                () = stopped => {}
+                _ = is_out.wait_for(|is_out| *is_out) => {}
+            }
+        }
+    }
+
+    /// Resolves when a stream of `keyspace` is to end, and says why: the node serves no more, or it has lost the leader,
+    /// which the client requires. Without a replica here no leader is missed: reads go elsewhere.
     pub(super) fn stream_end(
         &self,
         keyspace: &KeyspaceHandle,
     ) -> impl Future<Output = Status> + Send + 'static {
-        let (stopped, needs_leader) = (self.stopped(), keyspace.requires_leader);
+        let (ended, needs_leader) = (self.service_end(), keyspace.requires_leader);
         let election_timeout = self.node.config().cluster().effective_timing().election_timeout;
         let group = keyspace.group.clone();
         let lost = async move {
@@ -146,7 +177,7 @@ impl Keyspaces {
         };
         async move {
             tokio::select! {
-                () = stopped => statuses::stopped(),
+                () = ended => statuses::stopped(),
                 () = lost, if needs_leader => statuses::no_leader(),
             }
         }
@@ -160,10 +191,9 @@ impl Keyspaces {
         self.progress_interval
     }
 
-    /// Whether every node understands leases and users: a cluster has a registry once all nodes run a version that
-    /// does.
-    pub(super) fn are_all_new(&self) -> bool {
-        self.node.config().cluster().nodes().len() < 2 || self.node.has_registry()
+    /// Whether every node understands leases, users and quotas.
+    pub(super) fn has_leases_and_users(&self) -> bool {
+        self.node.cluster_version() >= 1
     }
 
     pub(super) fn operators(&self) -> Option<&Operators> {
@@ -180,20 +210,32 @@ impl Keyspaces {
 
     /// The keyspace that a request means; what it proposes there is part of the request's trace. Refuses
     /// requests that require a leader while there is none.
-    pub(super) fn pick<T>(&self, request: &Request<T>) -> Result<KeyspaceHandle, Status> {
-        self.pick_for(request, || {
+    pub(super) fn pick<'a, T>(
+        &'a self,
+        request: &Request<T>,
+    ) -> impl Future<Output = Result<KeyspaceHandle, Status>> + use<'a, T> {
+        // The future keeps nothing of the request: that of a stream cannot be shared between threads.
+        self.open(self.asked(request, || {
             let certified = request.extensions().get::<CertifiedUser>();
             let signed_in = user_of(&token_in(request.metadata()));
             signed_in.or_else(|| certified.map(|user| user.0.to_string()))
-        })
+        }))
     }
 
     /// The same for a request of `user`, who may be anybody: the keyspace knows its own users.
-    pub(super) fn pick_for<T>(
+    pub(super) async fn pick_for<T>(
         &self,
         request: &Request<T>,
         user: impl FnOnce() -> Option<String>,
     ) -> Result<KeyspaceHandle, Status> {
+        self.open(self.asked(request, user)).await
+    }
+
+    fn asked<T>(
+        &self,
+        request: &Request<T>,
+        user: impl FnOnce() -> Option<String>,
+    ) -> Result<Asked, Status> {
         let of_user = (!self.by_user.is_empty()).then(user).flatten();
         let of_user = of_user.and_then(|user| self.by_user.get(&user));
         let name = match (named_in(request.metadata())?, &self.only) {
@@ -205,28 +247,78 @@ impl Keyspaces {
             }
             (Some(name), _) => name,
         };
-        let mut group = self.node.group(name).ok_or_else(|| {
-            Status::not_found(format!("polyraft: keyspace {name:?} does not exist"))
-        })?;
-        let requires_leader = requires_leader(request.metadata());
-        // Without a replica here, only the request itself can tell.
-        if requires_leader && group.is_here() && group.status().leader.is_none() {
-            return Err(statuses::no_leader());
-        }
-        if let Some(trace) = request.extensions().get::<TraceContext>() {
-            group = group.with_trace(*trace);
+        if self.is_out_of_service() {
+            return Err(statuses::stopped());
         }
         let certified = request.extensions().get::<CertifiedUser>();
+        Ok(Asked {
+            group: self.node.group(name).ok_or_else(|| name.to_owned()),
+            requires_leader: requires_leader(request.metadata()),
+            trace: request.extensions().get().copied(),
+            token: token_in(request.metadata()),
+            user: certified.map(|user| user.0.to_string()).unwrap_or_default(),
+        })
+    }
+
+    async fn open(&self, asked: Result<Asked, Status>) -> Result<KeyspaceHandle, Status> {
+        let Asked { group, requires_leader, trace, token, user } = asked?;
+        let mut group = match group {
+            Ok(group) => group,
+            // Boxed, which keeps the future of every request small.
+            Err(name) => Box::pin(self.look_up(name)).await?,
+        };
+        if requires_leader && is_leaderless(&group) {
+            return Err(statuses::no_leader());
+        }
+        if let Some(trace) = trace {
+            group = group.with_trace(trace);
+        }
         Ok(KeyspaceHandle {
             group,
             cluster_id: self.cluster_id,
             member_id: self.node.id().get(),
             requires_leader,
-            token: token_in(request.metadata()),
-            user: certified.map(|user| user.0.to_string()).unwrap_or_default(),
-            quota: if self.quota > 0 && self.are_all_new() { self.quota } else { 0 },
+            token,
+            user,
+            quota: if self.quota > 0 && self.has_leases_and_users() { self.quota } else { 0 },
         })
     }
+
+    /// Asks the cluster for a keyspace that this node does not know. Clients give up on `NotFound`, and try another
+    /// node on `Unavailable`.
+    async fn look_up(&self, name: String) -> Result<GroupHandle, Status> {
+        let is_configured = self.node.config().cluster().groups().iter().any(|g| g.name() == name);
+        let why = match self.node.find_group(&name).await {
+            Ok(Some(group)) => return Ok(group),
+            Ok(None) if is_configured && !self.node.has_registry() => {
+                "it is on other nodes, and the cluster has no registry yet".to_owned()
+            }
+            Ok(None) => {
+                return Err(Status::not_found(format!(
+                    "polyraft: keyspace {name:?} does not exist"
+                )));
+            }
+            Err(error) => error.to_string(),
+        };
+        Err(Status::unavailable(format!(
+            "polyraft: keyspace {name:?} is not known here yet: {why}"
+        )))
+    }
+}
+
+/// What a request says about its keyspace and its sender.
+struct Asked {
+    /// The keyspace, or its name if this node does not know it.
+    group: Result<GroupHandle, String>,
+    requires_leader: bool,
+    trace: Option<TraceContext>,
+    token: String,
+    user: String,
+}
+
+/// Whether this node's replica knows no leader. Without a replica here, only a request can tell.
+fn is_leaderless(group: &GroupHandle) -> bool {
+    group.is_here() && group.status().leader.is_none()
 }
 
 /// One keyspace, on behalf of one request.
@@ -383,11 +475,6 @@ fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.get(REQUIRE_LEADER_METADATA).is_some_and(|value| value == "true")
 }
 
-/// Whether this node's replica knows no leader. Without a replica here, only a request can tell.
-fn is_leaderless(group: &GroupHandle) -> bool {
-    group.is_here() && group.status().leader.is_none()
-}
-
 /// FNV-1a of the cluster's name: stable, equal on all nodes, never 0 in practice.
 fn cluster_id(name: &str) -> u64 {
     name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -409,7 +496,7 @@ mod tests {
     async fn terms_do_not_fall() {
         let node = Lone::start(1).await;
         let keyspaces = Keyspaces::new(node.instance.node().clone(), BTreeMap::new());
-        let keyspace = keyspaces.pick(&Request::new(())).unwrap();
+        let keyspace = keyspaces.pick(&Request::new(())).await.unwrap();
         while keyspace.position(false).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -426,21 +513,21 @@ mod tests {
         let by_user = [("ann".to_owned(), "a".to_owned()), ("bob".to_owned(), "b".to_owned())];
         let keyspaces = Keyspaces::new(node.instance.node().clone(), BTreeMap::new());
         let keyspaces = keyspaces.by_user(by_user.into());
-        let meant = |request: &Request<()>| match keyspaces.pick(request) {
+        let meant = async |request: &Request<()>| match keyspaces.pick(request).await {
             Ok(keyspace) => keyspace.group().status().name.to_string(),
             Err(status) => status.message().split('"').nth(1).unwrap().to_owned(),
         };
         let mut request = Request::new(());
-        assert_eq!(meant(&request), "default");
+        assert_eq!(meant(&request).await, "default");
         request.extensions_mut().insert(CertifiedUser("eve".into()));
-        assert_eq!(meant(&request), "default");
+        assert_eq!(meant(&request).await, "default");
         request.extensions_mut().insert(CertifiedUser("ann".into()));
-        assert_eq!(meant(&request), "a");
+        assert_eq!(meant(&request).await, "a");
         let token = sign("bob", u64::MAX, b"hash", b"secret");
         request.metadata_mut().insert("token", token.parse().unwrap());
-        assert_eq!(meant(&request), "b", "who signs in is not whom the certificate names");
+        assert_eq!(meant(&request).await, "b", "who signs in is not whom the certificate names");
         request.metadata_mut().insert(KEYSPACE_METADATA, "c".parse().unwrap());
-        assert_eq!(meant(&request), "c");
+        assert_eq!(meant(&request).await, "c");
     }
 
     #[test]

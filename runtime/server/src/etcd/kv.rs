@@ -23,14 +23,14 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
         validate::check_range(&request)?;
         Ok(Response::new(range(&keyspace, request).await?))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
         validate::check_put(&request)?;
         match keyspace.propose(CommandKind::Put(request)).await? {
@@ -46,14 +46,14 @@ impl Kv for KvService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
         validate::check_delete_range(&request)?;
         Ok(Response::new(delete_range(&keyspace, request).await?))
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
         validate::check_txn(&request)?;
         Ok(Response::new(txn(&keyspace, request).await?))
@@ -63,7 +63,7 @@ impl Kv for KvService {
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
         match keyspace.propose(CommandKind::Compact(request)).await? {
             (AnswerKind::Compact(mut response), term) => {

@@ -42,7 +42,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         Ok(Response::new(grant(&self.0, &keyspace, request.into_inner()).await?))
     }
 
@@ -50,7 +50,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         match keyspace.propose(CommandKind::LeaseRevoke(request.into_inner())).await? {
             (AnswerKind::LeaseRevoke(mut response), term) => {
                 response.header = keyspace.header_in(response.header, term);
@@ -67,7 +67,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let (out, responses) = mpsc::channel(QUEUE_MAX);
         let keyspaces = self.0.clone();
         tokio::spawn(async move {
@@ -87,7 +87,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         match keyspace.ask_leader(QueryKind::TimeToLive(request.into_inner())).await? {
             AnswerKind::TimeToLive(mut response) => {
                 response.header = keyspace.header(response.header);
@@ -101,7 +101,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         match keyspace.read(QueryKind::Leases(request.into_inner()), false).await? {
             AnswerKind::Leases(mut response) => {
                 response.header = keyspace.header(response.header);
@@ -139,7 +139,7 @@ pub(super) async fn grant(
 /// Returns once every node understands leases and users, for which a cluster that has just started needs a moment.
 pub(super) async fn wait_until_ready(keyspaces: &Keyspaces) -> Result<(), Status> {
     let until = tokio::time::Instant::now() + READY_MAX;
-    while !keyspaces.are_all_new() {
+    while !keyspaces.has_leases_and_users() {
         if tokio::time::Instant::now() > until {
             return Err(Status::unavailable("polyraft: not before every node runs this version"));
         }

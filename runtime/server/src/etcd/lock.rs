@@ -15,7 +15,7 @@ pub(super) struct LockService(pub Keyspaces);
 #[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let LockRequest { name, lease } = request.into_inner();
         let place =
             queue::take_turn(&self.0, &keyspace, (&name, lease), Default::default()).await?;
@@ -31,7 +31,7 @@ impl Lock for LockService {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..Default::default() };
         super::validate::check_delete_range(&delete)?;
         let header = delete_range(&keyspace, delete).await?.header;

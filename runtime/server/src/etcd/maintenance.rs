@@ -38,7 +38,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let action = request.into_inner().action();
         if action == AlarmAction::Activate {
             return Err(Status::unimplemented("polyraft: alarms cannot be activated"));
@@ -55,7 +55,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let extent = keyspace.extent(true).await?;
         let storage_bytes = self.0.node().storage_bytes();
         let group = keyspace.group().status();
@@ -71,7 +71,7 @@ impl Maintenance for MaintenanceService {
     }
 
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let HashKvResponse { header, hash, .. } =
             hash_kv(&keyspace, HashKvRequest::default()).await?;
         // Never 0, which clients take for no answer.
@@ -82,7 +82,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         Ok(Response::new(hash_kv(&keyspace, request.into_inner()).await?))
     }
 
@@ -91,7 +91,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         keyspace.require_root(true).await?;
         let header = keyspace.header(Some(keyspace.position(true).await?));
         Ok(Response::new(DefragmentResponse { header }))
@@ -103,7 +103,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         Ok(Response::new(snapshot::of(keyspace)))
     }
 
@@ -111,7 +111,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let (group, to) = (keyspace.group(), NodeId::new(request.into_inner().target_id));
         if group.status().role != Role::Leader {
             return Err(Status::failed_precondition("etcdserver: not leader"));
@@ -137,7 +137,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        self.0.pick(&request)?;
+        self.0.pick(&request).await?;
         Err(no_downgrade(&request.into_inner()))
     }
 }

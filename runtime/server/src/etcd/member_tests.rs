@@ -203,3 +203,18 @@ async fn a_member_is_promoted_once_it_votes() {
     assert_eq!(votes.collect::<Vec<_>>(), [(1, true), (2, true)]);
     assert!(told(root.promote(2).await).1.ends_with("promote a learner member"), "it is done");
 }
+
+/// Goal: etcd's call cannot give up a quorum, and its clients do not try again. Method: of two nodes, the one that
+/// runs is removed.
+#[tokio::test]
+async fn a_removal_that_costs_a_quorum_is_refused_for_good() {
+    let operators_keyspace = Some("default".to_owned());
+    let settings = ServerSettings { operators_keyspace, ..ServerSettings::default() };
+    let node = Lone::start_as(1, settings).await;
+    let [root, _] = users(&node).await;
+    root.add("http://2@127.0.0.1:2").await.unwrap();
+    let (code, words) = told(root.remove(1).await);
+    assert!(code == Code::FailedPrecondition && words.contains("the registry"), "{code}: {words}");
+    let registry = node.instance.node().registry().await.unwrap().unwrap();
+    assert!(registry.nodes()[&NodeId::new(1)].is_member());
+}

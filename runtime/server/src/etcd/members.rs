@@ -17,13 +17,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::extract::ConnectInfo;
-use polyraft::{NodeId, RegistryError, RegistryRefusal};
+use polyraft::{Change, NodeId, RegistryError, RegistryRefusal};
 use tonic::{Code, Request, Response, Status};
 
 use super::cluster::members;
 use super::gateway::http_status;
 use super::keyspaces::{KeyspaceHandle, Keyspaces};
 use crate::access::Access;
+use crate::change_refusal;
 use crate::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
@@ -67,9 +68,9 @@ pub(super) async fn add(
         return Err(Status::failed_precondition("etcdserver: member ID already exist"));
     }
     if known.values().any(|other| *other == address) {
-        return Err(Status::failed_precondition("etcdserver: Peer URLs already exists"));
+        return Err(urls_taken());
     }
-    keyspaces.node().add_node(node, &address).await.map_err(|error| of_registry(&error))?;
+    decided(keyspaces, keyspaces.node().add_node(node, &address).await).await?;
     if is_learner {
         learners(keyspaces, |learners| learners.insert(node.get()));
     }
@@ -97,7 +98,7 @@ pub(super) async fn update(
     if named.is_some_and(|named| named != node) {
         return Err(invalid_urls());
     }
-    keyspaces.node().add_node(node, &address).await.map_err(|error| of_registry(&error))?;
+    decided(keyspaces, keyspaces.node().add_node(node, &address).await).await?;
     let (header, mut members) = after(keyspaces, &keyspace).await?;
     // This node may learn it a moment later.
     for member in members.iter_mut().filter(|member| member.id == id) {
@@ -106,7 +107,8 @@ pub(super) async fn update(
     Ok(Response::new(MemberUpdateResponse { header, members }))
 }
 
-/// Has a node leave for good. Its replicas go elsewhere first, which takes longer than the answer.
+/// Has a node leave for good. Its replicas go elsewhere first, which takes longer than the answer. A removal
+/// that puts groups at risk is refused: only `polyraft cluster remove` can force it.
 pub(super) async fn remove(
     keyspaces: &Keyspaces,
     request: Request<MemberRemoveRequest>,
@@ -114,7 +116,14 @@ pub(super) async fn remove(
     let keyspace = operators(keyspaces, &request).await?;
     let id = request.into_inner().id;
     let node = member(id, &known(keyspaces).await?)?;
-    keyspaces.node().remove_node(node, false).await.map_err(|error| of_registry(&error))?;
+    let removal = Change::RemoveNode { node, is_dead: false };
+    // `change` gives risks some seconds to pass, which is longer than etcd's clients wait.
+    let removed = match keyspaces.node().risks_of(&removal).await {
+        Ok(risks) if !risks.is_empty() => Err(RegistryError::AtRisk(risks)),
+        Err(error) if change_refusal::is_passing(&error) => Err(error),
+        _ => keyspaces.node().change(removal).await,
+    };
+    decided(keyspaces, removed).await?;
     let (header, mut members) = after(keyspaces, &keyspace).await?;
     members.retain(|member| member.id != id);
     Ok(Response::new(MemberRemoveResponse { header, members }))
@@ -182,7 +191,7 @@ async fn operators<T>(
     keyspaces: &Keyspaces,
     request: &Request<T>,
 ) -> Result<KeyspaceHandle, Status> {
-    let keyspace = keyspaces.pick(request)?;
+    let keyspace = keyspaces.pick(request).await?;
     let allowed = keyspaces.operators().map(|operators| operators.keyspace.clone());
     if allowed != Some(keyspace.group().name()) {
         return Err(Status::unimplemented("polyraft: nodes are changed by `polyraft cluster`"));
@@ -196,7 +205,7 @@ async fn operators<T>(
 
 /// The cluster's nodes, and where they are.
 async fn known(keyspaces: &Keyspaces) -> Result<BTreeMap<NodeId, String>, Status> {
-    let registry = keyspaces.node().registry().await.map_err(|error| of_registry(&error))?;
+    let registry = decided(keyspaces, keyspaces.node().registry().await).await?;
     let Some(registry) = registry else {
         let listed = keyspaces.node().config().cluster().nodes().iter();
         return Ok(listed.map(|peer| (peer.node, peer.address.clone())).collect());
@@ -234,18 +243,27 @@ fn url_of(address: &str) -> String {
     format!("quic://{address}")
 }
 
+fn urls_taken() -> Status {
+    Status::failed_precondition("etcdserver: Peer URLs already exists")
+}
+
 fn invalid_urls() -> Status {
     Status::invalid_argument("etcdserver: given member URLs are invalid")
 }
 
-fn of_registry(error: &RegistryError) -> Status {
-    match error {
-        RegistryError::Refused(RegistryRefusal::BadAddress) => invalid_urls(),
-        RegistryError::Refused(refusal) => {
-            Status::failed_precondition(format!("polyraft: {refusal}"))
-        }
-        other => Status::unavailable(format!("polyraft: {other}")),
-    }
+/// What the registry has decided; its error in etcd's words where etcd has some.
+async fn decided<T>(keyspaces: &Keyspaces, result: Result<T, RegistryError>) -> Result<T, Status> {
+    let error = match result {
+        Ok(value) => return Ok(value),
+        Err(RegistryError::Refused(RegistryRefusal::BadAddress)) => return Err(invalid_urls()),
+        Err(RegistryError::Refused(RegistryRefusal::AddressTaken(_))) => return Err(urls_taken()),
+        Err(error) => error,
+    };
+    let why = format!("polyraft: {}", change_refusal::explain(keyspaces.node(), &error).await);
+    Err(match change_refusal::is_passing(&error) {
+        true => Status::unavailable(why),
+        false => Status::failed_precondition(why),
+    })
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::get;
 use polyraft::LogIndex;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::http_routes::picked;
 use super::keyspaces::Keyspaces;
@@ -45,8 +45,12 @@ impl Check {
         if self == Self::DataCorruption {
             return Ok(());
         }
-        let (keyspace, is_local) =
-            (picked(keyspaces, headers.clone())?, self == Self::SerializableRead);
+        let is_local = self == Self::SerializableRead;
+        let keyspace = match picked(keyspaces, headers.clone()).await {
+            // This node has no replica that could fail to answer.
+            Err(status) if is_local && status.code() == Code::Unavailable => return Ok(()),
+            picked => picked?,
+        };
         let (group, is_here) = (keyspace.group().status(), keyspace.group().is_here());
         match is_local {
             true if !is_here || group.applied == LogIndex::ZERO => Ok(()),

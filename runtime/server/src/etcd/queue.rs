@@ -220,7 +220,7 @@ async fn wait_for_turn(
     tokio::select! {
         come = come => come,
         lost = kept => lost,
-        () = keyspaces.stopped() => Err(super::statuses::stopped()),
+        () = keyspaces.service_end() => Err(super::statuses::stopped()),
     }
 }
 

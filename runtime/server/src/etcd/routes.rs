@@ -75,7 +75,10 @@ pub fn client_routes(
 ) -> Routes {
     let ending = keyspaces.clone();
     tokio::spawn(async move {
-        stopped.await;
+        tokio::select! {
+            () = stopped => {}
+            never = ending.follow_service() => match never {},
+        }
         ending.stop();
     });
     let health = health_service(keyspaces.node().clone(), keyspaces.stopped());

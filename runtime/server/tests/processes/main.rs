@@ -10,6 +10,7 @@ mod log;
 mod members;
 mod node_check;
 mod old_data;
+mod operator;
 mod page_summary;
 mod process;
 mod reload;

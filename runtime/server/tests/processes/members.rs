@@ -408,6 +408,8 @@ async fn every_node_serves_a_keyspace_wherever_its_replicas_are() {
     let listed = output(&["keyspace", "list", "--admin", &admin]);
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
     assert!(listed.contains("near ") && !listed.contains("nearer"), "{listed}");
+    // A node with the only replica of a keyspace cannot be drained.
+    cluster.change(3, &["keyspace", "move", "far", "--nodes", "4,5"]);
     cluster.change(3, &["cluster", "drain", "5"]);
     let status = output(&["cluster", "status", "--admin", &admin]);
     let status = String::from_utf8_lossy(&status.stdout).into_owned();

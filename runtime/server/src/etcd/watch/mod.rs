@@ -69,7 +69,7 @@ impl Watch for WatchService {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Responses>, Status> {
-        let keyspace = self.0.pick(&request)?;
+        let keyspace = self.0.pick(&request).await?;
         let (out, notices) = outbox(QUEUE_MAX);
         let responses = Responses::new(notices, keyspace.clone());
         let stream = WatchStream {

@@ -1,0 +1,275 @@
+//! The cluster as one node sees it now, as JSON: the registry's records, and which nodes and replicas run.
+//!
+//! Promise: a view is made within seconds, with or without a quorum, and says which of the two.
+//! Not here: the records alone ([`crate::cluster_report`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use polyraft::{
+    ClusterHealth, GroupHealth, GroupRecord, Node, NodeHealth, NodeId, Placement, REGISTRY_GROUP,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster_report::{ClusterReport, MemberReport};
+use crate::wording;
+
+/// The first cluster version whose nodes tell each other of their replicas.
+const VERSION_WITH_HEALTH: u32 = 2;
+
+/// The answer of `GET /cluster`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterView {
+    /// The registry's records.
+    #[serde(flatten)]
+    pub report: ClusterReport,
+    /// What runs. Absent in the answer of an older version.
+    #[serde(default)]
+    pub health: Option<HealthView>,
+}
+
+/// What runs, as far as one node can reach it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HealthView {
+    /// The node whose view this is.
+    pub node: u64,
+    /// Why that node serves no more, if the cluster has removed it or it is fenced.
+    pub out_of_service: Option<String>,
+    /// Whether the records are current: a quorum has just confirmed them, or the cluster has no registry.
+    pub is_confirmed: bool,
+    /// Milliseconds since a quorum last confirmed the records; absent if none has since the node started.
+    pub age_ms: Option<u64>,
+    /// The cluster version: what every member understands.
+    pub cluster_version: u32,
+    /// The nodes that are not removed, by id.
+    pub nodes: BTreeMap<u64, NodeView>,
+    /// The registry's own group, if there is one.
+    pub registry: Option<GroupView>,
+    /// The keyspaces that are not deleted, by group.
+    pub keyspaces: BTreeMap<u64, GroupView>,
+    /// The keyspaces that are being deleted, by group: the nodes that still have a replica.
+    pub deleting: BTreeMap<u64, BTreeSet<u64>>,
+}
+
+/// Whether and how one node runs.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeView {
+    /// Whether it is in reach.
+    pub is_up: bool,
+    /// The cluster version that it understands, if known.
+    pub version: Option<u32>,
+    /// Whether its file has no `join` and lists no other member: with an empty disk it may found a new cluster.
+    pub would_bootstrap: bool,
+    /// Whether it came back with an empty directory, and is not taken back yet.
+    pub has_new_disk: bool,
+}
+
+/// The replicas of one group, by their nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupView {
+    /// Its name.
+    pub name: String,
+    /// Its leader, if it has one.
+    pub leader: Option<u64>,
+    /// Whether it is meant for every node.
+    pub is_everywhere: bool,
+    /// Where it is to be.
+    pub asked: BTreeSet<u64>,
+    /// Where it votes.
+    pub voters: BTreeSet<u64>,
+    /// The voters that run and have caught up.
+    pub live: BTreeSet<u64>,
+    /// Whether a majority of its voters runs.
+    pub has_quorum: bool,
+    /// Whether fewer replicas are live than were asked for.
+    pub lacks_replicas: bool,
+}
+
+impl ClusterView {
+    /// Asks the cluster's nodes, for some seconds at most.
+    pub async fn of(node: &Node) -> Self {
+        Self::of_health(node, &node.health().await).await
+    }
+
+    pub(crate) async fn of_health(node: &Node, health: &ClusterHealth) -> Self {
+        let seen = HealthView::of(node, health);
+        let records = health.registry.as_deref();
+        let mut report = records.map_or_else(|| configured(node), ClusterReport::of);
+        for member in &mut report.nodes {
+            member.leads =
+                seen.keyspaces.values().filter(|g| g.leader == Some(member.node)).count();
+            // A node is cut off before it can read of its own removal.
+            if member.node == seen.node && node.is_removed() {
+                (member.state, member.replicas, member.leaving) = ("removed".to_owned(), 0, 0);
+            }
+        }
+        let is_confirmed = match records {
+            Some(_) => health.is_confirmed,
+            // Without a registry in reach this does not wait.
+            None => !node.has_registry() && matches!(node.registry().await, Ok(None)),
+        };
+        Self { report, health: Some(HealthView { is_confirmed, ..seen }) }
+    }
+
+    /// The record of a node.
+    pub(crate) fn member(&self, node: u64) -> Option<&MemberReport> {
+        self.report.nodes.iter().find(|member| member.node == node)
+    }
+}
+
+/// Why a node serves no more, and knows nothing current about its cluster.
+pub(crate) fn out_of_service(node: &Node) -> Option<String> {
+    let id = node.id();
+    match node.fenced() {
+        Some(why) => Some(format!("node {id} is fenced: {why}")),
+        None => node.is_removed().then(|| format!("the cluster has removed node {id}")),
+    }
+}
+
+/// A cluster without a registry.
+fn configured(node: &Node) -> ClusterReport {
+    let replicas = node.groups().len();
+    let members = node.config().cluster().nodes().iter().map(|peer| MemberReport {
+        node: peer.node.get(),
+        address: peer.address.clone(),
+        state: "member".to_owned(),
+        replicas,
+        leaving: 0,
+        leads: 0,
+    });
+    ClusterReport { nodes: members.collect(), ..ClusterReport::default() }
+}
+
+impl HealthView {
+    fn of(node: &Node, health: &ClusterHealth) -> Self {
+        let records = health.registry.as_deref().map(|registry| registry.groups());
+        let is_older =
+            |id: &NodeId| health.nodes.get(id).is_some_and(|n| NodeView::of(n).is_older());
+        let groups = health.groups.iter().map(|(id, group)| {
+            let view = GroupView::of(group, records.and_then(|records| records.get(id)));
+            // A node of an older version does not say what it leads; a replica here may know.
+            let followed = || node.group_by_id(*id)?.status().leader.filter(is_older);
+            (
+                id.get(),
+                GroupView { leader: view.leader.or_else(|| followed().map(NodeId::get)), ..view },
+            )
+        });
+        let mut keyspaces: BTreeMap<_, _> = groups.collect();
+        let deleted = records.into_iter().flatten().filter(|(_, record)| record.is_removed);
+        let holders =
+            |record: &GroupRecord| record.replicas.values().map(|r| r.node.get()).collect();
+        Self {
+            node: node.id().get(),
+            out_of_service: out_of_service(node),
+            is_confirmed: health.is_confirmed,
+            age_ms: health.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            cluster_version: node.cluster_version(),
+            nodes: health.nodes.iter().map(|(id, node)| (id.get(), NodeView::of(node))).collect(),
+            registry: keyspaces.remove(&REGISTRY_GROUP.get()),
+            keyspaces,
+            deleting: deleted.map(|(id, record)| (id.get(), holders(record))).collect(),
+        }
+    }
+
+    /// Whether a node is in reach.
+    pub(crate) fn is_up(&self, node: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.is_up)
+    }
+
+    /// Those of `nodes` that are not in reach.
+    pub(crate) fn down<'a>(&self, nodes: impl IntoIterator<Item = &'a u64>) -> BTreeSet<u64> {
+        nodes.into_iter().copied().filter(|node| !self.is_up(*node)).collect()
+    }
+
+    /// Every group with its id, the registry first.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (u64, &GroupView)> {
+        let registry = self.registry.iter().map(|group| (REGISTRY_GROUP.get(), group));
+        registry.chain(self.keyspaces.iter().map(|(id, group)| (*id, group)))
+    }
+
+    /// Why the records may be out of date, and how old they are; `None` if they are current.
+    pub(crate) fn staleness(&self) -> Option<String> {
+        let why = match &self.out_of_service {
+            Some(why) => why.clone(),
+            None if self.is_confirmed => return None,
+            None => match self.down(self.nodes.keys()) {
+                down if down.is_empty() => "no quorum of the registry answers".to_owned(),
+                down => {
+                    format!("no quorum of the registry answers (down: {})", wording::nodes(&down))
+                }
+            },
+        };
+        let age = match self.age_ms {
+            Some(ms) => format!("is {} s old", ms / 1_000),
+            None => "was not confirmed since it started".to_owned(),
+        };
+        Some(format!("{why}; the view of node {} {age}", self.node))
+    }
+
+    /// A sentence for each group that lacks a quorum, then for each that lacks replicas.
+    pub(crate) fn troubles(&self) -> Vec<String> {
+        let mut troubled: Vec<_> = self.groups().filter(|(_, group)| group.is_troubled()).collect();
+        troubled.sort_by_key(|(_, group)| group.has_quorum);
+        let sentence = |(id, group): (u64, &GroupView)| {
+            let (what, needed) = match group.has_quorum {
+                true => ("lacks replicas", &group.asked),
+                false => ("has no quorum", &group.voters),
+            };
+            let (name, live) = (wording::group(id, &group.name), wording::nodes(&group.live));
+            let needed = if needed.is_empty() { &group.asked } else { needed };
+            format!("{name} {what}: live on {live}, of {}", wording::nodes(needed))
+        };
+        troubled.into_iter().map(sentence).collect()
+    }
+
+    /// A warning for each node whose file would found a new cluster, where there are other nodes.
+    pub(crate) fn bootstrap_warnings(&self) -> String {
+        let risky =
+            self.nodes.iter().filter(|(_, node)| node.would_bootstrap && self.nodes.len() > 1);
+        let warning = |(id, _)| {
+            format!(
+                "warning: the file of node {id} lists no other member, so with an empty disk it may found a new \
+                 cluster: list the other members in `cluster.nodes`, or set `cluster.join`, and restart it\n"
+            )
+        };
+        risky.map(warning).collect()
+    }
+}
+
+impl NodeView {
+    fn of(node: &NodeHealth) -> Self {
+        let NodeHealth { is_up, version, would_bootstrap, has_new_disk, .. } = *node;
+        Self { is_up, version, would_bootstrap, has_new_disk }
+    }
+
+    /// Whether it runs a version that cannot be asked for its replicas.
+    pub(crate) fn is_older(&self) -> bool {
+        self.version.is_some_and(|version| version < VERSION_WITH_HEALTH)
+    }
+}
+
+impl GroupView {
+    fn of(group: &GroupHealth, record: Option<&GroupRecord>) -> Self {
+        let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.get()).collect();
+        Self {
+            name: group.name.clone(),
+            leader: group.leader.map(NodeId::get),
+            is_everywhere: record.is_some_and(|record| record.placement == Placement::Everywhere),
+            asked: ids(&group.asked),
+            voters: ids(&group.voters),
+            live: ids(&group.live),
+            has_quorum: group.has_quorum,
+            lacks_replicas: group.lacks_replicas(),
+        }
+    }
+
+    fn is_troubled(&self) -> bool {
+        !self.has_quorum || self.lacks_replicas
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod testing;

@@ -1,0 +1,60 @@
+//! Why a command that changes or checks a cluster does not end with success.
+
+use std::time::Duration;
+
+use crate::keyspace_name::NameError;
+
+/// Why a change was not asked for, or is not known to be done.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChangeError {
+    /// Nothing was asked for: the name is of no use.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// Nothing was asked for: `--nodes` is followed by something else than ids.
+    #[error("--nodes: {value:?} is no node id: ids are numbers from 1, as in --nodes 1,2,3")]
+    NodeId {
+        /// What was given.
+        value: String,
+    },
+    /// Nothing was asked for: a number may be a name or a node.
+    #[error("{value:?} may be a name or a node: put the names first, as in `NAME --nodes 1,2,3`")]
+    NameOrNode {
+        /// What was given.
+        value: String,
+    },
+    /// Nothing was asked for: there are too few or too many names.
+    #[error("{given} names are given, and {rule} is needed, as in `NAME --nodes 1,2,3`")]
+    Names {
+        /// How many there are.
+        given: usize,
+        /// How many are needed.
+        rule: &'static str,
+    },
+    /// Nothing was asked for: the node does not know an option.
+    #[error(
+        "{address} runs an older version, which cannot check, force or cancel a change: nothing has changed; \
+         name an upgraded node with --admin HOST:PORT"
+    )]
+    OlderNode {
+        /// The address asked.
+        address: String,
+    },
+    /// Nothing was asked for: the person said no.
+    #[error("not confirmed: nothing has changed")]
+    Declined,
+    /// The change goes on; to repeat the command is safe.
+    #[error("not done after {} s, and the cluster goes on with it: {waits_for}", .waited.as_secs())]
+    TimedOut {
+        /// How long the command has waited.
+        waited: Duration,
+        /// What blocks the change.
+        waits_for: String,
+    },
+    /// To wait longer would not help.
+    #[error("{why}")]
+    Failed {
+        /// What has overridden the change, or stands in its way.
+        why: String,
+    },
+}

@@ -1,0 +1,127 @@
+//! Each goal against views in which it is reached, blocked and overridden.
+
+use super::*;
+use crate::cluster_view::testing::APP;
+
+#[track_caller]
+fn assert_is(progress: Progress, kind: fn(String) -> Progress, part: &str) {
+    let (Done(text) | Working(text) | Blocked(text) | Failed(text)) = progress.clone();
+    assert!(text.contains(part) && kind(text) == progress, "{progress:?}");
+}
+
+fn place(view: &mut ClusterView, asked: &[u64], voters: &[u64]) {
+    let group = view.app();
+    (group.asked, group.voters) =
+        (asked.iter().copied().collect(), voters.iter().copied().collect());
+    (group.live, group.is_everywhere) = (group.voters.clone(), false);
+    view.report.keyspaces[0].nodes = asked.to_vec();
+}
+
+#[test]
+fn a_removal_names_the_dead_node_and_notices_a_cancel() {
+    let mut view = ClusterView::of_three();
+    assert_is(node_removed(&view, 3, false), Failed, "cancelled");
+    view.set_state(3, "leaving");
+    assert_is(node_removed(&view, 3, false), Working, "2 replicas left");
+    view.stop(3);
+    assert_is(node_removed(&view, 3, false), Working, "remove 3 --dead");
+    view.app().voters.remove(&3);
+    view.app().asked.remove(&3);
+    view.health_mut().registry = None;
+    assert_is(node_removed(&view, 3, false), Blocked, "remove 3 --dead");
+    assert_eq!(node_removed(&view, 3, true), Working("node 3: 2 replicas left".into()));
+}
+
+#[test]
+fn a_node_that_is_removed_ends_the_wait_for_itself_alone() {
+    let mut view = ClusterView::of_three();
+    view.set_state(1, "removed");
+    view.set_state(2, "leaving");
+    view.health_mut().is_confirmed = false;
+    view.health_mut().out_of_service = Some("the cluster has removed node 1".into());
+    assert_is(node_removed(&view, 1, false), Done, "node 1 is removed");
+    assert_is(node_removed(&view, 2, false), Failed, "at another node");
+}
+
+#[test]
+fn no_change_is_done_by_a_view_that_no_quorum_confirms() {
+    let mut view = ClusterView::of_three();
+    view.set_state(3, "draining");
+    view.stop(2);
+    view.stop(3);
+    for progress in [
+        node_removed(&view, 3, false),
+        node_drained(&view, 3),
+        keyspaces_served(&view, &["app".into()]),
+        keyspace_moved(&view, "app", Some(APP), &[]),
+        keyspace_deleted(&view, "gone", &[9]),
+    ] {
+        assert_is(progress, Blocked, "no quorum of the registry answers (down: nodes 2,3)");
+    }
+}
+
+#[test]
+fn a_drain_is_not_done_while_the_node_has_the_only_replica() {
+    let mut view = ClusterView::of_three();
+    assert_is(node_drained(&view, 3), Failed, "another change");
+    view.set_state(3, "draining");
+    assert_is(node_drained(&view, 3), Done, "leads nothing");
+    view.app().leader = None;
+    view.app().live.remove(&3);
+    assert_is(node_drained(&view, 3), Blocked, "leads 1 keyspaces");
+    view.app().leader = Some(1);
+    view.report.nodes[2].leads = 1;
+    assert_is(node_drained(&view, 3), Blocked, "leads 1 keyspaces");
+    place(&mut view, &[3], &[3]);
+    assert_is(node_drained(&view, 3), Failed, "keyspace \"app\"");
+    place(&mut view, &[2], &[3]);
+    assert_is(node_drained(&view, 3), Working, "\"app\" moves");
+}
+
+#[test]
+fn a_keyspace_is_created_once_it_serves_whatever_had_its_name() {
+    let names = ["app".to_owned()];
+    let mut view = ClusterView::of_three();
+    let older = KeyspaceReport { group: 1, is_settled: false, ..view.report.keyspaces[0].clone() };
+    view.report.keyspaces.insert(0, older);
+    assert_is(keyspaces_served(&ClusterView { health: None, ..view.clone() }, &names), Done, "");
+    view.health_mut().deleting.insert(1, [3].into());
+    assert_is(keyspaces_served(&view, &names), Done, "");
+    view.app().leader = None;
+    assert_is(keyspaces_served(&view, &names), Working, "waits for its replicas");
+    view.health_mut().nodes.get_mut(&2).unwrap().version = Some(1);
+    assert_is(keyspaces_served(&view, &names), Done, "");
+    place(&mut view, &[3], &[3]);
+    view.stop(3);
+    assert_is(keyspaces_served(&view, &names), Blocked, "has no quorum: start node 3");
+    view.delete_app(&[3]);
+    assert_is(keyspaces_served(&view, &names), Failed, "deleted");
+}
+
+#[test]
+fn a_move_is_done_when_the_asked_nodes_vote() {
+    let moved = |view: &ClusterView, nodes: &[u64]| keyspace_moved(view, "app", Some(APP), nodes);
+    let mut view = ClusterView::of_three();
+    assert_is(moved(&view, &[]), Done, "is on nodes 1,2,3");
+    assert_is(moved(&view, &[1, 2, 3]), Failed, "overridden");
+    place(&mut view, &[2, 3], &[1, 2]);
+    assert_is(moved(&view, &[2, 3]), Working, "on its way to nodes 2,3");
+    assert_is(moved(&view, &[1, 3]), Failed, "is to be on nodes 2,3");
+    assert_is(moved(&view, &[]), Failed, "overridden");
+    view.stop(3);
+    assert_is(moved(&view, &[2, 3]), Blocked, "needs node 3");
+    place(&mut view, &[2, 3], &[2, 3]);
+    assert_is(moved(&view, &[2, 3]), Done, "is on nodes 2,3");
+    assert_is(keyspace_moved(&view, "app", Some(APP - 1), &[2, 3]), Failed, "deleted");
+}
+
+#[test]
+fn a_deletion_does_not_wait_for_a_node_that_is_down() {
+    let mut view = ClusterView::of_three();
+    view.stop(3);
+    view.delete_app(&[2, 3]);
+    assert_is(keyspace_deleted(&view, "app", &[APP]), Working, "on node 2");
+    view.delete_app(&[3]);
+    assert_is(keyspace_deleted(&view, "app", &[APP]), Done, "node 3 is down");
+    assert_eq!(keyspace_deleted(&view, "app", &[1]), Done(String::new()), "an earlier one is gone");
+}
