@@ -34,7 +34,7 @@ pub struct ClusterView {
 pub struct HealthView {
     /// The node whose view this is.
     pub node: u64,
-    /// Why that node serves no more, if the cluster has removed it or it is fenced.
+    /// Why that node serves no more, if the cluster has removed it or it is fenced. It then tells of no node and no group.
     pub out_of_service: Option<String>,
     /// Whether the records are current: a quorum has just confirmed them, or the cluster has no registry.
     pub is_confirmed: bool,
@@ -145,6 +145,18 @@ fn configured(node: &Node) -> ClusterReport {
 
 impl HealthView {
     fn of(node: &Node, health: &ClusterHealth) -> Self {
+        let own = Self {
+            node: node.id().get(),
+            out_of_service: out_of_service(node),
+            is_confirmed: health.is_confirmed,
+            age_ms: health.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            cluster_version: node.cluster_version(),
+            ..Self::default()
+        };
+        // Such a node has no links, and would call every other one down.
+        if own.out_of_service.is_some() {
+            return own;
+        }
         let records = health.registry.as_deref().map(|registry| registry.groups());
         let is_older =
             |id: &NodeId| health.nodes.get(id).is_some_and(|n| NodeView::of(n).is_older());
@@ -162,15 +174,11 @@ impl HealthView {
         let holders =
             |record: &GroupRecord| record.replicas.values().map(|r| r.node.get()).collect();
         Self {
-            node: node.id().get(),
-            out_of_service: out_of_service(node),
-            is_confirmed: health.is_confirmed,
-            age_ms: health.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-            cluster_version: node.cluster_version(),
             nodes: health.nodes.iter().map(|(id, node)| (id.get(), NodeView::of(node))).collect(),
             registry: keyspaces.remove(&REGISTRY_GROUP.get()),
             keyspaces,
             deleting: deleted.map(|(id, record)| (id.get(), holders(record))).collect(),
+            ..own
         }
     }
 

@@ -26,6 +26,15 @@ pub(super) fn node_removed(view: &ClusterView, node: u64, is_dead: bool) -> Prog
     let Some(health) = &view.health else { return Working(left) };
     let voting: Vec<_> =
         health.groups().filter(|(_, group)| group.voters.contains(&node)).collect();
+    let is_lost = |group: &GroupView| {
+        is_dead && !group.has_quorum && group.voters.difference(&group.live).eq([&node])
+    };
+    if let Some(group) = health.keyspaces.values().find(|group| is_lost(group)) {
+        let name = &group.name;
+        return Blocked(format!(
+            "{left}; keyspace {name:?} has lost its quorum with it: remove the keyspace"
+        ));
+    }
     if let Some(why) = voting.iter().find_map(|(id, group)| blocker(health, *id, group)) {
         return Blocked(format!("{left}; {why}"));
     }

@@ -233,6 +233,8 @@ async fn clients_are_sent_on_by_a_node_that_cannot_know() {
         cluster.succeeds(node, "cluster remove 3", "node 3 is removed already");
     }
     cluster.fails(3, "cluster drain 2", "ask another node");
+    let status = cluster.succeeds(3, "cluster status", "the cluster has removed node 3");
+    assert!(!status.contains("down") && !status.contains("no quorum"), "{status}");
     for is_restarted in [false, true] {
         for keyspace in ["default", "a", "other"] {
             assert_eq!(cluster.read(3, keyspace).await, Code::Unavailable, "{is_restarted}");

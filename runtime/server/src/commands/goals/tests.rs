@@ -30,6 +30,10 @@ fn a_removal_names_the_dead_node_and_notices_a_cancel() {
     view.health_mut().registry = None;
     assert_is(node_removed(&view, 3, false), Blocked, "remove 3 --dead");
     assert_eq!(node_removed(&view, 3, true), Working("node 3: 2 replicas left".into()));
+    place(&mut view, &[1], &[3]);
+    (view.app().live, view.app().has_quorum) = (BTreeSet::new(), false);
+    assert_is(node_removed(&view, 3, false), Blocked, "start node 3");
+    assert_is(node_removed(&view, 3, true), Blocked, "remove the keyspace");
 }
 
 #[test]
