@@ -163,6 +163,7 @@ chart() {
     chart_with "$1/monitored" "$MONITORED"
     chart_with "$1/issued" "$ISSUED"
     chart_with "$1/large-ids" "$LARGE_IDS"
+    chart_with "$1/single" '{"replicas":1}'
     local values
     # Kubernetes refuses an upgrade that changes the claims of what is installed.
     helm_install '{}' ReadWriteOncePod | grep '"ReadWriteOncePod"'
@@ -207,12 +208,13 @@ make_root() {
 }
 
 # Starts node 2 there with a configuration, on a network of its own; it must live, wait for the others,
-# and end well when told to.
+# and end well when told to. The command of a hook, if given, must hear from it that a stop is not safe.
 run_node() {
-    local root="$1" config="$2" certs="$3"
+    local root="$1" config="$2" certs="$3" hook="${4:-}"
     cp "$config" "$root/etc/polyraft/node.toml"
-    unshare --net --mount --pid --fork --kill-child bash -euo pipefail -s "$root" "$certs" <<'RUN'
+    unshare --net --mount --pid --fork --kill-child bash -euo pipefail -s "$root" "$certs" "$hook" <<'RUN'
 root="$1" certs="$2"
+read -ra hook < <(sed 's/--wait [0-9]*s/--wait 1s/' <<<"$3")
 ip link set lo up
 mount --bind "$root" "$root"
 mount -t tmpfs -o uid=65532,gid=65532,mode=700 data "$root/var/lib/polyraft"
@@ -230,6 +232,10 @@ done
 curl -fs http://127.0.0.1:2381/livez
 [[ "$(curl -s -o /dev/null -w '%{http_code}' http://127.0.0.1:2381/readyz)" == 503 ]]
 ! touch "$root/etc/x" 2>/dev/null
+if ((${#hook[@]} > 0)); then
+    said="$(timeout 60 chroot --userspec=65532:65532 --groups=65532 "$root" "${hook[@]}" 2>&1)" && exit 1
+    grep 'not safe' <<<"$said"
+fi
 kill -TERM "$node"
 wait "$node"
 RUN
@@ -238,7 +244,7 @@ RUN
 deployed() {
     make_root "$1/root-chart" polyraft
     chart_with "$1/chart" "$SERVER" >/dev/null
-    run_node "$1/root-chart" "$1/chart/split/node.toml" /etc/polyraft/certs
+    run_node "$1/root-chart" "$1/chart/split/node.toml" /etc/polyraft/certs "$(<"$1/chart/split/hook")"
     make_root "$1/root-compose" compose
     cp -r "$1/root-compose/etc/polyraft/certs" "$1/root-compose/certs"
     cp "$1/root-compose/etc/polyraft/tokens/read" "$1/root-compose/certs/read.token"
@@ -320,6 +326,8 @@ notices chart "$chart_files/statefulset.yaml" 's/add .Values.preStopSeconds 15/a
 notices chart "$chart_files/statefulset.yaml" 's/.Values.replicas }}/.Values.replica.count }}/'
 notices chart "$chart_files/statefulset.yaml" 's/httpGet: { path: .livez/httpGet: { path: \/readyz/'
 notices chart "$chart_files/statefulset.yaml" 's/accessModes: .*/accessModes: [ReadWriteOncePod]/'
+notices chart "$chart_files/statefulset.yaml" 's/add .Values.preStopSeconds 25/add .Values.preStopSeconds 0/'
+notices chart "$chart_files/statefulset.yaml" 's/name: STOP_DELAY/name: DELAY/'
 notices chart "$chart_files/statefulset.yaml" 's/with lookup "apps/with lookup "batch/'
 notices chart "$chart_files/statefulset.yaml" 's/eq .status "True"/eq .status "False"/'
 notices chart "$chart_files/configmap.yaml" 's/int64 .id/.id/'
@@ -336,6 +344,7 @@ if [[ -n "$binary" ]]; then
     check deployed
     notices deployed deploy/compose/node.toml 's/^data_dir = .*/data_dir = "\/elsewhere"/'
     notices deployed deploy/compose/node.toml 's/^\[server\]/[sevrer]/'
+    notices deployed "$chart_files/statefulset.yaml" 's#tokens/read#tokens/absent#'
     notices deployed "$chart_files/configmap.yaml" 's/profile = /profil = /'
 else
     results+=("deployed: NOT RUN, no --binary")

@@ -2,14 +2,16 @@
 
     python3 chart_facts.py OBJECTS.json GRAFANA_FOLDER OUT_FOLDER
 
-Writes each object, the nodes' configuration and the rules of each PrometheusRule to OUT_FOLDER, where
-other tools judge them. Prints every fact that does not hold, and fails if there is one.
+Writes each object, the nodes' configuration, the preStop command and the rules of each PrometheusRule to OUT_FOLDER,
+where other tools judge them. Prints every fact that does not hold, and fails if there is one.
 """
 
 import json
 import pathlib
 import sys
 import tomllib
+from collections.abc import Iterator
+from typing import Any
 
 
 def facts(objects, grafana):
@@ -25,8 +27,6 @@ def facts(objects, grafana):
     env = {e["name"]: e for e in container["env"]}
     headless = [s for s in of("Service") if s["spec"].get("clusterIP") == "None"]
     selector = spec["selector"]["matchLabels"].items()
-    grace = pod["terminationGracePeriodSeconds"]
-    drained = container["lifecycle"]["preStop"]["sleep"]["seconds"]
 
     yield "pods start in parallel", spec["podManagementPolicy"] == "Parallel"
     field = env["POLYRAFT_NODE_ID"]["valueFrom"]["fieldRef"]["fieldPath"]
@@ -38,7 +38,7 @@ def facts(objects, grafana):
     yield "liveness ignores the quorum", container["livenessProbe"]["httpGet"]["path"] == "/livez"
     yield "so does the start", container["startupProbe"]["httpGet"]["path"] == "/livez"
     yield "readiness does not", container["readinessProbe"]["httpGet"]["path"] == "/readyz"
-    yield "the grace is longer than the drain", grace >= drained + 15
+    yield from stop_facts(spec["replicas"], pod["terminationGracePeriodSeconds"], container)
     yield "not root", pod["securityContext"]["runAsNonRoot"] and pod["securityContext"]["runAsUser"] > 0
     yield "seccomp", pod["securityContext"]["seccompProfile"]["type"] == "RuntimeDefault"
     yield "the root file system is read-only", security["readOnlyRootFilesystem"]
@@ -98,6 +98,22 @@ def facts(objects, grafana):
         )
 
 
+def stop_facts(replicas: int, grace: int, container: dict[str, Any]) -> Iterator[tuple[str, bool]]:
+    """The same of a pod's stop."""
+    hook = container["lifecycle"]["preStop"]
+    yield "a pod waits for the cluster, if that can spare one", ("exec" in hook) == (replicas >= 3)
+    if "exec" not in hook:
+        yield "the grace is longer than the drain", grace >= hook["sleep"]["seconds"] + 15
+        return
+    command = hook["exec"]["command"]
+    delays = [e["value"] for e in container["env"] if e["name"] == "STOP_DELAY"]
+    waits = [int(text.removesuffix("s")) for text in (*delays, command[command.index("--wait") + 1])]
+    yield "it asks about itself", command[1:5] == ["cluster", "check", "--without", "self"]
+    yield "it serves on while its address disappears", len(delays) == 1 and min(waits) > 0
+    yield "the grace is longer than both waits and the drain", grace >= sum(waits) + 20
+    yield "a node that hangs does not wait", container["livenessProbe"]["terminationGracePeriodSeconds"] <= 60
+
+
 def configuration_facts(node):
     """The same of the nodes' configuration."""
     nodes, groups, server = node["cluster"]["nodes"], node["cluster"]["groups"], node["server"]
@@ -120,6 +136,9 @@ def main(objects, grafana, out):
         (out / f"{name}.json").write_text(json.dumps(o))
         if o["kind"] == "PrometheusRule":
             (out / f"{name}.rules.yml").write_text(json.dumps(o["spec"]))
+        if o["kind"] == "StatefulSet":
+            hook = o["spec"]["template"]["spec"]["containers"][0]["lifecycle"]["preStop"]
+            (out / "hook").write_text(" ".join(hook.get("exec", {}).get("command", [])))
         if o["kind"] == "ConfigMap" and "node.toml" in o["data"]:
             (out / "node.toml").write_text(o["data"]["node.toml"])
     checked = list(facts(objects, pathlib.Path(grafana)))

@@ -68,10 +68,11 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Before a node is told to stop, its address disappears from the Services.
+# How long a stopping node serves on, while its address disappears from the Services.
 preStopSeconds: 5
-# For finishing requests (8 s), handing leaderships over (2 s) and writing what is left, after that.
-terminationGracePeriodSeconds: 60
+# The whole stop. 25 s are for handing leaderships over, finishing requests and writing what is left. For the rest of it,
+# less preStopSeconds, a pod waits until every group has a quorum without it: `polyraft cluster check --without self`.
+terminationGracePeriodSeconds: 300
 
 podDisruptionBudget:
   enabled: true

@@ -1,6 +1,10 @@
 {{- if lt (int .Values.terminationGracePeriodSeconds) (int (add .Values.preStopSeconds 15)) }}
 {{- fail (printf "terminationGracePeriodSeconds = %v: must be at least preStopSeconds (%v) and 15 more, for the drain" .Values.terminationGracePeriodSeconds .Values.preStopSeconds) }}
 {{- end }}
+{{- /* How long a pod waits until the cluster can spare it: all of the grace but the delay, the drain and 5 s to spare. */ -}}
+{{- $checkSeconds := sub .Values.terminationGracePeriodSeconds (add .Values.preStopSeconds 25) }}
+{{- /* Of fewer than three nodes none can ever be spared. */ -}}
+{{- $checks := and (ge (int .Values.replicas) 3) (gt $checkSeconds 0) }}
 {{- $accessModes := list (.Values.persistence.accessMode | default "ReadWriteOnce") }}
 {{- /* Kubernetes refuses to change the claims of a StatefulSet that is there. */ -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "polyraft.name" .) }}
@@ -101,6 +105,10 @@ spec:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
             - { name: POLYRAFT_TLS__CERT, value: /etc/polyraft/certs/node-$(POLYRAFT_NODE_ID).pem }
             - { name: POLYRAFT_TLS__KEY, value: /etc/polyraft/certs/node-$(POLYRAFT_NODE_ID).key }
+            {{- if $checks }}
+            # A container has one hook, and the image no shell: the node itself waits for its address to disappear.
+            - { name: STOP_DELAY, value: "{{ int64 .Values.preStopSeconds }}s" }
+            {{- end }}
           ports:
             - { name: clients, containerPort: 2379, protocol: TCP }
             - { name: admin, containerPort: 2381, protocol: TCP }
@@ -110,13 +118,16 @@ spec:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 5
             failureThreshold: 120
+            terminationGracePeriodSeconds: 30
           # A node that hangs is restarted; one that has lost its quorum is not, which would heal nothing.
           livenessProbe:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
-          # Clients are sent to nodes all of whose groups have a leader.
+            # Its hook would wait for an answer that never comes.
+            terminationGracePeriodSeconds: 30
+          # Clients are sent to nodes whose replicas vote and have a leader. Whether others may stop is no part of it.
           readinessProbe:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 5
@@ -125,7 +136,14 @@ spec:
           lifecycle:
             # The drain itself follows SIGTERM: requests end, leaderships are handed over.
             preStop:
+              {{- if $checks }}
+              # It can delay the stop, not prevent it.
+              exec:
+                command: [/usr/local/bin/polyraft, cluster, check, --without, self, --wait, "{{ $checkSeconds }}s",
+                  --token-file, /etc/polyraft/tokens/read]
+              {{- else }}
               sleep: { seconds: {{ int64 .Values.preStopSeconds }} }
+              {{- end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false
