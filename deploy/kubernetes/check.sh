@@ -3,18 +3,19 @@
 #
 #     deploy/kubernetes/check.sh PATH/polyraft PATH/ledger
 #
-# The commands are those of deploy/README.md, taken from its text: install three nodes, restart them, grow to five, go on
-# with the last three, grow again. Each step prints the longest time without an acknowledged write; no such write may be lost.
+# The commands are those of deploy/README.md, taken from its text: install three nodes, restart them, upgrade them, grow to
+# five, go on with the last three, grow again. Each step prints the longest time without an acknowledged write;
+# no such write may be lost.
 #
 # Needs root, python3, openssl, iproute2 and these in PATH: kube-apiserver, kube-controller-manager, kube-scheduler, kubelet,
 # kube-proxy, kubectl, helm, etcd, coredns, containerd, ctr, runc, iptables. CNI_BIN has the plugins bridge, host-local and
 # loopback. `ledger` is a program of tests/etcd-client. Tested with Kubernetes 1.34 and control groups of version 1.
 #
-# Clients write for LOAD_SECONDS (480), which must be enough for all steps. Everything runs in namespaces of its own for
+# Clients write for LOAD_SECONDS (600), which must be enough for all steps. Everything runs in namespaces of its own for
 # processes, mounts and network, and ends with the script.
 # Not here: several machines, network policies, and images as the Containerfile builds them.
 set -euo pipefail
-readonly CNI_BIN="${CNI_BIN:-/usr/lib/cni}" LOAD_SECONDS="${LOAD_SECONDS:-480}"
+readonly CNI_BIN="${CNI_BIN:-/usr/lib/cni}" LOAD_SECONDS="${LOAD_SECONDS:-600}"
 readonly NODE=10.99.0.1 DNS=10.96.0.10 CGROUP=polyraft-check
 
 if [[ "${1:-}" != --inside ]]; then
@@ -241,6 +242,7 @@ echo "installed: $(kubectl get pods --no-headers | grep -c 1/1) nodes are ready"
 load="$!"
 until_it_works grep -q ^ack writes
 step "restart" restart
+step "upgrade" readme '### Upgrades in Kubernetes' 1 's/--reuse-values/& --set podAnnotations.upgraded=yes/'
 step "grow to 5" readme '### Changing the cluster in Kubernetes' 1
 if helm upgrade db deploy/helm/polyraft --reuse-values --set replicas=3 >upgrade.log 2>&1; then
     fail "members are stopped"
