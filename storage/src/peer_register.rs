@@ -36,6 +36,8 @@ pub struct FilePeerRegister {
     refused: Mutex<BTreeMap<NodeId, Replacement>>,
     /// What peers have reported and their files may lack. Never held while a file is written.
     reported: Mutex<BTreeMap<NodeId, Reported>>,
+    /// What peers showed while they were held to nothing: their connections outlast that time.
+    shown: Mutex<BTreeMap<NodeId, DataMark>>,
     has_groups: AtomicBool,
     cluster_version: AtomicU32,
     starts: Starts,
@@ -64,10 +66,10 @@ impl FilePeerRegister {
 
     /// The register of a node without groups: it admits every peer, and remembers none, until [`Self::bind`].
     pub fn unbound(dir: &Path) -> Self {
-        let (is_binding, refused, reported, has_groups, cluster_version, starts) =
-            Default::default();
+        let (is_binding, refused, reported, shown) = Default::default();
+        let (has_groups, cluster_version, starts) = Default::default();
         let dir = dir.join("peers");
-        Self { dir, is_binding, refused, reported, has_groups, cluster_version, starts }
+        Self { dir, is_binding, refused, reported, shown, has_groups, cluster_version, starts }
     }
 
     /// Adds the present start to those of the directory, durably. `sequence` is the last record of its journal.
@@ -93,11 +95,14 @@ impl FilePeerRegister {
     /// As [`Self::bind`], for a node that may still have no groups.
     pub(crate) fn hold(&self, peers: impl IntoIterator<Item = (NodeId, u64)>) -> io::Result<()> {
         let mut is_binding = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
         for (peer, data) in peers {
             if !matches!(self.read(peer), Ok(Some(known)) if known.mark.data == data) {
-                // Any life of the directory follows this one.
-                self.write(peer, DataMark { data, incarnation: 0, boot: 0 }.into())?;
+                let met = shown.get(&peer).copied().filter(|mark| mark.data == data);
+                // Without a meeting, any life of the directory follows this one.
+                self.write(peer, met.unwrap_or(DataMark { data, incarnation: 0, boot: 0 }).into())?;
             }
+            shown.remove(&peer);
         }
         *is_binding = true;
         Ok(())
@@ -200,6 +205,7 @@ impl PeerRegister for FilePeerRegister {
         let shown = hello.mark;
         let is_binding = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_binding {
+            self.shown.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, shown);
             return Ok(());
         }
         let Some(known) = self.read(peer)? else {
@@ -289,6 +295,7 @@ mod tests {
         register.admit(peer, &mark(8, 1, 11)).unwrap();
         assert!(register.knows(peer, 7) && register.knows(peer, 8));
         register.bind([(peer, 8)]).unwrap();
+        assert_eq!(register.seen(peer), Some(mark(8, 1, 11).mark.into()), "its link stays up");
         assert!(matches!(register.admit(peer, &mark(7, 1, 10)), Err(ForeignData::Replaced { .. })));
         register.admit(peer, &mark(8, 1, 11)).expect("it is the life that was there");
         register.bind([(peer, 8)]).unwrap();

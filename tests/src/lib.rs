@@ -19,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 pub mod actor_kill;
+pub mod careless_sim;
 pub mod cluster;
 pub mod conformance;
 pub mod copy_sim;
@@ -32,12 +33,15 @@ pub mod linearizability;
 pub mod lossy_transport;
 pub mod machines;
 pub mod member_sim;
+mod memory_handshake;
 pub mod memory_node;
 mod memory_records;
+mod memory_remains;
 pub mod node_sim;
 pub mod proxy;
 pub mod rows;
 pub mod sim;
+pub mod stale_disks;
 pub mod steward_sim;
 pub mod store_faults;
 pub mod trace;

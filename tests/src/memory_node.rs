@@ -8,12 +8,12 @@
 //!
 //! Promise: with [`Threads::One`] inside [`simulate`], a run is a function of its seed. Disks outlive
 //! their node: stop it, and start it again on what it left. Faults are switched on from outside: on
-//! the disks ([`MemoryDisks`]), the network ([`MemoryNetwork`]) and the stores ([`StoreFaults`]).
+//! the disks ([`NodeRemains`]), the network ([`MemoryNetwork`]) and the stores ([`crate::store_faults`]).
 //! Not here: judging a run; LMDB and QUIC (`polyraft::Node` itself).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::Future;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,7 +42,7 @@ use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::membership::founding::Founding;
-use polyraft_core::membership::peer_data::{DataMark, Replacement};
+use polyraft_core::membership::peer_data::{DataMark, Hello, Start};
 use polyraft_core::ports::{
     GroupAppend, GroupIdentity, LogStore, PeerAddress, StateStore, StorageError,
 };
@@ -55,10 +55,10 @@ use polyraft_core::raft::read_lease::read_lease;
 use polyraft_core::status::{GroupStatus, Role, initial_status};
 use polyraft_core::wire::message::AppliedUnit;
 use polyraft_core::wire::outbox::OutboxLimits;
+use polyraft_storage::Storage;
 use polyraft_storage::identity::DataIdentity;
 use polyraft_storage::journal::{Journal, JournalOptions};
 use polyraft_storage::table::memory::MemoryTable;
-use polyraft_storage::{MemoryDisks, Storage};
 use polyraft_transport::{MemoryNetwork, MemoryTransport};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -67,8 +67,9 @@ use tokio::time::{Instant, timeout};
 use crate::gate::{Gate, GatedSpawner, GatedWorkers};
 use crate::ledger::Ledger;
 use crate::lossy_transport::{LossyTransport, NetworkWeather, ObserveFrame};
-use crate::memory_records::{FenceDisk, FoundingDisk, MapDisk, Newcomers};
-use crate::store_faults::StoreFaults;
+use crate::memory_handshake::Endpoint;
+use crate::memory_records::Kept;
+pub use crate::memory_remains::NodeRemains;
 
 /// First replica id of every group; node n holds this plus n.
 const REPLICA_IDS_FROM: u64 = 100;
@@ -211,93 +212,6 @@ pub async fn wait_until(what: &str, deadline: Duration, mut condition: impl FnMu
     }
 }
 
-/// What a node leaves behind when it stops, and starts from.
-#[derive(Debug, Clone, Default)]
-pub struct NodeRemains {
-    /// Its disks.
-    pub disks: MemoryDisks,
-    /// The faults of its journal and state store.
-    pub store_faults: Arc<StoreFaults>,
-    /// Which data the disks are: 0 until the first start.
-    data: u64,
-    starts: u64,
-    /// What each peer showed last.
-    known: BTreeMap<NodeId, DataMark>,
-    /// What it agreed to before it had groups.
-    founding: Arc<FoundingDisk>,
-    /// What it remembers of the cluster.
-    cluster: Arc<MapDisk>,
-    newcomers: Arc<Newcomers>,
-    fences: Arc<FenceDisk>,
-}
-
-impl NodeRemains {
-    /// Whether `peer` shows the data that it showed before. A node without groups holds nobody to that.
-    fn admit(&mut self, peer: &MemoryNode, has_groups: bool) -> bool {
-        if !has_groups {
-            self.known.insert(peer.id, peer.mark);
-            return true;
-        }
-        let known = self.known.entry(peer.id).or_insert(peer.mark);
-        let map = self.cluster.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let expected = map.nodes.get(&peer.id).map_or(0, |place| place.data);
-        if expected != 0 && expected != known.data {
-            *known = DataMark { data: expected, incarnation: 0, boot: 0 };
-        }
-        let admitted = peer.mark.follows(*known).is_ok();
-        let mut newcomers = self.newcomers.lock();
-        newcomers.remove(&peer.id);
-        if admitted {
-            *known = peer.mark;
-        } else if !peer.has_groups() && peer.mark.data != known.data {
-            let (known, shown) = (known.data, peer.mark.data);
-            newcomers.insert(peer.id, Replacement { peer: peer.id, known, shown });
-        }
-        admitted
-    }
-
-    /// A backup: what is on the disks now, on disks of its own.
-    #[must_use]
-    pub fn copy(&self) -> Self {
-        let disks = self.disks.copy();
-        let (store_faults, known) = (Arc::default(), self.known.clone());
-        let (founding, cluster) = (self.founding.clone(), self.cluster.clone());
-        let newcomers = self.newcomers.clone();
-        Self {
-            disks,
-            store_faults,
-            known,
-            founding,
-            cluster,
-            newcomers,
-            fences: Arc::default(),
-            ..*self
-        }
-    }
-
-    /// Whether a node was started on them.
-    pub fn is_used(&self) -> bool {
-        self.starts > 0
-    }
-
-    /// Whether they were opened less often.
-    pub fn is_older_than(&self, other: &Self) -> bool {
-        self.starts < other.starts
-    }
-
-    /// The data of a node's first start is told by its id; what is put there later is another's.
-    #[must_use]
-    pub fn wiped() -> Self {
-        Self::empty(u64::MAX)
-    }
-
-    /// A new directory with this number.
-    #[must_use]
-    pub fn empty(data: u64) -> Self {
-        Self { data, ..Self::default() }
-    }
-}
-
 /// One node.
 pub struct MemoryNode {
     /// Its id.
@@ -312,9 +226,7 @@ pub struct MemoryNode {
     pub gate: Arc<Gate>,
     /// Its clock, with [`Threads::One`].
     pub clock: VirtualClock,
-    mark: DataMark,
-    /// Whether its disks had groups when it started.
-    had_groups: bool,
+    pub(crate) endpoint: Endpoint,
 }
 
 /// Nodes 1 to n on one network.
@@ -360,16 +272,15 @@ impl MemoryCluster {
 
     /// Lets the link between two nodes come up again, if each accepts the other's data. Other links stay as they are.
     pub fn reconnect(&mut self, a: NodeId, b: NodeId) {
-        let mut running = self.nodes.iter_mut().filter(|node| node.id == a || node.id == b);
+        let mut running = self.nodes.iter().filter(|node| node.id == a || node.id == b);
         let is_admitted = match (running.next(), running.next()) {
-            (Some(one), Some(other)) => {
-                let (one_holds, other_holds) = (one.has_groups(), other.has_groups());
-                one.remains.admit(other, one_holds) & other.remains.admit(one, other_holds)
+            (Some(one), Some(other)) if self.options.refuses_foreign_data => {
+                one.endpoint.shake_hands(&other.endpoint)
             }
             // The later of the two meets the other when it starts.
             _ => true,
         };
-        match is_admitted || !self.options.refuses_foreign_data {
+        match is_admitted {
             true => self.network.reconnect(a, b),
             false => self.network.disconnect(a, b),
         }
@@ -435,7 +346,10 @@ impl MemoryCluster {
     /// older copy of its data from them.
     pub fn has_met_all(&self, node: &MemoryNode) -> bool {
         let others = || self.nodes.iter().filter(|other| other.id != node.id);
-        let met = |other: &MemoryNode| other.remains.known.get(&node.id) == Some(&node.mark);
+        let met = |other: &MemoryNode| {
+            let seen = other.remains.records.lock().known.get(&node.id).copied();
+            seen.is_some_and(|seen| seen.mark == node.endpoint.hello.mark)
+        };
         self.nodes.len() == self.ids.len() && others().all(met)
     }
 
@@ -464,6 +378,13 @@ impl MemoryCluster {
         let listed = listed.iter().copied().map(NodeId::new).collect();
         let before = std::mem::replace(&mut self.ids, listed);
         self.restart(id, remains);
+        self.ids = before;
+    }
+
+    /// Starts a node whose file lists `listed`, without a handshake: its links are the caller's business.
+    pub(crate) fn start_unmet(&mut self, id: NodeId, remains: NodeRemains, listed: &[NodeId]) {
+        let before = std::mem::replace(&mut self.ids, listed.to_vec());
+        self.start_node(id, remains);
         self.ids = before;
     }
 
@@ -500,10 +421,9 @@ impl MemoryNode {
         let storage = Storage::open_in_memory(&remains.disks, &options.journal, identity)
             .expect("a disk in memory can be read");
         let founder = founder(id, ids, options, &remains, &storage);
-        let map = remains.cluster.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let fences = remains.fences.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let hello = note_start(&remains, &storage, entropy.next_u64());
+        let Kept { map, fences, .. } = remains.records.lock().clone();
         let directory = Arc::new(Directory::new(entropy.next_u64() >> 1));
-        let had_groups = !storage.journal.groups().is_empty();
         for (group, identity) in storage.journal.groups() {
             let status = initial_status(group, &identity, Configuration::default());
             directory.insert_group(group, status);
@@ -515,10 +435,9 @@ impl MemoryNode {
         };
         let events = LinkEvents::new(id, directory.clone(), shared_clock.clone());
         let events = Arc::new(events.with_founder(founder.clone()));
-        let transport = transport(id, network, options, events, entropy.next_u64());
+        let transport = transport(id, network, options, events.clone(), entropy.next_u64());
         let gate = Arc::<Gate>::default();
         let (spawner, workers) = threads(options, &gate);
-        let mark = DataMark { data, incarnation, boot: entropy.next_u64() };
         let address =
             |node: &NodeId| PeerAddress { node: *node, address: format!("node-{node}:1") };
         let parts = Arc::new(NodeParts {
@@ -543,10 +462,10 @@ impl MemoryNode {
             log_progress: Arc::default(),
             traces: None,
             founder,
-            register: remains.newcomers.clone(),
-            cluster: Arc::new(ClusterMemory::new(remains.cluster.clone(), map)),
-            fencing: Arc::new(Fencing::new(remains.fences.clone(), fences)),
-            would_bootstrap: false,
+            register: remains.records.clone(),
+            cluster: Arc::new(ClusterMemory::new(remains.records.clone(), map)),
+            fencing: Arc::new(Fencing::new(remains.records.clone(), fences)),
+            would_bootstrap: ids.len() == 1,
             slots: Slots::default(),
         });
         start_supervisor(&parts);
@@ -554,12 +473,9 @@ impl MemoryNode {
         if let Some(founder) = &parts.founder {
             founder.begin();
         }
-        Self { id, parts, remains, transport, gate, clock, mark, had_groups }
-    }
-
-    /// Whether it stores any: those that wait to be founded do not count.
-    fn has_groups(&self) -> bool {
-        self.had_groups || self.parts.directory.groups().iter().any(|(_, cell)| cell.is_stored())
+        let endpoint =
+            Endpoint { parts: parts.clone(), events, records: remains.records.clone(), hello };
+        Self { id, parts, remains, transport, gate, clock, endpoint }
     }
 
     /// Creates this node's replica of `group`, durably, and starts it.
@@ -745,6 +661,20 @@ fn transport(
     Arc::new(LossyTransport::new(inner, events, options.weather, seed, observe))
 }
 
+/// Adds a start to those of the directory; returns what its node tells others.
+fn note_start(
+    remains: &NodeRemains,
+    storage: &Storage<MemoryTable, MemoryTable>,
+    boot: u64,
+) -> Hello {
+    let mark = DataMark { data: remains.data, incarnation: remains.starts, boot };
+    let mut kept = remains.records.lock();
+    kept.newcomers.clear();
+    kept.starts.add(mark.incarnation, Start { boot, sequence: storage.journal.stats().sequence });
+    let has_groups = !storage.journal.groups().is_empty();
+    Hello { mark, has_groups, starts: kept.starts.clone(), seen: None }
+}
+
 /// Production's, if the options ask for it.
 fn founder(
     id: NodeId,
@@ -753,12 +683,12 @@ fn founder(
     remains: &NodeRemains,
     storage: &Storage<MemoryTable, MemoryTable>,
 ) -> Option<Arc<Founder>> {
-    let record = remains.founding.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let record = remains.records.lock().founding.clone();
     let founding = Founding::new(id, remains.data, listed.iter().copied(), record.agreement);
     let has_groups = !storage.journal.groups().is_empty();
     options
         .founds_by_consent
-        .then(|| Arc::new(Founder::new(founding, has_groups, remains.founding.clone())))
+        .then(|| Arc::new(Founder::new(founding, has_groups, remains.records.clone())))
 }
 
 fn threads(options: &MemoryOptions, gate: &Arc<Gate>) -> (Arc<dyn Spawner>, Arc<dyn Workers>) {

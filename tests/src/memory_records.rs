@@ -1,4 +1,4 @@
-//! What a node remembers beside its log and state, in memory: its founding, its peers, the cluster's nodes.
+//! What a node remembers beside its log and state, in memory: its founding, its peers, the cluster's nodes, its fences.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,52 +8,94 @@ use polyraft_core::ids::NodeId;
 use polyraft_core::membership::cluster_map::{ClusterMap, ClusterMapStore};
 use polyraft_core::membership::fence::{FenceStore, Fences};
 use polyraft_core::membership::founding::{FoundingRecord, FoundingStore};
-use polyraft_core::membership::peer_data::{ForeignData, Hello, PeerRegister, Replacement};
+use polyraft_core::membership::peer_data::{
+    DataMark, ForeignData, Hello, PeerRegister, Replacement, Seen, Starts,
+};
 
-/// Peers that were refused with an empty directory.
+/// The small files of one data directory.
 #[derive(Debug, Default)]
-pub(crate) struct Newcomers(Mutex<BTreeMap<NodeId, Replacement>>);
+pub(crate) struct Records(Mutex<Kept>);
 
-impl Newcomers {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Replacement>> {
+/// What they say.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Kept {
+    pub founding: FoundingRecord,
+    pub map: ClusterMap,
+    pub fences: Fences,
+    pub starts: Starts,
+    /// What each peer showed last.
+    pub known: BTreeMap<NodeId, Seen>,
+    /// Peers that were refused with an empty directory.
+    pub newcomers: BTreeMap<NodeId, Replacement>,
+}
+
+impl From<Kept> for Records {
+    fn from(kept: Kept) -> Self {
+        Self(Mutex::new(kept))
+    }
+}
+
+impl Records {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Kept> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl PeerRegister for Newcomers {
-    /// The cluster connects nobody who is refused.
-    fn admit(&self, _: NodeId, _: &Hello) -> Result<(), ForeignData> {
+impl PeerRegister for Records {
+    fn admit(&self, peer: NodeId, hello: &Hello) -> Result<(), ForeignData> {
+        let mut kept = self.lock();
+        let known = *kept.known.entry(peer).or_insert(hello.mark.into());
+        kept.newcomers.remove(&peer);
+        hello.continues(known)?;
+        if known.mark != hello.mark {
+            kept.known.insert(peer, hello.mark.into());
+        }
         Ok(())
+    }
+
+    fn seen(&self, peer: NodeId) -> Option<Seen> {
+        self.lock().known.get(&peer).copied()
+    }
+
+    fn note_sequence(&self, peer: NodeId, of: (u64, u64), sequence: u64) {
+        let mut kept = self.lock();
+        let seen = kept.known.get_mut(&peer);
+        if let Some(seen) = seen.filter(|seen| (seen.mark.data, seen.mark.incarnation) == of) {
+            seen.sequence = seen.sequence.max(sequence);
+        }
+    }
+
+    fn refused_empty(&self, replacement: Replacement) {
+        self.lock().newcomers.insert(replacement.peer, replacement);
     }
 
     fn replacements(&self) -> Vec<Replacement> {
-        self.lock().values().copied().collect()
+        self.lock().newcomers.values().copied().collect()
     }
 }
 
-/// A cluster map in memory.
-#[derive(Debug, Default)]
-pub(crate) struct MapDisk(pub(crate) Mutex<ClusterMap>);
-
-impl ClusterMapStore for MapDisk {
+impl ClusterMapStore for Records {
     fn save(&self, map: &ClusterMap) -> io::Result<()> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = map.clone();
+        let mut kept = self.lock();
+        kept.map = map.clone();
+        for (node, place) in map.nodes.iter().filter(|(_, place)| place.data != 0) {
+            if kept.known.get(node).is_none_or(|known| known.mark.data != place.data) {
+                kept.known
+                    .insert(*node, DataMark { data: place.data, incarnation: 0, boot: 0 }.into());
+            }
+        }
         Ok(())
     }
 }
 
-/// A founding record in memory.
-#[derive(Debug, Default)]
-pub(crate) struct FoundingDisk(pub(crate) Mutex<FoundingRecord>);
-
-impl FoundingStore for FoundingDisk {
+impl FoundingStore for Records {
     fn save(&self, record: &FoundingRecord) -> io::Result<()> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = record.clone();
+        self.lock().founding = record.clone();
         Ok(())
     }
 
     fn found(&self, record: &FoundingRecord) -> io::Result<()> {
-        self.save(record)
+        FoundingStore::save(self, record)
     }
 
     /// The cluster connects nobody who is not.
@@ -62,13 +104,9 @@ impl FoundingStore for FoundingDisk {
     }
 }
 
-/// Fences in memory.
-#[derive(Debug, Default)]
-pub(crate) struct FenceDisk(pub(crate) Mutex<Fences>);
-
-impl FenceStore for FenceDisk {
+impl FenceStore for Records {
     fn save(&self, fences: &Fences) -> io::Result<()> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = fences.clone();
+        self.lock().fences = fences.clone();
         Ok(())
     }
 }

@@ -51,6 +51,7 @@ use polyraft_server::summary::SummarySource;
 use polyraft_tests::cluster::{Cluster, DEADLINE, Shape, insist, wait_until};
 use polyraft_tests::ledger::block_for;
 use polyraft_tests::machines::{add, reject, total, weight};
+use polyraft_tests::stale_disks;
 use polyraft_tests::store_faults::{Step, StoreFault};
 use polyraft_transport::Refusal;
 use tokio::net::{TcpListener, TcpStream};
@@ -508,13 +509,35 @@ async fn return_by_a_copy(scraper: &mut Scraper) {
     scraper.expect("a node that was away", &OF_A_COPY).await;
     let absent = cluster.node(1).add_node(NodeId::new(9), "127.0.0.1:1").await;
     absent.expect("all nodes answer");
-    scraper.expect("a node that does not join", &["polyraft_changes_open"]).await;
+    scraper.expect("a node that does not join", &OF_AN_ABSENT_NODE).await;
     let copier = cluster.node(1).parts().directory.copier().expect("it runs");
     let take = || {
         let (group, from) = (GroupId::new(1), NodeId::new(3));
         copier.try_send(TakeCopy { group, from, create: None }).expect("an empty mailbox");
     };
     scraper.expect_of("a refusal", take, &["polyraft_copies_given_up_total"]).await;
+}
+
+/// What a node moves that was added and never started.
+const OF_AN_ABSENT_NODE: [&str; 3] = [
+    "polyraft_changes_open",
+    "polyraft_cluster_nodes_down",
+    "polyraft_cluster_groups_lacking_replicas",
+];
+
+/// A node comes back with an older copy of its data; and one has committed what the others have not.
+async fn restore_backups(scraper: &mut Scraper) {
+    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
+    stale_disks::diverge(&mut cluster).await;
+    scraper.expect("two histories", &["polyraft_replicas_diverged"]).await;
+    cluster.stop(2).await;
+    scraper.expect("one voter of three", &["polyraft_cluster_groups_without_quorum"]).await;
+    cluster.stop_all().await;
+    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
+    stale_disks::restore_an_older_copy(&mut cluster).await;
+    cluster.start_node(3).await;
+    scraper.expect("an older copy", &["polyraft_node_fenced"]).await;
+    cluster.stop_all().await;
 }
 
 /// Every family's cause, one fault after the other.
@@ -685,6 +708,7 @@ async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
     let mut cluster = Cluster::start(Shape::new(3, 2).with_proxies().with_chaos()).await;
     disturb(&mut cluster, &mut scraper).await;
     return_by_a_copy(&mut scraper).await;
+    restore_backups(&mut scraper).await;
     fill_a_log(&mut scraper).await;
     wear_a_node_out(&mut scraper).await;
     check_exported(&scraper.scrape_over_http(&cluster).await);

@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{
-    ApplyContext, ApplyError, GroupHandle, LimitsConfig, LogIndex, OwnStorage, Response, State,
-    StateMachine, StorageConfig,
+    ApplyContext, ApplyError, GroupHandle, GroupId, Health, LimitsConfig, LogIndex, OwnStorage,
+    Response, State, StateMachine, StorageConfig,
 };
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_tests::actor_kill::{is_whole, kill};
-use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, log_entries, wait_until, write};
+use polyraft_tests::cluster::{
+    Cluster, DEADLINE, Machines, Shape, insist, log_entries, wait_until, write,
+};
 use polyraft_tests::ledger::block_for;
 use polyraft_tests::machines::Ledger;
 use tokio::task::JoinSet;
@@ -27,6 +29,7 @@ type Counts = BTreeMap<u64, u64>;
 #[derive(Default)]
 struct Directory {
     durable: Mutex<(LogIndex, Counts)>,
+    group: Mutex<Option<GroupId>>,
     users: AtomicU64,
     users_seen: AtomicU64,
     lives: AtomicU64,
@@ -97,6 +100,10 @@ impl StateMachine for Numbers {
 impl OwnStorage for Numbers {
     fn durable(&self) -> LogIndex {
         self.directory.durable().0
+    }
+
+    fn group(&self) -> Option<GroupId> {
+        *self.directory.group.lock().expect("nobody panics with it")
     }
 
     fn begin(&mut self) {}
@@ -205,4 +212,40 @@ async fn own_storage_keeps_its_whole_tail() {
     wait_until(DEADLINE, "a log within its share", || kept(&other) <= TAIL_BYTES / GROUPS).await;
     assert!(kept(&own) > TAIL_BYTES * 3 / 4, "only {} bytes are kept", kept(&own));
     cluster.stop_all().await;
+}
+
+/// Goal: storage that is left over from another group serves no read, however far the log grows, and is not changed.
+/// Method: node 3 starts with such storage; so do all three.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn storage_of_another_group_faults_its_replica() {
+    let ahead = (LogIndex::new(5), None, "beyond this replica's log");
+    let named = (LogIndex::ZERO, Some(GroupId::new(9)), "belongs to group 9");
+    for (first, (durable, group, why)) in [(3, ahead), (1, ahead), (3, named)] {
+        let left = (durable, Counts::from([(99, 1)]));
+        let old = || Directory {
+            durable: left.clone().into(),
+            group: group.into(),
+            ..Directory::default()
+        };
+        let directories =
+            [1, 2, 3].map(|node| Arc::new(if node < first { Directory::default() } else { old() }));
+        let of_machines = directories.clone();
+        let machines: Machines = Arc::new(move |node, _| {
+            Box::new(Numbers::over(of_machines[node.get() as usize - 1].clone()))
+        });
+        let mut cluster = Cluster::prepare(Shape::new(3, 1), machines).await;
+        for node in 1..=3 {
+            cluster.start_node(node).await;
+        }
+        let is_faulted = |cluster: &Cluster| matches!(cluster.group(3, 1).status().health, Health::Faulted(reason) if reason.contains(why));
+        wait_until(DEADLINE, why, || is_faulted(&cluster)).await;
+        for number in (1..10_u64).filter(|_| first == 3) {
+            insist(&cluster.group(1, 1), number.to_be_bytes().to_vec().into()).await;
+        }
+        cluster.stop(3).await;
+        cluster.start_node(3).await;
+        wait_until(DEADLINE, "the same after a restart", || is_faulted(&cluster)).await;
+        cluster.stop_all().await;
+        assert_eq!(*directories[2].durable(), left);
+    }
 }

@@ -14,6 +14,7 @@ use polyraft::{
 };
 use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, insist, wait_until};
 use polyraft_tests::ledger::{Ledger, command, counts};
+use polyraft_tests::stale_disks::copy_dir;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair, SanType, date_time_ymd};
 
 fn ledgers() -> Machines {
@@ -149,19 +150,6 @@ fn records_of_3(cluster: &Cluster) -> [PathBuf; 2] {
     [1, 2].map(|node| cluster.data_dir(node).join("peers/3"))
 }
 
-fn copy_dir(from: &Path, to: &Path) {
-    std::fs::create_dir(to).expect("a new directory");
-    for entry in std::fs::read_dir(from).expect("it is there") {
-        let entry = entry.expect("it can be read");
-        let target = to.join(entry.file_name());
-        if entry.file_type().expect("it has one").is_dir() {
-            copy_dir(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).expect("room");
-        }
-    }
-}
-
 /// Starts node 3 on the data it has, and lets it serve; both peers have seen this life when it stops.
 async fn live_once(cluster: &mut Cluster, number: u64) {
     cluster.start_node(3).await;
@@ -194,9 +182,10 @@ async fn a_node_that_lost_its_data_is_refused_until_it_is_allowed() {
     std::fs::remove_dir_all(&dir).expect("the node has stopped");
     // In the life that its peers saw last, but not that process.
     std::fs::rename(&older, &dir).expect("nothing of it runs");
-    let told = is_refused(&cluster, &["older_data"], 5).await;
-    let says_what_to_do = |why: &String| why.contains("start with an empty directory");
-    assert!(told.iter().any(says_what_to_do), "{told:?}");
+    cluster.start_node(3).await;
+    wait_until(DEADLINE, "a fence", || cluster.node(3).fenced().is_some()).await;
+    insist(&cluster.group(1, 1), command(5)).await;
+    cluster.stop(3).await;
     std::fs::remove_dir_all(&dir).expect("the node has stopped");
     std::fs::rename(&own, &dir).expect("nothing of it runs");
     cluster.start_node(3).await;

@@ -125,11 +125,14 @@ impl OwnStorage for WordCount {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
-    let (config, path) = (config(dir.path())?, dir.path().join("words"));
+    let config = config(dir.path())?;
+    // A name may be given to a new group, an id never: so the id names the file.
+    let file_of = |dir: &Path, group: GroupId| dir.join(format!("words-{group}"));
+    let path = file_of(dir.path(), GroupId::new(1));
     let start = |applied: Arc<AtomicU64>| {
-        let (config, path) = (config.clone(), path.clone());
-        Node::start(config, move |_| {
-            let (path, applied) = (path.clone(), applied.clone());
+        let (config, dir) = (config.clone(), dir.path().to_owned());
+        Node::start(config, move |spec| {
+            let (path, applied) = (file_of(&dir, spec.id()), applied.clone());
             Box::new(WordCount { path, applied, ..WordCount::default() })
         })
     };

@@ -1,7 +1,7 @@
 //! Runs seeds of the simulator, and the negative controls.
 //!
 //! ```text
-//! sim --seed N [--count M] [--jobs J] [--trace] [--depth core|nodes|members]
+//! sim --seed N [--count M] [--jobs J] [--trace] [--depth core|nodes|members|careless]
 //! sim --controls [--jobs J]
 //! ```
 //!
@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use polyraft_tests::host::Sabotage;
-use polyraft_tests::member_sim;
 use polyraft_tests::node_sim;
 use polyraft_tests::sim::{self, Counts, TICK, controls};
+use polyraft_tests::{careless_sim, member_sim};
 
 /// The server's: simulated nodes allocate as often as real ones.
 #[global_allocator]
@@ -40,6 +40,8 @@ enum Depth {
     Nodes,
     /// The same, while nodes and groups come and go.
     Members,
+    /// The same, in the hands of a careless operator.
+    Careless,
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
@@ -66,8 +68,11 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
                 Some("core") => parsed.depth = Depth::Core,
                 Some("nodes") => parsed.depth = Depth::Nodes,
                 Some("members") => parsed.depth = Depth::Members,
+                Some("careless") => parsed.depth = Depth::Careless,
                 other => {
-                    return Err(format!("no depth {other:?}; there are core, nodes and members"));
+                    return Err(format!(
+                        "no depth {other:?}; there are core, nodes, members and careless"
+                    ));
                 }
             },
             _ => return Err(format!("{word} is not an option")),
@@ -192,6 +197,12 @@ fn main() -> ExitCode {
         Depth::Nodes => run_whole(&arguments, "nodes", |seed| {
             let report = node_sim::run(seed, is_traced);
             (report.counts, report.failure)
+        }),
+        Depth::Careless => run_whole(&arguments, "careless", |seed| {
+            match careless_sim::run(seed, None, is_traced) {
+                Ok(counts) => (counts, None),
+                Err(failure) => (node_sim::Counts::default(), Some(failure)),
+            }
         }),
         Depth::Members => {
             run_whole(&arguments, "members", |seed| match member_sim::run(seed, is_traced) {

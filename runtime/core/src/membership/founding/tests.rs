@@ -251,3 +251,13 @@ fn nodes_without_groups_to_found_agree_with_one_that_has_some() {
     one.heard(id(2), says(&two));
     assert_eq!(one.next(&connected), found(both, &[1, 2]));
 }
+
+#[test]
+fn a_node_that_lists_nobody_founds_nothing_once_a_member_has_called() {
+    let mut alone = Founding::new(id(1), 10, nodes(&[1]), Agreement::default());
+    alone.wish(GROUP, nodes(&[1]));
+    assert!(alone.is_alone() && alone.met_member(id(2)) && !alone.is_alone());
+    let told = ["node 2 belongs to an existing cluster, which this node joins"];
+    assert_eq!(waits(alone.next(&connected)), told);
+    assert_eq!(waits(alone.next(&gone)), told);
+}

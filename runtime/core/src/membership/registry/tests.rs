@@ -117,6 +117,79 @@ fn founded(count: u64) -> Log {
 
 use ReplicaState::{Leaving, Retired, Wished};
 
+fn ids(nodes: &[u64]) -> BTreeSet<NodeId> {
+    nodes.iter().copied().map(NodeId::new).collect()
+}
+
+fn raise(nodes: &[u64]) -> Command {
+    Command::RaiseVersion { version: 2, nodes: ids(nodes) }
+}
+
+/// A registry of version 2 with so many nodes, and a settled group on nodes 1 to 3.
+fn of_version_2(count: u64) -> Log {
+    let mut log = founded(count);
+    log.apply(&raise(&[1, 2, 3, 4, 5])).expect("all have announced it");
+    log.apply(&add("a", on(&[1, 2, 3]))).expect("a new name");
+    log.settle(FIRST_GROUP).expect("it is there");
+    log
+}
+
+fn removal(id: u64, running: &[u64], is_forced: bool) -> Command {
+    let change = Change::RemoveNode { node: node(id), is_dead: false };
+    Command::Checked { change, running: ids(running), is_forced }
+}
+
+#[test]
+fn later_commands_wait_for_the_version_and_that_for_every_member() {
+    let mut log = founded(3);
+    assert_eq!(log.registry().version(), 1);
+    assert!(matches!(log.apply(&removal(3, &[1, 2], false)), Err(Refusal::OlderCluster { .. })));
+    assert_eq!(log.apply(&raise(&[1, 3])), Err(Refusal::OlderNode(node(2))));
+    log.apply(&raise(&[1, 2, 3])).expect("all have announced it");
+    let _ = log.apply(&Command::RaiseVersion { version: 1, nodes: ids(&[1, 2, 3]) });
+    assert_eq!(log.registry().version(), 2, "it never falls");
+    log.apply(&removal(3, &[1, 2], false)).expect("version 2 has it");
+}
+
+#[test]
+fn two_nodes_do_not_share_an_address() {
+    let add = |id| Command::AddNode { node: node(id), address: "HOST2:7400".into() };
+    let mut log = of_version_2(3);
+    assert_eq!(log.apply(&add(4)), Err(Refusal::AddressTaken(node(2))));
+    log.apply(&add(2)).expect("it is its own");
+    founded(3).apply(&add(4)).expect("a log of version 1 is applied as it was then");
+}
+
+#[test]
+fn the_replicas_of_a_node_that_leaves_go_to_one_that_runs() {
+    let target = |command| {
+        let mut log = of_version_2(5);
+        log.apply(&command).expect("there are others");
+        log.group(FIRST_GROUP).placement.clone()
+    };
+    assert_eq!(target(removal(3, &[1, 2, 3, 5], false)), on(&[1, 2, 5]));
+    assert_eq!(target(removal(3, &[1, 2, 3], false)), on(&[1, 2, 4]), "it waits for one");
+    assert_eq!(target(removal(3, &[1, 2, 3], true)), on(&[1, 2]), "a forced one does not");
+}
+
+#[test]
+fn a_removal_or_a_move_is_taken_back_while_it_is_open() {
+    let (group, placement) = (FIRST_GROUP, on(&[1, 2, 4]));
+    let cases = [
+        (removal(3, &[1, 2, 3, 4], false), Command::CancelRemoval { node: node(3) }),
+        (Command::MoveGroup { group, placement }, Command::CancelMove { group }),
+    ];
+    for (change, cancel) in cases {
+        let mut log = of_version_2(4);
+        assert_eq!(log.apply(&cancel), Err(Refusal::NothingToCancel));
+        (0..2).for_each(|_| _ = log.apply(&change).expect("it may be repeated"));
+        log.apply(&cancel).expect("it is open");
+        assert_eq!(log.group(group).wished_nodes(), ids(&[1, 2, 3]));
+        assert_eq!(log.registry().nodes()[&node(3)].state, NodeState::Member);
+        assert_eq!(log.apply(&cancel), Err(Refusal::NothingToCancel));
+    }
+}
+
 #[test]
 fn a_founded_registry_goes_to_every_node_once_all_stored_groups_are_known() {
     let mut log = Log::default();
@@ -381,7 +454,16 @@ fn any_stored() -> impl Strategy<Value = StoredGroup> {
 fn any_command() -> impl Strategy<Value = Command> {
     let id = || (1..6_u64).prop_map(NodeId::new);
     let replica = || (1_001..1_030_u64).prop_map(ReplicaId::new);
+    let removal =
+        (id(), any::<bool>()).prop_map(|(node, is_dead)| Change::RemoveNode { node, is_dead });
+    let moved = (any_group(), any_placement())
+        .prop_map(|(group, placement)| Change::MoveGroup { group, placement });
     prop_oneof![
+        2 => Just(raise(&[1, 2, 3, 4, 5])),
+        3 => (prop_oneof![removal, moved], prop::collection::btree_set(id(), 0..5), any::<bool>())
+            .prop_map(|(change, running, is_forced)| Command::Checked { change, running, is_forced }),
+        1 => id().prop_map(|node| Command::CancelRemoval { node }),
+        1 => any_group().prop_map(|group| Command::CancelMove { group }),
         1 => id().prop_map(|node| Command::AddNode { node, address: format!("n{node}:1") }),
         4 => (id(), 0..4_u64, 0..4_u64)
             .prop_map(|(node, data, replaces)| Command::JoinNode { node, data, replaces }),

@@ -392,3 +392,27 @@ fn a_lost_disk_is_replaced_for_a_member_and_given_up_for_a_node_that_leaves() {
     apply(&mut registry, is_dead);
     assert!(steps(&registry).is_empty());
 }
+
+/// Goal: three voters are not cut to one for nodes that have never started.
+#[test]
+fn a_move_waits_for_nodes_that_have_never_started() {
+    let mut registry = registry(&[1, 2, 3]);
+    for id in [6, 7] {
+        apply(&mut registry, Command::AddNode { node: node(id), address: format!("n{id}:1") });
+    }
+    move_to(&mut registry, &[1, 6, 7]);
+    let three = configuration(&[(1_006, 1), (1_007, 2), (1_008, 3)], &[]);
+    let steps = leads(&registry, (1, 1_006), three, &[(1_006, 0), (1_007, 0), (1_008, 0)]);
+    assert_eq!(changes(&steps), []);
+}
+
+#[test]
+fn a_live_voter_is_not_given_up_while_another_is_down() {
+    let mut registry = registry(&[1, 2, 3, 4]);
+    move_to(&mut registry, &[1, 2, 3]);
+    let four = || configuration(&[(1_006, 1), (1_007, 2), (1_008, 3), (1_009, 4)], &[]);
+    let without_3 = leads(&registry, (1, 1_006), four(), &[(1_006, 0), (1_007, 0), (1_009, 0)]);
+    assert_eq!(changes(&without_3), []);
+    let without_4 = leads(&registry, (1, 1_006), four(), &[(1_006, 0), (1_007, 0), (1_008, 0)]);
+    assert_eq!(changes(&without_4), [(Remove, 1_009)]);
+}

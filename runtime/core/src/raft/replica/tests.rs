@@ -363,6 +363,7 @@ mod reads;
 mod recoveries;
 mod rest;
 mod roles;
+mod staleness;
 mod timers;
 mod windows;
 

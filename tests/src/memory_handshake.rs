@@ -1,0 +1,71 @@
+//! Handshakes between nodes in memory: what QUIC does before a link is up.
+
+use std::sync::Arc;
+
+use polyraft_actors::link::link_events::LinkEvents;
+use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_core::ids::NodeId;
+use polyraft_core::membership::peer_data::{
+    Caller, ForeignData, Hello, PeerRegister, Replacement, Seen,
+};
+use polyraft_core::ports::TransportEvents;
+
+use crate::memory_records::Records;
+
+/// One life of a node, as others meet it.
+#[derive(Clone)]
+pub(crate) struct Endpoint {
+    pub parts: Arc<NodeParts>,
+    pub events: Arc<LinkEvents>,
+    pub records: Arc<Records>,
+    /// As of its start.
+    pub hello: Hello,
+}
+
+impl Endpoint {
+    /// Whether it stores any: those that wait to be founded do not count.
+    pub fn has_groups(&self) -> bool {
+        let groups = || self.parts.directory.groups();
+        self.hello.has_groups || groups().iter().any(|(_, cell)| cell.is_stored())
+    }
+
+    /// A node that has no groups and knows no cluster holds nobody to their data.
+    fn is_binding(&self) -> bool {
+        self.has_groups() || self.parts.cluster.map().has_registry()
+    }
+
+    fn seen(&self, peer: NodeId) -> Option<Seen> {
+        self.records.seen(peer).filter(|_| self.is_binding())
+    }
+
+    /// Whether both accept each other's data. An older copy is told what it is.
+    pub fn shake_hands(&self, other: &Self) -> bool {
+        let is_older = |one: &Self, other: &Self| {
+            let is_older = one.hello.is_older_than(other.seen(one.parts.node));
+            is_older.then(|| one.events.on_older_copy(other.parts.node)).is_some()
+        };
+        !(is_older(self, other) | is_older(other, self)) && self.admits(other) & other.admits(self)
+    }
+
+    fn admits(&self, other: &Self) -> bool {
+        let peer = other.parts.node;
+        if !self.is_binding() {
+            self.records.lock().known.remove(&peer);
+        }
+        let admitted = self.records.admit(peer, &other.hello);
+        if let (Err(ForeignData::Replaced { known, shown }), false) =
+            (&admitted, other.has_groups())
+        {
+            self.records.refused_empty(Replacement { peer, known: *known, shown: *shown });
+        }
+        admitted.is_ok()
+    }
+
+    /// Dials a node that does not have this one as a peer.
+    pub fn call(&self, other: &Self) {
+        let node = self.parts.node;
+        let knows = self.seen(other.parts.node).map(|seen| seen.mark.data);
+        let address = format!("node-{node}:1");
+        other.events.on_caller(Caller { node, address, has_groups: self.has_groups(), knows });
+    }
+}

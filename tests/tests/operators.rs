@@ -1,0 +1,244 @@
+//! Goal: no operator's step loses data, and no signal misleads. Method: real nodes over QUIC and LMDB, with directories that
+//! are copied, restored and wiped; and seeds of the simulator's depth `careless`.
+
+use std::fs;
+use std::sync::Arc;
+
+use polyraft::{
+    Change, ClusterConfig, GroupId, GroupSpec, Health, Node, NodeConfig, NodeId, RegistryError,
+    Risk,
+};
+use polyraft_tests::careless_sim::{self, Sabotage};
+use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, insist, wait_for, wait_until};
+use polyraft_tests::machines::{Ledger, add, count_of, number};
+use polyraft_tests::stale_disks::{back_up, diverge, meet_all, restore, restore_an_older_copy};
+
+fn ledgers() -> Machines {
+    Arc::new(|_, _| Box::new(Ledger::new(Arc::default())))
+}
+
+async fn ready(node: &Node) {
+    let until = tokio::time::Instant::now() + DEADLINE;
+    while let Some(why) = node.unready().first() {
+        assert!(tokio::time::Instant::now() < until, "node {}: {why}", node.id());
+        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    }
+}
+
+/// Whether a linearizable read through this node finds the key in group 1.
+async fn has(node: &Node, key: &str) -> bool {
+    let read = || async { node.group("g1")?.read(count_of(key)).await.ok() };
+    number(&wait_for(DEADLINE, "a read", read).await) > 0
+}
+
+/// Node 3 finds out that it is stale, serves nothing, and returns at its next start with what it had lost.
+async fn is_fenced_and_returns(cluster: &mut Cluster) {
+    wait_until(DEADLINE, "a fence", || cluster.node(3).fenced().is_some()).await;
+    assert!(cluster.node(3).unready()[0].contains("older copy"));
+    let is_out = || cluster.group(3, 1).status().health != Health::Healthy;
+    wait_until(DEADLINE, "its group to leave service", is_out).await;
+    assert!(cluster.group(3, 1).read_stale(count_of("late")).await.is_err());
+    wait_until(DEADLINE, "the fence's file", || cluster.data_dir(3).join("fenced").exists()).await;
+    cluster.stop(3).await;
+    cluster.start_node(3).await;
+    ready(cluster.node(3)).await;
+    let status = cluster.group(3, 1).status();
+    assert!(status.configuration.voters.contains(&status.replica), "ready before it votes");
+    assert!(has(cluster.node(3), "late").await);
+    assert!(cluster.data_dir(3).join("stale-1/identity").exists(), "nothing is deleted");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_older_copy_is_refused_however_often_it_was_started() {
+    let mut cluster = Cluster::start(Shape::new(3, 1).with_proxies()).await;
+    restore_an_older_copy(&mut cluster).await;
+    cluster.isolate(3, true);
+    for _ in 0..3 {
+        cluster.start_node(3).await;
+        cluster.stop(3).await;
+    }
+    cluster.isolate(3, false);
+    cluster.start_node(3).await;
+    is_fenced_and_returns(&mut cluster).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_of_a_node_in_its_first_life_is_refused() {
+    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
+    meet_all(&cluster, 3).await;
+    insist(&cluster.group(3, 1), add("early")).await;
+    let heard = |cluster: &Cluster| {
+        cluster.node(1).parts().register.seen(NodeId::new(3)).map_or(0, |seen| seen.sequence)
+    };
+    back_up(&cluster, 3);
+    // Far enough that node 1 has heard of records from after the snapshot.
+    let before = heard(&cluster);
+    while heard(&cluster) < before + 30 {
+        insist(&cluster.group(3, 1), add("late")).await;
+    }
+    cluster.stop(3).await;
+    restore(&cluster, 3);
+    cluster.start_node(3).await;
+    is_fenced_and_returns(&mut cluster).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_contradicts_its_leader_leaves_service_and_keeps_its_data() {
+    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
+    diverge(&mut cluster).await;
+    let is_told =
+        |cluster: &Cluster| cluster.node(3).unready().iter().any(|why| why.contains("contradicts"));
+    wait_until(DEADLINE, "the divergence", || is_told(&cluster)).await;
+    assert!(cluster.group(3, 1).read_stale(count_of("lost")).await.is_err());
+    wait_until(DEADLINE, "the fence's file", || cluster.data_dir(3).join("fenced").exists()).await;
+    let replica = cluster.group(3, 1).status().replica;
+    cluster.stop_all().await;
+    cluster.start_node(3).await;
+    wait_until(DEADLINE, "the same without its leader", || is_told(&cluster)).await;
+    assert_eq!(cluster.group(3, 1).status().replica, replica);
+    cluster.stop_all().await;
+}
+
+/// Starts a node of `cluster` with a file that lists `listed`, and these groups.
+async fn start_with(cluster: &Cluster, node: u64, listed: &[u64], groups: &[GroupSpec]) -> Node {
+    let mut file = ClusterConfig::builder("test").profile(polyraft::Profile::Dev);
+    for other in listed {
+        file = file.node(NodeId::new(*other), cluster.address(*other).to_string());
+    }
+    let config = NodeConfig::builder()
+        .cluster(groups.iter().cloned().fold(file, |file, group| file.group(group)))
+        .node_id(NodeId::new(node))
+        .data_dir(cluster.data_dir(node))
+        .listen(cluster.address(node))
+        .tls(cluster.tls(node));
+    let machine = |_: &GroupSpec| Box::new(Ledger::new(Arc::default())) as _;
+    Node::start(config.build().expect("a valid file"), machine).await.expect("it starts")
+}
+
+fn first_group() -> [GroupSpec; 1] {
+    [GroupSpec::new(GroupId::new(1), "g1")]
+}
+
+/// One node that has grown to three; its file still lists nobody else. Node 1 is stopped and wiped. Returns the others.
+async fn grow_and_wipe_the_first(cluster: &Cluster) -> Vec<Node> {
+    let first = start_with(cluster, 1, &[1], &first_group()).await;
+    ready(&first).await;
+    insist(&first.group("g1").expect("it is configured"), add("early")).await;
+    let mut others = Vec::new();
+    for node in [2, 3] {
+        first
+            .add_node(NodeId::new(node), cluster.address(node).to_string())
+            .await
+            .expect("a new id");
+        others.push(start_with(cluster, node, &[1, node], &[]).await);
+    }
+    let is_spare = || async {
+        first.health().await.risks_without(&[first.id()].into()).is_empty().then_some(())
+    };
+    wait_for(DEADLINE, "the check to pass", is_spare).await;
+    assert!(others[0].health().await.nodes[&first.id()].would_bootstrap);
+    first.stop().await;
+    fs::remove_dir_all(cluster.data_dir(1)).expect("it has stopped");
+    others
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blank_node_that_has_founded_beside_its_cluster_stops_serving() {
+    let cluster = Cluster::prepare(Shape::new(3, 1), ledgers()).await;
+    for other in grow_and_wipe_the_first(&cluster).await {
+        other.stop().await;
+    }
+    let first = start_with(&cluster, 1, &[1], &first_group()).await;
+    ready(&first).await;
+    let others =
+        [start_with(&cluster, 2, &[1, 2], &[]).await, start_with(&cluster, 3, &[1, 3], &[]).await];
+    wait_until(DEADLINE, "a fence", || first.fenced().is_some()).await;
+    assert!(first.unready()[0].contains("founded a second cluster"));
+    assert!(has(&others[0], "early").await);
+    first.stop().await;
+    let again = start_with(&cluster, 1, &[1], &first_group()).await;
+    assert!(again.fenced().is_some(), "a restart changes nothing");
+    for node in others.into_iter().chain([again]) {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_is_refused_with_what_it_would_cost() {
+    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
+    cluster.node(1).found_registry().await.expect("all nodes answer");
+    let is_whole = || async {
+        (cluster.node(1).health().await.groups.values().filter(|g| g.live.len() == 3).count() == 2)
+            .then_some(())
+    };
+    wait_for(DEADLINE, "the registry on every node", is_whole).await;
+    let node = NodeId::new(3);
+    let risks = cluster.node(1).risks_of(&Change::RemoveNode { node, is_dead: true }).await;
+    assert_eq!(risks.expect("the registry answers"), [Risk::NodeRuns { node }]);
+    cluster.stop(2).await;
+    let is_missed =
+        || async { (!cluster.node(1).health().await.nodes[&NodeId::new(2)].is_up).then_some(()) };
+    wait_for(DEADLINE, "node 2 to be missed", is_missed).await;
+    let refused = cluster.node(1).remove_node(node, false).await.expect_err("node 2 is down");
+    assert!(matches!(refused, RegistryError::AtRisk(_)), "{refused}");
+    assert!(refused.to_string().contains("\"g1\" would have no quorum"), "{refused}");
+    cluster.stop(3).await;
+    let health = cluster.node(1).health().await;
+    assert!(!health.is_confirmed && health.age.is_some());
+    assert!(health.groups.values().all(|group| !group.has_quorum) && health.groups.len() == 2);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_without_groups_get_a_registry_and_add_one() {
+    for nodes in [1, 3] {
+        let mut cluster = Cluster::start(Shape::new(nodes, 0)).await;
+        cluster.node(nodes).add_group("g1", []).await.expect("no group is needed for it");
+        let group = cluster.node(1).find_group("g1").await.expect("the registry answers");
+        insist(&group.expect("every node knows it at once"), add("first")).await;
+        assert!(cluster.node(1).find_group("g2").await.expect("it answers").is_none());
+        cluster.stop_all().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_holds_no_group_serves_those_of_others() {
+    let cluster = Cluster::prepare(Shape::new(3, 0), ledgers()).await;
+    let groups = [GroupSpec::new(GroupId::new(1), "g1").on([2, 3].map(NodeId::new))];
+    let mut nodes = Vec::new();
+    for node in 1..=3 {
+        nodes.push(start_with(&cluster, node, &[1, 2, 3], &groups).await);
+    }
+    wait_for(DEADLINE, "a registry", || async { nodes[1].found_registry().await.ok() }).await;
+    let found = || async { nodes[0].find_group("g1").await.ok().flatten() };
+    insist(&wait_for(DEADLINE, "the group", found).await, add("through node 1")).await;
+    ready(&nodes[0]).await;
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// Seeds of the simulator's depth `careless`; `sim` runs more.
+#[test]
+fn a_careless_operator_loses_nothing() {
+    for seed in 1..=10 {
+        let counts = careless_sim::run(seed, None, false)
+            .unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
+        assert!(counts.of("acknowledged") > 0, "seed {seed}");
+    }
+}
+
+/// Goal: that depth would notice if a guard were missing. Method: seeds until one fails; prints which.
+#[test]
+fn broken_guards_are_caught() {
+    const SEEDS_MAX: u64 = 200;
+    for sabotage in Sabotage::ALL {
+        let caught = (1..=SEEDS_MAX)
+            .find_map(|seed| Some((seed, careless_sim::run(seed, Some(sabotage), false).err()?)));
+        let (seed, what) = caught.unwrap_or_else(|| panic!("{sabotage:?} goes unnoticed"));
+        careless_sim::run(seed, None, false).expect("the seed is good with the guard");
+        println!("{sabotage:?}: caught by seed {seed}: {what}");
+    }
+}
