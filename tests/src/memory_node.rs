@@ -423,11 +423,7 @@ impl MemoryNode {
         let founder = founder(id, ids, options, &remains, &storage);
         let hello = note_start(&remains, &storage, entropy.next_u64());
         let Kept { map, fences, .. } = remains.records.lock().clone();
-        let directory = Arc::new(Directory::new(entropy.next_u64() >> 1));
-        for (group, identity) in storage.journal.groups() {
-            let status = initial_status(group, &identity, Configuration::default());
-            directory.insert_group(group, status);
-        }
+        let directory = directory(&storage, entropy.next_u64() >> 1);
         let clock = VirtualClock::start(1_700_000_000_000);
         let shared_clock: Arc<dyn Clock> = match options.threads {
             Threads::One => Arc::new(clock.clone()),
@@ -438,13 +434,11 @@ impl MemoryNode {
         let transport = transport(id, network, options, events.clone(), entropy.next_u64());
         let gate = Arc::<Gate>::default();
         let (spawner, workers) = threads(options, &gate);
-        let address =
-            |node: &NodeId| PeerAddress { node: *node, address: format!("node-{node}:1") };
         let parts = Arc::new(NodeParts {
             node: id,
             data,
             incarnation,
-            listed: ids.iter().map(address).collect(),
+            listed: ids.iter().copied().map(address).collect(),
             everywhere: BTreeSet::new(),
             settings: options.settings.clone(),
             spawner,
@@ -659,6 +653,19 @@ fn transport(
     let all = options.observe.clone();
     let observe: Arc<ObserveFrame> = Arc::new(move |to, lane, frame| all(id, to, lane, frame));
     Arc::new(LossyTransport::new(inner, events, options.weather, seed, observe))
+}
+
+fn address(node: NodeId) -> PeerAddress {
+    PeerAddress { node, address: format!("node-{node}:1") }
+}
+
+/// A directory of the groups that are stored.
+fn directory(storage: &Storage<MemoryTable, MemoryTable>, first_request: u64) -> Arc<Directory> {
+    let directory = Directory::new(first_request);
+    for (group, identity) in storage.journal.groups() {
+        directory.insert_group(group, initial_status(group, &identity, Configuration::default()));
+    }
+    Arc::new(directory)
 }
 
 /// Adds a start to those of the directory; returns what its node tells others.

@@ -29,11 +29,17 @@ const CHECK_AGAIN: Duration = Duration::from_millis(250);
 /// # Errors
 /// The registry would refuse it, or does not answer.
 pub async fn risks_of(parts: &Arc<NodeParts>, change: &Change) -> Result<Vec<Risk>, RegistryError> {
-    let registry = current(parts).await?;
-    if is_made(&registry, change) {
-        return Ok(Vec::new());
+    let until = Instant::now() + RISKS_PASS;
+    loop {
+        let registry = current(parts).await?;
+        if is_made(&registry, change) {
+            return Ok(Vec::new());
+        }
+        match survey::survey(parts).await.risks_of(&registry, change) {
+            Err(Refusal::NotRegistered(_)) if Instant::now() < until => sleep(CHECK_AGAIN).await,
+            risks => return Ok(risks?),
+        }
     }
-    Ok(survey::survey(parts).await.risks_of(&registry, change)?)
 }
 
 /// Makes a change, unless something speaks against it and it is not forced.

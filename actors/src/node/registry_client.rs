@@ -249,6 +249,11 @@ pub async fn registry(parts: &NodeParts) -> Result<Option<Registry>, RegistryErr
     Ok((registry.revision() > 0).then_some(registry))
 }
 
+/// An error of the registry's own group, whose id would tell a person nothing.
+fn without_id(error: &impl ToString) -> String {
+    error.to_string().replace(&format!("group {REGISTRY_GROUP}: "), "")
+}
+
 /// Waits until this node knows every group that the cluster had when this was called.
 ///
 /// # Errors
@@ -364,8 +369,8 @@ async fn propose_unit(parts: &NodeParts, commands: Vec<Bytes>) -> Result<Vec<Res
             why = match timeout_at(until + LEADS_POLL, applied).await {
                 Ok(Ok(Ok(unit))) => return Ok(unit.responses),
                 // Nothing was proposed. The changes of one call are many, and wait for one another.
-                Ok(Ok(Err(error @ ProposeError::Overloaded { .. }))) => error.to_string(),
-                Ok(Ok(Err(error))) => return Err(error.to_string()),
+                Ok(Ok(Err(error @ ProposeError::Overloaded { .. }))) => without_id(&error),
+                Ok(Ok(Err(error))) => return Err(without_id(&error)),
                 _ if sent != Offer::Queued => "it is busy".to_owned(),
                 _ => return Err("nobody answered".into()),
             };

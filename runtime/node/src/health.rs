@@ -64,6 +64,12 @@ impl Node {
             return Ok(Some(group));
         }
         registry_client::catch_up(self.parts(), FIND_MAX).await?;
+        let is_configured = self.config().cluster().groups().iter().any(|spec| spec.name() == name);
+        if is_configured && !self.has_registry() {
+            return Err(RegistryError::Unavailable(format!(
+                "it is not founded, and {name:?} is on other nodes"
+            )));
+        }
         Ok(self.group(name))
     }
 
