@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_actors::node::{readiness, survey};
+use polyraft_actors::node::{readiness, registry_client, survey};
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::membership::fence::NodeFence;
 use polyraft_core::proposals::batch::Unit;
@@ -112,6 +112,8 @@ struct World {
     backups: BTreeMap<NodeId, NodeRemains>,
     /// Nodes that were given an older state of this data.
     stale: BTreeMap<NodeId, u64>,
+    /// Nodes that were given this directory, which the cluster had replaced. It is refused until it is emptied.
+    replaced: BTreeMap<NodeId, u64>,
     /// Blank nodes that list nobody, and that no member has called in time. GUARANTEES.md: what they acknowledge is lost.
     beside: BTreeSet<NodeId>,
     groups: BTreeMap<GroupId, (String, Outcomes)>,
@@ -142,6 +144,7 @@ impl World {
             down,
             backups,
             stale,
+            replaced: BTreeMap::new(),
             beside,
             groups: [(FIRST, (format!("group-{FIRST}"), Outcomes::default()))].into(),
             redundant,
@@ -154,6 +157,11 @@ impl World {
             world.start(node, NodeRemains::default()).await;
         }
         world.beside.clear();
+        world.wait_for_all().await;
+        // As the binary does.
+        while registry_client::found_early(&world.cluster.nodes[0].parts).await.is_err() {
+            sleep(PATIENCE).await;
+        }
         world.wait_for_all().await;
         for _ in world.files.len() as u64..3 + world.dice.below(2) {
             world.add_node(true).await;
@@ -306,6 +314,11 @@ impl World {
         self.set_cut(None);
         while let Some((node, remains)) = self.down.pop_first() {
             self.start(node, remains).await;
+        }
+        for (node, data) in std::mem::take(&mut self.replaced) {
+            if self.runs(node) && self.cluster.node(node.get()).parts.data == data {
+                self.wipe(node).await;
+            }
         }
         while let Some(node) = self.unstarted.pop_first() {
             self.start(node, NodeRemains::default()).await;

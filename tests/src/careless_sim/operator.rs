@@ -47,7 +47,7 @@ impl World {
         let added = registry_client::insist(&parts, add).await;
         self.note("node added", || format!("{node}, started {is_started}: {added:?}"));
         self.files.insert(node, vec![node, parts.node]);
-        match is_started {
+        match is_started && added.is_ok() {
             true => self.start(node, NodeRemains::default()).await,
             false => _ = self.unstarted.insert(node),
         }
@@ -188,6 +188,10 @@ impl World {
         self.note("restored", || node.to_string());
         if self.dice.per_mille(300) {
             self.set_cut(Some(node));
+        }
+        if backup.data != newest.data {
+            self.replaced.insert(node, backup.data);
+            self.stale.insert(node, backup.data);
         }
         let is_same_start = backup.data == newest.data && backup.starts == newest.starts;
         let is_older = backup.data == newest.data && backup.starts < newest.starts;

@@ -133,8 +133,15 @@ fn a_node_that_runs_is_not_dead() {
 #[test]
 fn a_healthy_node_is_not_removed_while_another_is_down() {
     let removal = Change::RemoveNode { node: NodeId::new(3), is_dead: false };
-    assert_eq!(risks_of(&[1, 2, 3], &[1, 2, 3, 4, 5], &removal), [""; 0]);
-    let risks = risks_of(&[1, 2, 3], &[1, 3, 4, 5], &removal);
+    let mut registry = registry(&[1, 2, 3]);
+    let unstarted = Command::RemoveNode { node: NodeId::new(6), is_dead: true };
+    registry.apply(unstarted).expect("it has nothing");
+    let with = |up| {
+        let risks = ClusterHealth::from(survey(&registry, up)).risks_of(&registry, &removal);
+        lines(&risks.expect("the registry would take it"))
+    };
+    assert_eq!(with(&[1, 2, 3, 4, 5]), [""; 0]);
+    let risks = with(&[1, 3, 4, 5]);
     assert!(
         risks.iter().any(|risk| risk.starts_with("the registry would have fewer")),
         "{risks:?}"

@@ -85,7 +85,8 @@ impl Led<'_> {
 
     /// The voters to go to now.
     ///
-    /// - Every wished replica has caught up: these, unless more nodes are still to join a growing group.
+    /// - Every wished replica has caught up: these, unless more nodes are still to join a growing group. Old voters
+    ///   keep the places of nodes that have never started.
     /// - A growing group takes in as many as leave it with an odd number of voters.
     /// - A group that loses voters waits for all new ones. Meanwhile a lost voter makes way for its successor.
     fn target(
@@ -100,8 +101,11 @@ impl Led<'_> {
         let is_growing = voters.is_subset(wished);
         let is_complete = wished.len() == self.registry.nodes_of(self.record).len();
         if missing == 0 && (is_complete || !is_growing) {
+            let unstarted = self.registry.nodes_of(self.record).len().saturating_sub(wished.len());
+            let places = if self.registry.is_forced(self.group) { 0 } else { unstarted };
+            let stay = voters.difference(wished).filter(|r| self.has_data(r)).take(places);
             // A leader that nobody can succeed yet stays until the next change.
-            return wished.iter().copied().chain([self.replica.replica]).collect();
+            return wished.iter().chain(stay).copied().chain([self.replica.replica]).collect();
         }
         if !is_growing {
             let node_of = |replica: &ReplicaId| self.configuration().node_of(*replica);
@@ -129,14 +133,16 @@ impl Led<'_> {
             return !self.record.wished().is_empty();
         }
         let asked = self.registry.nodes_of(self.record).len();
-        let has_data = |replica: &&ReplicaId| {
-            let record = self.record.replicas.get(replica);
-            record.filter(|r| r.state != ReplicaState::Retired && r.data != 0).is_some_and(|r| {
-                self.registry.nodes().get(&r.node).is_some_and(|node| node.data == r.data)
-            })
-        };
         self.live(target) >= self.live(voters).min(asked)
-            && target.len() >= voters.iter().filter(has_data).count().min(asked)
+            && target.len() >= voters.iter().filter(|r| self.has_data(r)).count().min(asked)
+    }
+
+    /// Whether a replica's node still has the directory that it is in.
+    fn has_data(&self, replica: &ReplicaId) -> bool {
+        let record = self.record.replicas.get(replica);
+        record.filter(|r| r.state != ReplicaState::Retired && r.data != 0).is_some_and(|r| {
+            self.registry.nodes().get(&r.node).is_some_and(|node| node.data == r.data)
+        })
     }
 
     fn has_caught_up(&self, replica: ReplicaId) -> bool {

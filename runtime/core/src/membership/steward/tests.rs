@@ -416,3 +416,15 @@ fn a_live_voter_is_not_given_up_while_another_is_down() {
     let without_4 = leads(&registry, (1, 1_006), four(), &[(1_006, 0), (1_007, 0), (1_008, 0)]);
     assert_eq!(changes(&without_4), [(Remove, 1_009)]);
 }
+
+#[test]
+fn a_lost_voter_is_replaced_and_a_leaving_one_keeps_the_place_of_a_node_that_never_started() {
+    let mut registry = registry(&[1, 2, 3]);
+    apply(&mut registry, Command::AddNode { node: node(6), address: "n6:1".into() });
+    move_to(&mut registry, &[2, 3, 6]);
+    apply(&mut registry, Command::JoinNode { node: node(3), data: 33, replaces: 3 });
+    let new = registry.groups()[&FIRST_GROUP].wished().last().expect("it has some").get();
+    let three = configuration(&[(1_006, 1), (1_007, 2), (1_008, 3)], &[(new, 3)]);
+    let steps = leads(&registry, (2, 1_007), three, &[(1_006, 0), (1_007, 0), (new, 0)]);
+    assert_eq!(changes(&steps), [(AddVoter, new), (Remove, 1_008)]);
+}
