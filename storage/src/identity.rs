@@ -98,7 +98,7 @@ pub enum IdentityError {
     },
     /// There is an identity, but the log that belongs to it is gone: the node has forgotten whom it voted for.
     #[error(
-        "{} is missing: bring it back (is its disk mounted?), or start with an empty directory",
+        "{} is missing or empty: bring it back (is its disk mounted?), or start with an empty directory",
         path.display()
     )]
     LogMissing {
@@ -161,7 +161,10 @@ pub fn claim(
             ((0, draw_data()), FORMAT_VERSION)
         }
     };
-    if !log.exists() {
+    // The redo file is made after the log's first commit.
+    let is_cut =
+        |log: fs::Metadata| log.len() == 0 && incarnation > 0 && dir.join("log/redo").exists();
+    if log.metadata().map_or(true, is_cut) {
         return Err(IdentityError::LogMissing { path: log });
     }
     let identity =
@@ -421,6 +424,18 @@ mod tests {
         fs::remove_dir_all(dir.path().join("log")).unwrap();
         let error = claim(dir.path(), "blue", NodeId::new(7)).unwrap_err();
         assert!(matches!(error, IdentityError::LogMissing { .. }), "{error}");
+    }
+
+    #[test]
+    fn a_file_of_the_log_that_was_cut_to_nothing_is_refused() {
+        for file in [LOG_FILE, "log/redo"] {
+            let (dir, options) = (tempfile::tempdir().unwrap(), crate::StorageOptions::tiny());
+            let open = || crate::Storage::open(dir.path(), &options, "blue", NodeId::new(7));
+            drop(open().unwrap());
+            File::create(dir.path().join(file)).unwrap();
+            let error = polyraft_core::error::with_causes(&open().map(drop).unwrap_err());
+            assert!(error.contains(file) && error.contains("is missing or empty"), "{error}");
+        }
     }
 
     #[test]

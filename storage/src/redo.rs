@@ -106,7 +106,7 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
             // Nothing was acknowledged yet: what is there is of a store that is gone.
             F::create(place, bytes.div_ceil(BLOCK_BYTES))?;
         } else if !F::exists(place) {
-            let what = format!("{place:?} is missing, and may hold acknowledged writes");
+            let what = format!("{place:?} is missing or empty, and may hold acknowledged writes");
             let source = Box::new(io::Error::new(io::ErrorKind::NotFound, what));
             return Err(StorageError::Io { doing: "opening the redo log", source });
         }

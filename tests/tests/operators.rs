@@ -101,6 +101,16 @@ async fn a_replica_that_contradicts_its_leader_leaves_service_and_keeps_its_data
     cluster.stop_all().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_files_are_deleted_acknowledges_no_more() {
+    let mut cluster = Cluster::start(Shape::new(1, 1)).await;
+    fs::remove_dir_all(cluster.data_dir(1).join("log")).expect("it is there");
+    let is_told = || cluster.node(1).unready().iter().any(|why| why.contains("faulted: files in"));
+    wait_until(DEADLINE, "the loss to be noticed", is_told).await;
+    assert!(cluster.group(1, 1).propose(add("into nothing")).await.is_err());
+    cluster.stop_all().await;
+}
+
 /// Starts a node of `cluster` with a file that lists `listed`, and these groups.
 async fn start_with(cluster: &Cluster, node: u64, listed: &[u64], groups: &[GroupSpec]) -> Node {
     let mut file = ClusterConfig::builder("test").profile(polyraft::Profile::Dev);

@@ -409,7 +409,7 @@ impl NodeParts {
 
     /// Takes every group out of service: a leader that can no longer persist would keep the others
     /// from electing one that can, and its callers waiting.
-    pub(crate) fn storage_failed(&self, reason: String) {
+    pub fn storage_failed(&self, reason: String) {
         if self.slots.storage_failed.set(reason.clone()).is_ok() {
             for (group, _) in self.directory.groups() {
                 self.quarantine(group, reason.clone(), false);

@@ -12,6 +12,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use polyraft_core::ids::{GroupId, Term};
+use polyraft_core::membership::founding::Contact;
 use polyraft_core::membership::registry::{
     GroupRecord, Placement, REGISTRY_GROUP, Registry, ReplicaState,
 };
@@ -36,10 +37,23 @@ pub fn unready(parts: &NodeParts) -> Vec<String> {
         for (_, cell) in parts.directory.groups().into_iter().filter(|(_, cell)| !cell.has_left()) {
             reasons.extend(cell.look(|status| trouble(status, is_new_ignored)));
         }
+        reasons.extend(refusal(parts).filter(|_| !reasons.is_empty() || !arrival.is_empty()));
         reasons.extend(arrival);
     }
     reasons.extend(parts.storage_failure().map(str::to_owned));
     reasons
+}
+
+/// Why a node with groups has no links, if its peers know it by another data directory.
+fn refusal(parts: &NodeParts) -> Option<String> {
+    let contacts: Vec<Contact> =
+        parts.peers().into_iter().map(|peer| parts.transport.contact(peer)).collect();
+    let is_refused =
+        contacts.contains(&Contact::Foreign) && !contacts.contains(&Contact::Connected);
+    (is_refused && registry_client::has_founded(parts)).then(|| {
+        "its peers know this node by another data directory: bring that back, or empty this one"
+            .to_owned()
+    })
 }
 
 fn title(group: GroupId, name: &str) -> &str {

@@ -179,6 +179,12 @@ impl Looks {
         // Last: they may wait for a disk.
         for (figures, table) in self.stores.iter_mut().zip(&self.observed.tables) {
             figures.look(table, &self.observed.config);
+            if table.is_deleted() {
+                let dir = self.observed.config.data_dir().display();
+                parts.storage_failed(format!(
+                    "files in {dir} were deleted while the node runs: restart it"
+                ));
+            }
         }
     }
 

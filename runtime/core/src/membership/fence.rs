@@ -31,7 +31,8 @@ impl fmt::Display for NodeFence {
             Self::OlderCopy { by } => write!(
                 f,
                 "the data directory is an older copy: node {by} has met a later state of it. Bring the newest data \
-                 back, or restart this node: it then sets the copy aside and returns with new replicas"
+                 back. Or restart this node, if its groups have a quorum without it: it then sets the copy aside and \
+                 returns with new replicas"
             ),
             Self::FoundedBeside { by } => write!(
                 f,
