@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use polyraft::{GroupId, NodeId};
-use polyraft_actors::node::registry_client;
+use polyraft_actors::node::{checked_change, registry_client};
 use polyraft_core::membership::registry::{
     Accepted, Command, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Registry, RegistryError,
 };
@@ -398,7 +398,9 @@ fn a_node_whose_peers_were_all_replaced_returns() {
             |nodes: &[u64]| [GROUP, REGISTRY_GROUP].iter().all(|g| voters(fourth, *g) == nodes);
         load.write_until("five voters", cluster.node(1), || have(&[1, 2, 3, 4, 5])).await;
         for node in [1, 2].map(NodeId::new) {
-            tell(fourth, Command::RemoveNode { node, is_dead: false }).await.expect("it is known");
+            // Two live voters of three are fewer than are asked for.
+            let change = polyraft::Change::RemoveNode { node, is_dead: false };
+            checked_change::make(&fourth.parts, change, true).await.expect("it is forced");
         }
         load.write_until("three voters", fourth, || have(&[3, 4, 5])).await;
         for id in [1, 2] {
@@ -424,4 +426,26 @@ fn broken_copies_and_old_disks_are_caught() {
         let (seed, what) = caught.unwrap_or_else(|| panic!("{sabotage:?} goes unnoticed"));
         println!("{sabotage:?}: caught by seed {seed}: {what}");
     }
+}
+
+#[test]
+fn a_group_whose_move_waits_is_served_through_nodes_without_a_replica() {
+    simulate(async {
+        let mut cluster = MemoryCluster::start(3, MemoryOptions::new(Threads::One, 9));
+        cluster.create_group(GROUP).await;
+        let on = |node| Placement::Nodes([NodeId::new(node)].into());
+        let add = Command::AddGroup { group: None, name: "s".into(), placement: on(1) };
+        let added = registry_client::insist(&cluster.node(1).parts, add).await;
+        let group = added.expect("a new name").group.expect("it has an id");
+        let is_whole = || voters(cluster.node(1), REGISTRY_GROUP) == [1, 2, 3];
+        wait_until("the registry on every node", DEADLINE, is_whole).await;
+        cluster.crash_node(3).await;
+        let moved = tell(cluster.node(1), Command::MoveGroup { group, placement: on(3) }).await;
+        moved.expect("it is not checked");
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let handle = cluster.node(2).any_group("s").expect("every node knows it");
+        let latest = polyraft_core::wire::message::Freshness::Latest;
+        handle.read(Vec::new().into(), latest, DEADLINE).await.expect("node 1 serves it");
+        cluster.stop().await;
+    });
 }

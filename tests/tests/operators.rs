@@ -41,6 +41,8 @@ async fn is_fenced_and_returns(cluster: &mut Cluster) {
     wait_until(DEADLINE, "the fence's file", || cluster.data_dir(3).join("fenced").exists()).await;
     cluster.stop(3).await;
     cluster.start_node(3).await;
+    wait_for(DEADLINE, "a registry", || async { cluster.node(1).found_registry().await.ok() })
+        .await;
     ready(cluster.node(3)).await;
     let status = cluster.group(3, 1).status();
     assert!(status.configuration.voters.contains(&status.replica), "ready before it votes");
@@ -195,9 +197,29 @@ async fn a_removal_is_refused_with_what_it_would_cost() {
     assert!(matches!(refused, RegistryError::AtRisk(_)), "{refused}");
     assert!(refused.to_string().contains("\"g1\" would have no quorum"), "{refused}");
     cluster.stop(3).await;
-    let health = cluster.node(1).health().await;
-    assert!(!health.is_confirmed && health.age.is_some());
+    let unconfirmed =
+        || async { Some(cluster.node(1).health().await).filter(|it| !it.is_confirmed) };
+    let health = wait_for(DEADLINE, "the leader's lease to end", unconfirmed).await;
+    assert!(health.age.is_some());
     assert!(health.groups.values().all(|group| !group.has_quorum) && health.groups.len() == 2);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_is_not_given_again_while_its_removed_group_could_serve() {
+    let (mut cluster, third) = (Cluster::start(Shape::new(3, 1)).await, NodeId::new(3));
+    let group = cluster.node(1).add_group("s", [third]).await.expect("a new name");
+    let is_whole = || async {
+        cluster.node(1).health().await.groups.values().all(|g| g.live == g.asked).then_some(())
+    };
+    wait_for(DEADLINE, "every replica", is_whole).await;
+    cluster.stop(3).await;
+    wait_for(DEADLINE, "its removal", || async { cluster.node(1).remove_group(group).await.ok() })
+        .await;
+    assert_eq!(cluster.node(1).add_group("s", []).await, Err(RegistryError::BeingDeleted(third)));
+    cluster.start_node(3).await;
+    wait_for(DEADLINE, "the name", || async { cluster.node(1).add_group("s", []).await.ok() })
+        .await;
     cluster.stop_all().await;
 }
 
@@ -221,7 +243,7 @@ async fn a_node_that_holds_no_group_serves_those_of_others() {
     for node in 1..=3 {
         nodes.push(start_with(&cluster, node, &[1, 2, 3], &groups).await);
     }
-    wait_for(DEADLINE, "a registry", || async { nodes[1].found_registry().await.ok() }).await;
+    wait_for(DEADLINE, "a registry", || async { nodes[0].found_registry().await.ok() }).await;
     let found = || async { nodes[0].find_group("g1").await.ok().flatten() };
     insist(&wait_for(DEADLINE, "the group", found).await, add("through node 1")).await;
     ready(&nodes[0]).await;

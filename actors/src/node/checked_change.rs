@@ -77,6 +77,31 @@ pub async fn make(
     }
 }
 
+/// Waits until no removed group of this name can serve: a node that has not heard of the removal would take writes that
+/// are meant for the next one.
+///
+/// # Errors
+/// One still can.
+///
+/// # Cancellation
+/// Dropping the future is safe.
+pub async fn wait_for_name(parts: &NodeParts, name: &str) -> Result<(), RegistryError> {
+    let (view, until) = (parts.registry_view(), Instant::now() + RISKS_PASS);
+    let was_used = |known: Arc<Registry>| known.groups().values().any(|group| group.name == name);
+    if !view.newest().is_some_and(was_used) && parts.directory.group_named(name).is_none() {
+        return Ok(());
+    }
+    loop {
+        survey::refresh(parts).await;
+        let unused = view.newest().filter(|known| known.group_named(name).is_none());
+        match unused.and_then(|known| known.still_serves(name)) {
+            None => return Ok(()),
+            Some(node) if Instant::now() > until => return Err(RegistryError::BeingDeleted(node)),
+            Some(_) => sleep(CHECK_AGAIN).await,
+        }
+    }
+}
+
 /// Tells the registry a command that needs a later cluster version, which is raised first.
 ///
 /// # Errors

@@ -53,8 +53,10 @@ impl RemoteGroup {
     }
 
     fn of(id: GroupId, record: &GroupRecord, told: Told) -> Self {
-        let wished = record.replicas.iter().filter(|(_, r)| r.state == ReplicaState::Wished);
-        let members = wished.map(|(replica, r)| Member { replica: *replica, node: r.node });
+        // Those that leave serve until the others vote. On one node, the later replica stands for both.
+        let kept = record.replicas.iter().filter(|(_, r)| r.state != ReplicaState::Retired);
+        let on: BTreeMap<NodeId, ReplicaId> = kept.map(|(replica, r)| (r.node, *replica)).collect();
+        let members = on.into_iter().map(|(node, replica)| Member { replica, node });
         Self::new(id, &record.name, record.generation, members.collect(), told)
     }
 

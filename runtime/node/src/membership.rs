@@ -130,6 +130,7 @@ impl Node {
             Placement::Nodes(nodes) => nodes.clone(),
             Placement::Everywhere => self.parts().cluster.map().nodes.keys().copied().collect(),
         };
+        polyraft_actors::node::checked_change::wait_for_name(self.parts(), &name).await?;
         let add = Command::AddGroup { group: None, name: name.clone(), placement };
         let added = self.wish(add).await?;
         let why = "an older version answered";

@@ -130,6 +130,8 @@ pub struct NodeHealth {
     /// Whether it came back with an empty directory and has not been taken back. That waits for as long as one of its
     /// groups has no quorum without it.
     pub has_new_disk: bool,
+    /// Whether it has answered this survey, or cannot be asked. A link outlasts a killed node by seconds.
+    pub(super) has_answered: bool,
 }
 
 /// One group.
@@ -205,6 +207,7 @@ impl Survey {
                 leads: 0,
                 would_bootstrap: is_alone && ids.len() > 1,
                 has_new_disk,
+                has_answered: self.inventories.contains_key(&node) || self.is_older(node),
             }
         };
         ids.iter().map(|node| (*node, health(*node))).collect()

@@ -428,6 +428,12 @@ pub enum RegistryError {
     /// The change could cost data, a quorum or replicas; nothing has changed.
     #[error("{}", risk::summary(.0))]
     AtRisk(Vec<Risk>),
+    /// A removed group of this name could still serve: most of its replicas are not deleted. Nothing was changed.
+    #[error(
+        "node {0} has not deleted its replica of an earlier group of this name, and could take writes for it: \
+         start the node, remove it as dead, or choose another name"
+    )]
+    BeingDeleted(NodeId),
 }
 
 /// The cluster as the registry knows it.
@@ -494,6 +500,13 @@ impl Registry {
     pub fn group_named(&self, name: &str) -> Option<GroupId> {
         let named = self.groups.iter().find(|(_, g)| g.name == name && !g.is_removed);
         named.map(|(id, _)| *id)
+    }
+
+    /// A node of a removed group of this name, while so many of its replicas are left that they could be a quorum.
+    pub fn still_serves(&self, name: &str) -> Option<NodeId> {
+        let removed = self.groups.values().filter(|g| g.is_removed && g.name == name);
+        let mut most = removed.filter(|g| g.replicas.len() * 2 > self.nodes_of(g).len());
+        most.next()?.replicas.values().next().map(|replica| replica.node)
     }
 
     /// Nodes and groups that are not yet as they were asked to be.

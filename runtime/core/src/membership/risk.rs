@@ -144,7 +144,8 @@ impl ClusterHealth {
     /// The nodes that are up and have joined.
     fn running(&self, registry: &Registry) -> BTreeSet<NodeId> {
         let has_joined = |node: &NodeId| registry.nodes().get(node).is_some_and(|n| n.data != 0);
-        let up = self.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, _)| *id);
+        let up = self.nodes.iter().filter(|(_, node)| node.is_up && node.has_answered);
+        let up = up.map(|(id, _)| *id);
         up.filter(has_joined).collect()
     }
 

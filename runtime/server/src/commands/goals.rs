@@ -212,7 +212,10 @@ fn blocker(health: &HealthView, id: u64, group: &GroupView) -> Option<String> {
     if !group.has_quorum && !down.is_empty() {
         return Some(format!("{name} has no quorum: start {}", wording::nodes(&down)));
     }
-    let down = health.down(group.asked.difference(&group.voters));
+    // A group that only shrinks keeps its voters while one of those that stay is down.
+    let only_shrinks = group.asked.is_subset(&group.voters) && group.asked != group.voters;
+    let down =
+        health.down(group.asked.iter().filter(|n| only_shrinks || !group.voters.contains(n)));
     (!down.is_empty()).then(|| {
         format!("{name} needs {}, down now: start it, or choose other nodes", wording::nodes(&down))
     })

@@ -152,6 +152,18 @@ fn later_commands_wait_for_the_version_and_that_for_every_member() {
 }
 
 #[test]
+fn a_removed_group_may_serve_until_most_of_its_replicas_are_deleted() {
+    let (mut log, group) = (of_version_2(3), FIRST_GROUP);
+    assert_eq!(log.registry().still_serves("a"), None);
+    log.apply(&Command::RemoveGroup { group }).expect("it is there");
+    for ((replica, ..), serves) in log.replicas(group).into_iter().zip([Some(node(2)), None]) {
+        let replica = ReplicaId::new(replica);
+        log.apply(&Command::ReplicaGone { group, replica }).expect("it is retired");
+        assert_eq!(log.registry().still_serves("a"), serves);
+    }
+}
+
+#[test]
 fn two_nodes_do_not_share_an_address() {
     let add = |id| Command::AddNode { node: node(id), address: "HOST2:7400".into() };
     let mut log = of_version_2(3);

@@ -161,6 +161,18 @@ fn only_nodes_that_run_are_targets() {
 }
 
 #[test]
+fn a_node_whose_link_is_up_and_that_does_not_answer_is_no_target() {
+    let registry = registry(&[1]);
+    let mut survey = survey(&registry, &[1, 2, 3, 4, 5]);
+    survey.inventories.remove(&NodeId::new(3));
+    let change = Change::MoveGroup { group: FIRST_GROUP, placement: Placement::Nodes(ids(&[3])) };
+    assert_eq!(
+        ClusterHealth::from(survey).risks_of(&registry, &change).map(|risks| risks.len()),
+        Ok(1)
+    );
+}
+
+#[test]
 fn a_message_names_ten_risks() {
     let risks = vec![Risk::NodeRuns { node: NodeId::new(1) }; 1_000];
     assert!(summary(&risks).ends_with("connected; and 990 more"));

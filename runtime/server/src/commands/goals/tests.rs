@@ -37,6 +37,15 @@ fn a_removal_names_the_dead_node_and_notices_a_cancel() {
 }
 
 #[test]
+fn a_removal_names_a_node_that_stays_and_is_down() {
+    let mut view = ClusterView::of_three();
+    view.set_state(3, "leaving");
+    view.stop(2);
+    view.app().asked.remove(&3);
+    assert_is(node_removed(&view, 3, false), Blocked, "needs node 2, down now");
+}
+
+#[test]
 fn a_node_that_is_removed_ends_the_wait_for_itself_alone() {
     let mut view = ClusterView::of_three();
     view.set_state(1, "removed");
