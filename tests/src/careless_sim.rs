@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_actors::node::{readiness, registry_client, survey};
+use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::membership::fence::NodeFence;
 use polyraft_core::proposals::batch::Unit;
@@ -117,7 +118,9 @@ struct World {
     /// Blank nodes that list nobody, and that no member has called in time. GUARANTEES.md: what they acknowledge is lost.
     beside: BTreeSet<NodeId>,
     groups: BTreeMap<GroupId, (String, Outcomes)>,
-    /// Groups that have had three voters.
+    /// Nodes that were removed as dead.
+    dead: BTreeSet<NodeId>,
+    /// Groups that have had three voters on other nodes since.
     redundant: BTreeSet<GroupId>,
     numbers: u64,
     sabotage: Option<Sabotage>,
@@ -147,6 +150,7 @@ impl World {
             replaced: BTreeMap::new(),
             beside,
             groups: [(FIRST, (format!("group-{FIRST}"), Outcomes::default()))].into(),
+            dead: BTreeSet::new(),
             redundant,
             numbers: 100,
             sabotage,
@@ -300,7 +304,11 @@ impl World {
             let led = self.groups.keys().filter_map(|group| node.status(*group));
             for status in led.filter(|status| status.leader == Some(node.id)) {
                 let (group, voters) = (status.group, status.configuration.voters.len());
-                if voters >= 3 && status.configuration.voters_outgoing.is_empty() {
+                let is_alive = |member: &Member| !self.dead.contains(&member.node);
+                if voters >= 3
+                    && status.configuration.members.iter().all(is_alive)
+                    && status.configuration.voters_outgoing.is_empty()
+                {
                     self.redundant.insert(group);
                 }
                 let has_shrunk = voters < 3 && self.redundant.contains(&group);
@@ -334,6 +342,9 @@ impl World {
             sleep(Duration::from_millis(500)).await;
             self.judge();
             self.give_removed_away().await;
+            if Instant::now() + CALM * 2 / 3 > until {
+                self.wipe_outsiders().await;
+            }
             let fenced = |node: &MemoryNode| Some((node.id, node.parts.fencing.of_node()?));
             for (node, fence) in self.cluster.nodes.iter().filter_map(fenced).collect::<Vec<_>>() {
                 self.note("fenced", || format!("{node}: {fence:?}"));
@@ -359,6 +370,10 @@ impl World {
             strangers.filter(|id| !health.nodes.contains_key(id)).collect();
         if let (Some(node), true) = (strangers.first(), health.is_confirmed) {
             self.stop(*node).await;
+        }
+        let open = health.registry.as_ref().map_or(0, |registry| registry.open_changes());
+        if open > 0 {
+            return Some(format!("{open} changes are open"));
         }
         for node in &self.cluster.nodes {
             if let Some(why) = readiness::unready(&node.parts).first() {

@@ -123,7 +123,12 @@ impl Rig for Quic {
 }
 
 fn delivers_in_order_on_every_lane<R: Rig>() {
-    let (_rig, a, b) = linked::<R>();
+    // Order is that of one connection: so node 2 dials where nobody listens.
+    let rig = R::new();
+    let b = rig.start(2);
+    b.transport.set_peers(&[at(1, rig.address(3))]);
+    let a = rig.join(1, &[2]);
+    wait_connected(&a, &b);
     let sent: Vec<Bytes> = (0..300_u32)
         .map(|i| Bytes::from(i.to_be_bytes().repeat(1 + (i as usize * 37) % 4_000)))
         .chain([Bytes::new(), Bytes::from(vec![7; FRAME_BYTES_MAX])])

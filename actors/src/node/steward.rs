@@ -235,6 +235,7 @@ async fn look(
     if registry.nodes().get(&parts.node).is_some_and(|node| node.data == parts.data) {
         steps.extend(wishes_of_file(&parts, &registry).into_iter().map(Step::Tell));
         steps.extend(nodes_of_file(&parts, &registry));
+        forget_unwished(&parts, &registry);
     }
     let local = local_node(&parts, &registry).await;
     parts.note_apart(steward::founded_apart(&registry, &local));
@@ -329,18 +330,26 @@ fn connect(parts: &NodeParts) {
 /// What a node that joins had been asked for before: its file names groups that the cluster may have already.
 fn wishes_of_file(parts: &NodeParts, registry: &Registry) -> Vec<Command> {
     let wishes = parts.founder.as_ref().map(|founder| founder.join()).unwrap_or_default();
-    let new = wishes.into_iter().filter(|wish| {
-        let Some(record) = registry.groups().get(&wish.group) else { return true };
-        if !registry.nodes_of(record).contains(&parts.node) {
-            parts.directory.remove_group(wish.group);
-        }
-        false
-    });
+    let new = wishes.into_iter().filter(|wish| !registry.groups().contains_key(&wish.group));
     new.map(|GroupWish { group, name, members }| {
         let nodes = members.iter().map(|member| member.node).collect();
         Command::AddGroup { group: Some(group), name, placement: placement(parts, nodes) }
     })
     .collect()
+}
+
+/// A group of the file waits in the directory for its replica. If none is to come, its callers must go to other nodes.
+fn forget_unwished(parts: &NodeParts, registry: &Registry) {
+    for (group, cell) in parts.directory.groups().into_iter().filter(|(_, cell)| !cell.is_stored())
+    {
+        let is_elsewhere =
+            registry.groups().get(&group).map_or(registry.is_forgotten(group), |record| {
+                record.is_removed || !registry.nodes_of(record).contains(&parts.node)
+            });
+        if is_elsewhere && registry_client::has_founded(parts) && cell.claim() {
+            parts.directory.remove_group(group);
+        }
+    }
 }
 
 /// Nodes that the registry has never heard of, and that this node's file lists: somebody has added them there.

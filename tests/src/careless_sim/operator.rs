@@ -7,12 +7,14 @@ use std::time::Duration;
 use polyraft_actors::node::{checked_change, readiness, registry_client, survey};
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::membership::founding::LISTEN;
-use polyraft_core::membership::registry::{Change, Command, NodeState, Placement, RegistryError};
+use polyraft_core::membership::registry::{
+    Change, Command, NodeRecord, NodeState, Placement, RegistryError,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{CALM, NODES_MAX, Sabotage, World};
 use crate::ledger::Outcomes;
-use crate::memory_node::NodeRemains;
+use crate::memory_node::{MemoryNode, NodeRemains};
 
 /// Between two questions to `/readyz`.
 const POLL: Duration = Duration::from_millis(50);
@@ -106,6 +108,13 @@ impl World {
             let node = NodeId::new(1 + self.dice.below(self.files.len() as u64));
             let change = Change::RemoveNode { node, is_dead: self.dice.per_mille(500) };
             let removed = self.change(change.clone()).await;
+            // The voters of a dead node leave at once, whether there is a node for others or not.
+            let is_refused =
+                matches!(removed, Err(RegistryError::AtRisk(_) | RegistryError::Refused(_)));
+            if matches!(change, Change::RemoveNode { is_dead: true, .. }) && !is_refused {
+                self.dead.insert(node);
+                self.redundant.clear();
+            }
             self.note("removal", || format!("{change:?}: {removed:?}"));
         }
     }
@@ -132,6 +141,31 @@ impl World {
             }
             self.down.remove(node);
             self.unstarted.remove(node);
+        }
+    }
+
+    /// Wipes the nodes that GUARANTEES.md leaves to the operator, if the check allows it: one that has missed the new disks of
+    /// all its peers, and one that has founded a cluster on a directory which its own had accepted.
+    pub(super) async fn wipe_outsiders(&mut self) {
+        let views = self.cluster.nodes.iter().map(|node| node.parts.registry_view().confirmed());
+        let Some(registry) = views.flatten().max_by_key(|registry| registry.revision()) else {
+            return;
+        };
+        let is_outside = |node: &&MemoryNode| {
+            let known = node.remains.records.lock().known.clone();
+            let knows = |(id, record): (&NodeId, &NodeRecord)| {
+                *id != node.id && known.get(id).is_some_and(|seen| seen.mark.data == record.data)
+            };
+            registry.nodes().get(&node.id).is_some_and(|own| own.data == node.parts.data)
+                && (self.beside.contains(&node.id) || !registry.nodes().iter().any(knows))
+                && node.parts.transport.link_status().iter().all(|link| !link.connected)
+        };
+        let outside = self.cluster.nodes.iter().filter(is_outside).map(|node| node.id);
+        for node in outside.collect::<Vec<_>>() {
+            if self.may_lose(node).await {
+                self.counts.add("outsiders wiped", 1);
+                self.wipe(node).await;
+            }
         }
     }
 
