@@ -450,6 +450,7 @@ impl World {
         let knows = |node: &MemoryNode| node.parts.cluster.map().has_registry();
         let members = self.running().into_iter().filter(|other| self.members.contains(other));
         let friend = members.max_by_key(|other| knows(self.cluster.node(*other)));
+        let friend = friend.or(self.down.as_ref().map(|(down, _)| *down));
         self.files.insert(node, [node].into_iter().chain(friend).collect());
         self.start_node(node, NodeRemains::empty(data));
         true

@@ -267,7 +267,10 @@ impl World {
                 && health.risks_without(&[*node].into()).is_empty()
         };
         let is_settled = health.registry.as_ref().is_some_and(|registry| {
-            health.is_confirmed && registry.groups().values().all(|group| group.is_settled)
+            let stays = |node| registry.nodes().get(node).is_some_and(NodeRecord::is_member);
+            health.is_confirmed
+                && nodes.iter().all(stays)
+                && registry.groups().values().all(|group| group.is_settled)
         });
         if !is_settled || !nodes.iter().all(is_spare) {
             return;

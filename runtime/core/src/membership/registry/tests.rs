@@ -143,7 +143,7 @@ fn removal(id: u64, running: &[u64], is_forced: bool) -> Command {
 fn later_commands_wait_for_the_version_and_that_for_every_member() {
     let mut log = founded(3);
     assert_eq!(log.registry().version(), 1);
-    assert!(matches!(log.apply(&removal(3, &[1, 2], false)), Err(Refusal::OlderCluster { .. })));
+    assert_eq!(log.apply(&removal(3, &[1, 2], false)), Err(Refusal::OlderCluster));
     assert_eq!(log.apply(&raise(&[1, 3])), Err(Refusal::OlderNode(node(2))));
     log.apply(&raise(&[1, 2, 3])).expect("all have announced it");
     let _ = log.apply(&Command::RaiseVersion { version: 1, nodes: ids(&[1, 2, 3]) });
