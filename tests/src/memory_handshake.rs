@@ -61,6 +61,11 @@ impl Endpoint {
         admitted.is_ok()
     }
 
+    /// Takes a peer for what it shows, whatever it showed before.
+    pub fn remember(&self, other: &Self) {
+        self.records.lock().known.insert(other.parts.node, other.hello.mark.into());
+    }
+
     /// Dials a node that does not have this one as a peer.
     pub fn call(&self, other: &Self) {
         let node = self.parts.node;

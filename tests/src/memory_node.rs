@@ -277,6 +277,11 @@ impl MemoryCluster {
             (Some(one), Some(other)) if self.options.refuses_foreign_data => {
                 one.endpoint.shake_hands(&other.endpoint)
             }
+            (Some(one), Some(other)) => {
+                one.endpoint.remember(&other.endpoint);
+                other.endpoint.remember(&one.endpoint);
+                true
+            }
             // The later of the two meets the other when it starts.
             _ => true,
         };

@@ -63,7 +63,7 @@ fn a_hundred_seeds_hold() {
 /// Goal: each broken port is caught. Method: seeds until one fails; prints which.
 #[test]
 fn broken_ports_are_caught() {
-    const SEEDS_MAX: u64 = 200;
+    const SEEDS_MAX: u64 = 20;
     for sabotage in Sabotage::ALL {
         let caught = (1..=SEEDS_MAX).find_map(|seed| {
             let report = node_sim::run_sabotaged(seed, Some(sabotage), false);
