@@ -5,7 +5,7 @@
 //!      → nodes are added and never started; groups are moved to them; any node is removed, as dead or not
 //!      → disks are replaced: by empty ones, older copies and snapshots of running nodes, started any number of times
 //!      → nodes are stopped and cut off; clients write through every node, ready or not
-//!      → at every step: stale data is linked to nobody, and no group has fewer voters than three once it had three
+//!      → at every step: stale data is linked to nobody, and no group gives up a voter with data to have fewer than three
 //! then: every node is started and reached; all are ready, and each reads what was acknowledged
 //! ```
 //!
@@ -26,7 +26,7 @@ use std::time::Duration;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_actors::node::{readiness, registry_client, survey};
 use polyraft_core::entry::Member;
-use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::membership::fence::NodeFence;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
@@ -120,7 +120,9 @@ struct World {
     groups: BTreeMap<GroupId, (String, Outcomes)>,
     /// Nodes that were removed as dead.
     dead: BTreeSet<NodeId>,
-    /// Groups that have had three voters on other nodes since.
+    /// Replicas whose disks were replaced.
+    lost: BTreeSet<(GroupId, ReplicaId)>,
+    /// Groups that have had three voters with data since.
     redundant: BTreeSet<GroupId>,
     numbers: u64,
     sabotage: Option<Sabotage>,
@@ -151,6 +153,7 @@ impl World {
             beside,
             groups: [(FIRST, (format!("group-{FIRST}"), Outcomes::default()))].into(),
             dead: BTreeSet::new(),
+            lost: BTreeSet::new(),
             redundant,
             numbers: 100,
             sabotage,
@@ -242,6 +245,15 @@ impl World {
         self.cluster.crash_node(node.get()).await
     }
 
+    /// Stops a node whose disk is taken away. Its voters may leave their groups before others come.
+    async fn lose(&mut self, node: NodeId) -> NodeRemains {
+        let groups = self.cluster.node(node.get()).parts.directory.groups();
+        let remains = self.stop(node).await;
+        self.lost.extend(groups.iter().map(|(group, cell)| (*group, cell.status().replica)));
+        self.redundant.clear();
+        remains
+    }
+
     async fn restart(&mut self, node: NodeId) {
         if self.runs(node) {
             let remains = self.stop(node).await;
@@ -304,7 +316,10 @@ impl World {
             let led = self.groups.keys().filter_map(|group| node.status(*group));
             for status in led.filter(|status| status.leader == Some(node.id)) {
                 let (group, voters) = (status.group, status.configuration.voters.len());
-                let is_alive = |member: &Member| !self.dead.contains(&member.node);
+                let is_alive = |member: &Member| {
+                    !self.dead.contains(&member.node)
+                        && !self.lost.contains(&(group, member.replica))
+                };
                 if voters >= 3
                     && status.configuration.members.iter().all(is_alive)
                     && status.configuration.voters_outgoing.is_empty()

@@ -218,7 +218,7 @@ impl World {
             return;
         }
         let reported = self.reported_of(node);
-        let newest = self.stop(node).await;
+        let newest = self.lose(node).await;
         self.note("restored", || node.to_string());
         if self.dice.per_mille(300) {
             self.set_cut(Some(node));
@@ -252,7 +252,7 @@ impl World {
 
     pub(super) async fn wipe(&mut self, node: NodeId) {
         self.note("wiped", || node.to_string());
-        self.stop(node).await;
+        self.lose(node).await;
         self.beside.remove(&node);
         let empty = NodeRemains::empty(self.next_number());
         self.start(node, empty).await;
