@@ -178,6 +178,24 @@ async fn a_blank_node_that_has_founded_beside_its_cluster_stops_serving() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blank_node_listens_longer_while_packets_come_for_an_earlier_process() {
+    let cluster = Cluster::prepare(Shape::new(1, 1), ledgers()).await;
+    let (peer, to) =
+        (std::net::UdpSocket::bind("127.0.0.1:0").expect("a port"), cluster.address(1));
+    // The first byte is that of a QUIC packet of an established connection.
+    let sending = tokio::spawn(async move {
+        while peer.send_to(&[0x41; 64], to).is_ok() {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    });
+    let began = std::time::Instant::now();
+    let node = start_with(&cluster, 1, &[1], &first_group()).await;
+    assert!(began.elapsed() > 2 * polyraft_core::membership::founding::LISTEN);
+    sending.abort();
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_is_refused_with_what_it_would_cost() {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     cluster.node(1).found_registry().await.expect("all nodes answer");

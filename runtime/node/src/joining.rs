@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use polyraft_actors::node::founder::Founder;
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_transport::QuicConfig;
+use polyraft_actors::node::registry_client;
+use polyraft_core::membership::founding::LISTEN;
+use polyraft_transport::{QuicConfig, QuicTransport};
 use tokio::time::{Instant, sleep};
 
 use crate::config::NodeConfig;
@@ -32,8 +34,16 @@ pub(crate) async fn look_for_cluster(
     quic: &QuicConfig,
     parts: &NodeParts,
     founder: &Founder,
+    transport: &QuicTransport,
 ) -> Result<(), StartError> {
-    while config.would_bootstrap() && founder.is_listening(parts.clock.now()) {
+    // The peers of a process that was killed dial only when their connections have timed out.
+    let may_call = || {
+        let is_soon = |timeout| parts.clock.now().since_start() < 2 * timeout + LISTEN;
+        founder.members().is_empty()
+            && !registry_client::knows_cluster(parts)
+            && transport.stray_timeout().is_some_and(is_soon)
+    };
+    while config.would_bootstrap() && (founder.is_listening(parts.clock.now()) || may_call()) {
         sleep(CALLED_POLL).await;
     }
     let addresses = config.cluster().join();

@@ -140,8 +140,14 @@ impl Node {
             }),
         };
         if let Some((quic, founder)) = seeker.as_ref().zip(node.parts().founder.as_ref())
-            && let Err(error) =
-                joining::look_for_cluster(node.config(), quic, node.parts(), founder).await
+            && let Err(error) = joining::look_for_cluster(
+                node.config(),
+                quic,
+                node.parts(),
+                founder,
+                &node.inner.transport,
+            )
+            .await
         {
             node.stop().await;
             return Err(error);

@@ -28,6 +28,7 @@ mod peer_task;
 mod peers;
 mod refusal;
 mod seek;
+mod strays;
 mod tie_break;
 mod tls;
 mod trust;
@@ -93,6 +94,7 @@ struct Shared {
     transport: Arc<TransportConfig>,
     material: RwLock<Material>,
     stopping: AtomicBool,
+    has_strays: Arc<AtomicBool>,
     idle_timeout: Duration,
     beat_interval: Duration,
     handshake_timeout: Duration,
@@ -163,7 +165,8 @@ impl QuicTransport {
     ) -> Result<Self, StartError> {
         config.check()?;
         config.identity.check(&config.cluster, config.node)?;
-        let (transport, endpoint_config) = (config.transport(), config.endpoint());
+        let (transport, mut endpoint_config) = (config.transport(), config.endpoint());
+        let has_strays = strays::watch(&mut endpoint_config);
         let beat_interval = config.beat_interval();
         let (data, incarnation, register) = match config.data.take() {
             Some(own) => (own.data, own.incarnation, Some(own.register)),
@@ -193,6 +196,7 @@ impl QuicTransport {
             transport,
             material: RwLock::new(Material { tls, server: Arc::new(server) }),
             stopping: AtomicBool::new(false),
+            has_strays,
             idle_timeout: config.idle_timeout,
             beat_interval,
             handshake_timeout: config.handshake_timeout,
@@ -205,6 +209,12 @@ impl QuicTransport {
     /// Where it listens, with the port that the system picked.
     pub fn local_addr(&self) -> SocketAddr {
         self.shared.local_address
+    }
+
+    /// If packets have come for an earlier process at this address: how long their sender may take to give that connection up.
+    pub fn stray_timeout(&self) -> Option<Duration> {
+        let has_strays = self.shared.has_strays.load(std::sync::atomic::Ordering::Relaxed);
+        has_strays.then_some(self.shared.idle_timeout)
     }
 
     /// How many connections were refused or given up since the start, by reason.
