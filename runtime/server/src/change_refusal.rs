@@ -1,6 +1,9 @@
 //! Why a change of the cluster was not made, in an operator's words: keyspaces by name, and whether to try again.
 
-use polyraft::{GroupId, Node, REGISTRY_GROUP, RegistryError, RegistryRefusal, Risk};
+use polyraft::{
+    GroupId, Node, NodeState, Placement, REGISTRY_GROUP, Registry, RegistryError, RegistryRefusal,
+    Risk,
+};
 
 use crate::change_request::costs_only_replicas;
 use crate::wording;
@@ -16,7 +19,49 @@ pub(crate) async fn explain(node: &Node, error: &RegistryError) -> String {
         RegistryError::Refused(RegistryRefusal::NoNodes(_)) => node.registry().await.ok().flatten(),
         _ => None,
     };
-    words(error, |group| Some(registry?.groups().get(&group)?.name.clone()))
+    if let (RegistryError::Refused(RegistryRefusal::NoNodes(group)), Some(registry)) =
+        (error, &registry)
+        && let Some(text) = stranded(registry, *group)
+    {
+        return text;
+    }
+    let text = words(error, |group| Some(registry?.groups().get(&group)?.name.clone()));
+    match unconnected(node)[..] {
+        ref nodes @ [_, ..] if is_passing(error) => {
+            format!("{text} (not connected to this node: {})", wording::nodes(nodes))
+        }
+        _ => text,
+    }
+}
+
+/// The members without a link. An error of the registry names only the one that was asked.
+fn unconnected(node: &Node) -> Vec<u64> {
+    let known = node.known_nodes();
+    let is_removed = |peer| known.get(&peer).is_some_and(|n| n.state == NodeState::Removed);
+    let links = node.links().into_iter().filter(|link| !link.connected && !is_removed(link.peer));
+    links.map(|link| link.peer.get()).collect()
+}
+
+/// Why a node cannot leave that is the only one of `group`: every keyspace like it, and how they get another node.
+/// To move or delete them is no way out, since that needs the node, which may be dead.
+fn stranded(registry: &Registry, group: GroupId) -> Option<String> {
+    let placement = &registry.groups().get(&group)?.placement;
+    let Placement::Nodes(nodes) = placement else { return None };
+    let leaving = nodes.first().filter(|_| nodes.len() == 1)?;
+    let alike = registry.groups().values().filter(|other| other.placement == *placement);
+    let names = wording::lines(alike.map(|group| format!("keyspace {:?}", group.name)));
+    let others = registry.nodes().iter().filter(|(id, _)| *id != leaving);
+    let draining = others.filter(|(_, other)| other.state == NodeState::Draining);
+    let advice = match draining.map(|(id, _)| id.get()).collect::<Vec<_>>()[..] {
+        [] => "start another member, or add a node and start it".to_owned(),
+        ref ids => format!(
+            "first end the drain of {} with `polyraft cluster drain ID --end`",
+            wording::nodes(ids)
+        ),
+    };
+    Some(format!(
+        "refused, and nothing has changed: no other node can take over from node {leaving}:\n{names}{advice}"
+    ))
 }
 
 fn words(error: &RegistryError, name_of: impl FnOnce(GroupId) -> Option<String>) -> String {
@@ -51,12 +96,16 @@ pub(crate) fn listed(risks: &[Risk]) -> String {
 
 /// The option that accepts all of `risks`.
 pub(crate) fn way_past(risks: &[Risk]) -> String {
-    let flag = match risks.iter().all(costs_only_replicas) {
-        true => "accept-fewer-replicas",
-        false => "accept-data-loss",
+    let (flag, limit) = match risks.iter().all(costs_only_replicas) {
+        true => ("accept-fewer-replicas", ""),
+        false => (
+            "accept-data-loss",
+            ". It restores no quorum: a keyspace without one stays where it is until its nodes return with their \
+             data, or until you delete it",
+        ),
     };
     let key = flag.replace('-', "_");
-    format!("to go on all the same, give --{flag} (over HTTP, \"{key}\": true)")
+    format!("to go on all the same, give --{flag} (over HTTP, \"{key}\": true){limit}")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `GET /cluster/check`: is every group fully replicated, or may some nodes be stopped or wiped now?
+//! `GET /cluster/check`: is every node up and every group fully replicated, or may some nodes be stopped or wiped now?
 //!
 //! | answer | means |
 //! |---|---|
@@ -69,7 +69,11 @@ fn verdict(view: &ClusterView, without: &BTreeSet<u64>, risks: String) -> Answer
     if let Some(unknown) = without.iter().find(|node| view.member(**node).is_none()) {
         return (StatusCode::CONFLICT, format!("node {unknown} is not part of the cluster\n"));
     }
+    let absent = health.absent(health.groups().map(|(_, group)| group));
     match (without.is_empty(), troubles.is_empty(), risks.is_empty()) {
+        (true, true, _) if !absent.is_empty() => {
+            not_now(&format!("not every node answers ({absent})\n"))
+        }
         (true, true, _) => (StatusCode::OK, "safe: every group has all of its replicas\n".into()),
         (true, false, _) => not_now(&format!("some groups lack replicas\n{troubles}")),
         (false, _, true) => (StatusCode::OK, format!("safe: {nodes} may be stopped now\n")),
@@ -92,6 +96,18 @@ mod tests {
         for (key, value) in [("without", ""), ("without", "0"), ("without", "x"), ("witout", "3")] {
             assert!(read(key, value).is_err(), "{key}={value}");
         }
+    }
+
+    #[test]
+    fn a_node_that_does_not_answer_is_not_fine_though_no_group_needs_it() {
+        let told = |view: &ClusterView| verdict(view, &BTreeSet::new(), String::new()).1;
+        let mut view = ClusterView::of_three();
+        view.app().asked.remove(&3);
+        view.app().live.remove(&3);
+        assert_eq!(told(&view), "not safe: not every node answers (silent or behind: node 3)\n");
+        let mut view = ClusterView::of_three();
+        view.health_mut().nodes.insert(8, Default::default());
+        assert_eq!(told(&view), "not safe: not every node answers (down: node 8)\n");
     }
 
     #[test]

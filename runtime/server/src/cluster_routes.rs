@@ -11,13 +11,15 @@
 //! breaks a rule or puts groups at risk, which the answer names. 400: an option does not go with the change. 503: the
 //! registry does not answer; to ask again is safe.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use polyraft::{
-    Change, GroupId, Node, NodeId, NodeState, Placement, REGISTRY_GROUP, Registry, RegistryError,
-    RegistryRefusal, Risk,
+    Change, ClusterHealth, GroupId, Node, NodeId, NodeState, Placement, REGISTRY_GROUP, Registry,
+    RegistryError, RegistryRefusal, Risk,
 };
 use serde::Deserialize;
 
@@ -25,7 +27,7 @@ use crate::access::{Access, AccessRole};
 use crate::change_request::{ChangeOptions, ChangeRequest};
 use crate::cluster_report::{ClusterChange, ClusterRemoval};
 use crate::cluster_view::{ClusterView, HealthView, out_of_service};
-use crate::{change_refusal, cluster_check, keyspace_name, wording};
+use crate::{change_refusal, cluster_check, keyspace_name, peer_address, wording};
 
 pub(crate) type Answer = (StatusCode, String);
 /// What was done, or why not.
@@ -101,10 +103,20 @@ async fn remove(
 }
 
 async fn add_node(node: &Node, id: u64, address: &str) -> Outcome {
-    let before = match registry(node).await? {
-        Some(registry) => registry.nodes().get(&NodeId::new(id)).map(|known| known.address.clone()),
-        None => node.address_of(NodeId::new(id)),
+    let members: BTreeMap<NodeId, String> = match registry(node).await? {
+        Some(registry) => {
+            let kept = registry.nodes().iter().filter(|(_, n)| n.state != NodeState::Removed);
+            kept.map(|(id, record)| (*id, record.address.clone())).collect()
+        }
+        None => {
+            let listed = node.config().cluster().nodes().iter();
+            listed.filter_map(|peer| Some((peer.node, node.address_of(peer.node)?))).collect()
+        }
     };
+    let before = members.get(&NodeId::new(id)).cloned();
+    if let Some((other, spelled)) = peer_address::holder(members, NodeId::new(id), address).await {
+        return Err(conflict(format!("{address}: node {other} has this address, as {spelled}")));
+    }
     decided(node, "", node.add_node(NodeId::new(id), address).await).await?;
     let done = match before.filter(|before| before != address && !before.is_empty()) {
         Some(before) => {
@@ -117,7 +129,9 @@ async fn add_node(node: &Node, id: u64, address: &str) -> Outcome {
 }
 
 /// Answers with the first refusal, if there is one; the others are created all the same. One bad name creates none.
-async fn create_all(node: &Node, names: Vec<String>, nodes: &[u64]) -> Outcome {
+async fn create_all(node: &Node, mut names: Vec<String>, nodes: &[u64]) -> Outcome {
+    let mut distinct = BTreeSet::new();
+    names.retain(|name| distinct.insert(name.clone()));
     names.iter().try_for_each(|name| keyspace_name::check(name)).map_err(conflict)?;
     let nodes: Vec<_> = nodes.iter().copied().map(NodeId::new).collect();
     let outcomes = node.add_groups(names.iter().map(|name| (name.clone(), nodes.clone()))).await;
@@ -161,12 +175,23 @@ async fn remove_node(node: &Node, id: NodeId, is_dead: bool, options: ChangeOpti
         decided(node, "", node.cancel_removal(id).await).await?;
         return Ok(format!("node {id} stays\n"));
     }
-    let state = registry(node).await?.and_then(|registry| Some(registry.nodes().get(&id)?.state));
+    let before = registry(node).await?;
+    let state = before.as_ref().and_then(|registry| Some(registry.nodes().get(&id)?.state));
     if state == Some(NodeState::Removed) {
         return removed();
     }
-    let accepted = checked(node, Change::RemoveNode { node: id, is_dead }, options).await;
-    let accepted = accepting(&decided(node, "", accepted).await?);
+    let removal = Change::RemoveNode { node: id, is_dead };
+    let names_it =
+        |placement: &Placement| matches!(placement, Placement::Nodes(on) if on.contains(&id));
+    // Before the change: a node that removes itself may see nobody afterwards.
+    let before = match before.filter(|all| all.groups().values().any(|g| names_it(&g.placement))) {
+        Some(registry) => Some((registry, node.health().await)),
+        None => None,
+    };
+    let risks = decided(node, "", checked(node, removal.clone(), options).await).await?;
+    let shrunk =
+        before.map(|(registry, health)| shrunk(&registry, &health, removal, !risks.is_empty()));
+    let accepted = accepting(&risks) + &shrunk.unwrap_or_default();
     Ok(match (options.dry_run, is_dead) {
         (true, true) => {
             format!("node {id} would leave for good, and its data be given up\n{accepted}")
@@ -174,6 +199,32 @@ async fn remove_node(node: &Node, id: NodeId, is_dead: bool, options: ChangeOpti
         (true, false) => format!("node {id} would leave for good\n{accepted}"),
         (false, _) => format!("node {id} leaves\n{accepted}"),
     })
+}
+
+/// A warning about the keyspaces on named nodes that a removal leaves with fewer replicas, if there are any.
+fn shrunk(before: &Registry, health: &ClusterHealth, removal: Change, is_forced: bool) -> String {
+    let mut after = before.clone();
+    // A refusal leaves it as it is.
+    let _ = after.apply(health.command(before, removal, is_forced));
+    let lines =
+        before.groups().iter().filter(|(_, group)| !group.is_removed).filter_map(|(id, group)| {
+            let (Placement::Nodes(old), Placement::Nodes(new)) =
+                (&group.placement, &after.groups().get(id)?.placement)
+            else {
+                return None;
+            };
+            let kept: Vec<_> = new.iter().map(|node| node.get()).collect();
+            let (name, on, had) = (&group.name, wording::nodes(&kept), old.len());
+            (new.len() < had)
+                .then(|| format!("keyspace {name:?}: {} of {had} replicas, on {on}", kept.len()))
+        });
+    match wording::lines(lines).as_str() {
+        "" => String::new(),
+        lines => format!(
+            "warning: no spare node takes its place, so these keep fewer replicas until you move them with \
+             `polyraft keyspace move`:\n{lines}"
+        ),
+    }
 }
 
 /// A keyspace that is gone is no error: the request may be a repetition.

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{
-    ClusterHealth, GroupHealth, GroupRecord, Node, NodeHealth, NodeId, Placement, REGISTRY_GROUP,
+    ClusterHealth, GroupHealth, GroupRecord, Node, NodeHealth, NodeId, NodeState, Placement,
+    REGISTRY_GROUP, Risk,
 };
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +37,9 @@ pub struct HealthView {
     pub node: u64,
     /// Why that node serves no more, if the cluster has removed it or it is fenced. It then tells of no node and no group.
     pub out_of_service: Option<String>,
+    /// Whether that node has yet to join or found its cluster. It then knows only the nodes that it is connected to.
+    #[serde(default)]
+    pub is_outsider: bool,
     /// Whether the records are current: a quorum has just confirmed them, or the cluster has no registry.
     pub is_confirmed: bool,
     /// Milliseconds since a quorum last confirmed the records; absent if none has since the node started.
@@ -60,7 +64,13 @@ pub struct NodeView {
     pub is_up: bool,
     /// The cluster version that it understands, if known.
     pub version: Option<u32>,
-    /// Whether its file has no `join` and lists no other member: with an empty disk it may found a new cluster.
+    /// Why it may run though it is not in reach: it refuses the node that tells this, or that node has not joined.
+    #[serde(default)]
+    pub unknown: Option<String>,
+    /// Whether it is being removed as dead: its data never counts again.
+    #[serde(default)]
+    pub is_given_up: bool,
+    /// Whether it started with no `join` and no other member in its file: with an empty disk it may found a cluster.
     pub would_bootstrap: bool,
     /// Whether it came back with an empty directory, and is not taken back yet.
     pub has_new_disk: bool,
@@ -114,6 +124,11 @@ impl ClusterView {
         Self { report, health: Some(HealthView { is_confirmed, ..seen }) }
     }
 
+    /// Whether a node is to lead nothing.
+    pub(crate) fn is_draining(&self, node: u64) -> bool {
+        self.member(node).is_some_and(|member| member.state == "draining")
+    }
+
     /// The record of a node.
     pub(crate) fn member(&self, node: u64) -> Option<&MemberReport> {
         self.report.nodes.iter().find(|member| member.node == node)
@@ -127,6 +142,31 @@ pub(crate) fn out_of_service(node: &Node) -> Option<String> {
         Some(why) => Some(format!("node {id} is fenced: {why}")),
         None => node.is_removed().then(|| format!("the cluster has removed node {id}")),
     }
+}
+
+/// Whether the node that made `health` has yet to join the other nodes that it knows of.
+fn is_outsider(health: &ClusterHealth) -> bool {
+    let risks = health.risks_without(&health.nodes.keys().copied().collect());
+    matches!(risks.first(), Some(Risk::NotJoined { .. }))
+}
+
+/// The nodes that are out of reach and may run all the same, each with the reason.
+pub(crate) fn unknown_nodes(node: &Node, health: &ClusterHealth) -> BTreeMap<NodeId, String> {
+    let unseen = health.nodes.iter().filter(|(_, seen)| !seen.is_up && !seen.has_new_disk);
+    let unseen: Vec<NodeId> = unseen.map(|(id, _)| *id).collect();
+    let is_outsider = !unseen.is_empty() && is_outsider(health);
+    let links = node.links();
+    let why = |id: NodeId| {
+        let error = links.iter().find(|link| link.peer == id).and_then(|l| l.last_error.clone());
+        let is_unknown = is_outsider || error.as_deref().is_some_and(is_refusal);
+        is_unknown.then(|| (id, error.unwrap_or_else(|| "no answer yet".to_owned())))
+    };
+    unseen.into_iter().filter_map(why).collect()
+}
+
+/// Whether the last error of a link shows that something runs at the other end.
+fn is_refusal(error: &str) -> bool {
+    error.starts_with("refused") || error.contains("handshake failed")
 }
 
 /// A cluster without a registry.
@@ -173,8 +213,15 @@ impl HealthView {
         let deleted = records.into_iter().flatten().filter(|(_, record)| record.is_removed);
         let holders =
             |record: &GroupRecord| record.replicas.values().map(|r| r.node.get()).collect();
+        let mut unknown = unknown_nodes(node, health);
+        let nodes = health.nodes.iter().map(|(id, seen)| {
+            let record = health.registry.as_deref().and_then(|registry| registry.nodes().get(id));
+            let is_given_up = record.is_some_and(|r| r.state == NodeState::Leaving && r.data == 0);
+            (id.get(), NodeView { unknown: unknown.remove(id), is_given_up, ..NodeView::of(seen) })
+        });
         Self {
-            nodes: health.nodes.iter().map(|(id, node)| (id.get(), NodeView::of(node))).collect(),
+            is_outsider: is_outsider(health),
+            nodes: nodes.collect(),
             registry: keyspaces.remove(&REGISTRY_GROUP.get()),
             keyspaces,
             deleting: deleted.map(|(id, record)| (id.get(), holders(record))).collect(),
@@ -203,18 +250,38 @@ impl HealthView {
         let why = match &self.out_of_service {
             Some(why) => why.clone(),
             None if self.is_confirmed => return None,
-            None => match self.down(self.nodes.keys()) {
-                down if down.is_empty() => "no quorum of the registry answers".to_owned(),
-                down => {
-                    format!("no quorum of the registry answers (down: {})", wording::nodes(&down))
-                }
-            },
+            None => self.why_unconfirmed(),
         };
         let age = match self.age_ms {
             Some(ms) => format!("is {} s old", ms / 1_000),
             None => "was not confirmed since it started".to_owned(),
         };
         Some(format!("{why}; the view of node {} {age}", self.node))
+    }
+
+    /// Why no quorum confirms the records, with every node that may be the cause.
+    pub(crate) fn why_unconfirmed(&self) -> String {
+        let why = match self.is_outsider {
+            true => format!("node {} has not joined its cluster", self.node),
+            false => "no quorum of the registry answers".to_owned(),
+        };
+        match self.absent(self.registry.iter()).as_str() {
+            "" => why,
+            absent => format!("{why} ({absent})"),
+        }
+    }
+
+    /// The nodes that are out of reach, and the others that are no live voters of one of `groups` though they vote
+    /// there: a link outlasts a killed node by seconds. Empty if there are none.
+    pub(crate) fn absent<'a>(&self, groups: impl Iterator<Item = &'a GroupView>) -> String {
+        let (unknown, down): (BTreeSet<u64>, BTreeSet<u64>) =
+            self.down(self.nodes.keys()).iter().partition(|id| self.nodes[id].unknown.is_some());
+        let silent = groups.flat_map(|group| group.voters.difference(&group.live).copied());
+        let silent = silent.filter(|id| self.is_up(*id)).collect();
+        let kinds =
+            [("down", down), ("silent or behind", silent), ("not connected to this node", unknown)];
+        let kinds = kinds.iter().filter(|(_, nodes)| !nodes.is_empty());
+        wording::list(kinds.map(|(kind, nodes)| format!("{kind}: {}", wording::nodes(nodes))), "; ")
     }
 
     /// A sentence for each group that lacks a quorum, then for each that lacks replicas.
@@ -239,8 +306,9 @@ impl HealthView {
             self.nodes.iter().filter(|(_, node)| node.would_bootstrap && self.nodes.len() > 1);
         let warning = |(id, _)| {
             format!(
-                "warning: the file of node {id} lists no other member, so with an empty disk it may found a new \
-                 cluster: list the other members in `cluster.nodes`, or set `cluster.join`, and restart it\n"
+                "warning: the file of node {id} listed no other member when the node started, so with an empty disk it \
+                 may found a new cluster: list the other members in `cluster.nodes`, or set `cluster.join`. That needs \
+                 no restart, but this warning stays until the next one\n"
             )
         };
         risky.map(warning).collect()
@@ -250,7 +318,7 @@ impl HealthView {
 impl NodeView {
     fn of(node: &NodeHealth) -> Self {
         let NodeHealth { is_up, version, would_bootstrap, has_new_disk, .. } = *node;
-        Self { is_up, version, would_bootstrap, has_new_disk }
+        Self { is_up, version, would_bootstrap, has_new_disk, ..Self::default() }
     }
 
     /// Whether it runs a version that cannot be asked for its replicas.

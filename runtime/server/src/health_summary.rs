@@ -3,8 +3,10 @@
 //! Not here: the survey itself ([`polyraft::Node::last_health`]), and what the page shows of one node
 //! ([`crate::summary`]).
 
-use polyraft::{ClusterHealth, GroupHealth, GroupId, NodeHealth, NodeId, REGISTRY_GROUP};
+use polyraft::{ClusterHealth, GroupHealth, GroupId, Node, NodeHealth, NodeId, REGISTRY_GROUP};
 use serde::Serialize;
+
+use crate::cluster_view::unknown_nodes;
 
 /// Groups at risk that are named.
 const GROUPS_LISTED_MAX: usize = 5;
@@ -28,6 +30,8 @@ pub(crate) struct HealthSummary {
 struct NodeRow {
     node: u64,
     is_up: bool,
+    /// Whether it may run though it is out of reach.
+    is_unknown: bool,
     has_new_disk: bool,
     would_bootstrap: bool,
 }
@@ -43,7 +47,9 @@ struct GroupRow {
 }
 
 impl HealthSummary {
-    pub fn of(health: &ClusterHealth) -> Self {
+    pub fn of(node: &Node, health: &ClusterHealth) -> Self {
+        let unknown = unknown_nodes(node, health);
+        let row = |(id, seen)| NodeRow::of(id, seen, unknown.contains_key(id));
         let groups = || health.groups.values();
         let at_risk = health.groups.iter().filter(|(_, g)| !g.has_quorum || g.lacks_replicas());
         let mut at_risk: Vec<_> = at_risk.collect();
@@ -52,7 +58,7 @@ impl HealthSummary {
             has_registry: health.registry.is_some(),
             is_confirmed: health.is_confirmed,
             age_ms: health.age.map(|age| age.as_millis()),
-            nodes: health.nodes.iter().map(NodeRow::of).collect(),
+            nodes: health.nodes.iter().map(row).collect(),
             groups_without_quorum: groups().filter(|group| !group.has_quorum).count(),
             groups_lacking_replicas: groups().filter(|group| group.lacks_replicas()).count(),
             groups_at_risk: at_risk.into_iter().take(GROUPS_LISTED_MAX).map(GroupRow::of).collect(),
@@ -61,9 +67,9 @@ impl HealthSummary {
 }
 
 impl NodeRow {
-    fn of((node, health): (&NodeId, &NodeHealth)) -> Self {
+    fn of(node: &NodeId, health: &NodeHealth, is_unknown: bool) -> Self {
         let NodeHealth { is_up, has_new_disk, would_bootstrap, .. } = *health;
-        Self { node: node.get(), is_up, has_new_disk, would_bootstrap }
+        Self { node: node.get(), is_up, is_unknown, has_new_disk, would_bootstrap }
     }
 }
 

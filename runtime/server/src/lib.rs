@@ -48,6 +48,7 @@ pub mod mvcc;
 pub mod otlp;
 pub mod output;
 pub mod page;
+mod peer_address;
 pub mod recorder;
 pub mod request_threads;
 pub mod server_config;

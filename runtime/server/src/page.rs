@@ -79,7 +79,7 @@ async fn summary(State(admin): State<Admin>) -> Json<Shown> {
     let Admin { node, metrics, groups_expected, summary, .. } = &admin;
     Json(Shown {
         summary: summary.look(node, metrics, *groups_expected),
-        health: node.last_health().as_deref().map(HealthSummary::of),
+        health: node.last_health().as_deref().map(|health| HealthSummary::of(node, health)),
         fenced: node.fenced(),
     })
 }

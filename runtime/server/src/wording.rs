@@ -27,6 +27,26 @@ pub(crate) fn nodes<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
     }
 }
 
+/// `1 keyspace` or `2 keyspaces`.
+pub(crate) fn keyspace_count(count: usize) -> String {
+    format!("{count} keyspace{}", if count == 1 { "" } else { "s" })
+}
+
+/// The first of these keyspaces in one line.
+pub(crate) fn keyspaces<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    list(names.into_iter().map(|name| format!("keyspace {name:?}")), ", ")
+}
+
+/// The first entries in one line, and the number of the others.
+pub(crate) fn list(entries: impl IntoIterator<Item = String>, separator: &str) -> String {
+    let mut entries = entries.into_iter();
+    let text = entries.by_ref().take(LISTED_MAX).collect::<Vec<_>>().join(separator);
+    match entries.count() {
+        0 => text,
+        more => format!("{text} and {more} more"),
+    }
+}
+
 /// The first entries, each on an indented line, and the number of the others.
 pub(crate) fn lines(entries: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
     let mut entries = entries.into_iter();

@@ -74,7 +74,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     duration.ok_or_else(|| "is a duration such as 500ms or 2s".to_owned())
 }
 
-fn interval(text: &str) -> Result<Duration, String> {
+pub(super) fn interval(text: &str) -> Result<Duration, String> {
     let interval = Some(duration(text)?).filter(|interval| !interval.is_zero());
     interval.ok_or_else(|| "is longer than nothing".to_owned())
 }

@@ -9,12 +9,13 @@ use serde::Serialize;
 use super::CommandError;
 use super::admin_args::{TOKEN_ARGUMENT, VIEW_PATH, fetch, host_port, print};
 use super::change_error::ChangeError;
+use super::wait::{Progress, WaitArgs, end_progress};
 use crate::access_token::AccessToken;
-use crate::admin_client::{self, Authorized};
+use crate::admin_client::{self, AdminError, Authorized};
 use crate::change_request::{ChangeOptions, ChangeRequest};
 use crate::cluster_view::ClusterView;
 
-/// Whom to tell, and what allows it.
+/// Whom to tell, what allows it, and how long it may take.
 #[derive(Debug, Args)]
 pub(super) struct ChangeArgs {
     /// The admin address of any node, or its URL.
@@ -23,6 +24,8 @@ pub(super) struct ChangeArgs {
     /// The file with a token: of the role operate, or destroy for what cannot be taken back.
     #[arg(long, value_name = "FILE")]
     token_file: PathBuf,
+    #[command(flatten)]
+    wait: WaitArgs,
 }
 
 /// How a change is confirmed that can cost data.
@@ -73,6 +76,19 @@ impl ChangeArgs {
         path: &str,
         change: &impl Serialize,
     ) -> Result<String, CommandError> {
+        let answer = self.wait.within(self.post(path, change)).await;
+        answer.map_err(|timeout| ChangeError::Unanswered { timeout })?
+    }
+
+    /// The outcome of a request that changes nothing.
+    async fn look<T>(
+        &self,
+        request: impl Future<Output = Result<T, CommandError>>,
+    ) -> Result<T, CommandError> {
+        self.wait.within(request).await.map_err(|timeout| ChangeError::NotAsked { timeout })?
+    }
+
+    async fn post(&self, path: &str, change: &impl Serialize) -> Result<String, CommandError> {
         let token = AccessToken::from_file(TOKEN_ARGUMENT, &self.token_file)?;
         let body = serde_json::to_string(change).expect("it is plain data");
         let request = Authorized { method: "POST", path, token: token.as_str(), body: &body };
@@ -83,7 +99,7 @@ impl ChangeArgs {
     /// Sends a change that can cost data, once a person at a terminal has confirmed it. Returns the cluster as it was
     /// before, if there is now something to wait for.
     pub(super) async fn send_confirmed(
-        &self,
+        &mut self,
         path: &str,
         change: &impl Serialize,
         options: ChangeOptions,
@@ -101,24 +117,61 @@ impl ChangeArgs {
                 self.admin
             ));
         }
-        let is_real = !options.dry_run && !options.cancel;
-        let is_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-        if is_real && is_terminal && !confirm.yes {
-            if can_check {
-                let tried = ChangeRequest::new(change, ChangeOptions { dry_run: true, ..options });
-                tell(&self.ask(path, &tried).await?);
-            }
-            agree().await?;
+        let request = ChangeRequest::new(change, options);
+        if options.dry_run {
+            return print(&self.look(self.post(path, &request)).await?).map(|()| None);
         }
-        self.send(path, &ChangeRequest::new(change, options)).await?;
-        Ok(is_real.then_some(before))
+        if !options.cancel && is_terminal() && !confirm.yes {
+            let tried = ChangeRequest::new(change, ChangeOptions { dry_run: true, ..options });
+            let effect = match can_check {
+                true => self.look(self.post(path, &tried)).await?,
+                false => String::new(),
+            };
+            self.confirm(&effect).await?;
+        }
+        self.send(path, &request).await?;
+        Ok((!options.cancel).then_some(before))
     }
 
-    /// The cluster as the node sees it.
+    /// Tells the person at the terminal what would happen, and fails unless the answer is yes.
+    pub(super) async fn confirm(&mut self, effect: &str) -> Result<(), ChangeError> {
+        tell(effect);
+        self.wait.apart(agree()).await
+    }
+
+    /// The cluster as the node sees it before the change.
     pub(super) async fn view(&self) -> Result<ClusterView, CommandError> {
+        self.look(self.fetch_view()).await
+    }
+
+    async fn fetch_view(&self) -> Result<ClusterView, CommandError> {
         let token = AccessToken::from_file(TOKEN_ARGUMENT, &self.token_file)?;
         Ok(fetch(&self.admin, VIEW_PATH, Some(&token)).await?.0)
     }
+
+    /// Waits until `goal` is reached, and says meanwhile what is left. Interrupting it changes nothing.
+    pub(super) async fn until(
+        &self,
+        goal: impl Fn(&ClusterView) -> Progress,
+    ) -> Result<(), CommandError> {
+        let look = async || match self.fetch_view().await {
+            Ok(view) => Ok(goal(&view)),
+            Err(CommandError::Admin(error))
+                if error.is_passing() || matches!(error, AdminError::TimedOut { .. }) =>
+            {
+                Ok(Progress::Blocked(error.reason().map_or_else(|| error.to_string(), Into::into)))
+            }
+            Err(error) => Err(error),
+        };
+        let outcome = self.wait.follow(look).await;
+        end_progress();
+        print(&outcome?)
+    }
+}
+
+/// Whether a person can be asked.
+pub(super) fn is_terminal() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
 /// Asks the person at the terminal. Anything but a yes is a no.

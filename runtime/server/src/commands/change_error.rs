@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use crate::keyspace_name::NameError;
 
+/// Why a node may take long to answer.
+const SLOW: &str = "a node takes 5 s over a change with risks, and longer without a quorum: see \
+                    `polyraft cluster status`";
+
 /// Why a change was not asked for, or is not known to be done.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -43,6 +47,20 @@ pub enum ChangeError {
     /// Nothing was asked for: the person said no.
     #[error("not confirmed: nothing has changed")]
     Declined,
+    /// Nothing was asked for: the time was over during a look at the cluster.
+    #[error("no answer within the --timeout of {timeout:?}: nothing has changed; {SLOW}")]
+    NotAsked {
+        /// The command's timeout.
+        timeout: Duration,
+    },
+    /// The change was asked for, and may be made; to repeat the command is safe.
+    #[error(
+        "no answer within the --timeout of {timeout:?}: the change may be made all the same; {SLOW}"
+    )]
+    Unanswered {
+        /// The command's timeout.
+        timeout: Duration,
+    },
     /// The change goes on; to repeat the command is safe.
     #[error("not done after {} s, and the cluster goes on with it: {waits_for}", .waited.as_secs())]
     TimedOut {

@@ -2,14 +2,15 @@
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use clap::{Args, Subcommand};
 
 use super::admin_args::{AdminArgs, TOKEN_ARGUMENT, VIEW_PATH, host_port};
-use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs};
+use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs, is_terminal};
+use super::change_error::ChangeError;
 use super::cluster_check::{self, CheckArgs};
-use super::wait::WaitArgs;
-use super::{CommandError, cluster_tables, goals};
+use super::{CommandError, cluster_tables, drain_goal, goals};
 use crate::access_token::AccessToken;
 use crate::admin_client::{self, Authorized};
 use crate::cluster_report::{ClusterChange, ClusterRemoval};
@@ -35,6 +36,8 @@ enum ClusterCommand {
     /// Then start it, with a certificate of the cluster and a configuration that lists itself and any one member.
     /// Keyspaces that are meant for every node get a replica there. Before the first change of a cluster, every
     /// node of its configuration must answer.
+    ///
+    /// On a terminal it asks before it changes the address of a node that is connected.
     Add(AddArgs),
     /// Take a node out for good, and wait until its replicas are elsewhere.
     ///
@@ -45,7 +48,7 @@ enum ClusterCommand {
     Remove(RemoveArgs),
     /// Have a node lead nothing: before maintenance. Waits until it is so.
     ///
-    /// Fails if the node has the only replica of a keyspace; it stays drained all the same.
+    /// It is refused if no other node can lead one of its keyspaces. If the wait fails, the node stays draining.
     Drain(DrainArgs),
     /// Found a new cluster's groups without nodes that are gone for good.
     ///
@@ -66,6 +69,9 @@ struct AddArgs {
     /// Where other nodes reach it.
     #[arg(value_name = "HOST:PORT", value_parser = host_port)]
     address: String,
+    /// Do not ask. Only a terminal is asked.
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -83,8 +89,6 @@ struct RemoveArgs {
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
-    wait: WaitArgs,
-    #[command(flatten)]
     change: ChangeArgs,
 }
 
@@ -96,8 +100,6 @@ struct DrainArgs {
     /// It may lead again.
     #[arg(long)]
     end: bool,
-    #[command(flatten)]
-    wait: WaitArgs,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -120,27 +122,61 @@ pub(super) async fn run(args: ClusterArgs) -> Result<(), CommandError> {
     match args.command {
         ClusterCommand::Status(admin) => admin.show(VIEW_PATH, cluster_tables::nodes).await,
         ClusterCommand::Check(check) => cluster_check::run(check).await,
-        ClusterCommand::Add(AddArgs { node, address, change }) => {
-            change.send("/cluster/changes", &ClusterChange::AddNode { node, address }).await
-        }
+        ClusterCommand::Add(args) => add(args).await,
         ClusterCommand::Remove(args) => remove(args).await,
-        ClusterCommand::Drain(DrainArgs { node, end, wait, change }) => {
-            let drain = ClusterChange::DrainNode { node, is_draining: !end };
-            change.send("/cluster/changes", &drain).await?;
-            if end {
-                return Ok(());
-            }
-            wait.until(&change, |view| goals::node_drained(view, node)).await
-        }
+        ClusterCommand::Drain(args) => drain(args).await,
         ClusterCommand::Found(found) => found_without(found).await,
     }
 }
 
+async fn add(AddArgs { node, address, yes, mut change }: AddArgs) -> Result<(), CommandError> {
+    if is_terminal() && !yes {
+        let view = change.view().await?;
+        let is_up = view.health.as_ref().is_some_and(|health| health.is_up(node));
+        if let Some(member) = view.member(node).filter(|known| is_up && known.address != address) {
+            let before = &member.address;
+            let effect = format!(
+                "node {node} exists and is connected: its address would change from {before} to {address}\n"
+            );
+            change.confirm(&effect).await?;
+        }
+    }
+    change.send("/cluster/changes", &ClusterChange::AddNode { node, address }).await
+}
+
+async fn drain(DrainArgs { node, end, change }: DrainArgs) -> Result<(), CommandError> {
+    let request = ClusterChange::DrainNode { node, is_draining: !end };
+    if end {
+        return change.send("/cluster/changes", &request).await;
+    }
+    let stays =
+        format!("node {node} stays draining: end that with `polyraft cluster drain {node} --end`");
+    let before = change.view().await?;
+    if let Some(why) = drain_goal::obstacle(&before, node) {
+        let state = if before.is_draining(node) { &stays } else { "nothing has changed" };
+        return Err(ChangeError::Failed { why: format!("{why}\n{state}") }.into());
+    }
+    change.send("/cluster/changes", &request).await?;
+    let has_ended = AtomicBool::new(false);
+    let goal = |view: &_| {
+        has_ended.store(drain_goal::has_ended(view, node), Relaxed);
+        drain_goal::progress(view, node)
+    };
+    change.until(goal).await.map_err(|error| match error {
+        CommandError::Output(_) => error,
+        _ if has_ended.load(Relaxed) => error,
+        _ => {
+            let why = format!("{}\n{stays}", error.told().trim_start_matches("polyraft: "));
+            ChangeError::Failed { why }.into()
+        }
+    })
+}
+
 async fn remove(args: RemoveArgs) -> Result<(), CommandError> {
-    let RemoveArgs { node, dead, risk, confirm, wait, change } = args;
+    let RemoveArgs { node, dead, risk, confirm, mut change } = args;
     let removal = ClusterRemoval::Node { node, is_dead: dead };
     match change.send_confirmed("/cluster/removals", &removal, risk.options(), &confirm).await? {
-        Some(_) => wait.until(&change, |view| goals::node_removed(view, node, dead)).await,
+        Some(_) => change.until(|view| goals::node_removed(view, node, dead)).await,
         None => Ok(()),
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::time::Instant;
+use tokio::time::{sleep, timeout};
 
 use super::CommandError;
 use super::admin_args::{ANSWER_MAX, TOKEN_ARGUMENT, duration, host_port, print};
@@ -17,7 +17,7 @@ pub(super) struct CheckArgs {
     /// The ids of the nodes that are to be stopped or wiped; `self` is the node that is asked.
     #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',', value_parser = node)]
     without: Vec<String>,
-    /// Ask again until it is safe, for 10 minutes or as long as told. The node may still be starting.
+    /// Ask again until it is safe, for 10 minutes or as long as told, and no longer. The node may still be starting.
     #[arg(long, visible_alias = "timeout", value_name = "DURATION", num_args = 0..=1,
           default_missing_value = "10m", value_parser = duration)]
     wait: Option<Duration>,
@@ -44,24 +44,38 @@ pub(super) async fn run(args: CheckArgs) -> Result<(), CommandError> {
         true => "/cluster/check".to_owned(),
         false => format!("/cluster/check?without={}", without.join(",")),
     };
-    let (began, mut told) = (Instant::now(), String::new());
-    let verdict = loop {
-        match admin_client::get_within(&admin, &path, token.as_ref(), ANSWER_MAX).await {
-            Err(error) if may_pass(&error) && began.elapsed() < wait.unwrap_or_default() => {
-                let why = error.reason().map_or_else(|| error.to_string(), str::to_owned);
-                let first: Vec<_> = why.lines().take(2).map(str::trim).collect();
-                let now = first.join(": ");
-                if now != told {
-                    progress(&now);
-                    told = now;
-                }
-            }
-            verdict => break verdict,
+    let ask = async || admin_client::get_within(&admin, &path, token.as_ref(), ANSWER_MAX).await;
+    let verdict = match wait.filter(|wait| !wait.is_zero()) {
+        None => ask().await,
+        Some(wait) => {
+            let mut last = AdminError::TimedOut { address: admin.clone() };
+            let verdict = timeout(wait, insist(ask, &mut last)).await;
+            verdict.unwrap_or(Err(last))
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
     };
     end_progress();
     print(&String::from_utf8_lossy(&verdict?))
+}
+
+/// Asks until the answer is final. Keeps the `last` one that was not.
+async fn insist(
+    ask: impl AsyncFn() -> Result<Vec<u8>, AdminError>,
+    last: &mut AdminError,
+) -> Result<Vec<u8>, AdminError> {
+    let mut told = String::new();
+    loop {
+        match ask().await {
+            Err(error) if may_pass(&error) => *last = error,
+            verdict => return verdict,
+        }
+        let why = last.reason().map_or_else(|| last.to_string(), str::to_owned);
+        let now = why.lines().take(2).map(str::trim).collect::<Vec<_>>().join(": ");
+        if now != told {
+            progress(&now);
+            told = now;
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
 }
 
 fn may_pass(error: &AdminError) -> bool {

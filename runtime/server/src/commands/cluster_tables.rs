@@ -8,6 +8,10 @@ use crate::wording;
 /// In a cell that a node cannot fill.
 const UNKNOWN: &str = "-";
 
+/// For a node that has not joined.
+const JOIN_HINT: &str = "if its cluster exists, ask a member for the status: a new node needs `polyraft cluster add`, \
+                         and a removed one a new id\n";
+
 /// The nodes.
 pub(super) fn nodes(view: &ClusterView) -> String {
     let heading =
@@ -17,10 +21,12 @@ pub(super) fn nodes(view: &ClusterView) -> String {
         let seen = view.health.as_ref().and_then(|health| health.nodes.get(&member.node));
         let state = match seen {
             Some(seen) if member.state == "member" && seen.has_new_disk => "new-disk",
+            Some(seen) if member.state == "member" && seen.unknown.is_some() => "unknown",
             Some(seen) if member.state == "member" && !seen.is_up => "down",
             _ => &member.state,
         };
-        let up = seen.map_or(UNKNOWN, |seen| if seen.is_up { "yes" } else { "no" });
+        let known = seen.filter(|seen| seen.unknown.is_none());
+        let up = known.map_or(UNKNOWN, |seen| if seen.is_up { "yes" } else { "no" });
         let (node, address) = (member.node.to_string(), member.address.clone());
         let counts = [member.replicas, member.leaving, member.leads];
         let [replicas, leaving, leads] = counts.map(|count| count.to_string());
@@ -91,14 +97,36 @@ fn with_notes(table: String, notes: &str) -> String {
 fn notes(health: &HealthView) -> String {
     let mut notes = format!("cluster version {}\n", health.cluster_version);
     notes.extend(health.staleness().map(|why| why + "\n"));
+    let unknown = health.nodes.iter().filter_map(|(id, node)| Some((id, node.unknown.as_ref()?)));
+    let unknown: Vec<_> = unknown.map(|(id, why)| format!("node {id}: {why}")).collect();
+    // Without any link this node would miss every replica but its own.
+    let is_cut_off = !unknown.is_empty() && unknown.len() + 1 == health.nodes.len();
+    if !unknown.is_empty() {
+        notes += &format!("not connected to this node, and may run:\n{}", wording::lines(unknown));
+    }
+    if health.is_outsider {
+        notes += JOIN_HINT;
+    }
     let troubles = health.troubles();
-    if !troubles.is_empty() {
+    if !troubles.is_empty() && !is_cut_off {
         let count = troubles.len();
         notes += &format!("{count} groups need attention:\n{}", wording::lines(troubles));
     }
     let renewed = health.nodes.iter().filter(|(_, node)| node.has_new_disk);
     notes.extend(renewed.map(|(id, _)| new_disk(health, *id)));
-    notes + &health.bootstrap_warnings()
+    notes + &thin_keyspaces(health) + &health.bootstrap_warnings()
+}
+
+/// The keyspaces on named nodes that survive no failure. The removal of a node may have left them so.
+fn thin_keyspaces(health: &HealthView) -> String {
+    let thin = health.keyspaces.values().filter(|g| !g.is_everywhere && g.asked.len() < 3);
+    let line = |g: &GroupView| format!("keyspace {:?}: {}", g.name, wording::nodes(&g.asked));
+    match wording::lines(thin.map(line)) {
+        lines if lines.is_empty() || health.registry.is_none() => String::new(),
+        lines => {
+            format!("on fewer than three nodes, and unavailable if one of them stops:\n{lines}")
+        }
+    }
 }
 
 /// What a node with a new disk waits for.
@@ -151,6 +179,27 @@ cluster version 2
         }
         assert!(nodes.contains("the registry has no quorum") && keyspaces.contains("no-quorum"));
         assert!(nodes.ends_with("data back:\n  the registry\n  keyspace \"app\"\n"), "{nodes}");
+    }
+
+    #[test]
+    fn a_node_whose_link_outlasts_it_is_named_beside_those_that_are_down() {
+        let mut view = ClusterView::of_three();
+        view.stop(2);
+        view.stop(3);
+        view.health_mut().nodes.get_mut(&2).unwrap().is_up = true;
+        assert!(nodes(&view).contains("(down: node 3; silent or behind: node 2)"));
+    }
+
+    #[test]
+    fn a_node_that_is_refused_judges_neither_its_peers_nor_their_replicas() {
+        let mut view = ClusterView::of_three();
+        for peer in [2, 3] {
+            view.stop(peer);
+            view.health_mut().nodes.get_mut(&peer).unwrap().unknown = Some("refused".into());
+        }
+        let text = nodes(&view);
+        assert!(text.contains("db-2:7400  unknown") && text.contains("node 3: refused"), "{text}");
+        assert!(!text.contains("down") && !text.contains("attention"), "{text}");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Goals: when each change is done, what blocks it, and what has overridden it, judged from one view of the cluster.
 //!
 //! A node of an older version tells only the registry's records. Its changes are judged by those.
+//! Not here: drains ([`super::drain_goal`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,16 +27,7 @@ pub(super) fn node_removed(view: &ClusterView, node: u64, is_dead: bool) -> Prog
     let Some(health) = &view.health else { return Working(left) };
     let voting: Vec<_> =
         health.groups().filter(|(_, group)| group.voters.contains(&node)).collect();
-    let is_lost = |group: &GroupView| {
-        is_dead && !group.has_quorum && group.voters.difference(&group.live).eq([&node])
-    };
-    if let Some(group) = health.keyspaces.values().find(|group| is_lost(group)) {
-        let name = &group.name;
-        return Blocked(format!(
-            "{left}; keyspace {name:?} has lost its quorum with it: remove the keyspace"
-        ));
-    }
-    if let Some(why) = voting.iter().find_map(|(id, group)| blocker(health, *id, group)) {
+    if let Some(why) = blockers(health, voting.iter().copied()) {
         return Blocked(format!("{left}; {why}"));
     }
     if is_dead || health.is_up(node) {
@@ -46,42 +38,6 @@ pub(super) fn node_removed(view: &ClusterView, node: u64, is_dead: bool) -> Prog
          `polyraft cluster remove {node} --dead`"
     );
     if voting.is_empty() { Blocked(text) } else { Working(text) }
-}
-
-/// A node leads nothing.
-pub(super) fn node_drained(view: &ClusterView, node: u64) -> Progress {
-    if let Some(progress) = unconfirmed(view) {
-        return progress;
-    }
-    let Some(member) = view.member(node).filter(|member| member.state == "draining") else {
-        return Failed(format!("node {node} is not drained: another change has ended that"));
-    };
-    let keyspaces = view.health.iter().flat_map(|health| health.keyspaces.values());
-    let is_only = |nodes: &BTreeSet<u64>| nodes.iter().eq([&node]);
-    // A node that runs and has not answered may lead whatever nobody else claims.
-    let is_up = view.health.as_ref().is_some_and(|health| health.is_up(node));
-    let is_silent = |g: &GroupView| is_up && g.voters.contains(&node) && !g.live.contains(&node);
-    let may_lead = |g: &GroupView| g.leader.map_or_else(|| is_silent(g), |leader| leader == node);
-    let (sole, led): (Vec<_>, Vec<_>) = keyspaces
-        .filter(|group| may_lead(group) || is_only(&group.voters))
-        .partition(|group| is_only(&group.voters) && is_only(&group.asked));
-    let leads = member.leads.max(sole.len() + led.len());
-    if leads == 0 {
-        return Done(format!("node {node} leads nothing\n"));
-    }
-    if leads == sole.len() {
-        let names = wording::lines(sole.iter().map(|group| format!("keyspace {:?}", group.name)));
-        return Failed(format!(
-            "node {node} still leads keyspaces that have no other replica:\n{names}\
-             move them with `polyraft keyspace move`, or they are unavailable while it is stopped"
-        ));
-    }
-    let text = format!("node {node}: leads {leads} keyspaces");
-    match led.iter().find(|group| group.live.iter().all(|live| *live == node)) {
-        Some(group) if is_only(&group.voters) => Working(format!("{text}; {:?} moves", group.name)),
-        Some(group) => Blocked(format!("{text}; {:?} has no other live replica", group.name)),
-        None => Blocked(text),
-    }
 }
 
 /// Every one of these keyspaces can be served.
@@ -98,8 +54,7 @@ pub(super) fn keyspaces_served(view: &ClusterView, names: &[String]) -> Progress
         }
     }
     let text = match (names, open.len()) {
-        ([_], 0) => return Done(String::new()),
-        (_, 0) => return Done(format!("{} keyspaces created\n", names.len())),
+        (_, 0) => return Done(String::new()),
         ([name], _) => format!("keyspace {name:?} waits for its replicas"),
         (_, open) => format!("{open} of {} keyspaces wait for their replicas", names.len()),
     };
@@ -164,15 +119,12 @@ pub(super) fn by_name(view: &ClusterView) -> BTreeMap<&str, &KeyspaceReport> {
 }
 
 /// How far every change is while the view may not show it yet.
-fn unconfirmed(view: &ClusterView) -> Option<Progress> {
+pub(super) fn unconfirmed(view: &ClusterView) -> Option<Progress> {
     match &view.health {
         Some(HealthView { out_of_service: Some(why), .. }) => {
             Some(Failed(format!("{why}: follow the change at another node")))
         }
-        Some(health) if !health.is_confirmed => {
-            let down = wording::nodes(&health.down(health.nodes.keys()));
-            Some(Blocked(format!("no quorum of the registry answers (down: {down})")))
-        }
+        Some(health) if !health.is_confirmed => Some(Blocked(health.why_unconfirmed())),
         _ if !view.report.has_registry => Some(Blocked("the node waits for the registry".into())),
         _ => None,
     }
@@ -196,29 +148,81 @@ fn is_placed(group: &GroupView, nodes: &[u64]) -> bool {
 fn working_unless_blocked(
     view: &ClusterView,
     text: String,
-    mut groups: impl Iterator<Item = u64>,
+    groups: impl Iterator<Item = u64>,
 ) -> Progress {
-    let health = view.health.as_ref();
-    match groups.find_map(|id| blocker(health?, id, health?.keyspaces.get(&id)?)) {
+    let blocked = |health: &HealthView| {
+        blockers(health, groups.filter_map(|id| Some((id, health.keyspaces.get(&id)?))))
+    };
+    match view.health.as_ref().and_then(blocked) {
         Some(why) => Blocked(format!("{text}; {why}")),
         None => Working(text),
     }
 }
 
-/// The nodes that are down, and without which a group cannot get to where it is to be.
-fn blocker(health: &HealthView, id: u64, group: &GroupView) -> Option<String> {
-    let name = wording::group(id, &group.name);
-    let down = health.down(&group.voters);
-    if !group.has_quorum && !down.is_empty() {
-        return Some(format!("{name} has no quorum: start {}", wording::nodes(&down)));
+/// Why a group cannot get to where it is to be, the worst first. Each has the nodes that it waits for.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Blocker {
+    /// Too many voters were given up as dead.
+    Lost,
+    /// Too many voters came back with an empty disk.
+    Wiped(BTreeSet<u64>),
+    NoQuorum(BTreeSet<u64>),
+    Needs(BTreeSet<u64>),
+}
+
+/// What blocks `groups` and what to do about it, in one line: groups with the same blocker are named together.
+fn blockers<'a>(
+    health: &HealthView,
+    groups: impl Iterator<Item = (u64, &'a GroupView)>,
+) -> Option<String> {
+    let mut blocked: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (id, group) in groups {
+        if let Some(blocker) = blocker(health, group) {
+            blocked.entry(blocker).or_default().push(wording::group(id, &group.name));
+        }
+    }
+    let delete = "delete each such keyspace with `polyraft keyspace remove`";
+    let sentences = blocked.into_iter().map(|(blocker, names)| {
+        let (has, needs) = if names.len() == 1 { ("has", "needs") } else { ("have", "need") };
+        let names = wording::list(names, ", ");
+        match blocker {
+            Blocker::Lost => format!("{names} {has} no quorum for good: {delete}"),
+            Blocker::Wiped(nodes) => format!(
+                "{names} {has} no quorum: bring the data of {} back, or {delete}",
+                wording::nodes(&nodes)
+            ),
+            Blocker::NoQuorum(nodes) => {
+                format!("{names} {has} no quorum: start {}", wording::nodes(&nodes))
+            }
+            Blocker::Needs(nodes) => format!(
+                "{names} {needs} {}, down now: start it, or choose other nodes",
+                wording::nodes(&nodes)
+            ),
+        }
+    });
+    Some(wording::list(sentences, "; ")).filter(|text| !text.is_empty())
+}
+
+fn blocker(health: &HealthView, group: &GroupView) -> Option<Blocker> {
+    let voters = |is: fn(&NodeView) -> bool| -> BTreeSet<u64> {
+        group.voters.iter().copied().filter(|id| health.nodes.get(id).is_some_and(is)).collect()
+    };
+    let dead = voters(|node| node.is_given_up);
+    let gone = voters(|node| node.is_given_up || node.has_new_disk);
+    let is_needed =
+        |nodes: &BTreeSet<u64>| !nodes.is_empty() && nodes.len() * 2 >= group.voters.len();
+    let down = &health.down(&group.voters) - &gone;
+    match group.has_quorum {
+        false if is_needed(&dead) => return Some(Blocker::Lost),
+        false if is_needed(&gone) => return Some(Blocker::Wiped(&gone - &dead)),
+        false if !down.is_empty() => return Some(Blocker::NoQuorum(down)),
+        _ => {}
     }
     // A group that only shrinks keeps its voters while one of those that stay is down.
     let only_shrinks = group.asked.is_subset(&group.voters) && group.asked != group.voters;
     let down =
         health.down(group.asked.iter().filter(|n| only_shrinks || !group.voters.contains(n)));
-    (!down.is_empty()).then(|| {
-        format!("{name} needs {}, down now: start it, or choose other nodes", wording::nodes(&down))
-    })
+    (!down.is_empty()).then_some(Blocker::Needs(down))
 }
 
 #[cfg(test)]

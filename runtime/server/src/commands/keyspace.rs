@@ -1,16 +1,18 @@
 //! `polyraft keyspace`: the keyspaces of a running cluster.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 
-use super::admin_args::{AdminArgs, VIEW_PATH};
+use super::admin_args::{AdminArgs, VIEW_PATH, print};
 use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs, tell};
 use super::change_error::ChangeError;
 use super::placed_names::PlacedNames;
-use super::wait::{WaitArgs, end_progress, progress};
+use super::wait::{end_progress, progress};
 use super::{CommandError, cluster_tables, goals};
 use crate::change_request::ChangeOptions;
 use crate::cluster_report::{ClusterChange, ClusterRemoval};
-use crate::keyspace_name;
+use crate::{keyspace_name, wording};
 
 /// Keyspaces of one request, which is answered within seconds.
 const CREATED_AT_ONCE: usize = 250;
@@ -41,8 +43,6 @@ struct CreateArgs {
     #[command(flatten)]
     placed: PlacedNames,
     #[command(flatten)]
-    wait: WaitArgs,
-    #[command(flatten)]
     change: ChangeArgs,
 }
 
@@ -56,8 +56,6 @@ struct MoveArgs {
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
-    wait: WaitArgs,
-    #[command(flatten)]
     change: ChangeArgs,
 }
 
@@ -67,8 +65,6 @@ struct RemoveArgs {
     name: String,
     #[command(flatten)]
     confirm: ConfirmArgs,
-    #[command(flatten)]
-    wait: WaitArgs,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -82,42 +78,58 @@ pub(super) async fn run(args: KeyspaceArgs) -> Result<(), CommandError> {
     }
 }
 
-async fn create(CreateArgs { placed, wait, change }: CreateArgs) -> Result<(), CommandError> {
+async fn create(CreateArgs { placed, change }: CreateArgs) -> Result<(), CommandError> {
     let (names, nodes) = placed.split()?;
     names.iter().try_for_each(|name| keyspace_name::check(name)).map_err(ChangeError::Name)?;
-    if let [name] = &names[..] {
-        let create = ClusterChange::CreateKeyspace { name: name.clone(), nodes };
-        change.send("/cluster/changes", &create).await?;
-    } else {
-        for (at, some) in names.chunks(CREATED_AT_ONCE).enumerate() {
-            progress(&format!("{} of {} keyspaces created", at * CREATED_AT_ONCE, names.len()));
-            let (names, nodes) = (some.to_vec(), nodes.clone());
-            let create = ClusterChange::CreateKeyspaces { names, nodes };
-            let created = change.ask("/cluster/changes", &create).await;
-            end_progress();
-            created?;
-        }
-    }
-    wait.until(&change, |view| goals::keyspaces_served(view, &names)).await?;
-    if let [name] = &names[..] {
-        // Scripts take the group's id from the end of the standard output.
-        tell(&format!("keyspace {name:?} serves\n"));
-    }
+    let [name] = &names[..] else { return create_all(&change, names, &nodes).await };
+    let create = ClusterChange::CreateKeyspace { name: name.clone(), nodes };
+    change.send("/cluster/changes", &create).await?;
+    change.until(|view| goals::keyspaces_served(view, &names)).await?;
+    // Scripts take the group's id from the end of the standard output.
+    tell(&format!("keyspace {name:?} serves\n"));
     Ok(())
 }
 
+/// Creates those of `names` that do not exist, each once.
+async fn create_all(
+    change: &ChangeArgs,
+    mut names: Vec<String>,
+    nodes: &[u64],
+) -> Result<(), CommandError> {
+    let mut distinct = BTreeSet::new();
+    names.retain(|name| distinct.insert(name.clone()));
+    let before = change.view().await?;
+    let running = before.health.iter().flat_map(|health| health.keyspaces.values());
+    let mut existing: BTreeSet<_> = goals::by_name(&before).into_keys().collect();
+    existing.extend(running.map(|group| group.name.as_str()));
+    let existed = names.iter().filter(|name| existing.contains(name.as_str())).count();
+    for (at, some) in names.chunks(CREATED_AT_ONCE).enumerate() {
+        progress(&format!("{} of {} keyspaces asked for", at * CREATED_AT_ONCE, names.len()));
+        let create = ClusterChange::CreateKeyspaces { names: some.to_vec(), nodes: nodes.to_vec() };
+        let created = change.ask("/cluster/changes", &create).await;
+        end_progress();
+        created?;
+    }
+    change.until(|view| goals::keyspaces_served(view, &names)).await?;
+    let created = wording::keyspace_count(names.len() - existed);
+    print(&match existed {
+        0 => format!("{created} created\n"),
+        _ => format!("{created} created, {existed} existed already\n"),
+    })
+}
+
 async fn move_to(args: MoveArgs) -> Result<(), CommandError> {
-    let MoveArgs { placed, risk, confirm, wait, change } = args;
+    let MoveArgs { placed, risk, confirm, mut change } = args;
     let (name, nodes) = placed.split_one()?;
     let moved = ClusterChange::MoveKeyspace { name: name.clone(), nodes: nodes.clone() };
     let sent = change.send_confirmed("/cluster/changes", &moved, risk.options(), &confirm).await?;
     let Some(before) = sent else { return Ok(()) };
     let group = goals::by_name(&before).get(name.as_str()).map(|keyspace| keyspace.group);
-    wait.until(&change, |view| goals::keyspace_moved(view, &name, group, &nodes)).await
+    change.until(|view| goals::keyspace_moved(view, &name, group, &nodes)).await
 }
 
 async fn remove(args: RemoveArgs) -> Result<(), CommandError> {
-    let RemoveArgs { name, confirm, wait, change } = args;
+    let RemoveArgs { name, confirm, mut change } = args;
     let (removal, plain) =
         (ClusterRemoval::Keyspace { name: name.clone() }, ChangeOptions::default());
     let sent = change.send_confirmed("/cluster/removals", &removal, plain, &confirm).await?;
@@ -128,7 +140,7 @@ async fn remove(args: RemoveArgs) -> Result<(), CommandError> {
     if groups.is_empty() {
         return Ok(());
     }
-    wait.until(&change, |view| goals::keyspace_deleted(view, &name, &groups)).await
+    change.until(|view| goals::keyspace_deleted(view, &name, &groups)).await
 }
 
 #[cfg(test)]

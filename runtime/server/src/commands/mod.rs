@@ -20,6 +20,7 @@ mod cluster_check;
 mod cluster_tables;
 mod dev;
 mod dev_data;
+mod drain_goal;
 mod goals;
 mod groups;
 mod keyspace;

@@ -4,21 +4,20 @@
 //! GET /cluster ─goal→ Done | Failed | Working | Blocked ─pause→ again, until the timeout
 //! ```
 //!
-//! Promise: every wait ends, and says what it last waited for. Only a view that a quorum confirms ends it with success.
+//! Promise: `--timeout` bounds the whole command, but for the time that a person takes to confirm it. Every wait ends,
+//! and says what it last waited for. Only a view that a quorum confirms ends it with success.
 //! Not here: when each change is done ([`super::goals`]).
 
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::CommandError;
-use super::admin_args::duration;
-use super::change_args::{ChangeArgs, tell};
+use super::admin_args::interval;
+use super::change_args::tell;
 use super::change_error::ChangeError;
-use crate::admin_client::AdminError;
-use crate::cluster_view::ClusterView;
 
 /// Between two looks how far a change is.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,60 +39,58 @@ pub(super) enum Progress {
     Failed(String),
 }
 
-/// How long to wait.
+/// How long a command may take.
 #[derive(Debug, Args)]
 pub(super) struct WaitArgs {
-    /// Fail if the change is not done by then; the cluster goes on with it. Default: 1h, or 20s if it stands still.
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// Fail if the command is not done by then; the cluster goes on with a change that it has accepted. Default: 1h, or
+    /// 20s if the change stands still.
+    #[arg(long, value_name = "DURATION", value_parser = interval)]
     timeout: Option<Duration>,
+    /// What the timeout counts from.
+    #[arg(skip = Instant::now())]
+    began: Instant,
 }
 
 impl WaitArgs {
-    /// Waits until `goal` is reached, and says meanwhile what is left. Interrupting it changes nothing.
-    pub(super) async fn until(
-        &self,
-        change: &ChangeArgs,
-        goal: impl Fn(&ClusterView) -> Progress,
-    ) -> Result<(), CommandError> {
-        let look = async || match change.view().await {
-            Ok(view) => Ok(goal(&view)),
-            Err(CommandError::Admin(error))
-                if error.is_passing() || matches!(error, AdminError::TimedOut { .. }) =>
-            {
-                Ok(Progress::Blocked(error.reason().map_or_else(|| error.to_string(), Into::into)))
-            }
-            Err(error) => Err(error),
-        };
-        let outcome = self.follow(look).await;
-        end_progress();
-        super::admin_args::print(&outcome?)
+    /// The outcome of `step`, or the timeout if that is over first.
+    pub(super) async fn within<T>(&self, step: impl Future<Output = T>) -> Result<T, Duration> {
+        let limit = self.timeout.unwrap_or(WAIT_MAX);
+        timeout(limit.saturating_sub(self.began.elapsed()), step).await.map_err(|_| limit)
     }
 
-    async fn follow(
+    /// The outcome of `step`, whose time does not count.
+    pub(super) async fn apart<T>(&mut self, step: impl Future<Output = T>) -> T {
+        let paused = Instant::now();
+        let outcome = step.await;
+        self.began += paused.elapsed();
+        outcome
+    }
+
+    /// Looks until the change is done, and says meanwhile what is left. Returns what is to be printed.
+    pub(super) async fn follow(
         &self,
         look: impl AsyncFn() -> Result<Progress, CommandError>,
     ) -> Result<String, CommandError> {
-        let began = Instant::now();
-        let (mut last, mut changed) = (None, began);
-        loop {
-            let now = look().await?;
-            let (waits_for, is_blocked) = match now.clone() {
+        let mut waits_for = "the node has not told how far it is".to_owned();
+        let (mut last, mut changed) = (None, Instant::now());
+        while let Ok(now) = self.within(look()).await {
+            let now = now?;
+            waits_for = match now.clone() {
                 Progress::Done(text) => return Ok(text),
                 Progress::Failed(why) => return Err(ChangeError::Failed { why }.into()),
-                Progress::Working(text) => (text, false),
-                Progress::Blocked(text) => (text, true),
+                Progress::Working(text) | Progress::Blocked(text) => text,
             };
+            let is_blocked = matches!(now, Progress::Blocked(_));
             if last.as_ref() != Some(&now) {
                 progress(&waits_for);
                 (last, changed) = (Some(now), Instant::now());
             }
-            let waited = began.elapsed();
             let is_stuck = self.timeout.is_none() && is_blocked && changed.elapsed() >= BLOCKED_MAX;
-            if is_stuck || waited >= self.timeout.unwrap_or(WAIT_MAX) {
-                return Err(ChangeError::TimedOut { waited, waits_for }.into());
+            if is_stuck || self.within(tokio::time::sleep(LOOK_INTERVAL)).await.is_err() {
+                break;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
         }
+        Err(ChangeError::TimedOut { waited: self.began.elapsed(), waits_for }.into())
     }
 }
 
@@ -118,8 +115,8 @@ mod tests {
 
     /// How a wait ends whose change is at `progress` of the seconds since its start.
     async fn end_of(timeout: Option<u64>, progress: impl Fn(u64) -> Progress) -> String {
-        let (wait, began) =
-            (WaitArgs { timeout: timeout.map(Duration::from_secs) }, Instant::now());
+        let began = Instant::now();
+        let wait = WaitArgs { timeout: timeout.map(Duration::from_secs), began };
         let outcome = wait.follow(async || Ok(progress(began.elapsed().as_secs()))).await;
         outcome.unwrap_or_else(|error| error.to_string())
     }
@@ -138,6 +135,17 @@ mod tests {
         let blocked_later = |second| if second < 100 { working(0) } else { blocked(0) };
         assert_eq!(end_of(None, blocked_later).await, ended(120, "down"));
         assert_eq!(end_of(None, |_| Progress::Failed("overridden".into())).await, "overridden");
-        assert_eq!(end_of(Some(0), |_| Progress::Done("done".into())).await, "done");
+        assert_eq!(end_of(Some(1), |_| Progress::Done("done".into())).await, "done");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_steps_share_the_timeout_but_for_a_question() {
+        let (seconds, began) = (Duration::from_secs, Instant::now());
+        let mut wait = WaitArgs { timeout: Some(seconds(5)), began };
+        assert_eq!(wait.within(tokio::time::sleep(seconds(3))).await, Ok(()));
+        wait.apart(tokio::time::sleep(seconds(100))).await;
+        let error = wait.follow(async || std::future::pending().await).await.unwrap_err();
+        assert!(error.to_string().starts_with("not done after 5 s"), "{error}");
+        assert_eq!(began.elapsed(), seconds(105));
     }
 }

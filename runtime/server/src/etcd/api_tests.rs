@@ -241,5 +241,7 @@ async fn a_node_without_a_leader_says_so() {
     assert_eq!(node.get("/livez").await.unwrap(), "ok\n", "a restart would not help");
     let error = node.get("/readyz").await.unwrap_err().to_string();
     assert!(error.contains("503") && error.contains("[-]linearizable_read failed: "), "{error}");
-    assert_eq!(node.get("/readyz?exclude=linearizable_read").await.unwrap(), "ok\n");
+    assert!(error.contains("[-]serializable_read failed: "), "it has not joined: {error}");
+    let others = "/readyz?exclude=linearizable_read&exclude=serializable_read";
+    assert_eq!(node.get(others).await.unwrap(), "ok\n");
 }

@@ -24,12 +24,12 @@ use super::cluster::members;
 use super::gateway::http_status;
 use super::keyspaces::{KeyspaceHandle, Keyspaces};
 use crate::access::Access;
-use crate::change_refusal;
 use crate::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
     ResponseHeader,
 };
+use crate::{change_refusal, peer_address};
 
 /// Longest that a promotion waits for a replica to vote. Less than clients wait for an answer.
 const PROMOTION_MAX: Duration = Duration::from_secs(3);
@@ -67,7 +67,7 @@ pub(super) async fn add(
     if known.contains_key(&node) {
         return Err(Status::failed_precondition("etcdserver: member ID already exist"));
     }
-    if known.values().any(|other| *other == address) {
+    if peer_address::holder(known, node, &address).await.is_some() {
         return Err(urls_taken());
     }
     decided(keyspaces, keyspaces.node().add_node(node, &address).await).await?;
@@ -94,9 +94,13 @@ pub(super) async fn update(
     let keyspace = operators(keyspaces, &request).await?;
     let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
     let (named, address) = peer_of(&peer_ur_ls)?;
-    let node = member(id, &known(keyspaces).await?)?;
+    let known = known(keyspaces).await?;
+    let node = member(id, &known)?;
     if named.is_some_and(|named| named != node) {
         return Err(invalid_urls());
+    }
+    if peer_address::holder(known, node, &address).await.is_some() {
+        return Err(urls_taken());
     }
     decided(keyspaces, keyspaces.node().add_node(node, &address).await).await?;
     let (header, mut members) = after(keyspaces, &keyspace).await?;

@@ -3,7 +3,7 @@
 //! | path | checks |
 //! |---|---|
 //! | `/livez` | `serializable_read`: this node's replica answers. Where it has no data yet, nothing can fail: a restart would not help |
-//! | `/readyz` | the same; `linearizable_read`: the keyspace answers; `data_corruption`: always good, since a replica that finds damage does not answer |
+//! | `/readyz` | `serializable_read`: it does answer, which a removed, fenced or unjoined node does not; `linearizable_read`: the keyspace answers; `data_corruption`: always good, since a replica that finds damage does not answer |
 //!
 //! Below each path every check has one of its own, as in `/readyz/linearizable_read`. `?exclude=CHECK` leaves one
 //! out, and `?verbose` lists them where all are good, too.
@@ -25,18 +25,20 @@ use super::statuses;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
     DataCorruption,
+    /// A serializable read, where there is a replica that a restart could help.
+    ReplicaRead,
     SerializableRead,
     LinearizableRead,
 }
 
-const LIVEZ: &[Check] = &[Check::SerializableRead];
+const LIVEZ: &[Check] = &[Check::ReplicaRead];
 const READYZ: &[Check] = &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead];
 
 impl Check {
     fn name(self) -> &'static str {
         match self {
             Self::DataCorruption => "data_corruption",
-            Self::SerializableRead => "serializable_read",
+            Self::ReplicaRead | Self::SerializableRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
         }
     }
@@ -45,17 +47,23 @@ impl Check {
         if self == Self::DataCorruption {
             return Ok(());
         }
-        let is_local = self == Self::SerializableRead;
+        let is_liveness = self == Self::ReplicaRead;
         let keyspace = match picked(keyspaces, headers.clone()).await {
             // This node has no replica that could fail to answer.
-            Err(status) if is_local && status.code() == Code::Unavailable => return Ok(()),
+            Err(status) if is_liveness && status.code() == Code::Unavailable => return Ok(()),
             picked => picked?,
         };
         let (group, is_here) = (keyspace.group().status(), keyspace.group().is_here());
-        match is_local {
-            true if !is_here || group.applied == LogIndex::ZERO => Ok(()),
-            false if is_here && group.leader.is_none() => Err(statuses::no_leader()),
-            _ => keyspace.extent(is_local).await.map(drop),
+        let is_empty = group.applied == LogIndex::ZERO;
+        match self {
+            Self::ReplicaRead if !is_here || is_empty => Ok(()),
+            Self::SerializableRead if is_here && is_empty => {
+                Err(Status::unavailable("polyraft: this node's replica has no data yet"))
+            }
+            Self::LinearizableRead if is_here && group.leader.is_none() => {
+                Err(statuses::no_leader())
+            }
+            _ => keyspace.extent(self != Self::LinearizableRead).await.map(drop),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::process::{DEADLINE, POLL, Process, polyraft, wait_for};
 
 impl Cluster {
     /// Nodes 1 to 3, with all of their replicas.
-    fn of_three() -> Self {
+    pub fn of_three() -> Self {
         let mut cluster = Self::new();
         (1..=3).for_each(|node| cluster.start(node, &[1, 2, 3]));
         cluster.succeeds(1, "cluster status", "cluster version 2");
@@ -24,12 +24,12 @@ impl Cluster {
         cluster
     }
 
-    fn admin(&self, node: u64) -> String {
+    pub fn admin(&self, node: u64) -> String {
         self.nodes[node as usize - 1].admin.to_string()
     }
 
     /// A command line for a node, to be started.
-    fn line(&self, node: u64, line: &str) -> Command {
+    pub fn line(&self, node: u64, line: &str) -> Command {
         let mut command = polyraft(&line.split(' ').collect::<Vec<_>>());
         command.args(["--admin", &self.admin(node), "--token-file"]).arg(self.path("token"));
         command
@@ -54,30 +54,30 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn succeeds(&self, node: u64, line: &str, part: &str) -> String {
+    pub fn succeeds(&self, node: u64, line: &str, part: &str) -> String {
         self.ends(node, line, true, part)
     }
 
     #[track_caller]
-    fn fails(&self, node: u64, line: &str, part: &str) -> String {
+    pub fn fails(&self, node: u64, line: &str, part: &str) -> String {
         self.ends(node, line, false, part)
     }
 
     /// Creates a keyspace, and waits until it serves. Unlike a single name, a list may be repeated.
     #[track_caller]
-    fn with_keyspace(&self, name: &str, nodes: &str) {
+    pub fn with_keyspace(&self, name: &str, nodes: &str) {
         self.succeeds(1, &format!("keyspace create {name} {name} --nodes {nodes}"), "created");
     }
 
     /// The word in the column `state` of `cluster status` at node 1.
-    fn state_of(&self, node: u64) -> String {
+    pub fn state_of(&self, node: u64) -> String {
         let status = self.succeeds(1, "cluster status", "");
         let row = status.lines().nth(node as usize).expect("every node has a row");
         row.split_whitespace().nth(2).expect("it has a state").to_owned()
     }
 
     /// The code of a serializable read.
-    async fn read(&self, node: u64, keyspace: &str) -> Code {
+    pub async fn read(&self, node: u64, keyspace: &str) -> Code {
         let range = RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
         let answer = self.endpoint_of(keyspace, node).range(range, DEADLINE).await;
         answer.map_or_else(|status| status.code(), |_| Code::Ok)
@@ -98,6 +98,7 @@ async fn slips_of_the_hand_change_nothing_in_silence() {
     cluster.succeeds(1, "cluster check --wait", "safe");
     cluster.fails(1, "cluster check --without self", "keyspace \"default\"");
     cluster.fails(1, "cluster remove 1", "the registry would be on no node");
+    cluster.fails(1, "cluster drain 1", "node 1 is the only member");
     cluster.fails(1, "keyspace create café", "printable ASCII");
     for body in [
         r#"{"change":"create_keyspace","name":"x "}"#,
@@ -112,11 +113,18 @@ async fn slips_of_the_hand_change_nothing_in_silence() {
     let listed = cluster.succeeds(1, "keyspace list", "default");
     assert!(!listed.contains("good"), "{listed}");
     cluster.fails(1, "keyspace create default", "keyspace \"default\": it exists already");
+    let said = cluster.succeeds(1, "keyspace create dup dup default", "created");
+    // Unless the first attempt was cut short.
+    let counts = ["1 keyspace created, 1 existed", "0 keyspaces created, 2 existed"];
+    assert!(counts.iter().any(|count| said.contains(count)), "{said}");
 
     let [one, two, three, ..] = cluster.quic;
     cluster.succeeds(1, &format!("cluster add 2 {two}"), "warning: the file of node 1");
     cluster.succeeds(1, "cluster status", "warning: the file of node 1");
-    cluster.fails(1, &format!("cluster add 3 {one}"), "node 1 has this address");
+    for host in ["127.0.0.1:", "127.0.0.1:0", "localhost:", "[::ffff:127.0.0.1]:"] {
+        let line = format!("cluster add 3 {host}{}", one.port());
+        cluster.fails(1, &line, "node 1 has this address");
+    }
     cluster.succeeds(1, &format!("cluster add 2 {three}"), &format!("from {two} to {three}"));
 }
 
@@ -148,6 +156,14 @@ fn a_terminal_is_asked_first() {
     assert!(is_success && said.contains("\"app\" is deleted"), "{said}");
     let (is_success, said) = typed("keyspace remove default --yes", "\n");
     assert!(is_success && !said.contains("[y/N]"), "{said}");
+
+    let [one, two, three, ..] = cluster.quic;
+    let (is_success, said) = typed(&format!("cluster add 1 {two}"), "\n");
+    assert!(!is_success && said.contains(&format!("would change from {one} to {two}")), "{said}");
+    for line in [format!("1 {one}"), format!("1 {two} --yes"), format!("3 {three}")] {
+        let (is_success, said) = typed(&format!("cluster add {line}"), "\n");
+        assert!(is_success && !said.contains("[y/N]"), "{said}");
+    }
 }
 
 #[test]
@@ -164,11 +180,12 @@ fn a_risky_change_is_refused_forced_and_cancelled() {
     cluster.succeeds(1, "cluster remove 3 --dead --accept-data-loss --dry-run", "would leave");
     assert_eq!(cluster.state_of(3), "member");
     cluster.fails(1, "cluster drain 3", "no other replica:\n  keyspace \"solo\"");
+    assert_eq!(cluster.state_of(3), "member");
 
     cluster.succeeds(1, &format!("cluster add 4 {}", cluster.quic[3]), "may join");
     cluster.fails(1, "keyspace move app --nodes 1,2,4 --dry-run", "--accept-fewer-replicas");
     let forced = "keyspace move app --nodes 1,2,4 --accept-fewer-replicas";
-    cluster.fails(1, &format!("{forced} --timeout 1s"), "needs node 4");
+    cluster.fails(1, &format!("{forced} --timeout 10s"), "needs node 4");
     let said = cluster.path("said");
     let mut waiting = cluster.line(2, &format!("{forced} --timeout 10m"));
     let mut waiting =
@@ -179,7 +196,11 @@ fn a_risky_change_is_refused_forced_and_cancelled() {
     let ended = wait_for("the end of the first move", || waiting.0.try_wait().unwrap());
     assert!(!ended.success() && has_said("overridden"));
 
-    cluster.fails(1, "keyspace move app --nodes 4 --accept-data-loss --timeout 0s", "needs node 4");
+    cluster.fails(
+        1,
+        "keyspace move app --nodes 4 --accept-data-loss --timeout 10s",
+        "needs node 4",
+    );
     cluster.succeeds(1, "keyspace move app --cancel", "cancelled");
     cluster.succeeds(1, "keyspace move app --nodes 1,2 --dry-run", "would move");
 }
@@ -190,6 +211,8 @@ async fn a_dead_node_is_shown_and_blocks_no_command_in_silence() {
     cluster.with_keyspace("app", "1,2,3");
     cluster.succeeds(1, "cluster check --without 2 --wait", "node 2 may be stopped");
     cluster.kill(3);
+    let check = cluster.line(1, "cluster check").output().unwrap();
+    assert!(!check.status.success(), "its link outlasts the node: {check:?}");
     cluster.succeeds(1, "cluster status", "keyspace \"app\" lacks replicas: live on nodes 1,2,");
     wait_for("node 3 as down", || (cluster.state_of(3) == "down").then_some(()));
     cluster.succeeds(1, "keyspace list", "degraded");
@@ -200,13 +223,14 @@ async fn a_dead_node_is_shown_and_blocks_no_command_in_silence() {
 
     cluster.succeeds(1, "keyspace remove app", "node 3 is down: it deletes its replica when");
     cluster.with_keyspace("app", "1,2");
-    cluster.fails(1, "cluster remove 3 --timeout 1s", "`polyraft cluster remove 3 --dead`");
+    cluster.fails(1, "cluster remove 3 --timeout 3s", "`polyraft cluster remove 3 --dead`");
     cluster.succeeds(1, "cluster remove 3 --cancel", "node 3 stays");
 
     cluster.kill(2);
     let status = cluster.succeeds(1, "cluster status", " s old");
     assert!(status.contains("no quorum") && !status.contains("firewall"), "{status}");
     cluster.succeeds(1, "status", "not ready:");
+    cluster.fails(1, "keyspace create other", "not connected to this node: nodes 2,3");
     assert!(admin_client::get(&cluster.admin(1), "/cluster").await.is_err());
     assert_eq!(cluster.read(1, "other").await, Code::Unavailable);
 }
@@ -233,6 +257,8 @@ async fn clients_are_sent_on_by_a_node_that_cannot_know() {
         cluster.succeeds(node, "cluster remove 3", "node 3 is removed already");
     }
     cluster.fails(3, "cluster drain 2", "ask another node");
+    let client = cluster.nodes[2].client.to_string();
+    assert!(admin_client::get(&client, "/readyz/serializable_read").await.is_err());
     let status = cluster.succeeds(3, "cluster status", "the cluster has removed node 3");
     assert!(!status.contains("down") && !status.contains("no quorum"), "{status}");
     for is_restarted in [false, true] {

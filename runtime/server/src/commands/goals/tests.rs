@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster_view::testing::APP;
+use crate::commands::drain_goal::{obstacle, progress as node_drained};
 
 #[track_caller]
 fn assert_is(progress: Progress, kind: fn(String) -> Progress, part: &str) {
@@ -33,7 +34,42 @@ fn a_removal_names_the_dead_node_and_notices_a_cancel() {
     place(&mut view, &[1], &[3]);
     (view.app().live, view.app().has_quorum) = (BTreeSet::new(), false);
     assert_is(node_removed(&view, 3, false), Blocked, "start node 3");
-    assert_is(node_removed(&view, 3, true), Blocked, "remove the keyspace");
+}
+
+#[test]
+fn every_keyspace_without_a_quorum_is_named_with_advice_that_can_work() {
+    let mut view = ClusterView::of_three();
+    view.set_state(3, "leaving");
+    place(&mut view, &[1, 2], &[2, 3]);
+    view.stop(3);
+    for id in 100..130 {
+        let group = GroupView { name: format!("k{id}"), ..view.app().clone() };
+        view.health_mut().keyspaces.insert(id, group);
+    }
+    let moved = |view: &ClusterView| keyspace_moved(view, "app", Some(APP), &[1, 2]);
+    assert_is(node_removed(&view, 3, false), Blocked, "keyspace \"app\", keyspace \"k100\", ");
+    assert_is(node_removed(&view, 3, false), Blocked, "and 21 more have no quorum: start node 3");
+    view.health_mut().nodes.get_mut(&3).unwrap().has_new_disk = true;
+    assert_is(moved(&view), Blocked, "bring the data of node 3 back, or delete");
+    view.health_mut().nodes.get_mut(&3).unwrap().is_given_up = true;
+    assert_is(moved(&view), Blocked, "has no quorum for good: delete");
+    assert_is(node_removed(&view, 3, true), Blocked, "and 21 more have no quorum for good");
+}
+
+#[test]
+fn a_drain_that_cannot_end_is_known_beforehand() {
+    let mut view = ClusterView::of_three();
+    view.set_state(2, "draining");
+    assert_eq!(obstacle(&view, 1), None);
+    view.set_state(3, "draining");
+    assert!(obstacle(&view, 1).unwrap().contains("first end the drain of nodes 2,3"));
+    assert_eq!(obstacle(&view, 2), None, "it leads nothing");
+    place(&mut view, &[1], &[1]);
+    assert!(obstacle(&view, 1).unwrap().contains("no other replica:\n  keyspace \"app\""));
+    view.health_mut().nodes.retain(|node, _| *node == 1);
+    assert!(obstacle(&view, 1).unwrap().contains("the only member"));
+    view.health_mut().is_confirmed = false;
+    assert_eq!(obstacle(&view, 1), None);
 }
 
 #[test]
@@ -81,14 +117,14 @@ fn a_drain_is_not_done_while_the_node_has_the_only_replica() {
     assert_is(node_drained(&view, 3), Done, "leads nothing");
     view.app().leader = None;
     view.app().live.remove(&3);
-    assert_is(node_drained(&view, 3), Blocked, "leads 1 keyspaces");
+    assert_is(node_drained(&view, 3), Blocked, "leads 1 keyspace");
     view.app().leader = Some(1);
     view.report.nodes[2].leads = 1;
-    assert_is(node_drained(&view, 3), Blocked, "leads 1 keyspaces");
+    assert_is(node_drained(&view, 3), Blocked, "leads 1 keyspace");
     place(&mut view, &[3], &[3]);
     assert_is(node_drained(&view, 3), Failed, "keyspace \"app\"");
     place(&mut view, &[2], &[3]);
-    assert_is(node_drained(&view, 3), Working, "\"app\" moves");
+    assert_is(node_drained(&view, 3), Working, "the move of keyspace \"app\"");
 }
 
 #[test]
