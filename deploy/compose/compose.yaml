@@ -3,11 +3,9 @@
 name: polyraft
 
 x-node: &node
+  # node-1 builds it for all three.
   image: polyraft:local
-  build:
-    context: ../..
-    dockerfile: deploy/container/Containerfile
-    target: node
+  pull_policy: never
   depends_on:
     certificates:
       condition: service_completed_successfully
@@ -41,6 +39,10 @@ services:
 
   node-1:
     <<: *node
+    build:
+      context: ../..
+      dockerfile: deploy/container/Containerfile
+      target: node
     environment:
       POLYRAFT_NODE_ID: "1"
       POLYRAFT_TLS__CERT: /certs/node-1.pem
