@@ -231,7 +231,7 @@ for _ in $(seq 300); do
 done
 curl -fs http://127.0.0.1:2381/livez
 [[ "$(curl -s -o /dev/null -w '%{http_code}' http://127.0.0.1:2381/readyz)" == 503 ]]
-! touch "$root/etc/x" 2>/dev/null
+touch "$root/etc/x" 2>/dev/null && exit 1
 if ((${#hook[@]} > 0)); then
     said="$(timeout 60 chroot --userspec=65532:65532 --groups=65532 "$root" "${hook[@]}" 2>&1)" && exit 1
     grep 'not safe' <<<"$said"
