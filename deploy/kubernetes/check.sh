@@ -1,93 +1,56 @@
 #!/usr/bin/env bash
-# Runs the chart on a real Kubernetes of one machine, and changes its cluster while clients write:
+# Runs the chart on a real Kubernetes of one machine, and changes its cluster while a client writes:
 #
-#     deploy/kubernetes/check.sh PATH/polyraft PATH/ledger
+#     deploy/kubernetes/check.sh PATH/polyraft [PATH/ledger]
 #
-# The commands are those of deploy/README.md, taken from its text: install three nodes, restart them, upgrade them, grow to
-# five, go on with the last three, grow again. Each step prints the longest time without an acknowledged write;
-# no such write may be lost.
+# The commands are those of deploy/README.md, taken from its text: install three nodes, upgrade them, grow to five, go on
+# with the last three. Each step prints the longest time without an acknowledged write. No such write may be lost, and no
+# `preStop` hook may fail. With `ledger`, a program of tests/etcd-client, eight more clients write as fast as they can,
+# and the cluster is also restarted and grown a second time.
 #
-# Needs root, python3, openssl, iproute2 and these in PATH: kube-apiserver, kube-controller-manager, kube-scheduler, kubelet,
-# kube-proxy, kubectl, helm, etcd, coredns, containerd, ctr, runc, iptables. CNI_BIN has the plugins bridge, host-local and
-# loopback. `ledger` is a program of tests/etcd-client. Tested with Kubernetes 1.34 and control groups of version 1.
-#
-# Clients write for LOAD_SECONDS (600), which must be enough for all steps. Everything runs in namespaces of its own for
-# processes, mounts and network, and ends with the script.
-# Not here: several machines, network policies, and images as the Containerfile builds them.
+# Needs root, Debian's containerd, runc, containernetworking-plugins (or CNI_BIN), etcd-server, iptables, iproute2, curl,
+# jq and openssl, and in PATH conda-forge's kubernetes-server, kubernetes-client, kubernetes-helm and coredns. Tested with
+# Kubernetes 1.34. Runs in a sandbox (../procedures/sandbox.sh); ends with 77 if the machine cannot run containers.
+# Not here: several machines, network policies, and the image as the Containerfile builds it.
 set -euo pipefail
-readonly CNI_BIN="${CNI_BIN:-/usr/lib/cni}" LOAD_SECONDS="${LOAD_SECONDS:-600}"
-readonly NODE=10.99.0.1 DNS=10.96.0.10 CGROUP=polyraft-check
+source "$(dirname "$0")/../procedures/sandbox.sh"
+readonly CNI_BIN="${CNI_BIN:-/usr/lib/cni}" NODE=10.99.0.1 DNS=10.96.0.10
+readonly SERVICE=http://db-polyraft.default.svc.cluster.local:2379
 
 if [[ "${1:-}" != --inside ]]; then
-    (($# == 2)) || { sed -n '2,/^$/s/^# \?//p' "$0" >&2; exit 2; }
-    dir="$(mktemp -d)"
-    finish() {
-        kill -KILL "$inside" 2>/dev/null && sleep 1
-        find /sys/fs/cgroup -depth -type d -path "*/$CGROUP*" -exec rmdir {} + 2>/dev/null || true
-        rm -rf "$dir"
-    }
-    trap finish EXIT
-    trap 'exit 130' INT TERM
-    unshare --net --mount --pid --fork --kill-child --mount-proc --propagation slave \
-        "$(realpath "$0")" --inside "$dir" "$(realpath "$1")" "$(realpath "$2")" &
-    inside="$!"
-    wait "$inside"
-    exit
+    (($# == 1 || $# == 2)) || usage
+    needs "$@" kube-{apiserver,controller-manager,scheduler,proxy} kubelet kubectl helm etcd coredns containerd ctr \
+        openssl "$CNI_BIN/bridge"
+    sandboxed "$(realpath "$1")" "${2:+$(realpath "$2")}"
 fi
 
-dir="$2" polyraft="$3" ledger="$4"
-repository="$(realpath "$(dirname "$0")/../..")"
-cd "$dir"
-export HOME="$dir" KUBECONFIG="$dir/kubeconfig"
+ledger="$4"
+furnish "$2" "$3"
+export KUBECONFIG="$dir/kubeconfig"
 
-fail() {
-    echo "FAILED: $*"
-    kubectl get pods || true
-    tail -n 3 ./*.log
-    exit 1
-}
-start() { # name, command…: a process that runs until the script ends
-    "${@:2}" >"$1.log" 2>&1 &
-}
-until_it_works() {
-    for _ in $(seq 240); do
-        "$@" >/dev/null 2>&1 && return
-        sleep 0.5
-    done
-    fail "$*"
+state() {
+    kubectl logs --selector app.kubernetes.io/instance=db --prefix --tail 15 | cut -c -300
+    kubectl get events --field-selector type=Warning | tail -n 8
+    kubectl get pods
+    tail -n 8 commands.log
 }
 
 # ---- one machine ------------------------------------------------------------------------------
 
-# What these programs write elsewhere stays in this folder.
-mount --make-rshared /
-mkdir -p var/lib var/log opt bin cni
-mount --bind var/lib /var/lib
-mount --bind var/log /var/log
-mount --bind opt /opt
-mount -t tmpfs run /run
 # The kubelet sets these for the whole kernel.
 for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys \
     kernel/keys/root_maxbytes; do
     cat "/proc/sys/$setting" >"${setting//\//.}"
     mount --bind "${setting//\//.}" "/proc/sys/$setting"
 done
-for hierarchy in /sys/fs/cgroup/*/; do
-    mkdir -p "$hierarchy$CGROUP" 2>/dev/null || true
-done
-for file in cpuset.cpus cpuset.mems; do
-    cat "/sys/fs/cgroup/cpuset/$file" >"/sys/fs/cgroup/cpuset/$CGROUP/$file"
-done
 
-ip link set lo up
 ip address add "$DNS/32" dev lo
 ip link add node type bridge
 ip address add "$NODE/24" dev node
 ip link set node up
 ip route add default dev node
-echo 1 >/proc/sys/net/ipv4/ip_forward
-echo "nameserver $DNS" >resolv.conf
-mount --bind resolv.conf /etc/resolv.conf
+echo "nameserver $DNS" >/etc/resolv.conf
+mkdir cni
 
 # ---- Kubernetes -------------------------------------------------------------------------------
 
@@ -119,9 +82,9 @@ authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
 containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
 cgroupDriver: cgroupfs
-cgroupRoot: /$CGROUP
 enforceNodeAllocatable: []
 evictionHard: {memory.available: 1Mi}
+imageGCHighThresholdPercent: 100
 failSwapOn: false
 clusterDNS: [$DNS]
 clusterDomain: cluster.local
@@ -144,7 +107,8 @@ cat >Corefile <<END
 }
 END
 
-start etcd etcd --data-dir etcd --unsafe-no-fsync
+start etcd etcd --data-dir etcd
+until_it_works curl -fs 127.0.0.1:2379/health
 start apiserver kube-apiserver --etcd-servers=http://127.0.0.1:2379 --bind-address="$NODE" --cert-dir=apiserver \
     --service-cluster-ip-range=10.96.0.0/16 --service-account-issuer=https://kubernetes.default.svc \
     --service-account-key-file=account.pub --service-account-signing-key-file=account.key \
@@ -152,7 +116,7 @@ start apiserver kube-apiserver --etcd-servers=http://127.0.0.1:2379 --bind-addre
 start containerd containerd --config containerd.toml
 until_it_works kubectl get --raw /readyz
 start controllers kube-controller-manager --kubeconfig="$KUBECONFIG" --cert-dir=controllers --leader-elect=false \
-    --service-account-private-key-file=account.key --flex-volume-plugin-dir="$dir/plugins"
+    --service-account-private-key-file=account.key --flex-volume-plugin-dir="$dir/plugins" --node-monitor-grace-period=1h
 start scheduler kube-scheduler --kubeconfig="$KUBECONFIG" --leader-elect=false
 start proxy kube-proxy --config=proxy.yaml --hostname-override=machine
 start dns coredns -conf Corefile
@@ -162,100 +126,136 @@ until_it_works kubectl wait --for=condition=Ready node/machine
 
 # ---- images and disks -------------------------------------------------------------------------
 
-image() { # name, program, arguments as JSON: it, its libraries and a user
-    local root="image/${1%:*}" library
-    mkdir -p "$root"/{etc,usr/local/bin,var/lib/polyraft}
-    cp "$2" "$root/usr/local/bin/"
-    while read -r library; do
-        mkdir -p "$root$(dirname "$library")"
-        cp -L "$library" "$root$library"
-    done < <(ldd "$2" | grep -o '/[^ ]*')
-    echo 'nonroot:x:65532:65532::/:/' >"$root/etc/passwd"
-    tar -C "$root" -cf image/layer.tar .
-    echo "{\"architecture\": \"amd64\", \"os\": \"linux\", \"config\": {\"Env\": [\"PATH=/usr/local/bin\"],
-        \"Entrypoint\": [\"/usr/local/bin/${2##*/}\"], \"Cmd\": $3}, \"rootfs\": {\"type\": \"layers\",
-        \"diff_ids\": [\"sha256:$(sha256sum image/layer.tar | cut -d' ' -f1)\"]}}" >image/config.json
-    echo "[{\"Config\": \"config.json\", \"RepoTags\": [\"docker.io/library/$1\"], \"Layers\": [\"layer.tar\"]}]" \
-        >image/manifest.json
-    tar -C image -c manifest.json config.json layer.tar | ctr --namespace k8s.io images import - >/dev/null
-}
-cp "$polyraft" bin/polyraft
-image "polyraft:$(sed -n 's/^appVersion: *"\?\([^"]*\)"\?$/\1/p' "$repository/deploy/helm/polyraft/Chart.yaml")" bin/polyraft '[]'
-image pause:1 "$(command -v sleep)" '["infinity"]'
+version="$(sed -n 's/^appVersion: *"\?\([^"]*\)"\?$/\1/p' "$repository/deploy/helm/polyraft/Chart.yaml")"
+add_programs roots/polyraft polyraft
+image "docker.io/library/polyraft:$version" roots/polyraft '["polyraft"]' | ctr --namespace k8s.io images import - >/dev/null
+add_programs roots/pause sleep
+image docker.io/library/pause:1 roots/pause '["sleep", "infinity"]' | ctr --namespace k8s.io images import - >/dev/null
 
 for disk in 1 2 3 4 5 6 7; do
     mkdir -p "disks/$disk"
     echo "{apiVersion: v1, kind: PersistentVolume, metadata: {name: disk-$disk}, spec: {capacity: {storage: 20Gi},
         accessModes: [ReadWriteOnce], local: {path: $dir/disks/$disk}, nodeAffinity: {required: {nodeSelectorTerms: [
-        {matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [machine]}]}]}}}}" |
-        kubectl apply -f - >/dev/null
-done
+        {matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [machine]}]}]}}}}"
+    echo ---
+done | kubectl apply -f - >/dev/null
+
+# ---- clients ----------------------------------------------------------------------------------
+
+# Five puts per second through the Service. The file `writes` gets the time and the key of each acknowledged one.
+write() {
+    local number=0 key
+    until [[ -e finished ]]; do
+        # Twelve letters and digits are base64, as the gateway wants it.
+        printf -v key 'key%09d' "$((++number))"
+        if curl -fs -m 5 -o /dev/null "$SERVICE/v3/kv/put" -d "{\"key\": \"$key\"}"; then
+            echo "$EPOCHREALTIME $key" >>writes
+        fi
+        sleep 0.2
+    done
+}
+
+write_fast() {
+    until [[ -e finished ]]; do
+        # It fails if nothing was acknowledged, which `step` judges.
+        "$ledger" put-load --endpoints "$SERVICE" --seconds 20 --clients 8 --ledger fast-writes || true
+    done
+}
+
+has_writes() { # more than this number
+    (($(wc -l <writes) > $1))
+}
+
+address() { # node
+    echo "http://db-polyraft-$1.db-polyraft-peers.default.svc.cluster.local:2379"
+}
+
+verify() { # nodes: each reads every acknowledged write
+    local node lost endpoints=""
+    for node in "$@"; do
+        until_it_works curl -fsS -m 60 -o keys.json "$(address "$node")/v3/kv/range" \
+            -d '{"key": "key0", "range_end": "kez0", "keys_only": true}'
+        lost="$(comm -23 <(cut -d' ' -f2 writes | sort) <(jq -r '.kvs[].key' keys.json | sort) | wc -l)"
+        ((lost == 0)) || fail "node $node lacks $lost acknowledged writes"
+        endpoints+="$(address "$node"),"
+    done
+    echo "nodes $* have all $(wc -l <writes) acknowledged writes"
+    [[ -z "$ledger" ]] || "$ledger" verify --endpoints "${endpoints%,}" --ledger fast-writes || fail "ledger verify"
+}
 
 # ---- the steps --------------------------------------------------------------------------------
 
-# What one machine needs beyond the text.
+# What one busy machine needs beyond the text.
 echo '{antiAffinity: preferred, resources: {requests: {cpu: 100m, memory: 256Mi}}}' >machine.yaml
 helm() {
     [[ "$1" != install ]] || set -- "$@" --values machine.yaml
-    local code=0
-    command helm "$@" 2>helm.log || code="$?"
-    grep -v 'symbolic link' helm.log >&2 || true
-    return "$code"
+    command helm "$@"
 }
-export -f helm
-export PATH="$dir/bin:$PATH"
+kubectl() {
+    [[ "$1" != wait ]] || set -- "$@" --timeout=5m
+    command kubectl "$@"
+}
+export -f helm kubectl
 ln -s "$repository/deploy" deploy
 
-readme() { # heading, number, edit: runs that block of commands below it
-    awk -v heading="$1" -v number="$2" '/^##/ { here = ($0 == heading) }
-        /^```/ { inside = here && /^```sh/ && ++n == number; next }
-        inside' deploy/README.md >commands
-    [[ -s commands ]] || fail "no commands below $1"
-    sed -i "${3:-}" commands
-    bash -euo pipefail commands >commands.log 2>&1 || fail "the commands below $1"
+readme() { # heading, number, edit: runs that block of commands
+    block "$1" "$2" | sed "${3:-}" >commands
+    timeout "$((2 * WAIT_MAX_S))" bash -euxo pipefail commands >commands.log 2>&1 || fail "block $2 below $1"
 }
-readonly PAUSE='
-import sys, time
-seen, pause, count = time.time(), 0, 0
-for line in sys.stdin:
-    if line.startswith("ack"):
-        now = time.time()
-        seen, pause, count = now, max(pause, now - seen), count + 1
-print(f"{sys.argv[1]}: {count} writes acknowledged, the longest pause was {pause:.2f} s")'
-step() { # name, command…: what the clients see meanwhile
-    "${@:2}" &
-    tail -n 0 --pid="$!" -f writes | python3 -c "$PAUSE" "$1"
-    wait "$!"
-    kill -0 "$load" 2>/dev/null || fail "the load ended before the step: raise LOAD_SECONDS"
+
+step() { # name, command…: runs it, and says what the client saw meanwhile
+    local first began="$SECONDS"
+    first="$(wc -l <writes)"
+    "${@:2}"
+    until_it_works has_writes "$(wc -l <writes)"
+    kubectl get events --field-selector reason=FailedPreStopHook --no-headers >hooks.log 2>/dev/null
+    [[ ! -s hooks.log ]] || fail "$1: a preStop hook failed"
+    tail -n "+$first" writes | awk -v step="$1, $((SECONDS - began)) s" '
+        NR > 1 && $1 - last > pause { pause = $1 - last } { last = $1 }
+        END { printf "%s: %d writes acknowledged, the longest pause was %.1f s\n", step, NR - 1, pause }'
 }
+
 restart() {
     kubectl rollout restart statefulset/db-polyraft >/dev/null
-    kubectl rollout status statefulset/db-polyraft >/dev/null
+    kubectl rollout status statefulset/db-polyraft --timeout=20m >/dev/null || fail "the restart"
+}
+
+upgrade() {
+    # The new image is the same under another tag.
+    ctr --namespace k8s.io images tag docker.io/library/polyraft:{"$version",next} >/dev/null
+    readme '### Upgrades in Kubernetes' 1 's/# with --set image.tag=…/--set image.tag=next/'
+    [[ "$(kubectl get pods -o 'jsonpath={..spec.containers[0].image}')" == "polyraft:next polyraft:next polyraft:next" ]] ||
+        fail "not every pod has the new image"
 }
 
 readme '## Certificates first' 1
 readme '## Kubernetes' 1
-echo "installed: $(kubectl get pods --no-headers | grep -c 1/1) nodes are ready"
+echo "installed after $SECONDS s"
 
-"$ledger" put-load --endpoints http://db-polyraft.default.svc.cluster.local:2379 --seconds "$LOAD_SECONDS" --clients 8 \
-    --ledger writes >load.log 2>&1 &
-load="$!"
-until_it_works grep -q ^ack writes
-step "restart" restart
-step "upgrade" readme '### Upgrades in Kubernetes' 1 's/--reuse-values/& --set podAnnotations.upgraded=yes/'
+touch writes
+write &
+clients=("$!")
+if [[ -n "$ledger" ]]; then
+    write_fast >load.log 2>&1 &
+    clients+=("$!")
+fi
+until_it_works has_writes 0
+[[ -z "$ledger" ]] || step "restart" restart
+step "upgrade" upgrade
 step "grow to 5" readme '### Changing the cluster in Kubernetes' 1
+# The chart protects the pods that are ready.
+until_it_works kubectl wait --for=condition=Ready pod/db-polyraft-{4,5}
 if helm upgrade db deploy/helm/polyraft --reuse-values --set replicas=3 >upgrade.log 2>&1; then
     fail "members are stopped"
 fi
-grep -o 'node 4 would be stopped.*' upgrade.log
+grep -o 'node [45] would be stopped.*' upgrade.log || fail "the upgrade failed for another reason"
 step "shrink to 3" readme '### Changing the cluster in Kubernetes' 2
-step "grow to 5 again" readme '### Changing the cluster in Kubernetes' 1 's/4 5;/6 7;/'
-wait "$load"
-cat load.log
+members=(3 4 5)
+if [[ -n "$ledger" ]]; then
+    step "grow to 5 again" readme '### Changing the cluster in Kubernetes' 1 's/4 5;/6 7;/'
+    members+=(6 7)
+fi
+touch finished
+wait "${clients[@]}"
 kubectl exec db-polyraft-3 -- polyraft cluster status --token-file /etc/polyraft/tokens/read
-endpoints="$(printf 'http://db-polyraft-%s.db-polyraft-peers.default.svc.cluster.local:2379,' 3 4 5 6 7)"
-# Its reads time out where other programs have the processors.
-for _ in 1 2 3; do
-    "$ledger" verify --endpoints "${endpoints%,}" --ledger writes && exit
-done
-fail "the writes are not as they were acknowledged, or cannot be read"
+verify "${members[@]}"

@@ -28,15 +28,15 @@ DRILL_MAX_S = 1100
 # Begins the last line of a drill's output: the blocks that it has run.
 RAN = "ran: "
 
-# Blocks that no drill can run, and what checks them instead.
+# Blocks that no drill can run, and what runs them instead. .ci/run starts all of it.
 ELSEWHERE = {
     Block("A cluster on one machine"): "run by `documented_commands` of .ci/run",
-    Block("Container"): "needs a container engine",
-    Block("Compose"): "needs a container engine",
-    Block("Kubernetes"): "needs Kubernetes: deploy/kubernetes/check.sh",
-    Block("Changing the cluster in Kubernetes", 1): "needs Kubernetes: deploy/kubernetes/check.sh",
-    Block("Changing the cluster in Kubernetes", 2): "needs Kubernetes: deploy/kubernetes/check.sh",
-    Block("Upgrades in Kubernetes"): "needs Kubernetes: deploy/kubernetes/check.sh",
+    Block("Container"): "run by deploy/container/check.sh, on stand-ins for the base images",
+    Block("Compose"): "run by deploy/container/check.sh, on stand-ins for the base images",
+    Block("Kubernetes"): "run by deploy/kubernetes/check.sh",
+    Block("Changing the cluster in Kubernetes", 1): "run by deploy/kubernetes/check.sh",
+    Block("Changing the cluster in Kubernetes", 2): "run by deploy/kubernetes/check.sh",
+    Block("Upgrades in Kubernetes"): "run by deploy/kubernetes/check.sh",
 }
 # Sections that explain, and have no commands of their own.
 PROSE = {
