@@ -269,7 +269,7 @@ impl Group {
         self.elections.observe(now, &status, &output.events).record();
         self.reads_waiting.set(self.replica.reads_waiting() as u64);
         self.ports.cell.publish(status, &self.ports.desk.progress);
-        // After the status: who hears of an event reads that next.
+        // After the status, which a subscriber reads next.
         self.raise(output.events);
         // After the commit index was published: a worker may publish the entries as applied at once.
         if !entries.is_empty() || !queries.is_empty() {

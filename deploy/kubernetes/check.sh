@@ -191,11 +191,7 @@ helm() {
     [[ "$1" != install ]] || set -- "$@" --values machine.yaml
     command helm "$@"
 }
-kubectl() {
-    [[ "$1" != wait ]] || set -- "$@" --timeout=5m
-    command kubectl "$@"
-}
-export -f helm kubectl
+export -f helm
 ln -s "$repository/deploy" deploy
 
 readme() { # heading, number, edit: runs that block of commands

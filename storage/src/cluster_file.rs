@@ -4,7 +4,8 @@
 //! DIR/cluster       revision, one line per node, checksum; replaced atomically
 //! ```
 //!
-//! Promise: once a map is saved, peers are held to the data that it gives them, and to its cluster version.
+//! Promise: once a map is saved, peers are held to its cluster version; by a node with groups also to the data that it
+//! gives them.
 //!
 //! Not here: what follows from it (`polyraft_core::membership::cluster_map`).
 
@@ -145,6 +146,17 @@ mod tests {
         file.save(&map()).unwrap();
         file.register.admit(peer, &mark(u64::MAX)).expect("the registry has taken it back");
         file.register.admit(peer, &mark(5)).expect_err("its old data is void");
+    }
+
+    #[test]
+    fn a_node_without_groups_is_not_cut_off_by_an_old_map() {
+        let dir = tempfile::tempdir().unwrap();
+        let register = Arc::new(FilePeerRegister::unbound(dir.path()));
+        ClusterFile::new(dir.path(), NodeId::new(1), register.clone()).save(&map()).unwrap();
+        let (peer, other) = (NodeId::new(20), DataMark { data: 5, incarnation: 3, boot: 4 }.into());
+        register.admit(peer, &other).expect("the cluster may have taken a new disk in since");
+        register.bind([]).unwrap();
+        register.admit(peer, &other).expect_err("now the map counts");
     }
 
     #[test]

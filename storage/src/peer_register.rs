@@ -88,13 +88,15 @@ impl FilePeerRegister {
     /// What the disk said; the register binds nobody yet.
     pub fn bind(&self, peers: impl IntoIterator<Item = (NodeId, u64)>) -> io::Result<()> {
         self.hold(peers)?;
+        *self.is_binding.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.has_groups.store(true, SeqCst);
         Ok(())
     }
 
-    /// As [`Self::bind`], for a node that may still have no groups.
+    /// Writes down the directories that `peers` are held to. A node without groups still admits any: it has nothing to
+    /// protect, and all of them may be replaced before it gets some.
     pub(crate) fn hold(&self, peers: impl IntoIterator<Item = (NodeId, u64)>) -> io::Result<()> {
-        let mut is_binding = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
         let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
         for (peer, data) in peers {
             if !matches!(self.read(peer), Ok(Some(known)) if known.mark.data == data) {
@@ -104,7 +106,6 @@ impl FilePeerRegister {
             }
             shown.remove(&peer);
         }
-        *is_binding = true;
         Ok(())
     }
 

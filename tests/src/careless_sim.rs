@@ -5,7 +5,7 @@
 //!      → nodes are added and never started; groups are moved to them; any node is removed, as dead or not
 //!      → disks are replaced: by empty ones, older copies and snapshots of running nodes, started any number of times
 //!      → nodes are stopped and cut off; clients write through every node, ready or not
-//!      → at every step: stale data is linked to nobody, and no group gives up a voter with data to have fewer than three
+//!      → at every step: stale data is linked to no node that has seen better, and no group gives up a voter with data to have fewer than three
 //! then: every node is started and reached; all are ready, and each reads what was acknowledged
 //! ```
 //!
@@ -27,7 +27,7 @@ use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_actors::node::{readiness, registry_client, survey};
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
-use polyraft_core::membership::fence::NodeFence;
+use polyraft_core::membership::fence::{Fences, NodeFence};
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::wire::message::Freshness;
@@ -65,16 +65,22 @@ pub enum Sabotage {
     ChangesUnchecked,
     /// A node is ready before its replicas vote.
     ReadyAtOnce,
+    /// A leader gives up voters for nodes that do not run.
+    VotersNotKept,
+    /// A fence is not written down.
+    FencesForgotten,
 }
 
 impl Sabotage {
     /// All of them.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::StartsOnlyCounted,
         Self::RecordsNotCompared,
         Self::CallersUnheard,
         Self::ChangesUnchecked,
         Self::ReadyAtOnce,
+        Self::VotersNotKept,
+        Self::FencesForgotten,
     ];
 }
 
@@ -101,6 +107,13 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>, is_traced: bool) -> Result<Cou
     })
 }
 
+/// What the binary does on a node whose file lists the others, and a single node at its first change.
+async fn found_registry(parts: Arc<NodeParts>) {
+    while !parts.is_stopping() && registry_client::found_early(&parts).await.is_err() {
+        sleep(PATIENCE).await;
+    }
+}
+
 struct World {
     dice: Dice,
     cluster: MemoryCluster,
@@ -113,6 +126,8 @@ struct World {
     backups: BTreeMap<NodeId, NodeRemains>,
     /// Nodes that were given an older state of this data.
     stale: BTreeMap<NodeId, u64>,
+    /// Each of those with a node that knew its later state, and still has that disk. GUARANTEES.md: no other can tell.
+    witnesses: BTreeSet<(NodeId, NodeId)>,
     /// Nodes that were given this directory, which the cluster had replaced. It is refused until it is emptied.
     replaced: BTreeMap<NodeId, u64>,
     /// Blank nodes that list nobody, and that no member has called in time. GUARANTEES.md: what they acknowledge is lost.
@@ -149,6 +164,7 @@ impl World {
             down,
             backups,
             stale,
+            witnesses: BTreeSet::new(),
             replaced: BTreeMap::new(),
             beside,
             groups: [(FIRST, (format!("group-{FIRST}"), Outcomes::default()))].into(),
@@ -165,10 +181,7 @@ impl World {
         }
         world.beside.clear();
         world.wait_for_all().await;
-        // As the binary does.
-        while registry_client::found_early(&world.cluster.nodes[0].parts).await.is_err() {
-            sleep(PATIENCE).await;
-        }
+        found_registry(world.cluster.nodes[0].parts.clone()).await;
         world.wait_for_all().await;
         for _ in world.files.len() as u64..3 + world.dice.below(2) {
             world.add_node(true).await;
@@ -214,11 +227,17 @@ impl World {
 
     /// Starts a node as the binary does: an older copy is set aside, and a blank node asks for its file's group.
     async fn start(&mut self, node: NodeId, remains: NodeRemains) {
+        if self.sabotage == Some(Sabotage::FencesForgotten) {
+            remains.records.lock().fences = Fences::default();
+        }
         let remains = remains.set_aside(self.next_number()).unwrap_or(remains);
         self.note("started", || format!("{node} on data {}", remains.data));
         self.cluster.start_unmet(node, remains, &self.files[&node]);
         let started = self.cluster.node(node.get());
         self.network.borrow_mut().started(started.endpoint.clone());
+        if self.files[&node].len() > 2 {
+            actix::spawn(found_registry(started.parts.clone()));
+        }
         if started.parts.cluster.map().has_registry() || started.status(FIRST).is_some() {
             return;
         }
@@ -234,7 +253,7 @@ impl World {
             if is_cut || !self.cluster.nodes.iter().any(calls) {
                 self.beside.insert(node);
             }
-            // The binary's start waits so long.
+            // The binary listens before it serves.
             sleep(polyraft_core::membership::founding::LISTEN).await;
         }
     }
@@ -251,6 +270,7 @@ impl World {
         let remains = self.stop(node).await;
         self.lost.extend(groups.iter().map(|(group, cell)| (*group, cell.status().replica)));
         self.redundant.clear();
+        self.witnesses.retain(|(stale, witness)| *stale != node && *witness != node);
         remains
     }
 
@@ -309,8 +329,10 @@ impl World {
     fn judge(&mut self) {
         for node in self.cluster.nodes.iter().filter(|node| !self.beside.contains(&node.id)) {
             if self.stale.get(&node.id) == Some(&node.parts.data) {
-                let is_admitted = self.network.borrow().admitted.contains(&node.id);
-                assert!(!is_admitted, "node {} was let in with stale data", node.id);
+                let network = self.network.borrow();
+                let mut met = network.admitted.intersection(&self.witnesses);
+                let met = met.find(|(stale, _)| *stale == node.id);
+                assert_eq!(met, None, "node {} was let in with stale data", node.id);
                 continue;
             }
             let led = self.groups.keys().filter_map(|group| node.status(*group));

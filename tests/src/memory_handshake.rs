@@ -23,19 +23,15 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Whether it stores any: those that wait to be founded do not count.
+    /// Whether it stores any, or may create some. A node without groups holds nobody to their data.
     pub fn has_groups(&self) -> bool {
-        let groups = || self.parts.directory.groups();
-        self.hello.has_groups || groups().iter().any(|(_, cell)| cell.is_stored())
-    }
-
-    /// A node that has no groups and knows no cluster holds nobody to their data.
-    fn is_binding(&self) -> bool {
-        self.has_groups() || self.parts.cluster.map().has_registry()
+        let is_stored = || self.parts.directory.groups().iter().any(|(_, cell)| cell.is_stored());
+        let has_founded = self.records.lock().has_founded;
+        self.hello.has_groups || has_founded || is_stored()
     }
 
     fn seen(&self, peer: NodeId) -> Option<Seen> {
-        self.records.seen(peer).filter(|_| self.is_binding())
+        self.records.seen(peer).filter(|_| self.has_groups())
     }
 
     /// Whether both accept each other's data. An older copy is told what it is.
@@ -49,7 +45,7 @@ impl Endpoint {
 
     fn admits(&self, other: &Self) -> bool {
         let peer = other.parts.node;
-        if !self.is_binding() {
+        if !self.has_groups() {
             self.records.lock().known.remove(&peer);
         }
         let admitted = self.records.admit(peer, &other.hello);

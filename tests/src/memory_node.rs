@@ -682,6 +682,7 @@ fn note_start(
     let mark = DataMark { data: remains.data, incarnation: remains.starts, boot };
     let mut kept = remains.records.lock();
     kept.newcomers.clear();
+    kept.has_founded = false;
     kept.starts.add(mark.incarnation, Start { boot, sequence: storage.journal.stats().sequence });
     let has_groups = !storage.journal.groups().is_empty();
     Hello { mark, has_groups, starts: kept.starts.clone(), seen: None }

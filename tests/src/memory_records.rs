@@ -27,6 +27,8 @@ pub(crate) struct Kept {
     pub known: BTreeMap<NodeId, Seen>,
     /// Peers that were refused with an empty directory.
     pub newcomers: BTreeMap<NodeId, Replacement>,
+    /// Whether the node has founded or joined a cluster since it started.
+    pub has_founded: bool,
 }
 
 impl From<Kept> for Records {
@@ -95,6 +97,7 @@ impl FoundingStore for Records {
     }
 
     fn found(&self, record: &FoundingRecord) -> io::Result<()> {
+        self.lock().has_founded = true;
         FoundingStore::save(self, record)
     }
 

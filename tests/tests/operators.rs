@@ -6,11 +6,17 @@ use std::sync::Arc;
 
 use polyraft::{
     Change, ClusterConfig, GroupId, GroupSpec, Health, Node, NodeConfig, NodeId, RegistryError,
-    Risk,
+    RegistryRefusal, Risk,
 };
+use polyraft_actors::link::link_events::LinkEvents;
+use polyraft_core::membership::fence::NodeFence;
+use polyraft_core::membership::founding::LISTEN;
+use polyraft_core::membership::peer_data::Caller;
+use polyraft_core::ports::TransportEvents;
 use polyraft_tests::careless_sim::{self, Sabotage};
 use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, insist, wait_for, wait_until};
 use polyraft_tests::machines::{Ledger, add, count_of, number};
+use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate};
 use polyraft_tests::stale_disks::{back_up, diverge, meet_all, restore, restore_an_older_copy};
 
 fn ledgers() -> Machines {
@@ -190,7 +196,7 @@ async fn a_blank_node_listens_longer_while_packets_come_for_an_earlier_process()
     });
     let began = std::time::Instant::now();
     let node = start_with(&cluster, 1, &[1], &first_group()).await;
-    assert!(began.elapsed() > 2 * polyraft_core::membership::founding::LISTEN);
+    assert!(began.elapsed() > 2 * LISTEN);
     sending.abort();
     node.stop().await;
 }
@@ -234,7 +240,8 @@ async fn a_name_is_not_given_again_while_its_removed_group_could_serve() {
     cluster.stop(3).await;
     wait_for(DEADLINE, "its removal", || async { cluster.node(1).remove_group(group).await.ok() })
         .await;
-    assert_eq!(cluster.node(1).add_group("s", []).await, Err(RegistryError::BeingDeleted(third)));
+    let refused = RegistryRefusal::BeingDeleted(third).into();
+    assert_eq!(cluster.node(2).add_group("s", []).await, Err(refused));
     cluster.start_node(3).await;
     wait_for(DEADLINE, "the name", || async { cluster.node(1).add_group("s", []).await.ok() })
         .await;
@@ -268,6 +275,28 @@ async fn a_node_that_holds_no_group_serves_those_of_others() {
     for node in nodes {
         node.stop().await;
     }
+}
+
+/// Goal: new members do not fence a founder that has missed their addition. Method: nodes in memory, and two callers.
+#[test]
+fn callers_that_know_nothing_of_a_node_count_only_while_it_reaches_its_own_peers() {
+    simulate(async {
+        let cluster = MemoryCluster::start(3, MemoryOptions::new(Threads::One, 1));
+        cluster.create_group(GroupId::new(1)).await;
+        let (first, parts) = (NodeId::new(1), cluster.node(3).parts.clone());
+        cluster.network.disconnect(first, parts.node);
+        let events = LinkEvents::new(parts.node, parts.directory.clone(), parts.clock.clone());
+        for node in [4, 5].map(NodeId::new) {
+            events.on_caller(Caller { node, address: "n:1".into(), has_groups: true, knows: None });
+        }
+        tokio::time::sleep(10 * LISTEN).await;
+        assert_eq!(parts.fencing.of_node(), None, "node 1 may have added them");
+        cluster.network.reconnect(first, parts.node);
+        tokio::time::sleep(10 * LISTEN).await;
+        let fence = NodeFence::FoundedBeside { by: NodeId::new(4) };
+        assert_eq!(parts.fencing.of_node(), Some(fence), "no peer knows of them");
+        cluster.stop().await;
+    });
 }
 
 /// Seeds of the simulator's depth `careless`; `sim` runs more.

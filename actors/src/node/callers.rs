@@ -7,14 +7,17 @@
 //! ```
 //!
 //! One forgotten node of an earlier cluster must not stop a new one. So the callers have to be as many as this node's own
-//! peers: with fewer, their cluster has no majority.
+//! peers: with fewer, their cluster has no majority. A caller that knows no directory of this node may be a new member of
+//! this node's own cluster. It counts only once this node would have learnt of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::ids::NodeId;
 use polyraft_core::membership::fence::NodeFence;
+use polyraft_core::membership::founding::{Contact, LISTEN};
 use polyraft_core::membership::peer_data::Caller;
+use tokio::time::Instant;
 
 use crate::node::node_parts::NodeParts;
 use crate::node::registry_client;
@@ -26,12 +29,14 @@ pub(crate) const CALLERS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct Callers(Mutex<Heard>);
 
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default)]
 struct Heard {
     /// Nodes with groups that are no peers, each with the data that it knows this node by.
     unknown: BTreeMap<NodeId, Option<u64>>,
     /// A peer that has met a later state of this node's data.
     knows_later: Option<NodeId>,
+    /// Since when there have been enough unknown nodes, with this node in touch with its own cluster.
+    in_touch_since: Option<Instant>,
 }
 
 impl Callers {
@@ -55,22 +60,36 @@ impl Callers {
 
 /// Fences the node if what it has heard says so.
 pub(crate) fn judge(parts: &NodeParts) {
-    let Heard { unknown, knows_later } = parts.directory.callers.heard().clone();
-    if let Some(by) = knows_later {
-        return parts.fence_node(NodeFence::OlderCopy { by });
+    let callers = &parts.directory.callers;
+    let knows_later = callers.heard().knows_later;
+    let older = knows_later.map(|by| NodeFence::OlderCopy { by });
+    if let Some(fence) = older.or_else(|| founded_beside(parts, callers)) {
+        parts.fence_node(fence);
     }
-    if unknown.is_empty() {
-        return;
+}
+
+fn founded_beside(parts: &NodeParts, callers: &Callers) -> Option<NodeFence> {
+    if callers.heard().unknown.is_empty() {
+        return None;
     }
-    let Some((known, members)) = own_cluster(parts) else { return };
-    let is_foreign =
-        |node: &NodeId, knows: &Option<u64>| !known.contains(node) && *knows != Some(parts.data);
-    let mut heard = parts.directory.callers.heard();
-    heard.unknown.retain(|node, knows| is_foreign(node, knows));
-    let by = heard.unknown.keys().next().copied().filter(|_| heard.unknown.len() + 1 >= members);
-    drop(heard);
-    if let Some(by) = by {
-        parts.fence_node(NodeFence::FoundedBeside { by });
+    let ((known, members), is_in_touch) = (own_cluster(parts)?, is_in_touch(parts));
+    let Heard { unknown, in_touch_since, .. } = &mut *callers.heard();
+    unknown.retain(|node, knows| !known.contains(node) && *knows != Some(parts.data));
+    let are_enough = |count: usize| count > 0 && count + 1 >= members;
+    let since = in_touch_since.take().unwrap_or_else(Instant::now);
+    *in_touch_since = (is_in_touch && are_enough(unknown.len())).then_some(since);
+    let is_sure = members == 1
+        || are_enough(unknown.values().flatten().count())
+        || in_touch_since.is_some_and(|since| since.elapsed() >= LISTEN);
+    unknown.keys().next().filter(|_| is_sure).map(|by| NodeFence::FoundedBeside { by: *by })
+}
+
+/// Whether this node learns of new members of its cluster: from the registry, or from the peer that has founded one.
+fn is_in_touch(parts: &NodeParts) -> bool {
+    let is_connected = |peer| parts.transport.contact(peer) == Contact::Connected;
+    match registry_client::is_in_reach(parts) {
+        true => parts.registry_view().age().is_some_and(|age| age < LISTEN / 2),
+        false => parts.peers().into_iter().all(is_connected),
     }
 }
 
@@ -81,6 +100,8 @@ fn own_cluster(parts: &NodeParts) -> Option<(BTreeSet<NodeId>, usize)> {
         return Some((listed.collect(), parts.listed.len()));
     }
     let registry = parts.registry_view().confirmed()?;
-    let members = registry.nodes().values().filter(|node| node.data != 0).count();
+    // Founders have data before the registry knows it.
+    let nodes = registry.nodes().values();
+    let members = nodes.filter(|node| node.data != 0 || !node.has_registered).count();
     Some((registry.nodes().keys().copied().chain(listed).collect(), members))
 }

@@ -29,17 +29,7 @@ const CHECK_AGAIN: Duration = Duration::from_millis(250);
 /// # Errors
 /// The registry would refuse it, or does not answer.
 pub async fn risks_of(parts: &Arc<NodeParts>, change: &Change) -> Result<Vec<Risk>, RegistryError> {
-    let until = Instant::now() + RISKS_PASS;
-    loop {
-        let registry = current(parts).await?;
-        if is_made(&registry, change) {
-            return Ok(Vec::new());
-        }
-        match survey::survey(parts).await.risks_of(&registry, change) {
-            Err(Refusal::NotRegistered(_)) if Instant::now() < until => sleep(CHECK_AGAIN).await,
-            risks => return Ok(risks?),
-        }
-    }
+    Ok(check(parts, change, false, false).await?.0)
 }
 
 /// Makes a change, unless something speaks against it and it is not forced.
@@ -54,51 +44,37 @@ pub async fn make(
     change: Change,
     is_forced: bool,
 ) -> Result<(), RegistryError> {
-    let until = Instant::now() + RISKS_PASS;
-    loop {
-        let registry = current(parts).await?;
-        if is_made(&registry, &change) && (!is_forced || is_over(&registry, &change)) {
-            return Ok(());
-        }
-        let health = survey::survey(parts).await;
-        let error = match health.risks_of(&registry, &change) {
-            Ok(risks) if risks.is_empty() || is_forced => {
-                let command = health.command(&registry, change, is_forced);
-                return registry_client::insist(parts, command).await.map(drop);
-            }
-            Ok(risks) => RegistryError::AtRisk(risks),
-            Err(refusal @ Refusal::NotRegistered(_)) => refusal.into(),
-            Err(refusal) => return Err(refusal.into()),
-        };
-        if Instant::now() + CHECK_AGAIN > until {
-            return Err(error);
-        }
-        sleep(CHECK_AGAIN).await;
+    match check(parts, &change, is_forced, !is_forced).await? {
+        (risks, _) if !risks.is_empty() && !is_forced => Err(RegistryError::AtRisk(risks)),
+        (_, Some(command)) => registry_client::insist(parts, command).await.map(drop),
+        (_, None) => Ok(()),
     }
 }
 
-/// Waits until no removed group of this name can serve: a node that has not heard of the removal would take writes that
-/// are meant for the next one.
-///
-/// # Errors
-/// One still can.
-///
-/// # Cancellation
-/// Dropping the future is safe.
-pub async fn wait_for_name(parts: &NodeParts, name: &str) -> Result<(), RegistryError> {
-    let (view, until) = (parts.registry_view(), Instant::now() + RISKS_PASS);
-    let was_used = |known: Arc<Registry>| known.groups().values().any(|group| group.name == name);
-    if !view.newest().is_some_and(was_used) && parts.directory.group_named(name).is_none() {
-        return Ok(());
-    }
+/// The risks of a change, and its command unless the registry has it already. If it `may_wait`, risks get [`RISKS_PASS`]
+/// to pass.
+async fn check(
+    parts: &Arc<NodeParts>,
+    change: &Change,
+    is_forced: bool,
+    may_wait: bool,
+) -> Result<(Vec<Risk>, Option<Command>), RegistryError> {
+    let until = Instant::now() + RISKS_PASS;
     loop {
-        survey::refresh(parts).await;
-        let unused = view.newest().filter(|known| known.group_named(name).is_none());
-        match unused.and_then(|known| known.still_serves(name)) {
-            None => return Ok(()),
-            Some(node) if Instant::now() > until => return Err(RegistryError::BeingDeleted(node)),
-            Some(_) => sleep(CHECK_AGAIN).await,
+        let registry = current(parts).await?;
+        if is_made(&registry, change) && (!is_forced || is_over(&registry, change)) {
+            return Ok((Vec::new(), None));
         }
+        let health = survey::survey(parts).await;
+        let risks = health.risks_of(&registry, change);
+        let may_pass = match &risks {
+            Ok(risks) => may_wait && !risks.is_empty(),
+            Err(refusal) => matches!(refusal, Refusal::NotRegistered(_)),
+        };
+        if !may_pass || Instant::now() + CHECK_AGAIN > until {
+            return Ok((risks?, Some(health.command(&registry, change.clone(), is_forced))));
+        }
+        sleep(CHECK_AGAIN).await;
     }
 }
 

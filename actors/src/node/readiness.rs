@@ -93,7 +93,7 @@ pub(crate) fn arrive(parts: &NodeParts) -> Vec<String> {
     } else {
         Vec::new()
     };
-    // A node without groups may yet hear of a cluster that has some for it.
+    // A node without groups may still find a cluster that has some for it.
     let is_final = lacks.is_empty() && registry_client::has_founded(parts);
     parts.slots.has_arrived.fetch_or(is_final, SeqCst);
     lacks

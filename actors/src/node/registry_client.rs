@@ -53,7 +53,7 @@ const ROOM_POLL: Duration = Duration::from_millis(1);
 const LEADS_POLL: Duration = Duration::from_millis(10);
 /// Before a change is proposed again to a registry that was busy or being started.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
-/// Between two questions whether every node has said which groups it stores.
+/// Before a command is repeated whose refusal may pass.
 const REGISTERED_POLL: Duration = Duration::from_millis(100);
 
 /// An objection to a registry that only a person can end. Earlier versions use the same words.
@@ -282,7 +282,7 @@ pub async fn catch_up(parts: &NodeParts, patience: Duration) -> Result<(), Regis
     }
 }
 
-/// As [`tell`], but waits for nodes that have yet to say which groups they store, as after the founding.
+/// As [`tell`], but waits for nodes that have yet to say which groups they store, or to delete a group of the same name.
 ///
 /// # Errors
 /// See [`RegistryError`].
@@ -299,7 +299,10 @@ pub async fn insist(parts: &Arc<NodeParts>, command: Command) -> Result<Accepted
     }
     loop {
         let outcome = tell(parts, command.clone()).await;
-        let waits = matches!(outcome, Err(RegistryError::Refused(Refusal::NotRegistered(_))));
+        let waits = matches!(
+            outcome,
+            Err(RegistryError::Refused(Refusal::NotRegistered(_) | Refusal::BeingDeleted(_)))
+        );
         if !waits || Instant::now() > until {
             return outcome;
         }

@@ -66,7 +66,7 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
 }
 
 /// Brings this node's view of the registry up to date. Returns whether a quorum has confirmed it.
-pub(crate) async fn refresh(parts: &NodeParts) -> bool {
+async fn refresh(parts: &NodeParts) -> bool {
     let view = parts.registry_view();
     let known = view.newest().unwrap_or_default();
     let read = timeout(ANSWER_MAX, registry_client::read(parts, known.revision())).await;

@@ -257,6 +257,7 @@ pub mod refusal {
         NothingToCancel = 19,
         FilesDiffer = 20,
         OlderCluster = 21,
+        BeingDeleted = 22,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -287,6 +288,7 @@ pub mod refusal {
                 Self::NothingToCancel => "KIND_NOTHING_TO_CANCEL",
                 Self::FilesDiffer => "KIND_FILES_DIFFER",
                 Self::OlderCluster => "KIND_OLDER_CLUSTER",
+                Self::BeingDeleted => "KIND_BEING_DELETED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -314,6 +316,7 @@ pub mod refusal {
                 "KIND_NOTHING_TO_CANCEL" => Some(Self::NothingToCancel),
                 "KIND_FILES_DIFFER" => Some(Self::FilesDiffer),
                 "KIND_OLDER_CLUSTER" => Some(Self::OlderCluster),
+                "KIND_BEING_DELETED" => Some(Self::BeingDeleted),
                 _ => None,
             }
         }

@@ -73,7 +73,8 @@ impl Node {
         Ok(self.group(name))
     }
 
-    /// What speaks against a change now, the worst first; empty if nothing does. Changes no node and no group.
+    /// What speaks against a change now, the worst first; empty if nothing does. Changes no node and no group, but
+    /// founds the registry if the cluster has none.
     ///
     /// # Errors
     /// The registry would refuse the change, or does not answer.

@@ -130,7 +130,6 @@ impl Node {
             Placement::Nodes(nodes) => nodes.clone(),
             Placement::Everywhere => self.parts().cluster.map().nodes.keys().copied().collect(),
         };
-        polyraft_actors::node::checked_change::wait_for_name(self.parts(), &name).await?;
         let add = Command::AddGroup { group: None, name: name.clone(), placement };
         let added = self.wish(add).await?;
         let why = "an older version answered";
@@ -235,7 +234,7 @@ impl Node {
     }
 
     /// **Deletes a group** with all that it holds, on every node. Handles of it answer that it has stopped. Its
-    /// name is free at once. What a state machine keeps in storage of its own is left to the embedder.
+    /// name is free once most of its replicas are deleted; [`Node::add_group`] waits 10 s for that. What a state machine keeps in storage of its own is left to the embedder.
     ///
     /// # Errors
     /// See [`RegistryError`].

@@ -78,7 +78,7 @@ fn words(error: &RegistryError, name_of: impl FnOnce(GroupId) -> Option<String>)
         },
         RegistryError::Refused(RegistryRefusal::NameTaken(_)) => "it exists already".to_owned(),
         RegistryError::Refused(RegistryRefusal::UnknownGroup(_)) => "it was deleted".to_owned(),
-        // The text may be that of a failed proposal, on this node or another one.
+        // A node of an earlier version names the registry by its id.
         other => other.to_string().replace(&format!("group {REGISTRY_GROUP}"), "the registry"),
     }
 }

@@ -67,6 +67,9 @@ pub struct NodeView {
     /// Why it may run though it is not in reach: it refuses the node that tells this, or that node has not joined.
     #[serde(default)]
     pub unknown: Option<String>,
+    /// Whether it is in reach and has not answered: a link outlasts a killed node by seconds.
+    #[serde(default)]
+    pub is_silent: bool,
     /// Whether it is being removed as dead: its data never counts again.
     #[serde(default)]
     pub is_given_up: bool,
@@ -271,13 +274,14 @@ impl HealthView {
         }
     }
 
-    /// The nodes that are out of reach, and the others that are no live voters of one of `groups` though they vote
-    /// there: a link outlasts a killed node by seconds. Empty if there are none.
+    /// The nodes that are out of reach, and the others that are silent or whose voter in one of `groups` is not live.
+    /// Empty if there are none.
     pub(crate) fn absent<'a>(&self, groups: impl Iterator<Item = &'a GroupView>) -> String {
         let (unknown, down): (BTreeSet<u64>, BTreeSet<u64>) =
             self.down(self.nodes.keys()).iter().partition(|id| self.nodes[id].unknown.is_some());
         let silent = groups.flat_map(|group| group.voters.difference(&group.live).copied());
-        let silent = silent.filter(|id| self.is_up(*id)).collect();
+        let mute = self.nodes.iter().filter(|(_, node)| node.is_silent).map(|(id, _)| *id);
+        let silent = silent.filter(|id| self.is_up(*id)).chain(mute).collect();
         let kinds =
             [("down", down), ("silent or behind", silent), ("not connected to this node", unknown)];
         let kinds = kinds.iter().filter(|(_, nodes)| !nodes.is_empty());
@@ -318,7 +322,8 @@ impl HealthView {
 impl NodeView {
     fn of(node: &NodeHealth) -> Self {
         let NodeHealth { is_up, version, would_bootstrap, has_new_disk, .. } = *node;
-        Self { is_up, version, would_bootstrap, has_new_disk, ..Self::default() }
+        let is_silent = is_up && !node.has_answered;
+        Self { is_up, is_silent, version, would_bootstrap, has_new_disk, ..Self::default() }
     }
 
     /// Whether it runs a version that cannot be asked for its replicas.

@@ -149,8 +149,9 @@ impl LmdbTable {
         drop(readers);
         let env = env.map_err(|e| failed("opening the environment", e))?;
         let file = env.try_clone_inner_file().map_err(|e| failed("opening the environment", e))?;
-        let tables = create_tables(&env, &tables)?;
         let page_bytes = env.unnamed_database_stat().page_size.into();
+        check_length(&file, (env.info().last_page_number as u64 + 1) * page_bytes)?;
+        let tables = create_tables(&env, &tables)?;
         let inner = Inner {
             path: data,
             map_bytes_max: options.map_bytes_max.next_multiple_of(MAP_STEP_BYTES),
@@ -501,6 +502,20 @@ fn create_tables(env: &Env<WithoutTls>, names: &[&str]) -> Result<Vec<Rows>, Sto
     Ok(tables)
 }
 
+/// Refuses a file that ends before its last page: to read beyond its end would kill the process.
+fn check_length(file: &File, needed: u64) -> Result<(), StorageError> {
+    let length = file.metadata().map_err(|e| failed_io("sizing the file", e))?.len();
+    // Where blocks cannot be reserved ahead, the last pages may be free ones that were never written.
+    let is_reserved = || rustix::fs::fallocate(file, FallocateFlags::empty(), 0, 1).is_ok();
+    if length >= needed || !is_reserved() {
+        return Ok(());
+    }
+    let what = format!(
+        "data.mdb was cut short, to {length} of {needed} bytes: bring it back whole, or start with an empty directory"
+    );
+    Err(failed_io("opening the environment", io::Error::other(what)))
+}
+
 fn scan_rows(
     rows: Rows,
     txn: &RoTxn<'_, WithoutTls>,
@@ -552,6 +567,16 @@ mod tests {
         let mut size = WriteSize::default();
         size.add(&key.to_be_bytes(), value);
         store.write(size, &mut |write| write.append(ROWS, &key.to_be_bytes(), value))
+    }
+
+    #[test]
+    fn a_file_that_was_cut_short_is_refused() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), LmdbOptions::tiny());
+        put(&open(dir.path(), &options), 1, &[7; 300_000]).unwrap();
+        let file = File::options().write(true).open(dir.path().join("data.mdb")).unwrap();
+        file.set_len(128 << 10).unwrap();
+        let refused = LmdbTable::open(dir.path(), &["rows", "more"], &options, None).unwrap_err();
+        assert!(format!("{refused:?}").contains("cut short, to 131072 of"), "{refused:?}");
     }
 
     fn keys(store: &LmdbTable) -> Vec<u64> {

@@ -22,8 +22,8 @@ pub(super) struct Network {
     up: BTreeSet<(NodeId, NodeId)>,
     /// A node that reaches nobody.
     pub cut: Option<NodeId>,
-    /// Nodes that were linked to another one in their present life.
-    pub admitted: BTreeSet<NodeId>,
+    /// Pairs, in both orders, that were linked in the present life of both.
+    pub admitted: BTreeSet<(NodeId, NodeId)>,
 }
 
 impl Network {
@@ -55,7 +55,7 @@ impl Network {
 
     pub fn stopped(&mut self, node: NodeId) {
         self.endpoints.remove(&node);
-        self.admitted.remove(&node);
+        self.admitted.retain(|(a, b)| *a != node && *b != node);
         self.dial();
     }
 
@@ -65,7 +65,7 @@ impl Network {
             match (self.may_link(a, b), self.up.contains(&(a, b))) {
                 (true, false) => {
                     self.up.insert((a, b));
-                    self.admitted.extend([a, b]);
+                    self.admitted.extend([(a, b), (b, a)]);
                     self.links.reconnect(a, b);
                 }
                 (false, true) => {

@@ -18,7 +18,7 @@ use crate::memory_node::{MemoryNode, NodeRemains};
 
 /// Between two questions to `/readyz`.
 const POLL: Duration = Duration::from_millis(50);
-/// Peers have heard of a node's last record after so long.
+/// Time for beats to bring the last record of a node to its peers.
 const BEATS: Duration = Duration::from_millis(400);
 
 impl World {
@@ -85,7 +85,16 @@ impl World {
         // A program's `move_group` is not checked: the move waits for its nodes.
         let moved = match self.dice.per_mille(500) {
             true => {
-                let command = Command::MoveGroup { group, placement: placement.clone() };
+                let placement = placement.clone();
+                let command = match self.sabotage {
+                    // To force a change turns just that rule of the leader off.
+                    Some(Sabotage::VotersNotKept) => Command::Checked {
+                        change: Change::MoveGroup { group, placement },
+                        running: BTreeSet::new(),
+                        is_forced: true,
+                    },
+                    _ => Command::MoveGroup { group, placement },
+                };
                 registry_client::insist(&parts, command).await.map(drop)
             }
             false => self.change(Change::MoveGroup { group, placement: placement.clone() }).await,
@@ -220,6 +229,8 @@ impl World {
         let reported = self.reported_of(node);
         let newest = self.lose(node).await;
         self.note("restored", || node.to_string());
+        let others = self.cluster.nodes.iter().filter(|other| other.endpoint.has_groups());
+        self.witnesses.extend(others.map(|other| (node, other.id)));
         if self.dice.per_mille(300) {
             self.set_cut(Some(node));
         }

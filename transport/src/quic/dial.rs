@@ -49,7 +49,7 @@ pub(super) enum DialError {
         "refused by the peer: it does not list this node; `polyraft cluster add` lets a node join"
     )]
     Unlisted,
-    #[error("refused by the peer: the cluster has removed this node")]
+    #[error("refused by the peer: the cluster has removed this node; add it under a new id")]
     Removed,
     #[error("own certificate: {0}")]
     Identity(#[from] IdentityError),

@@ -131,7 +131,7 @@ pub struct NodeHealth {
     /// groups has no quorum without it.
     pub has_new_disk: bool,
     /// Whether it has answered this survey, or cannot be asked. A link outlasts a killed node by seconds.
-    pub(super) has_answered: bool,
+    pub has_answered: bool,
 }
 
 /// One group.

@@ -408,6 +408,12 @@ pub enum Refusal {
     /// The cluster cannot get a registry while its nodes' configurations differ.
     #[error("the configuration of node {0} lists other nodes; all must list the same")]
     FilesDiffer(NodeId),
+    /// A removed group of this name could still serve: most of its replicas are not deleted.
+    #[error(
+        "node {0} has not deleted its replica of an earlier group of this name, and could take writes for it: \
+         start the node, remove it as dead, or choose another name"
+    )]
+    BeingDeleted(NodeId),
 }
 
 /// How messages call a group.
@@ -428,12 +434,6 @@ pub enum RegistryError {
     /// The change could cost data, a quorum or replicas; nothing has changed.
     #[error("{}", risk::summary(.0))]
     AtRisk(Vec<Risk>),
-    /// A removed group of this name could still serve: most of its replicas are not deleted. Nothing was changed.
-    #[error(
-        "node {0} has not deleted its replica of an earlier group of this name, and could take writes for it: \
-         start the node, remove it as dead, or choose another name"
-    )]
-    BeingDeleted(NodeId),
 }
 
 /// The cluster as the registry knows it.
@@ -502,8 +502,8 @@ impl Registry {
         named.map(|(id, _)| *id)
     }
 
-    /// A node of a removed group of this name, while so many of its replicas are left that they could be a quorum.
-    pub fn still_serves(&self, name: &str) -> Option<NodeId> {
+    /// A node of a removed group of this name, while its remaining replicas could be a quorum.
+    fn still_serves(&self, name: &str) -> Option<NodeId> {
         let removed = self.groups.values().filter(|g| g.is_removed && g.name == name);
         let mut most = removed.filter(|g| g.replicas.len() * 2 > self.nodes_of(g).len());
         most.next()?.replicas.values().next().map(|replica| replica.node)

@@ -102,7 +102,8 @@ impl ClusterHealth {
     pub fn risks_without(&self, nodes: &BTreeSet<NodeId>) -> Vec<Risk> {
         // A node that has not joined has nothing to lose itself.
         let outsider = self.outsider.filter(|own| nodes.iter().any(|node| node != own));
-        let risks = self.group_risks(|_, group| group.loss_without(nodes));
+        let is_any_up = nodes.iter().any(|node| self.nodes.get(node).is_some_and(|n| n.is_up));
+        let risks = self.group_risks(|_, group| group.loss_without(nodes, is_any_up));
         outsider.map(|node| Risk::NotJoined { node }).into_iter().chain(risks).collect()
     }
 
@@ -167,12 +168,18 @@ impl ClusterHealth {
 }
 
 impl GroupHealth {
-    fn loss_without(&self, nodes: &BTreeSet<NodeId>) -> Option<(Loss, BTreeSet<NodeId>)> {
+    /// An open change can make voters of `nodes` only if one is up.
+    fn loss_without(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+        is_any_up: bool,
+    ) -> Option<(Loss, BTreeSet<NodeId>)> {
         let is_short = |set: &&Vec<(NodeId, bool)>| {
             let left = set.iter().filter(|(node, is_live)| *is_live && !nodes.contains(node));
             set.iter().any(|(node, _)| nodes.contains(node)) && left.count() * 2 <= set.len()
         };
-        let short = self.quorums.iter().chain([&self.next_quorum]).find(is_short)?;
+        let short =
+            self.quorums.iter().chain(is_any_up.then_some(&self.next_quorum)).find(is_short)?;
         let down = short.iter().filter(|(node, is_live)| !is_live && !nodes.contains(node));
         let loss = if self.voters.is_subset(nodes) { Loss::Data } else { Loss::Quorum };
         Some((loss, down.map(|(node, _)| *node).collect()))

@@ -199,9 +199,7 @@ fn outcome_to_proto(outcome: Result<Accepted, RegistryError>) -> proto::Outcome 
         Err(RegistryError::Refused(refusal)) => Result::Refused(refusal_to_proto(refusal)),
         Err(RegistryError::Unavailable(why)) => Result::Failed(why),
         // The node that a caller asks makes the check, and no other.
-        Err(error @ (RegistryError::AtRisk(_) | RegistryError::BeingDeleted(_))) => {
-            Result::Failed(error.to_string())
-        }
+        Err(error @ RegistryError::AtRisk(_)) => Result::Failed(error.to_string()),
     };
     proto::Outcome { result: Some(result) }
 }

@@ -340,6 +340,7 @@ pub(crate) fn refusal_to_proto(refusal: Refusal) -> proto::Refusal {
         Refusal::OlderCluster => (Kind::OlderCluster, none, no_group),
         Refusal::NothingToCancel => (Kind::NothingToCancel, none, no_group),
         Refusal::FilesDiffer(node) => (Kind::FilesDiffer, node, no_group),
+        Refusal::BeingDeleted(node) => (Kind::BeingDeleted, node, no_group),
     };
     proto::Refusal { kind: kind.into(), node: node.get(), group: group.get() }
 }
@@ -377,6 +378,7 @@ pub(crate) fn refusal_from_proto(raw: proto::Refusal) -> Result<Refusal, CodecEr
         Ok(Kind::OlderCluster) => Refusal::OlderCluster,
         Ok(Kind::NothingToCancel) => Refusal::NothingToCancel,
         Ok(Kind::FilesDiffer) => Refusal::FilesDiffer(node),
+        Ok(Kind::BeingDeleted) => Refusal::BeingDeleted(node),
         Ok(Kind::Unspecified) | Err(_) => {
             return Err(CodecError::Unknown { field: "refusal", value: raw.kind });
         }

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::membership::cluster_version::WITH_CHECKS;
 
 impl Registry {
     /// Changes a group's record, and notes that if anything is different afterwards.
@@ -210,6 +211,9 @@ impl Registry {
         }
         if let Some(group) = self.group_named(&name) {
             return Err(Refusal::NameTaken(group));
+        }
+        if let Some(node) = self.still_serves(&name).filter(|_| self.version() >= WITH_CHECKS) {
+            return Err(Refusal::BeingDeleted(node));
         }
         let group = asked.unwrap_or_else(|| self.free_id());
         self.check(group, &placement)?;

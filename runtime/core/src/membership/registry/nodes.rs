@@ -155,6 +155,7 @@ impl Registry {
     ) -> Option<Placement> {
         let is_there = || group.replicas.values().any(|replica| replica.node == node);
         let mut nodes = match &group.placement {
+            _ if group.is_removed && check.is_some() => return None,
             Placement::Nodes(nodes) if nodes.contains(&node) => nodes.clone(),
             // A removal that is repeated may be a forced one.
             placement => return (check.is_some() && is_there()).then(|| placement.clone()),

@@ -125,7 +125,7 @@ fn raise(nodes: &[u64]) -> Command {
     Command::RaiseVersion { version: 2, nodes: ids(nodes) }
 }
 
-/// A registry of version 2 with so many nodes, and a settled group on nodes 1 to 3.
+/// A registry of version 2 with `count` nodes, and a settled group on nodes 1 to 3.
 fn of_version_2(count: u64) -> Log {
     let mut log = founded(count);
     log.apply(&raise(&[1, 2, 3, 4, 5])).expect("all have announced it");
@@ -152,15 +152,28 @@ fn later_commands_wait_for_the_version_and_that_for_every_member() {
 }
 
 #[test]
-fn a_removed_group_may_serve_until_most_of_its_replicas_are_deleted() {
+fn a_name_is_given_again_once_most_replicas_of_its_removed_group_are_deleted() {
     let (mut log, group) = (of_version_2(3), FIRST_GROUP);
-    assert_eq!(log.registry().still_serves("a"), None);
+    let again =
+        Command::AddGroup { group: None, name: "a".into(), placement: Placement::Everywhere };
     log.apply(&Command::RemoveGroup { group }).expect("it is there");
-    for ((replica, ..), serves) in log.replicas(group).into_iter().zip([Some(node(2)), None]) {
+    for (replica, on, _) in log.replicas(group).into_iter().take(2) {
+        assert_eq!(log.apply(&again), Err(Refusal::BeingDeleted(node(on))));
         let replica = ReplicaId::new(replica);
         log.apply(&Command::ReplicaGone { group, replica }).expect("it is retired");
-        assert_eq!(log.registry().still_serves("a"), serves);
     }
+    log.apply(&again).expect("one replica of three is no quorum");
+}
+
+#[test]
+fn a_removed_group_does_not_keep_its_last_node_in_the_cluster() {
+    let (mut log, placement) = (of_version_2(3), Placement::Nodes(ids(&[3])));
+    let add = Command::AddGroup { group: None, name: "b".into(), placement };
+    let group = log.apply(&add).expect("a new name").group.expect("it has an id");
+    let forced = removal(3, &[], true);
+    assert_eq!(log.apply(&forced), Err(Refusal::NoNodes(group)), "no other node runs");
+    log.apply(&Command::RemoveGroup { group }).expect("it is there");
+    log.apply(&forced).expect("nothing needs a place");
 }
 
 #[test]

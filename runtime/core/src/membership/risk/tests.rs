@@ -131,6 +131,19 @@ fn a_node_that_runs_is_not_dead() {
 }
 
 #[test]
+fn the_target_of_a_move_is_needed_only_while_it_is_up() {
+    let (before, placement) = (registry(&[1]), Placement::Nodes(ids(&[2])));
+    let mut moving = before.clone();
+    moving.apply(Command::MoveGroup { group: FIRST_GROUP, placement }).expect("node 2 has joined");
+    let without_target = |up| {
+        let survey = Survey { registry: Some(Arc::new(moving.clone())), ..survey(&before, up) };
+        lines(&ClusterHealth::from(survey).risks_without(&ids(&[2])))
+    };
+    assert_eq!(without_target(&[1, 2, 3, 4, 5]), ["\"a\" would have no quorum"]);
+    assert_eq!(without_target(&[1, 3, 4, 5]), [""; 0]);
+}
+
+#[test]
 fn a_healthy_node_is_not_removed_while_another_is_down() {
     let removal = Change::RemoveNode { node: NodeId::new(3), is_dead: false };
     let mut registry = registry(&[1, 2, 3]);
