@@ -8,7 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{GroupId, LogIndex, NodeId};
+use polyraft::limits::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX};
+use polyraft::{
+    ApplyContext, ApplyError, GroupId, LogIndex, NodeId, ReadError, Response, State, StateMachine,
+};
 use polyraft_actors::node::registry_client;
 use polyraft_actors::node::stall::Stall;
 use polyraft_core::error::ProposeError;
@@ -23,7 +26,7 @@ use polyraft_tests::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
 };
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const FIRST: GroupId = GroupId::new(1);
 const NAME: &str = "elsewhere";
@@ -279,4 +282,85 @@ fn callers_on_all_nodes_are_served_while_a_group_moves() {
     let longest = (0..10).map(|seed| simulate(move_about(seed))).max().expect("there are seeds");
     println!("the longest write and read took {longest:?}");
     assert!(longest <= ELECTION_TIMEOUT, "a write and a read took {longest:?}");
+}
+
+/// Answers with the length of a command or query; panics at the query "panic".
+struct Measure;
+
+impl StateMachine for Measure {
+    fn apply(
+        &mut self,
+        _: &mut dyn State,
+        _: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        Ok(Response::Accepted(command.len().to_string().into()))
+    }
+
+    fn query(&self, _: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
+        assert!(query != b"panic", "as asked");
+        Ok(query.len().to_string().into())
+    }
+}
+
+/// What each call of a table gives on one node.
+async fn outcomes(node: &MemoryNode) -> Vec<String> {
+    let group = node.any_group(NAME).expect("it is known");
+    let of = |count: usize, bytes: usize| vec![Bytes::from(vec![0; bytes]); count];
+    let proposals = [
+        (of(0, 0), DEADLINE),
+        (of(1, COMMAND_BYTES_MAX), DEADLINE),
+        (of(1, COMMAND_BYTES_MAX + 1), DEADLINE),
+        (of(3, COMMAND_BYTES_MAX), DEADLINE),
+        (of(BATCH_COMMANDS_MAX, 0), DEADLINE),
+        (of(BATCH_COMMANDS_MAX + 1, 0), DEADLINE),
+        (of(1, 1), Duration::from_secs(7_200)),
+        (of(1, 1), Duration::MAX),
+    ];
+    let mut outcomes = Vec::new();
+    for (commands, deadline) in proposals {
+        let proposed =
+            group.propose(Unit { atomic: false, commands }, deadline, None, Priority::Normal);
+        outcomes.push(match timeout(PATIENCE, proposed).await.expect("it is answered") {
+            Ok(applied) => format!("{} applied", applied.responses.len()),
+            Err(error) => error.as_str().to_owned(),
+        });
+    }
+    for (query, deadline) in [("panic", DEADLINE), ("a", Duration::MAX)] {
+        outcomes.push(match group.read(query.into(), Freshness::Latest, deadline).await {
+            Ok(answer) => answer.escape_ascii().to_string(),
+            Err(ReadError::Query { what, .. }) => what,
+            Err(error) => error.to_string(),
+        });
+    }
+    outcomes
+}
+
+#[test]
+fn calls_at_and_past_their_limits_end_alike_on_every_node() {
+    simulate(async {
+        let mut options = MemoryOptions::new(Threads::One, 7);
+        options.machine = Arc::new(|_, _| Box::new(Measure));
+        let (cluster, group) = start(options, &[2, 3, 4]).await;
+        write(cluster.node(1), 1).await.expect("it is served");
+        let term = || cluster.node(2).status(group).expect("it has a replica").term;
+        let before = term();
+        let expected = [
+            "batch_length",
+            "1 applied",
+            "too_large",
+            "too_large",
+            "65536 applied",
+            "batch_length",
+            "1 applied",
+            "1 applied",
+            "the state machine panicked: as asked",
+            "1",
+        ];
+        for node in 1..=4 {
+            assert_eq!(outcomes(cluster.node(node)).await, expected, "node {node}");
+        }
+        assert_eq!(term(), before, "no call has cost an election");
+        cluster.stop().await;
+    });
 }

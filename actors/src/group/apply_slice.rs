@@ -7,6 +7,7 @@
 //! Waiters are answered here, entry by entry, before the slice is over (AP-11).
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -120,7 +121,15 @@ impl ApplySlice {
         if self.fault.is_some() {
             return Err(ReadError::Faulted { group });
         }
-        self.bench.query(query).map_err(|error| match error {
+        // A query changes no state, so its panic is that caller's error, and the replica goes on.
+        let answer =
+            catch_unwind(AssertUnwindSafe(|| self.bench.query(query))).map_err(|panic| {
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                let text =
+                    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
+                ReadError::Query { group, what: format!("the state machine panicked: {text:.200}") }
+            })?;
+        answer.map_err(|error| match error {
             QueryError::Machine(error) => ReadError::Query { group, what: error.to_string() },
             QueryError::Damaged(damage) => {
                 let what = damage.to_string();

@@ -171,20 +171,8 @@ impl Batcher {
         }
         let pushed = self.batcher.push_with(waiter.priority, now, unit, Some(expires), waiter);
         if let Err(Refused { waiter, reason }) = pushed {
-            let error = self.refusal(&reason, waiter.deadline);
+            let error = refusal(self.group, reason, waiter.deadline);
             waiter.reply.send(Err(error));
-        }
-    }
-
-    fn refusal(&self, reason: &RefuseReason, deadline: Duration) -> ProposeError {
-        let group = self.group;
-        let max = polyraft_core::limits::BATCH_COMMANDS_MAX;
-        match *reason {
-            RefuseReason::Length { commands } => ProposeError::BatchLength { group, commands, max },
-            RefuseReason::TooLarge { bytes, max } => ProposeError::TooLarge { group, bytes, max },
-            RefuseReason::Expired => ProposeError::Expired { group, deadline },
-            RefuseReason::Stopped => ProposeError::Stopped { group },
-            _ => ProposeError::Overloaded { group, what: "the propose queue" },
         }
     }
 
@@ -401,6 +389,18 @@ impl Batcher {
     fn not_leader(&self) -> ProposeError {
         let LeaderChanged { term, leader, .. } = self.leader;
         ProposeError::NotLeader { group: self.group, term, leader }
+    }
+}
+
+/// The caller's error for a unit that was not queued.
+pub(crate) fn refusal(group: GroupId, reason: RefuseReason, deadline: Duration) -> ProposeError {
+    let max = polyraft_core::limits::BATCH_COMMANDS_MAX;
+    match reason {
+        RefuseReason::Length { commands } => ProposeError::BatchLength { group, commands, max },
+        RefuseReason::TooLarge { bytes, max } => ProposeError::TooLarge { group, bytes, max },
+        RefuseReason::Expired => ProposeError::Expired { group, deadline },
+        RefuseReason::Stopped => ProposeError::Stopped { group },
+        _ => ProposeError::Overloaded { group, what: "the propose queue" },
     }
 }
 

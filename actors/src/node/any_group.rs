@@ -18,6 +18,7 @@ use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, ReplicaId};
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
+use polyraft_core::proposals::propose_batcher::encoded_bytes_within_limits;
 use polyraft_core::status::{GroupStatus, Health, Role};
 use polyraft_core::trace::TraceContext;
 use polyraft_core::wire::message::{AppliedUnit, Body, Envelope, Forward, Freshness, Query};
@@ -25,6 +26,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::group::answer_sheet::{self, NoAnswer};
+use crate::group::batcher::refusal;
 use crate::group::messages::{self, Propose, Read};
 use crate::group::proposal::UnitReply;
 use crate::group::proposal_trace::TracedUnit;
@@ -38,6 +40,8 @@ use crate::runtime::mailbox::{ActorKind, Offer, offer};
 const ANSWER_GRACE: Duration = Duration::from_millis(50);
 /// Before the next node is asked, once two have refused.
 const ASK_PAUSE: Duration = Duration::from_millis(10);
+/// Longer deadlines are cut to ten years, which clocks can still add.
+const DEADLINE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// One group of the cluster, for callers on one node.
 #[derive(Clone)]
@@ -80,6 +84,7 @@ struct Wait {
 
 impl Wait {
     fn new(deadline: Duration) -> Self {
+        let deadline = deadline.min(DEADLINE_MAX);
         Self { deadline, until: Instant::now() + deadline }
     }
 
@@ -177,7 +182,7 @@ impl AnyGroup {
     ) -> Result<AppliedUnit, ProposeError> {
         let wait = Wait::new(deadline);
         let trace = trace.map(|trace| TracedUnit::new(trace, self.clock.now()));
-        let proposal = Proposal { unit, deadline, trace, priority };
+        let proposal = Proposal { unit, deadline: wait.deadline, trace, priority };
         match self.running() {
             Some(addrs) => self.propose_here(&addrs, proposal, wait)?.await,
             None => Box::pin(self.propose_anywhere(proposal, wait)).await,
@@ -190,6 +195,9 @@ impl AnyGroup {
         wait: Wait,
     ) -> Result<AppliedUnit, ProposeError> {
         let deadline = wait.deadline;
+        // A peer would refuse the whole frame, with the calls of other groups in it.
+        encoded_bytes_within_limits(&proposal.unit)
+            .map_err(|reason| refusal(self.id, reason, deadline))?;
         let mut asked = 0;
         loop {
             match self.server(wait.until).await.map_err(|h| self.propose_error(h, deadline))? {

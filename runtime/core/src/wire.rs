@@ -325,7 +325,7 @@ fn forward_to_proto(forward: Forward) -> proto::Forward {
     proto::Forward {
         request_id: forward.request_id,
         units: forward.units.into_iter().map(unit).collect(),
-        timeout_ms: millis(forward.timeout),
+        timeout_ms: millis(forward.timeout.min(FORWARD_TIMEOUT_MAX)),
         trace: forward.trace.map(trace_to_proto),
         priority: match forward.priority {
             Priority::Normal => proto::Priority::Normal,

@@ -103,7 +103,8 @@ impl GroupHandle {
     }
 
     /// The same handle with another deadline for its calls; the default is the configured one. It
-    /// counts from the call, and waiting for a group that is being rebuilt is part of it.
+    /// counts from the call, and waiting for a group that is being rebuilt is part of it. [`Duration::MAX`] waits
+    /// without end, but a proposal expires if a leader on another node has not proposed it within an hour.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self { deadline, ..self.clone() }

@@ -217,8 +217,12 @@ impl LmdbTable {
     /// Reserves disk blocks for a transaction of `size`, whatever pages LMDB will choose.
     fn reserve(&self, size: WriteSize) -> Result<(), StorageError> {
         let inside = self.enter()?;
-        let pages = RESERVE_PAGES + 2 * size.operations;
-        let needed = inside.extent() + pages * inside.page_bytes + size.bytes + size.bytes / 2;
+        let (extent, page_bytes) = (inside.extent(), inside.page_bytes);
+        // Each row may copy a page and split it.
+        let scattered = 2 * size.operations * page_bytes + size.bytes + size.bytes / 2;
+        // But no page is copied twice, and new rows fill a quarter of their pages at least.
+        let dense = 2 * extent + 4 * (size.bytes + ROW_BYTES * size.operations);
+        let needed = extent + RESERVE_PAGES * page_bytes + scattered.min(dense);
         let mut reserved = self.inner.reserved.lock().unwrap_or_else(PoisonError::into_inner);
         if needed <= *reserved {
             return Ok(());
@@ -567,6 +571,30 @@ mod tests {
         let mut size = WriteSize::default();
         size.add(&key.to_be_bytes(), value);
         store.write(size, &mut |write| write.append(ROWS, &key.to_be_bytes(), value))
+    }
+
+    #[test]
+    fn many_small_rows_reserve_disk_by_their_size() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path(), &LmdbOptions::default());
+        let keys: Vec<_> = (0..100_000u64).map(|key| key.reverse_bits().to_be_bytes()).collect();
+        for value in [Some(&[7; 50][..]), None] {
+            let mut size = WriteSize::default();
+            keys.iter().for_each(|key| size.add(key, value.unwrap_or_default()));
+            let change = |write: &mut dyn TableWrite, key: &[u8]| match value {
+                Some(value) => write.put(ROWS, key, value),
+                None => write.delete(ROWS, key),
+            };
+            store
+                .write(size, &mut |write| keys.iter().try_for_each(|key| change(write, key)))
+                .unwrap();
+            let reserved = *store.inner.reserved.lock().unwrap();
+            assert!(
+                store.enter().unwrap().extent() <= reserved,
+                "it wrote beyond what it reserved"
+            );
+            assert!(reserved < 64 << 20, "{reserved} bytes for 6 MB of rows");
+        }
     }
 
     #[test]

@@ -407,9 +407,6 @@ impl<W> ProposeBatcher<W> {
         if self.stopped {
             return Err(RefuseReason::Stopped);
         }
-        if !(1..=BATCH_COMMANDS_MAX).contains(&commands) {
-            return Err(RefuseReason::Length { commands });
-        }
         let encoded_bytes = encoded_bytes_within_limits(unit)?;
         if deadline.is_some_and(|deadline| deadline <= now) {
             return Err(RefuseReason::Expired);
@@ -575,8 +572,15 @@ impl<W> ProposeBatcher<W> {
     }
 }
 
-/// The unit's encoded size, if each command and the whole are small enough (BP-16).
-fn encoded_bytes_within_limits(unit: &Unit) -> Result<usize, RefuseReason> {
+/// The unit's encoded size, if an entry can hold it (BP-16).
+///
+/// # Errors
+/// It has no command or too many, or a command or the whole is too large.
+pub fn encoded_bytes_within_limits(unit: &Unit) -> Result<usize, RefuseReason> {
+    let commands = unit.commands.len();
+    if !(1..=BATCH_COMMANDS_MAX).contains(&commands) {
+        return Err(RefuseReason::Length { commands });
+    }
     if let Some(command) = unit.commands.iter().find(|c| c.len() > COMMAND_BYTES_MAX) {
         return Err(RefuseReason::TooLarge { bytes: command.len(), max: COMMAND_BYTES_MAX });
     }
