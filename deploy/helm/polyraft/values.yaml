@@ -24,7 +24,7 @@ cluster:
   domain: cluster.local
 
 # Settings of the etcd API, as in [server] of deploy/node.example.toml: watch_progress_interval (clients such as Kubernetes
-# expect 5s), quota_per_keyspace, operators_keyspace, keyspace_by_user.
+# expect 5s), quota_per_keyspace, auto_compaction, auto_compaction_by_keyspace, operators_keyspace, keyspace_by_user.
 server: {}
 
 # Further tables of the nodes' configuration file, as TOML: [batching], [compression], [limits], [storage], [threads].

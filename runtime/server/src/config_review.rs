@@ -9,6 +9,7 @@ use std::path::Path;
 
 use polyraft::NodeConfig;
 
+use crate::auto_compaction::AutoCompaction;
 use crate::server_config::ServerSettings;
 
 /// How much a finding matters.
@@ -38,6 +39,7 @@ pub(crate) fn review(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
     findings.extend(wrong_schemes(server));
     findings.extend(unknown_keyspaces(config, server));
     findings.extend(bootstrap(config));
+    findings.extend(etcds_compaction(server));
     findings
 }
 
@@ -131,6 +133,15 @@ fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
         findings.push(Finding { severity, text });
     }
     findings
+}
+
+/// A unit or a manifest that was copied from etcd must not leave history to grow in silence.
+fn etcds_compaction(server: &ServerSettings) -> Option<Finding> {
+    const VARIABLE: &str = "ETCD_AUTO_COMPACTION_RETENTION";
+    let value = std::env::var_os(VARIABLE)?;
+    let text = format!("{VARIABLE} = {value:?} is not read: set server.auto_compaction");
+    let is_missed = server.auto_compaction == AutoCompaction::Off;
+    is_missed.then_some(Finding { severity: Severity::Warning, text })
 }
 
 fn bootstrap(config: &NodeConfig) -> Option<Finding> {

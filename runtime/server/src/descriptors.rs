@@ -6,7 +6,8 @@
 //! | 1/16 | connections to the admin interface |
 //! | the rest | stores, certificates, links to other nodes |
 //!
-//! Promise: however many clients connect, probes are answered and files can be opened.
+//! Promise: however many clients connect, probes are answered and files can be opened. The clients of one port cannot
+//! take all places from another.
 //! The limit belongs to the process, and so do the parts: nodes of one process share them.
 
 use std::sync::LazyLock;
@@ -39,6 +40,11 @@ pub fn raise_limit() {
 /// One permit per connection of an etcd client.
 pub(crate) fn for_clients() -> &'static Semaphore {
     &CLIENTS
+}
+
+/// The places that each of a node's client ports keeps for itself: together a quarter, and 1,024 each at most.
+pub(crate) fn kept_by_each(ports: usize) -> u32 {
+    if ports > 1 { (limit() / 4 * 3 / 4 / ports).clamp(1, 1_024) as u32 } else { 0 }
 }
 
 /// One permit per connection to the admin interface.

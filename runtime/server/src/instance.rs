@@ -25,7 +25,7 @@ use crate::access_token::AccessToken;
 use crate::admin::Admin;
 use crate::client_tls::{ClientTls, ClientTlsError};
 use crate::descriptors;
-use crate::etcd::{self, Keyspaces, Lessor};
+use crate::etcd::{self, Compactor, Keyspaces, Lessor};
 use crate::event_log::EventLog;
 use crate::event_watch;
 use crate::listener::{self, Listener, Shortcut};
@@ -149,7 +149,10 @@ impl Instance {
         };
         instance.found_registry();
         let quota = server.quota_per_keyspace.unwrap_or(0);
-        instance.end_leases(lessor, quota);
+        let compactor = Compactor::new(server.auto_compaction, server.auto_compaction_by_keyspace);
+        instance.until_stopped(compactor.run(node.clone(), lessor.clone()));
+        let leased = node.clone();
+        instance.until_stopped(async move { lessor.run(leased, quota).await });
         instance.watch_certificates();
         let scheme = if instance.client_tls.is_some() { "https" } else { "http" };
         let keyspaces =
@@ -231,6 +234,7 @@ impl Instance {
             otlp.is_none().then(|| etcd::KvCalls::new(keyspaces.clone()) as Arc<dyn Shortcut>);
         let routes = etcd::client_routes(keyspaces, otlp, metrics, self.stopped());
         let listener = Listener::new(listener, "etcd", descriptors::for_clients())
+            .keeping(descriptors::kept_by_each(1 + self.endpoint_addresses.len()))
             .secured(self.client_tls.clone())
             .with_shortcut(shortcut);
         self.services.spawn(listener.serve(routes.into_axum_router(), self.stopped()));
@@ -248,29 +252,24 @@ impl Instance {
     /// Founds the cluster's registry, so that a node which loses its data returns by itself. A node that is
     /// alone has nobody to get it from.
     fn found_registry(&mut self) {
-        let (node, stopped) = (self.node.clone(), self.stopped());
+        let node = self.node.clone();
         if node.config().cluster().nodes().len() < 2 {
             return;
         }
-        let founded = async move {
+        self.until_stopped(async move {
             while let Err(error) = node.found_registry().await {
                 tracing::debug!(%error, "the registry is not founded yet");
                 tokio::time::sleep(FOUND_AGAIN).await;
             }
-        };
-        self.services.spawn(async move {
-            tokio::select! {
-                () = founded => {}
-                () = stopped => {}
-            }
         });
     }
 
-    fn end_leases(&mut self, lessor: Arc<Lessor>, quota: u64) {
-        let (node, stopped) = (self.node.clone(), self.stopped());
+    /// Runs `work` in the background until the node stops.
+    fn until_stopped(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        let stopped = self.stopped();
         self.services.spawn(async move {
             tokio::select! {
-                () = lessor.run(node, quota) => {}
+                () = work => {}
                 () = stopped => {}
             }
         });

@@ -21,6 +21,7 @@ pub use polyraft_chaos as chaos;
 pub mod access;
 pub mod admin;
 mod audit_log;
+pub mod auto_compaction;
 mod change_refusal;
 pub mod change_request;
 pub mod chaos_routes;

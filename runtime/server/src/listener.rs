@@ -29,7 +29,7 @@ use hyper_util::server::conn::auto;
 use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tonic::codegen::Service;
 
@@ -92,6 +92,8 @@ pub struct Listener {
     socket: TcpListener,
     api: &'static str,
     places: &'static Semaphore,
+    /// Places that only this port may use, and what they were taken from `places` with.
+    own: (Arc<Semaphore>, Option<SemaphorePermit<'static>>),
     tls: Option<Arc<ClientTls>>,
     shortcut: Option<Arc<dyn Shortcut>>,
 }
@@ -100,7 +102,16 @@ impl Listener {
     /// Serves what connects to `socket`, each connection on a permit of `places`. `api` names it in metrics:
     /// `etcd` or `admin`.
     pub fn new(socket: TcpListener, api: &'static str, places: &'static Semaphore) -> Self {
-        Self { socket, api, places, tls: None, shortcut: None }
+        let own = (Arc::new(Semaphore::new(0)), None);
+        Self { socket, api, places, own, tls: None, shortcut: None }
+    }
+
+    /// The same, with `count` of the places kept for this port alone, if they are free.
+    #[must_use]
+    pub(crate) fn keeping(self, count: u32) -> Self {
+        let kept = self.places.try_acquire_many(count).ok();
+        let own = Arc::new(Semaphore::new(kept.as_ref().map_or(0, SemaphorePermit::num_permits)));
+        Self { own: (own, kept), ..self }
     }
 
     /// The same, with TLS.
@@ -131,15 +142,17 @@ impl Listener {
                 () = &mut stopped => break,
             };
             while connections.try_join_next().is_some() {}
-            let Ok(place) = self.places.try_acquire() else {
+            let own = self.own.0.clone().try_acquire_owned().ok();
+            let common = own.is_none().then(|| self.places.try_acquire().ok()).flatten();
+            if own.is_none() && common.is_none() {
                 refused.increment(1);
                 continue;
-            };
+            }
             let (tls, routes) = (self.tls.clone(), routes.clone());
             let connection = serve_client(stream, peer, tls, routes, stop.clone());
             connections.spawn(async move {
                 connection.await;
-                drop(place);
+                drop((own, common));
             });
         }
         // Clients find another node at once, instead of waiting in the backlog.

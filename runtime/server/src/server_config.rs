@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::access::AdminAccessConfig;
 use crate::access_token::printable;
+use crate::auto_compaction::AutoCompaction;
 use crate::client_tls::ClientTlsConfig;
 use crate::etcd::PROGRESS_INTERVAL;
 
@@ -68,6 +69,13 @@ pub struct ServerSettings {
     /// space. It should be the same on every node. Default: no limit.
     #[serde(default, deserialize_with = "config_text::bytes")]
     pub quota_per_keyspace: Option<u64>,
+    /// How much history each keyspace keeps. The node that leads a keyspace applies its own value, so it should be the
+    /// same on every node. Default: all, as in etcd.
+    #[serde(default)]
+    pub auto_compaction: AutoCompaction,
+    /// Keyspace → its own value of `auto_compaction`. Default: none.
+    #[serde(default)]
+    pub auto_compaction_by_keyspace: BTreeMap<String, AutoCompaction>,
     /// The keyspace whose users with the role `root` may add, move and remove the cluster's nodes by etcd's member calls,
     /// once it has authentication. All other keyspaces feel these changes. Default: none, and only `polyraft cluster`
     /// changes nodes.
@@ -94,6 +102,8 @@ impl Default for ServerSettings {
             endpoints: Vec::new(),
             watch_progress_interval: default_progress_interval(),
             quota_per_keyspace: None,
+            auto_compaction: AutoCompaction::Off,
+            auto_compaction_by_keyspace: BTreeMap::new(),
             operators_keyspace: None,
             keyspace_by_user: BTreeMap::new(),
             admin_access: AdminAccessConfig::default(),
@@ -251,6 +261,22 @@ mod tests {
         }
         let told = read("quota_per_keyspace = \"2G\"").unwrap_err();
         assert!(told.contains("quota_per_keyspace = \"2G\": expected bytes, or a size"), "{told}");
+    }
+
+    #[test]
+    fn history_is_kept_by_time_or_by_revisions() {
+        let own = "auto_compaction_by_keyspace = { a = \"OFF\", b = \"10_000 revisions\" }";
+        let config = read(&format!("auto_compaction = \"1h\"\n{own}")).unwrap();
+        assert_eq!(config.auto_compaction, AutoCompaction::Age(Duration::from_secs(3_600)));
+        let own: Vec<_> = config.auto_compaction_by_keyspace.into_values().collect();
+        assert_eq!(own, [AutoCompaction::Off, AutoCompaction::Revisions(10_000)]);
+        for value in ["1", "\"1\"", "\"0s\"", "\"-5 revisions\""] {
+            let told = read(&format!("auto_compaction = {value}")).unwrap_err();
+            assert!(
+                told.contains(&format!("auto_compaction = {value}: expected \"off\"")),
+                "{told}"
+            );
+        }
     }
 
     #[test]

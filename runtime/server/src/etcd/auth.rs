@@ -59,12 +59,12 @@ impl AuthService {
         };
         Ok((answer, keyspace.header(header)))
     }
-}
 
-/// Hashes a password where it may take its time.
-async fn hashed(password: String) -> Result<Bytes, Status> {
-    let hashed = tokio::task::spawn_blocking(move || hash(&password)).await;
-    hashed.map_err(|_| Status::internal("polyraft: the password was not hashed"))
+    /// Hashes a password, in the turn of the request's keyspace.
+    async fn hashed<T>(&self, request: &Request<T>, password: String) -> Result<Bytes, Status> {
+        let keyspace = self.0.pick(request).await?;
+        self.0.passwords.run(keyspace.group().id(), move || hash(&password)).await
+    }
 }
 
 /// What an `async` method of a service returns once its attribute has expanded, which macros within are too late
@@ -132,11 +132,11 @@ impl Auth for AuthService {
         };
         let end = SystemTime::now() + TOKEN_LIFETIME;
         let end = end.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        let signed = tokio::task::spawn_blocking(move || {
+        let signed = self.0.passwords.run(keyspace.group().id(), move || {
             let is_right = is_right(&password, &known.password);
             is_right.then(|| sign(&name, end, &known.password, &known.secret))
         });
-        let token = signed.await.ok().flatten().ok_or_else(|| {
+        let token = signed.await?.ok_or_else(|| {
             let why = "etcdserver: authentication failed, invalid user ID or password";
             Status::invalid_argument(why)
         })?;
@@ -150,7 +150,8 @@ impl Auth for AuthService {
     ) -> Result<Response<AuthUserAddResponse>, Status> {
         let AuthUserAddRequest { name, password, options } = request.get_ref().clone();
         let has_none = options.is_some_and(|options| options.no_password);
-        let password = if has_none { Bytes::new() } else { hashed(password).await? };
+        let password =
+            if has_none { Bytes::new() } else { self.hashed(&request, password).await? };
         let command = CommandKind::AddUser(AddUser { name, password });
         let header = self.change(&request, command).await?;
         Ok(Response::new(AuthUserAddResponse { header }))
@@ -161,7 +162,7 @@ impl Auth for AuthService {
         request: Request<AuthUserChangePasswordRequest>,
     ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
         let AuthUserChangePasswordRequest { name, password } = request.get_ref().clone();
-        let password = hashed(password).await?;
+        let password = self.hashed(&request, password).await?;
         let command = CommandKind::ChangePassword(ChangePassword { name, password });
         let header = self.change(&request, command).await?;
         Ok(Response::new(AuthUserChangePasswordResponse { header }))

@@ -9,7 +9,7 @@
 //! those of etcd's own gateway. Metadata comes as headers: `polyraft-keyspace`, `authorization`.
 
 use std::net::SocketAddr;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -26,16 +26,21 @@ use prost_reflect::{
     SerializeOptions,
 };
 use serde::Serialize;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tonic::codegen::Service;
 use tonic::{Code, Status};
 
 use super::KEYSPACE_METADATA;
 use super::framing::{PREFIX_BYTES, prefix_of, put_message};
 use super::received::Received;
+use super::shares;
 
 /// Largest body of a request. More than the largest request takes in base64.
 const BODY_BYTES_MAX: usize = 8 << 20;
+/// Objects, lists and commas in a body. Each takes some hundred bytes once it is parsed.
+const VALUES_MAX: usize = 1 << 17;
+/// Bodies and messages above this are translated beside the threads that serve requests.
+const INLINE_BYTES_MAX: usize = 32 << 10;
 /// Responses that wait for a client that reads slowly.
 const QUEUE_MAX: usize = 8;
 
@@ -103,7 +108,28 @@ pub(super) fn gateway(services: Router) -> Router {
     Router::new()
         .route("/v3/{*call}", post(call))
         .route("/v3beta/{*call}", post(call))
-        .with_state(services)
+        .with_state((services, Translator(Arc::new(Semaphore::new(shares::threads())))))
+}
+
+/// The threads on which one port's large messages are translated.
+#[derive(Clone)]
+struct Translator(Arc<Semaphore>);
+
+impl Translator {
+    async fn run<T: Send + 'static>(
+        &self,
+        input: Bytes,
+        translate: impl FnOnce(Bytes) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if input.len() <= INLINE_BYTES_MAX {
+            return translate(input);
+        }
+        shares::blocking(self.0.clone().acquire_owned().await, || translate(input)).await?
+    }
+
+    async fn text_of(&self, message: Bytes, kind: MessageDescriptor) -> Result<String, Status> {
+        self.run(message, |message| text_of(message, kind)).await
+    }
 }
 
 /// What went wrong, in the form of etcd's gateway.
@@ -115,11 +141,11 @@ struct Failure<'s> {
 }
 
 async fn call(
-    State(services): State<Router>,
+    State((services, translator)): State<(Router, Translator)>,
     Path(call): Path<String>,
     request: Request,
 ) -> Response {
-    let answered = answer(services, &call, request).await;
+    let answered = answer(services, translator, &call, request).await;
     answered.unwrap_or_else(|status| {
         let (message, code) = (status.message(), status.code() as i32);
         let failure = axum::Json(Failure { error: message, message, code });
@@ -127,20 +153,31 @@ async fn call(
     })
 }
 
-async fn answer(services: Router, call: &str, request: Request) -> Result<Response, Status> {
+async fn answer(
+    services: Router,
+    translator: Translator,
+    call: &str,
+    request: Request,
+) -> Result<Response, Status> {
     let method = method(call)
         .ok_or_else(|| Status::not_found(format!("polyraft: /v3/{call} is not served")))?;
     let (parts, body) = request.into_parts();
     let body = to_bytes(body, BODY_BYTES_MAX).await;
     let body = body.map_err(|_| Status::invalid_argument("etcdserver: request is too large"))?;
-    let messages = messages_of(&body, &method.input())?;
-    let mut response = ask(services, &method, &parts, messages).await?;
+    let kind = method.input();
+    let framed = translator.run(body, move |body| {
+        let mut framed = Vec::new();
+        messages_of(&body, &kind)?.iter().for_each(|message| put_message(&mut framed, message));
+        Ok(framed)
+    });
+    let mut response = ask(services, &method, &parts, framed.await?).await?;
     if method.is_server_streaming() {
-        return Ok(json(Body::from_stream(stream(response.into_body(), method.output()))));
+        let lines = stream(response.into_body(), method.output(), translator);
+        return Ok(json(Body::from_stream(lines)));
     }
     let mut frames = Frames::new(std::mem::take(response.body_mut()));
     match frames.next().await? {
-        Some(message) => Ok(json(Body::from(text_of(message, method.output())?))),
+        Some(message) => Ok(json(Body::from(translator.text_of(message, method.output()).await?))),
         None => Err(Status::internal("polyraft: no answer")),
     }
 }
@@ -160,6 +197,12 @@ fn json(body: Body) -> Response {
 fn messages_of(body: &[u8], kind: &MessageDescriptor) -> Result<Vec<DynamicMessage>, Status> {
     if body.trim_ascii().is_empty() {
         return Ok(vec![DynamicMessage::new(kind.clone())]);
+    }
+    let values = body.iter().filter(|byte| matches!(byte, b'{' | b'[' | b',')).count();
+    if values > VALUES_MAX {
+        let rule =
+            format!("polyraft: the body has {values} values; at most {VALUES_MAX} are allowed");
+        return Err(Status::invalid_argument(rule));
     }
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let values = serde_json::Deserializer::from_slice(body).into_iter::<serde_json::Value>();
@@ -186,10 +229,8 @@ async fn ask(
     mut services: Router,
     method: &MethodDescriptor,
     from: &Parts,
-    messages: Vec<DynamicMessage>,
+    body: Vec<u8>,
 ) -> Result<Response, Status> {
-    let mut body = Vec::new();
-    messages.iter().for_each(|message| put_message(&mut body, message));
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let mut request = Request::new(Body::from(body));
     *request.method_mut() = Method::POST;
@@ -269,6 +310,7 @@ struct StreamFailure<'s> {
 fn stream(
     body: Body,
     kind: MessageDescriptor,
+    translator: Translator,
 ) -> Received<Result<String, std::convert::Infallible>> {
     let (lines, received) = mpsc::channel(QUEUE_MAX);
     tokio::spawn(async move {
@@ -278,10 +320,14 @@ fn stream(
                 next = frames.next() => next,
                 () = lines.closed() => return,
             };
-            let (line, is_last) = match next.map(|m| m.map(|m| text_of(m, kind.clone()))) {
+            let text = match next {
                 Ok(None) => return,
-                Ok(Some(Ok(text))) => (format!("{{\"result\":{text}}}\n"), false),
-                Ok(Some(Err(status))) | Err(status) => {
+                Ok(Some(message)) => translator.text_of(message, kind.clone()).await,
+                Err(status) => Err(status),
+            };
+            let (line, is_last) = match text {
+                Ok(text) => (format!("{{\"result\":{text}}}\n"), false),
+                Err(status) => {
                     let http = http_status(status.code());
                     let failure = StreamFailure {
                         grpc_code: status.code() as i32,
@@ -345,6 +391,26 @@ mod tests {
         assert_eq!((read("").len(), read(" {} \n{}").len()), (1, 2));
         assert_eq!(read(""), read("{}"));
         assert!(messages_of(b"{\"key\":1", &kind).is_err());
+    }
+
+    #[test]
+    fn a_body_of_too_many_values_is_refused_before_it_is_parsed() {
+        let kind = method("kv/txn").unwrap().input();
+        let long_list = format!("{{\"success\":[{}", "{},".repeat(VALUES_MAX));
+        for body in ["{}".repeat(VALUES_MAX + 1), long_list] {
+            let refused = messages_of(body.as_bytes(), &kind).unwrap_err();
+            assert!(refused.message().ends_with("values; at most 131072 are allowed"), "{refused}");
+        }
+    }
+
+    #[tokio::test]
+    async fn large_messages_are_translated_on_another_thread() {
+        let (translator, own) =
+            (Translator(Arc::new(Semaphore::new(1))), std::thread::current().id());
+        for (bytes, is_inline) in [(INLINE_BYTES_MAX, true), (INLINE_BYTES_MAX + 1, false)] {
+            let thread = translator.run(vec![0; bytes].into(), |_| Ok(std::thread::current().id()));
+            assert_eq!(thread.await.unwrap() == own, is_inline);
+        }
     }
 
     #[test]

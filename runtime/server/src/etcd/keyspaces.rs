@@ -13,6 +13,7 @@ use tonic::{Request, Status};
 use super::client_urls::ClientUrls;
 use super::leader_loss::leader_lost;
 use super::members::Operators;
+use super::shares::Shares;
 use super::watch::Feeds;
 use super::{DEFAULT_KEYSPACE, KEYSPACE_METADATA, statuses, validate};
 use crate::access::Access;
@@ -51,6 +52,8 @@ pub struct Keyspaces {
     quota: u64,
     operators: Option<Operators>,
     feeds: Arc<Feeds>,
+    pub(super) passwords: Arc<Shares>,
+    pub(super) snapshots: Arc<Shares>,
     stopping: watch::Sender<bool>,
     /// Whether the node was out of service at the last look.
     is_out: watch::Sender<bool>,
@@ -82,6 +85,8 @@ impl Keyspaces {
             quota: 0,
             operators: None,
             feeds,
+            passwords: Arc::new(Shares::of_passwords()),
+            snapshots: Arc::new(Shares::of_snapshots()),
             stopping,
             is_out: watch::Sender::new(false),
         }

@@ -76,7 +76,7 @@ impl Lessor {
     }
 
     /// The keyspaces on this node that meet a condition.
-    fn which(&self, is_meant: impl Fn(&Vitals) -> bool) -> Vec<(String, Arc<Vitals>)> {
+    pub(super) fn which(&self, is_meant: impl Fn(&Vitals) -> bool) -> Vec<(String, Arc<Vitals>)> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, vitals| vitals.strong_count() > 0);
         let vitals = all.iter().filter_map(|(name, vitals)| Some((name, vitals.upgrade()?)));

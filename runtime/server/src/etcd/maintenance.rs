@@ -104,7 +104,8 @@ impl Maintenance for MaintenanceService {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        Ok(Response::new(snapshot::of(keyspace)))
+        let turn = self.0.snapshots.turn(keyspace.group().id()).await?;
+        Ok(Response::new(snapshot::of(keyspace, turn)))
     }
 
     async fn move_leader(

@@ -15,6 +15,7 @@ mod api_tests;
 mod auth;
 mod client_urls;
 mod cluster;
+mod compactor;
 mod election;
 mod framing;
 mod gateway;
@@ -36,6 +37,9 @@ mod queue;
 mod received;
 mod request_figures;
 mod routes;
+mod shares;
+#[cfg(test)]
+mod size_tests;
 mod snapshot;
 mod statuses;
 #[cfg(test)]
@@ -46,6 +50,7 @@ mod validate;
 mod watch;
 
 pub(crate) use client_urls::advertised;
+pub(crate) use compactor::Compactor;
 pub use keyspaces::Keyspaces;
 pub(crate) use keyspaces::PROGRESS_INTERVAL;
 pub(crate) use kv_calls::KvCalls;

@@ -66,7 +66,7 @@ fn watch(key: &'static str, range_end: &'static str, start_revision: i64) -> Wat
 }
 
 /// Waits until the keyspace takes writes; returns its client.
-async fn serving(node: &Lone) -> KvClient<Channel> {
+pub(super) async fn serving(node: &Lone) -> KvClient<Channel> {
     let mut kv = KvClient::new(node.channel().await);
     let until = Instant::now() + DEADLINE;
     while let Err(status) = kv.put(put("first")).await {

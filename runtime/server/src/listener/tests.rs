@@ -23,9 +23,13 @@ struct Served {
 }
 
 fn serve(routes: Router, places: usize) -> Served {
+    serve_among(routes, Box::leak(Box::new(Semaphore::new(places))), 0)
+}
+
+fn serve_among(routes: Router, places: &'static Semaphore, kept: u32) -> Served {
     let socket = bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
     let address = socket.local_addr().expect("it is bound").to_string();
-    let listener = Listener::new(socket, "etcd", Box::leak(Box::new(Semaphore::new(places))));
+    let listener = Listener::new(socket, "etcd", places).keeping(kept);
     let (stop, stopped) = oneshot::channel();
     let stopped = async { drop(stopped.await) };
     Served { address, stop, ended: tokio::spawn(listener.serve(routes, stopped)) }
@@ -181,4 +185,20 @@ async fn a_connection_runs_after_the_calls_that_are_ready() {
         behind_others(pin!(first_write)).await
     };
     assert_eq!(tokio::spawn(connection).await.expect("no panic"), 10);
+}
+
+#[tokio::test]
+async fn the_clients_of_one_port_leave_places_for_another() {
+    let places = Box::leak(Box::new(Semaphore::new(4)));
+    let [crowded, other] =
+        [(); 2].map(|()| serve_among(Router::new().route("/", get(async || "ok")), places, 1));
+    let mut idle = Vec::new();
+    for _ in 0..4 {
+        idle.push(crowded.client(b"").await);
+    }
+    assert_eq!(idle[3].read(&mut [0]).await.ok(), Some(0), "the fourth is one too many");
+    assert_eq!(admin_client::get(&other.address, "/").await.expect("it has a place"), b"ok");
+    crowded.stop().await;
+    other.stop().await;
+    assert_eq!(places.available_permits(), 4);
 }

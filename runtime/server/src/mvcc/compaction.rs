@@ -81,6 +81,11 @@ pub(super) fn sweep(
     Ok(Swept { freed, more })
 }
 
+/// Whether a sweep would free anything.
+pub(super) fn has_garbage(state: &dyn State, compacted: i64) -> Result<bool, ApplyError> {
+    Ok(compacted_events(state, compacted, 0)?.1)
+}
+
 type Events = Vec<(Vec<u8>, Bytes)>;
 
 /// The oldest compacted events, and whether there are more of them.

@@ -35,7 +35,7 @@ pub struct Keyspace {
     revision: i64,
     /// Reads below this are refused.
     compacted: i64,
-    /// Whether compacted rows may be left to free.
+    /// Whether compacted rows are left to free.
     sweeping: bool,
     /// See [`size`].
     bytes: u64,
@@ -61,10 +61,10 @@ impl StateMachine for Keyspace {
         })?;
         // Freed events are at most the compacted revision, which never exceeded the current one.
         self.revision = last.max(self.compacted).max(FIRST_REVISION);
-        self.sweeping = true;
+        self.sweeping = compaction::has_garbage(state, self.compacted)?;
         self.vitals.leases.load(lease::all(state)?.into_iter());
         self.bytes = size::load(state)?;
-        self.vitals.tell_bytes(self.bytes);
+        self.tell_vitals();
         self.auth = Auth::load(state)?;
         self.pages = PageCounts::default();
         Ok(())
@@ -143,7 +143,7 @@ impl Keyspace {
         if !self.auth.is_enabled() {
             return Ok(());
         }
-        Ok(self.auth.check(caller, now_ms, &auth::of_command(state, command)?)?)
+        self.auth.check(state, caller, now_ms, &auth::of_command(command))
     }
 
     fn check_query(
@@ -156,7 +156,7 @@ impl Keyspace {
             return Ok(());
         }
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Ok(self.auth.check(caller, now.as_millis() as u64, &auth::of_query(state, query)?)?)
+        self.auth.check(state, caller, now.as_millis() as u64, &auth::of_query(state, query)?)
     }
 
     fn carry_out(
@@ -213,9 +213,13 @@ impl Keyspace {
         }
         if self.bytes != before {
             size::store(state, self.bytes)?;
-            self.vitals.tell_bytes(self.bytes);
         }
+        self.tell_vitals();
         Ok(())
+    }
+
+    fn tell_vitals(&self) {
+        self.vitals.tell(self.bytes, (self.compacted, self.revision), self.sweeping);
     }
 
     /// Refuses a command because the keyspace is full. The runtime takes it for accepted: it would roll back a rejected

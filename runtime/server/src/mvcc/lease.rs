@@ -42,6 +42,22 @@ pub(super) fn keys_of(state: &dyn State, lease: i64) -> Result<Vec<Vec<u8>>, App
     Ok(keys)
 }
 
+/// The smallest and the largest key of a lease, if it has any.
+pub(super) fn first_and_last_key(
+    state: &dyn State,
+    lease: i64,
+) -> Result<Option<[Vec<u8>; 2]>, ApplyError> {
+    let ((from, to), mut ends) = (rows::leased_bounds(lease), [None, None]);
+    for (end, reverse) in ends.iter_mut().zip([false, true]) {
+        state.scan(Bound::Included(&from), Bound::Excluded(&to), reverse, &mut |row, _| {
+            *end = Some(rows::leased_key(row));
+            false
+        })?;
+    }
+    let [first, last] = ends;
+    Ok(first.zip(last).map(Into::into))
+}
+
 /// Begins a lease. Its id was chosen before.
 pub(super) fn grant(
     writer: &mut Writer<'_>,

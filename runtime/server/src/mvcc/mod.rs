@@ -18,7 +18,7 @@
 //! are skipped by seeking. Each answer names the count of its whole range, which is found once for a list in pages (`page_counts`).
 //!
 //! Compaction takes effect at once, by its revision; the rows are freed a bounded number per later
-//! command (`compaction`), so that no command stalls its group.
+//! command (`compaction`), so that no command stalls its group. The leader's node proposes such commands until all are freed.
 //!
 //! Promise: revisions, versions, counts and refusals are etcd's, request by request.
 //! Not here: validation of requests, and who watches or ends leases (`crate::etcd`).

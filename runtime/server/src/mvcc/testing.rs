@@ -1,5 +1,6 @@
 //! An in-memory state and a keyspace driven by plain requests, for the tests of this module.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -17,6 +18,11 @@ use crate::proto::keyspace::{Answer, Command, Query, Refusal};
 /// An ordered map that refuses what the runtime's state refuses.
 #[derive(Default, Clone)]
 pub(crate) struct MemoryState(pub BTreeMap<Vec<u8>, Bytes>);
+
+thread_local! {
+    /// Rows that this thread's scans have visited.
+    pub(crate) static SCANNED: Cell<usize> = const { Cell::new(0) };
+}
 
 impl State for MemoryState {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
@@ -43,7 +49,7 @@ impl State for MemoryState {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
     ) -> Result<(), StateError> {
-        let range = self.0.range::<[u8], _>((from, to));
+        let range = self.0.range::<[u8], _>((from, to)).inspect(|_| SCANNED.set(SCANNED.get() + 1));
         if reverse {
             let _ = range.rev().all(|(key, value)| visit(key, value));
         } else {

@@ -11,9 +11,12 @@ mod bolt;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message as _;
 use ring::digest;
 use tokio::sync::mpsc;
@@ -22,6 +25,7 @@ use tonic::Status;
 use self::bolt::Database;
 use super::keyspaces::{KeyspaceHandle, mismatched};
 use super::received::Received;
+use super::shares::{Turn, blocking};
 use crate::proto::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, SnapshotResponse};
 use crate::proto::keyspace::answer::Kind as AnswerKind;
 use crate::proto::keyspace::query::Kind as QueryKind;
@@ -29,6 +33,10 @@ use crate::proto::keyspace::{Dump, DumpedPair, SavedAuth, SavedLease};
 
 /// Bytes of one response, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
+/// Bytes of the file that are read at once.
+const PIECE_BYTES: u64 = 1 << 20;
+/// Longest that a client may pause.
+const READ_MAX: Duration = Duration::from_secs(300);
 /// Responses that wait for the client.
 const QUEUE_MAX: usize = 16;
 /// Length of a lease that has ended while the snapshot was made: its keys end soon after a restore.
@@ -36,28 +44,23 @@ const ENDED_SECONDS: i64 = 2;
 /// Buckets that etcd expects to find, whatever is in them.
 const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
 
-/// The snapshot of a keyspace, as it is made.
-pub(super) fn of(keyspace: KeyspaceHandle) -> Received<Result<SnapshotResponse, Status>> {
-    let (out, blobs) = mpsc::channel(QUEUE_MAX);
+/// The snapshot of a keyspace, as it is made. It keeps `turn` until the client has read it, has gone, or is too slow.
+pub(super) fn of(keyspace: KeyspaceHandle, turn: Turn) -> Received<Blob> {
+    let (out, blobs) = mpsc::channel(QUEUE_MAX + 1);
     tokio::spawn(async move {
-        let made = tokio::select! {
-            made = make(&keyspace) => made,
-            () = out.closed() => return,
-        };
-        let sent = match made {
-            Ok(file) => {
-                let out = out.clone();
-                let sent = tokio::task::spawn_blocking(move || send(file, &keyspace, &out));
-                sent.await.unwrap_or_else(|_| Err(io::Error::other("interrupted"))).map_err(failed)
-            }
-            Err(status) => Err(status),
-        };
-        if let Err(status) = sent {
-            let _ = out.send(Err(status)).await;
+        // An error needs a place in the queue, also behind a client that does not read.
+        let Ok(last) = out.reserve().await else { return };
+        let turn = Arc::new(turn);
+        let sent = async { send(make(&keyspace, turn.clone()).await?, &keyspace, &out).await };
+        tokio::select! {
+            sent = sent => sent.unwrap_or_else(|status| last.send(Err(status))),
+            () = out.closed() => {}
         }
     });
     Received(blobs)
 }
+
+type Blob = Result<SnapshotResponse, Status>;
 
 fn failed(error: io::Error) -> Status {
     Status::internal(format!("polyraft: the snapshot cannot be written: {error}"))
@@ -74,12 +77,12 @@ struct Rest {
 }
 
 /// Writes the database.
-async fn make(keyspace: &KeyspaceHandle) -> Result<File, Status> {
+async fn make(keyspace: &KeyspaceHandle, turn: Arc<Turn>) -> Result<File, Status> {
     let revision = keyspace.position(false).await?.revision;
     let (leases, mut named) = (leases(keyspace).await?, BTreeSet::new());
     let mut pairs = BufWriter::new(tempfile::tempfile().map_err(failed)?);
     let (mut places, mut end): (Vec<Place>, _) = (Vec::new(), 0);
-    let (mut after, mut auth) = (bytes::Bytes::new(), SavedAuth::default());
+    let (mut after, mut auth) = (Bytes::new(), SavedAuth::default());
     loop {
         let asked = QueryKind::Dump(Dump { revision, after: after.clone() });
         let AnswerKind::Dumped(piece) = keyspace.read(asked, true).await? else {
@@ -100,8 +103,7 @@ async fn make(keyspace: &KeyspaceHandle) -> Result<File, Status> {
     }
     let rest = Rest { revision, leases: with_named(leases, named), auth };
     let pairs = pairs.into_inner().map_err(|error| failed(error.into_error()))?;
-    let written = tokio::task::spawn_blocking(move || write(&pairs, places, &rest));
-    written.await.unwrap_or_else(|_| Err(io::Error::other("interrupted"))).map_err(failed)
+    blocking(turn, move || write(&pairs, places, &rest)).await?.map_err(failed)
 }
 
 /// Ids and lengths of all leases.
@@ -178,30 +180,39 @@ fn write_auth(database: &mut Database, auth: &SavedAuth) -> io::Result<()> {
     database.bucket("authUsers", users)
 }
 
-/// Sends the file, and its hash. Blocks.
-fn send(
-    mut file: File,
+/// Sends the file and its hash, and waits until the client has taken all.
+async fn send(
+    file: File,
     keyspace: &KeyspaceHandle,
-    out: &mpsc::Sender<Result<SnapshotResponse, Status>>,
-) -> io::Result<()> {
-    let mut remaining = file.seek(SeekFrom::End(0))?;
-    file.seek(SeekFrom::Start(0))?;
-    let (mut file, mut hash) = (BufReader::new(file), digest::Context::new(&digest::SHA256));
-    let mut blob = vec![0; BLOB_BYTES];
-    while remaining > 0 {
-        let length = blob.len().min(usize::try_from(remaining).unwrap_or(BLOB_BYTES));
-        file.read_exact(&mut blob[..length])?;
-        hash.update(&blob[..length]);
-        remaining -= length as u64;
-        let (header, blob) = (keyspace.header_at(0), blob[..length].to_vec().into());
-        let response = SnapshotResponse { header, remaining_bytes: remaining, blob };
-        if out.blocking_send(Ok(response)).is_err() {
-            return Ok(()); // The client has gone.
+    out: &mpsc::Sender<Blob>,
+) -> Result<(), Status> {
+    let length = file.metadata().map_err(failed)?.len();
+    let (file, mut hash) = (Arc::new(file), digest::Context::new(&digest::SHA256));
+    let response = |blob, remaining_bytes| {
+        Ok(SnapshotResponse { header: keyspace.header_at(0), remaining_bytes, blob })
+    };
+    let mut at = 0;
+    while at < length {
+        let (file, mut piece) = (file.clone(), vec![0; (length - at).min(PIECE_BYTES) as usize]);
+        let read = blocking((), move || file.read_exact_at(&mut piece, at).map(|()| piece));
+        let mut piece = Bytes::from(read.await?.map_err(failed)?);
+        while !piece.is_empty() {
+            let blob = piece.split_to(piece.len().min(BLOB_BYTES));
+            hash.update(&blob);
+            at += blob.len() as u64;
+            in_time(out.send(response(blob, length - at))).await?;
         }
     }
-    let (header, blob) = (keyspace.header_at(0), hash.finish().as_ref().to_vec().into());
-    let _ = out.blocking_send(Ok(SnapshotResponse { header, remaining_bytes: 0, blob }));
-    Ok(())
+    in_time(out.send(response(hash.finish().as_ref().to_vec().into(), 0))).await?;
+    in_time(out.reserve_many(QUEUE_MAX)).await.map(drop)
+}
+
+/// Waits for room in a client's queue.
+async fn in_time<T, E>(room: impl Future<Output = Result<T, E>>) -> Result<T, Status> {
+    let room = tokio::time::timeout(READ_MAX, room).await.ok().and_then(Result::ok);
+    room.ok_or_else(|| {
+        Status::deadline_exceeded(format!("polyraft: the snapshot was not read for {READ_MAX:?}"))
+    })
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ mod needs;
 mod permissions;
 mod tokens;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ pub(super) use needs::{Need, of_command, of_query};
 use permissions::may;
 pub use tokens::{hash, is_right, sign, user_of};
 
+use super::lease;
 use super::refused::Refused;
 use super::rows::{AUTH_ROW, ROLE_TAG, USER_TAG, named_row};
 use crate::proto::authpb::permission::Type;
@@ -34,7 +35,7 @@ use crate::proto::keyspace::{
 };
 
 /// The user and the role that may do everything.
-const ROOT: &str = "root";
+pub const ROOT: &str = "root";
 /// Longest name of a user or a role, in bytes: it is part of a row's key.
 const NAME_BYTES_MAX: usize = 400;
 
@@ -142,7 +143,13 @@ impl Auth {
     }
 
     /// Refuses the caller at `now_ms`, if one of the needs is not met.
-    pub fn check(&self, caller: Caller<'_>, now_ms: u64, needs: &[Need]) -> Result<(), Refusal> {
+    pub fn check(
+        &self,
+        state: &dyn State,
+        caller: Caller<'_>,
+        now_ms: u64,
+        needs: &[Need],
+    ) -> Result<(), Refused> {
         if needs.is_empty() {
             return Ok(());
         }
@@ -153,15 +160,24 @@ impl Auth {
         }
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         let permissions: Vec<&Permission> = roles.flat_map(|role| &role.permissions).collect();
-        let is_met = |need: &Need| match need {
-            Need::AnyUser => true,
-            Need::Root => false,
-            Need::User(wanted) => *wanted == name,
-            Need::Role(wanted) => user.roles.contains(wanted),
-            Need::Read(key, end) => may(&permissions, Type::Read, key, end),
-            Need::Write(key, end) => may(&permissions, Type::Write, key, end),
-        };
-        if needs.iter().all(is_met) { Ok(()) } else { Err(Refusal::PermissionDenied) }
+        let mut leases = BTreeSet::new();
+        for need in needs {
+            let is_met = match need {
+                Need::AnyUser => true,
+                Need::Root => false,
+                Need::User(wanted) => *wanted == name,
+                Need::Role(wanted) => user.roles.contains(wanted),
+                Need::Read(key, end) => may(&permissions, Type::Read, key, end),
+                Need::Write(key, end) => may(&permissions, Type::Write, key, end),
+                Need::WriteLeased(id) => {
+                    !leases.insert(*id) || may_write_leased(state, &permissions, *id)?
+                }
+            };
+            if !is_met {
+                return Err(Refusal::PermissionDenied.into());
+            }
+        }
+        Ok(())
     }
 
     /// Carries out a change of users and roles. Returns false if the command is none.
@@ -316,6 +332,19 @@ impl Auth {
         self.roles.insert(name.to_owned(), role);
         Ok(())
     }
+}
+
+/// Whether every key of a lease may be written. The keys are read one by one only if permissions have a gap between the
+/// first and the last.
+fn may_write_leased(
+    state: &dyn State,
+    permissions: &[&Permission],
+    id: i64,
+) -> Result<bool, ApplyError> {
+    let Some([first, last]) = lease::first_and_last_key(state, id)? else { return Ok(true) };
+    let may_write = |key: &[u8], end: &[u8]| may(permissions, Type::Write, key, end);
+    Ok(may_write(&first, &[&last[..], &[0]].concat())
+        || lease::keys_of(state, id)?.iter().all(|key| may_write(key, &[])))
 }
 
 fn is_name(name: &str, if_empty: Refusal) -> Result<(), Refusal> {

@@ -24,27 +24,23 @@ pub(in crate::mvcc) enum Need {
     Read(Bytes, Bytes),
     /// To write them.
     Write(Bytes, Bytes),
+    /// To write every key of this lease.
+    WriteLeased(i64),
 }
 
 /// What a command needs. What the servers propose by themselves needs nothing.
-pub(in crate::mvcc) fn of_command(
-    state: &dyn State,
-    command: &CommandKind,
-) -> Result<Vec<Need>, ApplyError> {
+pub(in crate::mvcc) fn of_command(command: &CommandKind) -> Vec<Need> {
     let mut needs = Vec::new();
     match command {
-        CommandKind::Put(request) => put(state, request, &mut needs)?,
+        CommandKind::Put(request) => put(request, &mut needs),
         CommandKind::DeleteRange(request) => delete(request, &mut needs),
-        CommandKind::Txn(request) => txn(state, request, &mut needs)?,
+        CommandKind::Txn(request) => txn(request, &mut needs),
         CommandKind::Compact(_) | CommandKind::LeaseGrant(_) => needs.push(Need::AnyUser),
-        CommandKind::LeaseRevoke(request) => {
-            needs.push(Need::AnyUser);
-            write_all(state, request.id, &mut needs)?;
-        }
+        CommandKind::LeaseRevoke(request) => needs.push(Need::WriteLeased(request.id)),
         CommandKind::Sweep(_) | CommandKind::Expire(_) => {}
         _ => needs.push(Need::Root),
     }
-    Ok(needs)
+    needs
 }
 
 /// What a query needs. What the servers ask for themselves needs nothing.
@@ -57,7 +53,7 @@ pub(in crate::mvcc) fn of_query(
         QueryKind::Range(request) => {
             needs.push(Need::Read(request.key.clone(), request.range_end.clone()));
         }
-        QueryKind::Txn(request) => txn(state, request, &mut needs)?,
+        QueryKind::Txn(request) => txn(request, &mut needs),
         QueryKind::MayRead(range) => {
             needs.push(Need::Read(range.key.clone(), range.range_end.clone()));
         }
@@ -81,13 +77,13 @@ pub(in crate::mvcc) fn of_query(
     Ok(needs)
 }
 
-fn put(state: &dyn State, request: &PutRequest, needs: &mut Vec<Need>) -> Result<(), ApplyError> {
+fn put(request: &PutRequest, needs: &mut Vec<Need>) {
     needs.push(Need::Write(request.key.clone(), Bytes::new()));
     if request.prev_kv {
         needs.push(Need::Read(request.key.clone(), Bytes::new()));
     }
-    // Who cannot write a lease's other keys could not revoke it any more.
-    if request.lease != 0 { write_all(state, request.lease, needs) } else { Ok(()) }
+    // Otherwise the lease's owner could not revoke it any more.
+    needs.extend((request.lease != 0).then_some(Need::WriteLeased(request.lease)));
 }
 
 fn delete(request: &DeleteRangeRequest, needs: &mut Vec<Need>) {
@@ -97,7 +93,7 @@ fn delete(request: &DeleteRangeRequest, needs: &mut Vec<Need>) {
     }
 }
 
-fn txn(state: &dyn State, request: &TxnRequest, needs: &mut Vec<Need>) -> Result<(), ApplyError> {
+fn txn(request: &TxnRequest, needs: &mut Vec<Need>) {
     let compared = request.compare.iter();
     needs.extend(compared.map(|c| Need::Read(c.key.clone(), c.range_end.clone())));
     let ops = request.success.iter().chain(&request.failure);
@@ -106,16 +102,9 @@ fn txn(state: &dyn State, request: &TxnRequest, needs: &mut Vec<Need>) -> Result
             Request::RequestRange(range) => {
                 needs.push(Need::Read(range.key.clone(), range.range_end.clone()));
             }
-            Request::RequestPut(request) => put(state, request, needs)?,
+            Request::RequestPut(request) => put(request, needs),
             Request::RequestDeleteRange(request) => delete(request, needs),
-            Request::RequestTxn(nested) => txn(state, nested, needs)?,
+            Request::RequestTxn(nested) => txn(nested, needs),
         }
     }
-    Ok(())
-}
-
-fn write_all(state: &dyn State, lease: i64, needs: &mut Vec<Need>) -> Result<(), ApplyError> {
-    let keys = lease::keys_of(state, lease)?;
-    needs.extend(keys.into_iter().map(|key| Need::Write(key.into(), Bytes::new())));
-    Ok(())
 }

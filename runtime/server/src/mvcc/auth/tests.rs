@@ -1,12 +1,12 @@
 //! A keyspace with users, asked through its commands and queries.
 
 use super::*;
-use crate::mvcc::testing::{Store, put_request, range_request};
+use crate::mvcc::testing::{SCANNED, Store, put_request, range_request};
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{
     AuthDisableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
     AuthStatusRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest, RequestOp, TxnRequest,
+    AuthUserRevokeRoleRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
 };
 use crate::proto::keyspace::answer::Kind as AnswerKind;
 use crate::proto::keyspace::query::Kind as QueryKind;
@@ -74,6 +74,32 @@ fn users_may_do_what_their_roles_allow() {
     assert_eq!(store.command(add_user("x")), Err(Refusal::PermissionDenied));
     store.token = token(ROOT);
     assert_eq!(store.put(b"a", b"1"), 3);
+}
+
+#[test]
+fn a_leased_put_needs_all_keys_of_its_lease_and_reads_them_only_across_a_gap() {
+    let mut store = guarded();
+    store.token = token(ROOT);
+    let (key, range_end) = ("d".into(), "e".into());
+    let perm = Some(Permission { perm_type: Type::Write.into(), key, range_end });
+    let request = AuthRoleGrantPermissionRequest { name: "r".into(), perm };
+    store.command(CommandKind::GrantPermission(request)).unwrap();
+    store.command(CommandKind::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 })).unwrap();
+    let mut put = |user: &str, key: &str| {
+        store.token = token(user);
+        SCANNED.set(0);
+        let request = PutRequest { lease: 7, ..put_request(key.as_bytes(), b"") };
+        store.put_with(request).map(|_| SCANNED.get())
+    };
+    for number in 0..100 {
+        for user in [ROOT, "reader"] {
+            assert!(put(user, &format!("d{number}")).unwrap() < 10, "{user} at {number}");
+        }
+    }
+    put("reader", "b").unwrap();
+    put("reader", "d").expect("the gap has no key");
+    put(ROOT, "c").unwrap();
+    assert_eq!(put("reader", "d"), Err(Refusal::PermissionDenied));
 }
 
 #[test]

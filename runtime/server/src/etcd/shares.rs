@@ -1,0 +1,140 @@
+//! Shares: costly work that keyspaces take turns at.
+//!
+//! ```text
+//! a request ─waits behind those of its keyspace→ the keyspace's share ─waits behind other keyspaces→ runs
+//! ```
+//!
+//! Promise: a keyspace has only its share in the common queue, however many of its requests wait. A request that is dropped
+//! while it waits costs nothing.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use polyraft::GroupId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+/// The limits of one kind of work on a node.
+pub(super) struct Shares {
+    /// The work in messages, as in "snapshots".
+    what: &'static str,
+    /// Running at once for one keyspace.
+    each: usize,
+    /// Running or waiting for one keyspace.
+    admitted_max: usize,
+    all: Arc<Semaphore>,
+    by_keyspace: Mutex<HashMap<GroupId, Weak<Semaphore>>>,
+}
+
+/// The right to run, until it is dropped.
+#[derive(Debug)]
+pub(super) struct Turn {
+    _own: OwnedSemaphorePermit,
+    _common: OwnedSemaphorePermit,
+}
+
+/// Threads that one keyspace may keep busy beside those that serve requests: half of the cores.
+pub(super) fn threads() -> usize {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
+}
+
+impl Shares {
+    /// Hashes and checks of passwords, which take a thread for some 50 ms.
+    pub fn of_passwords() -> Self {
+        Self::new("password checks", threads(), 2 * threads(), 4_096)
+    }
+
+    /// Snapshots, which take temporary files of twice their keyspace's size until they are read.
+    pub fn of_snapshots() -> Self {
+        Self::new("snapshots", 2, 64, 16)
+    }
+
+    fn new(what: &'static str, each: usize, all: usize, admitted_max: usize) -> Self {
+        let (all, by_keyspace) = (Arc::new(Semaphore::new(all)), Mutex::default());
+        Self { what, each, admitted_max, all, by_keyspace }
+    }
+
+    /// Waits for a turn. Refuses at once if too many of this keyspace wait.
+    pub async fn turn(&self, keyspace: GroupId) -> Result<Turn, Status> {
+        let own = self.share_of(keyspace);
+        // Every request that runs or waits holds one reference.
+        if Arc::strong_count(&own) > self.admitted_max {
+            let Self { what, admitted_max, .. } = self;
+            let rule =
+                format!("polyraft: a keyspace has at most {admitted_max} {what} at once on a node");
+            return Err(Status::resource_exhausted(rule));
+        }
+        let open = "nobody closes it";
+        let own = own.acquire_owned().await.expect(open);
+        Ok(Turn { _own: own, _common: self.all.clone().acquire_owned().await.expect(open) })
+    }
+
+    /// Runs `work` on a thread that may block, in this keyspace's turn.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        keyspace: GroupId,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        blocking(self.turn(keyspace).await?, work).await
+    }
+
+    fn share_of(&self, keyspace: GroupId) -> Arc<Semaphore> {
+        let mut shares = self.by_keyspace.lock().unwrap_or_else(PoisonError::into_inner);
+        shares.get(&keyspace).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let share = Arc::new(Semaphore::new(self.each));
+            shares.retain(|_, other| other.strong_count() > 0);
+            shares.insert(keyspace, Arc::downgrade(&share));
+            share
+        })
+    }
+}
+
+/// Runs `work` on a thread that may block. `turn` is held until the work ends, even if its client has gone.
+pub(super) async fn blocking<T: Send + 'static>(
+    turn: impl Send + 'static,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let done = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        work()
+    });
+    done.await.map_err(|_| Status::internal("polyraft: the request was interrupted"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::{Pin, pin};
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
+        future.poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn a_greedy_keyspace_waits_for_itself_and_is_refused_by_name() {
+        let (shares, [a, b]) = (Shares::new("tests", 1, 1, 10), [1, 2].map(GroupId::new));
+        let Poll::Ready(Ok(first)) = poll(pin!(shares.turn(a))) else { panic!("nothing runs") };
+        let mut waiting: Vec<_> = (1..10).map(|_| Box::pin(shares.turn(a))).collect();
+        assert!(waiting.iter_mut().all(|turn| poll(turn.as_mut()).is_pending()));
+        let Poll::Ready(Err(refused)) = poll(pin!(shares.turn(a))) else { panic!("it is let in") };
+        assert_eq!(
+            refused.message(),
+            "polyraft: a keyspace has at most 10 tests at once on a node"
+        );
+        let mut other = pin!(shares.turn(b));
+        assert!(poll(other.as_mut()).is_pending());
+        drop(first);
+        assert!(poll(waiting[0].as_mut()).is_pending());
+        assert!(
+            matches!(poll(other), Poll::Ready(Ok(_))),
+            "it is next, before nine that came earlier"
+        );
+        drop(waiting);
+        assert!(
+            matches!(poll(pin!(shares.turn(a))), Poll::Ready(Ok(_))),
+            "those that left cost nothing"
+        );
+    }
+}
