@@ -13,7 +13,8 @@ use std::{fs, io};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::membership::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
 
-use crate::identity::{IdentityError, load_file, replace_file, with_sum, without_sum};
+use crate::identity::{IdentityError, io_error, load_file, replace_file, with_sum, without_sum};
+use crate::starts_file::last_boot;
 
 pub(crate) const FILE: &str = "fenced";
 const MAGIC: &str = "polyraft fenced\n";
@@ -35,14 +36,30 @@ impl FenceFile {
     /// # Errors
     /// The file cannot be read, or is damaged.
     pub fn load(&self) -> Result<Fences, IdentityError> {
-        load_file(&self.dir, FILE, decode)
+        Ok(load_file(&self.dir, FILE, decode)?.0)
+    }
+
+    /// Whether the directory is fenced as an older copy. That is taken back if other data was put there since, and
+    /// this file was left.
+    pub(crate) fn is_older_copy(&self) -> Result<bool, IdentityError> {
+        let (fences, judged) = load_file(&self.dir, FILE, decode)?;
+        if !matches!(fences.node, Some(NodeFence::OlderCopy { .. })) {
+            return Ok(false);
+        }
+        let is_other = judged.zip(last_boot(&self.dir)?).is_some_and(|(then, now)| then != now);
+        if is_other {
+            let saved = self.save(&Fences { node: None, ..fences });
+            saved.map_err(|error| io_error(&self.dir.join(FILE), error))?;
+        }
+        Ok(!is_other)
     }
 }
 
 impl FenceStore for FenceFile {
     fn save(&self, fences: &Fences) -> io::Result<()> {
         if *fences != Fences::default() {
-            return replace_file(&self.dir, FILE, encode(fences).as_bytes());
+            let boot = last_boot(&self.dir).ok().flatten();
+            return replace_file(&self.dir, FILE, encode(fences, boot).as_bytes());
         }
         // If a crash brings it back, its lines are about replicas that are gone.
         match fs::remove_file(self.dir.join(FILE)) {
@@ -52,8 +69,9 @@ impl FenceStore for FenceFile {
     }
 }
 
-fn encode(fences: &Fences) -> String {
+fn encode(fences: &Fences, boot: Option<u64>) -> String {
     let mut text = MAGIC.to_owned();
+    text.extend(boot.map(|boot| format!("start {boot}\n")));
     let _ = match fences.node {
         Some(NodeFence::OlderCopy { by }) => writeln!(text, "older-copy {by}"),
         Some(NodeFence::FoundedBeside { by }) => writeln!(text, "founded-beside {by}"),
@@ -71,8 +89,9 @@ fn encode(fences: &Fences) -> String {
     with_sum(text)
 }
 
-fn decode(text: &str) -> Option<Fences> {
-    let mut fences = Fences::default();
+/// The fences, and the start in which they were written.
+fn decode(text: &str) -> Option<(Fences, Option<u64>)> {
+    let (mut fences, mut start) = (Fences::default(), None);
     for line in without_sum(text)?.strip_prefix(MAGIC)?.split_terminator('\n') {
         let (what, rest) = line.split_once(' ')?;
         let numbers: Vec<u64> = rest.split(' ').map(|n| n.parse().ok()).collect::<Option<_>>()?;
@@ -80,6 +99,7 @@ fn decode(text: &str) -> Option<Fences> {
             fences.replicas.insert(GroupId::new(group), (ReplicaId::new(replica), fence));
         };
         match (what, &numbers[..]) {
+            ("start", &[boot]) => start = Some(boot),
             ("lost", &[group, id]) => replica(group, id, ReplicaFence::Lost),
             ("diverged", &[group, id]) => replica(group, id, ReplicaFence::Diverged),
             ("storage-ahead", &[group, id, applied, durable]) => {
@@ -95,7 +115,7 @@ fn decode(text: &str) -> Option<Fences> {
             _ => return None,
         }
     }
-    Some(fences)
+    Some((fences, start))
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use polyraft_core::ids::NodeId;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
+use crate::fence_file::FenceFile;
 use crate::set_aside;
 use crate::table::lmdb::overwrite_in_place;
 
@@ -85,13 +86,13 @@ pub enum IdentityError {
         supported: u32,
     },
     /// The identity file is damaged.
-    #[error("{} is damaged", path.display())]
+    #[error("{} is damaged: bring the newest data back, or start with an empty directory", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
     },
     /// There is data but no identity file.
-    #[error("{} holds data but no identity", dir.display())]
+    #[error("{} holds data but no identity: bring that file back, or start with an empty directory", dir.display())]
     Missing {
         /// The directory.
         dir: PathBuf,
@@ -148,7 +149,7 @@ pub fn claim(
     fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
     let lock = lock(dir)?;
     let log = dir.join(LOG_FILE);
-    if set_aside::is_due(dir)? {
+    if FenceFile::new(dir).is_older_copy()? {
         // Without an identity, an earlier start has begun to.
         read_file(dir)?.map(|(stored, _)| check(dir, stored, cluster, node)).transpose()?;
         set_aside::set_aside(dir).map_err(|e| io_error(dir, e))?;

@@ -27,6 +27,7 @@ pub mod founding_file;
 pub mod fuzzing;
 pub mod identity;
 pub mod journal;
+pub mod open_files;
 pub mod peer_register;
 pub mod redo;
 mod set_aside;

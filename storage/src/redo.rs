@@ -37,13 +37,15 @@ use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_emp
 const WRITE_THROUGH_SHARE: usize = 2;
 /// The key of the present generation.
 const GENERATION: &[u8] = b"generation";
+/// The key of the file's length in blocks.
+const BLOCKS: &[u8] = b"blocks";
 
 /// Which tables of a store have which part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedoTables {
     /// Rows appended to this one go through the redo log.
     pub appended: TableId,
-    /// Holds the log's generation, and nothing else.
+    /// Holds the log's generation and length, and nothing else.
     pub generation: TableId,
 }
 
@@ -94,7 +96,7 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
     ///
     /// # Errors
     /// [`StorageError::Io`] if either cannot be read or written, or if the log of an existing store is
-    /// gone; [`StorageError::Full`] if there is no space.
+    /// gone or cut short; [`StorageError::Full`] if there is no space.
     pub fn open(
         table: T,
         tables: RedoTables,
@@ -111,6 +113,16 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
             return Err(StorageError::Io { doing: "opening the redo log", source });
         }
         let (file, bytes) = F::open(place)?;
+        let (blocks, known_blocks) =
+            (file.blocks() as u64, number(&table.read()?, tables, BLOCKS)?);
+        if blocks < known_blocks {
+            let what = format!(
+                "{place:?} was cut short, to {blocks} of {known_blocks} blocks, and may lack acknowledged writes: bring \
+                 it back whole, or start with an empty directory"
+            );
+            let source = Box::new(io::Error::new(io::ErrorKind::UnexpectedEof, what));
+            return Err(StorageError::Io { doing: "opening the redo log", source });
+        }
         let rows: BTreeMap<_, _> =
             recover(&bytes, known).into_iter().map(|row| (row.key, row.value)).collect();
         if !rows.is_empty() {
@@ -124,7 +136,9 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
         let inner = Inner { table, tables, pending, writer: Mutex::new(writer) };
         let redo = Self { inner: Arc::new(inner) };
         let settled =
-            redo.inner.settle(&mut redo.inner.writer(), WriteSize::MAKES_ROOM, &mut |_| Ok(()));
+            redo.inner.settle(&mut redo.inner.writer(), WriteSize::MAKES_ROOM, &mut |write| {
+                write.put(tables.generation, BLOCKS, &number_row(blocks))
+            });
         match settled {
             // A full disk can be read, and is emptied by whoever reads it.
             Err(error) if !is_full(&error) => Err(error),
@@ -158,7 +172,7 @@ impl<T: TableStore, F: BlockFile> Inner<T, F> {
         failpoint::hit(Step::SettleStart)?;
         let RedoTables { appended, generation } = self.tables;
         let pending = self.pending();
-        let next = generation_row(writer.generation + 1);
+        let next = number_row(writer.generation + 1);
         let rows = &pending.rows;
         rows.iter().for_each(|(key, value)| size.add(key, value));
         size.add(GENERATION, &next);
@@ -237,18 +251,23 @@ impl<T: TableStore, F: BlockFile> Inner<T, F> {
 }
 
 fn generation(read: &impl TableRead, tables: RedoTables) -> Result<u64, StorageError> {
-    let Some(row) = read.get(tables.generation, GENERATION)? else { return Ok(0) };
+    number(read, tables, GENERATION)
+}
+
+/// 0 if there is no such row.
+fn number(read: &impl TableRead, tables: RedoTables, key: &[u8]) -> Result<u64, StorageError> {
+    let Some(row) = read.get(tables.generation, key)? else { return Ok(0) };
     let decoded = row.split_first_chunk().map(|(bytes, _)| u64::from_be_bytes(*bytes));
-    decoded.filter(|generation| row == generation_row(*generation)).ok_or_else(|| {
+    decoded.filter(|number| row == number_row(*number)).ok_or_else(|| {
         let source = Box::new(io::Error::from(io::ErrorKind::InvalidData));
         StorageError::Io { doing: "reading the redo log's generation", source }
     })
 }
 
 /// With a checksum: under a wrong generation, every row of the file would be forgotten.
-fn generation_row(generation: u64) -> [u8; 12] {
+fn number_row(number: u64) -> [u8; 12] {
     let mut row = [0; 12];
-    row[..8].copy_from_slice(&generation.to_be_bytes());
+    row[..8].copy_from_slice(&number.to_be_bytes());
     let crc = crc32c::crc32c(&row[..8]);
     row[8..].copy_from_slice(&crc.to_le_bytes());
     row

@@ -10,15 +10,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use polyraft_core::membership::fence::NodeFence;
-
-use crate::fence_file::{self, FenceFile};
-use crate::identity::IdentityError;
-
-/// Whether the directory is fenced as an older copy.
-pub(crate) fn is_due(dir: &Path) -> Result<bool, IdentityError> {
-    Ok(matches!(FenceFile::new(dir).load()?.node, Some(NodeFence::OlderCopy { .. })))
-}
+use crate::fence_file;
 
 /// Moves the node's data into a folder of its own.
 pub(crate) fn set_aside(dir: &Path) -> io::Result<()> {
@@ -74,15 +66,18 @@ fn sync(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use polyraft_core::ids::NodeId;
-    use polyraft_core::membership::fence::{FenceStore, Fences};
+    use polyraft_core::membership::fence::{FenceStore, Fences, NodeFence};
 
     use super::*;
+    use crate::fence_file::FenceFile;
     use crate::identity::claim;
+    use crate::starts_file;
 
     /// A directory of node 7 with something in its log, fenced so; returns its number.
     fn fenced(dir: &Path, node: NodeFence) -> u64 {
         let (_lock, identity) = claim(dir, "blue", NodeId::new(7)).unwrap();
         fs::write(dir.join("log/data.mdb"), "entries").unwrap();
+        starts_file::add(dir, identity.incarnation, 0).unwrap();
         FenceFile::new(dir).save(&Fences { node: Some(node), ..Fences::default() }).unwrap();
         identity.data
     }
@@ -101,6 +96,16 @@ mod tests {
             assert_eq!(fs::read(dir.path().join(name).join("log/data.mdb")).unwrap(), b"entries");
             assert_eq!(fs::read(dir.path().join("log/data.mdb")).unwrap(), b"");
         }
+    }
+
+    #[test]
+    fn other_data_that_was_unpacked_over_a_fenced_directory_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = fenced(dir.path(), OLDER);
+        // What the newest backup brings: a later start.
+        starts_file::add(dir.path(), 5, 0).unwrap();
+        assert_eq!(claim(dir.path(), "blue", NodeId::new(7)).unwrap().1.data, data);
+        assert_eq!(FenceFile::new(dir.path()).load().unwrap(), Fences::default());
     }
 
     #[test]

@@ -25,6 +25,11 @@ pub(crate) fn add(dir: &Path, incarnation: u64, sequence: u64) -> Result<Starts,
     Ok(starts)
 }
 
+/// The random number of the last start, if there was one.
+pub(crate) fn last_boot(dir: &Path) -> Result<Option<u64>, IdentityError> {
+    Ok(load_file(dir, FILE, decode)?.0.values().last().map(|start| start.boot))
+}
+
 fn encode(starts: &Starts) -> String {
     let mut text = MAGIC.to_owned();
     for (incarnation, Start { boot, sequence }) in &starts.0 {

@@ -415,6 +415,43 @@ fn a_node_whose_peers_were_all_replaced_returns() {
     });
 }
 
+/// Goal: a node that was given up and returns serves no removed group, and loses none that only it had.
+#[test]
+fn a_node_that_was_called_dead_hands_over_what_is_left() {
+    simulate(async {
+        let options =
+            MemoryOptions { founds_by_consent: true, ..MemoryOptions::new(Threads::One, 9) };
+        let mut cluster = MemoryCluster::start(1, options);
+        cluster.create_group(GROUP).await;
+        cluster.leader(GROUP, DEADLINE).await;
+        let mut load = Load { outcomes: Outcomes::default(), next: 0, longest: Duration::ZERO };
+        grow(&mut cluster, &mut load).await;
+        let mut groups = Vec::new();
+        for name in ["removed", "kept"] {
+            let add = Command::AddGroup { group: None, name: name.into(), placement: on(&[3]) };
+            let group = tell(cluster.node(1), add).await.expect("a new name").group.expect("an id");
+            wait_until("its replica", DEADLINE, || voters(cluster.node(3), group) == [3]).await;
+            cluster.node(3).propose(group, command(7), DEADLINE).await.expect("it serves");
+            groups.push(group);
+        }
+        let remains = cluster.crash_node(3).await;
+        tokio::time::sleep(5 * ELECTION_TIMEOUT).await;
+        let dead = polyraft::Change::RemoveNode { node: NodeId::new(3), is_dead: true };
+        checked_change::make(&cluster.node(1).parts, dead, true).await.expect("it is forced");
+        tell(cluster.node(1), Command::RemoveGroup { group: groups[0] })
+            .await
+            .expect("it is there");
+        cluster.restart(3, remains);
+        let heir = || [1, 2].into_iter().find(|id| voters(cluster.node(*id), groups[1]) == [*id]);
+        wait_until("the other group to move", DEADLINE, || heir().is_some()).await;
+        let heir = cluster.node(heir().expect("it was just seen"));
+        let state = heir.read(groups[1], Vec::new().into(), DEADLINE).await.expect("it serves");
+        assert_eq!(counts(&state), [(7, 1)]);
+        assert!(cluster.node(3).status(groups[0]).is_none(), "the removed group is deleted");
+        cluster.stop().await;
+    });
+}
+
 /// Goal: what copies and disks promise is checked by that depth. Method: seeds until one fails; prints which.
 #[test]
 fn broken_copies_and_old_disks_are_caught() {

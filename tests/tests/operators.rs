@@ -41,6 +41,8 @@ async fn has(node: &Node, key: &str) -> bool {
 async fn is_fenced_and_returns(cluster: &mut Cluster) {
     wait_until(DEADLINE, "a fence", || cluster.node(3).fenced().is_some()).await;
     assert!(cluster.node(3).unready()[0].contains("older copy"));
+    let risks = cluster.node(3).health().await.risks_without(&[NodeId::new(9)].into());
+    assert_eq!(risks, [Risk::NotJoined { node: NodeId::new(3) }], "it knows only the past");
     let is_out = || cluster.group(3, 1).status().health != Health::Healthy;
     wait_until(DEADLINE, "its group to leave service", is_out).await;
     assert!(cluster.group(3, 1).read_stale(count_of("late")).await.is_err());
@@ -113,7 +115,8 @@ async fn a_replica_that_contradicts_its_leader_leaves_service_and_keeps_its_data
 async fn a_node_whose_files_are_deleted_acknowledges_no_more() {
     let mut cluster = Cluster::start(Shape::new(1, 1)).await;
     fs::remove_dir_all(cluster.data_dir(1).join("log")).expect("it is there");
-    let is_told = || cluster.node(1).unready().iter().any(|why| why.contains("faulted: files in"));
+    let names_it = |why: &String| why.contains("faulted: ") && why.contains("data.mdb was deleted");
+    let is_told = || cluster.node(1).unready().iter().any(names_it);
     wait_until(DEADLINE, "the loss to be noticed", is_told).await;
     assert!(cluster.group(1, 1).propose(add("into nothing")).await.is_err());
     cluster.stop_all().await;

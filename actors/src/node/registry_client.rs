@@ -299,10 +299,13 @@ pub async fn insist(parts: &Arc<NodeParts>, command: Command) -> Result<Accepted
     }
     loop {
         let outcome = tell(parts, command.clone()).await;
-        let waits = matches!(
-            outcome,
-            Err(RegistryError::Refused(Refusal::NotRegistered(_) | Refusal::BeingDeleted(_)))
-        );
+        let waits = match outcome {
+            Err(RegistryError::Refused(Refusal::NotRegistered(_))) => true,
+            Err(RegistryError::Refused(Refusal::BeingDeleted(node))) => {
+                node == parts.node || parts.transport.contact(node) == Contact::Connected
+            }
+            _ => false,
+        };
         if !waits || Instant::now() > until {
             return outcome;
         }
@@ -318,6 +321,10 @@ pub async fn insist(parts: &Arc<NodeParts>, command: Command) -> Result<Accepted
 /// # Cancellation
 /// Dropping the future is safe. The wish may be carried out all the same.
 pub async fn tell(parts: &Arc<NodeParts>, command: Command) -> Result<Accepted, RegistryError> {
+    // A peer would drop the frame, and a replica of an earlier version would fault.
+    if codec::decode_command(&codec::encode_command(&command)) == Err(codec::CodecError::ZeroId) {
+        return Err(Refusal::ZeroId.into());
+    }
     let (is_known, holder) = (is_in_reach(parts), holder(parts));
     if serving_here(parts).is_some() || registry_here(parts).is_some() && holder.is_none() {
         let outcome = propose(parts, vec![command.clone()]).await.remove(0);
@@ -480,8 +487,10 @@ async fn found(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
                 return Err(Refusal::OlderNode(node).into());
             }
             _ => {
-                let why = "it cannot be founded before every node answers: node";
-                return Err(unavailable(format!("{why} {node} does not")));
+                return Err(unavailable(format!(
+                    "it cannot be founded before every node answers: node {node} does not. Start it, with an empty \
+                     directory if its disk is lost"
+                )));
             }
         }
     }

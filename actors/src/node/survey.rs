@@ -53,7 +53,7 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
     let known = mapped.nodes.keys().copied().chain(parts.peers()).chain([parts.node]);
     ClusterHealth::from(Survey {
         node: parts.node,
-        has_joined: registry_client::knows_cluster(parts),
+        has_joined: registry_client::knows_cluster(parts) && parts.fencing.of_node().is_none(),
         registry: parts.registry_view().newest(),
         is_confirmed,
         age: parts.registry_view().age(),

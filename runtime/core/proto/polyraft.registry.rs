@@ -258,6 +258,7 @@ pub mod refusal {
         FilesDiffer = 20,
         OlderCluster = 21,
         BeingDeleted = 22,
+        ZeroId = 23,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -289,6 +290,7 @@ pub mod refusal {
                 Self::FilesDiffer => "KIND_FILES_DIFFER",
                 Self::OlderCluster => "KIND_OLDER_CLUSTER",
                 Self::BeingDeleted => "KIND_BEING_DELETED",
+                Self::ZeroId => "KIND_ZERO_ID",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -317,6 +319,7 @@ pub mod refusal {
                 "KIND_FILES_DIFFER" => Some(Self::FilesDiffer),
                 "KIND_OLDER_CLUSTER" => Some(Self::OlderCluster),
                 "KIND_BEING_DELETED" => Some(Self::BeingDeleted),
+                "KIND_ZERO_ID" => Some(Self::ZeroId),
                 _ => None,
             }
         }

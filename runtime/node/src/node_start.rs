@@ -38,6 +38,7 @@ use polyraft_storage::fence_file::FenceFile;
 use polyraft_storage::founding_file::FileFoundingStore;
 use polyraft_storage::identity::{DataIdentity, IdentityError};
 use polyraft_storage::journal::{Journal, JournalOptions};
+use polyraft_storage::open_files::OpenFiles;
 use polyraft_storage::peer_register::FilePeerRegister;
 use polyraft_storage::table::lmdb::{LmdbOptions, LmdbTable};
 use polyraft_storage::{LogTable, OpenError, Storage, StorageOptions};
@@ -150,6 +151,7 @@ pub(crate) async fn start(
     let node = config.node_id();
     let options = storage_options(config);
     let storage = Storage::open(config.data_dir(), &options, config.cluster().name(), node)?;
+    let files = OpenFiles::of(config.data_dir());
     failpoint::pass(Step::StoresOpen);
     let tables = [storage.journal.table().table().clone(), storage.state.table().clone()];
     let DataIdentity { data, incarnation, .. } = storage.identity;
@@ -180,6 +182,7 @@ pub(crate) async fn start(
                 parts: parts.clone(),
                 transport: transport.clone(),
                 tables: tables.clone(),
+                files,
                 runtime: Handle::current(),
                 config: observed_config,
             };

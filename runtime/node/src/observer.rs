@@ -22,6 +22,7 @@ use polyraft_actors::runtime::gauge_share::GaugeShare;
 use polyraft_actors::runtime::mailbox::{capacity, take_high_water};
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::{LinkStatus, LinkTraffic};
+use polyraft_storage::open_files::OpenFiles;
 use polyraft_storage::table::lmdb::LmdbTable;
 use polyraft_transport::{QuicTransport, Refusal};
 use tokio::runtime::Handle;
@@ -43,6 +44,7 @@ pub(crate) struct Observed {
     pub(crate) transport: Arc<QuicTransport>,
     /// Of the log and of the state.
     pub(crate) tables: [LmdbTable; 2],
+    pub(crate) files: OpenFiles,
     /// Where the node was started from.
     pub(crate) runtime: Handle,
     pub(crate) config: NodeConfig,
@@ -179,12 +181,12 @@ impl Looks {
         // Last: they may wait for a disk.
         for (figures, table) in self.stores.iter_mut().zip(&self.observed.tables) {
             figures.look(table, &self.observed.config);
-            if table.is_deleted() {
-                let dir = self.observed.config.data_dir().display();
-                parts.storage_failed(format!(
-                    "files in {dir} were deleted while the node runs: restart it"
-                ));
-            }
+        }
+        if let Some(file) = self.observed.files.replaced() {
+            let file = file.display();
+            parts.storage_failed(format!(
+                "{file} was deleted or replaced while the node runs: restart it"
+            ));
         }
     }
 

@@ -27,10 +27,28 @@ pub(crate) async fn check(
         Ok(without) => without,
         Err(rule) => return (StatusCode::BAD_REQUEST, rule),
     };
+    // Before the survey: a registry that appears meanwhile is not in it.
+    let is_founding = is_founding(&node);
     let health = node.health().await;
     let risks = health.risks_without(&without.iter().copied().map(NodeId::new).collect());
     let view = ClusterView::of_health(&node, &health).await;
-    verdict(&view, &without, change_refusal::listed(&risks))
+    let unregistered = health.registry.as_ref().and_then(|registry| registry.unregistered());
+    match (verdict(&view, &without, change_refusal::listed(&risks)), unregistered) {
+        ((StatusCode::OK, _), _) if is_founding => not_now(
+            "the cluster has no registry yet, and cannot take a node back. It founds one once all configured nodes run \
+             and list the same nodes\n",
+        ),
+        ((StatusCode::OK, _), Some(late)) => not_now(&format!(
+            "the registry is new, and waits until node {late} says which groups it stores\n"
+        )),
+        (verdict, _) => verdict,
+    }
+}
+
+/// Whether the cluster founds a registry by itself, and has not yet. That begins with a single replica.
+fn is_founding(node: &Node) -> bool {
+    let config = node.config().cluster();
+    !node.has_registry() && config.nodes().len() > 1 && node.cluster_version() >= 1
 }
 
 /// The nodes that a query names. An unknown key is refused: it would get the answer to another question.

@@ -8,12 +8,12 @@
 //! | `POST /cluster/removals` | destroy | a [`ClusterRemoval`], likewise |
 //!
 //! Changes are answered once they are decided; `GET /cluster` tells how far they are carried out. 409: the change
-//! breaks a rule or puts groups at risk, which the answer names. 400: an option does not go with the change. 503: the
+//! breaks a rule or puts groups at risk, which the answer names. 400: an option does not go with the change, or is in the URL. 503: the
 //! registry does not answer; to ask again is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::extract::{Query, State};
+use axum::extract::{Query, RawQuery, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -66,8 +66,10 @@ async fn view(
 
 async fn change(
     State(node): State<Node>,
+    query: RawQuery,
     Json(ChangeRequest { change, options }): Json<ChangeRequest<ClusterChange>>,
 ) -> Outcome {
+    refuse_query(query)?;
     in_service(&node)?;
     match change {
         ClusterChange::MoveKeyspace { name, nodes } => {
@@ -92,13 +94,25 @@ async fn change(
 
 async fn remove(
     State(node): State<Node>,
+    query: RawQuery,
     Json(ChangeRequest { change, options }): Json<ChangeRequest<ClusterRemoval>>,
 ) -> Outcome {
+    refuse_query(query)?;
     match change {
         ClusterRemoval::Node { node: id, is_dead } => {
             remove_node(&node, NodeId::new(id), is_dead, options).await
         }
         ClusterRemoval::Keyspace { name } => remove_keyspace(&node, &name, options).await,
+    }
+}
+
+/// `?dry_run=true` must not be taken for the real change.
+fn refuse_query(RawQuery(query): RawQuery) -> Result<(), Answer> {
+    match query.filter(|query| !query.is_empty()) {
+        Some(query) => {
+            Err(bad_request(&format!("{query:?}: options go into the body, not the URL")))
+        }
+        None => Ok(()),
     }
 }
 

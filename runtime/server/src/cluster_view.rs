@@ -299,7 +299,10 @@ impl HealthView {
             };
             let (name, live) = (wording::group(id, &group.name), wording::nodes(&group.live));
             let needed = if needed.is_empty() { &group.asked } else { needed };
-            format!("{name} {what}: live on {live}, of {}", wording::nodes(needed))
+            match needed.is_empty() {
+                true => format!("{name} {what}: no replica serves"),
+                false => format!("{name} {what}: live on {live}, of {}", wording::nodes(needed)),
+            }
         };
         troubled.into_iter().map(sentence).collect()
     }

@@ -1,13 +1,13 @@
 //! Review of a node's configuration: keys that are valid one by one, and do not fit together.
 //!
-//! Promise: it reads the data directory's file names and changes nothing.
+//! Promise: it reads the data directory and changes nothing.
 //! Not here: single keys ([`crate::server_config`]), certificates and tokens (`commands::node`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 
-use polyraft::NodeConfig;
+use polyraft::{NodeConfig, NodeId};
 
 use crate::auto_compaction::AutoCompaction;
 use crate::server_config::ServerSettings;
@@ -38,6 +38,12 @@ pub(crate) fn review(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
     let mut findings = shared_ports(server);
     findings.extend(wrong_schemes(server));
     findings.extend(unknown_keyspaces(config, server));
+    findings.extend(shared_urls(server));
+    findings.extend(foreign_directory(
+        config.data_dir(),
+        config.cluster().name(),
+        config.node_id(),
+    ));
     findings.extend(bootstrap(config));
     findings.extend(etcds_compaction(server));
     findings
@@ -109,13 +115,42 @@ fn scheme_rule(url: &str, listen: SocketAddr, has_tls: bool) -> Option<(Severity
     }
 }
 
+/// Two nodes with one URL: right only behind a load balancer.
+fn shared_urls(server: &ServerSettings) -> Option<Finding> {
+    let mut seen = BTreeMap::new();
+    let mut urls = server.client_urls.iter();
+    let (url, one, other) =
+        urls.find_map(|(node, url)| Some((url, seen.insert(url, node)?, node)))?;
+    let text = format!(
+        "server.client_urls: nodes {one} and {other} both have {url:?}; clients cannot choose between them"
+    );
+    Some(Finding { severity: Severity::Warning, text })
+}
+
+/// What the start refuses in the data directory, by the file `identity` of FORMAT.md.
+fn foreign_directory(dir: &Path, cluster: &str, node: NodeId) -> Option<Finding> {
+    let identity = std::fs::read_to_string(dir.join("identity")).unwrap_or_default();
+    let other = |key: &str, own: &str| {
+        let stored = identity.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))?;
+        (stored != own).then(|| format!("it belongs to {key} {stored:?}, not {own:?}"))
+    };
+    let rule = match dir.is_file() {
+        true => "it is a file, not a directory".to_owned(),
+        false => other("cluster", cluster).or_else(|| other("node", &node.to_string()))?,
+    };
+    Some(Finding { severity: Severity::Error, text: format!("data_dir = {dir:?}: {rule}") })
+}
+
 fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Finding> {
     let cluster = config.cluster();
     // FORMAT.md: the file `cluster` is there once the cluster has a registry.
     let has_registry = !cluster.join().is_empty() || config.data_dir().join("cluster").exists();
+    let endpoints = server.endpoints.iter().enumerate();
+    let endpoints = endpoints.map(|(at, e)| (format!("endpoints[{at}].keyspace"), &e.keyspace));
+    let operators =
+        server.operators_keyspace.iter().map(|name| ("operators_keyspace".to_owned(), name));
     let mut findings = Vec::new();
-    for (at, endpoint) in server.endpoints.iter().enumerate() {
-        let name = &endpoint.keyspace;
+    for (key, name) in endpoints.chain(operators) {
         if cluster.groups().iter().any(|group| group.name() == name) {
             continue;
         }
@@ -129,7 +164,7 @@ fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
         } else {
             (Severity::Error, "a new cluster has no such keyspace; add it to cluster.groups")
         };
-        let text = format!("server.endpoints[{at}].keyspace = {name:?}: {rule}");
+        let text = format!("server.{key} = {name:?}: {rule}");
         findings.push(Finding { severity, text });
     }
     findings
@@ -190,6 +225,35 @@ mod tests {
             let (a, b) = (a.parse().unwrap(), b.parse().unwrap());
             assert_eq!((overlap(a, b), overlap(b, a)), (expected, expected), "{a} and {b}");
         }
+    }
+
+    #[test]
+    fn a_data_directory_is_this_nodes_or_new() {
+        let dir = tempfile::tempdir().unwrap();
+        let found = |dir: &Path, cluster, node| {
+            foreign_directory(dir, cluster, NodeId::new(node))
+                .map(|found| found.text)
+                .unwrap_or_default()
+        };
+        assert_eq!(found(&dir.path().join("new"), "a", 1), "");
+        let identity = dir.path().join("identity");
+        std::fs::write(&identity, "polyraft data directory\nformat 1\ncluster a\nnode 1\n")
+            .unwrap();
+        assert_eq!(found(dir.path(), "a", 1), "");
+        assert!(found(dir.path(), "b", 1).ends_with("to cluster \"a\", not \"b\""));
+        assert!(found(dir.path(), "a", 2).ends_with("to node \"1\", not \"2\""));
+        assert!(found(&identity, "a", 1).ends_with("not a directory"));
+    }
+
+    #[test]
+    fn two_nodes_with_one_url_are_named() {
+        let with = |second: &str| {
+            let urls = [("1", "http://a:1"), ("2", second)];
+            let client_urls = urls.map(|(node, url)| (node.to_owned(), url.to_owned())).into();
+            shared_urls(&ServerSettings { client_urls, ..ServerSettings::default() })
+        };
+        assert!(with("http://b:1").is_none());
+        assert!(with("http://a:1").unwrap().text.contains("nodes 1 and 2 both"));
     }
 
     #[test]

@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn spellings_of_one_address_are_equal() {
         for (one, other) in [
-            ("db-1.example:7400", "DB-1.example.:07400"),
+            ("db-1.example:7400", "Db-1.example.:07400"),
             ("[::1]:7400", "[0:0:0:0:0:0:0:1]:7400"),
             ("127.0.0.1:7400", "[::ffff:127.0.0.1]:7400"),
         ] {

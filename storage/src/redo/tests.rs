@@ -431,3 +431,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_log_that_was_cut_short_is_refused() {
+    let store = Store::new();
+    (1..=3).for_each(|key| store.append(key, 100).unwrap());
+    let file = std::fs::File::options().write(true).open(store.dir.path().join("redo")).unwrap();
+    file.set_len(2 * BLOCK_BYTES as u64).unwrap();
+    let refused = Store::open(&store.dir, &store.disk).unwrap_err();
+    assert!(format!("{refused:?}").contains("cut short, to 2 of 16 blocks"), "{refused:?}");
+}

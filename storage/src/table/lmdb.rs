@@ -176,16 +176,6 @@ impl LmdbTable {
         data.map(|data| data.len()).map_err(|e| failed_io("sizing the file", e))
     }
 
-    /// Whether the data file was deleted while it is open: what is written is lost when it is closed.
-    pub fn is_deleted(&self) -> bool {
-        use std::os::unix::fs::MetadataExt;
-        let is_unlinked = || {
-            self.enter()
-                .is_ok_and(|inside| inside.file.metadata().is_ok_and(|file| file.nlink() == 0))
-        };
-        !self.inner.path.exists() && is_unlinked()
-    }
-
     /// Bytes of the map, as grown so far; 0 once it is closed.
     pub fn map_bytes(&self) -> usize {
         self.enter().map_or(0, |inside| inside.env.info().map_size)

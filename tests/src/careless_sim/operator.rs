@@ -149,6 +149,7 @@ impl World {
                 self.stop(*node).await;
             }
             self.down.remove(node);
+            self.beside.remove(node);
             self.unstarted.remove(node);
         }
     }
@@ -208,11 +209,14 @@ impl World {
 
     /// `cluster check --without`, asked of any node.
     async fn may_lose(&mut self, node: NodeId) -> bool {
-        let risks = survey::survey(&self.any_node()).await.risks_without(&[node].into());
-        self.note(if risks.is_empty() { "check passed" } else { "check failed" }, || {
+        let health = survey::survey(&self.any_node()).await;
+        let risks = health.risks_without(&[node].into());
+        let is_whole = health.registry.is_some_and(|registry| registry.unregistered().is_none());
+        let is_safe = health.is_confirmed && is_whole && risks.is_empty();
+        self.note(if is_safe { "check passed" } else { "check failed" }, || {
             format!("without {node}: {risks:?}")
         });
-        risks.is_empty()
+        is_safe
     }
 
     /// Puts a backup in the place of a node's data, and starts it until it is ready, or a few times.

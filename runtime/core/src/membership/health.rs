@@ -76,7 +76,7 @@ impl From<&GroupStatus> for HeldReplica {
 pub struct Survey {
     /// The node that has asked.
     pub node: NodeId,
-    /// Whether it belongs to a cluster: a node with an empty directory may know nothing yet.
+    /// Whether it belongs to a cluster: a node with an empty directory may know nothing yet, and a fenced one knows the past.
     pub has_joined: bool,
     /// The newest registry that it has.
     pub registry: Option<Arc<Registry>>,

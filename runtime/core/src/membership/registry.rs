@@ -414,6 +414,9 @@ pub enum Refusal {
          start the node, remove it as dead, or choose another name"
     )]
     BeingDeleted(NodeId),
+    /// The command names node 0 or group 0.
+    #[error("0 is no id: those of nodes and groups begin at 1")]
+    ZeroId,
 }
 
 /// How messages call a group.

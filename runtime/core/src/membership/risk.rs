@@ -28,7 +28,7 @@ pub enum Risk {
         /// The node.
         node: NodeId,
     },
-    /// The node that was asked has not joined its cluster, and cannot judge it.
+    /// The node that was asked has not joined its cluster, or is fenced, and cannot judge it.
     NotJoined {
         /// The node.
         node: NodeId,
@@ -98,7 +98,8 @@ pub(super) fn summary(risks: &[Risk]) -> String {
 
 impl ClusterHealth {
     /// What speaks against stopping or wiping `nodes` now: the groups that have replicas there and no live majority
-    /// elsewhere, the worst first. Empty if it is safe.
+    /// elsewhere, the worst first. Empty if it is safe. Where the cluster has a registry, trust that only if
+    /// [`Self::is_confirmed`]: a node that is cut off may not know the newest replicas.
     pub fn risks_without(&self, nodes: &BTreeSet<NodeId>) -> Vec<Risk> {
         // A node that has not joined has nothing to lose itself.
         let outsider = self.outsider.filter(|own| nodes.iter().any(|node| node != own));

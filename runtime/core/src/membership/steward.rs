@@ -161,6 +161,9 @@ pub fn has_open_wish(
 /// The next steps of a node. Deletions come last, for they cannot be taken back.
 pub fn next(registry: &Registry, local: &LocalNode) -> Vec<Step> {
     let Some(own) = registry.nodes().get(&local.node) else { return Vec::new() };
+    if own.state == NodeState::Leaving && own.data == 0 {
+        return after_given_up(registry, local);
+    }
     if own.data != local.data {
         // What the registry says may be about another directory.
         let (node, data, replaces) = (local.node, local.data, own.data);
@@ -202,6 +205,27 @@ pub fn next(registry: &Registry, local: &LocalNode) -> Vec<Step> {
         }
     }
     deletions.extend(left_over(registry, local));
+    steps.extend(deletions);
+    steps
+}
+
+/// The steps of a node that was called dead and runs: it hands over the groups that it leads, which saves them, and deletes
+/// those that were removed, whose names may be in use again.
+fn after_given_up(registry: &Registry, local: &LocalNode) -> Vec<Step> {
+    let (node, mut steps, mut deletions) = (local.node, Vec::new(), Vec::new());
+    for (&group, replica) in &local.replicas {
+        let is_own = |record: &&GroupRecord| {
+            let known = record.replicas.get(&replica.replica);
+            known.is_some_and(|known| known.node == node && known.data == local.data)
+        };
+        if registry.is_forgotten(group) {
+            deletions.push(Step::Delete { group, replica: replica.replica });
+        } else if let Some(record) = registry.groups().get(&group).filter(is_own)
+            && let Some(progress) = &replica.led
+        {
+            steps.extend(Led { registry, node, group, record, replica, progress }.next());
+        }
+    }
     steps.extend(deletions);
     steps
 }

@@ -76,7 +76,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 
 pub(super) fn interval(text: &str) -> Result<Duration, String> {
     let interval = Some(duration(text)?).filter(|interval| !interval.is_zero());
-    interval.ok_or_else(|| "is longer than nothing".to_owned())
+    interval.ok_or_else(|| "must be more than 0".to_owned())
 }
 
 /// The JSON at `path` of the node at `admin`: as a `T`, and as it came.
@@ -205,7 +205,7 @@ mod tests {
             assert!(parse(&[command, "--watch"]).is_ok());
             assert!(parse(&[command, "--watch=500ms", "--json"]).is_ok());
             let error = parse(&[command, "--watch=0s"]).unwrap_err().to_string();
-            assert!(error.contains("longer than nothing"), "{error}");
+            assert!(error.contains("more than 0"), "{error}");
             let error = parse(&[command, "--watch=soon"]).unwrap_err().to_string();
             assert!(error.contains("500ms or 2s"), "{error}");
         }

@@ -176,6 +176,7 @@ async fn remove(args: RemoveArgs) -> Result<(), CommandError> {
     let RemoveArgs { node, dead, risk, confirm, mut change } = args;
     let removal = ClusterRemoval::Node { node, is_dead: dead };
     match change.send_confirmed("/cluster/removals", &removal, risk.options(), &confirm).await? {
+        Some(before) if before.member(node).is_some_and(|it| it.state == "removed") => Ok(()),
         Some(_) => change.until(|view| goals::node_removed(view, node, dead)).await,
         None => Ok(()),
     }

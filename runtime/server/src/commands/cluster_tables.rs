@@ -133,6 +133,10 @@ fn thin_keyspaces(health: &HealthView) -> String {
 fn new_disk(health: &HealthView, node: u64) -> String {
     let stuck = health.groups().filter(|(_, g)| g.voters.contains(&node) && !g.has_quorum);
     match wording::lines(stuck.map(|(id, group)| wording::group(id, &group.name))).as_str() {
+        "" if !health.is_confirmed => format!(
+            "node {node} has a new disk, and waits for a quorum of the registry: start its other nodes, or give this one \
+             its data back\n"
+        ),
         "" => format!("node {node} has a new disk: the cluster takes it back shortly\n"),
         stuck => format!(
             "node {node} has a new disk, and waits until these have a quorum without it; start their other \

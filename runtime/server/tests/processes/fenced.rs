@@ -9,11 +9,14 @@ use crate::cluster::Cluster;
 use crate::process::{get, wait_for};
 
 fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
-        match entry.file_type().unwrap().is_dir() {
+    std::fs::create_dir(to).expect("the node has stopped");
+    for entry in std::fs::read_dir(from).expect("the node has stopped").flatten() {
+        match entry.file_type().expect("the node has stopped").is_dir() {
             true => copy(&entry.path(), &to.join(entry.file_name())),
-            false => _ = std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap(),
+            false => {
+                _ = std::fs::copy(entry.path(), to.join(entry.file_name()))
+                    .expect("the node has stopped")
+            }
         }
     }
 }

@@ -11,6 +11,8 @@ use polyraft_server::proto::v3electionpb::LeaderRequest;
 use polyraft_server::proto::v3electionpb::election_client::ElectionClient;
 use tonic::Code;
 
+use polyraft_server::cluster_report::ClusterRemoval;
+
 use crate::cluster::{Cluster, TOKEN};
 use crate::process::{DEADLINE, POLL, Process, polyraft, wait_for};
 
@@ -269,4 +271,23 @@ async fn clients_are_sent_on_by_a_node_that_cannot_know() {
         cluster.start(3, &[1, 2, 3]);
         cluster.succeeds(3, "status", "node 3");
     }
+}
+
+#[tokio::test]
+async fn a_new_cluster_is_safe_only_with_its_registry_and_slips_over_http_change_nothing() {
+    let mut cluster = Cluster::new();
+    (1..=3).for_each(|node| cluster.start(node, &[1, 2, 3]));
+    cluster.succeeds(2, "cluster check --without 1", "safe");
+    let view = admin_client::get(&cluster.admin(2), "/cluster?stale=true").await.expect("it runs");
+    assert!(String::from_utf8_lossy(&view).contains("\"has_registry\":true"));
+
+    cluster.with_keyspace("app", "1,2,3");
+    let zero = r#"{"change":"add_node","node":0,"address":"127.0.0.1:1"}"#;
+    let refused = cluster.post("/cluster/changes", zero).await.unwrap_err();
+    assert!(refused.contains("0 is no id"), "{refused}");
+    let removal = serde_json::to_string(&ClusterRemoval::Keyspace { name: "app".into() }).unwrap();
+    let refused = cluster.post("/cluster/removals?dry_run=true", &removal).await.unwrap_err();
+    assert!(refused.contains("options go into the body"), "{refused}");
+    cluster.succeeds(1, "keyspace list", "app");
+    cluster.succeeds(1, "cluster check --wait", "safe");
 }

@@ -341,6 +341,7 @@ pub(crate) fn refusal_to_proto(refusal: Refusal) -> proto::Refusal {
         Refusal::NothingToCancel => (Kind::NothingToCancel, none, no_group),
         Refusal::FilesDiffer(node) => (Kind::FilesDiffer, node, no_group),
         Refusal::BeingDeleted(node) => (Kind::BeingDeleted, node, no_group),
+        Refusal::ZeroId => (Kind::ZeroId, none, no_group),
     };
     proto::Refusal { kind: kind.into(), node: node.get(), group: group.get() }
 }
@@ -379,6 +380,7 @@ pub(crate) fn refusal_from_proto(raw: proto::Refusal) -> Result<Refusal, CodecEr
         Ok(Kind::NothingToCancel) => Refusal::NothingToCancel,
         Ok(Kind::FilesDiffer) => Refusal::FilesDiffer(node),
         Ok(Kind::BeingDeleted) => Refusal::BeingDeleted(node),
+        Ok(Kind::ZeroId) => Refusal::ZeroId,
         Ok(Kind::Unspecified) | Err(_) => {
             return Err(CodecError::Unknown { field: "refusal", value: raw.kind });
         }

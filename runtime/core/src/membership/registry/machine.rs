@@ -52,8 +52,13 @@ impl StateMachine for RegistryMachine {
         _: &ApplyContext,
         command: &[u8],
     ) -> Result<Response, ApplyError> {
-        let command =
-            codec::decode_command(command).map_err(|error| not_ours("a command", &error))?;
+        let command = match codec::decode_command(command) {
+            // Earlier versions proposed these, and faulted on them.
+            Err(CodecError::ZeroId) => {
+                return Ok(Response::Rejected(codec::encode_refusal(super::Refusal::ZeroId)));
+            }
+            decoded => decoded.map_err(|error| not_ours("a command", &error))?,
+        };
         let before = self.registry.revision;
         let groups: Vec<GroupId> = self.registry.groups.keys().copied().collect();
         let accepted = match self.registry.apply(command) {

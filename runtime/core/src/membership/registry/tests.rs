@@ -177,6 +177,19 @@ fn a_removed_group_does_not_keep_its_last_node_in_the_cluster() {
 }
 
 #[test]
+fn an_id_of_0_is_refused_and_faults_nothing() {
+    let (mut log, placement) = (founded(3), Placement::Nodes(ids(&[0])));
+    for command in [
+        Command::AddNode { node: node(0), address: "a:1".into() },
+        Command::DrainNode { node: node(0), is_draining: true },
+        Command::AddGroup { group: None, name: "b".into(), placement },
+        Command::RemoveGroup { group: GroupId::new(0) },
+    ] {
+        assert_eq!(log.apply(&command), Err(Refusal::ZeroId), "{command:?}");
+    }
+}
+
+#[test]
 fn two_nodes_do_not_share_an_address() {
     let add = |id| Command::AddNode { node: node(id), address: "HOST2:7400".into() };
     let mut log = of_version_2(3);

@@ -1,0 +1,65 @@
+//! Open files: whether the stores' files are still those that a restart would open.
+//!
+//! A file that is deleted, moved or unpacked over stays open and takes writes, all of which are lost at the next start.
+//!
+//! Not here: a file that is overwritten in place.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf, absolute};
+
+/// The files that stay open while a node runs.
+const FILES: [&str; 3] = ["log/data.mdb", "log/redo", "state/data.mdb"];
+
+/// Each file's path, with its device and inode.
+#[derive(Debug)]
+pub struct OpenFiles(Vec<(PathBuf, (u64, u64))>);
+
+impl OpenFiles {
+    /// Those of the data directory `dir`, whose stores are open.
+    pub fn of(dir: &Path) -> Self {
+        let known = |name| {
+            let path = absolute(dir.join(name)).ok()?;
+            let file = path.metadata().ok()?;
+            Some((path, (file.dev(), file.ino())))
+        };
+        Self(FILES.into_iter().filter_map(known).collect())
+    }
+
+    /// A path that leads to another file now, or to none. May block.
+    pub fn replaced(&self) -> Option<&Path> {
+        let is_replaced = |(path, known): &&(PathBuf, _)| match path.metadata() {
+            Ok(file) => (file.dev(), file.ino()) != *known,
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        };
+        self.0.iter().find(is_replaced).map(|(path, _)| path.as_path())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use polyraft_core::ids::NodeId;
+
+    use super::*;
+    use crate::{Storage, StorageOptions};
+
+    #[test]
+    fn a_file_that_is_deleted_replaced_or_moved_is_noticed() {
+        let slips: [fn(&Path, &Path); 3] = [
+            |_, file| fs::remove_file(file).unwrap(),
+            |_, file| fs::remove_file(file).and_then(|()| fs::write(file, "backup")).unwrap(),
+            |dir, _| fs::rename(dir, dir.with_extension("old")).unwrap(),
+        ];
+        for (slip, name) in slips.into_iter().flat_map(|slip| FILES.map(|name| (slip, name))) {
+            let root = tempfile::tempdir().unwrap();
+            let dir = root.path().join("data");
+            let _open = Storage::open(&dir, &StorageOptions::tiny(), "a", NodeId::new(1)).unwrap();
+            let files = OpenFiles::of(&dir);
+            assert_eq!(files.replaced(), None);
+            slip(&dir, &dir.join(name));
+            assert!(files.replaced().is_some(), "{name}");
+        }
+    }
+}
