@@ -65,8 +65,9 @@ impl Endpoint {
     /// Dials a node that does not have this one as a peer.
     pub fn call(&self, other: &Self) {
         let node = self.parts.node;
-        let knows = self.seen(other.parts.node).map(|seen| seen.mark.data);
-        let address = format!("node-{node}:1");
-        other.events.on_caller(Caller { node, address, has_groups: self.has_groups(), knows });
+        let seen = self.seen(other.parts.node);
+        let (knows, knows_later) = (seen.map(|it| it.mark.data), other.hello.is_older_than(seen));
+        let (address, has_groups) = (format!("node-{node}:1"), self.has_groups());
+        other.events.on_caller(Caller { node, address, has_groups, knows, knows_later });
     }
 }

@@ -187,6 +187,40 @@ async fn a_blank_node_that_has_founded_beside_its_cluster_stops_serving() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_from_before_the_cluster_grew_is_fenced_by_those_that_call() {
+    let cluster = Cluster::prepare(Shape::new(3, 1), ledgers()).await;
+    let alone = start_with(&cluster, 1, &[1], &first_group()).await;
+    ready(&alone).await;
+    alone.stop().await;
+    back_up(&cluster, 1);
+    let others = grow_and_wipe_the_first(&cluster).await;
+    fs::create_dir(cluster.data_dir(1)).expect("it was wiped");
+    restore(&cluster, 1);
+    let first = start_with(&cluster, 1, &[1], &first_group()).await;
+    wait_until(DEADLINE, "a fence", || first.fenced().is_some()).await;
+    assert!(first.unready()[0].contains("older copy"), "{:?}", first.unready());
+    for node in others.into_iter().chain([first]) {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_could_serve_a_group_alone_waits_for_its_cluster_at_the_start() {
+    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
+    cluster.node(1).add_group("s", [NodeId::new(3)]).await.expect("a new name");
+    let is_there = || {
+        cluster.node(3).group("s").is_some_and(|it| it.is_here() && it.status().leader.is_some())
+    };
+    wait_until(DEADLINE, "its replica", is_there).await;
+    cluster.stop_all().await;
+    let began = std::time::Instant::now();
+    cluster.start_node(3).await;
+    assert!(began.elapsed() >= LISTEN, "the cluster may have removed it");
+    insist(&cluster.node(3).group("s").expect("it is stored"), add("alone")).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blank_node_listens_longer_while_packets_come_for_an_earlier_process() {
     let cluster = Cluster::prepare(Shape::new(1, 1), ledgers()).await;
     let (peer, to) =
@@ -290,7 +324,8 @@ fn callers_that_know_nothing_of_a_node_count_only_while_it_reaches_its_own_peers
         cluster.network.disconnect(first, parts.node);
         let events = LinkEvents::new(parts.node, parts.directory.clone(), parts.clock.clone());
         for node in [4, 5].map(NodeId::new) {
-            events.on_caller(Caller { node, address: "n:1".into(), has_groups: true, knows: None });
+            let (address, has_groups) = ("n:1".to_owned(), true);
+            events.on_caller(Caller { node, address, has_groups, knows: None, knows_later: false });
         }
         tokio::time::sleep(10 * LISTEN).await;
         assert_eq!(parts.fencing.of_node(), None, "node 1 may have added them");

@@ -3,6 +3,7 @@
 //! ```text
 //! "you are an older copy" ──────────────────────────────→ the node is fenced
 //! an unknown node with groups dials ─this node is blank─→ it joins that cluster (`founder`)
+//!                                   ├it has met a later state→ this is a copy from before it came: the node is fenced
 //!                                   └it has founded one─→ there are two of one name: the node is fenced
 //! ```
 //!
@@ -33,7 +34,9 @@ pub struct Callers(Mutex<Heard>);
 struct Heard {
     /// Nodes with groups that are no peers, each with the data that it knows this node by.
     unknown: BTreeMap<NodeId, Option<u64>>,
-    /// A peer that has met a later state of this node's data.
+    /// Those of them that have met a later state of this node's data.
+    know_later: BTreeSet<NodeId>,
+    /// A peer that has.
     knows_later: Option<NodeId>,
     /// Since when there have been enough unknown nodes, with this node in touch with its own cluster.
     in_touch_since: Option<Instant>,
@@ -46,9 +49,10 @@ impl Callers {
 
     /// A node with groups has dialled this one, which has groups too.
     pub(crate) fn called(&self, caller: &Caller) {
-        let unknown = &mut self.heard().unknown;
-        if unknown.len() < CALLERS_MAX {
+        let Heard { unknown, know_later, .. } = &mut *self.heard();
+        if unknown.len() < CALLERS_MAX && know_later.len() < CALLERS_MAX {
             unknown.insert(caller.node, caller.knows);
+            know_later.extend(caller.knows_later.then_some(caller.node));
         }
     }
 
@@ -63,19 +67,22 @@ pub(crate) fn judge(parts: &NodeParts) {
     let callers = &parts.directory.callers;
     let knows_later = callers.heard().knows_later;
     let older = knows_later.map(|by| NodeFence::OlderCopy { by });
-    if let Some(fence) = older.or_else(|| founded_beside(parts, callers)) {
+    if let Some(fence) = older.or_else(|| by_unknown(parts, callers)) {
         parts.fence_node(fence);
     }
 }
 
-fn founded_beside(parts: &NodeParts, callers: &Callers) -> Option<NodeFence> {
+fn by_unknown(parts: &NodeParts, callers: &Callers) -> Option<NodeFence> {
     if callers.heard().unknown.is_empty() {
         return None;
     }
     let ((known, members), is_in_touch) = (own_cluster(parts)?, is_in_touch(parts));
-    let Heard { unknown, in_touch_since, .. } = &mut *callers.heard();
+    let Heard { unknown, know_later, in_touch_since, .. } = &mut *callers.heard();
     unknown.retain(|node, knows| !known.contains(node) && *knows != Some(parts.data));
     let are_enough = |count: usize| count > 0 && count + 1 >= members;
+    if let Some(by) = know_later.first().filter(|_| are_enough(know_later.len())) {
+        return Some(NodeFence::OlderCopy { by: *by });
+    }
     let since = in_touch_since.take().unwrap_or_else(Instant::now);
     *in_touch_since = (is_in_touch && are_enough(unknown.len())).then_some(since);
     let is_sure = members == 1

@@ -1,4 +1,4 @@
-//! Joining: how a node with an empty directory finds out whether its cluster exists already.
+//! Joining: how a node finds out at its start whether its cluster exists already, and still counts on it.
 //!
 //! ```text
 //! cluster.join ─→ members that answer there ─┐
@@ -11,6 +11,7 @@ use polyraft_actors::node::founder::Founder;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_actors::node::registry_client;
 use polyraft_core::membership::founding::LISTEN;
+use polyraft_core::status::GroupStatus;
 use polyraft_transport::{QuicConfig, QuicTransport};
 use tokio::time::{Instant, sleep};
 
@@ -71,5 +72,26 @@ pub(crate) async fn look_for_cluster(
             return Err(StartError::NoMember { addresses: addresses.join(", "), source: failure });
         }
         sleep(PAUSE).await;
+    }
+}
+
+/// Returns once a node that could serve a group alone has heard from its cluster, which may have removed it or know a later
+/// state of its data. After [`LISTEN`] it serves all the same: the others may be down.
+pub(crate) async fn wait_for_cluster(parts: &NodeParts) {
+    let has_heard = || {
+        let is_out = parts.is_removed() || parts.fencing.of_node().is_some();
+        is_out || parts.registry_view().confirmed().is_some()
+    };
+    let may_serve_alone = |status: &GroupStatus| {
+        let is_unread = status.configuration.members.is_empty() && !status.health.is_out();
+        is_unread || status.configuration.voters == [status.replica]
+    };
+    let until = Instant::now() + LISTEN;
+    while parts.cluster.map().nodes.len() > 1
+        && !has_heard()
+        && Instant::now() < until
+        && parts.directory.groups().iter().any(|(_, cell)| may_serve_alone(&cell.status()))
+    {
+        sleep(CALLED_POLL).await;
     }
 }

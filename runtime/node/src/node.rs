@@ -152,6 +152,7 @@ impl Node {
             node.stop().await;
             return Err(error);
         }
+        joining::wait_for_cluster(node.parts()).await;
         for spec in node.inner.config.cluster().groups().to_vec() {
             if node.has_registry() {
                 node.wish_configured(&spec);

@@ -161,6 +161,8 @@ fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
                 Severity::Note,
                 "not in cluster.groups; make sure that `polyraft keyspace list` has it",
             )
+        } else if key == "operators_keyspace" {
+            (Severity::Warning, "a new cluster has no such keyspace, so nobody is an operator")
         } else {
             (Severity::Error, "a new cluster has no such keyspace; add it to cluster.groups")
         };

@@ -104,7 +104,9 @@ async fn hear_caller(shared: &Shared, connection: &Connection, node: NodeId) -> 
     let remote = connection.remote_address();
     let address = SocketAddr::new(remote.ip().to_canonical(), remote.port()).to_string();
     let (has_groups, knows) = (hello.has_groups, hello.seen.map(|seen| seen.mark.data));
-    node != shared.node && shared.events.on_caller(Caller { node, address, has_groups, knows })
+    let knows_later = shared.own.is_older_than(hello.seen);
+    let caller = Caller { node, address, has_groups, knows, knows_later };
+    node != shared.node && shared.events.on_caller(caller)
 }
 
 /// The node that the peer's certificate names; the verifier has checked it.

@@ -149,6 +149,8 @@ pub struct Caller {
     pub has_groups: bool,
     /// The data directory that it knows this node by, if it says.
     pub knows: Option<u64>,
+    /// Whether it has met a later state of this node's present directory.
+    pub knows_later: bool,
 }
 
 /// Why a peer's data is refused.
