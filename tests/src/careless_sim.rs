@@ -107,7 +107,7 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>, is_traced: bool) -> Result<Cou
     })
 }
 
-/// What the binary does on a node whose file lists the others, and a single node at its first change.
+/// Founds the registry as the binary does: at the start if its file lists other nodes, else at the first change.
 async fn found_registry(parts: Arc<NodeParts>) {
     while !parts.is_stopping() && registry_client::found_early(&parts).await.is_err() {
         sleep(PATIENCE).await;

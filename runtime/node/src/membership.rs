@@ -234,7 +234,8 @@ impl Node {
     }
 
     /// **Deletes a group** with all that it holds, on every node. Handles of it answer that it has stopped. Its
-    /// name is free once most of its replicas are deleted; [`Node::add_group`] waits 10 s for that. What a state machine keeps in storage of its own is left to the embedder.
+    /// name is free once most of its replicas are deleted; [`Node::add_group`] waits up to 10 s for that.
+    /// What a state machine keeps in storage of its own is left to the embedder.
     ///
     /// # Errors
     /// See [`RegistryError`].

@@ -26,15 +26,19 @@ impl Drop for Call {
     }
 }
 
+/// Half of the cores that the process may use, rounded up.
+pub(crate) fn half_of_the_cores() -> usize {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
+}
+
 /// Starts the threads. Half of the cores serve requests, and leave the others to the node's own threads. On few cores a
 /// thread more only wakes up to find that another has taken the request.
 ///
 /// # Errors
 /// The system has no descriptors left.
 pub fn start() -> io::Result<Runtime> {
-    let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
     Builder::new_multi_thread()
-        .worker_threads(threads)
+        .worker_threads(half_of_the_cores())
         .on_thread_park(before_sleep)
         .enable_all()
         .build()

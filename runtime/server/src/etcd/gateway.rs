@@ -34,6 +34,7 @@ use super::KEYSPACE_METADATA;
 use super::framing::{PREFIX_BYTES, prefix_of, put_message};
 use super::received::Received;
 use super::shares;
+use crate::request_threads::half_of_the_cores;
 
 /// Largest body of a request. More than the largest request takes in base64.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -108,7 +109,7 @@ pub(super) fn gateway(services: Router) -> Router {
     Router::new()
         .route("/v3/{*call}", post(call))
         .route("/v3beta/{*call}", post(call))
-        .with_state((services, Translator(Arc::new(Semaphore::new(shares::threads())))))
+        .with_state((services, Translator(Arc::new(Semaphore::new(half_of_the_cores())))))
 }
 
 /// The threads on which one port's large messages are translated.

@@ -14,6 +14,8 @@ use polyraft::GroupId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
+use crate::request_threads::half_of_the_cores;
+
 /// The limits of one kind of work on a node.
 pub(super) struct Shares {
     /// The work in messages, as in "snapshots".
@@ -33,15 +35,10 @@ pub(super) struct Turn {
     _common: OwnedSemaphorePermit,
 }
 
-/// Threads that one keyspace may keep busy beside those that serve requests: half of the cores.
-pub(super) fn threads() -> usize {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))
-}
-
 impl Shares {
     /// Hashes and checks of passwords, which take a thread for some 50 ms.
     pub fn of_passwords() -> Self {
-        Self::new("password checks", threads(), 2 * threads(), 4_096)
+        Self::new("password checks", half_of_the_cores(), 2 * half_of_the_cores(), 4_096)
     }
 
     /// Snapshots, which take temporary files of twice their keyspace's size until they are read.

@@ -1,4 +1,4 @@
-//! A node that starts on an older copy of its data directory: what probes, metrics, commands and clients are told.
+//! Probes, metrics, commands and clients show that a node has started on an older copy of its data directory.
 
 use std::path::Path;
 
