@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 
 use crate::node_process::ProcessError;
 
@@ -44,6 +44,11 @@ impl Member {
         let io = |doing| move |source| ProcessError::Io { doing, source };
         child.kill().map_err(io("killing a member"))?;
         child.wait().map_err(io("waiting for a killed member")).map(drop)
+    }
+
+    /// How the process ended, if it did by itself.
+    pub fn exited(&mut self) -> Option<ExitStatus> {
+        self.child.as_mut()?.try_wait().ok().flatten()
     }
 
     /// The process's id, if it was started.

@@ -383,7 +383,12 @@ pub async fn wait_until_serving(endpoint: &str) -> Result<(), etcd_client::Error
 }
 
 /// Runs the binary's `before` + `path` + `after` to its end.
-fn run(binary: &Path, before: &[&str], path: &Path, after: &[&str]) -> Result<(), ProcessError> {
+pub(crate) fn run(
+    binary: &Path,
+    before: &[&str],
+    path: &Path,
+    after: &[&str],
+) -> Result<(), ProcessError> {
     let mut command = Command::new(binary);
     command.args(before).arg(path).args(after).stdin(Stdio::null()).stdout(Stdio::null());
     let status = command.status().map_err(io("running polyraft certs"))?;
@@ -394,12 +399,12 @@ fn run(binary: &Path, before: &[&str], path: &Path, after: &[&str]) -> Result<()
     }
 }
 
-fn data_dir(dir: &Path, node: usize) -> PathBuf {
+pub(crate) fn data_dir(dir: &Path, node: usize) -> PathBuf {
     dir.join(format!("data-{node}"))
 }
 
 /// One node's configuration file. Ports: of clients and of the admin interface.
-fn configuration(
+pub(crate) fn configuration(
     dir: &Path,
     node: usize,
     peers: &[u16],
