@@ -242,14 +242,19 @@ async fn a_blank_node_listens_longer_while_packets_come_for_an_earlier_process()
 async fn a_removal_is_refused_with_what_it_would_cost() {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     cluster.node(1).found_registry().await.expect("all nodes answer");
+    // While the registry still takes voters in, one of them is behind now and then.
     let is_whole = || async {
-        (cluster.node(1).health().await.groups.values().filter(|g| g.live.len() == 3).count() == 2)
-            .then_some(())
+        let health = cluster.node(1).health().await;
+        let whole = health.groups.values().filter(|group| group.live.len() == 3).count();
+        (whole == 2 && health.registry?.open_changes() == 0).then_some(())
     };
     wait_for(DEADLINE, "the registry on every node", is_whole).await;
     let node = NodeId::new(3);
-    let risks = cluster.node(1).risks_of(&Change::RemoveNode { node, is_dead: true }).await;
-    assert_eq!(risks.expect("the registry answers"), [Risk::NodeRuns { node }]);
+    let only_runs = || async {
+        let risks = cluster.node(1).risks_of(&Change::RemoveNode { node, is_dead: true }).await;
+        (risks.ok()? == [Risk::NodeRuns { node }]).then_some(())
+    };
+    wait_for(DEADLINE, "no risk but that the node runs", only_runs).await;
     cluster.stop(2).await;
     let is_missed =
         || async { (!cluster.node(1).health().await.nodes[&NodeId::new(2)].is_up).then_some(()) };
