@@ -53,6 +53,7 @@ use polyraft_core::status::{GroupEvent, Role};
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::Envelope;
 
+use crate::group::apply_backlog::Queries;
 use crate::group::apply_desk::ApplyDesk;
 use crate::group::commit_linger::CommitLinger;
 use crate::group::election_watch::ElectionWatch;
@@ -280,12 +281,13 @@ impl Group {
     }
 
     /// Answers the confirmed reads that need no state machine, and returns the others.
-    fn confirmed(&self, reads: Vec<(ReadWaiter, LogIndex)>, leads: bool) -> Vec<Query> {
-        let mut queries = Vec::with_capacity(reads.len());
+    fn confirmed(&self, reads: Vec<(ReadWaiter, LogIndex)>, leads: bool) -> Queries {
+        let mut queries = Queries { urgent: Vec::new(), others: Vec::with_capacity(reads.len()) };
         for (ReadWaiter { query, of_leader, reply, .. }, at_least) in reads {
             match query {
                 _ if of_leader && !leads => reply.send(Err(ReadError::Stopped { group: self.id })),
-                Some(query) => queries.push(Query { query, at_least, reply }),
+                Some(query) if of_leader => queries.urgent.push(Query { query, at_least, reply }),
+                Some(query) => queries.others.push(Query { query, at_least, reply }),
                 None => reply.send(Ok(at_least.get().to_be_bytes().to_vec().into())),
             }
         }

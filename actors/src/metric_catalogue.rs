@@ -244,6 +244,21 @@ pub const GRPC_CODES: [&str; 17] = [
     "DataLoss",
     "Unauthenticated",
 ];
+/// The limits for which the binary refuses requests.
+pub const REQUEST_LIMITS: [&str; 11] = [
+    "answer",
+    "deletion",
+    "disk",
+    "memory",
+    "passwords",
+    "quota",
+    "reads",
+    "rows",
+    "snapshots",
+    "streams",
+    "watchers",
+];
+const LIMIT: Label = label("limit", &REQUEST_LIMITS);
 const CODE: Label = label("code", &GRPC_CODES);
 
 /// A row per family: kind, name, unit, labels, stage, what moves it; what it says.
@@ -310,7 +325,7 @@ table! {
     Gauge "polyraft_cluster_nodes_down" Count [] None "a node that was added and has not joined"
         => "Nodes of the cluster that no node is connected to, as of this node's last survey.";
     Gauge "polyraft_cluster_version" Count [] None "a start"
-        => "The cluster version: 2 once every node has run this release.";
+        => "The cluster version: 3 once every node has run this release.";
     Counter "polyraft_compactions_total" Count [] None "load that outgrows the kept tail"
         => "Logs of groups that were cut at their beginning.";
     Gauge "polyraft_config_election_timeout_seconds" Seconds [] None "a start"
@@ -351,6 +366,8 @@ table! {
         => "Between two beats from one peer.";
     Histogram "polyraft_heartbeat_sent_interval_seconds" Seconds [PEER] None LOAD
         => "Between two beats that were sent to one peer.";
+    Gauge "polyraft_history_revisions" Count [] None "history that nobody compacts"
+        => "Revisions that the keyspace with the longest history here keeps.";
     Gauge "polyraft_journal_bytes" Bytes [] Persisted LOAD
         => "Bytes of the records that the journal holds.";
     Counter "polyraft_journal_collected_bytes_total" Bytes [] None "a journal at its limit"
@@ -467,6 +484,8 @@ table! {
         => "Entries that the slowest member of a group led here lacks, of the group that has most.";
     Histogram "polyraft_request_duration_seconds" Seconds [METHOD] None "requests of etcd clients"
         => "Time of one request to the binary's etcd API.";
+    Counter "polyraft_requests_refused_total" Count [LIMIT] None "a request beyond a limit"
+        => "Requests that the binary refused for their size, or for their keyspace's share of the node, by limit.";
     Counter "polyraft_requests_total" Count [METHOD, CODE] None "requests of etcd clients"
         => "Requests to the binary's etcd API, by method and gRPC code.";
     Gauge "polyraft_runtime_alive_tasks" Count [] None LOAD
@@ -491,6 +510,8 @@ table! {
         => "Size of the store's map; it grows by itself up to its limit.";
     Gauge "polyraft_storage_map_limit_bytes" Bytes [STORE] None "a start"
         => "Size that the store's map may grow to.";
+    Gauge "polyraft_storage_short" Count [STORE] None "a disk that is nearly full"
+        => "1 while the state has less than 64 MiB of room, or the log 16 MiB: the binary refuses puts.";
     Gauge "polyraft_storage_used_bytes" Bytes [STORE] None LOAD
         => "Bytes of the pages that the store's data takes, without free ones.";
     Counter "polyraft_term_changes_total" Count [] None "an election"

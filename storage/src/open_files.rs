@@ -8,12 +8,18 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
+use crate::table::lmdb::LmdbTable;
+
 /// The files that stay open while a node runs.
 const FILES: [&str; 3] = ["log/data.mdb", "log/redo", "state/data.mdb"];
 
 /// Each file's path, with its device and inode.
 #[derive(Debug)]
-pub struct OpenFiles(Vec<(PathBuf, (u64, u64))>);
+pub struct OpenFiles {
+    known: Vec<(PathBuf, (u64, u64))>,
+    /// A store that replaces its file itself.
+    store: Option<LmdbTable>,
+}
 
 impl OpenFiles {
     /// Those of the data directory `dir`, whose stores are open.
@@ -23,7 +29,14 @@ impl OpenFiles {
             let file = path.metadata().ok()?;
             Some((path, (file.dev(), file.ino())))
         };
-        Self(FILES.into_iter().filter_map(known).collect())
+        Self { known: FILES.into_iter().filter_map(known).collect(), store: None }
+    }
+
+    /// The same, where `store` may be defragmented: its file is then the one that it has open.
+    #[must_use]
+    pub fn following(mut self, store: &LmdbTable) -> Self {
+        self.known.retain(|(path, _)| path != store.path());
+        Self { store: Some(store.clone()), ..self }
     }
 
     /// A path that leads to another file now, or to none. May block.
@@ -32,7 +45,10 @@ impl OpenFiles {
             Ok(file) => (file.dev(), file.ino()) != *known,
             Err(error) => error.kind() == ErrorKind::NotFound,
         };
-        self.0.iter().find(is_replaced).map(|(path, _)| path.as_path())
+        let known = self.known.iter().find(is_replaced).map(|(path, _)| path.as_path());
+        known.or_else(|| {
+            self.store.as_ref().filter(|store| store.is_replaced()).map(LmdbTable::path)
+        })
     }
 }
 
@@ -55,8 +71,8 @@ mod tests {
         for (slip, name) in slips.into_iter().flat_map(|slip| FILES.map(|name| (slip, name))) {
             let root = tempfile::tempdir().unwrap();
             let dir = root.path().join("data");
-            let _open = Storage::open(&dir, &StorageOptions::tiny(), "a", NodeId::new(1)).unwrap();
-            let files = OpenFiles::of(&dir);
+            let open = Storage::open(&dir, &StorageOptions::tiny(), "a", NodeId::new(1)).unwrap();
+            let files = OpenFiles::of(&dir).following(open.state.table());
             assert_eq!(files.replaced(), None);
             slip(&dir, &dir.join(name));
             assert!(files.replaced().is_some(), "{name}");

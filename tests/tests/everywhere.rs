@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::limits::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX};
+use polyraft::limits::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX, STATE_KEY_BYTES_MAX};
 use polyraft::{
     ApplyContext, ApplyError, GroupId, LogIndex, NodeId, ReadError, Response, State, StateMachine,
 };
@@ -284,22 +284,33 @@ fn callers_on_all_nodes_are_served_while_a_group_moves() {
     assert!(longest <= ELECTION_TIMEOUT, "a write and a read took {longest:?}");
 }
 
-/// Answers with the length of a command or query; panics at the query "panic".
+/// Larger than a frame, and than all that waits for one peer.
+const LONG_BYTES: usize = 40 << 20;
+
+/// Answers with the length of a command or query, or at length if it is "long". Writes the key behind "put ". Panics at the
+/// query "panic".
 struct Measure;
+
+fn measured(asked: &[u8]) -> Bytes {
+    if asked == b"long" { vec![7; LONG_BYTES].into() } else { asked.len().to_string().into() }
+}
 
 impl StateMachine for Measure {
     fn apply(
         &mut self,
-        _: &mut dyn State,
+        state: &mut dyn State,
         _: &ApplyContext,
         command: &[u8],
     ) -> Result<Response, ApplyError> {
-        Ok(Response::Accepted(command.len().to_string().into()))
+        if let Some(key) = command.strip_prefix(b"put ") {
+            state.put(key, Bytes::new())?;
+        }
+        Ok(Response::Accepted(measured(command)))
     }
 
     fn query(&self, _: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
         assert!(query != b"panic", "as asked");
-        Ok(query.len().to_string().into())
+        Ok(measured(query))
     }
 }
 
@@ -326,12 +337,34 @@ async fn outcomes(node: &MemoryNode) -> Vec<String> {
             Err(error) => error.as_str().to_owned(),
         });
     }
-    for (query, deadline) in [("panic", DEADLINE), ("a", Duration::MAX)] {
-        outcomes.push(match group.read(query.into(), Freshness::Latest, deadline).await {
-            Ok(answer) => answer.escape_ascii().to_string(),
-            Err(ReadError::Query { what, .. }) => what,
-            Err(error) => error.to_string(),
-        });
+    let shown = |answer: &Bytes| match answer.len() {
+        LONG_BYTES if *answer == measured(b"long") => "long".to_owned(),
+        _ => answer.escape_ascii().to_string().split(';').take(1).collect(),
+    };
+    let put = |bytes| format!("put {}", "k".repeat(bytes));
+    for command in [
+        put(0),
+        put(STATE_KEY_BYTES_MAX),
+        put(STATE_KEY_BYTES_MAX + 1),
+        "put \0".into(),
+        "long".into(),
+    ] {
+        let applied =
+            group.propose(Unit::single(command.into()), DEADLINE, None, Priority::Normal).await;
+        let response = applied.expect("it is applied").responses.remove(0);
+        outcomes.push(format!("{}: {}", response.is_accepted(), shown(response.body())));
+    }
+    let long = "a".repeat(3 * COMMAND_BYTES_MAX);
+    for (query, deadline) in
+        [("panic", DEADLINE), ("a", Duration::MAX), ("long", DEADLINE), (&long, DEADLINE)]
+    {
+        outcomes.push(
+            match group.read(query.to_owned().into(), Freshness::Latest, deadline).await {
+                Ok(answer) => shown(&answer),
+                Err(ReadError::Query { what, .. }) => what,
+                Err(error) => error.to_string(),
+            },
+        );
     }
     outcomes
 }
@@ -343,6 +376,11 @@ fn calls_at_and_past_their_limits_end_alike_on_every_node() {
         options.machine = Arc::new(|_, _| Box::new(Measure));
         let (cluster, group) = start(options, &[2, 3, 4]).await;
         write(cluster.node(1), 1).await.expect("it is served");
+        wait_until("long keys", PATIENCE, || {
+            cluster.nodes.iter().all(|node| node.parts.cluster_version() >= 3)
+        })
+        .await;
+        sleep(ELECTION_TIMEOUT).await;
         let term = || cluster.node(2).status(group).expect("it has a replica").term;
         let before = term();
         let expected = [
@@ -354,8 +392,15 @@ fn calls_at_and_past_their_limits_end_alike_on_every_node() {
             "batch_length",
             "1 applied",
             "1 applied",
+            "false: a state key has 0 bytes",
+            "true: 1964",
+            "false: a state key has 1961 bytes",
+            "false: state keys that start with byte 0 belong to the runtime",
+            "true: long",
             "the state machine panicked: as asked",
             "1",
+            "long",
+            "12582912",
         ];
         for node in 1..=4 {
             assert_eq!(outcomes(cluster.node(node)).await, expected, "node {node}");

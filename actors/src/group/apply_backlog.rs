@@ -14,6 +14,24 @@ use crate::group::proposal::{BatchWaiters, CommittedEntry};
 /// Longest that a query waits for its index, but for a flush interval or two.
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// Queries in the order in which they are answered.
+#[derive(Default)]
+pub(crate) struct Queries {
+    /// For the leader alone. They carry what must not wait behind bulk work, such as the keep-alives of leases.
+    pub urgent: Vec<Query>,
+    pub others: Vec<Query>,
+}
+
+impl Queries {
+    pub fn is_empty(&self) -> bool {
+        self.urgent.is_empty() && self.others.is_empty()
+    }
+
+    pub fn into_all(self) -> impl Iterator<Item = Query> {
+        self.urgent.into_iter().chain(self.others)
+    }
+}
+
 /// Of one life of a group.
 pub(super) struct Backlog {
     group: GroupId,
@@ -24,13 +42,15 @@ pub(super) struct Backlog {
     /// By the index that they wait for, each with when [`Self::end_old_queries`] first saw it.
     queries: BTreeMap<LogIndex, Vec<(Option<Moment>, Query)>>,
     queries_len: usize,
+    /// The urgent queries, and those others for which a slice had no time. Their entries are all here.
+    first: Queries,
 }
 
 impl Backlog {
     /// For the entries after `applied`.
     pub fn new(group: GroupId, applied: LogIndex) -> Self {
-        let (entries, queries) = Default::default();
-        Self { group, entries, bytes: 0, last: applied, queries, queries_len: 0 }
+        let (entries, queries, first) = Default::default();
+        Self { group, entries, bytes: 0, last: applied, queries, queries_len: 0, first }
     }
 
     /// Asks the processor for the first entry and its waiters.
@@ -50,8 +70,13 @@ impl Backlog {
         self.bytes
     }
 
+    /// Without the urgent ones.
     pub fn queries_len(&self) -> usize {
-        self.queries_len
+        self.queries_len + self.first.others.len()
+    }
+
+    pub fn urgent_len(&self) -> usize {
+        self.first.urgent.len()
     }
 
     /// # Panics
@@ -74,9 +99,15 @@ impl Backlog {
         self.queries.entry(query.at_least).or_default().push((None, query));
     }
 
+    pub fn add_urgent(&mut self, query: Query) {
+        self.first.urgent.push(query);
+    }
+
     /// Whether a query can be answered once `index` is applied.
     pub fn has_query_within(&self, index: LogIndex) -> bool {
+        let Queries { urgent, others } = &self.first;
         self.queries.first_key_value().is_some_and(|(at_least, _)| *at_least <= index)
+            || urgent.iter().chain(others).any(|query| query.at_least <= index)
     }
 
     /// The first entries, up to `bytes_max` charged bytes; at least one, if there is any.
@@ -95,22 +126,23 @@ impl Backlog {
     }
 
     /// The queries that can be answered once `index` is applied.
-    pub fn take_queries(&mut self, index: LogIndex) -> Vec<Query> {
-        let mut ready = Vec::new();
+    pub fn take_queries(&mut self, index: LogIndex) -> Queries {
+        let mut ready = std::mem::take(&mut self.first);
         while let Some(first) = self.queries.first_entry().filter(|first| *first.key() <= index) {
-            ready.extend(first.remove().into_iter().map(|(_, query)| query));
+            self.queries_len -= first.get().len();
+            ready.others.extend(first.remove().into_iter().map(|(_, query)| query));
         }
-        self.queries_len -= ready.len();
         ready
     }
 
     /// Takes back what a slice had no time for.
-    pub fn put_back(&mut self, entries: VecDeque<CommittedEntry>, queries: Vec<Query>) {
+    pub fn put_back(&mut self, entries: VecDeque<CommittedEntry>, mut queries: Queries) {
         for left in entries.into_iter().rev() {
             self.bytes += left.entry.charged_bytes();
             self.entries.push_front(left);
         }
-        queries.into_iter().for_each(|query| self.add_query(query));
+        queries.urgent.append(&mut self.first.urgent);
+        self.first = queries;
     }
 
     /// Ends queries that have waited for long: a caller that still wants an answer asks again.
@@ -129,7 +161,7 @@ impl Backlog {
     }
 
     /// Takes everything.
-    pub fn clear(&mut self) -> (VecDeque<CommittedEntry>, Vec<Query>) {
+    pub fn clear(&mut self) -> (VecDeque<CommittedEntry>, Queries) {
         (self.take_entries(usize::MAX), self.take_queries(LogIndex::new(u64::MAX)))
     }
 }

@@ -19,6 +19,7 @@
 use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use actix::Recipient;
 use polyraft_core::apply::apply_bench::{ApplyBench, ApplyFault};
@@ -28,7 +29,7 @@ use polyraft_core::ports::GroupState;
 use polyraft_core::prefetch;
 
 use crate::group::applier::{ApplierConfig, ApplierPorts, Panicked};
-use crate::group::apply_backlog::Backlog;
+use crate::group::apply_backlog::{Backlog, Queries};
 use crate::group::apply_progress::ApplyProgress;
 use crate::group::apply_slice::ApplySlice;
 use crate::group::flush_progress::FlushProgress;
@@ -117,10 +118,11 @@ impl ApplyDesk {
     }
 
     /// Takes committed entries, right after those before, and queries. For an actor's thread.
-    pub(crate) fn hand_over(self: &Arc<Self>, entries: Vec<CommittedEntry>, queries: Vec<Query>) {
+    pub(crate) fn hand_over(self: &Arc<Self>, entries: Vec<CommittedEntry>, queries: Queries) {
         self.change(|work| {
             work.add_entries(entries);
-            queries.into_iter().for_each(|query| work.add_query(query));
+            queries.urgent.into_iter().for_each(|query| work.add_query(query, true));
+            queries.others.into_iter().for_each(|query| work.add_query(query, false));
         });
     }
 
@@ -128,12 +130,22 @@ impl ApplyDesk {
     /// its error.
     pub fn ask(self: &Arc<Self>, query: Query) {
         let mut work = self.work();
-        work.add_query(query);
+        work.add_query(query, false);
         let workers = work.calls_worker(&self.progress).cloned();
         drop(work);
         if let Some(workers) = workers {
             workers.run(self.job());
         }
+    }
+
+    /// The applied index of the durable state.
+    pub fn durable(&self) -> LogIndex {
+        self.work().durable
+    }
+
+    /// Whether a flush of the state is under way.
+    pub fn is_flushing(&self) -> bool {
+        self.work().flush.is_outstanding()
     }
 
     /// The machine opens its state at once, before the first entry.
@@ -254,14 +266,17 @@ impl Work {
         }
     }
 
-    fn add_query(&mut self, query: Query) {
+    fn add_query(&mut self, query: Query, is_urgent: bool) {
         let group = self.group;
+        let waiting =
+            if is_urgent { self.backlog.urgent_len() } else { self.backlog.queries_len() };
         let refusal = match self.bench {
             Bench::Faulted => ReadError::Faulted { group },
             Bench::Closed => ReadError::Stopped { group },
-            _ if self.backlog.queries_len() >= self.config.queries_max => {
+            _ if waiting >= self.config.queries_max => {
                 ReadError::Overloaded { group, what: "queries" }
             }
+            _ if is_urgent => return self.backlog.add_urgent(query),
             _ => return self.backlog.add_query(query),
         };
         query.reply.send(Err(refusal));
@@ -308,6 +323,7 @@ impl Work {
             queries: self.backlog.take_queries(reach),
             entries,
             fault: None,
+            took: Duration::ZERO,
             open_first: !std::mem::replace(&mut self.opened, true),
             persist: bench.must_persist() && self.flush.may_begin(),
             bench,
@@ -332,7 +348,9 @@ impl Work {
             self.fault(index, reason);
             return take(&mut self.held);
         }
-        let ApplySlice { bench, entries, queries, .. } = slice.take().expect("it was just seen");
+        let ApplySlice { bench, entries, queries, took, .. } =
+            slice.take().expect("it was just seen");
+        self.staff.iter().for_each(|staff| staff.ports.cell.add_busy_time(took));
         (self.applied, self.has_own_storage) = (bench.applied(), bench.has_own_storage());
         self.bench = Bench::Here(bench);
         self.backlog.put_back(entries, queries);
@@ -386,7 +404,7 @@ impl Work {
         (self.bench, self.applied) = (Bench::Faulted, index.prev());
         let (entries, queries) = self.backlog.clear();
         give_up(group, entries);
-        queries.into_iter().for_each(|query| query.reply.send(Err(ReadError::Faulted { group })));
+        queries.into_all().for_each(|query| query.reply.send(Err(ReadError::Faulted { group })));
         if let Some(staff) = &self.staff {
             deliver_fact(&staff.ports.failed, ApplyFailed { group, incarnation, index, reason });
         }

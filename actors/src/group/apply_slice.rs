@@ -16,7 +16,9 @@ use polyraft_core::apply::apply_bench::{ApplyBench, ApplyFault, QueryError};
 use polyraft_core::error::ReadError;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::time::Moment;
 
+use crate::group::apply_backlog::Queries;
 use crate::group::entry_figures::EntryFigures;
 use crate::group::messages::Query;
 use crate::group::proposal::CommittedEntry;
@@ -31,15 +33,17 @@ pub(super) struct ApplySlice {
     pub bench: Box<ApplyBench>,
     /// To apply; afterwards, what there was no time for.
     pub entries: VecDeque<CommittedEntry>,
-    /// To answer; afterwards, those whose index was not reached.
-    pub queries: Vec<Query>,
+    /// To answer; afterwards, those whose index was not reached, and those that there was no time for.
+    pub queries: Queries,
+    /// Afterwards, how long the machine has worked.
+    pub took: Duration,
     /// The entry that could not be applied, and why. The bench is then of no use.
     pub fault: Option<(LogIndex, ApplyFault)>,
     /// Whether the machine opens its state first.
     pub open_first: bool,
     /// Whether its own storage is made durable in the end.
     pub persist: bool,
-    /// After this long the slice ends with its current entry.
+    /// After this long no further entry begins. Queries have as long again.
     pub duration_max: Duration,
     pub clock: Arc<dyn Clock>,
     pub figures: Arc<EntryFigures>,
@@ -61,7 +65,10 @@ impl ApplySlice {
             (applied, took) = (applied + 1, self.clock.now().since(started));
         }
         self.figures.slice(applied, took);
-        self.answer_queries();
+        let (mut now, queries) = (started.after(took), std::mem::take(&mut self.queries));
+        self.queries.urgent = self.answer_some(queries.urgent, true, &mut now);
+        self.queries.others = self.answer_some(queries.others, false, &mut now);
+        self.took = now.since(started);
         self.persist();
         if let Some((_, ApplyFault::Damaged(damage))) = &self.fault {
             note_damage(StoreKind::State, damage);
@@ -84,7 +91,7 @@ impl ApplySlice {
 
     fn apply(&mut self, committed: CommittedEntry) {
         let CommittedEntry { entry, waiters } = committed;
-        match self.bench.apply(&entry) {
+        match self.bench.apply_for(&entry, waiters.is_some()) {
             Ok(responses) => {
                 failpoint::pass(Step::ApplyDone);
                 self.figures.applied(&responses);
@@ -105,15 +112,27 @@ impl ApplySlice {
         }
     }
 
-    /// Those whose index was reached, until one meets damage.
-    fn answer_queries(&mut self) {
-        let reached = self.bench.applied();
-        let mut due = std::mem::take(&mut self.queries);
-        self.queries.extend(due.extract_if(.., |query| query.at_least > reached));
-        for query in due {
+    /// Answers those whose index was reached, for about `duration_max` from `now` on, and returns the rest. An urgent query
+    /// may have an effect, and so is asked even if its reader has gone.
+    fn answer_some(
+        &mut self,
+        mut queries: Vec<Query>,
+        is_urgent: bool,
+        now: &mut Moment,
+    ) -> Vec<Query> {
+        let (reached, until) = (self.bench.applied(), now.after(self.duration_max));
+        for query in queries.extract_if(.., |query| query.at_least <= reached) {
+            if !is_urgent && query.reply.is_abandoned() {
+                continue;
+            }
             let answer = self.answer(&query.query);
             query.reply.send(answer);
+            *now = self.clock.now();
+            if *now >= until {
+                break;
+            }
         }
+        queries
     }
 
     fn answer(&mut self, query: &[u8]) -> Result<Bytes, ReadError> {

@@ -19,7 +19,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, NodeId, Term};
-use polyraft_core::membership::cluster_version::WITH_REGISTRY;
+use polyraft_core::membership::cluster_version::{WITH_LONG_KEYS, WITH_REGISTRY};
 use polyraft_core::prefetch;
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::batch_config::BatchConfig;
@@ -265,6 +265,9 @@ impl Batcher {
             return;
         }
         self.ports.group.prefetch();
+        if self.ports.directory.beats.cluster_version() >= WITH_LONG_KEYS {
+            self.batcher.allow_long_keys();
+        }
         let time_ms = self.ports.clock.wall_ms();
         while let Some(cut) = self.batcher.poll(now, time_ms) {
             self.ports.figures.cut(&cut);

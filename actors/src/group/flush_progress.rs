@@ -31,6 +31,11 @@ impl FlushProgress {
         self.outstanding.is_some() && self.buffered_bytes >= 2 * flush_bytes
     }
 
+    /// Whether a flush is outstanding.
+    pub fn is_outstanding(&self) -> bool {
+        self.outstanding.is_some()
+    }
+
     /// Whether a flush is due, and none is outstanding.
     pub fn may_begin(&self) -> bool {
         self.due && self.outstanding.is_none()

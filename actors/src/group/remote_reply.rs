@@ -20,9 +20,9 @@ use polyraft_core::wire::message::{
 };
 use tokio::sync::oneshot;
 
-/// Bytes of one part of an answer.
+/// Bytes of one part of an answer, for peers that take no long messages.
 const PART_BYTES: usize = 1 << 20;
-/// Longest answer that another node gets: half of what waits for all callers of a node.
+/// Longest answer that such a peer gets: half of what waits for all callers of a node.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// What a node's directory does for answers to other nodes.
@@ -32,6 +32,11 @@ pub trait ReplyPort: Send + Sync {
 
     /// The term that a group's replica on this node is in, and who leads.
     fn leader(&self, group: GroupId) -> (Term, Option<NodeId>);
+
+    /// Whether links carry messages of any size.
+    fn has_long_messages(&self) -> bool {
+        false
+    }
 }
 
 /// A request of another node.
@@ -137,6 +142,11 @@ impl ReadReplyTo {
             Self::Remote(mut reader) => reader.answer(answer),
         }
     }
+
+    /// Whether the reader is known to have gone.
+    pub(super) fn is_abandoned(&self) -> bool {
+        matches!(self, Self::Local(reader) if reader.is_closed())
+    }
 }
 
 impl From<oneshot::Sender<Result<Bytes, ReadError>>> for ReadReplyTo {
@@ -165,6 +175,9 @@ impl RemoteReader {
             Body::QueryReply(QueryReply { request_id, term, leader, applied, result })
         };
         match answer {
+            Ok(data) if asked.port.has_long_messages() => {
+                asked.answer([reply(Ok(AnswerPart { data, rest: 0 }))]);
+            }
             Ok(answer) if answer.len() > ANSWER_BYTES_MAX => {
                 let bytes = answer.len();
                 let what = format!(

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! This is no actor: it runs on the transport's threads, so that a message reaches its group without
-//! a stop on the way. It keeps no state.
+//! a stop on the way. It keeps only the pieces of long messages.
 //!
 //! Promise: order within (peer, group, lane) is kept. A group whose inbox is full loses messages,
 //! as a network may, and Raft repeats them; a proposal that finds its batcher full, or its group
@@ -15,7 +15,8 @@
 //! Not here: who the sender is (`polyraft-transport` has authenticated it), and whether a message is
 //! acceptable (`polyraft_core::raft::validate`).
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use polyraft_core::error::ProposeError;
@@ -27,6 +28,7 @@ use polyraft_core::wire;
 use polyraft_core::wire::beat_wire::{self, BeatFrame};
 use polyraft_core::wire::copy_wire::{self, CopyFrame};
 use polyraft_core::wire::founding_wire;
+use polyraft_core::wire::long_wire::{self, LongReceiver};
 use polyraft_core::wire::message::{Body, Envelope, Forward, ForwardReply, Freshness, Query};
 use polyraft_core::wire::registry_wire::{self, RegistryFrame};
 
@@ -50,12 +52,20 @@ pub struct LinkEvents {
     clock: Arc<dyn Clock>,
     refused: LogTally,
     founder: Option<Arc<Founder>>,
+    long: Mutex<BTreeMap<NodeId, LongReceiver>>,
 }
 
 impl LinkEvents {
     /// Events of `node`, for the groups and links in `directory`.
     pub fn new(node: NodeId, directory: Arc<Directory>, clock: Arc<dyn Clock>) -> Self {
-        Self { node, directory, clock, refused: LogTally::default(), founder: None }
+        Self {
+            node,
+            directory,
+            clock,
+            refused: LogTally::default(),
+            founder: None,
+            long: Mutex::default(),
+        }
     }
 
     /// The same, with someone to tell how peers stand before groups are founded.
@@ -99,10 +109,20 @@ impl LinkEvents {
                 (Err(error), _) => self.refuse(from, &error),
             };
         }
-        match wire::decode_frame(frame, self.node) {
+        let envelopes = match long_wire::is_long_frame(&frame) {
+            true => {
+                self.long().entry(from).or_default().receive(frame, self.node).map(Vec::from_iter)
+            }
+            false => wire::decode_frame(frame, self.node),
+        };
+        match envelopes {
             Ok(envelopes) => self.deliver_all(from, envelopes),
             Err(error) => self.refuse(from, &error),
         }
+    }
+
+    fn long(&self) -> MutexGuard<'_, BTreeMap<NodeId, LongReceiver>> {
+        self.long.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Consecutive envelopes of one group share one lookup in the directory.
@@ -275,6 +295,7 @@ impl TransportEvents for LinkEvents {
     }
 
     fn on_disconnected(&self, peer: NodeId) {
+        self.long().remove(&peer);
         self.directory.elsewhere.connected(peer, false);
         self.reconnected(peer);
         if let Some(link) = self.directory.link(peer) {

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Promise: sending never blocks a group; what cannot be sent is dropped, counted, and reported to
-//! the groups concerned as unreachable (TR-4). Order within (group, lane) is kept.
+//! the groups concerned as unreachable (TR-4). Order within (group, lane) is kept, but that long queries and answers
+//! are overtaken.
 //! Not here: what arrives (`link_events`), connections and identity (`polyraft-transport`), merging
 //! (`polyraft_core::wire::outbox`).
 
@@ -20,6 +21,7 @@ use metrics::{Counter, Histogram};
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::{Lane, SendError, Transport};
 use polyraft_core::status::Role;
+use polyraft_core::wire::long_wire::{self, LongSender, SHORT_BYTES_MAX};
 use polyraft_core::wire::message::Envelope;
 use polyraft_core::wire::outbox::{Outbox, OutboxLimits};
 
@@ -48,6 +50,7 @@ const HEARTBEAT_GATHER: Duration = Duration::from_millis(5);
 pub struct PeerLink {
     peer: NodeId,
     outbox: Outbox,
+    long: LongSender,
     transport: Arc<dyn Transport>,
     directory: Arc<Directory>,
     /// Lanes that are full, each with the frame that it gave back.
@@ -80,6 +83,7 @@ impl PeerLink {
         Self {
             peer,
             outbox: Outbox::new(limits),
+            long: LongSender::default(),
             transport,
             directory,
             blocked: BTreeMap::new(),
@@ -109,7 +113,12 @@ impl PeerLink {
             if !self.connected && refuse_forward(&self.directory, &envelope) {
                 continue;
             }
-            if self.outbox.push(envelope).is_err() {
+            let is_long = long_wire::request_of(&envelope.body).is_some()
+                && (envelope.charged_bytes() > SHORT_BYTES_MAX || !self.outbox.has_room(&envelope))
+                && self.directory.beats.has_long_messages();
+            let is_taken =
+                if is_long { self.long.push(envelope) } else { self.outbox.push(envelope).is_ok() };
+            if !is_taken {
                 metrics::counter!("polyraft_link_dropped_total", "reason" => "outbox").increment(1);
                 unreachable.insert(group);
             }
@@ -124,8 +133,13 @@ impl PeerLink {
                 self.send(lane, frame);
             }
         }
-        let waiting = self.outbox.stats().lanes.iter().map(|lane| lane.queued_bytes as u64).sum();
-        self.queue_bytes.set(waiting);
+        while !self.blocked.contains_key(&Lane::Request)
+            && let Some(piece) = self.long.next_frame()
+        {
+            self.send(Lane::Request, piece);
+        }
+        let waiting: usize = self.outbox.stats().lanes.iter().map(|lane| lane.queued_bytes).sum();
+        self.queue_bytes.set((waiting + self.long.charged_bytes()) as u64);
     }
 
     fn send(&mut self, lane: Lane, frame: Bytes) {
@@ -140,7 +154,7 @@ impl PeerLink {
                 self.blocked.insert(lane, frame);
             }
             Err(_) => {
-                self.connected = false;
+                (self.connected, self.long) = (false, LongSender::default());
                 metrics::counter!("polyraft_link_dropped_total", "reason" => "disconnected")
                     .increment(1);
                 // The groups were told when the connection went; Raft repeats what matters.

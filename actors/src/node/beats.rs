@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use metrics::Histogram;
 use polyraft_core::ids::{GroupId, NodeId};
-use polyraft_core::membership::cluster_version::NEWEST;
+use polyraft_core::membership::cluster_version::{NEWEST, WITH_LONG_KEYS};
 use polyraft_core::membership::node_support::{NearNodes, NodeSupport};
 use polyraft_core::ports::Lane;
 use polyraft_core::status::Role;
@@ -123,6 +123,16 @@ impl Beats {
         self.cluster_version.load(SeqCst)
     }
 
+    /// Whether every peer takes messages in pieces.
+    pub(crate) fn has_long_messages(&self) -> bool {
+        self.cluster_version() >= WITH_LONG_KEYS
+    }
+
+    /// Reads the cluster version anew.
+    pub(crate) fn note_version(&self, parts: &NodeParts) {
+        self.cluster_version.store(parts.cluster_version(), SeqCst);
+    }
+
     /// The cluster version that each peer has announced last, since this node started.
     pub(crate) fn versions(&self) -> BTreeMap<NodeId, u32> {
         let table = self.table();
@@ -138,7 +148,7 @@ impl Beats {
     /// before a beat tells the peer so, since it votes from then on. Returns whether other nodes are near than before.
     pub(crate) fn pulse(&self, parts: &NodeParts, now: Moment, is_beat: bool) -> bool {
         if is_beat {
-            self.cluster_version.store(parts.cluster_version(), SeqCst);
+            self.note_version(parts);
         }
         let mut table = self.table();
         let Some(table) = table.as_mut() else { return false };

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
 
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
 use polyraft_core::membership::registry::{GroupRecord, Registry, ReplicaState};
@@ -117,6 +118,8 @@ pub struct GroupCell {
     /// Actors of earlier lives that were told to end.
     retired: RwLock<Vec<Arc<GroupAddrs>>>,
     lives: AtomicU64,
+    /// Nanoseconds that its machine has taken, in all lives.
+    busy: AtomicU64,
     /// Which life ended last, and which of its actors was the first to go.
     first_down: RwLock<Option<(Incarnation, ActorKind)>>,
     status: RwLock<GroupStatus>,
@@ -147,6 +150,7 @@ impl GroupCell {
             addrs: RwLock::new(None),
             retired: RwLock::default(),
             lives: AtomicU64::new(0),
+            busy: AtomicU64::new(0),
             first_down: RwLock::default(),
             status: RwLock::new(status),
             followed: OnceLock::new(),
@@ -225,6 +229,15 @@ impl GroupCell {
     /// The status as last published.
     pub fn status(&self) -> GroupStatus {
         self.look(GroupStatus::clone)
+    }
+
+    /// How long the group's machine has worked on this node, for commands and queries.
+    pub fn busy_time(&self) -> Duration {
+        Duration::from_nanos(self.busy.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn add_busy_time(&self, time: Duration) {
+        self.busy.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
     }
 
     /// Follows the status.
@@ -520,6 +533,10 @@ impl ReplyPort for Directory {
 
     fn leader(&self, group: GroupId) -> (Term, Option<NodeId>) {
         self.group(group).map_or_else(Default::default, |cell| cell.look(|s| (s.term, s.leader)))
+    }
+
+    fn has_long_messages(&self) -> bool {
+        self.beats.has_long_messages()
     }
 }
 

@@ -207,6 +207,8 @@ pub struct Slots {
     registry_view: RegistryView,
     /// Whether the replicas that the node had at its start, or replaces, have voted.
     pub(crate) has_arrived: AtomicBool,
+    /// Whether a flush waits for room.
+    pub(crate) is_state_full: Arc<AtomicBool>,
     lost_data: LostData,
     /// Groups that were founded here apart from the cluster's.
     apart: Mutex<BTreeSet<GroupId>>,

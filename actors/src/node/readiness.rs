@@ -40,6 +40,10 @@ pub fn unready(parts: &NodeParts) -> Vec<String> {
         reasons.extend(refusal(parts).filter(|_| !reasons.is_empty() || !arrival.is_empty()));
         reasons.extend(arrival);
     }
+    let stores =
+        [("log", parts.log_progress.is_full()), ("state", parts.slots.is_state_full.load(SeqCst))];
+    let full = stores.into_iter().filter(|(_, is_full)| *is_full);
+    reasons.extend(full.map(|(store, _)| format!("the disk or the map of the {store} is full")));
     reasons.extend(parts.storage_failure().map(str::to_owned));
     reasons
 }

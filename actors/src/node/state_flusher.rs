@@ -2,25 +2,29 @@
 //!
 //! ```text
 //! Applier ─Flush→ [queue] ─batch→ StateStore::flush ─sync→ Flushed → Applier
+//!                    └ a large buffer, a full disk → [aside] ─one part between two batches→ StateStore::flush_part
 //! ```
 //!
 //! The flush blocks this actor's thread; what arrives meanwhile makes up the next batch. Nobody
 //! waits for it but compaction: the log has already made every entry durable.
 //!
 //! Promise: state and applied index become durable together (AP-8). An `OpenState` is served behind
-//! every flush that was queued before it: a new life of a group never starts on a base that an
+//! every flush of its group that was queued before it: a new life of a group never starts on a base that an
 //! earlier life's flush would still change under it. The flusher reports any failed write to the node
-//! and then stops flushing. On a full disk it retries.
+//! and then stops flushing. On a full disk it retries. A flush that is large, or finds no room, holds up only its own group.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::prelude::*;
 use polyraft_core::error::with_causes;
 use polyraft_core::failpoint::{self, Step};
+use polyraft_core::ids::GroupId;
 use polyraft_core::log_tally::LogTally;
 use polyraft_core::ports::{StateFlush, StateStore, StorageError};
+use polyraft_core::time::Moment;
 
 use crate::node::copy_desk::CopyDesk;
 use crate::node::messages::{
@@ -40,6 +44,8 @@ struct FlushQueued;
 /// To itself: delete a piece of what copies have left.
 struct CleanUp;
 
+/// Rows that one transaction changes at most. Each may copy a page.
+const ROWS_MAX: usize = 1 << 16;
 /// Between two pieces that are deleted.
 const CLEAN_UP_PAUSE: Duration = Duration::from_millis(10);
 /// Between two looks for something to delete.
@@ -48,7 +54,7 @@ const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(10);
 /// How the flusher batches and retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateFlusherConfig {
-    /// Bytes of keys and values that end a transaction, never before its first buffer. LMDB holds
+    /// Bytes of keys and values in one transaction; a larger buffer is flushed in parts. LMDB holds
     /// the pages that it dirties in memory.
     pub flush_bytes_max: usize,
     /// Pause before a flush is tried again on a full disk.
@@ -66,14 +72,28 @@ enum Queued {
     Open(OpenState),
     Install(InstallCopy),
     Remove(RemoveState),
+    Read(ReadCopy),
 }
 
-/// Whether flushes are possible.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mode {
-    Flushing,
-    Full,
-    Poisoned,
+impl Queued {
+    fn group(&self) -> GroupId {
+        match self {
+            Self::Flush(flush) => flush.flush.group,
+            Self::Open(OpenState { group, .. })
+            | Self::Install(InstallCopy { group, .. })
+            | Self::Remove(RemoveState { group, .. })
+            | Self::Read(ReadCopy { group, .. }) => *group,
+        }
+    }
+}
+
+/// A flush that goes in parts.
+struct Aside {
+    flush: Flush,
+    /// What else its group has asked for since.
+    behind: Vec<Queued>,
+    /// Whether its last try found no room.
+    is_full: bool,
 }
 
 /// The actor.
@@ -84,7 +104,13 @@ pub struct StateFlusher {
     failed: Recipient<StorageFailed>,
     queue: VecDeque<Queued>,
     copies: CopyDesk,
-    mode: Mode,
+    aside: BTreeMap<GroupId, Aside>,
+    /// Those of them that go on now, in turn.
+    going: VecDeque<GroupId>,
+    /// Those that wait for the next try on a full disk.
+    waiting: Vec<GroupId>,
+    is_full: Arc<AtomicBool>,
+    is_poisoned: bool,
     notified: bool,
     full: LogTally,
     turn: Turn,
@@ -107,7 +133,11 @@ impl StateFlusher {
             failed,
             queue: VecDeque::new(),
             copies: CopyDesk::default(),
-            mode: Mode::Flushing,
+            aside: BTreeMap::new(),
+            going: VecDeque::new(),
+            waiting: Vec::new(),
+            is_full: Arc::default(),
+            is_poisoned: false,
             notified: false,
             full: LogTally::default(),
             turn: Turn::of(ActorKind::StateFlusher),
@@ -115,9 +145,15 @@ impl StateFlusher {
         }
     }
 
+    /// The same, setting `is_full` while a flush waits for room.
+    #[must_use]
+    pub(crate) fn telling(self, is_full: Arc<AtomicBool>) -> Self {
+        Self { is_full, ..self }
+    }
+
     fn enqueue(&mut self, queued: Queued, ctx: &mut Context<Self>) {
         self.turn.message();
-        if self.mode == Mode::Poisoned {
+        if self.is_poisoned {
             refuse(queued);
         } else {
             self.queue.push_back(queued);
@@ -126,28 +162,66 @@ impl StateFlusher {
     }
 
     fn notify(&mut self, ctx: &mut Context<Self>) {
-        if self.mode == Mode::Flushing && !self.notified && !self.queue.is_empty() {
+        let has_work = !self.queue.is_empty() || !self.going.is_empty();
+        if has_work && !self.is_poisoned && !self.notified {
             self.notified = true;
             ctx.notify(FlushQueued);
         }
     }
 
-    /// Takes buffers from the queue's front, up to the byte cap or the first `OpenState`.
-    fn take_batch(&mut self) -> Vec<Flush> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(Queued::Flush(next)) = self.queue.front() {
-            bytes += write_bytes(&next.flush);
-            if bytes > self.config.flush_bytes_max && !batch.is_empty() {
-                break;
+    /// Takes the queue's front. What must wait for a flush in parts is put behind that instead.
+    fn next(&mut self) -> Option<Queued> {
+        loop {
+            let next = self.queue.pop_front()?;
+            match self.aside.get_mut(&next.group()) {
+                // A removal makes room, and needs no flush before it.
+                Some(_) if matches!(next, Queued::Remove(_)) => {
+                    self.aside.remove(&next.group());
+                    self.record_full();
+                    return Some(next);
+                }
+                Some(aside) => aside.behind.push(next),
+                None => return Some(next),
             }
-            if let Some(Queued::Flush(next)) = self.queue.pop_front() {
+        }
+    }
+
+    fn set_aside(&mut self, flush: Flush) {
+        let group = flush.flush.group;
+        match self.aside.get_mut(&group) {
+            Some(aside) => aside.behind.push(Queued::Flush(flush)),
+            None => {
+                self.aside.insert(group, Aside { flush, behind: Vec::new(), is_full: false });
+                self.going.push_back(group);
+            }
+        }
+    }
+
+    /// Takes buffers from the queue's front, up to the caps or the first request of another kind.
+    fn take_batch(&mut self) -> Vec<Flush> {
+        let bytes_max = self.config.flush_bytes_max;
+        let fits = |rows, bytes| rows <= ROWS_MAX && bytes <= bytes_max;
+        let (mut batch, mut rows, mut bytes) = (Vec::new(), 0, 0);
+        while let Some(next) = self.next() {
+            let Queued::Flush(next) = next else {
+                self.queue.push_front(next);
+                break;
+            };
+            let more = (next.flush.writes.len(), write_bytes(&next.flush));
+            if !fits(more.0, more.1) {
+                self.set_aside(next);
+            } else if fits(rows + more.0, bytes + more.1) {
+                (rows, bytes) = (rows + more.0, bytes + more.1);
                 batch.push(next);
+            } else {
+                self.queue.push_front(Queued::Flush(next));
+                break;
             }
         }
         batch
     }
 
-    fn flush_one_batch(&mut self, ctx: &mut Context<Self>) {
+    fn flush_one_batch(&mut self) {
         let batch = self.take_batch();
         if batch.is_empty() {
             return;
@@ -157,50 +231,85 @@ impl StateFlusher {
         match self.store.flush(&flushes) {
             Ok(damaged) => {
                 note_mended(damaged);
-                self.copies.flushed(&flushes);
-                let took = self.clock.now().since(started);
-                metrics::histogram!("polyraft_state_flush_duration_seconds").record(took);
-                let bytes = flushes.iter().map(write_bytes).sum::<usize>();
-                metrics::counter!("polyraft_state_flush_bytes_total").increment(bytes as u64);
-                record_full(false);
-                metrics::histogram!("polyraft_state_flush_groups").record(flushes.len() as f64);
-                failpoint::pass(Step::FlushTold);
-                for Flush { flush, done } in batch {
-                    let StateFlush { group, applied, .. } = flush;
-                    deliver_fact(&done, Flushed { group, applied });
-                }
+                self.record_transaction(started, flushes.len());
+                self.tell_flushed(batch, &flushes);
             }
-            Err(StorageError::Full { what }) => {
-                if let Some(since_last_line) = self.full.add(self.clock.now()) {
-                    tracing::error!(
-                        what,
-                        since_last_line,
-                        "the state store is full: applied state stays in memory"
-                    );
-                }
-                batch.into_iter().rev().for_each(|f| self.queue.push_front(Queued::Flush(f)));
-                self.retry_when_not_full(ctx);
-            }
+            // Each may find room alone, or in parts.
+            Err(StorageError::Full { .. }) => batch.into_iter().for_each(|f| self.set_aside(f)),
             Err(error) => self.poison(error),
         }
     }
 
-    fn retry_when_not_full(&mut self, ctx: &mut Context<Self>) {
-        self.mode = Mode::Full;
-        record_full(true);
-        ctx.run_later(self.config.full_retry, |flusher, ctx| {
-            if flusher.mode == Mode::Full {
-                flusher.mode = Mode::Flushing;
-                flusher.notify(ctx);
+    fn flush_one_part(&mut self, ctx: &mut Context<Self>) {
+        let Some(group) = self.going.pop_front() else { return };
+        let Some(aside) = self.aside.get_mut(&group) else { return };
+        let started = self.clock.now();
+        let flushed = self.store.flush_part(&aside.flush.flush);
+        aside.is_full = flushed.is_err();
+        match flushed {
+            Ok(true) => {
+                self.record_transaction(started, 1);
+                self.going.push_back(group);
             }
-        });
+            Ok(false) => {
+                self.record_transaction(started, 1);
+                let Aside { flush, behind, .. } = self.aside.remove(&group).expect("it was there");
+                behind.into_iter().rev().for_each(|queued| self.queue.push_front(queued));
+                let flushes = [flush.flush.clone()];
+                self.tell_flushed(vec![flush], &flushes);
+            }
+            Err(StorageError::Full { what }) => self.retry_later(group, &what, ctx),
+            Err(error) => self.poison(error),
+        }
+        self.record_full();
+    }
+
+    fn record_transaction(&self, started: Moment, groups: usize) {
+        let took = self.clock.now().since(started);
+        metrics::histogram!("polyraft_state_flush_duration_seconds").record(took);
+        metrics::histogram!("polyraft_state_flush_groups").record(groups as f64);
+    }
+
+    fn record_full(&self) {
+        let is_full = self.aside.values().any(|aside| aside.is_full);
+        self.is_full.store(is_full, Ordering::Relaxed);
+        metrics::gauge!("polyraft_state_full").set(f64::from(u8::from(is_full)));
+    }
+
+    fn tell_flushed(&mut self, batch: Vec<Flush>, flushes: &[StateFlush]) {
+        self.copies.flushed(flushes);
+        let bytes = flushes.iter().map(write_bytes).sum::<usize>();
+        metrics::counter!("polyraft_state_flush_bytes_total").increment(bytes as u64);
+        failpoint::pass(Step::FlushTold);
+        for Flush { flush, done } in batch {
+            let StateFlush { group, applied, .. } = flush;
+            deliver_fact(&done, Flushed { group, applied });
+        }
+    }
+
+    fn retry_later(&mut self, group: GroupId, what: &str, ctx: &mut Context<Self>) {
+        if let Some(since_last_line) = self.full.add(self.clock.now()) {
+            tracing::error!(
+                what,
+                since_last_line,
+                "the state store is full: applied state stays in memory"
+            );
+        }
+        if self.waiting.is_empty() {
+            ctx.run_later(self.config.full_retry, |flusher, ctx| {
+                flusher.going.extend(flusher.waiting.drain(..));
+                flusher.notify(ctx);
+            });
+        }
+        self.waiting.push(group);
     }
 
     fn poison(&mut self, error: StorageError) {
         tracing::error!(error = with_causes(&error), "the state store failed");
-        self.mode = Mode::Poisoned;
+        self.is_poisoned = true;
         record_failed(StoreKind::State, true);
-        self.queue.drain(..).for_each(refuse);
+        let behind = std::mem::take(&mut self.aside).into_values().flat_map(|aside| aside.behind);
+        self.queue.drain(..).chain(behind).for_each(refuse);
         deliver_fact(&self.failed, StorageFailed { store: StoreKind::State, error });
     }
 
@@ -208,7 +317,7 @@ impl StateFlusher {
     fn checked<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
         match result {
             Err(error @ (StorageError::Io { .. } | StorageError::Poisoned))
-                if self.mode != Mode::Poisoned =>
+                if !self.is_poisoned =>
             {
                 self.poison(error);
                 Err(StorageError::Poisoned)
@@ -221,7 +330,7 @@ impl StateFlusher {
     /// between.
     fn serve_opens(&mut self) {
         for _ in 0..self.queue.len() {
-            let Some(next) = self.queue.pop_front() else { return };
+            let Some(next) = self.next() else { return };
             match next {
                 Queued::Flush(_) => return self.queue.push_front(next),
                 Queued::Open(open) => {
@@ -231,6 +340,7 @@ impl StateFlusher {
                     // An Err means that the supervisor has stopped waiting.
                     let _ = open.reply.send(opened);
                 }
+                Queued::Read(read) => self.read_copy(read),
                 Queued::Install(InstallCopy { group, copy, cut, reply }) => {
                     if self.copies.has_taken(group, copy) {
                         let installed = self.checked(self.store.copies().install(group, &cut));
@@ -251,6 +361,18 @@ impl StateFlusher {
                 }
             }
         }
+    }
+
+    fn read_copy(&mut self, read: ReadCopy) {
+        if let Some(aside) = self.aside.get_mut(&read.group) {
+            // The copier has given up on those that have waited for long.
+            aside.behind.retain(|it| !matches!(it, Queued::Read(read) if read.reply.is_closed()));
+            return aside.behind.push(Queued::Read(read));
+        }
+        let ReadCopy { copy, group, is_first, reply } = read;
+        let (now, store) = (self.clock.now(), self.store.copies());
+        // An Err means that the copier has died.
+        let _ = reply.send(self.copies.read(copy, group, is_first, now, store));
     }
 
     fn receive_copy(&mut self, message: ReceiveCopy, ctx: &mut Context<Self>) {
@@ -279,6 +401,7 @@ fn write_bytes(flush: &StateFlush) -> usize {
 fn refuse(queued: Queued) {
     match queued {
         Queued::Flush(_) => {}
+        Queued::Read(read) => drop(read.reply.send(Err(StorageError::Poisoned))),
         Queued::Open(open) => drop(open.reply.send(Err(StorageError::Poisoned))),
         Queued::Install(install) => drop(install.reply.send(Err(StorageError::Poisoned))),
         Queued::Remove(remove) => drop(remove.reply.send(Err(StorageError::Poisoned))),
@@ -293,17 +416,13 @@ fn note_mended(damaged: usize) {
     }
 }
 
-fn record_full(is_full: bool) {
-    metrics::gauge!("polyraft_state_full").set(f64::from(u8::from(is_full)));
-}
-
 impl Actor for StateFlusher {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.notify_later(CleanUp, CLEAN_UP_INTERVAL);
         // Exported from the start: an alert on a series that is absent never fires.
-        record_full(false);
+        self.record_full();
         record_failed(StoreKind::State, false);
     }
 }
@@ -354,10 +473,7 @@ impl Handler<ReadCopy> for StateFlusher {
     type Result = ();
 
     fn handle(&mut self, message: ReadCopy, _: &mut Self::Context) {
-        let ReadCopy { copy, group, is_first, reply } = message;
-        let (now, store) = (self.clock.now(), self.store.copies());
-        // An Err means that the copier has died.
-        let _ = reply.send(self.copies.read(copy, group, is_first, now, store));
+        self.read_copy(message);
     }
 }
 
@@ -374,7 +490,7 @@ impl Handler<CleanUp> for StateFlusher {
 
     fn handle(&mut self, _: CleanUp, ctx: &mut Self::Context) {
         // A full disk is tried again at the next look.
-        let has_more = self.mode == Mode::Flushing && {
+        let has_more = !self.is_poisoned && {
             let cleaned = self.copies.clean_up(self.clock.now(), self.store.copies());
             matches!(self.checked(cleaned), Ok(true))
         };
@@ -388,161 +504,12 @@ impl Handler<FlushQueued> for StateFlusher {
     fn handle(&mut self, _: FlushQueued, ctx: &mut Self::Context) {
         self.notified = false;
         self.turn.end();
-        if self.mode != Mode::Flushing {
-            return;
-        }
-        self.flush_one_batch(ctx);
-        if self.mode == Mode::Flushing {
-            self.serve_opens();
-        }
+        self.flush_one_batch();
+        self.flush_one_part(ctx);
+        self.serve_opens();
         self.notify(ctx);
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use polyraft_core::copy::Cut;
-    use polyraft_core::copy::chunk::Chunk;
-    use polyraft_core::entry::Configuration;
-    use polyraft_core::ids::{GroupId, LogIndex, Term};
-    use tokio::sync::oneshot;
-
-    use super::*;
-    use crate::runtime::clock::SystemClock;
-    use crate::runtime::mailbox::ActorKind;
-    use crate::testing::{FakeStateStore, Probe, guard, paused};
-
-    type Failures = tokio::sync::mpsc::UnboundedReceiver<StorageFailed>;
-
-    fn start(store: &Arc<FakeStateStore>) -> (Addr<StateFlusher>, Failures) {
-        let (to, failed) = Probe::start();
-        let clock = Arc::new(SystemClock::start());
-        let (config, guard) = (StateFlusherConfig::default(), guard(ActorKind::StateFlusher));
-        (StateFlusher::new(store.clone(), config, clock, to, guard).start(), failed)
-    }
-
-    fn flush(group: u64, applied: u64, done: &Recipient<Flushed>) -> Flush {
-        let flush = StateFlush {
-            group: GroupId::new(group),
-            applied: LogIndex::new(applied),
-            applied_term: Term::new(1),
-            writes: Arc::default(),
-        };
-        Flush { flush, done: done.clone() }
-    }
-
-    async fn open(flusher: &Addr<StateFlusher>, group: u64) -> Result<LogIndex, StorageError> {
-        let (reply, opened) = oneshot::channel();
-        flusher.send_now(OpenState { group: GroupId::new(group), reply });
-        opened.await.expect("answered").map(|state| state.applied().0)
-    }
-
-    /// Keeps the tests readable: a send that has room.
-    trait SendNow<M> {
-        fn send_now(&self, message: M);
-    }
-
-    impl<M> SendNow<M> for Addr<StateFlusher>
-    where
-        M: Message<Result = ()> + Send + 'static,
-        StateFlusher: Handler<M>,
-    {
-        fn send_now(&self, message: M) {
-            assert!(self.try_send(message).is_ok(), "the mailbox has room");
-        }
-    }
-
-    #[test]
-    fn groups_share_a_flush_and_an_open_waits_for_it() {
-        paused(async {
-            let store = Arc::new(FakeStateStore::default());
-            let (flusher, _failed) = start(&store);
-            let (done, mut flushed) = Probe::start();
-            for group in 1..=10 {
-                flusher.send_now(flush(group, 5, &done));
-            }
-            assert_eq!(open(&flusher, 10).await.expect("opened"), LogIndex::new(5));
-            for group in (1..=10).map(GroupId::new) {
-                let fact = flushed.recv().await.expect("told");
-                assert_eq!(fact, Flushed { group, applied: LogIndex::new(5) });
-            }
-            assert_eq!(store.flushes(), 1);
-        });
-    }
-
-    /// Goal: no copy with a gap is installed. Method: a flusher that never heard the beginning of one.
-    #[test]
-    fn a_copy_that_an_earlier_flusher_began_is_not_gone_on_with() {
-        paused(async {
-            let store = Arc::new(FakeStateStore::default());
-            let (flusher, _failed) = start(&store);
-            let group = GroupId::new(1);
-            let (applied, term) = (LogIndex::new(5), Term::new(1));
-            let cut = Cut { applied, term, configuration: Configuration::default() };
-            let receive = |copy, chunk| {
-                let (reply, kept) = oneshot::channel();
-                flusher.send_now(ReceiveCopy { group, copy, chunk, reply });
-                kept
-            };
-            let install = |copy| {
-                let (reply, installed) = oneshot::channel();
-                flusher.send_now(InstallCopy { group, copy, cut: cut.clone(), reply });
-                installed
-            };
-            assert!(receive(7, Some(Chunk::default())).await.is_err());
-            assert!(install(7).await.is_err());
-            assert!(matches!(receive(8, None).await, Ok(Ok(()))));
-            assert!(receive(7, Some(Chunk::default())).await.is_err(), "another one has begun");
-            assert!(install(7).await.is_err());
-            assert!(matches!(receive(8, Some(Chunk::default())).await, Ok(Ok(()))));
-            assert!(matches!(install(8).await, Ok(Ok(()))));
-        });
-    }
-
-    #[test]
-    fn a_write_that_fails_outside_a_flush_is_reported_too() {
-        let (group, copy) = (GroupId::new(1), 7);
-        for write in ["receive", "install", "remove", "clean up"] {
-            paused(async move {
-                let store = Arc::new(FakeStateStore::default());
-                let (flusher, mut failed) = start(&store);
-                for chunk in [None, Some(Chunk::default())] {
-                    let (reply, kept) = oneshot::channel();
-                    flusher.send_now(ReceiveCopy { group, copy, chunk, reply });
-                    assert!(matches!(kept.await, Ok(Ok(()))));
-                }
-                store.fail_next(StorageError::Io { doing: write, source: "a bad sector".into() });
-                let (applied, term) = (LogIndex::new(5), Term::new(1));
-                let cut = Cut { applied, term, configuration: Configuration::default() };
-                let (chunk, reply) = (Some(Chunk::default()), oneshot::channel().0);
-                match write {
-                    "receive" => flusher.send_now(ReceiveCopy { group, copy, chunk, reply }),
-                    "install" => flusher.send_now(InstallCopy { group, copy, cut, reply }),
-                    "remove" => flusher.send_now(RemoveState { group, reply }),
-                    _ => flusher.send_now(EndCopy(group)),
-                }
-                tokio::time::sleep(2 * CLEAN_UP_INTERVAL).await;
-                let error = failed.try_recv().expect(write).error;
-                assert!(matches!(error, StorageError::Io { doing, .. } if doing == write));
-            });
-        }
-    }
-
-    #[test]
-    fn a_full_disk_is_waited_out_and_a_failed_one_is_not() {
-        paused(async {
-            let store = Arc::new(FakeStateStore::default());
-            let (flusher, mut failed) = start(&store);
-            let (done, mut flushed) = Probe::start();
-            store.fail_next(StorageError::Full { what: "test".into() });
-            flusher.send_now(flush(1, 1, &done));
-            assert_eq!(flushed.recv().await.expect("told").applied, LogIndex::new(1));
-            store.fail_next(StorageError::Poisoned);
-            flusher.send_now(flush(1, 2, &done));
-            assert_eq!(failed.recv().await.expect("reported").store, StoreKind::State);
-            flusher.send_now(flush(1, 3, &done));
-            assert!(matches!(open(&flusher, 1).await, Err(StorageError::Poisoned)));
-            assert!(flushed.try_recv().is_err());
-        });
-    }
-}
+mod tests;

@@ -106,6 +106,7 @@ pub struct Supervisor {
 /// Starts a node's supervisor, which starts everything else.
 pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
     parts.directory.beats.begin(parts);
+    parts.directory.beats.note_version(parts);
     parts.heed_node_fence();
     let for_actor = parts.clone();
     let place = Place::Supervisor;
@@ -319,6 +320,7 @@ impl Supervisor {
         start(&*self.parts.spawner, place, ActorKind::StateFlusher, move |_| {
             let (store, clock) = (parts.state.clone(), parts.clock.clone());
             StateFlusher::new(store, parts.settings.state_flusher, clock, failed, guard)
+                .telling(parts.slots.is_state_full.clone())
         })
     }
 

@@ -196,6 +196,34 @@ pub struct Beat {
     #[prost(uint64, tag = "13")]
     pub sequence: u64,
 }
+/// A piece of a query or an answer that is too long for one frame. From cluster version 3 on; its field has a number of
+/// its own within frames, as that of `FoundingFrame`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LongFrame {
+    #[prost(message, optional, tag = "6")]
+    pub piece: ::core::option::Option<LongPiece>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LongPiece {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub request_id: u64,
+    /// within the message's payloads, one after the other
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    /// bytes of all of them
+    #[prost(uint64, tag = "4")]
+    pub total: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub data: ::prost::bytes::Bytes,
+    /// in the last piece: the message, with empty payloads
+    #[prost(message, optional, tag = "6")]
+    pub envelope: ::core::option::Option<Envelope>,
+    /// in the last piece: of each payload, in order
+    #[prost(uint64, repeated, tag = "7")]
+    pub lengths: ::prost::alloc::vec::Vec<u64>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeardBeat {
     #[prost(uint64, tag = "1")]

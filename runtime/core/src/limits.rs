@@ -21,8 +21,10 @@ pub const APPEND_INFLIGHT_BYTES_MAX: usize = 32 << 20;
 pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 /// Committed entries handed to the applier by one ready, in bytes.
 pub const COMMITTED_BYTES_PER_READY_MAX: usize = 4 << 20;
-/// Longest key of a state machine's state: LMDB's 511 bytes less the group's prefix and a margin.
-pub const STATE_KEY_BYTES_MAX: usize = 480;
+/// Longest key of a state machine's state: LMDB's 1,982 bytes less the group's prefix and a margin.
+pub const STATE_KEY_BYTES_MAX: usize = 1_960;
+/// The same for a group that has applied nothing since its cluster reached version 3.
+pub const STATE_KEY_BYTES_MAX_BEFORE_3: usize = 480;
 /// First byte of the state keys that belong to the runtime; a machine may not write them, and does
 /// not see them.
 pub const STATE_KEY_RESERVED: u8 = 0;
@@ -98,6 +100,6 @@ mod tests {
         let sent = [COMMAND_BYTES_MAX, ENTRY_BYTES_MAX, FRAME_BYTES_MAX, BATCH_COMMANDS_MAX];
         assert_eq!(sent, [4_194_304, 4_259_840, 8_388_608, 65_536]);
         let stored = [STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX, usize::from(STATE_KEY_RESERVED)];
-        assert_eq!(stored, [480, 16_777_216, 0]);
+        assert_eq!(stored, [1_960, 16_777_216, 0]);
     }
 }

@@ -206,6 +206,16 @@ pub trait StateStore: Send + Sync {
     /// Nothing may be assumed durable; the store is poisoned.
     fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError>;
 
+    /// Does one bounded transaction towards the flush of one buffer of any size. Returns whether more are needed. After a
+    /// crash between two calls, the group opens with all of the buffer or with none of it. No copy of the group's state may
+    /// be read in between.
+    ///
+    /// # Errors
+    /// As for [`StateStore::flush`]. After [`StorageError::Full`] the call may be repeated.
+    fn flush_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
+        self.flush(std::slice::from_ref(flush)).map(|_| false)
+    }
+
     /// Deletes a piece of a group's state, durably; returns whether there is more. The group must not be open,
     /// and cannot be opened in between.
     ///

@@ -79,8 +79,10 @@ pub trait StateMachine: Send + 'static {
     /// order, no I/O.
     ///
     /// # Errors
-    /// The command cannot be decoded or the state cannot be read: the group is faulted and its
-    /// applied index does not advance. A mere rejection is an `Ok(Response::Rejected)` instead.
+    /// A key or a value that [`State`] has refused rejects the command, with the error's text as the body; the machine
+    /// is then [opened](Self::open) again, unless it has storage of its own. Any other error faults the group, and its
+    /// applied index does not advance. That includes [`ApplyError::Decode`], since a newer replica may understand the
+    /// command: answer a client's malformed command with [`Response::Rejected`].
     fn apply(
         &mut self,
         state: &mut dyn State,
@@ -88,7 +90,23 @@ pub trait StateMachine: Send + 'static {
         command: &[u8],
     ) -> Result<Response, ApplyError>;
 
-    /// Answers a query from the applied state, between two entries.
+    /// Applies a command whose response nobody waits for: on a follower, and in a replay. It must change the state
+    /// exactly as [`Self::apply`] does, and accept or reject alike, but the body may be empty. Worth overriding where
+    /// responses are costly.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`].
+    fn apply_unanswered(
+        &mut self,
+        state: &mut dyn State,
+        context: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        self.apply(state, context, command)
+    }
+
+    /// Answers a query from the applied state, between two entries. The group applies nothing meanwhile: cut
+    /// work of more than a few milliseconds into slices, as `GroupHandle::read_slices` describes.
     ///
     /// # Errors
     /// Returned to the caller as is; faults nothing, and neither does a panic. But a damaged row of the state
@@ -102,8 +120,8 @@ pub trait StateMachine: Send + 'static {
     }
 }
 
-/// A group's ordered key-value state. Keys are up to 480 bytes (LMDB's limit with the group's
-/// prefix) and do not start with byte 0, which is the runtime's; values are up to 16 MiB.
+/// A group's ordered key-value state. Keys have 1 to 1,960 bytes ([`State::key_bytes_max`])
+/// and do not start with byte 0, which is the runtime's; values are up to 16 MiB.
 pub trait State {
     /// The value of `key`.
     ///
@@ -135,14 +153,39 @@ pub trait State {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
     ) -> Result<(), StateError>;
+
+    /// As [`Self::scan`], with each value's length in its place. Large values are not read from the disk, and so
+    /// their rows' checksums are not checked.
+    ///
+    /// # Errors
+    /// The durable base cannot be read.
+    fn scan_keys(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], usize) -> bool,
+    ) -> Result<(), StateError> {
+        self.scan(from, to, reverse, &mut |key, value| visit(key, value.len()))
+    }
+
+    /// Bytes of the longest key: 480 until every node of the cluster runs a version with long keys, and 1,960 from
+    /// then on. It changes at the same entry on every replica.
+    fn key_bytes_max(&self) -> usize {
+        crate::limits::STATE_KEY_BYTES_MAX
+    }
 }
 
 /// Why state could not be read or written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateError {
-    /// A key is longer than [`crate::limits::STATE_KEY_BYTES_MAX`] or empty.
-    #[error("a state key has {bytes} bytes; 1 to {max} are allowed", max = crate::limits::STATE_KEY_BYTES_MAX)]
+    /// A key is longer than [`State::key_bytes_max`] or empty.
+    #[error(
+        "a state key has {bytes} bytes; 1 to {max} are allowed, or {before} while older nodes are in the cluster",
+        max = crate::limits::STATE_KEY_BYTES_MAX,
+        before = crate::limits::STATE_KEY_BYTES_MAX_BEFORE_3
+    )]
     KeySize {
         /// The key's length.
         bytes: usize,
@@ -218,7 +261,7 @@ mod tests {
         ]
         .map(|error| error.to_string());
         let expected = [
-            "a state key has 481 bytes; 1 to 480 are allowed",
+            "a state key has 481 bytes; 1 to 1960 are allowed, or 480 while older nodes are in the cluster",
             "a state value has 16777217 bytes; at most 16777216 are allowed",
             "state keys that start with byte 0 belong to the runtime",
             "a machine with storage of its own writes nothing to the runtime's",

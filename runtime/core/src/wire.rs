@@ -17,6 +17,7 @@
 pub mod beat_wire;
 pub mod copy_wire;
 pub mod founding_wire;
+pub mod long_wire;
 pub mod message;
 pub mod outbox;
 mod query_wire;

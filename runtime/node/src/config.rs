@@ -188,6 +188,13 @@ impl NodeConfig {
         &self.storage
     }
 
+    /// The same, with logs that leave most of a disk of so many bytes to the state.
+    pub(crate) fn fitted_to(mut self, disk_bytes: u64) -> Self {
+        self.storage.journal_bytes_max = self.storage.journal_bytes_max.min(disk_bytes / 8);
+        self.limits.catch_up_bytes = self.limits.catch_up_bytes.min(disk_bytes / 32);
+        self
+    }
+
     /// Threads.
     pub fn threads(&self) -> &ThreadsConfig {
         &self.threads

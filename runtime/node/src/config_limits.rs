@@ -97,7 +97,7 @@ pub struct StorageConfig {
     pub state_map_bytes: u64,
     /// Journal size at which its prefix is moved away, which bounds start-up: it is read once. Larger
     /// moves less, smaller starts faster. At least `limits.catch_up_bytes`, or a single group's tail
-    /// would be moved over and over. Default 1 GiB.
+    /// would be moved over and over. Default 1 GiB. On a small disk an eighth of that disk is used instead.
     pub journal_bytes_max: u64,
 }
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft_actors::group::messages::{GetBatcherStats, TransferLeader};
 use polyraft_actors::node::any_group::AnyGroup;
+use polyraft_actors::node::directory::GroupCell;
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
 use polyraft_core::proposals::batch::Unit;
@@ -70,6 +71,10 @@ impl GroupHandle {
         Self { group, deadline, figures, trace: None, priority: Priority::Normal }
     }
 
+    pub(crate) fn cell(&self) -> Option<Arc<GroupCell>> {
+        self.group.cell()
+    }
+
     /// The group's id.
     pub fn id(&self) -> GroupId {
         self.group.id()
@@ -91,6 +96,12 @@ impl GroupHandle {
     /// entry that answers to this node's calls have told of. The replica is [`ReplicaId::NONE`](crate::ReplicaId::NONE) then.
     pub fn status(&self) -> GroupStatus {
         self.group.status()
+    }
+
+    /// How long the group's state machine has worked on this node since it got its replica or started, for commands and
+    /// queries. Zero on a node without a replica. Never waits.
+    pub fn busy_time(&self) -> Duration {
+        self.group.cell().map_or(Duration::ZERO, |cell| cell.busy_time())
     }
 
     /// The group's events from now on, those of this node's replica. 256 wait for a slow receiver; one
@@ -217,7 +228,7 @@ impl GroupHandle {
 
     /// As [`GroupHandle::read`], but always answered by the replica that leads, on whichever node. A state machine
     /// may keep there, beside the replicated state, what only the leader needs: who was heard when, for example.
-    /// What it keeps so is gone with the leadership.
+    /// What it keeps so is gone with the leadership. These queries are answered in order, and ahead of all others that wait.
     ///
     /// # Errors
     /// See [`ReadError`].

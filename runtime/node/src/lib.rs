@@ -84,6 +84,8 @@ mod process_figures;
 mod profile;
 #[doc(hidden)]
 pub mod seams;
+mod slices;
+mod space;
 mod surveyor;
 mod text_file;
 
@@ -130,6 +132,7 @@ pub use polyraft_transport::{
     Refusal, StartError as TransportStartError,
 };
 pub use profile::{EffectiveTiming, Profile, TimingConfig, UnknownProfile};
+pub use slices::{Slice, Slices};
 
 /// The examples of both READMEs compile too.
 #[cfg(doctest)]

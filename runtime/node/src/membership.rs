@@ -15,7 +15,7 @@ use polyraft_actors::node::registry_client;
 use polyraft_actors::node::steward;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::membership::registry::{
-    Change, Command, NodeRecord, Placement, Registry, RegistryError,
+    Change, Command, NodeRecord, Placement, Refusal, Registry, RegistryError,
 };
 use polyraft_core::status::CopyStatus;
 use tokio::task::JoinSet;
@@ -280,7 +280,10 @@ impl Node {
                 if parts.peers().is_empty() || links.any(|link| link.connected) {
                     let asked = registry_client::insist(&parts, command.clone()).await;
                     let Err(error) = asked else { return };
-                    let is_refused = matches!(error, RegistryError::Refused(_));
+                    let is_refused = matches!(
+                        error,
+                        RegistryError::Refused(why) if !matches!(why, Refusal::NotRegistered(_) | Refusal::BeingDeleted(_))
+                    );
                     if is_refused || !std::mem::replace(&mut is_told, true) {
                         tracing::warn!(%group, %error, "a group of the configuration is not created");
                     }

@@ -448,6 +448,11 @@ impl Node {
         }
     }
 
+    /// Of the log and of the state.
+    pub(crate) fn tables(&self) -> &[LmdbTable; 2] {
+        &self.inner.tables
+    }
+
     pub(crate) fn surveyed(&self) -> &LastHealth {
         &self.inner.surveyed
     }

@@ -147,11 +147,13 @@ pub(crate) async fn start(
     seams: Seams,
 ) -> Result<Started, StartError> {
     metric_catalogue::describe();
+    let disk_bytes = crate::space::disk_bytes(&config.data_dir().join("log"));
+    let config = &config.clone().fitted_to(disk_bytes.unwrap_or(u64::MAX));
     let cluster = ClusterName::new(config.cluster().name())?;
     let node = config.node_id();
     let options = storage_options(config);
     let storage = Storage::open(config.data_dir(), &options, config.cluster().name(), node)?;
-    let files = OpenFiles::of(config.data_dir());
+    let files = OpenFiles::of(config.data_dir()).following(storage.state.table());
     failpoint::pass(Step::StoresOpen);
     let tables = [storage.journal.table().table().clone(), storage.state.table().clone()];
     let DataIdentity { data, incarnation, .. } = storage.identity;

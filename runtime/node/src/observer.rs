@@ -30,6 +30,7 @@ use tokio::runtime::Handle;
 use crate::config::NodeConfig;
 use crate::group_figures::GroupGauges;
 use crate::process_figures::ProcessFigures;
+use crate::space::Defragmenter;
 
 /// Between two looks.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -108,6 +109,7 @@ struct Looks {
     diverged: GaugeShare,
     /// Of each kind of [`TURNING`].
     high_water: [VecDeque<u64>; TURNING.len()],
+    defragmenter: Defragmenter,
 }
 
 impl Looks {
@@ -128,6 +130,7 @@ impl Looks {
             fenced: GaugeShare::new(metrics::gauge!("polyraft_node_fenced")),
             diverged: GaugeShare::new(metrics::gauge!("polyraft_replicas_diverged")),
             high_water: Default::default(),
+            defragmenter: Defragmenter::default(),
         };
         looks.record_settings();
         looks
@@ -182,6 +185,8 @@ impl Looks {
         for (figures, table) in self.stores.iter_mut().zip(&self.observed.tables) {
             figures.look(table, &self.observed.config);
         }
+        let [_, state] = &self.observed.tables;
+        self.defragmenter.look(state);
         if let Some(file) = self.observed.files.replaced() {
             let file = file.display();
             parts.storage_failed(format!(
@@ -285,6 +290,7 @@ struct StoreFigures {
     used_bytes: GaugeShare,
     map_bytes: GaugeShare,
     map_limit_bytes: GaugeShare,
+    short: GaugeShare,
 }
 
 impl StoreFigures {
@@ -297,6 +303,7 @@ impl StoreFigures {
             used_bytes: share(metrics::gauge!("polyraft_storage_used_bytes", &label())),
             map_bytes: share(metrics::gauge!("polyraft_storage_map_bytes", &label())),
             map_limit_bytes: share(metrics::gauge!("polyraft_storage_map_limit_bytes", &label())),
+            short: share(metrics::gauge!("polyraft_storage_short", &label())),
         }
     }
 
@@ -307,6 +314,8 @@ impl StoreFigures {
             StoreKind::State => storage.state_map_bytes,
         });
         self.map_bytes.set(table.map_bytes() as u64);
+        table.look_at_space();
+        self.short.set(crate::space::is_short(self.store, table).into());
         // What cannot be asked keeps its last figure; the store itself says why.
         if let Ok(bytes) = table.file_bytes() {
             self.file_bytes.set(bytes);

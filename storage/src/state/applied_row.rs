@@ -44,6 +44,8 @@ pub(crate) enum AppliedRow {
         placement: Placement,
         /// From the installation of a copy until the next flush: the copy's configuration.
         installed: Option<Configuration>,
+        /// Whether some of the state is still in the parts of its last flush.
+        has_parts: bool,
     },
     /// The group's state is being deleted.
     Resetting,
@@ -52,7 +54,9 @@ pub(crate) enum AppliedRow {
 impl AppliedRow {
     pub fn encode(&self, group: GroupId) -> Vec<u8> {
         let (kind, index, term) = match self {
-            Self::Applied { index, term, .. } => (0, index.get(), term.get()),
+            Self::Applied { index, term, has_parts, .. } => {
+                (if *has_parts { 2 } else { 0 }, index.get(), term.get())
+            }
             Self::Resetting => (1, 0, 0),
         };
         let mut out = vec![PLAIN, 0, 0, 0, 0, kind];
@@ -89,7 +93,7 @@ impl AppliedRow {
         };
         reader.finish()?;
         match kind {
-            0 => Ok(Self::Applied { index, term, placement, installed }),
+            0 | 2 => Ok(Self::Applied { index, term, placement, installed, has_parts: kind == 2 }),
             1 => Ok(Self::Resetting),
             _ => Err(Malformed("applied row kind")),
         }
@@ -132,6 +136,7 @@ mod tests {
             term: Term::new(2),
             placement: Placement { side, has_leftovers },
             installed,
+            has_parts: has_leftovers,
         };
         let rows = [
             (row(Side::First, false, None), PLAIN),

@@ -33,7 +33,10 @@ fn corrupt(group: GroupId, rule: Malformed) -> StorageError {
 }
 
 /// The group's row; that of an empty state if there is none.
-fn applied_row(read: &dyn TableRead, group: GroupId) -> Result<AppliedRow, StorageError> {
+pub(super) fn applied_row(
+    read: &dyn TableRead,
+    group: GroupId,
+) -> Result<AppliedRow, StorageError> {
     let row = read.get(APPLIED, &group.get().to_be_bytes())?;
     let row = row.map(|row| AppliedRow::decode(group, row)).transpose();
     Ok(row.map_err(|rule| corrupt(group, rule))?.unwrap_or(AppliedRow::Applied {
@@ -41,6 +44,7 @@ fn applied_row(read: &dyn TableRead, group: GroupId) -> Result<AppliedRow, Stora
         term: Term::default(),
         placement: Placement::default(),
         installed: None,
+        has_parts: false,
     }))
 }
 
@@ -142,6 +146,10 @@ impl<T: TableStore> StateCopies for TableStateStore<T> {
 
     fn applied(&self, group: GroupId) -> Result<(LogIndex, Term), StorageError> {
         match applied_row(&self.table.read()?, group)? {
+            // After a restart, until the group's next flush. The copy begins again.
+            AppliedRow::Applied { has_parts: true, .. } => {
+                Err(StorageError::UnknownGroup { group })
+            }
             AppliedRow::Applied { index, term, .. } => Ok((index, term)),
             AppliedRow::Resetting => {
                 Err(corrupt(group, Malformed("state: its reset was interrupted")))
@@ -181,6 +189,7 @@ impl<T: TableStore> StateCopies for TableStateStore<T> {
             term: cut.term,
             placement,
             installed: Some(cut.configuration.clone()),
+            has_parts: false,
         };
         let (key, row) = (group.get().to_be_bytes(), row.encode(group));
         let mut size = WriteSize::default();

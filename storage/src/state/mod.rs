@@ -2,6 +2,7 @@
 
 mod applied_row;
 mod copies;
+mod parts;
 pub mod state_store;
 #[cfg(test)]
 mod tests;

@@ -26,9 +26,11 @@ use polyraft_core::ports::{
     BufferedKey, GroupState, StateCopies, StateFlush, StateStore, StorageError,
 };
 use polyraft_core::state_machine::{State, StateError};
+use smallvec::SmallVec;
 
 use crate::field_reader::Malformed;
 use crate::state::applied_row::{AppliedRow, Placement, Side};
+use crate::state::parts;
 use crate::state::write_buffer::WriteBuffer;
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
 
@@ -36,17 +38,18 @@ use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_emp
 pub const STATE_TABLES: [&str; 3] = ["state", "applied", "state-2"];
 /// group (u64 big-endian), key → checksum, value.
 pub const STATE: TableId = TableId(0);
-/// group (u64 big-endian) → applied index and term, and which table has the group's state.
+/// group (u64 big-endian) → applied index and term, and which table has the group's state. Under longer keys, the parts of a large flush.
 pub const APPLIED: TableId = TableId(1);
 /// As [`STATE`]: a group's state moves between the two when a copy is installed.
 pub const STATE_2: TableId = TableId(2);
 
 pub(super) const PREFIX_BYTES: usize = 8;
-const FULL_KEY_BYTES_MAX: usize = PREFIX_BYTES + STATE_KEY_BYTES_MAX;
+/// A scan of keys checks the rows of values up to this long: they are on the page that it reads anyway.
+const CHECKED_BYTES_MAX: usize = 256;
 /// Rows that a reset deletes per transaction.
 const RESET_ROWS: usize = 4096;
 
-const _: () = assert!(FULL_KEY_BYTES_MAX <= 511, "LMDB's longest key");
+const _: () = assert!(PREFIX_BYTES + STATE_KEY_BYTES_MAX <= 1_982, "LMDB's longest key in 4 KiB");
 
 /// The state of every group on a node. A cheap clone is another handle of the same store.
 #[derive(Debug, Clone)]
@@ -89,6 +92,12 @@ impl<T: TableStore> TableStateStore<T> {
         }
     }
 
+    /// Where an open group's state is.
+    pub(super) fn remembered(&self, group: GroupId) -> Placement {
+        let placements = self.placements.lock().unwrap_or_else(PoisonError::into_inner);
+        placements.get(&group).copied().unwrap_or_default()
+    }
+
     fn some_keys(&self, table: TableId, group: GroupId) -> Result<Vec<Vec<u8>>, StorageError> {
         let mut keys = Vec::new();
         let from = FullKey::new(group, &[]);
@@ -123,9 +132,13 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
     fn open(&self, group: GroupId) -> Result<Box<dyn GroupState>, StorageError> {
         let read = self.table.read()?;
         let row = read.get(APPLIED, &group.get().to_be_bytes())?;
+        let mut active = WriteBuffer::default();
         let (applied, placement, installed) =
             match row.map(|row| AppliedRow::decode(group, row)).transpose() {
-                Ok(Some(AppliedRow::Applied { index, term, placement, installed })) => {
+                Ok(Some(AppliedRow::Applied { index, term, placement, installed, has_parts })) => {
+                    if has_parts {
+                        parts::load(&read, group, index, &mut active)?;
+                    }
                     ((index, term), placement, installed)
                 }
                 Ok(None) => Default::default(),
@@ -148,7 +161,7 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
             group,
             applied,
             durable: applied.0,
-            active: WriteBuffer::default(),
+            active,
             frozen: None,
             frozen_applied: applied.0,
         }))
@@ -176,6 +189,10 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
         Ok(damaged)
     }
 
+    fn flush_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
+        self.next_part(flush)
+    }
+
     fn remove(&self, group: GroupId) -> Result<bool, StorageError> {
         let applied_key = group.get().to_be_bytes();
         let resetting = AppliedRow::Resetting.encode(group);
@@ -183,6 +200,9 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
             let mut size = WriteSize::default();
             size.add(&applied_key, &resetting);
             self.write(size, &mut |write| write.put(APPLIED, &applied_key, &resetting))?;
+            return Ok(true);
+        }
+        if self.delete_last_part(group)? {
             return Ok(true);
         }
         for table in [STATE, STATE_2] {
@@ -224,15 +244,17 @@ impl<T: TableStore> TableStateStore<T> {
             return Ok(false);
         }
         let is_damaged = matches!(row, Some(Err(_)));
-        let placements = self.placements.lock().unwrap_or_else(PoisonError::into_inner);
-        let placement = placements.get(group).copied().unwrap_or_default();
-        drop(placements);
+        if matches!(row, Some(Ok(AppliedRow::Applied { has_parts: true, .. }))) {
+            // Whoever has opened the group since has their writes in its buffer.
+            parts::delete_all(write, *group)?;
+        }
+        let placement = self.remembered(*group);
         let table = table_of(placement.side);
         for (key, value) in writes.iter() {
             put_value(write, table, &FullKey::new(*group, key), value.as_deref(), stored)?;
         }
         let (index, term) = (*applied, *applied_term);
-        let row = AppliedRow::Applied { index, term, placement, installed: None };
+        let row = AppliedRow::Applied { index, term, placement, installed: None, has_parts: false };
         write.put(APPLIED, &applied_key, &row.encode(*group))?;
         Ok(is_damaged)
     }
@@ -281,6 +303,61 @@ impl<T: TableStore> BufferedState<T> {
     fn corrupt(&self, rule: Malformed) -> StateError {
         StorageError::Corrupt { group: self.group, what: rule.to_string() }.into()
     }
+
+    /// Visits the rows of the buffers and of the base as one, while `visit` returns true.
+    fn scan_rows(
+        &self,
+        (from, to): (Bound<&[u8]>, Bound<&[u8]>),
+        reverse: bool,
+        visit: &mut impl FnMut(&[u8], Row<'_>) -> Result<bool, Malformed>,
+    ) -> Result<(), StateError> {
+        if is_empty_range(from, to) {
+            return Ok(());
+        }
+        let frozen = self.frozen.as_ref().map(|frozen| frozen.writes.range::<[u8], _>((from, to)));
+        let mut buffered = Layers {
+            upper: Directed { range: self.active.writes().range::<[u8], _>((from, to)), reverse }
+                .peekable(),
+            lower: Directed { range: frozen.unwrap_or_default(), reverse }.peekable(),
+            reverse,
+        }
+        .peekable();
+        let mut damage = None;
+        let mut visit = |key: &[u8], row: Row<'_>| {
+            visit(key, row).unwrap_or_else(|rule| {
+                damage = Some(rule);
+                false
+            })
+        };
+        let mut wants_more = true;
+        let base = BaseRange::new(self.group, from, to);
+        let read = self.table.read()?;
+        read.scan(self.rows, base.from(), base.to(), reverse, &mut |full_key, stored| {
+            let key = full_key.get(PREFIX_BYTES..).unwrap_or_default();
+            while let Some((next, value)) =
+                buffered.next_if(|(next, _)| !is_after(next, key, reverse))
+            {
+                wants_more = value.as_ref().is_none_or(|value| visit(next, Row::Buffered(value)));
+                if !wants_more || **next == *key {
+                    return wants_more;
+                }
+            }
+            wants_more = visit(key, Row::Stored(full_key, stored));
+            wants_more
+        })?;
+        drop(read);
+        while wants_more && let Some((key, value)) = buffered.next() {
+            wants_more = value.as_ref().is_none_or(|value| visit(key, Row::Buffered(value)));
+        }
+        damage.map_or(Ok(()), |rule| Err(self.corrupt(rule)))
+    }
+}
+
+/// A value as a scan finds it.
+enum Row<'r> {
+    Buffered(&'r Bytes),
+    /// The key with its prefix, and the value behind its checksum.
+    Stored(&'r [u8], &'r [u8]),
 }
 
 impl<T: TableStore> State for BufferedState<T> {
@@ -321,50 +398,33 @@ impl<T: TableStore> State for BufferedState<T> {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
     ) -> Result<(), StateError> {
-        if is_empty_range(from, to) {
-            return Ok(());
-        }
-        let frozen = self.frozen.as_ref().map(|frozen| frozen.writes.range::<[u8], _>((from, to)));
-        let mut buffered = Layers {
-            upper: Directed { range: self.active.writes().range::<[u8], _>((from, to)), reverse }
-                .peekable(),
-            lower: Directed { range: frozen.unwrap_or_default(), reverse }.peekable(),
-            reverse,
-        }
-        .peekable();
-        let mut damage = None;
-        let mut wants_more = true;
-        let base = BaseRange::new(self.group, from, to);
-        let read = self.table.read()?;
-        read.scan(self.rows, base.from(), base.to(), reverse, &mut |full_key, stored| {
-            let key = full_key.get(PREFIX_BYTES..).unwrap_or_default();
-            while wants_more {
-                let Some((next, value)) =
-                    buffered.next_if(|(next, _)| !is_after(next, key, reverse))
-                else {
-                    break;
-                };
-                wants_more = value.as_ref().is_none_or(|value| visit(next, value));
-                if **next == *key {
-                    return wants_more;
+        self.scan_rows((from, to), reverse, &mut |key, row| {
+            Ok(match row {
+                Row::Buffered(value) => visit(key, value),
+                Row::Stored(full_key, stored) => {
+                    visit(key, &Bytes::copy_from_slice(checked_value(full_key, stored)?))
                 }
-            }
-            if wants_more {
-                match checked_value(full_key, stored) {
-                    Ok(value) => wants_more = visit(key, &Bytes::copy_from_slice(value)),
-                    Err(rule) => damage = Some(rule),
+            })
+        })
+    }
+
+    fn scan_keys(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], usize) -> bool,
+    ) -> Result<(), StateError> {
+        self.scan_rows((from, to), reverse, &mut |key, row| {
+            let bytes = match row {
+                Row::Buffered(value) => value.len(),
+                Row::Stored(_, stored) if stored.len() > CHECKED_BYTES_MAX => {
+                    stored.len() - size_of::<u32>()
                 }
-            }
-            wants_more && damage.is_none()
-        })?;
-        drop(read);
-        if let Some(rule) = damage {
-            return Err(self.corrupt(rule));
-        }
-        while wants_more && let Some((key, value)) = buffered.next() {
-            wants_more = value.as_ref().is_none_or(|value| visit(key, value));
-        }
-        Ok(())
+                Row::Stored(full_key, stored) => checked_value(full_key, stored)?.len(),
+            };
+            Ok(visit(key, bytes))
+        })
     }
 }
 
@@ -461,24 +521,18 @@ fn is_after(key: &[u8], other: &[u8], reverse: bool) -> bool {
     if reverse { key < other } else { key > other }
 }
 
-/// A key under its group's prefix, without allocating.
-pub(super) struct FullKey {
-    bytes: [u8; FULL_KEY_BYTES_MAX],
-    len: usize,
-}
+/// A key under its group's prefix. Only a long one allocates.
+pub(super) struct FullKey(SmallVec<[u8; 256]>);
 
 impl FullKey {
-    /// `key` is at most [`STATE_KEY_BYTES_MAX`] bytes long: what is longer was refused before.
     pub(super) fn new(group: GroupId, key: &[u8]) -> Self {
-        let mut bytes = [0; FULL_KEY_BYTES_MAX];
-        let len = PREFIX_BYTES + key.len();
-        bytes[..PREFIX_BYTES].copy_from_slice(&group.get().to_be_bytes());
-        bytes[PREFIX_BYTES..len].copy_from_slice(key);
-        Self { bytes, len }
+        let mut bytes = SmallVec::from_slice(&group.get().to_be_bytes());
+        bytes.extend_from_slice(key);
+        Self(bytes)
     }
 
     pub(super) fn as_slice(&self) -> &[u8] {
-        &self.bytes[..self.len]
+        &self.0
     }
 }
 
@@ -528,7 +582,7 @@ fn check_key(key: &[u8]) -> Result<(), StateError> {
     }
 }
 
-fn value_crc(full_key: &[u8], value: &[u8]) -> u32 {
+pub(super) fn value_crc(full_key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(full_key), value)
 }
 

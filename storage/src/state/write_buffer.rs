@@ -21,6 +21,9 @@ pub(crate) type Writes = BTreeMap<BufferedKey, Option<Bytes>>;
 /// Charged per buffered write beside its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 64;
 
+/// Places in the undo log that stay allocated after a large entry.
+const UNDO_KEPT: usize = 4_096;
+
 /// The active buffer of one group.
 #[derive(Debug, Default)]
 pub(crate) struct WriteBuffer {
@@ -50,6 +53,7 @@ impl WriteBuffer {
     /// Everything so far belongs to an applied entry: it is frozen next, and never rolled back.
     pub fn mark_applied(&mut self) {
         self.undo.clear();
+        self.undo.shrink_to(UNDO_KEPT);
         self.unit = 0;
     }
 

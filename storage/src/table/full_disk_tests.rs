@@ -150,3 +150,36 @@ fn a_redo_log_on_a_full_disk_is_written_when_there_is_room() {
     file.write(0, &blocks).unwrap();
     assert_eq!(RedoFile::open(&path).unwrap().1, vec![7; 256 * BLOCK_BYTES]);
 }
+
+/// Goal: deleting, and then defragmenting, gives a full disk room again. Method: a store that stops adding once it is short
+/// of space, on a disk whose last bytes somebody else takes.
+#[test]
+fn a_store_on_a_full_disk_is_emptied_and_returns_its_space() {
+    let Some(disk) = SmallDisk::mount(&["-t", "tmpfs", "-o", "size=48m", "tmpfs"]) else {
+        eprintln!("SKIPPED: a full disk needs root, to mount a small tmpfs");
+        return;
+    };
+    let store = open(&disk.folder("env"));
+    let mut written = 0u64;
+    while !store.is_short_of_space() {
+        put(&store, written).unwrap();
+        written += 1;
+    }
+    let ballast = disk.fill();
+    for key in 1..written {
+        let size = WriteSize { operations: 1, ..WriteSize::MAKES_ROOM };
+        store.write(size, &mut |write| write.delete(ROWS, &key.to_be_bytes())).unwrap();
+    }
+    // Free pages are room, too.
+    (written..written + 100).for_each(|key| put(&store, key).unwrap());
+    for key in written..written + 100 {
+        store
+            .write(WriteSize::MAKES_ROOM, &mut |write| write.delete(ROWS, &key.to_be_bytes()))
+            .unwrap();
+    }
+    assert!(matches!(store.defragment(), Err(StorageError::Full { .. })), "no room for a copy");
+    std::fs::remove_file(ballast).unwrap();
+    store.defragment().unwrap();
+    assert!(!store.is_short_of_space() && store.file_bytes().unwrap() < 4 << 20);
+    assert_eq!(keys(&store), [0]);
+}

@@ -1,4 +1,4 @@
-//! Tables in LMDB: the only file that touches the environment.
+//! Tables in LMDB: the only module that touches the environment.
 //!
 //! ```text
 //! write ─ room in the map ─ reserve disk ─ txn ─ body ─ commit + fdatasync
@@ -8,19 +8,24 @@
 //!
 //! Promise: default sync flags only, so `Ok` from a write is durable. A full disk is found before the
 //! transaction, by reserving the file's blocks. Where a file system writes reserved blocks elsewhere
-//! (btrfs, ZFS), it may show in the commit only: that is `Full` too, as long as LMDB had not begun to
+//! (btrfs, ZFS), or the disk is nearly full, it may show in the commit only: that is `Full` too, as long as LMDB had not begun to
 //! write its root.
 //! Not here: retries after a failed sync. The caller poisons itself (ST-12).
 //! Source: LMDB's `lmdb.h`, "Restrictions/caveats" and `mdb_env_set_mapsize`.
 
 #![allow(unsafe_code)]
 
+mod defragment;
+mod space;
+
 use std::fs::{self, File};
 use std::io;
 use std::ops::{Bound, Deref};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use heed::types::Bytes as Raw;
@@ -30,14 +35,13 @@ use polyraft_core::ports::StorageError;
 use rustix::fs::{FallocateFlags, IFlags, MemfdFlags};
 use rustix::io::Errno;
 
+use self::defragment::Rewrite;
+use self::space::AHEAD_BYTES;
 use crate::identity::DirectoryLock;
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
 
 type Rows = Database<'static, Raw, Raw>;
 
-/// Disk blocks are reserved ahead in steps that grow with the file: an eighth of it, within these
-/// bounds.
-const RESERVE_STEP_BYTES: std::ops::RangeInclusive<u64> = (1 << 20)..=(16 << 20);
 /// Pages that a transaction may need beside its data: free list, roots, branches.
 const RESERVE_PAGES: u64 = 64;
 /// What the size of a map is a multiple of: the largest memory page of any system.
@@ -89,14 +93,32 @@ pub struct LmdbTable {
 struct Inner {
     /// The file of the data.
     path: PathBuf,
+    /// Of the caller's tables.
+    names: Vec<String>,
+    options: LmdbOptions,
     map_bytes_max: usize,
     /// Held shared by every transaction, exclusively while the map is replaced. Growth only *tries*
     /// for it: a queued writer would block a reader that is already inside and starts another read.
     /// `None` once closed.
     opened: RwLock<Option<Opened>>,
-    /// Bytes from the start of the file whose blocks are known to be reserved.
-    reserved: Mutex<u64>,
+    writing: Mutex<Writing>,
+    /// Held for a whole defragmentation.
+    defragmenting: Mutex<()>,
+    is_short_of_space: AtomicBool,
+    is_nearly_full: AtomicBool,
 }
+
+/// Locked by whoever changes the file.
+#[derive(Debug, Default)]
+struct Writing {
+    /// Bytes from the start of the file whose blocks are known to be reserved.
+    reserved: u64,
+    /// The new file, while one is written.
+    rewrite: Option<Result<Rewrite, StorageError>>,
+}
+
+/// The rows that a transaction has changed.
+type Changed = Vec<(TableId, Vec<u8>)>;
 
 /// What is open. Dropped in this order.
 #[derive(Debug)]
@@ -107,7 +129,7 @@ struct Opened {
     page_bytes: u64,
     file: File,
     /// The data directory stays locked as long as an environment in it is open.
-    _lock: Option<Arc<DirectoryLock>>,
+    lock: Option<Arc<DirectoryLock>>,
 }
 
 /// An environment that stays open, on the same map, until this is dropped.
@@ -134,6 +156,8 @@ impl LmdbTable {
         lock: Option<Arc<DirectoryLock>>,
     ) -> Result<Self, StorageError> {
         let data = path.join("data.mdb");
+        let data = std::path::absolute(&data).unwrap_or(data);
+        let names = tables.iter().map(|name| (*name).to_owned()).collect();
         if !data.exists() {
             overwrite_in_place(path);
         }
@@ -152,11 +176,17 @@ impl LmdbTable {
         let page_bytes = env.unnamed_database_stat().page_size.into();
         check_length(&file, (env.info().last_page_number as u64 + 1) * page_bytes)?;
         let tables = create_tables(&env, &tables)?;
+        defragment::remove_leftovers(path);
         let inner = Inner {
             path: data,
+            names,
+            options: options.clone(),
             map_bytes_max: options.map_bytes_max.next_multiple_of(MAP_STEP_BYTES),
-            opened: RwLock::new(Some(Opened { env, tables, page_bytes, file, _lock: lock })),
-            reserved: Mutex::new(0),
+            opened: RwLock::new(Some(Opened { env, tables, page_bytes, file, lock })),
+            writing: Mutex::default(),
+            defragmenting: Mutex::default(),
+            is_short_of_space: AtomicBool::new(false),
+            is_nearly_full: AtomicBool::new(false),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -164,6 +194,8 @@ impl LmdbTable {
     /// Closes the environment for every handle of it, once the transactions inside have ended: others
     /// may open it from now on. Calls that come later fail.
     pub fn close(&self) {
+        let mut writing = self.writing();
+        writing.rewrite = None;
         drop(self.inner.opened.write().unwrap_or_else(PoisonError::into_inner).take());
     }
 
@@ -174,6 +206,16 @@ impl LmdbTable {
     pub fn file_bytes(&self) -> Result<u64, StorageError> {
         let data = fs::metadata(&self.inner.path);
         data.map(|data| data.len()).map_err(|e| failed_io("sizing the file", e))
+    }
+
+    /// The file of the data.
+    pub(crate) fn path(&self) -> &Path {
+        &self.inner.path
+    }
+
+    /// Whether its path leads to another file than the open one, or to none. May block.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.enter().is_ok_and(|inside| inside.is_replaced(self.path()))
     }
 
     /// Bytes of the map, as grown so far; 0 once it is closed.
@@ -204,44 +246,39 @@ impl LmdbTable {
         }
     }
 
-    /// Reserves disk blocks for a transaction of `size`, whatever pages LMDB will choose.
-    fn reserve(&self, size: WriteSize) -> Result<(), StorageError> {
-        let inside = self.enter()?;
-        let (extent, page_bytes) = (inside.extent(), inside.page_bytes);
-        // Each row may copy a page and split it.
-        let scattered = 2 * size.operations * page_bytes + size.bytes + size.bytes / 2;
-        // But no page is copied twice, and new rows fill a quarter of their pages at least.
-        let dense = 2 * extent + 4 * (size.bytes + ROW_BYTES * size.operations);
-        let needed = extent + RESERVE_PAGES * page_bytes + scattered.min(dense);
-        let mut reserved = self.inner.reserved.lock().unwrap_or_else(PoisonError::into_inner);
-        if needed <= *reserved {
-            return Ok(());
-        }
-        let step = (needed / 8).clamp(*RESERVE_STEP_BYTES.start(), *RESERVE_STEP_BYTES.end());
-        for target in [needed + step, needed] {
-            let target = target.next_multiple_of(inside.page_bytes);
-            let length = target - *reserved;
-            let flags = FallocateFlags::empty();
-            match rustix::fs::fallocate(&inside.file, flags, *reserved, length) {
-                // Where blocks cannot be reserved, a full disk is met in the commit.
-                Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    *reserved = target;
-                    return Ok(());
-                }
-                Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG) => {}
-                Err(errno) => return Err(failed_io("reserving disk space", errno.into())),
+    fn writing(&self) -> MutexGuard<'_, Writing> {
+        self.inner.writing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs a transaction, and again if the map had to grow.
+    fn write_growing(
+        &self,
+        body: &mut dyn FnMut(&mut dyn TableWrite) -> Result<(), StorageError>,
+        mut changed: Option<&mut Changed>,
+    ) -> Result<(), StorageError> {
+        let mut has_advanced = false;
+        loop {
+            match self.try_write(body, changed.as_deref_mut()) {
+                Ok(()) => return Ok(()),
+                Err(WriteFailure::Other(error)) => return Err(error),
+                Err(WriteFailure::MapFull) => match self.grow() {
+                    Err(StorageError::Full { .. }) if !has_advanced && self.advance() => {
+                        has_advanced = true;
+                    }
+                    grown => grown?,
+                },
             }
         }
-        Err(StorageError::Full { what: format!("the disk, {needed} bytes into the file") })
     }
 
     fn try_write(
         &self,
         body: &mut dyn FnMut(&mut dyn TableWrite) -> Result<(), StorageError>,
+        changed: Option<&mut Changed>,
     ) -> Result<(), WriteFailure> {
         let inside = self.enter()?;
         let txn = inside.env.write_txn().map_err(|e| failed("starting a write", e))?;
-        let mut write = LmdbWrite { txn, tables: &inside.tables, map_full: false };
+        let mut write = LmdbWrite { txn, tables: &inside.tables, map_full: false, changed };
         if let Err(error) = body(&mut write) {
             return Err(if write.map_full { WriteFailure::MapFull } else { error.into() });
         }
@@ -259,7 +296,7 @@ impl LmdbTable {
     fn advance(&self) -> bool {
         let Ok(tables) = self.enter().map(|inside| inside.tables.len()) else { return false };
         let id = TableId(tables - 1);
-        self.try_write(&mut |write| write.put(id, b"advanced", &[])).is_ok()
+        self.try_write(&mut |write| write.put(id, b"advanced", &[]), None).is_ok()
     }
 
     /// Doubles the map up to its limit, once every transaction inside has left.
@@ -302,20 +339,17 @@ impl TableStore for LmdbTable {
         body: &mut dyn FnMut(&mut dyn TableWrite) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         self.check_room(size)?;
-        self.reserve(size)?;
-        let mut has_advanced = false;
-        loop {
-            match self.try_write(body) {
-                Ok(()) => return Ok(()),
-                Err(WriteFailure::Other(error)) => return Err(error),
-                Err(WriteFailure::MapFull) => match self.grow() {
-                    Err(StorageError::Full { .. }) if !has_advanced && self.advance() => {
-                        has_advanced = true;
-                    }
-                    grown => grown?,
-                },
-            }
+        let mut writing = self.writing();
+        let is_reserved = self.reserve(&mut writing.reserved, size)?;
+        let mut changed = writing.rewrite.is_some().then(Changed::new);
+        let written = self.write_growing(body, changed.as_mut());
+        if !is_reserved {
+            self.cut_to(writing.reserved);
         }
+        if let (Ok(()), Some(changed)) = (&written, changed) {
+            self.repeat_in_rewrite(&mut writing, changed);
+        }
+        written
     }
 
     /// Pages are counted only where the file has once been as long as the limit.
@@ -343,6 +377,13 @@ impl Opened {
         (self.env.info().last_page_number as u64 + 1) * self.page_bytes
     }
 
+    fn is_replaced(&self, path: &Path) -> bool {
+        match (path.metadata(), self.file.metadata()) {
+            (Ok(there), Ok(own)) => (there.dev(), there.ino()) != (own.dev(), own.ino()),
+            (there, _) => there.is_err_and(|error| error.kind() == io::ErrorKind::NotFound),
+        }
+    }
+
     /// Whether a commit failed for want of disk space, and left nothing. LMDB tells a write that ended
     /// half-way as an I/O error. After one that failed in its root it takes no other.
     fn is_full_disk(&self, error: &heed::Error) -> bool {
@@ -350,7 +391,7 @@ impl Opened {
         let is_full = match Errno::from_io_error(error) {
             Some(Errno::NOSPC | Errno::DQUOT) => true,
             Some(Errno::IO) => rustix::fs::fstatvfs(&self.file)
-                .is_ok_and(|disk| disk.f_bavail * disk.f_frsize < *RESERVE_STEP_BYTES.start()),
+                .is_ok_and(|disk| disk.f_bavail * disk.f_frsize < *AHEAD_BYTES.start()),
             _ => false,
         };
         is_full && self.env.write_txn().is_ok()
@@ -398,9 +439,16 @@ struct LmdbWrite<'a> {
     txn: RwTxn<'a>,
     tables: &'a [Rows],
     map_full: bool,
+    changed: Option<&'a mut Changed>,
 }
 
 impl LmdbWrite<'_> {
+    fn note(&mut self, table: TableId, key: &[u8]) {
+        if let Some(changed) = &mut self.changed {
+            changed.push((table, key.to_vec()));
+        }
+    }
+
     fn checked(&mut self, result: heed::Result<()>) -> Result<(), StorageError> {
         result.map_err(|error| {
             self.map_full |= matches!(error, heed::Error::Mdb(MdbError::MapFull));
@@ -434,17 +482,20 @@ impl TableRead for LmdbWrite<'_> {
 
 impl TableWrite for LmdbWrite<'_> {
     fn put(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        self.note(table, key);
         let result = self.tables[table.0].put(&mut self.txn, key, value);
         self.checked(result)
     }
 
     fn append(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        self.note(table, key);
         let rows = self.tables[table.0];
         let result = rows.put_with_flags(&mut self.txn, PutFlags::APPEND, key, value);
         self.checked(result)
     }
 
     fn delete(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
+        self.note(table, key);
         let result = self.tables[table.0].delete(&mut self.txn, key).map(|_| ());
         self.checked(result)
     }
@@ -548,158 +599,4 @@ fn failed_io(doing: &'static str, source: io::Error) -> StorageError {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ROWS: TableId = TableId(0);
-
-    fn open(dir: &Path, options: &LmdbOptions) -> LmdbTable {
-        LmdbTable::open(dir, &["rows", "more"], options, None).unwrap()
-    }
-
-    fn put(store: &LmdbTable, key: u64, value: &[u8]) -> Result<(), StorageError> {
-        let mut size = WriteSize::default();
-        size.add(&key.to_be_bytes(), value);
-        store.write(size, &mut |write| write.append(ROWS, &key.to_be_bytes(), value))
-    }
-
-    #[test]
-    fn many_small_rows_reserve_disk_by_their_size() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path(), &LmdbOptions::default());
-        let keys: Vec<_> = (0..100_000u64).map(|key| key.reverse_bits().to_be_bytes()).collect();
-        for value in [Some(&[7; 50][..]), None] {
-            let mut size = WriteSize::default();
-            keys.iter().for_each(|key| size.add(key, value.unwrap_or_default()));
-            let change = |write: &mut dyn TableWrite, key: &[u8]| match value {
-                Some(value) => write.put(ROWS, key, value),
-                None => write.delete(ROWS, key),
-            };
-            store
-                .write(size, &mut |write| keys.iter().try_for_each(|key| change(write, key)))
-                .unwrap();
-            let reserved = *store.inner.reserved.lock().unwrap();
-            assert!(
-                store.enter().unwrap().extent() <= reserved,
-                "it wrote beyond what it reserved"
-            );
-            assert!(reserved < 64 << 20, "{reserved} bytes for 6 MB of rows");
-        }
-    }
-
-    #[test]
-    fn a_file_that_was_cut_short_is_refused() {
-        let (dir, options) = (tempfile::tempdir().unwrap(), LmdbOptions::tiny());
-        put(&open(dir.path(), &options), 1, &[7; 300_000]).unwrap();
-        let file = File::options().write(true).open(dir.path().join("data.mdb")).unwrap();
-        file.set_len(128 << 10).unwrap();
-        let refused = LmdbTable::open(dir.path(), &["rows", "more"], &options, None).unwrap_err();
-        assert!(format!("{refused:?}").contains("cut short, to 131072 of"), "{refused:?}");
-    }
-
-    fn keys(store: &LmdbTable) -> Vec<u64> {
-        let mut keys = Vec::new();
-        let visit = &mut |key: &[u8], _: &[u8]| {
-            keys.push(u64::from_be_bytes(key.try_into().unwrap()));
-            true
-        };
-        let read = store.read().unwrap();
-        read.scan(ROWS, Bound::Unbounded, Bound::Unbounded, false, visit).unwrap();
-        keys
-    }
-
-    #[test]
-    fn the_map_grows_by_itself_and_what_was_written_survives() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path(), &LmdbOptions::tiny());
-        let value = vec![7; 256 << 10];
-        (0..20).for_each(|key| put(&store, key, &value).unwrap());
-        assert!(store.map_bytes() >= 5 << 20);
-        let used = store.used_bytes().unwrap();
-        assert!((5 << 20..6 << 20).contains(&used), "{used}");
-        drop(store);
-        let store = open(dir.path(), &LmdbOptions::tiny());
-        assert_eq!(keys(&store), (0..20).collect::<Vec<_>>());
-        assert_eq!(store.read().unwrap().get(ROWS, &3u64.to_be_bytes()).unwrap(), Some(&*value));
-    }
-
-    #[test]
-    fn a_full_map_is_full_loses_nothing_and_recovers_when_rows_are_deleted() {
-        let dir = tempfile::tempdir().unwrap();
-        let options = LmdbOptions { map_bytes_max: 2 << 20, ..LmdbOptions::tiny() };
-        let store = open(dir.path(), &options);
-        let value = vec![7; 128 << 10];
-        let written = (0..100).take_while(|key| put(&store, *key, &value).is_ok()).count() as u64;
-        assert!((5..16).contains(&written), "{written}");
-        assert!(matches!(put(&store, 100, &value), Err(StorageError::Full { .. })));
-        assert_eq!(keys(&store), (0..written).collect::<Vec<_>>());
-        let mut delete = |write: &mut dyn TableWrite| {
-            (0..4u64).try_for_each(|key| write.delete(ROWS, &key.to_be_bytes()))
-        };
-        store.write(WriteSize::MAKES_ROOM, &mut delete).unwrap();
-        put(&store, 200, &value).unwrap();
-        assert_eq!(keys(&store), (4..written).chain([200]).collect::<Vec<_>>());
-    }
-
-    #[test]
-    fn an_error_from_the_body_aborts() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path(), &LmdbOptions::tiny());
-        let failed = store.write(WriteSize::default(), &mut |write| {
-            write.put(ROWS, b"12345678", b"value")?;
-            Err(StorageError::Poisoned)
-        });
-        assert!(matches!(failed, Err(StorageError::Poisoned)));
-        assert!(keys(&store).is_empty());
-    }
-
-    #[test]
-    fn a_read_within_a_read_does_not_block_growth_for_ever_nor_itself() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path(), &LmdbOptions::tiny());
-        put(&store, 0, b"first").unwrap();
-        let outer = store.read().unwrap();
-        let writer = store.clone();
-        let (started, wait) = std::sync::mpsc::channel();
-        let thread = std::thread::spawn(move || {
-            started.send(()).unwrap();
-            put(&writer, 1, &vec![7; 2 << 20])
-        });
-        wait.recv().unwrap();
-        for _ in 0..1000 {
-            let inner = store.read().unwrap();
-            assert_eq!(inner.get(ROWS, &0u64.to_be_bytes()).unwrap(), Some(&b"first"[..]));
-        }
-        drop(outer);
-        thread.join().unwrap().unwrap();
-        assert_eq!(keys(&store), [0, 1]);
-    }
-
-    /// Goal: a node's first files are small, and what is reserved ahead grows with them. Method: the
-    /// default options, then ten times 1 MiB.
-    #[test]
-    fn a_new_store_is_small_and_reserves_more_as_it_grows() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path(), &LmdbOptions::default());
-        put(&store, 0, b"first").unwrap();
-        let first = store.file_bytes().unwrap();
-        assert!(first <= 2 << 20, "{first}");
-        (1..=10).for_each(|key| put(&store, key, &vec![7; 1 << 20]).unwrap());
-        let (grown, extent) = (store.file_bytes().unwrap(), store.enter().unwrap().extent());
-        assert!((extent..extent + (4 << 20)).contains(&grown), "{grown} for {extent}");
-    }
-
-    #[test]
-    fn closing_lets_others_in_whoever_has_a_handle() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path(), &LmdbOptions::tiny());
-        put(&store, 1, b"value").unwrap();
-        let (handle, bytes) = (store.clone(), store.file_bytes().unwrap());
-        store.close();
-        store.close();
-        assert_eq!(keys(&open(dir.path(), &LmdbOptions::tiny())), [1]);
-        assert!(matches!(put(&handle, 2, b"late"), Err(StorageError::Io { .. })));
-        assert!(matches!(handle.used_bytes(), Err(StorageError::Io { .. })));
-        assert_eq!((handle.file_bytes().unwrap(), handle.map_bytes()), (bytes, 0));
-    }
-}
+mod tests;

@@ -88,7 +88,7 @@ impl Rig {
     }
 
     async fn apply(&self, entries: Vec<CommittedEntry>) {
-        self.desk.hand_over(entries, Vec::new());
+        self.desk.hand_over(entries, Default::default());
         tokio::task::yield_now().await;
     }
 
@@ -472,7 +472,7 @@ fn nothing_is_applied_or_flushed_after_the_applier_has_gone() {
         let mut rig = Rig::with(machine, config, Arc::new(workers), Arc::new(clock));
         rig.reached(0).await;
         let ((first, waiting), (second, late)) = (awaited(1, "add a"), awaited(2, "add b"));
-        rig.desk.hand_over(vec![first], Vec::new()); // A worker is called, and comes too late.
+        rig.desk.hand_over(vec![first], Default::default()); // A worker is called, and comes too late.
         rig.applier.send(Kill { mode: KillMode::Stop }).await.expect("the applier runs");
         rig.downs.recv().await.expect("reported");
         rig.apply(vec![second]).await;

@@ -17,22 +17,22 @@
 //! The time that a machine sees never falls (AP-3): the last one is part of the state, under a key
 //! that the machine cannot reach, so that replicas, replays and restarts agree on it.
 
-use std::cell::RefCell;
-use std::ops::Bound;
-
+use crate::apply::machine_state::MachineState;
 use crate::entry::{EntryKind, LogEntry};
 use crate::failpoint::{self, Step};
 use crate::ids::{GroupId, LogIndex};
-use crate::limits::STATE_KEY_RESERVED;
+use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED};
 use crate::membership::fence::ReplicaFence;
 use crate::ports::{GroupState, StorageError};
 use crate::prefetch;
 use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
-use crate::state_machine::{ApplyContext, ApplyError, Response, State, StateError, StateMachine};
+use crate::state_machine::{ApplyContext, ApplyError, Response, StateError, StateMachine};
 use bytes::Bytes;
 
 /// Holds the last entry's time, in milliseconds, big-endian.
 const TIME_KEY: &[u8] = &[STATE_KEY_RESERVED, b't'];
+/// Exists from the first batch on that allows long keys. A later leader may not know yet that the cluster has them.
+const LONG_KEYS_KEY: &[u8] = &[STATE_KEY_RESERVED, b'k'];
 
 /// Why a group cannot apply any further.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +98,8 @@ pub struct ApplyBench {
     group: GroupId,
     machine: Box<dyn StateMachine>,
     state: MachineState,
+    /// Whether somebody waits for the entry that is being applied.
+    is_awaited: bool,
     time_ms: u64,
     /// Whether the state has an earlier time. It is written for a flush, not with each entry.
     is_time_new: bool,
@@ -110,11 +112,11 @@ pub struct ApplyBench {
 impl ApplyBench {
     /// Puts a machine on its state. [`ApplyBench::open`] comes next, where blocking is allowed.
     pub fn new(group: GroupId, machine: Box<dyn StateMachine>, state: Box<dyn GroupState>) -> Self {
-        let state = MachineState { state, is_read_only: false, damage: RefCell::default() };
         Self {
             group,
             machine,
-            state,
+            state: MachineState::new(state),
+            is_awaited: true,
             time_ms: 0,
             is_time_new: false,
             own_durable: None,
@@ -142,6 +144,9 @@ impl ApplyBench {
         let stored = self.state.noted(self.state.state.get(TIME_KEY))?;
         self.time_ms =
             stored.and_then(|v| Some(u64::from_be_bytes(v[..].try_into().ok()?))).unwrap_or(0);
+        if self.state.noted(self.state.state.get(LONG_KEYS_KEY))?.is_some() {
+            self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
+        }
         self.machine.open(&self.state).map_err(ApplyFault::Open)?;
         let applied = self.applied();
         self.own_durable = self.machine.own_storage().map(|own| own.durable());
@@ -228,6 +233,19 @@ impl ApplyBench {
     /// # Panics
     /// If `entry` is not the next one: applying it would corrupt the state.
     pub fn apply(&mut self, entry: &LogEntry) -> Result<Vec<Response>, ApplyFault> {
+        self.apply_for(entry, true)
+    }
+
+    /// As [`Self::apply`]. Unless the entry `is_awaited`, the bodies of the responses may be empty.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn apply_for(
+        &mut self,
+        entry: &LogEntry,
+        is_awaited: bool,
+    ) -> Result<Vec<Response>, ApplyFault> {
+        self.is_awaited = is_awaited;
         let (group, applied) = (self.group, self.applied());
         assert!(
             entry.index == applied.next(),
@@ -266,6 +284,10 @@ impl ApplyBench {
         let commands = batch.parse()?;
         let mut responses = Vec::with_capacity(commands.all.len());
         self.advance_time(batch.time_ms);
+        if batch.has_long_keys && self.state.key_bytes_max < STATE_KEY_BYTES_MAX {
+            self.state.state.put(LONG_KEYS_KEY, Bytes::new())?;
+            self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
+        }
         if self.own_durable.is_some_and(|durable| entry.index <= durable) {
             // Answered in an earlier life.
             return Ok(responses);
@@ -295,13 +317,6 @@ impl ApplyBench {
         }
     }
 
-    fn rollback(&mut self) {
-        self.state.state.rollback();
-        if let Some(own) = self.machine.own_storage() {
-            own.rollback();
-        }
-    }
-
     fn advance_time(&mut self, time_ms: u64) {
         self.is_time_new |= time_ms > self.time_ms;
         self.time_ms = self.time_ms.max(time_ms);
@@ -316,12 +331,9 @@ impl ApplyBench {
         let mut context = *first;
         for command in unit {
             self.begin();
-            let response = self
-                .machine
-                .apply(&mut self.state, &context, command)
-                .map_err(ApplyFault::Machine)?;
+            let (response, was_interrupted) = self.apply_command(&context, command)?;
             if !response.is_accepted() {
-                self.rollback();
+                self.undo(was_interrupted)?;
             }
             responses.push(response);
             context.sub_index += 1;
@@ -340,12 +352,13 @@ impl ApplyBench {
         let (mut context, start) = (*first, responses.len());
         self.begin();
         for command in unit {
-            let response = self
-                .machine
-                .apply(&mut self.state, &context, command)
-                .map_err(ApplyFault::Machine)?;
+            let (response, was_interrupted) = self.apply_command(&context, command)?;
             if !response.is_accepted() {
-                return self.reject_together(unit, start, response, responses);
+                let accepted = responses.len() - start;
+                responses.truncate(start);
+                responses.resize(start + unit.len(), Response::Rejected(Bytes::new()));
+                responses[start + accepted] = response;
+                return self.undo(was_interrupted || accepted > 0);
             }
             responses.push(response);
             context.sub_index += 1;
@@ -353,83 +366,35 @@ impl ApplyBench {
         Ok(())
     }
 
-    fn reject_together(
+    /// The response, and whether it is a rejection that the machine has not made itself.
+    fn apply_command(
         &mut self,
-        unit: &[&[u8]],
-        start: usize,
-        reason: Response,
-        responses: &mut Vec<Response>,
-    ) -> Result<(), ApplyFault> {
-        self.rollback();
-        let accepted = responses.len() - start;
-        responses.truncate(start);
-        responses.resize(start + unit.len(), Response::Rejected(Bytes::new()));
-        responses[start + accepted] = reason;
-        if accepted > 0 && self.own_durable.is_none() {
-            // The machine's derived data saw commands that never happened.
-            self.machine.open(&self.state).map_err(ApplyFault::Open)?;
+        context: &ApplyContext,
+        command: &[u8],
+    ) -> Result<(Response, bool), ApplyFault> {
+        use StateError::{KeySize, ReservedKey, ValueSize};
+        let applied = match self.is_awaited {
+            true => self.machine.apply(&mut self.state, context, command),
+            false => self.machine.apply_unanswered(&mut self.state, context, command),
+        };
+        match applied {
+            Ok(response) => Ok((response, false)),
+            // Every replica meets these alike, so a fault would stop all of them for good.
+            Err(ApplyError::State(error @ (KeySize { .. } | ValueSize { .. } | ReservedKey))) => {
+                Ok((Response::Rejected(error.to_string().into()), true))
+            }
+            Err(error) => Err(ApplyFault::Machine(error)),
+        }
+    }
+
+    /// Rolls the unit of work back. `has_derived`: the machine's memory may hold what never happened.
+    fn undo(&mut self, has_derived: bool) -> Result<(), ApplyFault> {
+        self.state.state.rollback();
+        match self.machine.own_storage() {
+            Some(own) => own.rollback(),
+            None if has_derived => self.machine.open(&self.state).map_err(ApplyFault::Open)?,
+            None => {}
         }
         Ok(())
-    }
-}
-
-/// The state as a machine sees it: without the runtime's own keys.
-struct MachineState {
-    state: Box<dyn GroupState>,
-    /// For machines with storage of their own.
-    is_read_only: bool,
-    /// What a read met, as the machine may not pass it on.
-    damage: RefCell<Option<StorageError>>,
-}
-
-impl MachineState {
-    /// Remembers the damage that a read met, if any.
-    fn noted<T>(&self, read: Result<T, StateError>) -> Result<T, StateError> {
-        if let Err(StateError::Storage(error)) = &read
-            && let StorageError::Corrupt { group, what } = error
-        {
-            let damage = StorageError::Corrupt { group: *group, what: what.clone() };
-            self.damage.replace(Some(damage));
-        }
-        read
-    }
-
-    fn check_write(&self, key: &[u8]) -> Result<(), StateError> {
-        match is_reserved(key) {
-            true => Err(StateError::ReservedKey),
-            false if self.is_read_only => Err(StateError::OwnStorage),
-            false => Ok(()),
-        }
-    }
-}
-
-fn is_reserved(key: &[u8]) -> bool {
-    key.first() == Some(&STATE_KEY_RESERVED)
-}
-
-impl State for MachineState {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if is_reserved(key) { Ok(None) } else { self.noted(self.state.get(key)) }
-    }
-
-    fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), StateError> {
-        self.check_write(key)?;
-        self.state.put(key, value)
-    }
-
-    fn delete(&mut self, key: &[u8]) -> Result<(), StateError> {
-        self.check_write(key)?;
-        self.state.delete(key)
-    }
-
-    fn scan(
-        &self,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-        reverse: bool,
-        visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
-    ) -> Result<(), StateError> {
-        let visit = &mut |key: &[u8], value: &Bytes| is_reserved(key) || visit(key, value);
-        self.noted(self.state.scan(from, to, reverse, visit))
     }
 }

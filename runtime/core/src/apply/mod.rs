@@ -2,4 +2,5 @@
 
 pub mod apply_bench;
 pub mod apply_queue;
+mod machine_state;
 pub mod own_storage;

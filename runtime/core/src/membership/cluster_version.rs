@@ -12,6 +12,7 @@
 //! | 0 | release 0.1.0, whose nodes announce nothing |
 //! | 1 | the registry, compressed batches, etcd's leases and users |
 //! | 2 | the history of starts, surveys, checked changes that can be forced and cancelled |
+//! | 3 | long keys, long messages, the limits in etcd's commands |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of an earlier one neither start on a member's
 //! data directory nor connect.
@@ -20,5 +21,7 @@
 pub const WITH_REGISTRY: u32 = 1;
 /// The version that brought the history of starts, surveys and checked changes.
 pub const WITH_CHECKS: u32 = 2;
+/// The version that brought long keys and long messages.
+pub const WITH_LONG_KEYS: u32 = 3;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = WITH_CHECKS;
+pub const NEWEST: u32 = WITH_LONG_KEYS;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! offset  bytes  field
-//! 0       1      version, 1
+//! 0       1      version, 1 or 2. Laid out alike; from a group's first batch of version 2 on, its keys may be long
 //! 1       1      codec of everything from offset 14 on: 0 = stored as is, 1 = LZ4 block, 2 = Zstandard frame
 //! 2       4      CRC32C (little endian) of bytes 0..2 followed by bytes 6..end
 //! 6       8      proposer's time, milliseconds since the Unix epoch (little endian)
@@ -36,8 +36,10 @@ use smallvec::SmallVec;
 use crate::limits::{BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
 use crate::proposals::compression::Codec;
 
-/// The version that this build writes and the only one that it reads.
+/// The version that every build reads.
 pub const BATCH_VERSION: u8 = 1;
+/// The version that is written from cluster version 3 on.
+pub const BATCH_VERSION_LONG_KEYS: u8 = 2;
 /// The codec byte of a batch that is stored as is.
 pub const CODEC_NONE: u8 = Codec::None as u8;
 /// Most bytes that a batch has beside its units.
@@ -107,7 +109,9 @@ pub enum BatchDecodeError {
         bytes: usize,
     },
     /// Written by a version that this build does not read.
-    #[error("batch version {version}; this build reads {BATCH_VERSION}")]
+    #[error(
+        "batch version {version}; this build reads {BATCH_VERSION} and {BATCH_VERSION_LONG_KEYS}"
+    )]
     UnknownVersion {
         /// The version found.
         version: u8,
@@ -170,12 +174,20 @@ pub fn encode<'a, I>(time_ms: u64, units: I) -> Bytes
 where
     I: Iterator<Item = &'a Unit> + Clone,
 {
+    encode_as(BATCH_VERSION, time_ms, units)
+}
+
+/// As [`encode`], in one of the two versions.
+pub(crate) fn encode_as<'a, I>(version: u8, time_ms: u64, units: I) -> Bytes
+where
+    I: Iterator<Item = &'a Unit> + Clone,
+{
     let (count, unit_bytes) =
         units.clone().fold((0, 0), |(n, bytes), unit| (n + 1, bytes + unit.encoded_len()));
     assert!(count > 0, "a batch has at least one unit");
     let len = UNITS_OFFSET + varint_len(count) + unit_bytes;
     let mut out = BytesMut::with_capacity(len);
-    out.put_u8(BATCH_VERSION);
+    out.put_u8(version);
     out.put_u8(CODEC_NONE);
     out.put_u32_le(0);
     out.put_u64_le(time_ms);
@@ -198,7 +210,7 @@ pub fn compress(batch: Bytes, codec: Codec) -> Bytes {
     let len = u32::try_from(units.len()).expect("a batch fits an entry").to_le_bytes();
     let is_smaller = |compressed: &Vec<u8>| len.len() + compressed.len() < units.len();
     let Some(compressed) = codec.compress(units).filter(is_smaller) else { return batch };
-    let parts = [&[BATCH_VERSION, codec as u8], &header[CRC_OFFSET..], &len, &compressed];
+    let parts = [&[header[0], codec as u8], &header[CRC_OFFSET..], &len, &compressed];
     seal(Bytes::from(parts.concat()).into())
 }
 
@@ -227,6 +239,8 @@ pub fn decode(data: Bytes) -> Result<Batch, BatchDecodeError> {
 pub(crate) struct CheckedBatch {
     /// The proposer's clock, milliseconds since the Unix epoch.
     pub time_ms: u64,
+    /// Whether it has the version that brings long keys.
+    pub has_long_keys: bool,
     plain: Bytes,
 }
 
@@ -241,8 +255,9 @@ impl CheckedBatch {
     /// Checks the header, and decompresses.
     pub fn new(data: Bytes) -> Result<Self, BatchDecodeError> {
         let (codec, time_ms) = check_header(&data)?;
+        let has_long_keys = data[0] == BATCH_VERSION_LONG_KEYS;
         let plain = if codec == Codec::None { data } else { decompress(&data, codec)? };
-        Ok(Self { time_ms, plain })
+        Ok(Self { time_ms, has_long_keys, plain })
     }
 
     /// Finds the commands.
@@ -294,7 +309,7 @@ fn check_header(data: &[u8]) -> Result<(Codec, u64), BatchDecodeError> {
         return Err(truncated);
     };
     let [version, codec, c0, c1, c2, c3, time @ ..] = *header;
-    if version != BATCH_VERSION {
+    if !matches!(version, BATCH_VERSION | BATCH_VERSION_LONG_KEYS) {
         return Err(BatchDecodeError::UnknownVersion { version });
     }
     let known = Codec::ALL.iter().find(|known| **known as u8 == codec);

@@ -61,6 +61,7 @@ pub struct ProposeBatcher<W> {
     sweep_not_before: Moment,
     /// The time of the last batch, so that it never falls.
     time_ms: u64,
+    version: u8,
     stopped: bool,
     stats: BatcherStats,
 }
@@ -214,6 +215,7 @@ impl<W> ProposeBatcher<W> {
             earliest_deadline: None,
             sweep_not_before: Moment::START,
             time_ms: 0,
+            version: batch::BATCH_VERSION,
             stopped: false,
             stats: BatcherStats::default(),
         })
@@ -309,7 +311,7 @@ impl<W> ProposeBatcher<W> {
         self.lines.on_cut(priority);
         self.in_flight.push_back(priority);
         self.time_ms = self.time_ms.max(time_ms);
-        let batch = batch::encode(self.time_ms, units.iter());
+        let batch = batch::encode_as(self.version, self.time_ms, units.iter());
         let waited = now.since(pushed);
         let commands = waiters.iter().map(|(_, commands)| commands).sum();
         self.admission.on_cut(now, commands, Oldest { pushed, deadline });
@@ -393,6 +395,11 @@ impl<W> ProposeBatcher<W> {
     /// its log.
     pub fn raise_time(&mut self, time_ms: u64) {
         self.time_ms = self.time_ms.max(time_ms);
+    }
+
+    /// From now on batches have the version that brings long keys. Every replica must be able to read it.
+    pub fn allow_long_keys(&mut self) {
+        self.version = batch::BATCH_VERSION_LONG_KEYS;
     }
 
     /// The unit's encoded size if it may be queued.

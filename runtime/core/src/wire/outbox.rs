@@ -221,6 +221,11 @@ impl Outbox {
         Err(Dropped { to, reason })
     }
 
+    /// Whether its lane has room for `envelope` now.
+    pub fn has_room(&self, envelope: &Envelope) -> bool {
+        self.lanes[envelope.lane() as usize].has_room(envelope.charged_bytes())
+    }
+
     /// Lets the heartbeats that were put aside go with the next control frame. Call once per
     /// heartbeat interval.
     pub fn release_heartbeats(&mut self) {

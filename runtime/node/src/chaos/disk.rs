@@ -197,6 +197,11 @@ impl StateStore for FaultyState {
         self.inner.flush(flushes)
     }
 
+    fn flush_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
+        self.faults.before_commit(StoreKind::State)?;
+        self.inner.flush_part(flush)
+    }
+
     fn remove(&self, group: GroupId) -> Result<bool, StorageError> {
         self.inner.remove(group)
     }

@@ -1,0 +1,100 @@
+//! Machine state: a group's state as its machine sees it, without the runtime's own keys.
+
+use std::cell::RefCell;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use crate::limits::{STATE_KEY_BYTES_MAX_BEFORE_3, STATE_KEY_RESERVED};
+use crate::ports::{GroupState, StorageError};
+use crate::state_machine::{State, StateError};
+
+pub(super) struct MachineState {
+    pub state: Box<dyn GroupState>,
+    /// For machines with storage of their own.
+    pub is_read_only: bool,
+    pub key_bytes_max: usize,
+    /// What a read met, as the machine may not pass it on.
+    pub damage: RefCell<Option<StorageError>>,
+}
+
+impl MachineState {
+    pub fn new(state: Box<dyn GroupState>) -> Self {
+        let key_bytes_max = STATE_KEY_BYTES_MAX_BEFORE_3;
+        Self { state, is_read_only: false, key_bytes_max, damage: RefCell::default() }
+    }
+
+    /// Remembers the damage that a read met, if any.
+    pub fn noted<T>(&self, read: Result<T, StateError>) -> Result<T, StateError> {
+        if let Err(StateError::Storage(error)) = &read
+            && let StorageError::Corrupt { group, what } = error
+        {
+            let damage = StorageError::Corrupt { group: *group, what: what.clone() };
+            self.damage.replace(Some(damage));
+        }
+        read
+    }
+
+    fn check_length(&self, key: &[u8]) -> Result<(), StateError> {
+        let bytes = key.len();
+        if bytes > self.key_bytes_max { Err(StateError::KeySize { bytes }) } else { Ok(()) }
+    }
+
+    fn check_write(&self, key: &[u8]) -> Result<(), StateError> {
+        match is_reserved(key) {
+            true => Err(StateError::ReservedKey),
+            false if self.is_read_only => Err(StateError::OwnStorage),
+            false => self.check_length(key),
+        }
+    }
+}
+
+fn is_reserved(key: &[u8]) -> bool {
+    key.first() == Some(&STATE_KEY_RESERVED)
+}
+
+impl State for MachineState {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        if is_reserved(key) {
+            return Ok(None);
+        }
+        self.check_length(key)?;
+        self.noted(self.state.get(key))
+    }
+
+    fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), StateError> {
+        self.check_write(key)?;
+        self.state.put(key, value)
+    }
+
+    fn delete(&mut self, key: &[u8]) -> Result<(), StateError> {
+        self.check_write(key)?;
+        self.state.delete(key)
+    }
+
+    fn scan(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
+    ) -> Result<(), StateError> {
+        let visit = &mut |key: &[u8], value: &Bytes| is_reserved(key) || visit(key, value);
+        self.noted(self.state.scan(from, to, reverse, visit))
+    }
+
+    fn scan_keys(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], usize) -> bool,
+    ) -> Result<(), StateError> {
+        let visit = &mut |key: &[u8], bytes| is_reserved(key) || visit(key, bytes);
+        self.noted(self.state.scan_keys(from, to, reverse, visit))
+    }
+
+    fn key_bytes_max(&self) -> usize {
+        self.key_bytes_max
+    }
+}

@@ -1,0 +1,233 @@
+//! Defragmentation: the rows go to a new file without free pages, while the store is read and written.
+//!
+//! ```text
+//! data.mdb ─a piece between two writes→ defrag-N/data.mdb ─all copied: rename→ data.mdb
+//! a write to rows that were copied ───→ both
+//! ```
+//!
+//! LMDB never shortens its file. Its own compacting copy needs one read transaction for all of it, and misses later writes.
+//!
+//! Promise: the old file is whole until the rename, and nothing is written to the new one alone before that is durable.
+
+use std::fs::{self, File};
+use std::ops::Bound;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::PoisonError;
+use std::time::{Duration, Instant};
+
+use polyraft_core::ports::StorageError;
+use rustix::io::Errno;
+
+use super::{Changed, LmdbTable, Writing, failed_io};
+use crate::table::{TableId, TableRead, TableStore, WriteSize};
+
+const FOLDER_PREFIX: &str = "defrag-";
+/// Bytes of rows that are copied at once.
+const PIECE_BYTES: u64 = 4 << 20;
+/// Fewer free bytes are not worth a new file.
+const FREE_BYTES_MIN: u64 = 16 << 20;
+/// From this many free bytes on, and more than are used, a store is fragmented.
+const FRAGMENTED_BYTES: u64 = 256 << 20;
+/// Tries to find a moment without a reader, with at least [`PAUSE_MIN`] between them.
+const SWITCH_TRIES: u32 = 30_000;
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// The new file, and how far it is.
+#[derive(Debug)]
+pub(super) struct Rewrite {
+    new: LmdbTable,
+    /// Dropped after the environment in it.
+    _folder: Folder,
+    /// The table that is being copied; those before it are done.
+    table: usize,
+    /// Its last key that was copied.
+    after: Option<Vec<u8>>,
+    switch_tries: u32,
+}
+
+/// Deleted when it is dropped.
+#[derive(Debug)]
+struct Folder(PathBuf);
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        // The next start tries again.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// Closes a file that was replaced. Every sync on its file system waits while blocks are freed, so few go at a time.
+fn free_in_steps(old: super::Opened) {
+    let Ok(file) = old.file.try_clone() else { return };
+    drop(old);
+    // A file that still has a name is somebody's hard link. After a failure the rest is freed at once.
+    let mut left = file.metadata().map_or(0, |file| if file.nlink() == 0 { file.len() } else { 0 });
+    while left > PIECE_BYTES
+        && file.set_len(left - PIECE_BYTES).and_then(|()| file.sync_data()).is_ok()
+    {
+        left -= PIECE_BYTES;
+    }
+}
+
+/// Deletes what a crash has left in the folder of a store.
+pub(super) fn remove_leftovers(path: &Path) {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let left =
+        entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(FOLDER_PREFIX));
+    left.for_each(|entry| drop(Folder(entry.path())));
+}
+
+impl LmdbTable {
+    /// Whether more than half of the file is free pages, and more than 256 MiB, or 16 MiB on a disk that runs short. May block.
+    pub fn is_fragmented(&self) -> bool {
+        let Ok((extent, disk)) = self.enter().map(|it| (it.extent(), it.disk())) else {
+            return false;
+        };
+        let least = if disk.free < disk.short { FREE_BYTES_MIN } else { FRAGMENTED_BYTES };
+        self.used_bytes().is_ok_and(|used| extent.saturating_sub(used) > used.max(least))
+    }
+
+    /// Returns the file's free pages to the file system, unless they are less than 16 MiB or an eighth of those in use.
+    /// Blocks until it is done, and behind another call; reads and writes go on meanwhile.
+    ///
+    /// # Errors
+    /// [`StorageError::Full`] if the disk has no room for a copy of the pages in use. [`StorageError::Io`] if the store was
+    /// closed, or the copy has failed. The old file stays in use then.
+    pub fn defragment(&self) -> Result<(), StorageError> {
+        let _alone = self.inner.defragmenting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut goes_on = self.begin_rewrite()?;
+        while goes_on {
+            let began = Instant::now();
+            goes_on = self.rewrite_some()?;
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "it blocks by design, and lets writes in"
+            )]
+            std::thread::sleep((began.elapsed() / 2).clamp(PAUSE_MIN, 100 * PAUSE_MIN));
+        }
+        self.look_at_space();
+        Ok(())
+    }
+
+    fn folder(&self) -> &Path {
+        self.path().parent().expect("the file's name was joined to it")
+    }
+
+    /// Returns whether a new file is worth writing.
+    pub(super) fn begin_rewrite(&self) -> Result<bool, StorageError> {
+        let (mut writing, used) = (self.writing(), self.used_bytes()?);
+        let (extent, ahead, disk, lock) =
+            self.enter().map(|it| (it.extent(), it.ahead(), it.disk(), it.lock.clone()))?;
+        let is_worth = extent.saturating_sub(used) >= FREE_BYTES_MIN.max(used / 8);
+        let (needed, unused) =
+            (used + (2 * PIECE_BYTES).min(2 * used + (1 << 20)), disk.own.saturating_sub(extent));
+        if is_worth && disk.free + unused < needed {
+            let what = format!("the disk: a copy needs {needed} bytes, and {} are free", disk.free);
+            return Err(StorageError::Full { what });
+        }
+        let kept = if is_worth && disk.free < needed { extent } else { extent + ahead };
+        if disk.own > kept {
+            writing.reserved = writing.reserved.min(self.cut_to(kept));
+        }
+        if !is_worth {
+            return Ok(false);
+        }
+        // LMDB's binding knows an environment by the path at which it was opened, also after the rename.
+        let folder =
+            Folder(self.folder().join(format!("{FOLDER_PREFIX}{:x}", rand::random::<u64>())));
+        fs::create_dir(&folder.0).map_err(|e| failed_io("making a folder for the new file", e))?;
+        let names: Vec<&str> = self.inner.names.iter().map(String::as_str).collect();
+        let new = Self::open(&folder.0, &names, &self.inner.options, lock)?;
+        let rewrite = Rewrite { new, _folder: folder, table: 0, after: None, switch_tries: 0 };
+        writing.rewrite = Some(Ok(rewrite));
+        Ok(true)
+    }
+
+    /// Copies a piece, or goes over to the new file. Returns whether there is more to do.
+    pub(super) fn rewrite_some(&self) -> Result<bool, StorageError> {
+        let mut writing = self.writing();
+        let closed = || Err(failed_io("defragmenting a store that was closed", Errno::BADF.into()));
+        let mut rewrite = writing.rewrite.take().unwrap_or_else(closed)?;
+        if rewrite.table < self.inner.names.len() {
+            self.copy_piece(&mut rewrite)?;
+        } else if let Some(old) = self.switch_to(&mut rewrite)? {
+            writing.reserved = rewrite.new.writing().reserved;
+            // To free a large file takes long: writers need not wait for it.
+            drop((rewrite, writing));
+            free_in_steps(old);
+            return Ok(false);
+        }
+        writing.rewrite = Some(Ok(rewrite));
+        Ok(true)
+    }
+
+    fn copy_piece(&self, rewrite: &mut Rewrite) -> Result<(), StorageError> {
+        let (table, mut rows, mut size) =
+            (TableId(rewrite.table), Vec::new(), WriteSize::default());
+        let from = rewrite.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        self.read()?.scan(table, from, Bound::Unbounded, false, &mut |key, value| {
+            size.add(key, value);
+            rows.push((key.to_vec(), value.to_vec()));
+            size.bytes < PIECE_BYTES
+        })?;
+        let is_end = size.bytes < PIECE_BYTES;
+        // Rows that are appended copy no pages.
+        let size = WriteSize { bytes: size.bytes + size.operations * 16, operations: 1, ..size };
+        rewrite.new.write(size, &mut |write| {
+            rows.iter().try_for_each(|(key, value)| write.append(table, key, value))
+        })?;
+        rewrite.after = rows.pop().map(|(key, _)| key).filter(|_| !is_end);
+        rewrite.table += usize::from(is_end);
+        Ok(())
+    }
+
+    /// Brings the rows that were copied already up to date. A failure ends the defragmentation, and nothing else.
+    pub(super) fn repeat_in_rewrite(&self, writing: &mut Writing, mut changed: Changed) {
+        let Some(Ok(rewrite)) = &writing.rewrite else { return };
+        let reached = (rewrite.table, rewrite.after.as_ref());
+        changed.retain(|(table, key)| (table.0, Some(key)) <= reached);
+        let repeat = || {
+            let (read, mut size) = (self.read()?, WriteSize::MAKES_ROOM);
+            for (table, key) in &changed {
+                size.add(key, read.get(*table, key)?.unwrap_or_default());
+            }
+            rewrite.new.write(size, &mut |write| {
+                changed.iter().try_for_each(|(table, key)| match read.get(*table, key)? {
+                    Some(value) => write.put(*table, key, value),
+                    None => write.delete(*table, key),
+                })
+            })
+        };
+        if !changed.is_empty()
+            && let Err(error) = repeat()
+        {
+            writing.rewrite = Some(Err(error));
+        }
+    }
+
+    /// Puts the new file in the place of the old one, and returns that; `None` while a reader is inside.
+    fn switch_to(&self, rewrite: &mut Rewrite) -> Result<Option<super::Opened>, StorageError> {
+        let failed = |error| failed_io("replacing the file", error);
+        let Ok(mut opened) = self.inner.opened.try_write() else {
+            rewrite.switch_tries += 1;
+            let is_over = rewrite.switch_tries == SWITCH_TRIES;
+            return if is_over { Err(failed(Errno::BUSY.into())) } else { Ok(None) };
+        };
+        // What somebody has put there is not written over.
+        if opened.as_ref().is_none_or(|opened| opened.is_replaced(self.path())) {
+            return Err(failed(Errno::STALE.into()));
+        }
+        let folder = File::open(self.folder()).map_err(failed)?;
+        fs::rename(rewrite.new.path(), self.path()).map_err(failed)?;
+        let new = rewrite.new.inner.opened.write().unwrap_or_else(PoisonError::into_inner).take();
+        let old = std::mem::replace(&mut *opened, new);
+        drop(opened);
+        if let Err(error) = folder.sync_all() {
+            // A restart may find either file, so neither takes another write.
+            drop(self.inner.opened.write().unwrap_or_else(PoisonError::into_inner).take());
+            return Err(failed(error));
+        }
+        Ok(old)
+    }
+}
