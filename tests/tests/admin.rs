@@ -189,6 +189,10 @@ async fn the_hottest_is_found(cluster: &Cluster, address: &str) {
         (ranked.groups[0].entries_per_second > 0.0).then_some(ranked)
     })
     .await;
+    let (_, costly) = ask(address, "GET /groups?top=1&by=cost", &reader).await;
+    let costly: serde_json::Value = serde_json::from_str(&costly).expect("a ranking");
+    let first = &costly["groups"][0];
+    assert!(first["name"] == "g2" && first["busy"].as_f64() > Some(0.0), "{costly}");
     writes.abort();
     assert_eq!((ranked.groups_total, ranked.groups.len()), (2, 1));
     assert_eq!(ranked.groups[0].group.name, "g2");

@@ -11,6 +11,10 @@ pub struct Command {
     /// The keyspace's size limit in bytes; 0 is no limit. Part of the command, so that all replicas decide alike.
     #[prost(uint64, tag = "22")]
     pub quota: u64,
+    /// From cluster version 3 on. With it, users, roles and leases count for the quota, and a compaction also frees what its
+    /// own revision has replaced. A put without `prev_kv` and without a quota needs none.
+    #[prost(message, optional, tag = "23")]
+    pub limits: ::core::option::Option<Limits>,
     #[prost(
         oneof = "command::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
@@ -62,6 +66,19 @@ pub mod command {
         RevokePermission(super::super::etcdserverpb::AuthRoleRevokePermissionRequest),
     }
 }
+/// What a command may take. Beyond that it is refused, and writes nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Limits {
+    /// Of the pairs in its answer, each counted with 128 bytes beside its key and value.
+    #[prost(uint64, tag = "1")]
+    pub answer_bytes: u64,
+    /// Keys that it deletes; one counts once more for each 128 bytes.
+    #[prost(uint64, tag = "2")]
+    pub deleted_keys: u64,
+    /// Rows that it looks at; a value that must be read counts once more for each 512 bytes.
+    #[prost(uint64, tag = "3")]
+    pub rows: u64,
+}
 /// Switches authentication on. Tokens are signed with the secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EnableAuth {
@@ -102,6 +119,9 @@ pub struct Query {
     pub token: ::prost::alloc::string::String,
     #[prost(string, tag = "21")]
     pub certified_user: ::prost::alloc::string::String,
+    /// If set, the answer may end early, and says where. Earlier versions give the whole answer.
+    #[prost(message, optional, tag = "22")]
+    pub slice: ::core::option::Option<Slice>,
     #[prost(
         oneof = "query::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
@@ -148,6 +168,27 @@ pub mod query {
         Dump(super::Dump),
     }
 }
+/// How far a query is that is answered in slices. It is empty at first, and then the `rest` of the answer before.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Slice {
+    /// Where it goes on.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub from: ::prost::bytes::Bytes,
+    /// Of a range or a hash: the revision of the first slice.
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    /// Of a range: the pairs that earlier slices have given, and whether the asker knows its count.
+    #[prost(uint64, tag = "3")]
+    pub found: u64,
+    #[prost(bool, tag = "4")]
+    pub is_counted: bool,
+    /// Of a hash: the sum so far.
+    #[prost(uint32, tag = "5")]
+    pub hash: u32,
+    /// Of a range: it gives no pairs, but says in `bytes` what all of them would take.
+    #[prost(bool, tag = "6")]
+    pub measures: bool,
+}
 /// The pairs that exist at a revision, some at a time, in key order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Dump {
@@ -188,7 +229,8 @@ pub struct Credentials {
     #[prost(bytes = "bytes", tag = "2")]
     pub password: ::prost::bytes::Bytes,
 }
-/// What happened after a revision, in order. Answered with whole transactions, as many as fit.
+/// What happened after a revision, in order. Answered with whole transactions, as many as fit. If not even one
+/// fits a slice, the answer has a rest.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Events {
     #[prost(int64, tag = "1")]
@@ -200,6 +242,9 @@ pub struct Events {
     pub range_end: ::prost::bytes::Bytes,
     #[prost(bool, tag = "4")]
     pub prev_kv: bool,
+    /// Looks at the versions of these keys instead of at all events, if there are few.
+    #[prost(bool, tag = "5")]
+    pub by_keys: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct History {
@@ -214,6 +259,9 @@ pub struct History {
     /// If it is above `after`, what happened in between may be missing.
     #[prost(int64, tag = "4")]
     pub compacted: i64,
+    /// Whether `by_keys` was followed.
+    #[prost(bool, tag = "5")]
+    pub by_keys: bool,
 }
 /// Asks for, and answers with, how far a keyspace is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -225,10 +273,19 @@ pub struct Position {
     /// The size of the keyspace in bytes, history included.
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
+    /// Whether compacted versions are left to free.
+    #[prost(bool, tag = "4")]
+    pub has_garbage: bool,
 }
 /// The answer to a command or a query. Headers carry the revision alone.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Answer {
+    /// Of a slice that is not the last one. A transaction that is too large for one slice is answered with a position instead.
+    #[prost(message, optional, tag = "30")]
+    pub rest: ::core::option::Option<Slice>,
+    /// Of a slice: the memory that its content takes.
+    #[prost(uint64, tag = "31")]
+    pub bytes: u64,
     #[prost(
         oneof = "answer::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
@@ -398,6 +455,11 @@ pub enum Refusal {
     AuthManagement = 22,
     NameTooLong = 23,
     NoSpace = 24,
+    AnswerTooLarge = 25,
+    DeletionTooLarge = 26,
+    TooManyRows = 27,
+    KeyNeedsUpgrade = 28,
+    RoleTooLarge = 29,
 }
 impl Refusal {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -431,6 +493,11 @@ impl Refusal {
             Self::AuthManagement => "REFUSAL_AUTH_MANAGEMENT",
             Self::NameTooLong => "REFUSAL_NAME_TOO_LONG",
             Self::NoSpace => "REFUSAL_NO_SPACE",
+            Self::AnswerTooLarge => "REFUSAL_ANSWER_TOO_LARGE",
+            Self::DeletionTooLarge => "REFUSAL_DELETION_TOO_LARGE",
+            Self::TooManyRows => "REFUSAL_TOO_MANY_ROWS",
+            Self::KeyNeedsUpgrade => "REFUSAL_KEY_NEEDS_UPGRADE",
+            Self::RoleTooLarge => "REFUSAL_ROLE_TOO_LARGE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -461,6 +528,11 @@ impl Refusal {
             "REFUSAL_AUTH_MANAGEMENT" => Some(Self::AuthManagement),
             "REFUSAL_NAME_TOO_LONG" => Some(Self::NameTooLong),
             "REFUSAL_NO_SPACE" => Some(Self::NoSpace),
+            "REFUSAL_ANSWER_TOO_LARGE" => Some(Self::AnswerTooLarge),
+            "REFUSAL_DELETION_TOO_LARGE" => Some(Self::DeletionTooLarge),
+            "REFUSAL_TOO_MANY_ROWS" => Some(Self::TooManyRows),
+            "REFUSAL_KEY_NEEDS_UPGRADE" => Some(Self::KeyNeedsUpgrade),
+            "REFUSAL_ROLE_TOO_LARGE" => Some(Self::RoleTooLarge),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@
 //! | `/summary`, `/events` | read | what it shows |
 //! | `/metrics` | read | Prometheus text |
 //! | `/status` | read | the node, its links, its groups and why it is not ready, as JSON |
-//! | `/groups?top=20&by=hottest` | read | the first groups, at most 1000, by `hottest`, `lag`, `term` or `name`: see [`crate::group_ranking`]; 400 and why if it is asked otherwise |
+//! | `/groups?top=20&by=hottest` | read | the first groups, at most 1000, by `hottest`, `lag`, `term` or `name`, or after a second by `cost`: see [`crate::group_ranking`]; 400 and why if it is asked otherwise |
 //! | `POST /certificates/reload` | operate | 200 once the configured files are in force, 409 and why if they cannot be |
 //! | `/batching`, `POST /batching` | read, operate | when batches are cut, as in `[batching]`; 400 and everything that is wrong with what was sent |
 //! | `/cluster`, `POST /cluster/changes`, `POST /cluster/removals` | read, operate, destroy | nodes and keyspaces of the running cluster: see `cluster_routes` |
@@ -27,17 +27,19 @@ use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusHandle;
-use polyraft::{Node, NodeId};
+use polyraft::{GroupHandle, Node, NodeId};
 use tokio::net::TcpListener;
 
 use crate::access::{Access, AccessRole};
 use crate::chaos_routes;
 use crate::cluster_routes;
 use crate::descriptors;
-use crate::group_ranking::{RankedGroup, RankedGroups, Ranking};
+use crate::group_costs::{BY_COST, costliest};
+use crate::group_ranking::{RankedGroup, Ranking};
 use crate::group_rates::GroupRates;
 use crate::listener::Listener;
 use crate::page;
@@ -154,16 +156,19 @@ async fn set_batching(State(admin): State<Admin>, lines: String) -> (StatusCode,
 
 async fn groups(
     State((node, rates)): State<(Node, GroupRates)>,
-    Query(query): Query<BTreeMap<String, String>>,
-) -> Result<Json<RankedGroups>, (StatusCode, String)> {
+    Query(mut query): Query<BTreeMap<String, String>>,
+) -> Result<Response, (StatusCode, String)> {
+    let by_cost = query.extract_if(.., |name, by| name == "by" && by == BY_COST).count() > 0;
     let ranking = Ranking::from_query(&query);
     let ranking = ranking.map_err(|error| (StatusCode::BAD_REQUEST, format!("{error}\n")))?;
-    let ranked = node.groups().into_iter().map(|group| {
-        let report = GroupReport::from(&group.status());
-        let rate = rates.of(report.group);
-        RankedGroup::new(report, rate)
-    });
-    Ok(Json(ranking.pick(node.id().get(), ranked.collect())))
+    let ranked = |group: &GroupHandle| {
+        RankedGroup::new(GroupReport::from(&group.status()), rates.of(group.id().get()))
+    };
+    Ok(match by_cost {
+        true => Json(costliest(&node, ranking.top, ranked).await).into_response(),
+        false => Json(ranking.pick(node.id().get(), node.groups().iter().map(ranked).collect()))
+            .into_response(),
+    })
 }
 
 async fn found_without(

@@ -56,7 +56,7 @@ pub enum RankingError {
         value: String,
     },
     /// No such order.
-    #[error("by = {value:?}: is none of hottest, lag, term and name")]
+    #[error("by = {value:?}: is none of hottest, lag, term, name and cost")]
     By {
         /// The value.
         value: String,
@@ -206,7 +206,7 @@ mod tests {
             assert_eq!(error, expected);
         }
         let error = query("by=Lag").unwrap_err().to_string();
-        assert_eq!(error, r#"by = "Lag": is none of hottest, lag, term and name"#);
+        assert_eq!(error, r#"by = "Lag": is none of hottest, lag, term, name and cost"#);
         let error = query("limit=3").unwrap_err().to_string();
         assert_eq!(error, r#"limit = "3": is no parameter; there are top and by"#);
         // The message says what there is.

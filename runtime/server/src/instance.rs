@@ -158,6 +158,7 @@ impl Instance {
         let keyspaces =
             Keyspaces::new(node.clone(), etcd::advertised(urls, &node, client.1, scheme))
                 .with_quota(quota)
+                .with_answer_bytes_max(server.answer_bytes_max)
                 .with_operators(server.operators_keyspace, &access)
                 .by_user(server.keyspace_by_user)
                 .progress_every(server.watch_progress_interval);

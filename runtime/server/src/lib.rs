@@ -36,6 +36,7 @@ pub mod descriptors;
 pub mod etcd;
 pub mod event_log;
 pub mod event_watch;
+mod group_costs;
 pub mod group_ranking;
 mod group_rates;
 mod health_summary;

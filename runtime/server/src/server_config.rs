@@ -13,10 +13,13 @@ use crate::access::AdminAccessConfig;
 use crate::access_token::printable;
 use crate::auto_compaction::AutoCompaction;
 use crate::client_tls::ClientTlsConfig;
-use crate::etcd::PROGRESS_INTERVAL;
+use crate::etcd::{ANSWER_BYTES_DEFAULT, PROGRESS_INTERVAL};
 
 /// Shortest interval of progress notifications to watchers.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Sizes that the largest answer may be given: a pair of any size fits, and gRPC's clients take it.
+const ANSWER_BYTES: std::ops::RangeInclusive<u64> = (4 << 20)..=(2 << 30);
 
 /// The `[server]` table as of release 0.1, kept for programs that build it. [`ServerSettings`] has all keys.
 #[derive(Debug, Clone, Deserialize, Serialize)]
@@ -69,6 +72,10 @@ pub struct ServerSettings {
     /// space. It should be the same on every node. Default: no limit.
     #[serde(default, deserialize_with = "config_text::bytes")]
     pub quota_per_keyspace: Option<u64>,
+    /// Size of the largest answer in bytes, from 4 MiB to 2 GiB, each pair counted with 128 bytes more. Answers above 64 KiB
+    /// together take at most one and a half times as much for a keyspace, and four times for the node. Default 256 MiB.
+    #[serde(default = "default_answer_bytes", deserialize_with = "answer_bytes")]
+    pub answer_bytes_max: u64,
     /// How much history each keyspace keeps. The node that leads a keyspace applies its own value, so it should be the
     /// same on every node. Default: all, as in etcd.
     #[serde(default)]
@@ -102,6 +109,7 @@ impl Default for ServerSettings {
             endpoints: Vec::new(),
             watch_progress_interval: default_progress_interval(),
             quota_per_keyspace: None,
+            answer_bytes_max: default_answer_bytes(),
             auto_compaction: AutoCompaction::Off,
             auto_compaction_by_keyspace: BTreeMap::new(),
             operators_keyspace: None,
@@ -149,6 +157,17 @@ fn client_tls<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ClientTlsConf
         }
         tls => Ok(tls),
     }
+}
+
+fn default_answer_bytes() -> u64 {
+    ANSWER_BYTES_DEFAULT
+}
+
+fn answer_bytes<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+    let bytes: Option<u64> = config_text::bytes(from)?;
+    bytes
+        .filter(|bytes| ANSWER_BYTES.contains(bytes))
+        .ok_or_else(|| D::Error::custom("must be from 4MiB to 2GiB"))
 }
 
 fn default_progress_interval() -> Duration {

@@ -4,7 +4,8 @@ use clap::Args;
 
 use super::CommandError;
 use super::admin_args::{AdminArgs, Table};
-use crate::group_ranking::{RankBy, RankedGroups, TOP_DEFAULT, TOP_MAX};
+use crate::group_costs::{BY_COST, CostlyGroups};
+use crate::group_ranking::{RankedGroups, TOP_DEFAULT, TOP_MAX};
 
 /// Arguments of `polyraft groups`.
 #[derive(Debug, Args)]
@@ -14,15 +15,34 @@ pub struct GroupsArgs {
     /// How many groups, from 1 to 1000.
     #[arg(long, default_value_t = TOP_DEFAULT as u64, value_parser = clap::value_parser!(u64).range(1..=TOP_MAX as u64))]
     top: u64,
-    /// What comes first: most entries per second, most not yet applied, the highest term, or the name.
-    #[arg(long, value_enum, default_value_t)]
-    by: RankBy,
+    /// What comes first: most entries per second, most not yet applied, the highest term, the name, or most time for
+    /// reads and writes within a second.
+    #[arg(long, default_value = "hottest", value_parser = ["hottest", "lag", "term", "name", BY_COST])]
+    by: String,
 }
 
 pub(super) async fn run(args: GroupsArgs) -> Result<(), CommandError> {
-    let by = serde_json::to_value(args.by).expect("a name is always JSON");
-    let path = format!("/groups?top={}&by={}", args.top, by.as_str().unwrap_or_default());
-    args.admin.show(&path, table).await
+    let path = format!("/groups?top={}&by={}", args.top, args.by);
+    match args.by.as_str() {
+        BY_COST => args.admin.show(&path, table_of_costs).await,
+        _ => args.admin.show(&path, table).await,
+    }
+}
+
+fn table_of_costs(costly: &CostlyGroups) -> String {
+    let mut table = Table::new(["keyspace", "role", ">busy", ">entries/s", ">lag"]);
+    for costly in &costly.groups {
+        let ranked = &costly.ranked;
+        table.push([
+            ranked.group.name.clone(),
+            ranked.group.role.clone(),
+            format!("{:.1} %", 100.0 * costly.busy),
+            format!("{:.1}", ranked.entries_per_second),
+            ranked.lag_entries.to_string(),
+        ]);
+    }
+    let (shown, total) = (costly.groups.len(), costly.groups_total);
+    format!("node {}, {shown} of {total} groups\n\n{}", costly.node, table.text())
 }
 
 fn table(ranked: &RankedGroups) -> String {
@@ -59,7 +79,7 @@ mod tests {
 
     use super::*;
     use crate::commands::Cli;
-    use crate::group_ranking::RankedGroup;
+    use crate::group_ranking::{RankBy, RankedGroup};
     use crate::report::GroupReport;
 
     #[test]

@@ -63,7 +63,7 @@ impl AuthService {
     /// Hashes a password, in the turn of the request's keyspace.
     async fn hashed<T>(&self, request: &Request<T>, password: String) -> Result<Bytes, Status> {
         let keyspace = self.0.pick(request).await?;
-        self.0.passwords.run(keyspace.group().id(), move || hash(&password)).await
+        self.0.commons.passwords.run(keyspace.group().id(), move || hash(&password)).await
     }
 }
 
@@ -132,7 +132,7 @@ impl Auth for AuthService {
         };
         let end = SystemTime::now() + TOKEN_LIFETIME;
         let end = end.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        let signed = self.0.passwords.run(keyspace.group().id(), move || {
+        let signed = self.0.commons.passwords.run(keyspace.group().id(), move || {
             let is_right = is_right(&password, &known.password);
             is_right.then(|| sign(&name, end, &known.password, &known.secret))
         });

@@ -21,12 +21,13 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::Lessor;
+use super::limits::WITH_LIMITS;
 use crate::auto_compaction::AutoCompaction;
 use crate::mvcc::Vitals;
 use crate::mvcc::auth::ROOT;
 use crate::proto::etcdserverpb::CompactionRequest;
 use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::{Command, Sweep};
+use crate::proto::keyspace::{Command, Limits, Sweep};
 
 /// Between two looks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,6 +35,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const PROPOSALS_MAX: usize = 4;
 /// Sweeps in one entry, while writers add more than is freed.
 const SWEEPS_MAX: usize = 16;
+/// Between two looks at a flush that is under way.
+const FLUSH_PAUSE: Duration = Duration::from_millis(5);
 /// History is compacted in steps of this part of what is kept.
 const STEPS: u32 = 10;
 
@@ -128,8 +131,9 @@ impl Compactor {
             if let Some(revision) = due.filter(|_| is_idle(&open.compacting))
                 && let Some(group) = led()
             {
+                let limits = (node.cluster_version() >= WITH_LIMITS).then(Limits::default);
                 open.compacting =
-                    Some(self.tasks.spawn(compact(group, revision, self.turns.clone())));
+                    Some(self.tasks.spawn(compact(group, revision, limits, self.turns.clone())));
             }
             if vitals.has_garbage()
                 && is_idle(&open.sweeping)
@@ -146,23 +150,23 @@ fn leads(group: &GroupHandle) -> bool {
 }
 
 /// A keyspace with authentication always has the user root.
-fn as_root(kind: CommandKind) -> Bytes {
+fn as_root(kind: CommandKind, limits: Option<Limits>) -> Bytes {
     let command =
-        Command { kind: Some(kind), certified_user: ROOT.to_owned(), ..Command::default() };
+        Command { kind: Some(kind), certified_user: ROOT.to_owned(), limits, ..Command::default() };
     command.encode_to_vec().into()
 }
 
-async fn compact(group: GroupHandle, revision: i64, turns: Arc<Semaphore>) {
+async fn compact(group: GroupHandle, revision: i64, limits: Option<Limits>, turns: Arc<Semaphore>) {
     let _turn = turns.acquire().await;
     let request = CompactionRequest { revision, physical: false };
-    if let Err(error) = group.propose(as_root(CommandKind::Compact(request))).await {
+    if let Err(error) = group.propose(as_root(CommandKind::Compact(request), limits)).await {
         tracing::debug!(%error, "a keyspace is compacted at the next look");
     }
 }
 
 /// Frees garbage until there is none, or this node leads no more.
 async fn sweep(group: GroupHandle, vitals: Arc<Vitals>, turns: Arc<Semaphore>) {
-    let (command, mut sweeps) = (as_root(CommandKind::Sweep(Sweep {})), 1);
+    let (command, mut sweeps) = (as_root(CommandKind::Sweep(Sweep {}), None), 1);
     let mut bytes = vitals.bytes();
     while vitals.has_garbage() && leads(&group) {
         let (turn, began) = (turns.acquire().await, Instant::now());
@@ -171,6 +175,10 @@ async fn sweep(group: GroupHandle, vitals: Arc<Vitals>, turns: Arc<Semaphore>) {
         }
         drop(turn);
         sleep(began.elapsed()).await;
+        // To free rows takes far longer on the disk than here, and a full buffer would hold up the keyspace's writes.
+        while sweeps == 1 && group.is_flushing() && began.elapsed() < LOOK_INTERVAL {
+            sleep(FLUSH_PAUSE).await;
+        }
         let has_grown = std::mem::replace(&mut bytes, vitals.bytes()) < bytes;
         sweeps = if has_grown { 2 * sweeps } else { sweeps - 1 }.clamp(1, SWEEPS_MAX);
     }

@@ -72,7 +72,9 @@ impl Election for ElectionService {
         let keyspace = self.0.pick(&request).await?;
         let (out, leaders) = mpsc::channel(QUEUE_MAX);
         let (keyspaces, name) = (self.0.clone(), request.into_inner().name);
+        let turn = keyspace.stream_turn()?;
         tokio::spawn(async move {
+            let _turn = turn;
             let ended = tokio::select! {
                 ended = observe(&keyspaces, &keyspace, &name, &out) => ended,
                 status = keyspaces.stream_end(&keyspace) => Err(status),
@@ -135,7 +137,7 @@ async fn observe(
     name: &[u8],
     out: &mpsc::Sender<Result<LeaderResponse, Status>>,
 ) -> Result<(), Status> {
-    let feed = keyspaces.feeds().of(keyspace.group());
+    let feed = keyspaces.feeds().of(keyspace);
     let interest = Interest::in_prefix(&queue::prefix_of(name));
     let mut told = 0;
     loop {

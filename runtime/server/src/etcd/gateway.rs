@@ -33,6 +33,7 @@ use tonic::{Code, Status};
 use super::KEYSPACE_METADATA;
 use super::framing::{PREFIX_BYTES, prefix_of, put_message};
 use super::received::Received;
+use super::room::Room;
 use super::shares;
 use crate::request_threads::half_of_the_cores;
 
@@ -178,7 +179,11 @@ async fn answer(
     }
     let mut frames = Frames::new(std::mem::take(response.body_mut()));
     match frames.next().await? {
-        Some(message) => Ok(json(Body::from(translator.text_of(message, method.output()).await?))),
+        Some(message) => {
+            let text = translator.text_of(message.clone(), method.output()).await?;
+            // The message keeps the answer's room.
+            Ok(json(Body::from(Room::around(message, text.into_bytes()))))
+        }
         None => Err(Status::internal("polyraft: no answer")),
     }
 }
@@ -285,6 +290,14 @@ impl Frames {
                 None => return Ok(None),
                 Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
                 Some(Ok(frame)) => match frame.into_data() {
+                    // One whole message is not copied.
+                    Ok(data)
+                        if self.read.is_empty()
+                            && prefix_of(&data)
+                                .is_some_and(|(_, len)| PREFIX_BYTES + len == data.len()) =>
+                    {
+                        return Ok(Some(data.slice(PREFIX_BYTES..)));
+                    }
                     Ok(data) => self.read.extend_from_slice(&data),
                     Err(frame) => {
                         let trailers = frame.into_trailers().unwrap_or_default();

@@ -1,29 +1,24 @@
-//! Finds a request's keyspace, and speaks to its group in commands and queries.
+//! Finds a request's keyspace.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{GroupHandle, Node, NodeId, TraceContext};
-use prost::Message;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
 use super::client_urls::ClientUrls;
+pub(super) use super::keyspace_handle::{KeyspaceHandle, mismatched};
 use super::leader_loss::leader_lost;
+use super::limits::{ANSWER_BYTES_DEFAULT, Commons};
 use super::members::Operators;
-use super::shares::Shares;
 use super::watch::Feeds;
-use super::{DEFAULT_KEYSPACE, KEYSPACE_METADATA, statuses, validate};
+use super::{DEFAULT_KEYSPACE, KEYSPACE_METADATA, statuses};
 use crate::access::Access;
 use crate::client_tls::CertifiedUser;
 use crate::mvcc::auth::user_of;
-use crate::proto::etcdserverpb::{AuthStatusRequest, ResponseHeader};
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Answer, Command, Position, Query, Refusal};
 
 /// The gRPC metadata by which etcd's clients refuse answers from a member without a leader.
 const REQUIRE_LEADER_METADATA: &str = "hasleader";
@@ -52,8 +47,7 @@ pub struct Keyspaces {
     quota: u64,
     operators: Option<Operators>,
     feeds: Arc<Feeds>,
-    pub(super) passwords: Arc<Shares>,
-    pub(super) snapshots: Arc<Shares>,
+    pub(super) commons: Arc<Commons>,
     stopping: watch::Sender<bool>,
     /// Whether the node was out of service at the last look.
     is_out: watch::Sender<bool>,
@@ -76,6 +70,7 @@ impl Keyspaces {
         let (progress_interval, feeds) = (PROGRESS_INTERVAL, Arc::default());
         let stopping = watch::Sender::new(false);
         Self {
+            commons: Commons::new(node.clone(), ANSWER_BYTES_DEFAULT),
             node,
             cluster_id,
             client_urls,
@@ -85,8 +80,6 @@ impl Keyspaces {
             quota: 0,
             operators: None,
             feeds,
-            passwords: Arc::new(Shares::of_passwords()),
-            snapshots: Arc::new(Shares::of_snapshots()),
             stopping,
             is_out: watch::Sender::new(false),
         }
@@ -112,6 +105,12 @@ impl Keyspaces {
     pub fn with_quota(mut self, bytes: u64) -> Self {
         self.quota = bytes;
         self
+    }
+
+    /// The same, with another size of the largest answer, in bytes.
+    #[must_use]
+    pub(crate) fn with_answer_bytes_max(self, bytes: u64) -> Self {
+        Self { commons: Commons::new(self.node.clone(), bytes), ..self }
     }
 
     /// The same, with a keyspace whose users may change the cluster's nodes, and whose attempts `access` notes.
@@ -280,6 +279,7 @@ impl Keyspaces {
         }
         Ok(KeyspaceHandle {
             group,
+            commons: self.commons.clone(),
             cluster_id: self.cluster_id,
             member_id: self.node.id().get(),
             requires_leader,
@@ -326,138 +326,6 @@ fn is_leaderless(group: &GroupHandle) -> bool {
     group.is_here() && group.status().leader.is_none()
 }
 
-/// One keyspace, on behalf of one request.
-#[derive(Clone)]
-pub(super) struct KeyspaceHandle {
-    group: GroupHandle,
-    cluster_id: u64,
-    member_id: u64,
-    /// Whether the client wants no answers from a node without a leader.
-    requires_leader: bool,
-    /// Of the client's user; empty without one.
-    token: String,
-    /// The user in the client's certificate; empty without one.
-    user: String,
-    /// Size limit in bytes; 0 is no limit.
-    quota: u64,
-}
-
-impl KeyspaceHandle {
-    pub fn group(&self) -> &GroupHandle {
-        &self.group
-    }
-
-    /// Proposes a command and returns its answer once it is committed and applied, with the term of
-    /// its entry.
-    pub fn propose(
-        &self,
-        command: CommandKind,
-    ) -> impl Future<Output = Result<(AnswerKind, u64), Status>> {
-        // Before the future is made, which then keeps neither the request nor the connection's buffer.
-        let (token, certified_user) = (self.token.clone(), self.user.clone());
-        let command = Command { kind: Some(command), token, certified_user, quota: self.quota };
-        let command = validate::check_size(command.encoded_len()).map(|()| command.encode_to_vec());
-        async {
-            let applied = self.group.propose(command?).await;
-            let applied = applied.map_err(|error| statuses::of_propose(&error))?;
-            Ok((opened(applied.response.body())?, applied.term.get()))
-        }
-    }
-
-    /// Answers a query: with everything acknowledged before it, or, if `serializable`, with what
-    /// this replica has.
-    pub async fn read(&self, query: QueryKind, serializable: bool) -> Result<AnswerKind, Status> {
-        let query = self.asked(query);
-        let reply = if serializable {
-            self.group.read_stale(query).await
-        } else {
-            self.group.read(query).await
-        };
-        opened(&reply.map_err(|error| statuses::of_read(&error))?)
-    }
-
-    /// Answers a query where the keyspace is led: for what only the leader knows.
-    pub async fn ask_leader(&self, query: QueryKind) -> Result<AnswerKind, Status> {
-        let query = self.asked(query);
-        let reply = self.group.read_of_leader(query).await;
-        opened(&reply.map_err(|error| statuses::of_read(&error))?)
-    }
-
-    fn asked(&self, query: QueryKind) -> Vec<u8> {
-        let (token, certified_user) = (self.token.clone(), self.user.clone());
-        Query { kind: Some(query), token, certified_user }.encode_to_vec()
-    }
-
-    /// Refuses everybody but root, if the keyspace has authentication. Returns whether it has. See [`Self::read`].
-    pub async fn require_root(&self, serializable: bool) -> Result<bool, Status> {
-        match self.read(QueryKind::AuthStatus(AuthStatusRequest {}), serializable).await? {
-            AnswerKind::AuthStatus(status) => Ok(status.enabled),
-            _ => Err(mismatched()),
-        }
-    }
-
-    /// How far the keyspace is, as the start of a header. See [`Self::read`].
-    pub async fn position(&self, serializable: bool) -> Result<ResponseHeader, Status> {
-        let Position { revision, .. } = self.extent(serializable).await?;
-        Ok(ResponseHeader { revision, ..ResponseHeader::default() })
-    }
-
-    /// The keyspace's revision and size. See [`Self::read`].
-    pub async fn extent(&self, serializable: bool) -> Result<Position, Status> {
-        match self.read(QueryKind::Position(Position::default()), serializable).await? {
-            AnswerKind::Position(position) => Ok(position),
-            _ => Err(mismatched()),
-        }
-    }
-
-    /// Whether a keyspace of this size has reached its limit.
-    pub fn is_full(&self, bytes: u64) -> bool {
-        self.quota > 0 && bytes >= self.quota
-    }
-
-    /// Completes the header of an answer to a read.
-    pub fn header(&self, answered: Option<ResponseHeader>) -> Option<ResponseHeader> {
-        self.header_in(answered, 0)
-    }
-
-    /// The header of what is said as of `revision`.
-    pub fn header_at(&self, revision: i64) -> Option<ResponseHeader> {
-        self.header(Some(ResponseHeader { revision, ..ResponseHeader::default() }))
-    }
-
-    /// Completes the header of an answer that was given in `raft_term`. It tells a later term if this node knows of one:
-    /// to a client terms never fall, whatever it asks for.
-    pub fn header_in(
-        &self,
-        answered: Option<ResponseHeader>,
-        raft_term: u64,
-    ) -> Option<ResponseHeader> {
-        Some(ResponseHeader {
-            cluster_id: self.cluster_id,
-            member_id: self.member_id,
-            revision: answered.map_or(0, |header| header.revision),
-            raft_term: raft_term.max(self.group.status().term.get()),
-        })
-    }
-}
-
-/// An answer of a kind that the request cannot have.
-pub(super) fn mismatched() -> Status {
-    Status::internal("polyraft: the keyspace answered another question")
-}
-
-fn opened(body: &bytes::Bytes) -> Result<AnswerKind, Status> {
-    let answer = Answer::decode(body.clone())
-        .map_err(|error| Status::internal(format!("polyraft: cannot decode an answer: {error}")))?;
-    match answer.kind {
-        Some(AnswerKind::Refusal(refusal)) => {
-            Err(statuses::of_refusal(Refusal::try_from(refusal).unwrap_or(Refusal::Unspecified)))
-        }
-        Some(kind) => Ok(kind),
-        None => Err(mismatched()),
-    }
-}
-
 fn named_in(metadata: &MetadataMap) -> Result<Option<&str>, Status> {
     let name = metadata.get(KEYSPACE_METADATA).map(|value| value.to_str()).transpose();
     name.map_err(|_| {
@@ -489,8 +357,6 @@ fn cluster_id(name: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use tonic::Code;
-
     use super::*;
     use crate::etcd::api_tests::Lone;
     use crate::mvcc::auth::sign;
@@ -555,14 +421,6 @@ mod tests {
             metadata.insert("authorization", header.parse().unwrap());
             assert_eq!(token_in(&metadata), token, "{header}");
         }
-    }
-
-    #[test]
-    fn refusals_become_statuses() {
-        let answer = Answer { kind: Some(AnswerKind::Refusal(Refusal::Compacted.into())) };
-        let status = opened(&answer.encode_to_vec().into()).unwrap_err();
-        assert_eq!(status.code(), Code::OutOfRange);
-        assert_eq!(opened(&bytes::Bytes::new()).unwrap_err().code(), Code::Internal);
     }
 
     #[test]

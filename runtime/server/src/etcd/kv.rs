@@ -1,8 +1,12 @@
 //! `etcdserverpb.KV`.
 
+use std::sync::Arc;
+
 use tonic::{Request, Response, Status};
 
 use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
+use super::reads::{self, Source};
+use super::room::Room;
 use super::validate;
 use crate::proto::etcdserverpb::kv_server::Kv;
 use crate::proto::etcdserverpb::{
@@ -11,7 +15,6 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::keyspace::answer::Kind as AnswerKind;
 use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
 use crate::proto::keyspace::{Sweep, Swept};
 
 /// The KV service over all keyspaces of a node.
@@ -26,13 +29,16 @@ impl Kv for KvService {
         let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
         validate::check_range(&request)?;
-        Ok(Response::new(range(&keyspace, request).await?))
+        range_in_room(&keyspace, &request).await.map(in_room)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
         validate::check_put(&request)?;
+        if request.prev_kv || request.ignore_value {
+            return Box::pin(put_in_room(&keyspace, request)).await.map(in_room);
+        }
         match keyspace.propose(CommandKind::Put(request)).await? {
             (AnswerKind::Put(mut response), term) => {
                 response.header = keyspace.header_in(response.header, term);
@@ -49,14 +55,14 @@ impl Kv for KvService {
         let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
         validate::check_delete_range(&request)?;
-        Ok(Response::new(delete_range(&keyspace, request).await?))
+        delete_range_in_room(&keyspace, request).await.map(in_room)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
         validate::check_txn(&request)?;
-        Ok(Response::new(txn(&keyspace, request).await?))
+        txn_in_room(&keyspace, request).await.map(in_room)
     }
 
     async fn compact(
@@ -78,16 +84,40 @@ impl Kv for KvService {
     }
 }
 
+/// A response that keeps its room for as long as its extensions are kept.
+fn in_room<T>((answer, room): (T, Room)) -> Response<T> {
+    let mut response = Response::new(answer);
+    if room.is_charged() {
+        response.extensions_mut().insert(Arc::new(room));
+    }
+    response
+}
+
 /// Answers a range, which must be valid.
 pub(super) async fn range(
     keyspace: &KeyspaceHandle,
     request: RangeRequest,
 ) -> Result<RangeResponse, Status> {
-    let serializable = request.serializable;
-    match keyspace.read(QueryKind::Range(request), serializable).await? {
-        AnswerKind::Range(mut response) => {
-            response.header = keyspace.header(response.header);
-            Ok(response)
+    Ok(range_in_room(keyspace, &request).await?.0)
+}
+
+async fn range_in_room(
+    keyspace: &KeyspaceHandle,
+    request: &RangeRequest,
+) -> Result<(RangeResponse, Room), Status> {
+    let (mut response, room) = reads::range(keyspace, request).await?;
+    response.header = keyspace.header(response.header);
+    Ok((response, room))
+}
+
+async fn put_in_room(
+    keyspace: &KeyspaceHandle,
+    request: PutRequest,
+) -> Result<(PutResponse, Room), Status> {
+    match keyspace.write(CommandKind::Put(request)).await? {
+        (AnswerKind::Put(mut response), term, room) => {
+            response.header = keyspace.header_in(response.header, term);
+            Ok((response, room))
         }
         _ => Err(mismatched()),
     }
@@ -98,10 +128,17 @@ pub(super) async fn delete_range(
     keyspace: &KeyspaceHandle,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Status> {
-    match keyspace.propose(CommandKind::DeleteRange(request)).await? {
-        (AnswerKind::DeleteRange(mut response), term) => {
+    Ok(delete_range_in_room(keyspace, request).await?.0)
+}
+
+async fn delete_range_in_room(
+    keyspace: &KeyspaceHandle,
+    request: DeleteRangeRequest,
+) -> Result<(DeleteRangeResponse, Room), Status> {
+    match keyspace.write(CommandKind::DeleteRange(request)).await? {
+        (AnswerKind::DeleteRange(mut response), term, room) => {
             response.header = keyspace.header_in(response.header, term);
-            Ok(response)
+            Ok((response, room))
         }
         _ => Err(mismatched()),
     }
@@ -112,20 +149,24 @@ pub(super) async fn txn(
     keyspace: &KeyspaceHandle,
     request: TxnRequest,
 ) -> Result<TxnResponse, Status> {
-    let (answer, term) = if validate::is_read_only(&request) {
-        let serializable = validate::is_serializable(&request);
-        let answer = keyspace.read(QueryKind::Txn(request), serializable).await?;
-        (answer, keyspace.group().status().term.get())
+    Ok(txn_in_room(keyspace, request).await?.0)
+}
+
+async fn txn_in_room(
+    keyspace: &KeyspaceHandle,
+    request: TxnRequest,
+) -> Result<(TxnResponse, Room), Status> {
+    let (mut response, term, room) = if validate::is_read_only(&request) {
+        let source = Source::of(validate::is_serializable(&request));
+        let (response, room) = reads::txn(keyspace, &request, source).await?;
+        (response, 0, room)
     } else {
-        keyspace.propose(CommandKind::Txn(request)).await?
+        let (answer, term, room) = keyspace.write(CommandKind::Txn(request)).await?;
+        let AnswerKind::Txn(response) = answer else { return Err(mismatched()) };
+        (response, term, room)
     };
-    match answer {
-        AnswerKind::Txn(mut response) => {
-            response.header = keyspace.header_in(response.header, term);
-            Ok(response)
-        }
-        _ => Err(mismatched()),
-    }
+    response.header = keyspace.header_in(response.header, term);
+    Ok((response, room))
 }
 
 /// Waits until the compacted rows are freed, in steps that leave room for other commands.

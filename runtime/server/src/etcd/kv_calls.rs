@@ -8,7 +8,10 @@
 //! tonic treats every call as a stream, with a buffer of 8 KiB for each direction. A put has some hundred bytes, and those
 //! buffers and wrappers cost about as much as the service does.
 //!
-//! Promise: a call gets the answer and the code that [`super::routes`] gives it, and is counted in the same way.
+//! Large answers are encoded beside the threads that serve requests, and keep their room until they are sent. So the routes
+//! frame these calls here, too.
+//!
+//! Promise: a call gets the answer and the code that tonic gives it, and is counted in the same way.
 //! Not here: traces. A server that exports them serves KV through its routes.
 
 use std::convert::Infallible;
@@ -30,9 +33,14 @@ use super::framing::{PREFIX_BYTES, prefix_of, put_message};
 use super::keyspaces::Keyspaces;
 use super::kv::KvService;
 use super::request_figures::RequestFigures;
+use super::room::Room;
 use super::routes::{FRAME_BYTES_MAX, RESPONSE_BYTES_MAX};
+use super::shares::blocking;
 use crate::listener::{Answer, Shortcut};
 use crate::proto::etcdserverpb::kv_server::Kv;
+
+/// Larger answers are encoded on another thread.
+const INLINE_BYTES_MAX: u64 = 512 << 10;
 
 /// The answer of a method of [`Kv`].
 type Answering<'a, T> =
@@ -42,30 +50,59 @@ type Method<Q, A> = for<'a> fn(&'a KvService, tonic::Request<Q>) -> Answering<'a
 /// Serves uncompressed calls of `Range`, `Put`, `DeleteRange` and `Txn`.
 pub(crate) struct KvCalls {
     kv: KvService,
-    figures: Arc<RequestFigures>,
+    /// Unless somebody else counts.
+    figures: Option<Arc<RequestFigures>>,
 }
 
 impl KvCalls {
     pub fn new(keyspaces: Keyspaces) -> Arc<Self> {
-        Arc::new(Self { kv: KvService(keyspaces), figures: RequestFigures::new() })
+        Arc::new(Self { kv: KvService(keyspaces), figures: Some(RequestFigures::new()) })
     }
 
-    fn call<Q, A>(self: Arc<Self>, request: Request<Incoming>, method: Method<Q, A>) -> Answer
+    /// For routes, which count their requests themselves.
+    pub(super) fn uncounted(keyspaces: Keyspaces) -> Arc<Self> {
+        Arc::new(Self { kv: KvService(keyspaces), figures: None })
+    }
+
+    /// Begins to answer `request`, or gives it back.
+    pub(super) fn take<B: RequestBody>(
+        self: Arc<Self>,
+        request: Request<B>,
+    ) -> Result<Answer, Box<Request<B>>> {
+        let is_plain = !request.headers().contains_key("grpc-encoding");
+        Ok(match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| is_plain) {
+            Some("Range") => self.call(request, |kv, request| kv.range(request)),
+            Some("Put") => self.call(request, |kv, request| kv.put(request)),
+            Some("DeleteRange") => self.call(request, |kv, request| kv.delete_range(request)),
+            Some("Txn") => self.call(request, |kv, request| kv.txn(request)),
+            _ => return Err(Box::new(request)),
+        })
+    }
+
+    fn call<Q, A>(
+        self: Arc<Self>,
+        request: Request<impl RequestBody>,
+        method: Method<Q, A>,
+    ) -> Answer
     where
         Q: Message + Default + 'static,
         A: Message + 'static,
     {
-        let counted = self.figures.clone().begin(request.uri().path());
+        let counted = self.figures.clone().map(|figures| figures.begin(request.uri().path()));
         let (head, body) = request.into_parts();
         let (metadata, extensions) = (MetadataMap::from_headers(head.headers), head.extensions);
         Box::pin(async move {
             let answered = async {
                 let message = read_message(body).await?;
                 let request = tonic::Request::from_parts(metadata, extensions, message);
-                respond(method(&self.kv, request).await?.get_ref())
+                let (_, answer, mut extensions) = method(&self.kv, request).await?.into_parts();
+                match extensions.remove::<Arc<Room>>() {
+                    Some(room) => Box::pin(respond_in(room, answer)).await,
+                    None => Ok(respond(framed(&answer)?.into())),
+                }
             };
             let response = answered.await.unwrap_or_else(Status::into_http);
-            counted(&response);
+            counted.into_iter().for_each(|counted| counted(&response));
             Ok(response)
         })
     }
@@ -76,19 +113,21 @@ impl Shortcut for KvCalls {
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<Answer, Box<Request<Incoming>>> {
-        let is_plain = !request.headers().contains_key("grpc-encoding");
-        Ok(match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| is_plain) {
-            Some("Range") => self.call(request, |kv, request| kv.range(request)),
-            Some("Put") => self.call(request, |kv, request| kv.put(request)),
-            Some("DeleteRange") => self.call(request, |kv, request| kv.delete_range(request)),
-            Some("Txn") => self.call(request, |kv, request| kv.txn(request)),
-            _ => return Err(Box::new(request)),
-        })
+        self.take(request)
     }
 }
 
+/// The body of a request, from a connection or from the routes.
+pub(super) trait RequestBody:
+    Body<Data = Bytes, Error: Into<axum::BoxError> + Send> + Unpin + Send + 'static
+{
+}
+
+impl RequestBody for Incoming {}
+impl RequestBody for axum::body::Body {}
+
 /// Reads a request's body to its end, and decodes the first message. One that is too large is refused by its prefix.
-async fn read_message<Q: Message + Default>(mut body: Incoming) -> Result<Q, Status> {
+async fn read_message<Q: Message + Default>(mut body: impl RequestBody) -> Result<Q, Status> {
     let (mut read, mut len) = (Bytes::new(), None);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::from_error(error.into()))?;
@@ -129,7 +168,7 @@ fn checked_len((flag, len): (u8, usize)) -> Result<usize, Status> {
     }
 }
 
-fn respond(message: &impl Message) -> Result<Response, Status> {
+fn framed(message: &impl Message) -> Result<Vec<u8>, Status> {
     let len = message.encoded_len();
     if len > RESPONSE_BYTES_MAX {
         return Err(Status::out_of_range(format!(
@@ -138,10 +177,20 @@ fn respond(message: &impl Message) -> Result<Response, Status> {
     }
     let mut data = Vec::with_capacity(PREFIX_BYTES + len);
     put_message(&mut data, message);
-    let body = OneMessage { data: Some(data.into()), is_over: false };
+    Ok(data)
+}
+
+fn respond(data: Bytes) -> Response {
+    let body = OneMessage { data: Some(data), is_over: false };
     let mut response = Response::new(axum::body::Body::new(body));
     *response.headers_mut() = one_header(CONTENT_TYPE, "application/grpc");
-    Ok(response)
+    response
+}
+
+async fn respond_in(room: Arc<Room>, answer: impl Message + 'static) -> Result<Response, Status> {
+    let is_inline = room.bytes() <= INLINE_BYTES_MAX;
+    let encode = move || framed(&answer).map(|data| Room::around(room, data));
+    Ok(respond(if is_inline { encode()? } else { blocking((), encode).await?? }))
 }
 
 fn one_header(name: HeaderName, value: &'static str) -> HeaderMap {

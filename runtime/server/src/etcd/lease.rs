@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
+use super::reads::{self, Source};
 use super::received::Received;
 use crate::proto::etcdserverpb::lease_server::Lease;
 use crate::proto::etcdserverpb::{
@@ -69,8 +70,9 @@ impl Lease for LeaseService {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let (out, responses) = mpsc::channel(QUEUE_MAX);
-        let keyspaces = self.0.clone();
+        let (keyspaces, turn) = (self.0.clone(), keyspace.stream_turn()?);
         tokio::spawn(async move {
+            let _turn = turn;
             let kept = keep_all_alive(&keyspace, request.into_inner(), &out);
             let ended = tokio::select! {
                 ended = kept => ended,
@@ -88,13 +90,9 @@ impl Lease for LeaseService {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        match keyspace.ask_leader(QueryKind::TimeToLive(request.into_inner())).await? {
-            AnswerKind::TimeToLive(mut response) => {
-                response.header = keyspace.header(response.header);
-                Ok(Response::new(response))
-            }
-            _ => Err(mismatched()),
-        }
+        let (mut response, _) = reads::time_to_live(&keyspace, request.into_inner()).await?;
+        response.header = keyspace.header(response.header);
+        Ok(Response::new(response))
     }
 
     async fn lease_leases(
@@ -102,13 +100,9 @@ impl Lease for LeaseService {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        match keyspace.read(QueryKind::Leases(request.into_inner()), false).await? {
-            AnswerKind::Leases(mut response) => {
-                response.header = keyspace.header(response.header);
-                Ok(Response::new(response))
-            }
-            _ => Err(mismatched()),
-        }
+        let (mut response, _) = reads::leases(&keyspace, Source::Latest).await?;
+        response.header = keyspace.header(response.header);
+        Ok(Response::new(response))
     }
 }
 
@@ -191,7 +185,8 @@ pub(super) async fn keep_alive(
     keyspace: &KeyspaceHandle,
     id: i64,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    match keyspace.ask_leader(QueryKind::KeepAlive(LeaseKeepAliveRequest { id })).await? {
+    let query = QueryKind::KeepAlive(LeaseKeepAliveRequest { id });
+    match keyspace.ask(query, None, Source::Leader).await?.kind {
         AnswerKind::KeepAlive(mut response) => {
             response.header = keyspace.header(response.header);
             Ok(response)

@@ -5,6 +5,9 @@
 //! ```
 //!
 //! A lease ends by an entry of the log, as everything else: see [`crate::mvcc::Leases`] for who counts its time.
+//!
+//! Promise: a keep-alive that has reached the leader in time counts, however long it waits there. Time in which the
+//! process stood still does not count.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -13,12 +16,15 @@ use std::time::{Duration, Instant};
 use polyraft::{GroupHandle, Node, Role};
 use prost::Message;
 
-use crate::mvcc::{Keyspace, Leases, TermNow, Vitals};
+use crate::mvcc::{Keyspace, TermNow, Vitals};
 use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::{Command, Expire};
+use crate::proto::keyspace::query::Kind as QueryKind;
+use crate::proto::keyspace::{Command, Expire, Position, Query};
 
 /// Between two looks, as in etcd: a lease may live so much longer.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// A look that comes this long after the one before was held up, and so were the keep-alives on the same threads.
+const STALLED_AFTER: Duration = Duration::from_millis(750);
 /// A keyspace is nearly full from this share of its quota on.
 const NEARLY_FULL_PERCENT: u64 = 80;
 /// Leases that one entry ends.
@@ -41,9 +47,10 @@ impl Lessor {
     pub async fn run(&self, node: Node, quota: u64) {
         let mut interval = tokio::time::interval(LOOK_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut seen, mut leased) = (None, Vec::new());
+        let (mut seen, mut leased, mut looked) = (None, Vec::new(), Instant::now());
         loop {
             interval.tick().await;
+            let gap = std::mem::replace(&mut looked, Instant::now()).elapsed();
             let changes = node.changes();
             // No lease and no key comes or goes while nothing is committed.
             if seen.replace(changes) != Some(changes) {
@@ -55,13 +62,22 @@ impl Lessor {
                 metrics::gauge!("polyraft_keyspaces_full").set(beyond(quota) as f64);
                 let nearly = beyond(quota / 100 * NEARLY_FULL_PERCENT);
                 metrics::gauge!("polyraft_keyspaces_nearly_full").set(nearly as f64);
+                let kept = self.which(|_| true).into_iter().map(|(_, vitals)| vitals.history());
+                let longest = kept.map(|(oldest, newest)| newest - oldest).max().unwrap_or(0);
+                metrics::gauge!("polyraft_history_revisions").set(longest as f64);
             }
             let (mut led, mut overdue) = (0, Duration::ZERO);
             let are_led = |leased: &&Leased| leased.group.status().role == Role::Leader;
             for Leased { group, vitals, .. } in leased.iter().filter(are_led) {
                 led += vitals.leases.count();
-                expire(group, &vitals.leases);
-                overdue = overdue.max(vitals.leases.overdue(Instant::now()));
+                if gap > STALLED_AFTER {
+                    vitals.leases.postpone(gap);
+                }
+                let (term, now) = (group.status().term.get(), Instant::now());
+                if vitals.leases.has_due(term, now) {
+                    tokio::spawn(expire(group.clone(), vitals.clone(), term, now));
+                }
+                overdue = overdue.max(vitals.leases.overdue(now));
             }
             metrics::gauge!("polyraft_leases").set(led as f64);
             metrics::gauge!("polyraft_lease_overdue_seconds").set(overdue.as_secs_f64());
@@ -102,10 +118,16 @@ impl Leased {
     }
 }
 
-/// Proposes the end of what is due. What gets lost is due again.
-fn expire(group: &GroupHandle, leases: &Leases) {
-    let term = group.status().term.get();
-    let due = leases.due(term, Instant::now());
+/// Proposes the end of what was due at `now`, unless it is kept alive by a request that waits. What gets lost is due again.
+async fn expire(group: GroupHandle, vitals: Arc<Vitals>, term: u64, now: Instant) {
+    // The leader answers these queries in order: when this one returns, so have all keep-alives from before.
+    let query = Query { kind: Some(QueryKind::Position(Position::default())), ..Query::default() };
+    if group.read_of_leader(query.encode_to_vec()).await.is_err()
+        || group.status().term.get() != term
+    {
+        return;
+    }
+    let due = vitals.leases.due(term, now);
     for some in due.chunks(EXPIRED_MAX) {
         let command = |lease: &i64| {
             let expire = CommandKind::Expire(Expire { lease: *lease, term });

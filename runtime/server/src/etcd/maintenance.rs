@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use polyraft::{GroupStatus, Health, NodeId, Role};
+use polyraft::{GroupStatus, Health, NodeId, Role, StorageError, with_causes};
 use tonic::{Request, Response, Status};
 
-use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
+use super::keyspaces::{KeyspaceHandle, Keyspaces};
+use super::limits::Limit;
 use super::received::Received;
-use super::snapshot;
+use super::{reads, snapshot};
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::proto::etcdserverpb::maintenance_server::Maintenance;
@@ -17,12 +18,14 @@ use crate::proto::etcdserverpb::{
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
     StatusResponse,
 };
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
 
 /// The etcd release whose API is spoken, for clients that look at it.
 pub(super) const ETCD_API_VERSION: &str = "3.5.13";
 
+/// What the size of a keyspace on disk is a multiple of.
+const PAGE_BYTES: u64 = 4_096;
+/// Longest that a defragmentation waits for what was applied to reach the file.
+const SETTLE_MAX: Duration = Duration::from_secs(30);
 /// Longest that a hand-over of the leadership takes.
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 /// Between two looks at who leads.
@@ -57,9 +60,8 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<StatusResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let extent = keyspace.extent(true).await?;
-        let storage_bytes = self.0.node().storage_bytes();
         let group = keyspace.group().status();
-        let mut response = status_response(&group, storage_bytes, extent.bytes);
+        let mut response = status_response(&group, extent.bytes);
         if keyspace.is_full(extent.bytes) {
             let node = self.0.node().id();
             response.errors.push(format!("memberID:{node} alarm:NOSPACE "));
@@ -86,13 +88,21 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(hash_kv(&keyspace, request.into_inner()).await?))
     }
 
-    /// Space is used again as it becomes free: there is nothing to do.
+    /// Of the file that all keyspaces of this node share.
     async fn defragment(
         &self,
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         keyspace.require_root(true).await?;
+        settle(&keyspace).await?;
+        let _turn = self.0.commons.defragmentations.turn(keyspace.group().id()).await?;
+        self.0.node().defragment().await.map_err(|error| match error {
+            StorageError::Full { what } => {
+                Limit::Disk.refuse(format!("polyraft: no room to defragment on {what}"))
+            }
+            error => Status::internal(format!("polyraft: {}", with_causes(&error))),
+        })?;
         let header = keyspace.header(Some(keyspace.position(true).await?));
         Ok(Response::new(DefragmentResponse { header }))
     }
@@ -104,7 +114,7 @@ impl Maintenance for MaintenanceService {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        let turn = self.0.snapshots.turn(keyspace.group().id()).await?;
+        let turn = self.0.commons.snapshots.turn(keyspace.group().id()).await?;
         Ok(Response::new(snapshot::of(keyspace, turn)))
     }
 
@@ -165,16 +175,35 @@ async fn hash_kv(
     keyspace: &KeyspaceHandle,
     request: HashKvRequest,
 ) -> Result<HashKvResponse, Status> {
-    match keyspace.read(QueryKind::Hash(request), true).await? {
-        AnswerKind::Hash(mut response) => {
-            response.header = keyspace.header(response.header);
-            Ok(response)
-        }
-        _ => Err(mismatched()),
-    }
+    let (mut response, _) = reads::hash(keyspace, request).await?;
+    response.header = keyspace.header(response.header);
+    Ok(response)
 }
 
-fn status_response(group: &GroupStatus, file_bytes: u64, used_bytes: u64) -> StatusResponse {
+/// Waits until this node's file has what a compaction before the call frees: operators defragment right after one.
+async fn settle(keyspace: &KeyspaceHandle) -> Result<(), Status> {
+    let group = keyspace.group();
+    let swept = async {
+        while keyspace.extent(true).await.is_ok_and(|extent| extent.has_garbage) {
+            tokio::time::sleep(10 * LOOK_INTERVAL).await;
+        }
+    };
+    // A keyspace that is compacted all the time always has some garbage.
+    let _ = tokio::time::timeout(SETTLE_MAX, swept).await;
+    let applied = group.status().applied;
+    let flushed = async {
+        while group.durable().is_some_and(|durable| durable < applied) {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(SETTLE_MAX, flushed).await.map_err(|_| {
+        Limit::Disk.refuse(format!(
+            "polyraft: the keyspace's state was not written within {SETTLE_MAX:?}; is the disk full? See /readyz"
+        ))
+    })
+}
+
+fn status_response(group: &GroupStatus, used_bytes: u64) -> StatusResponse {
     let mut errors = Vec::new();
     match &group.health {
         Health::Healthy => {}
@@ -189,7 +218,8 @@ fn status_response(group: &GroupStatus, file_bytes: u64, used_bytes: u64) -> Sta
     StatusResponse {
         header: None,
         version: ETCD_API_VERSION.to_owned(),
-        db_size: size(file_bytes),
+        // Keyspaces share one file, whose free pages belong to none of them.
+        db_size: size((used_bytes + 1).next_multiple_of(PAGE_BYTES)),
         leader: group.leader.map_or(0, |leader| leader.get()),
         raft_index: group.commit.get(),
         raft_term: group.term.get(),

@@ -21,21 +21,26 @@ mod framing;
 mod gateway;
 mod health_service;
 mod http_routes;
+mod keyspace_handle;
 mod keyspaces;
 mod kv;
 mod kv_calls;
 mod leader_loss;
 mod lease;
 mod lessor;
+mod limits;
 mod lock;
 mod maintenance;
 #[cfg(test)]
 mod member_tests;
 mod members;
+mod page_counts;
 mod probes;
 mod queue;
+mod reads;
 mod received;
 mod request_figures;
+mod room;
 mod routes;
 mod shares;
 #[cfg(test)]
@@ -55,6 +60,7 @@ pub use keyspaces::Keyspaces;
 pub(crate) use keyspaces::PROGRESS_INTERVAL;
 pub(crate) use kv_calls::KvCalls;
 pub use lessor::Lessor;
+pub(crate) use limits::ANSWER_BYTES_DEFAULT;
 pub use polyraft_api::etcd_words::{DEFAULT_KEYSPACE, KEYSPACE_METADATA};
 #[cfg(feature = "otlp")]
 pub(crate) use request_figures::code_of;

@@ -232,7 +232,7 @@ async fn wait_until_deleted(
     now: i64,
 ) -> Result<(), Status> {
     let (to, mut notices) = outbox(QUEUE_MAX);
-    let (feed, interest) = (keyspaces.feeds().of(keyspace.group()), Interest::in_key(key));
+    let (feed, interest) = (keyspaces.feeds().of(keyspace), Interest::in_key(key));
     let here = keyspace.position(true).await?.revision;
     let _watching = feed.watch(0, interest, (now + 1, here), to);
     while let Some(notice) = notices.recv().await {

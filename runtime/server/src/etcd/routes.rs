@@ -1,8 +1,11 @@
 //! The routes of the client port: what is served, and a plain refusal of everything else.
 
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode, Uri};
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tonic::Status;
@@ -17,6 +20,7 @@ use super::health_service::health_service;
 use super::http_routes::http_routes;
 use super::keyspaces::Keyspaces;
 use super::kv::KvService;
+use super::kv_calls::KvCalls;
 use super::lease::LeaseService;
 use super::lock::LockService;
 use super::maintenance::MaintenanceService;
@@ -35,7 +39,7 @@ use crate::proto::v3lockpb::lock_server::LockServer;
 /// Frames above this are refused unread. Above etcd's request limit, so that a request somewhat too
 /// large still gets etcd's answer.
 pub(super) const FRAME_BYTES_MAX: usize = 4 << 20;
-/// Ranges have no limit of their own, as in etcd.
+/// What gRPC's clients can take. `server.answer_bytes_max` comes first.
 pub(super) const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// The etcd v3 API over `keyspaces`, for a tonic server, traced if there is somewhere to trace to.
@@ -46,6 +50,7 @@ pub fn routes(keyspaces: Keyspaces, otlp: Option<&Otlp>) -> Routes {
     let kv = KvServer::new(KvService(keyspaces.clone()))
         .max_decoding_message_size(FRAME_BYTES_MAX)
         .max_encoding_message_size(RESPONSE_BYTES_MAX);
+    let framed = from_fn_with_state(KvCalls::uncounted(keyspaces.clone()), frame_kv);
     let served = Routes::new(kv)
         .add_service(watches)
         .add_service(AuthServer::new(AuthService(keyspaces.clone())))
@@ -55,7 +60,7 @@ pub fn routes(keyspaces: Keyspaces, otlp: Option<&Otlp>) -> Routes {
         .add_service(ClusterServer::new(ClusterService(keyspaces.clone())))
         .add_service(MaintenanceServer::new(MaintenanceService(keyspaces)));
     let counted = from_fn_with_state(RequestFigures::new(), request_figures::count);
-    let served = served.into_axum_router().fallback(not_served).layer(counted);
+    let served = served.into_axum_router().fallback(not_served).layer(framed).layer(counted);
     Routes::from(match otlp {
         Some(otlp) => otlp.around(served, node),
         None => served,
@@ -85,6 +90,13 @@ pub fn client_routes(
     let routes = routes(keyspaces.clone(), otlp).add_service(health).into_axum_router();
     let gateway = gateway(routes.clone());
     routes.merge(gateway).merge(http_routes(keyspaces, metrics)).into()
+}
+
+async fn frame_kv(State(calls): State<Arc<KvCalls>>, request: Request, next: Next) -> Response {
+    match calls.take(request) {
+        Ok(answer) => answer.await.unwrap_or_else(|never| match never {}),
+        Err(request) => next.run(*request).await,
+    }
 }
 
 async fn not_served(uri: Uri, headers: HeaderMap) -> Response {

@@ -14,15 +14,16 @@ use polyraft::GroupId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
-use crate::request_threads::half_of_the_cores;
+use super::limits::Limit;
 
 /// The limits of one kind of work on a node.
 pub(super) struct Shares {
+    limit: Limit,
     /// The work in messages, as in "snapshots".
     what: &'static str,
-    /// Running at once for one keyspace.
-    each: usize,
-    /// Running or waiting for one keyspace.
+    /// Units in use at once, for one keyspace and for all.
+    units: (usize, usize),
+    /// Turns that run or wait for one keyspace.
     admitted_max: usize,
     all: Arc<Semaphore>,
     by_keyspace: Mutex<HashMap<GroupId, Weak<Semaphore>>>,
@@ -30,40 +31,67 @@ pub(super) struct Shares {
 
 /// The right to run, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Turn {
-    _own: OwnedSemaphorePermit,
-    _common: OwnedSemaphorePermit,
+pub(super) struct Turn([OwnedSemaphorePermit; 2]);
+
+impl Turn {
+    /// Adds the units of another turn of the same keyspace.
+    pub fn merge(&mut self, other: Self) {
+        self.0.iter_mut().zip(other.0).for_each(|(own, other)| own.merge(other));
+    }
+
+    /// Gives back all units beyond so many.
+    pub fn shrink_to(&mut self, units: u32) {
+        for permit in &mut self.0 {
+            drop(permit.split(permit.num_permits().saturating_sub(units as usize)));
+        }
+    }
 }
 
 impl Shares {
-    /// Hashes and checks of passwords, which take a thread for some 50 ms.
-    pub fn of_passwords() -> Self {
-        Self::new("password checks", half_of_the_cores(), 2 * half_of_the_cores(), 4_096)
-    }
-
-    /// Snapshots, which take temporary files of twice their keyspace's size until they are read.
-    pub fn of_snapshots() -> Self {
-        Self::new("snapshots", 2, 64, 16)
-    }
-
-    fn new(what: &'static str, each: usize, all: usize, admitted_max: usize) -> Self {
-        let (all, by_keyspace) = (Arc::new(Semaphore::new(all)), Mutex::default());
-        Self { what, each, admitted_max, all, by_keyspace }
+    pub fn new(
+        limit: Limit,
+        what: &'static str,
+        units: (usize, usize),
+        admitted_max: usize,
+    ) -> Self {
+        let (all, by_keyspace) = (Arc::new(Semaphore::new(units.1)), Mutex::default());
+        Self { limit, what, units, admitted_max, all, by_keyspace }
     }
 
     /// Waits for a turn. Refuses at once if too many of this keyspace wait.
     pub async fn turn(&self, keyspace: GroupId) -> Result<Turn, Status> {
+        self.turn_of(keyspace, 1).await
+    }
+
+    /// The same for a turn of several units.
+    pub async fn turn_of(&self, keyspace: GroupId, units: u32) -> Result<Turn, Status> {
         let own = self.share_of(keyspace);
         // Every request that runs or waits holds one reference.
         if Arc::strong_count(&own) > self.admitted_max {
-            let Self { what, admitted_max, .. } = self;
-            let rule =
-                format!("polyraft: a keyspace has at most {admitted_max} {what} at once on a node");
-            return Err(Status::resource_exhausted(rule));
+            let Self { limit, what, admitted_max, .. } = self;
+            return Err(limit.refuse(format!(
+                "polyraft: a keyspace has at most {admitted_max} {what} at once on a node"
+            )));
         }
         let open = "nobody closes it";
-        let own = own.acquire_owned().await.expect(open);
-        Ok(Turn { _own: own, _common: self.all.clone().acquire_owned().await.expect(open) })
+        let own = own.acquire_many_owned(units).await.expect(open);
+        Ok(Turn([own, self.all.clone().acquire_many_owned(units).await.expect(open)]))
+    }
+
+    /// A turn, if so many units are free now.
+    pub fn try_turn(&self, keyspace: GroupId, units: u32) -> Option<Turn> {
+        let own = self.share_of(keyspace).try_acquire_many_owned(units).ok()?;
+        Some(Turn([own, self.all.clone().try_acquire_many_owned(units).ok()?]))
+    }
+
+    /// The same for what lasts too long to be waited for.
+    pub fn turn_now(&self, keyspace: GroupId, units: u32) -> Result<Turn, Status> {
+        let Self { limit, what, units: (each, all), .. } = self;
+        self.try_turn(keyspace, units).ok_or_else(|| {
+            limit.refuse(format!(
+                "polyraft: a node serves at most {each} {what} of a keyspace, and {all} in all"
+            ))
+        })
     }
 
     /// Runs `work` on a thread that may block, in this keyspace's turn.
@@ -78,7 +106,7 @@ impl Shares {
     fn share_of(&self, keyspace: GroupId) -> Arc<Semaphore> {
         let mut shares = self.by_keyspace.lock().unwrap_or_else(PoisonError::into_inner);
         shares.get(&keyspace).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let share = Arc::new(Semaphore::new(self.each));
+            let share = Arc::new(Semaphore::new(self.units.0));
             shares.retain(|_, other| other.strong_count() > 0);
             shares.insert(keyspace, Arc::downgrade(&share));
             share
@@ -111,7 +139,8 @@ mod tests {
 
     #[test]
     fn a_greedy_keyspace_waits_for_itself_and_is_refused_by_name() {
-        let (shares, [a, b]) = (Shares::new("tests", 1, 1, 10), [1, 2].map(GroupId::new));
+        let (shares, [a, b]) =
+            (Shares::new(Limit::Reads, "tests", (1, 1), 10), [1, 2].map(GroupId::new));
         let Poll::Ready(Ok(first)) = poll(pin!(shares.turn(a))) else { panic!("nothing runs") };
         let mut waiting: Vec<_> = (1..10).map(|_| Box::pin(shares.turn(a))).collect();
         assert!(waiting.iter_mut().all(|turn| poll(turn.as_mut()).is_pending()));

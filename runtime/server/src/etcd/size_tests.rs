@@ -1,16 +1,23 @@
-//! Goal: garbage goes, and a greedy client is bounded. Method: one real node and its client port.
+//! Goal: garbage goes, large requests are served, and a greedy client is bounded. Method: real nodes and their client ports.
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tonic::Code;
+use tonic::transport::Channel;
 
 use super::api_tests::Lone;
+use super::received::Received;
 use super::stream_tests::serving;
 use crate::auto_compaction::AutoCompaction;
 use crate::instance::ServerSettings;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
+use crate::proto::etcdserverpb::kv_client::KvClient;
+use crate::proto::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::proto::etcdserverpb::request_op::Request;
+use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::*;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -46,7 +53,7 @@ async fn shrinks_below(node: &Lone, bytes: i64) {
 async fn an_idle_keyspace_frees_all_that_was_compacted() {
     let node = Lone::start(1).await;
     let (revision, before) = (overwrite(&node).await, size(&node).await);
-    let mut kv = crate::proto::etcdserverpb::kv_client::KvClient::new(node.channel().await);
+    let mut kv = KvClient::new(node.channel().await);
     kv.compact(CompactionRequest { revision, physical: false }).await.unwrap();
     shrinks_below(&node, before / 10).await;
     node.instance.stop().await;
@@ -103,5 +110,192 @@ async fn snapshots_that_nobody_reads_are_bounded_and_end_with_their_clients() {
         bytes += response.blob.len();
     }
     assert!(bytes > 8 << 20);
+    node.instance.stop().await;
+}
+
+fn op(request: Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+fn under_k() -> RangeRequest {
+    RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() }
+}
+
+fn delete_all(prev_kv: bool) -> DeleteRangeRequest {
+    DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv }
+}
+
+/// A client of a node whose cluster has limits, and so many keys under `k`.
+async fn filled(node: &Lone, keys: usize, value_bytes: usize) -> KvClient<Channel> {
+    let (mut kv, until) =
+        (serving(node).await.max_decoding_message_size(usize::MAX), Instant::now() + DEADLINE);
+    let longest = PutRequest {
+        key: vec![b'a'; crate::mvcc::KEY_ENCODED_BYTES_MAX].into(),
+        ..Default::default()
+    };
+    while kv.put(longest.clone()).await.is_err() || node.instance.node().cluster_version() < 3 {
+        assert!(Instant::now() < until, "no long key is taken");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let put = |key: usize| {
+        let (key, value) = (format!("k{key:05}").into(), vec![key as u8; value_bytes].into());
+        op(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() }))
+    };
+    for some in Vec::from_iter((0..keys).map(put)).chunks(((1 << 20) / value_bytes).clamp(1, 128)) {
+        kv.txn(TxnRequest { success: some.to_vec(), ..TxnRequest::default() }).await.unwrap();
+    }
+    kv
+}
+
+/// The first response with events, or the one that cancels, to a watcher of all keys under `k` from `start_revision` on.
+async fn watched(node: &Lone, start_revision: i64) -> WatchResponse {
+    let (key, range_end) = ("k".into(), "l".into());
+    let create =
+        WatchCreateRequest { key, range_end, start_revision, prev_kv: true, ..Default::default() };
+    let (out, requests) = tokio::sync::mpsc::channel(1);
+    out.try_send(WatchRequest {
+        request_union: Some(watch_request::RequestUnion::CreateRequest(create)),
+    })
+    .unwrap();
+    let mut client = WatchClient::new(node.channel().await).max_decoding_message_size(usize::MAX);
+    let mut responses = client.watch(Received(requests)).await.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().created);
+    tokio::time::timeout(DEADLINE, responses.message()).await.unwrap().unwrap().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn answers_beyond_the_limit_are_refused_by_name_and_write_nothing() {
+    let node =
+        Lone::start_as(1, ServerSettings { answer_bytes_max: 4 << 20, ..Default::default() }).await;
+    let mut kv = filled(&node, 50, 100_000).await;
+    let put = op(Request::RequestPut(PutRequest { key: "k".into(), ..PutRequest::default() }));
+    let range = op(Request::RequestRange(under_k()));
+    let txn = |success| TxnRequest { success, ..TxnRequest::default() };
+    let refusals = [
+        kv.range(under_k()).await.unwrap_err(),
+        kv.txn(txn(vec![range.clone()])).await.unwrap_err(),
+        kv.txn(txn(vec![put, range])).await.unwrap_err(),
+        kv.delete_range(delete_all(true)).await.unwrap_err(),
+    ];
+    for refused in refusals {
+        assert_eq!(refused.code(), Code::ResourceExhausted);
+        assert!(refused.message().contains("4194304 bytes (server.answer_bytes_max)"), "{refused}");
+    }
+    for order in [SortOrder::None, SortOrder::Descend] {
+        let page = RangeRequest { limit: 40, sort_order: order.into(), ..under_k() };
+        let page = kv.range(page).await.unwrap().into_inner();
+        assert_eq!((page.kvs.len(), page.more, page.count), (40, true, 50));
+    }
+    let revision =
+        kv.delete_range(delete_all(false)).await.unwrap().into_inner().header.unwrap().revision;
+    assert!(watched(&node, revision).await.cancel_reason.contains("server.answer_bytes_max"));
+    node.instance.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_deletion_is_answered_and_watched_whole_on_leader_and_follower() {
+    let nodes = Lone::pair().await;
+    for node in &nodes {
+        let mut kv = filled(node, 100, 100_000).await;
+        let revision = kv
+            .range(RangeRequest { limit: 1, ..under_k() })
+            .await
+            .unwrap()
+            .into_inner()
+            .header
+            .unwrap()
+            .revision;
+        let (watched, deleted) =
+            tokio::join!(watched(node, revision + 1), kv.delete_range(delete_all(true)));
+        let previous: Vec<_> = watched.events.into_iter().flat_map(|event| event.prev_kv).collect();
+        assert!(previous.len() == 100 && previous == deleted.unwrap().into_inner().prev_kvs);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_in_slices_is_of_one_revision() {
+    let node = Lone::start(1).await;
+    let mut kv = filled(&node, 2_000, 1_000).await;
+    let mut writer = kv.clone();
+    let writing = tokio::spawn(async move {
+        for value in (0u64..).map(|value| Bytes::from(value.to_string())) {
+            let put = |key: &'static str| {
+                op(Request::RequestPut(PutRequest {
+                    key: key.into(),
+                    value: value.clone(),
+                    ..Default::default()
+                }))
+            };
+            let _ = writer
+                .txn(TxnRequest { success: vec![put("k"), put("kz")], ..Default::default() })
+                .await;
+        }
+    });
+    let exists = |range_end: &'static str| Compare {
+        key: "k00000".into(),
+        range_end: range_end.into(),
+        result: compare::CompareResult::Greater.into(),
+        ..Compare::default()
+    };
+    while kv
+        .range(RangeRequest { key: "kz".into(), ..Default::default() })
+        .await
+        .unwrap()
+        .get_ref()
+        .count
+        == 0
+    {}
+    for _ in 0..5 {
+        let success = vec![op(Request::RequestRange(under_k()))];
+        let txn = TxnRequest { compare: vec![exists("l")], success, ..TxnRequest::default() };
+        let mut txn = kv.txn(txn).await.unwrap().into_inner();
+        let Some(response_op::Response::ResponseRange(within)) = txn.responses.remove(0).response
+        else {
+            panic!("no range")
+        };
+        for found in [within, kv.range(under_k()).await.unwrap().into_inner()] {
+            assert_eq!((found.kvs.len(), &found.kvs[0].value), (2_002, &found.kvs[2_001].value));
+            assert_eq!(found.kvs[0].mod_revision, found.header.unwrap().revision);
+        }
+    }
+    writing.abort();
+    node.instance.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keep_alive_that_waits_for_a_busy_keyspace_keeps_its_lease() {
+    let node = Lone::start(1).await;
+    serving(&node).await;
+    let mut leases = LeaseClient::new(node.channel().await);
+    let id = leases.lease_grant(LeaseGrantRequest { ttl: 3, id: 0 }).await.unwrap().into_inner().id;
+    let keyspace = node.instance.node().group("default").unwrap();
+    let cell = node.instance.node().parts().directory.group(keyspace.id()).unwrap();
+    let (out, requests) = tokio::sync::mpsc::channel(2);
+    let mut responses = leases.lease_keep_alive(Received(requests)).await.unwrap().into_inner();
+    out.try_send(LeaseKeepAliveRequest { id }).unwrap();
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 3);
+    let (stall, _stalled, ..) = polyraft_actors::node::stall::Stall::new(Duration::from_secs(4));
+    assert!(cell.addrs().unwrap().applier.try_send(stall).is_ok());
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    out.try_send(LeaseKeepAliveRequest { id }).unwrap();
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 3);
+    node.instance.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_compacting_and_defragmenting_returns_the_space() {
+    let node = Lone::start(1).await;
+    let mut kv = filled(&node, 60, 1_000_000).await;
+    let mut maintenance = MaintenanceClient::new(node.channel().await);
+    maintenance.defragment(DefragmentRequest {}).await.unwrap();
+    let before = node.instance.node().storage_bytes();
+    let revision =
+        kv.delete_range(delete_all(false)).await.unwrap().into_inner().header.unwrap().revision;
+    kv.compact(CompactionRequest { revision, physical: false }).await.unwrap();
+    maintenance.defragment(DefragmentRequest {}).await.unwrap();
+    let after = node.instance.node().storage_bytes();
+    assert!(after + (50 << 20) < before, "{before} bytes, then {after}");
+    assert!(maintenance.status(StatusRequest {}).await.unwrap().into_inner().db_size < 20_000);
+    filled(&node, 1, 1).await;
     node.instance.stop().await;
 }

@@ -6,7 +6,10 @@ use polyraft_api::etcd_words::{
 };
 use tonic::Status;
 
+use super::limits::{DELETED_KEYS_MAX, DELETED_KEYS_MAX_IF_SHORT, Limit, ROWS_MAX};
 use crate::proto::keyspace::Refusal;
+
+pub(super) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 pub(super) fn too_large() -> Status {
     Status::invalid_argument("etcdserver: request is too large")
@@ -56,15 +59,33 @@ pub(crate) fn of_refusal(refusal: Refusal) -> Status {
             Status::failed_precondition("etcdserver: root user does not have root role")
         }
         Refusal::AuthManagement => Status::invalid_argument("etcdserver: invalid auth management"),
+        own => of_limit(own),
+    }
+}
+
+/// The limits on size and work, most of which etcd does not have.
+fn of_limit(refusal: Refusal) -> Status {
+    match refusal {
         Refusal::NameTooLong => {
             Status::invalid_argument("polyraft: names of users and roles have at most 400 bytes")
         }
-        Refusal::NoSpace => Status::resource_exhausted("etcdserver: mvcc: database space exceeded"),
+        Refusal::RoleTooLarge => Status::invalid_argument("polyraft: a role or a user has at most 16 MiB"),
         Refusal::KeyTooLong => Status::invalid_argument(format!(
-            "polyraft: a key may have at most {} bytes, a run of zeros counted as two",
+            "polyraft: a key may have at most {} bytes, a run of up to 127 zeros counted as two; 465 until every node runs this version",
             crate::mvcc::KEY_ENCODED_BYTES_MAX
         )),
-        Refusal::Unspecified => Status::internal("polyraft: refused for an unknown reason"),
+        Refusal::KeyNeedsUpgrade => Status::invalid_argument(
+            "polyraft: a key may have at most 465 bytes until every node runs this version",
+        ),
+        Refusal::NoSpace => Limit::Quota.refuse(NO_SPACE),
+        Refusal::DeletionTooLarge => Limit::Deletion.refuse(format!(
+            "polyraft: a request deletes at most {DELETED_KEYS_MAX} keys, or {DELETED_KEYS_MAX_IF_SHORT} while the disk is \
+             nearly full, and a key counts once more for each 128 bytes; delete the range in parts"
+        )),
+        Refusal::TooManyRows => Limit::Rows.refuse(format!(
+            "polyraft: a request that writes looks at {ROWS_MAX} versions at most; read large ranges in requests of their own"
+        )),
+        _ => Status::internal("polyraft: refused for an unknown reason"),
     }
 }
 

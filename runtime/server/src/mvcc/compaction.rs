@@ -8,7 +8,7 @@
 //!
 //! Only what was written since the last compaction is walked: a version that outlives one has lost
 //! its event, and is found again as the version superseded by a later event. The events of the compacted
-//! revision itself stay until the next compaction: it can be watched from there.
+//! revision itself stay until the next compaction: it can be watched from there. What they have superseded is freed last.
 
 use std::ops::Bound;
 
@@ -69,7 +69,7 @@ pub(super) fn sweep(
     events_max: usize,
 ) -> Result<Swept, ApplyError> {
     let (events, more) = compacted_events(state, compacted, events_max)?;
-    let mut freed = 0;
+    let (mut freed, events_left) = (0, events_max - events.len());
     for (event, key) in events {
         for (row, bytes) in freed_rows(state, &key, rows::event_revision(&event))? {
             freed += bytes;
@@ -78,12 +78,54 @@ pub(super) fn sweep(
         freed += size::of_row(&event, &key);
         state.delete(&event)?;
     }
-    Ok(Swept { freed, more })
+    if more {
+        return Ok(Swept { freed, more });
+    }
+    let last = sweep_compacted(state, compacted, events_left)?;
+    Ok(Swept { freed: freed + last.freed, ..last })
+}
+
+/// Notes that what the compacted revision has superseded is to be freed, too.
+pub(super) fn include_compacted(state: &mut dyn State) -> Result<(), ApplyError> {
+    Ok(state.put(rows::SWEPT_ROW, Bytes::copy_from_slice(&0u32.to_be_bytes()))?)
+}
+
+/// Frees what at most `events_max` events of the compacted revision have superseded, if that was asked for.
+fn sweep_compacted(
+    state: &mut dyn State,
+    main: i64,
+    events_max: usize,
+) -> Result<Swept, ApplyError> {
+    let Some(sub) = state.get(rows::SWEPT_ROW)? else { return Ok(Swept { freed: 0, more: false }) };
+    let sub = sub[..].try_into().map_or(0, u32::from_be_bytes);
+    let (from, to) =
+        (rows::event_row(Revision { main, sub }), rows::event_row(Revision::end_of(main)));
+    let (mut events, mut freed) = (Vec::new(), 0);
+    state.scan(Bound::Included(&from), Bound::Included(&to), false, &mut |row, key| {
+        events.push((rows::event_revision(row), key.clone()));
+        events.len() <= events_max
+    })?;
+    let next = (events.len() > events_max).then(|| events.pop()).flatten();
+    for (revision, key) in events {
+        for (row, bytes) in freed_rows(state, &key, revision)? {
+            if rows::split_version_row(&row).1.main < main {
+                freed += bytes;
+                state.delete(&row)?;
+            }
+        }
+    }
+    match &next {
+        Some((next, _)) => {
+            state.put(rows::SWEPT_ROW, Bytes::copy_from_slice(&next.sub.to_be_bytes()))?
+        }
+        None => state.delete(rows::SWEPT_ROW)?,
+    }
+    Ok(Swept { freed, more: next.is_some() })
 }
 
 /// Whether a sweep would free anything.
 pub(super) fn has_garbage(state: &dyn State, compacted: i64) -> Result<bool, ApplyError> {
-    Ok(compacted_events(state, compacted, 0)?.1)
+    Ok(compacted_events(state, compacted, 0)?.1 || state.get(rows::SWEPT_ROW)?.is_some())
 }
 
 type Events = Vec<(Vec<u8>, Bytes)>;
@@ -117,10 +159,10 @@ fn freed_rows(
     let own = rows::version_row(key, revision);
     let end = rows::after_key(&rows::key_prefix(key));
     let mut freed = Vec::new();
-    state.scan(Bound::Included(&own), Bound::Excluded(&end), false, &mut |row, value| {
+    state.scan_keys(Bound::Included(&own), Bound::Excluded(&end), false, &mut |row, bytes| {
         let is_own = row == own;
-        if !is_own || value.is_empty() {
-            freed.push((row.to_vec(), size::of_row(row, value)));
+        if !is_own || bytes == 0 {
+            freed.push((row.to_vec(), size::of_row(row, &[]) + bytes as u64));
         }
         is_own
     })?;

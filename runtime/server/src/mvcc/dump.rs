@@ -1,35 +1,32 @@
 //! `Dump`: all pairs at a revision, in pieces, for snapshots.
 
-use super::reader::Reader;
+use super::budget::SLICE_BYTES;
+use super::range::charge;
+use super::reader::{Reader, Values};
 use super::refused::Refused;
 use super::rows::KeyRange;
-use crate::proto::keyspace::{Dump, Dumped, DumpedPair};
+use crate::proto::keyspace::{Dump, Dumped, DumpedPair, Slice};
 
-/// Bytes of keys and values after which a piece ends.
-const PIECE_BYTES: usize = 1 << 20;
-
-/// Answers `request` from what `reader` sees.
-pub(super) fn dump(reader: &Reader<'_>, request: &Dump) -> Result<Dumped, Refused> {
+/// Answers `request` from what `reader` sees. An asker without slices goes on behind the last pair.
+pub(super) fn dump(
+    reader: &Reader<'_>,
+    request: &Dump,
+    slice: &Slice,
+) -> Result<(Dumped, Option<Slice>), Refused> {
     let at = reader.resolve(request.revision)?;
-    let first = [&request.after[..], &[0]].concat();
-    let range = if request.after.is_empty() { KeyRange::all() } else { KeyRange::From(&first) };
-    let (mut pairs, mut bytes, mut more, mut failed) = (Vec::new(), 0, false, None);
-    reader.visit(range, at, &mut |live| {
-        more = bytes > PIECE_BYTES;
-        match live.decode() {
-            _ if more => {}
-            Ok(kv) => {
-                bytes += kv.key.len() + kv.value.len();
-                pairs.push(DumpedPair { kv: Some(kv), sub: live.sub });
-            }
-            Err(error) => failed = Some(error),
+    let behind = [&request.after[..], &[0]].concat();
+    let range = KeyRange::From(if slice.from.is_empty() { &behind } else { &slice.from });
+    let (mut pairs, mut is_full) = (Vec::new(), false);
+    let rest = reader.visit(range, at, Values::Read, &mut |live| {
+        is_full = reader.budget.held() > SLICE_BYTES;
+        if !is_full {
+            reader.budget.hold(charge(&live, true));
+            pairs.push(DumpedPair { kv: Some(live.decode()?), sub: live.sub });
         }
-        !more && failed.is_none()
+        Ok(!is_full)
     })?;
-    match failed {
-        Some(error) => Err(error.into()),
-        None => Ok(Dumped { pairs, more, auth: None }),
-    }
+    let dumped = Dumped { pairs, more: is_full || rest.is_some(), auth: None };
+    Ok((dumped, rest.map(|from| Slice { from: from.into(), ..Slice::default() })))
 }
 
 #[cfg(test)]
@@ -42,7 +39,7 @@ mod tests {
     #[test]
     fn pieces_add_up_to_the_pairs_of_one_revision() {
         let mut store = Store::default();
-        let large = vec![1; PIECE_BYTES / 2];
+        let large = vec![1; SLICE_BYTES as usize / 2];
         for key in [&b"a"[..], b"a\0", b"b", b"c", b"d"] {
             store.put(key, &large);
         }

@@ -11,48 +11,56 @@ use super::reader::Reader;
 use super::refused::Refused;
 use super::rows::{self, KeyRange};
 use crate::proto::etcdserverpb::HashKvResponse;
-use crate::proto::keyspace::Refusal;
+use crate::proto::keyspace::Slice;
 
-/// Hashes every readable version up to `revision`; 0 or less: the newest.
-pub(super) fn hash(reader: &Reader<'_>, revision: i64) -> Result<HashKvResponse, Refused> {
-    if revision > reader.revision {
-        return Err(Refusal::FutureRevision.into());
-    }
-    if revision > 0 && revision < reader.compacted {
-        return Err(Refusal::Compacted.into());
-    }
-    let upto = if revision > 0 { revision } else { reader.revision };
-    Ok(HashKvResponse {
+/// Hashes every readable version up to `revision`; 0 or less: the newest. Slices of different compacted revisions do not
+/// add up.
+pub(super) fn hash(
+    reader: &Reader<'_>,
+    revision: i64,
+    slice: &Slice,
+) -> Result<(HashKvResponse, Option<Slice>), Refused> {
+    let revision = reader.resolve(if slice.from.is_empty() { revision } else { slice.revision })?;
+    let (hash, rest) = checksum(reader, revision, slice)?;
+    let response = HashKvResponse {
         header: super::writer::header(reader.revision),
-        hash: checksum(reader, upto)?,
+        hash,
         compact_revision: reader.compacted,
-        hash_revision: upto,
-    })
+        hash_revision: revision,
+    };
+    Ok((response, rest.map(|from| Slice { from: from.into(), revision, hash, ..Slice::default() })))
 }
 
-fn checksum(reader: &Reader<'_>, upto: i64) -> Result<u32, ApplyError> {
-    let (from, to) = KeyRange::all().rows().expect("all keys are a range");
-    let mut base_of: Vec<u8> = Vec::new();
-    let mut sum = 0;
-    reader.state.scan(Bound::Included(&from), Bound::Excluded(&to), false, &mut |row, value| {
+/// The sum, and the row at which to go on.
+fn checksum(
+    reader: &Reader<'_>,
+    upto: i64,
+    slice: &Slice,
+) -> Result<(u32, Option<Vec<u8>>), ApplyError> {
+    let (first, to) = KeyRange::all().rows().expect("all keys are a range");
+    let from = if slice.from.is_empty() { &first[..] } else { &slice.from };
+    let (mut sum, mut rest, mut base_of) = (slice.hash, None, Vec::new());
+    reader.state.scan(Bound::Included(from), Bound::Excluded(&to), false, &mut |row, value| {
         let (prefix, revision) = rows::split_version_row(row);
-        if revision.main > upto {
-            return true;
+        // Of the compacted versions only the newest is readable, and only if it is no deletion.
+        let is_superseded = base_of == prefix;
+        if reader.budget.is_spent() {
+            rest = Some(if is_superseded { rows::after_key(prefix) } else { row.to_vec() });
+            return false;
         }
-        if revision.main <= reader.compacted {
-            // Of the compacted versions only the newest is readable, and only if it is no deletion.
-            let superseded = base_of == prefix;
-            base_of.clear();
-            base_of.extend_from_slice(prefix);
-            if superseded || value.is_empty() {
-                return true;
-            }
+        reader.budget.look();
+        reader.budget.read(value.len());
+        let is_compacted = revision.main <= reader.compacted;
+        if is_compacted {
+            prefix.clone_into(&mut base_of);
         }
-        sum = crc32c::crc32c_append(sum, &(row.len() as u32).to_be_bytes());
-        sum = crc32c::crc32c_append(sum, row);
-        sum = crc32c::crc32c_append(sum, &(value.len() as u32).to_be_bytes());
-        sum = crc32c::crc32c_append(sum, value);
+        if revision.main <= upto && !(is_compacted && (is_superseded || value.is_empty())) {
+            sum = crc32c::crc32c_append(sum, &(row.len() as u32).to_be_bytes());
+            sum = crc32c::crc32c_append(sum, row);
+            sum = crc32c::crc32c_append(sum, &(value.len() as u32).to_be_bytes());
+            sum = crc32c::crc32c_append(sum, value);
+        }
         true
     })?;
-    Ok(sum)
+    Ok((sum, rest))
 }

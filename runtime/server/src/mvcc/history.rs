@@ -1,67 +1,132 @@
 //! `Events`: what happened in a keyspace after a revision, for those who watch it.
 //!
-//! Answers are whole transactions, and end after one that fills them: who asks goes on behind its last revision.
+//! ```text
+//! the index of events, or the versions of a few keys ─→ keys that were written ─→ their events, while they fit
+//! ```
+//!
+//! Answers are whole transactions: who asks goes on behind their last revision. Only a transaction that is larger than an
+//! answer comes in slices.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 use polyraft::ApplyError;
-use prost::Message as _;
 
+use super::budget::PAIR_BYTES;
 use super::reader::{Reader, pair_of};
 use super::refused::Refused;
 use super::rows::{self, KeyRange, Revision};
-use crate::proto::keyspace::{Events, History};
+use crate::proto::keyspace::{Events, History, Slice};
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
 
-/// Bytes of an answer after which it ends with its transaction.
-const BYTES_MAX: usize = 12 << 20;
+/// Bytes of events after which an answer ends.
+const BYTES_MAX: u64 = 512 << 10;
 /// Events looked at, wanted or not, after which it does.
-const LOOKED_AT_MAX: usize = 4_096;
+const LOOKED_AT_MAX: usize = 8_192;
+/// Versions of the wanted keys that are looked at instead.
+const VERSIONS_MAX: usize = 16_384;
 
-/// Answers `request` from what `reader` sees.
-pub(super) fn history(reader: &Reader<'_>, request: &Events) -> Result<History, Refused> {
+/// Keys that were written, oldest first.
+struct Written {
+    keys: Vec<(Revision, Bytes)>,
+    /// The first write that was not looked at.
+    next: Option<Revision>,
+}
+
+/// Answers `request` from what `reader` sees. Without a slice, an answer ends only with a transaction.
+pub(super) fn history(
+    reader: &Reader<'_>,
+    request: &Events,
+    slice: Option<&Slice>,
+) -> Result<(History, Option<Slice>), Refused> {
     let range = match request.key.is_empty() {
         true => KeyRange::all(),
         false => KeyRange::new(&request.key, &request.range_end),
     };
-    let (written, mut upto) = written_after(reader, request.after)?;
-    let (mut events, mut bytes, mut last) = (Vec::new(), 0, request.after);
-    for (revision, key) in written {
-        if revision.main > last && bytes > BYTES_MAX {
-            upto = last;
+    let first = match slice.filter(|slice| !slice.from.is_empty()) {
+        Some(slice) => rows::event_revision(&slice.from),
+        None => Revision { main: request.after.max(0).saturating_add(1), sub: 0 },
+    };
+    let may_end = |next: Revision| slice.is_some() || next.sub == 0;
+    let of_keys = request.by_keys.then(|| versions(reader, range, first)).transpose()?.flatten();
+    let by_keys = of_keys.is_some();
+    let Written { keys, mut next } =
+        of_keys.map_or_else(|| written(reader, range, first, may_end), Ok)?;
+    let mut events = Vec::new();
+    for (revision, key) in keys {
+        reader.budget.look();
+        if (reader.budget.held() > BYTES_MAX || reader.budget.is_late()) && may_end(revision) {
+            next = Some(revision);
             break;
         }
-        last = revision.main;
-        if range.contains(&key)
-            && let Some(event) = event(reader, revision, &key, request.prev_kv)?
-        {
-            bytes += event.encoded_len();
-            events.push(event);
-        }
+        let event = event(reader, revision, &key, request.prev_kv)?;
+        let pairs = event.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
+        reader.budget.hold(
+            PAIR_BYTES + pairs.map(|kv| PAIR_BYTES + kv.key.len() + kv.value.len()).sum::<usize>(),
+        );
+        events.extend(event);
     }
-    Ok(History { events, upto, revision: reader.revision, compacted: reader.compacted.max(0) })
+    let upto = next.map_or(reader.revision, |next| next.main - 1);
+    let rest = next.filter(|next| next.main == first.main);
+    if rest.is_none() {
+        events.retain(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision <= upto));
+    }
+    let (revision, compacted) = (reader.revision, reader.compacted.max(0));
+    let rest = rest.map(|next| Slice { from: rows::event_row(next).into(), ..Slice::default() });
+    Ok((History { events, upto, revision, compacted, by_keys }, rest))
 }
 
-type Written = Vec<(Revision, Bytes)>;
-
-/// The keys written after `after`, oldest first, and the revision up to which there are no others.
-fn written_after(reader: &Reader<'_>, after: i64) -> Result<(Written, i64), Refused> {
-    let (mut written, mut upto): (Written, _) = (Vec::new(), reader.revision);
-    let from = rows::event_row(Revision::end_of(after.max(0)));
-    let (_, to) = rows::event_bounds();
-    reader.state.scan(Bound::Excluded(&from), to, false, &mut |row, key| {
+/// Finds the writes from `first` on in the index of all events.
+fn written(
+    reader: &Reader<'_>,
+    range: KeyRange<'_>,
+    first: Revision,
+    may_end: impl Fn(Revision) -> bool,
+) -> Result<Written, Refused> {
+    let (mut written, mut looks) = (Written { keys: Vec::new(), next: None }, 0);
+    let (from, (_, to)) = (rows::event_row(first), rows::event_bounds());
+    reader.state.scan(Bound::Included(&from), to, false, &mut |row, key| {
         let revision = rows::event_revision(row);
-        let last = written.last().map_or(revision.main, |(last, _): &(Revision, _)| last.main);
-        if written.len() >= LOOKED_AT_MAX && revision.main > last {
-            upto = last;
-            return false;
+        looks += 1;
+        let is_enough = looks > LOOKED_AT_MAX || written.keys.len() >= LOOKED_AT_MAX / 8;
+        if is_enough && may_end(revision) {
+            written.next = Some(revision);
+        } else if range.contains(key) {
+            written.keys.push((revision, key.clone()));
         }
-        written.push((revision, key.clone()));
-        true
+        written.next.is_none()
     })?;
-    Ok((written, upto))
+    Ok(written)
+}
+
+/// Finds them among the versions of the range's keys; `None` if those are too many.
+fn versions(
+    reader: &Reader<'_>,
+    range: KeyRange<'_>,
+    first: Revision,
+) -> Result<Option<Written>, Refused> {
+    let (mut keys, mut looks) = (Vec::new(), 0);
+    if let Some((from, to)) = range.rows() {
+        reader.state.scan_keys(
+            Bound::Included(&from),
+            Bound::Excluded(&to),
+            false,
+            &mut |row, _| {
+                let (prefix, revision) = rows::split_version_row(row);
+                if revision >= first {
+                    keys.push((revision, rows::key_of(prefix)));
+                }
+                looks += 1;
+                // A key's versions come newest first.
+                looks <= VERSIONS_MAX && (revision >= first || !matches!(range, KeyRange::One(_)))
+            },
+        )?;
+    }
+    keys.retain(|(_, key)| range.contains(key));
+    keys.sort_unstable();
+    let keys = keys.into_iter().map(|(revision, key)| (revision, key.into()));
+    Ok((looks <= VERSIONS_MAX).then(|| Written { keys: keys.collect(), next: None }))
 }
 
 /// What was done to `key` at `revision`; `None` if a compaction has freed it.
@@ -148,11 +213,14 @@ mod tests {
         for n in 0..5_000 {
             store.put(format!("{n}").as_bytes(), b"x");
         }
-        let first = ask(&store, after(1));
-        assert_eq!((first.events.len(), first.upto), (LOOKED_AT_MAX, 1 + LOOKED_AT_MAX as i64));
-        let second = ask(&store, after(first.upto));
-        assert_eq!((first.events.len() + second.events.len(), second.upto), (5_000, 5_001));
-        let large = vec![b'x'; BYTES_MAX / 2];
+        let (mut upto, mut events, mut answers) = (1, 0, 0);
+        while upto < 5_001 {
+            let history = ask(&store, after(upto));
+            (upto, events, answers) = (history.upto, events + history.events.len(), answers + 1);
+            assert_eq!(events as i64, upto - 1);
+        }
+        assert_eq!(answers, 5);
+        let large = vec![b'x'; BYTES_MAX as usize / 2];
         for _ in 0..4 {
             store.put(b"large", &large);
         }

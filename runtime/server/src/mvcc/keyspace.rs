@@ -8,8 +8,8 @@ use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
 use prost::Message;
 
 use super::auth::{Auth, Caller};
+use super::budget::Budget;
 use super::compaction::{self, SWEEP_EVENTS_PER_COMMAND, SWEEP_EVENTS_PER_SWEEP};
-use super::page_counts::PageCounts;
 use super::reader::Reader;
 use super::refused::Refused;
 use super::txn::{Decided, with_revision};
@@ -23,7 +23,9 @@ use crate::proto::etcdserverpb::{
 use crate::proto::keyspace::answer::Kind as AnswerKind;
 use crate::proto::keyspace::command::Kind as CommandKind;
 use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Answer, Command, Dumped, Position, Query, Refusal, Swept};
+use crate::proto::keyspace::{
+    Answer, Command, Dumped, Limits, Position, Query, Refusal, Slice, Swept,
+};
 
 /// The revision of an empty keyspace, as in etcd.
 const FIRST_REVISION: i64 = 1;
@@ -37,11 +39,10 @@ pub struct Keyspace {
     compacted: i64,
     /// Whether compacted rows are left to free.
     sweeping: bool,
-    /// See [`size`].
+    /// Of its keys and their history. See [`size`].
     bytes: u64,
     vitals: Arc<Vitals>,
     auth: Auth,
-    pages: PageCounts,
 }
 
 impl Default for Keyspace {
@@ -64,9 +65,8 @@ impl StateMachine for Keyspace {
         self.sweeping = compaction::has_garbage(state, self.compacted)?;
         self.vitals.leases.load(lease::all(state)?.into_iter());
         self.bytes = size::load(state)?;
-        self.tell_vitals();
         self.auth = Auth::load(state)?;
-        self.pages = PageCounts::default();
+        self.tell_vitals();
         Ok(())
     }
 
@@ -76,39 +76,32 @@ impl StateMachine for Keyspace {
         context: &ApplyContext,
         command: &[u8],
     ) -> Result<Response, ApplyError> {
-        let command = Command::decode(command)
-            .map_err(|error| ApplyError::Decode { what: format!("a command: {error}") })?;
-        let kind = command
-            .kind
-            .ok_or_else(|| ApplyError::Decode { what: "a command of unknown kind".into() })?;
-        let caller = Caller { token: &command.token, user: &command.certified_user };
-        let carried_out =
-            self.check_command(state, caller, context.time_ms, &kind).and_then(|()| {
-                match command.quota > 0 && self.bytes >= command.quota {
-                    true if size::is_grown_by(&kind) => self.refuse_for_space(state),
-                    _ => self.carry_out(state, context.term.get(), &kind),
-                }
-            });
-        match carried_out {
-            Ok(answer) => Ok(Response::Accepted(encode(answer))),
-            Err(Refused::ByRule(refusal)) => {
-                Ok(Response::Rejected(encode(AnswerKind::Refusal(refusal.into()))))
-            }
-            Err(Refused::Failed(error)) => Err(error),
-        }
+        self.apply_command(state, context, command, true)
+    }
+
+    fn apply_unanswered(
+        &mut self,
+        state: &mut dyn State,
+        context: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        self.apply_command(state, context, command, false)
     }
 
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
-        let query = Query::decode(query)
+        let Query { kind, token, certified_user, slice } = Query::decode(query)
             .map_err(|error| ApplyError::Decode { what: format!("a query: {error}") })?;
-        let kind = query
-            .kind
-            .ok_or_else(|| ApplyError::Decode { what: "a query of unknown kind".into() })?;
-        let reader = self.reader(state);
-        let caller = Caller { token: &query.token, user: &query.certified_user };
-        let answer = self.check_query(state, caller, &kind);
-        match answer.and_then(|()| self.answer(&reader, &kind)) {
-            Ok(answer) => Ok(encode(answer)),
+        let kind =
+            kind.ok_or_else(|| ApplyError::Decode { what: "a query of unknown kind".into() })?;
+        let budget = if slice.is_some() { Budget::of_slice() } else { Budget::within(None) };
+        let (revision, compacted) = (self.revision, self.compacted);
+        let reader = Reader { state, revision, compacted, budget: &budget, answers: true };
+        let caller = Caller { token: &token, user: &certified_user };
+        let answer = self.check_query(state, caller, &kind, slice.as_ref());
+        match answer.and_then(|()| self.answer_slice(&reader, &kind, slice.as_ref())) {
+            Ok((kind, rest)) => {
+                Ok(Answer { kind: Some(kind), rest, bytes: budget.held() }.encode_to_vec().into())
+            }
             Err(Refused::ByRule(refusal)) => Ok(encode(AnswerKind::Refusal(refusal.into()))),
             Err(Refused::Failed(error)) => Err(error),
         }
@@ -125,12 +118,50 @@ impl Keyspace {
             bytes: 0,
             vitals,
             auth: Auth::default(),
-            pages: PageCounts::default(),
         }
     }
 
-    fn reader<'s>(&self, state: &'s dyn State) -> Reader<'s> {
-        Reader { state, revision: self.revision, compacted: self.compacted }
+    /// Its size for the quota.
+    fn size(&self) -> u64 {
+        self.bytes + self.auth.bytes() + self.vitals.leases.count() as u64 * size::LEASE_BYTES
+    }
+
+    fn apply_command(
+        &mut self,
+        state: &mut dyn State,
+        context: &ApplyContext,
+        command: &[u8],
+        answers: bool,
+    ) -> Result<Response, ApplyError> {
+        let command = Command::decode(command)
+            .map_err(|error| ApplyError::Decode { what: format!("a command: {error}") })?;
+        let kind = command.kind.as_ref();
+        let kind =
+            kind.ok_or_else(|| ApplyError::Decode { what: "a command of unknown kind".into() })?;
+        let caller = Caller { token: &command.token, user: &command.certified_user };
+        let checked = self.check_command(state, caller, context.time_ms, kind);
+        let carried_out = checked.and_then(|()| match self.lacks_space(&command, kind) {
+            true => self.refuse_for_space(state),
+            false => self.carry_out(state, context.term.get(), (kind, command.limits), answers),
+        });
+        let body = |kind| if answers { encode(kind) } else { Bytes::new() };
+        match carried_out {
+            Ok(answer) => Ok(Response::Accepted(body(answer))),
+            Err(Refused::ByRule(refusal)) => {
+                Ok(Response::Rejected(body(AnswerKind::Refusal(refusal.into()))))
+            }
+            Err(Refused::Failed(error)) => Err(error),
+        }
+    }
+
+    fn lacks_space(&self, command: &Command, kind: &CommandKind) -> bool {
+        match (command.quota, command.limits) {
+            (0, _) => false,
+            (quota, None) => self.bytes >= quota && size::is_grown_by(kind),
+            (quota, Some(_)) => {
+                self.size() >= quota && (size::is_grown_by(kind) || size::adds_to_users(kind))
+            }
+        }
     }
 
     fn check_command(
@@ -151,24 +182,34 @@ impl Keyspace {
         state: &dyn State,
         caller: Caller<'_>,
         query: &QueryKind,
+        slice: Option<&Slice>,
     ) -> Result<(), Refused> {
         if !self.auth.is_enabled() {
             return Ok(());
         }
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        self.auth.check(state, caller, now.as_millis() as u64, &auth::of_query(state, query)?)
+        self.auth.check(
+            state,
+            caller,
+            now.as_millis() as u64,
+            &auth::of_query(state, query, slice)?,
+        )
     }
 
     fn carry_out(
         &mut self,
         state: &mut dyn State,
         term: u64,
-        command: &CommandKind,
+        (command, limits): (&CommandKind, Option<Limits>),
+        answers: bool,
     ) -> Result<AnswerKind, Refused> {
         if self.auth.change(state, command)? {
+            self.tell_vitals();
             return Ok(AnswerKind::Done(header(self.revision).unwrap_or_default()));
         }
-        let mut writer = Writer::new(state, self.revision, self.compacted);
+        let (budget, leases) = (Budget::within(limits), self.vitals.leases.count());
+        let mut writer =
+            Writer::new(state, (self.revision, self.compacted), leases, &budget, answers);
         let answer = match command {
             CommandKind::Put(request) => put(&mut writer, request)?,
             CommandKind::DeleteRange(request) => {
@@ -187,7 +228,7 @@ impl Keyspace {
             CommandKind::Expire(expire) => {
                 lease::revoke(&mut writer, &self.vitals.leases, expire.lease)?
             }
-            CommandKind::Compact(request) => return self.compact(state, request),
+            CommandKind::Compact(request) => return self.compact(state, request, limits.is_some()),
             CommandKind::Sweep(_) => return self.sweep_now(state),
             _ => unreachable!("changes of users were carried out above"),
         };
@@ -219,7 +260,7 @@ impl Keyspace {
     }
 
     fn tell_vitals(&self) {
-        self.vitals.tell(self.bytes, (self.compacted, self.revision), self.sweeping);
+        self.vitals.tell(self.size(), (self.compacted, self.revision), self.sweeping);
     }
 
     /// Refuses a command because the keyspace is full. The runtime takes it for accepted: it would roll back a rejected
@@ -233,8 +274,12 @@ impl Keyspace {
         &mut self,
         state: &mut dyn State,
         request: &CompactionRequest,
+        includes_compacted: bool,
     ) -> Result<AnswerKind, Refused> {
         compaction::compact(state, request.revision, self.revision, self.compacted)?;
+        if includes_compacted {
+            compaction::include_compacted(state)?;
+        }
         self.compacted = request.revision;
         self.sweeping = true;
         self.sweep(state, 0, SWEEP_EVENTS_PER_SWEEP)?;
@@ -246,26 +291,57 @@ impl Keyspace {
         Ok(AnswerKind::Swept(Swept { more: self.sweeping }))
     }
 
-    fn answer(&self, reader: &Reader<'_>, query: &QueryKind) -> Result<AnswerKind, Refused> {
+    /// Answers as much as the budget allows, and says what is left.
+    fn answer_slice(
+        &self,
+        reader: &Reader<'_>,
+        query: &QueryKind,
+        slice: Option<&Slice>,
+    ) -> Result<(AnswerKind, Option<Slice>), Refused> {
+        fn with<T>(
+            (answer, rest): (T, Option<Slice>),
+            kind: fn(T) -> AnswerKind,
+        ) -> (AnswerKind, Option<Slice>) {
+            (kind(answer), rest)
+        }
+        let start = Slice::default();
+        let from = slice.unwrap_or(&start);
         Ok(match query {
             QueryKind::Range(request) => {
-                AnswerKind::Range(range::page(reader, request, &self.pages)?)
+                with(range::slice(reader, request, from)?, AnswerKind::Range)
             }
-            QueryKind::Txn(request) => {
-                let decided = Decided::new(reader, request)?;
-                decided.check_ranges(reader)?;
-                AnswerKind::Txn(with_revision(decided.read(reader)?, self.revision))
+            QueryKind::Hash(request) => {
+                with(hash::hash(reader, request.revision, from)?, AnswerKind::Hash)
             }
-            QueryKind::Hash(request) => AnswerKind::Hash(hash::hash(reader, request.revision)?),
             QueryKind::Dump(request) => {
-                let auth = request.after.is_empty().then(|| self.auth.saved());
-                AnswerKind::Dumped(Dumped { auth, ..dump::dump(reader, request)? })
+                let auth =
+                    (request.after.is_empty() && from.from.is_empty()).then(|| self.auth.saved());
+                let (dumped, rest) = dump::dump(reader, request, from)?;
+                (AnswerKind::Dumped(Dumped { auth, ..dumped }), rest)
             }
-            QueryKind::Events(request) => AnswerKind::History(history::history(reader, request)?),
-            QueryKind::Leases(_) => lease::list(reader)?,
+            QueryKind::Events(request) => {
+                with(history::history(reader, request, slice)?, AnswerKind::History)
+            }
+            QueryKind::Leases(_) => lease::list(reader, slice)?,
             QueryKind::TimeToLive(request) => {
-                lease::time_to_live(reader, &self.vitals.leases, request)?
+                lease::time_to_live(reader, &self.vitals.leases, request, slice)?
             }
+            QueryKind::Txn(request) => match read_txn(reader, request) {
+                Err(Refused::ByRule(_)) if reader.budget.is_spent() => (self.position(), None),
+                answer => (answer?, None),
+            },
+            query => (self.answer(reader, query)?, None),
+        })
+    }
+
+    fn position(&self) -> AnswerKind {
+        let Self { revision, compacted, sweeping: has_garbage, .. } = *self;
+        AnswerKind::Position(Position { revision, compacted, bytes: self.size(), has_garbage })
+    }
+
+    /// Answers what needs no slices.
+    fn answer(&self, reader: &Reader<'_>, query: &QueryKind) -> Result<AnswerKind, Refused> {
+        Ok(match query {
             QueryKind::KeepAlive(request) => {
                 lease::keep_alive(reader, &self.vitals.leases, request.id)
             }
@@ -294,11 +370,8 @@ impl Keyspace {
             QueryKind::Credentials(request) => {
                 AnswerKind::Credentials(self.auth.credentials(&request.name)?)
             }
-            QueryKind::Position(_) => AnswerKind::Position(Position {
-                revision: self.revision,
-                compacted: self.compacted,
-                bytes: self.bytes,
-            }),
+            QueryKind::Position(_) => self.position(),
+            _ => unreachable!("the others are answered in slices"),
         })
     }
 }
@@ -315,418 +388,15 @@ fn txn(writer: &mut Writer<'_>, request: &TxnRequest) -> Result<AnswerKind, Refu
     Ok(AnswerKind::Txn(with_revision(response, writer.revision())))
 }
 
+fn read_txn(reader: &Reader<'_>, request: &TxnRequest) -> Result<AnswerKind, Refused> {
+    let decided = Decided::new(reader, request)?;
+    decided.check_ranges(reader)?;
+    Ok(AnswerKind::Txn(with_revision(decided.read(reader)?, reader.revision)))
+}
+
 fn encode(kind: AnswerKind) -> Bytes {
-    Answer { kind: Some(kind) }.encode_to_vec().into()
+    Answer { kind: Some(kind), ..Answer::default() }.encode_to_vec().into()
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::rows::KEY_ENCODED_BYTES_MAX;
-    use super::super::testing::*;
-    use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-    use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-    use crate::proto::etcdserverpb::request_op::Request;
-    use crate::proto::etcdserverpb::response_op::Response;
-    use crate::proto::etcdserverpb::*;
-    use crate::proto::keyspace::Refusal;
-
-    fn op(request: Request) -> RequestOp {
-        RequestOp { request: Some(request) }
-    }
-
-    fn put_op(key: &[u8], value: &[u8]) -> RequestOp {
-        op(Request::RequestPut(put_request(key, value)))
-    }
-
-    fn range_op(key: &[u8], range_end: &[u8]) -> RequestOp {
-        op(Request::RequestRange(range_request(key, range_end)))
-    }
-
-    fn delete_op(key: &[u8], range_end: &[u8]) -> RequestOp {
-        op(Request::RequestDeleteRange(delete_request(key, range_end)))
-    }
-
-    fn compare(key: &[u8], result: CompareResult, union: TargetUnion) -> Compare {
-        let target = match union {
-            TargetUnion::Version(_) => CompareTarget::Version,
-            TargetUnion::CreateRevision(_) => CompareTarget::Create,
-            TargetUnion::ModRevision(_) => CompareTarget::Mod,
-            TargetUnion::Value(_) => CompareTarget::Value,
-            TargetUnion::Lease(_) => CompareTarget::Lease,
-        };
-        Compare {
-            result: result.into(),
-            target: target.into(),
-            key: key.to_vec().into(),
-            target_union: Some(union),
-            range_end: Default::default(),
-        }
-    }
-
-    fn holds(store: &mut Store, compare: Compare) -> bool {
-        let txn = TxnRequest { compare: vec![compare], ..TxnRequest::default() };
-        store.txn(txn).unwrap().succeeded
-    }
-
-    #[test]
-    fn an_empty_keyspace_is_at_revision_1() {
-        let store = Store::default();
-        assert_eq!(store.show(b"\0", b"\0", 0), "n=0");
-        let response = store.range(range_request(b"a", b"")).unwrap();
-        assert_eq!(response.header.unwrap().revision, 1);
-    }
-
-    #[test]
-    fn puts_count_revisions_and_versions() {
-        let mut store = Store::default();
-        assert_eq!(store.put(b"a", b"1"), 2);
-        assert_eq!(store.put(b"b", b"1"), 3);
-        assert_eq!(store.put(b"a", b"2"), 4);
-        assert_eq!(store.show(b"\0", b"\0", 0), "a=2@4.2.2 b=1@3.3.1 n=2");
-        assert_eq!(store.show(b"\0", b"\0", 3), "a=1@2.2.1 b=1@3.3.1 n=2");
-        assert_eq!(store.show(b"\0", b"\0", 2), "a=1@2.2.1 n=1");
-        assert_eq!(store.show(b"\0", b"\0", 1), "n=0");
-        assert_eq!(store.show(b"\0", b"\0", 5), "FutureRevision");
-    }
-
-    #[test]
-    fn a_deleted_key_starts_over() {
-        let mut store = Store::default();
-        store.put(b"a", b"1");
-        store.put(b"a", b"2");
-        let deleted = store.delete(b"a", b"");
-        assert_eq!((deleted.deleted, deleted.header.unwrap().revision), (1, 4));
-        assert_eq!(deleted.prev_kvs[0].value, "2");
-        assert_eq!(store.show(b"a", b"", 0), "n=0");
-        assert_eq!(store.put(b"a", b"3"), 5);
-        assert_eq!(store.show(b"a", b"", 0), "a=3@5.5.1 n=1");
-        assert_eq!(store.show(b"a", b"", 3), "a=2@3.2.2 n=1");
-        assert_eq!(store.show(b"a", b"", 4), "n=0");
-    }
-
-    #[test]
-    fn deleting_nothing_keeps_the_revision() {
-        let mut store = Store::default();
-        store.put(b"a", b"1");
-        let deleted = store.delete(b"b", b"c");
-        assert_eq!((deleted.deleted, deleted.header.unwrap().revision), (0, 2));
-        assert_eq!(store.put(b"a", b"2"), 3);
-    }
-
-    #[test]
-    fn a_deletion_of_many_is_one_revision() {
-        let mut store = Store::default();
-        for key in [b"a", b"b", b"c"] {
-            store.put(key, b"x");
-        }
-        let deleted = store.delete(b"a", b"c");
-        assert_eq!((deleted.deleted, deleted.header.unwrap().revision), (2, 5));
-        assert_eq!(store.show(b"\0", b"\0", 0), "c=x@4.4.1 n=1");
-        assert_eq!(store.delete(b"b", b"\0").deleted, 1);
-        assert_eq!(store.show(b"\0", b"\0", 0), "n=0");
-    }
-
-    #[test]
-    fn put_answers_and_keeps_what_was_there() {
-        let mut store = Store::default();
-        let with = |request| PutRequest { prev_kv: true, ..request };
-        assert_eq!(store.put_with(with(put_request(b"a", b"1"))).unwrap().prev_kv, None);
-        let previous = store.put_with(with(put_request(b"a", b"2"))).unwrap().prev_kv.unwrap();
-        assert_eq!((previous.value.as_ref(), previous.mod_revision), (&b"1"[..], 2));
-        let kept = PutRequest { ignore_value: true, ..put_request(b"a", b"") };
-        store.put_with(kept).unwrap();
-        assert_eq!(store.show(b"a", b"", 0), "a=2@4.2.3 n=1");
-    }
-
-    #[test]
-    fn puts_are_refused_without_a_trace() {
-        let mut store = Store::default();
-        let missing = PutRequest { ignore_value: true, ..put_request(b"a", b"") };
-        assert_eq!(store.put_with(missing), Err(Refusal::KeyNotFound));
-        let missing = PutRequest { ignore_lease: true, ..put_request(b"a", b"1") };
-        assert_eq!(store.put_with(missing), Err(Refusal::KeyNotFound));
-        let leased = PutRequest { lease: 7, ..put_request(b"a", b"1") };
-        assert_eq!(store.put_with(leased), Err(Refusal::LeaseNotFound));
-        assert_eq!(store.put(b"a", b"1"), 2);
-    }
-
-    #[test]
-    fn the_longest_key_is_stored_and_the_next_refused() {
-        let mut store = Store::default();
-        let longest = vec![b'k'; KEY_ENCODED_BYTES_MAX];
-        let too_long = vec![b'k'; KEY_ENCODED_BYTES_MAX + 1];
-        assert_eq!(store.put(&longest, b"1"), 2);
-        let refused = store.put_with(put_request(&too_long, b"1"));
-        assert_eq!(refused, Err(Refusal::KeyTooLong));
-        assert_eq!(store.range(range_request(&longest, b"")).unwrap().count, 1);
-        assert_eq!(store.range(range_request(&too_long, b"")).unwrap().count, 0);
-        assert_eq!(store.range(range_request(&too_long, b"\0")).unwrap().count, 0);
-        assert_eq!(store.range(range_request(b"a", &too_long)).unwrap().count, 1);
-        assert_eq!(store.delete(&too_long, b"").deleted, 0);
-    }
-
-    #[test]
-    fn keys_with_zero_bytes_stay_apart() {
-        let mut store = Store::default();
-        for key in [&b"a"[..], b"a\0", b"a\0\0", b"a\0b", b"a\x01", b"\0"] {
-            store.put(key, b"");
-        }
-        assert_eq!(store.range(range_request(b"a", b"")).unwrap().count, 1);
-        assert_eq!(store.range(range_request(b"a\0", b"a\x01")).unwrap().count, 3);
-        assert_eq!(store.range(range_request(b"\0", b"\0")).unwrap().count, 6);
-        assert_eq!(store.range(range_request(b"\0", b"a")).unwrap().count, 1);
-    }
-
-    #[test]
-    fn limits_sorting_and_filters_combine_as_in_etcd() {
-        let mut store = Store::default();
-        for (key, value) in [(b"a", b"3"), (b"b", b"1"), (b"c", b"2"), (b"a", b"2")] {
-            store.put(key, value);
-        }
-        let all = range_request(b"a", b"z");
-        let ask = |request: RangeRequest| shown(&store.range(request).unwrap());
-        assert_eq!(ask(RangeRequest { limit: 2, ..all.clone() }), "a=2@5.2.2 b=1@3.3.1 n=3+");
-        assert_eq!(ask(RangeRequest { limit: 3, ..all.clone() }).matches('+').count(), 0);
-        assert_eq!(ask(RangeRequest { count_only: true, limit: 1, ..all.clone() }), "n=3");
-        assert_eq!(
-            ask(RangeRequest { keys_only: true, ..all.clone() }),
-            "a=@5.2.2 b=@3.3.1 c=@4.4.1 n=3"
-        );
-        let sorted = |target: SortTarget, order: SortOrder| RangeRequest {
-            sort_target: target.into(),
-            sort_order: order.into(),
-            ..all.clone()
-        };
-        assert!(ask(sorted(SortTarget::Mod, SortOrder::Descend)).starts_with("a=2@5"));
-        assert!(ask(sorted(SortTarget::Key, SortOrder::Descend)).starts_with("c="));
-        // Equal values keep key order in both directions.
-        assert_eq!(
-            ask(sorted(SortTarget::Value, SortOrder::Descend)),
-            "a=2@5.2.2 c=2@4.4.1 b=1@3.3.1 n=3"
-        );
-        assert!(ask(sorted(SortTarget::Version, SortOrder::None)).starts_with("b="));
-        let limited = RangeRequest { limit: 1, ..sorted(SortTarget::Create, SortOrder::Descend) };
-        assert_eq!(ask(limited), "c=2@4.4.1 n=3+");
-        let filtered = RangeRequest { min_mod_revision: 4, max_mod_revision: 4, ..all.clone() };
-        assert_eq!(ask(filtered), "c=2@4.4.1 n=3");
-        let filtered = RangeRequest { max_create_revision: 3, limit: 1, ..all.clone() };
-        assert_eq!(ask(filtered), "a=2@5.2.2 n=3+");
-        let filtered = RangeRequest { min_create_revision: 3, ..all.clone() };
-        assert_eq!(ask(filtered), "b=1@3.3.1 c=2@4.4.1 n=3");
-        assert_eq!(ask(range_request(b"c", b"a")), "n=0");
-    }
-
-    #[test]
-    fn long_histories_are_skipped_and_stay_readable() {
-        let mut store = Store::default();
-        for n in 0..50 {
-            store.put(b"a", format!("{n}").as_bytes());
-        }
-        store.put(b"b", b"x");
-        assert_eq!(store.show(b"a", b"z", 0), "a=49@51.2.50 b=x@52.52.1 n=2");
-        assert_eq!(store.show(b"a", b"z", 12), "a=10@12.2.11 n=1");
-        assert_eq!(store.show(b"a", b"z", 1), "n=0");
-    }
-
-    #[test]
-    fn a_transaction_is_one_revision_and_sees_its_own_writes() {
-        let mut store = Store::default();
-        store.put(b"a", b"0");
-        let response = store
-            .txn(TxnRequest {
-                success: vec![
-                    range_op(b"a", b""),
-                    put_op(b"a", b"1"),
-                    range_op(b"a", b"z"),
-                    put_op(b"b", b"1"),
-                    delete_op(b"c", b"d"),
-                ],
-                ..TxnRequest::default()
-            })
-            .unwrap();
-        assert_eq!(response.header.unwrap().revision, 3);
-        let revisions: Vec<_> = response
-            .responses
-            .iter()
-            .map(|op| match op.response.as_ref().unwrap() {
-                Response::ResponseRange(r) => r.header.unwrap().revision,
-                Response::ResponsePut(r) => r.header.unwrap().revision,
-                Response::ResponseDeleteRange(r) => r.header.unwrap().revision,
-                Response::ResponseTxn(r) => r.header.unwrap().revision,
-            })
-            .collect();
-        assert_eq!(revisions, [2, 3, 3, 3, 3]);
-        let Some(Response::ResponseRange(within)) = &response.responses[2].response else {
-            panic!("not a range")
-        };
-        assert_eq!(shown(within), "a=1@3.2.2 n=1");
-        assert_eq!(store.show(b"a", b"z", 0), "a=1@3.2.2 b=1@3.3.1 n=2");
-        assert_eq!(store.show(b"a", b"z", 2), "a=0@2.2.1 n=1");
-        assert_eq!(store.put(b"c", b""), 4);
-    }
-
-    #[test]
-    fn a_transaction_that_writes_nothing_keeps_the_revision() {
-        let mut store = Store::default();
-        store.put(b"a", b"0");
-        let txn = TxnRequest { success: vec![delete_op(b"x", b"")], ..TxnRequest::default() };
-        assert_eq!(store.txn(txn).unwrap().header.unwrap().revision, 2);
-        assert_eq!(store.txn(TxnRequest::default()).unwrap().header.unwrap().revision, 2);
-        assert_eq!(store.put(b"a", b"1"), 3);
-    }
-
-    #[test]
-    fn comparisons_cover_every_target_and_result() {
-        use CompareResult::{Equal, Greater, Less, NotEqual};
-        let mut store = Store::default();
-        store.put(b"a", b"m");
-        store.put(b"a", b"n");
-        for (result, union, expected) in [
-            (Equal, TargetUnion::Version(2), true),
-            (Less, TargetUnion::Version(3), true),
-            (Greater, TargetUnion::Version(2), false),
-            (Equal, TargetUnion::CreateRevision(2), true),
-            (NotEqual, TargetUnion::CreateRevision(2), false),
-            (Greater, TargetUnion::ModRevision(2), true),
-            (Equal, TargetUnion::Value("n".into()), true),
-            (Less, TargetUnion::Value("o".into()), true),
-            (Equal, TargetUnion::Lease(0), true),
-        ] {
-            let compare = compare(b"a", result, union.clone());
-            assert_eq!(holds(&mut store, compare), expected, "{result:?} {union:?}");
-        }
-        assert!(holds(&mut store, compare(b"x", Equal, TargetUnion::Version(0))));
-        assert!(holds(&mut store, compare(b"x", Equal, TargetUnion::CreateRevision(0))));
-        assert!(!holds(&mut store, compare(b"x", Equal, TargetUnion::Value("".into()))));
-        assert!(!holds(&mut store, compare(b"x", NotEqual, TargetUnion::Value("v".into()))));
-    }
-
-    #[test]
-    fn a_comparison_of_a_range_must_hold_for_all() {
-        let mut store = Store::default();
-        store.put(b"a", b"x");
-        store.put(b"b", b"x");
-        let over = |key: &[u8], end: &[u8], n| Compare {
-            range_end: end.to_vec().into(),
-            ..compare(key, CompareResult::Less, TargetUnion::ModRevision(n))
-        };
-        assert!(holds(&mut store, over(b"a", b"z", 4)));
-        assert!(!holds(&mut store, over(b"a", b"z", 3)));
-        assert!(holds(&mut store, over(b"a", b"b", 3)));
-        assert!(holds(&mut store, over(b"x", b"\0", 1)));
-    }
-
-    #[test]
-    fn nested_comparisons_precede_all_writes() {
-        let mut store = Store::default();
-        let nested = TxnRequest {
-            compare: vec![compare(b"a", CompareResult::Equal, TargetUnion::Version(0))],
-            success: vec![put_op(b"b", b"fresh")],
-            failure: vec![put_op(b"b", b"stale")],
-        };
-        let txn = TxnRequest {
-            success: vec![put_op(b"a", b"1"), op(Request::RequestTxn(nested))],
-            ..TxnRequest::default()
-        };
-        let response = store.txn(txn).unwrap();
-        assert_eq!(store.show(b"a", b"z", 0), "a=1@2.2.1 b=fresh@2.2.1 n=2");
-        let Some(Response::ResponseTxn(nested)) = &response.responses[1].response else {
-            panic!("not a transaction")
-        };
-        assert!(nested.succeeded);
-    }
-
-    #[test]
-    fn a_refused_operation_refuses_the_whole_transaction() {
-        let mut store = Store::default();
-        store.put(b"a", b"1");
-        let ignoring = PutRequest { ignore_value: true, ..put_request(b"x", b"") };
-        let txn = TxnRequest {
-            success: vec![put_op(b"b", b"1"), op(Request::RequestPut(ignoring))],
-            ..TxnRequest::default()
-        };
-        assert_eq!(store.txn(txn), Err(Refusal::KeyNotFound));
-        let future = RangeRequest { revision: 3, ..range_request(b"a", b"") };
-        let txn = TxnRequest {
-            success: vec![put_op(b"b", b"1"), op(Request::RequestRange(future))],
-            ..TxnRequest::default()
-        };
-        assert_eq!(store.txn(txn), Err(Refusal::FutureRevision));
-        assert_eq!(store.show(b"\0", b"\0", 0), "a=1@2.2.1 n=1");
-    }
-
-    #[test]
-    fn compaction_keeps_what_is_readable_from_its_revision_on() {
-        let mut store = Store::default();
-        store.put(b"a", b"1");
-        store.put(b"a", b"2");
-        store.put(b"b", b"1");
-        store.delete(b"b", b"");
-        store.put(b"a", b"3");
-        assert_eq!(store.compact(7), Err(Refusal::FutureRevision));
-        assert_eq!(store.compact(5), Ok(6));
-        assert_eq!(store.compact(5), Err(Refusal::Compacted));
-        assert_eq!(store.compact(3), Err(Refusal::Compacted));
-        assert_eq!(store.show(b"a", b"z", 4), "Compacted");
-        assert_eq!(store.show(b"a", b"z", 5), "a=2@3.2.2 n=1");
-        assert_eq!(store.show(b"a", b"z", 0), "a=3@6.2.3 n=1");
-        // 'a' at 3 and 6, 'b' at 4 and 5, the events of 5 and 6, the compacted revision, the size.
-        assert_eq!(store.state.0.len(), 8);
-        assert_eq!(store.compact(6), Ok(6));
-        // 'a' at 3 and 6, the event of 6, the compacted revision, the size.
-        assert_eq!(store.state.0.len(), 5);
-        store.reopen();
-        assert_eq!(store.put(b"a", b"4"), 7);
-        assert_eq!(store.compact(6), Err(Refusal::Compacted));
-        assert_eq!(store.compact(7), Ok(7));
-        assert_eq!(store.state.0.len(), 5);
-    }
-
-    #[test]
-    fn a_large_compaction_is_freed_by_later_commands() {
-        let mut store = Store::default();
-        for n in 0..3000 {
-            store.put(format!("k{}", n % 7).as_bytes(), b"v");
-        }
-        let before = store.show(b"k", b"l", 0);
-        let hash = store.hash(0).unwrap().hash;
-        store.compact(3001).unwrap();
-        let swept_at_once = store.state.0.len();
-        assert!(swept_at_once > 1000, "{swept_at_once} rows are left");
-        assert_ne!(store.hash(0).unwrap().hash, hash, "the history counts");
-        let hash = store.hash(0).unwrap().hash;
-        store.reopen();
-        while store.state.0.len() > 11 {
-            let rows = store.state.0.len();
-            store.delete(b"absent", b"");
-            assert!(store.state.0.len() < rows, "no progress at {rows} rows");
-        }
-        assert_eq!(store.show(b"k", b"l", 0), before);
-        assert_eq!(store.hash(0).unwrap().hash, hash, "freeing rows is invisible");
-    }
-
-    #[test]
-    fn hashes_depend_on_the_revision_asked_for() {
-        let mut store = Store::default();
-        store.put(b"a", b"1");
-        let at_2 = store.hash(0).unwrap();
-        store.put(b"a", b"2");
-        assert_eq!(store.hash(2).unwrap().hash, at_2.hash);
-        assert_ne!(store.hash(3).unwrap().hash, at_2.hash);
-        assert_eq!(store.hash(4), Err(Refusal::FutureRevision));
-        store.compact(3).unwrap();
-        assert_eq!(store.hash(2), Err(Refusal::Compacted));
-        assert_eq!(store.hash(3).unwrap().compact_revision, 3);
-    }
-
-    #[test]
-    fn a_reopened_keyspace_goes_on_where_it_was() {
-        let mut store = Store::default();
-        store.reopen();
-        store.put(b"a", b"1");
-        store.delete(b"a", b"");
-        store.reopen();
-        assert_eq!(store.put(b"a", b"2"), 4);
-        assert_eq!(store.show(b"a", b"", 0), "a=2@4.4.1 n=1");
-    }
-}
+mod tests;

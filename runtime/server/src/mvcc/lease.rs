@@ -4,22 +4,26 @@ use std::ops::Bound;
 
 use polyraft::{ApplyError, State};
 
+use super::budget::PAIR_BYTES;
 use super::leases::Leases;
 use super::reader::Reader;
 use super::refused::Refused;
-use super::rows;
+use super::rows::{self, KeyRange};
 use super::writer::{Writer, header};
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::proto::keyspace::Refusal;
 use crate::proto::keyspace::answer::Kind as AnswerKind;
+use crate::proto::keyspace::{Refusal, Slice};
 
 /// Shortest lease in seconds, as in etcd: one that ends before a new leader is elected would be of no use.
 const SECONDS_MIN: i64 = 2;
 /// Longest one, as in etcd.
 const SECONDS_MAX: i64 = 9_000_000_000;
+
+/// Leases, or keys of a lease, in one slice.
+const SLICE_LEN: usize = 2_048;
 
 /// Ids and lengths of all leases.
 pub(super) fn all(state: &dyn State) -> Result<Vec<(i64, i64)>, ApplyError> {
@@ -40,6 +44,51 @@ pub(super) fn keys_of(state: &dyn State, lease: i64) -> Result<Vec<Vec<u8>>, App
         true
     })?;
     Ok(keys)
+}
+
+/// The keys of a lease that one slice has, and the next one. Without a slice, all of them.
+pub(super) fn some_keys_of(
+    state: &dyn State,
+    lease: i64,
+    slice: Option<&Slice>,
+) -> Result<(Vec<Vec<u8>>, Option<Slice>), ApplyError> {
+    let (from, to) = rows::leased_bounds(lease);
+    some_rows(state, (Bound::Included(&from), Bound::Excluded(&to)), slice, rows::leased_key)
+}
+
+fn some_rows<T>(
+    state: &dyn State,
+    (first, to): (Bound<&[u8]>, Bound<&[u8]>),
+    slice: Option<&Slice>,
+    read: impl Fn(&[u8]) -> T,
+) -> Result<(Vec<T>, Option<Slice>), ApplyError> {
+    let from = slice.filter(|it| !it.from.is_empty()).map_or(first, |it| Bound::Included(&it.from));
+    let (mut found, mut rest) = (Vec::new(), None);
+    state.scan_keys(from, to, false, &mut |row, _| {
+        match slice.is_some() && found.len() == SLICE_LEN {
+            true => rest = Some(Slice { from: row.to_vec().into(), ..Slice::default() }),
+            false => found.push(read(row)),
+        }
+        rest.is_none()
+    })?;
+    Ok((found, rest))
+}
+
+/// The rows that tie a key of `range` to a lease.
+pub(super) fn rows_within(
+    state: &dyn State,
+    range: KeyRange<'_>,
+) -> Result<Vec<Vec<u8>>, ApplyError> {
+    let (mut found, Some((first, end))) = (Vec::new(), range.rows()) else { return Ok(Vec::new()) };
+    for (lease, _) in all(state)? {
+        let (start, _) = rows::leased_bounds(lease);
+        let (from, to) = ([&start[..], &first].concat(), [&start[..], &end].concat());
+        state.scan_keys(Bound::Included(&from), Bound::Excluded(&to), false, &mut |row, _| {
+            found.extend(range.contains(&rows::leased_key(row)).then(|| row.to_vec()));
+            true
+        })?;
+    }
+    Ok(found)
 }
 
 /// The smallest and the largest key of a lease, if it has any.
@@ -86,9 +135,14 @@ pub(super) fn revoke(
 }
 
 /// The ids of all leases.
-pub(super) fn list(reader: &Reader<'_>) -> Result<AnswerKind, Refused> {
-    let leases = all(reader.state)?.into_iter().map(|(id, _)| LeaseStatus { id }).collect();
-    Ok(AnswerKind::Leases(LeaseLeasesResponse { header: header(reader.revision), leases }))
+pub(super) fn list(
+    reader: &Reader<'_>,
+    slice: Option<&Slice>,
+) -> Result<(AnswerKind, Option<Slice>), Refused> {
+    let status = |row: &[u8]| LeaseStatus { id: rows::lease_of(row) };
+    let (leases, rest) = some_rows(reader.state, rows::lease_bounds(), slice, status)?;
+    reader.budget.hold(size_of_val(&leases[..]));
+    Ok((AnswerKind::Leases(LeaseLeasesResponse { header: header(reader.revision), leases }), rest))
 }
 
 /// How long a lease goes on. To be asked of the leader.
@@ -96,17 +150,22 @@ pub(super) fn time_to_live(
     reader: &Reader<'_>,
     leases: &Leases,
     request: &LeaseTimeToLiveRequest,
-) -> Result<AnswerKind, Refused> {
-    let (id, header) = (request.id, header(reader.revision));
+    slice: Option<&Slice>,
+) -> Result<(AnswerKind, Option<Slice>), Refused> {
+    let (id, header, mut rest) = (request.id, header(reader.revision), None);
     let answer = match leases.time_to_live(id) {
         Some((ttl, granted_ttl)) => {
-            let keys = if request.keys { keys_of(reader.state, id)? } else { Vec::new() };
+            let mut keys = Vec::new();
+            if request.keys {
+                (keys, rest) = some_keys_of(reader.state, id, slice)?;
+            }
+            reader.budget.hold(keys.iter().map(|key| PAIR_BYTES / 2 + key.len()).sum());
             let keys = keys.into_iter().map(Into::into).collect();
             LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys }
         }
         None => LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() },
     };
-    Ok(AnswerKind::TimeToLive(answer))
+    Ok((AnswerKind::TimeToLive(answer), rest))
 }
 
 /// Begins a lease's time anew. To be asked of the leader.

@@ -59,6 +59,16 @@ impl Table {
         }
     }
 
+    /// Begins the time of those that do not count yet in `term`.
+    fn count_all(&mut self, term: u64, now: Instant) {
+        self.enter(term);
+        if self.ends.len() < self.by_id.len() {
+            let idle = self.by_id.iter().filter(|(_, lease)| lease.ends.is_none());
+            let begun: Vec<_> = idle.map(|(id, lease)| (*id, now + lease.length)).collect();
+            begun.into_iter().for_each(|(id, end)| self.set_end(id, Some(end)));
+        }
+    }
+
     fn set_end(&mut self, id: i64, end: Option<Instant>) {
         let Some(lease) = self.by_id.get_mut(&id) else { return };
         if let Some(before) = std::mem::replace(&mut lease.ends, end) {
@@ -138,19 +148,30 @@ impl Leases {
 
     /// For how long the first of those that have ended by `now` has done so, and is still there.
     pub fn overdue(&self, now: Instant) -> Duration {
-        self.table().over.first().map_or(Duration::ZERO, |(over, _)| now.duration_since(*over))
+        let table = self.table();
+        let first = table.over.first().into_iter().chain(table.ends.first()).min();
+        first.map_or(Duration::ZERO, |(end, _)| now.duration_since(*end))
+    }
+
+    /// Whether [`Self::due`] would name any.
+    pub(crate) fn has_due(&self, term: u64, now: Instant) -> bool {
+        let mut table = self.table();
+        table.count_all(term, now);
+        table.ends.first().is_some_and(|(end, _)| *end <= now)
+    }
+
+    /// Makes all leases longer, by a time in which their holders could not keep them alive.
+    pub(crate) fn postpone(&self, by: Duration) {
+        let Table { by_id, ends, .. } = &mut *self.table();
+        by_id.values_mut().flat_map(|lease| &mut lease.ends).for_each(|end| *end += by);
+        *ends = ends.iter().map(|(end, id)| (*end + by, *id)).collect();
     }
 
     /// Those that have ended by `now`, as the leader of `term` counts. In another term than before, and for those
     /// that do not count yet, the time begins now.
     pub fn due(&self, term: u64, now: Instant) -> Vec<i64> {
         let mut table = self.table();
-        table.enter(term);
-        if table.ends.len() < table.by_id.len() {
-            let idle = table.by_id.iter().filter(|(_, lease)| lease.ends.is_none());
-            let begun: Vec<_> = idle.map(|(id, lease)| (*id, now + lease.length)).collect();
-            begun.into_iter().for_each(|(id, end)| table.set_end(id, Some(end)));
-        }
+        table.count_all(term, now);
         let due: Vec<_> = table.ends.range(..=(now, i64::MAX)).copied().collect();
         for (end, id) in &due {
             table.set_end(*id, Some(now + NAMED_AGAIN));

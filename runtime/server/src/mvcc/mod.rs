@@ -10,12 +10,14 @@
 //! | `e` revision | key | finds the current revision, and what a compaction may free, without a scan of the keys |
 //! | `l` lease, `a` lease key | a lease's length; nothing | tell which keys end with a lease |
 //! | `u` name, `r` name, `c` | users, roles, whether they count | |
-//! | `m`, `s` | compacted revision, size | |
+//! | `m`, `w`, `s` | compacted revision, how far that is swept, size | |
 //!
 //! A put costs one seek and two rows; its value is stored once. Nothing grows in memory: an open
 //! keyspace holds some numbers and its leases, and `open` reads four rows and those of the leases, so that
 //! a node can host thousands of them. The price is that a range walks superseded versions until they are compacted; runs of them
-//! are skipped by seeking. Each answer names the count of its whole range, which is found once for a list in pages (`page_counts`).
+//! are skipped by seeking.
+//!
+//! Every request has a `budget`. A query that passes it ends early, and says where to go on; a command is refused.
 //!
 //! Compaction takes effect at once, by its revision; the rows are freed a bounded number per later
 //! command (`compaction`), so that no command stalls its group. The leader's node proposes such commands until all are freed.
@@ -24,6 +26,9 @@
 //! Not here: validation of requests, and who watches or ends leases (`crate::etcd`).
 
 pub(crate) mod auth;
+mod budget;
+#[cfg(test)]
+mod budget_tests;
 mod compaction;
 mod dump;
 mod hash;
@@ -33,7 +38,6 @@ mod lease;
 mod leases;
 #[cfg(test)]
 mod model_tests;
-mod page_counts;
 mod range;
 mod reader;
 mod refused;
@@ -45,8 +49,12 @@ mod txn;
 mod vitals;
 mod writer;
 
+pub(crate) use budget::PAIR_BYTES;
 pub use keyspace::Keyspace;
 pub use leases::{Leases, TermNow};
+pub(crate) use range::{Selection, is_filtered};
 pub(crate) use rows::KeyRange;
 pub use rows::{KEY_ENCODED_BYTES_MAX, encoded_key_len};
+pub(crate) use size::is_grown_by;
+pub(crate) use txn::{holds_for, holds_for_none};
 pub use vitals::Vitals;

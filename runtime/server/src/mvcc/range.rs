@@ -1,99 +1,229 @@
 //! `Range`: select, filter, sort, cut, in etcd's order.
+//!
+//! ```text
+//! slice ─pairs that may be in the answer→ ┐
+//! slice ─…→                               ┴─ Selection::finish → the answer
+//! ```
+//!
+//! Promise: a value is read only if it decides what is selected, or if its pair is.
 
 use std::cmp::Ordering;
 
-use super::page_counts::PageCounts;
-use super::reader::Reader;
+use bytes::Bytes;
+
+use super::budget::PAIR_BYTES;
+use super::reader::{Live, Reader, Values};
 use super::refused::Refused;
-use super::rows::KeyRange;
+use super::rows::{KeyRange, Revision};
 use super::writer::header;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::proto::keyspace::Slice;
 use crate::proto::mvccpb::KeyValue;
 
-/// Answers `request` from what `reader` sees.
+/// Which pairs of a range can be in its answer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Selection {
+    /// How many. One more than the limit tells whether there is more.
+    pub keep: usize,
+    /// Whether they are the first in the order asked for. Otherwise they are the first by key.
+    pub is_ranked: bool,
+}
+
+impl Selection {
+    pub fn of(request: &RangeRequest) -> Self {
+        let keep = match usize::try_from(request.limit) {
+            _ if request.count_only => 0,
+            Ok(limit @ 1..) => limit.saturating_add(1),
+            _ => usize::MAX,
+        };
+        // etcd cuts before it sorts, unless an order or a filter is given.
+        let sorts_first = request.sort_order() != SortOrder::None || is_filtered(request);
+        let is_cut = (1..usize::MAX).contains(&keep);
+        Self { keep, is_ranked: is_cut && sorts_first && is_sorted(request) }
+    }
+
+    /// Whether so many pairs are worth a [`Self::rank`].
+    pub fn is_crowded(&self, pairs: usize) -> bool {
+        self.is_ranked && pairs / 2 >= self.keep
+    }
+
+    /// Drops the pairs that cannot be in the answer.
+    pub fn rank(&self, request: &RangeRequest, kvs: &mut Vec<KeyValue>) {
+        kvs.sort_by(|a, b| order(request, a, b));
+        kvs.truncate(self.keep);
+    }
+
+    /// Makes the answer of the pairs of all slices.
+    pub fn finish(request: &RangeRequest, response: &mut RangeResponse) {
+        let kvs = &mut response.kvs;
+        if is_sorted(request) {
+            kvs.sort_by(|a, b| order(request, a, b));
+        }
+        let limit = request.limit.max(0) as usize;
+        response.more = limit > 0 && kvs.len() > limit;
+        if response.more {
+            kvs.truncate(limit);
+        }
+        if request.keys_only && request.sort_target() == SortTarget::Value {
+            kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
+        }
+    }
+}
+
+/// Answers `request` from what `reader` sees, if its budget allows.
 pub(super) fn range(reader: &Reader<'_>, request: &RangeRequest) -> Result<RangeResponse, Refused> {
-    let at = reader.resolve(request.revision)?;
-    answer(reader, request, at, None)
+    let (response, _) = slice(reader, request, &Slice::default())?;
+    reader.budget.check()?;
+    Ok(response)
 }
 
-/// As [`range`], outside of transactions: the later pages of a list count nothing.
-pub(super) fn page(
+/// Answers as much as the budget allows, and says what is left. Only a slice that is the first and the last one is
+/// [finished](Selection::finish).
+pub(super) fn slice(
     reader: &Reader<'_>,
     request: &RangeRequest,
-    counts: &PageCounts,
-) -> Result<RangeResponse, Refused> {
-    let at = reader.resolve(request.revision)?;
-    if request.count_only || pairs_needed(request) == usize::MAX {
-        return answer(reader, request, at, None);
+    slice: &Slice,
+) -> Result<(RangeResponse, Option<Slice>), Refused> {
+    let (mut range, is_first) =
+        (KeyRange::new(&request.key, &request.range_end), slice.from.is_empty());
+    let at = reader.resolve(if is_first { request.revision } else { slice.revision })?;
+    if !is_first {
+        range = range.rest_from(&slice.from);
     }
-    let page = answer(reader, request, at, counts.known(request, at))?;
-    counts.answered(request, at, &page);
-    Ok(page)
+    let mut selection = Selection::of(request);
+    if !selection.is_ranked {
+        selection.keep = selection.keep.saturating_sub(slice.found as usize);
+    }
+    let mut response =
+        RangeResponse { header: header(reader.revision), ..RangeResponse::default() };
+    let rest = if slice.measures {
+        return measure(reader, request, (range, at), slice).map(|rest| (response, rest));
+    } else if selection.keep == 0 {
+        count(reader, (range, at), &mut response)?
+    } else {
+        let rest = select(reader, request, (range, at), selection, &mut response)?;
+        match rest {
+            Rest::Unselected(_) if slice.is_counted => None,
+            Rest::Unselected(from) => count(reader, (range.rest_from(&from), at), &mut response)?,
+            Rest::Unread(from) => from,
+        }
+    };
+    let found = slice.found + response.kvs.len() as u64;
+    let rest = rest.map(|from| Slice { from: from.into(), revision: at, found, ..slice.clone() });
+    if is_first && rest.is_none() {
+        Selection::finish(request, &mut response);
+    }
+    Ok((response, rest))
 }
 
-/// `known` is the count of the whole range, if it need not be found out.
-fn answer(
-    reader: &Reader<'_>,
-    request: &RangeRequest,
-    at: i64,
-    known: Option<i64>,
-) -> Result<RangeResponse, Refused> {
-    let (mut kvs, count) = select(reader, request, at, known)?;
-    kvs.retain(|kv| is_wanted(request, kv));
-    sort(request, &mut kvs);
-    let limit = request.limit.max(0) as usize;
-    let more = limit > 0 && kvs.len() > limit;
-    if more {
-        kvs.truncate(limit);
-    }
-    if request.keys_only {
-        kvs.iter_mut().for_each(|kv| kv.value.clear());
-    }
-    Ok(RangeResponse { header: header(reader.revision), kvs, more, count })
+/// Where a selection has ended.
+enum Rest {
+    /// It has enough. The keys from here on are only counted.
+    Unselected(Vec<u8>),
+    /// The budget is spent here, or the range is over.
+    Unread(Option<Vec<u8>>),
 }
 
-/// The range's pairs, as many as can matter, and the count of all of them.
+/// A pair that may be in the answer.
+struct Candidate {
+    kv: KeyValue,
+    sub: u32,
+    charged: usize,
+}
+
 fn select(
     reader: &Reader<'_>,
     request: &RangeRequest,
-    at: i64,
-    known: Option<i64>,
-) -> Result<(Vec<KeyValue>, i64), Refused> {
-    let keep = pairs_needed(request);
-    let mut kvs = Vec::new();
-    let mut count = 0;
-    let mut failed = None;
-    let range = KeyRange::new(&request.key, &request.range_end);
-    reader.visit(range, at, &mut |live| {
-        count += 1;
-        if kvs.len() < keep {
-            match live.decode() {
-                Ok(kv) => kvs.push(kv),
-                Err(error) => failed = Some(error),
-            }
+    (range, at): (KeyRange<'_>, i64),
+    Selection { keep, is_ranked }: Selection,
+    response: &mut RangeResponse,
+) -> Result<Rest, Refused> {
+    let ranks_by_value =
+        is_ranked && !matches!(request.sort_target(), SortTarget::Key | SortTarget::Mod);
+    let decides =
+        ranks_by_value || request.min_create_revision != 0 || request.max_create_revision != 0;
+    let values = Values::read_if(decides || reader.answers && !is_ranked);
+    let rank = |found: &mut Vec<Candidate>| {
+        found.sort_by(|a, b| order(request, &a.kv, &b.kv));
+        found.drain(keep.min(found.len())..).for_each(|out| reader.budget.release(out.charged));
+    };
+    let (mut found, has_values) = (Vec::new(), keeps_values(request));
+    let rest = reader.visit(range, at, values, &mut |live| {
+        response.count += 1;
+        reader.budget.read(if decides || !has_values { live.bytes } else { 0 });
+        let (mut kv, charged) = (live.decode()?, charge(&live, has_values));
+        if is_wanted(request, &kv) {
+            kv.value = if has_values { kv.value } else { Bytes::new() };
+            reader.budget.hold(charged);
+            found.push(Candidate { kv, sub: live.sub, charged });
         }
-        failed.is_none() && (known.is_none() || kvs.len() < keep)
+        if is_ranked && found.len() / 2 >= keep {
+            rank(&mut found);
+        }
+        Ok(is_ranked || found.len() < keep)
     })?;
-    match failed {
-        Some(error) => Err(error.into()),
-        None => Ok((kvs, known.unwrap_or(count))),
+    let rest = match found.last() {
+        Some(last) if !is_ranked && found.len() == keep => {
+            Rest::Unselected([&last.kv.key[..], &[0]].concat())
+        }
+        _ => Rest::Unread(rest),
+    };
+    if is_ranked {
+        rank(&mut found);
     }
+    for Candidate { mut kv, sub, .. } in found.into_iter().filter(|_| reader.answers) {
+        if values == Values::Skipped {
+            kv = reader.load(kv.key, Revision { main: kv.mod_revision, sub })?;
+            kv.value = if has_values { kv.value } else { Bytes::new() };
+        }
+        response.kvs.push(kv);
+    }
+    Ok(rest)
 }
 
-/// One more than the limit tells whether there is more; sorting and filters need them all.
-fn pairs_needed(request: &RangeRequest) -> usize {
-    let filtered = request.min_mod_revision != 0
+fn count(
+    reader: &Reader<'_>,
+    (range, at): (KeyRange<'_>, i64),
+    response: &mut RangeResponse,
+) -> Result<Option<Vec<u8>>, Refused> {
+    reader.visit(range, at, Values::Skipped, &mut |_| {
+        response.count += 1;
+        Ok(true)
+    })
+}
+
+/// Charges the budget with all pairs, without reading them.
+fn measure(
+    reader: &Reader<'_>,
+    request: &RangeRequest,
+    (range, at): (KeyRange<'_>, i64),
+    slice: &Slice,
+) -> Result<Option<Slice>, Refused> {
+    let mut bytes = 0;
+    let rest = reader.visit(range, at, Values::Skipped, &mut |live| {
+        bytes += charge(&live, keeps_values(request));
+        Ok(true)
+    })?;
+    reader.budget.hold(bytes);
+    Ok(rest.map(|from| Slice { from: from.into(), revision: at, ..slice.clone() }))
+}
+
+/// What a pair takes in an answer.
+pub(super) fn charge(live: &Live<'_>, has_value: bool) -> usize {
+    PAIR_BYTES + live.prefix.len() + if has_value { live.bytes } else { 0 }
+}
+
+fn keeps_values(request: &RangeRequest) -> bool {
+    !request.keys_only || request.sort_target() == SortTarget::Value
+}
+
+/// Whether some keys of the range may be left out of its answer, whatever its limit.
+pub(crate) fn is_filtered(request: &RangeRequest) -> bool {
+    request.min_mod_revision != 0
         || request.max_mod_revision != 0
         || request.min_create_revision != 0
-        || request.max_create_revision != 0;
-    if request.count_only {
-        0
-    } else if request.limit <= 0 || filtered || request.sort_order() != SortOrder::None {
-        usize::MAX
-    } else {
-        (request.limit as usize).saturating_add(1)
-    }
+        || request.max_create_revision != 0
 }
 
 fn is_wanted(request: &RangeRequest, kv: &KeyValue) -> bool {
@@ -103,20 +233,20 @@ fn is_wanted(request: &RangeRequest, kv: &KeyValue) -> bool {
         && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-/// Pairs come in key order; a target other than the key means ascending unless said otherwise. Ties
-/// stay in key order, whichever the direction.
-fn sort(request: &RangeRequest, kvs: &mut [KeyValue]) {
-    let target = request.sort_target();
-    let by_target = |a: &KeyValue, b: &KeyValue| match target {
+/// Whether the answer has another order than that of the keys. Any target but the key means ascending, unless the request
+/// says otherwise.
+fn is_sorted(request: &RangeRequest) -> bool {
+    request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend
+}
+
+/// For a stable sort: ties stay in key order, whichever the direction.
+fn order(request: &RangeRequest, a: &KeyValue, b: &KeyValue) -> Ordering {
+    let ascending = match request.sort_target() {
         SortTarget::Key => a.key.cmp(&b.key),
         SortTarget::Version => a.version.cmp(&b.version),
         SortTarget::Create => a.create_revision.cmp(&b.create_revision),
         SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
         SortTarget::Value => a.value.cmp(&b.value),
     };
-    match request.sort_order() {
-        SortOrder::None if target == SortTarget::Key => {}
-        SortOrder::None | SortOrder::Ascend => kvs.sort_by(by_target),
-        SortOrder::Descend => kvs.sort_by(|a, b| -> Ordering { by_target(b, a) }),
-    }
+    if request.sort_order() == SortOrder::Descend { ascending.reverse() } else { ascending }
 }

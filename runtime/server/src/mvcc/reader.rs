@@ -3,9 +3,10 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use polyraft::{ApplyError, State};
+use polyraft::{ApplyError, State, StateError};
 use prost::Message;
 
+use super::budget::Budget;
 use super::refused::Refused;
 use super::rows::{self, KeyRange, Revision};
 use crate::proto::keyspace::{Refusal, StoredVersion};
@@ -22,6 +23,22 @@ pub(super) struct Reader<'a> {
     pub revision: i64,
     /// Reads below this are refused.
     pub compacted: i64,
+    pub budget: &'a Budget,
+    /// Whether somebody waits for the answer. Otherwise only its size matters.
+    pub answers: bool,
+}
+
+/// Whether a visit reads values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Values {
+    Read,
+    Skipped,
+}
+
+impl Values {
+    pub fn read_if(is_needed: bool) -> Self {
+        if is_needed { Self::Read } else { Self::Skipped }
+    }
 }
 
 /// One live key at the revision asked for; its value is decoded only when it is wanted.
@@ -30,15 +47,26 @@ pub(super) struct Live<'s> {
     pub mod_revision: i64,
     /// Which write of its transaction it is.
     pub sub: u32,
-    pub row: &'s Bytes,
+    /// Of the stored version: its value, and a few more.
+    pub bytes: usize,
+    row: Option<&'s Bytes>,
 }
 
 impl Live<'_> {
-    /// The pair as clients see it.
+    /// The pair as clients see it. If values are skipped, it has only its key and its last revision.
     pub fn decode(&self) -> Result<KeyValue, ApplyError> {
-        pair_of(rows::key_of(self.prefix).into(), self.mod_revision, self.row)
+        let (key, mod_revision) = (rows::key_of(self.prefix).into(), self.mod_revision);
+        match self.row {
+            Some(row) => pair_of(key, mod_revision, row),
+            None => Ok(KeyValue { key, mod_revision, ..KeyValue::default() }),
+        }
     }
 }
+
+/// Gets each key, and says whether to go on.
+type Visit<'v> = dyn FnMut(Live<'_>) -> Result<bool, ApplyError> + 'v;
+/// Gets each row, the length of its value, and the value if it is read.
+type VisitRow<'v> = dyn FnMut(&[u8], usize, Option<&Bytes>) -> bool + 'v;
 
 /// The pair that is stored in `row`, a version that is no deletion.
 pub(super) fn pair_of(key: Bytes, mod_revision: i64, row: &Bytes) -> Result<KeyValue, ApplyError> {
@@ -65,52 +93,59 @@ impl Reader<'_> {
 
     /// `key` now, if it exists.
     pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, Refused> {
-        let mut found = Ok(None);
-        self.visit(KeyRange::One(key), self.revision, &mut |live| {
-            found = live.decode().map(Some);
-            false
+        let mut found = None;
+        self.visit_one(key, self.revision, Values::Read, &mut |live| {
+            found = Some(live.decode()?);
+            Ok(false)
         })?;
-        Ok(found?)
+        Ok(found)
     }
 
-    /// Visits the keys of `range` that exist at revision `at`, in key order, until `visit` returns
-    /// `false`.
+    /// The whole pair of a key that was visited without its value.
+    pub fn load(&self, key: Bytes, revision: Revision) -> Result<KeyValue, ApplyError> {
+        let row = self.state.get(&rows::version_row(&key, revision))?;
+        pair_of(key, revision.main, &row.unwrap_or_default())
+    }
+
+    /// Visits the keys of `range` that exist at revision `at`, in key order, until `visit` returns `false`. If the budget is
+    /// spent before, returns the key at which to go on.
     pub fn visit(
         &self,
         range: KeyRange<'_>,
         at: i64,
-        visit: &mut dyn FnMut(Live<'_>) -> bool,
-    ) -> Result<(), Refused> {
+        values: Values,
+        visit: &mut Visit<'_>,
+    ) -> Result<Option<Vec<u8>>, Refused> {
         if let KeyRange::One(key) = range {
-            return self.visit_one(key, at, visit);
+            return self.visit_one(key, at, values, visit).map(|()| None);
         }
-        let Some((mut from, to)) = range.rows() else { return Ok(()) };
+        let Some((mut from, to)) = range.rows() else { return Ok(None) };
+        let may_have_others = rows::is_clipped(&from) || rows::is_clipped(&to);
         let mut walk = Walk { at, prefix: Vec::new(), steps: 0 };
         loop {
-            let mut seek = None;
-            self.state.scan(
-                Bound::Included(&from),
-                Bound::Excluded(&to),
-                false,
-                &mut |row, value| match walk.step(row) {
-                    Step::Next => true,
-                    Step::Seek(to) => {
-                        seek = Some(to);
-                        false
-                    }
-                    Step::Found(revision) => {
-                        let deleted = value.is_empty();
-                        if deleted || !range.contains(&rows::key_of(&walk.prefix)) {
-                            return true;
-                        }
+            let (mut seek, mut rest, mut goes_on) = (None, None, Ok(true));
+            self.scan((&from, &to), values, &mut |row, bytes, value| {
+                let (prefix, revision) = rows::split_version_row(row);
+                let is_meant = || !may_have_others || range.contains(&rows::key_of(prefix));
+                if self.budget.is_spent() && prefix != walk.prefix && is_meant() {
+                    rest = Some(rows::key_of(prefix));
+                    return false;
+                }
+                self.budget.look();
+                match walk.step(prefix, revision) {
+                    Step::Seek(to) => seek = Some(to),
+                    Step::Found if bytes > 0 && is_meant() => {
                         let Revision { main: mod_revision, sub } = revision;
-                        visit(Live { prefix: &walk.prefix, mod_revision, sub, row: value })
+                        goes_on = visit(Live { prefix, mod_revision, sub, bytes, row: value });
                     }
-                },
-            )?;
+                    Step::Found | Step::Next => {}
+                }
+                seek.is_none() && matches!(goes_on, Ok(true))
+            })?;
+            goes_on?;
             match seek {
                 Some(row) => from = row,
-                None => return Ok(()),
+                None => return Ok(rest),
             }
         }
     }
@@ -120,26 +155,41 @@ impl Reader<'_> {
         &self,
         key: &[u8],
         at: i64,
-        visit: &mut dyn FnMut(Live<'_>) -> bool,
+        values: Values,
+        visit: &mut Visit<'_>,
     ) -> Result<(), Refused> {
         if !rows::can_store(key) {
             return Ok(());
         }
         let from = rows::version_row(key, Revision::end_of(at));
         let (prefix, _) = rows::split_version_row(&from);
-        let to = rows::after_key(prefix);
-        Ok(self.state.scan(
-            Bound::Included(&from),
-            Bound::Excluded(&to),
-            false,
-            &mut |row, value| {
-                let Revision { main: mod_revision, sub } = rows::split_version_row(row).1;
-                if !value.is_empty() {
-                    visit(Live { prefix, mod_revision, sub, row: value });
-                }
-                false
-            },
-        )?)
+        let mut visited = Ok(false);
+        self.budget.look();
+        self.scan((&from, &rows::after_key(prefix)), values, &mut |row, bytes, value| {
+            let Revision { main: mod_revision, sub } = rows::split_version_row(row).1;
+            if bytes > 0 {
+                visited = visit(Live { prefix, mod_revision, sub, bytes, row: value });
+            }
+            false
+        })?;
+        Ok(visited.map(drop)?)
+    }
+
+    fn scan(
+        &self,
+        (from, to): (&[u8], &[u8]),
+        values: Values,
+        visit: &mut VisitRow<'_>,
+    ) -> Result<(), StateError> {
+        let (from, to) = (Bound::Included(from), Bound::Excluded(to));
+        match values {
+            Values::Read => self
+                .state
+                .scan(from, to, false, &mut |row, value| visit(row, value.len(), Some(value))),
+            Values::Skipped => {
+                self.state.scan_keys(from, to, false, &mut |row, bytes| visit(row, bytes, None))
+            }
+        }
     }
 }
 
@@ -154,19 +204,18 @@ struct Walk {
 enum Step {
     Next,
     Seek(Vec<u8>),
-    Found(Revision),
+    Found,
 }
 
 impl Walk {
-    fn step(&mut self, row: &[u8]) -> Step {
-        let (prefix, revision) = rows::split_version_row(row);
+    fn step(&mut self, prefix: &[u8], revision: Revision) -> Step {
         let older = prefix == self.prefix;
         let newer = revision.main > self.at;
         if !older && !newer {
             self.steps = 0;
             self.prefix.clear();
             self.prefix.extend_from_slice(prefix);
-            return Step::Found(revision);
+            return Step::Found;
         }
         self.steps += 1;
         if self.steps <= STEPS_BEFORE_SEEK {

@@ -17,7 +17,11 @@ pub(super) enum Refused {
 
 impl From<StateError> for Refused {
     fn from(error: StateError) -> Self {
-        Self::Failed(error.into())
+        match error {
+            // No pair can be so large.
+            StateError::ValueSize { .. } => Self::ByRule(Refusal::RoleTooLarge),
+            error => Self::Failed(error.into()),
+        }
     }
 }
 

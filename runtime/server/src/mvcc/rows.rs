@@ -7,6 +7,7 @@
 //! 'a' lease encoded key                a key that ends with a lease
 //! 'u' name, 'r' name, 'c'              a user, a role, whether they count
 //! 'm', 's'                             the compacted revision, the size
+//! 'w'                                  the next event of the compacted revision whose earlier version is to be freed
 //! ```
 //!
 //! An encoded key is the key's bytes, but for its zeros, and an end:
@@ -23,7 +24,7 @@
 use std::ops::Bound;
 
 /// Largest row key that a group's state takes.
-const ROW_KEY_BYTES_MAX: usize = 480;
+const ROW_KEY_BYTES_MAX: usize = polyraft::limits::STATE_KEY_BYTES_MAX;
 const REVISION_BYTES: usize = 12;
 /// `00` and how many zeros come before the end.
 const END_BYTES: usize = 2;
@@ -34,7 +35,7 @@ const EVENT_TAG: u8 = b'e';
 const LEASE_TAG: u8 = b'l';
 const LEASED_TAG: u8 = b'a';
 
-/// Longest key that can be stored, in bytes as [`encoded_key_len`] counts them: 465 for keys without
+/// Longest key that can be stored, in bytes as [`encoded_key_len`] counts them: 1,945 for keys without
 /// zero bytes. etcd has no limit of its own below that of a request; LMDB does.
 pub const KEY_ENCODED_BYTES_MAX: usize = ROW_KEY_BYTES_MAX - 1 - END_BYTES - REVISION_BYTES;
 
@@ -44,6 +45,8 @@ pub(super) const ROLE_TAG: u8 = b'r';
 pub(super) const AUTH_ROW: &[u8] = b"c";
 /// The row with the compacted revision.
 pub(super) const META_ROW: &[u8] = b"m";
+/// The row that says how far the compacted revision's own events are swept.
+pub(super) const SWEPT_ROW: &[u8] = b"w";
 /// The row with the keyspace's size.
 pub(super) const SIZE_ROW: &[u8] = b"s";
 
@@ -55,7 +58,18 @@ pub fn encoded_key_len(key: &[u8]) -> usize {
 
 /// Whether a key is short enough for its rows. Encoding doubles its length at most.
 pub(super) fn can_store(key: &[u8]) -> bool {
-    2 * key.len() <= KEY_ENCODED_BYTES_MAX || encoded_key_len(key) <= KEY_ENCODED_BYTES_MAX
+    fits(key, ROW_KEY_BYTES_MAX)
+}
+
+/// The same for a state whose keys have `row_bytes_max` at most.
+pub(super) fn fits(key: &[u8], row_bytes_max: usize) -> bool {
+    let max = row_bytes_max - (ROW_KEY_BYTES_MAX - KEY_ENCODED_BYTES_MAX);
+    2 * key.len() <= max || encoded_key_len(key) <= max
+}
+
+/// Whether a bound of [`KeyRange::rows`] may have been cut.
+pub(super) fn is_clipped(bound: &[u8]) -> bool {
+    bound.len() == ROW_KEY_BYTES_MAX
 }
 
 /// One write's place in the keyspace's history.
@@ -239,6 +253,15 @@ impl<'a> KeyRange<'a> {
         Self::From(&[])
     }
 
+    /// Its keys from `key` on, which is one of them or right behind one.
+    pub fn rest_from(self, key: &'a [u8]) -> Self {
+        match self {
+            Self::One(_) => Self::Between(key, key),
+            Self::Between(_, end) => Self::Between(key, end),
+            Self::From(_) => Self::From(key),
+        }
+    }
+
     /// Whether no key can be in it.
     pub fn is_empty(&self) -> bool {
         matches!(self, Self::Between(first, end) if first >= end)
@@ -348,7 +371,7 @@ mod tests {
         assert_eq!(encoded_key_len(b"a\0b\0\0c"), 3 + 2 + 2);
         assert_eq!(encoded_key_len(b"ab\0"), 2);
         assert_eq!(encoded_key_len(&[0; 1_000]), 2 * 7);
-        assert_eq!(KEY_ENCODED_BYTES_MAX, 465);
+        assert_eq!(KEY_ENCODED_BYTES_MAX, 1_945);
         // The keys of `etcdctl check perf`: a name and 256 bytes, nearly all zero.
         let mut key = b"/etcdctl-check-perf/".to_vec();
         key.extend([0xC8, 0x01]);

@@ -1,7 +1,7 @@
 //! The size of a keyspace: the bytes of all versions of its keys, and of the history's index.
 //!
 //! Every write updates it, and a row stores it, so that opening a keyspace does not read all rows. Data of earlier
-//! versions has no such row, and is counted once.
+//! versions has no such row, and is counted once. Users, roles and leases are in memory, and are added to it from there.
 
 use std::ops::Bound;
 
@@ -12,6 +12,9 @@ use super::rows::{self, KeyRange};
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{RequestOp, TxnRequest};
 use crate::proto::keyspace::command::Kind as CommandKind;
+
+/// Charged for a lease: about what it takes in memory.
+pub(super) const LEASE_BYTES: u64 = 128;
 
 /// Reads the size, or counts it if it was never stored.
 pub(super) fn load(state: &dyn State) -> Result<u64, ApplyError> {
@@ -47,12 +50,18 @@ pub(super) fn of_row(row: &[u8], value: &[u8]) -> u64 {
 }
 
 /// Whether a command makes a keyspace larger. etcd refuses the same commands when it is out of space.
-pub(super) fn is_grown_by(command: &CommandKind) -> bool {
+pub(crate) fn is_grown_by(command: &CommandKind) -> bool {
     match command {
         CommandKind::Put(_) | CommandKind::LeaseGrant(_) => true,
         CommandKind::Txn(request) => has_put(request),
         _ => false,
     }
+}
+
+/// Whether a command makes the users or the roles larger.
+pub(super) fn adds_to_users(command: &CommandKind) -> bool {
+    use CommandKind::{AddRole, AddUser, GrantPermission, GrantRole};
+    matches!(command, AddRole(_) | AddUser(_) | GrantPermission(_) | GrantRole(_))
 }
 
 fn has_put(txn: &TxnRequest) -> bool {

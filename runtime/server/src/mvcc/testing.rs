@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use polyraft::{ApplyContext, GroupId, LogIndex, State, StateError, StateMachine, Term};
+use polyraft::{ApplyContext, GroupId, LogIndex, Response, State, StateError, StateMachine, Term};
 use prost::Message;
 
 use super::Keyspace;
@@ -13,7 +13,7 @@ use crate::proto::etcdserverpb::*;
 use crate::proto::keyspace::answer::Kind as AnswerKind;
 use crate::proto::keyspace::command::Kind as CommandKind;
 use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Answer, Command, Query, Refusal};
+use crate::proto::keyspace::{Answer, Command, Limits, Query, Refusal, Slice};
 
 /// An ordered map that refuses what the runtime's state refuses.
 #[derive(Default, Clone)]
@@ -22,15 +22,17 @@ pub(crate) struct MemoryState(pub BTreeMap<Vec<u8>, Bytes>);
 thread_local! {
     /// Rows that this thread's scans have visited.
     pub(crate) static SCANNED: Cell<usize> = const { Cell::new(0) };
+    /// Bytes of the values that this thread has read.
+    pub(crate) static READ: Cell<usize> = const { Cell::new(0) };
 }
 
 impl State for MemoryState {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        Ok(self.0.get(key).cloned())
+        Ok(self.0.get(key).inspect(|value| READ.set(READ.get() + value.len())).cloned())
     }
 
     fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), StateError> {
-        if key.is_empty() || key.len() > 480 {
+        if key.is_empty() || key.len() > self.key_bytes_max() {
             return Err(StateError::KeySize { bytes: key.len() });
         }
         self.0.insert(key.to_vec(), value);
@@ -49,11 +51,24 @@ impl State for MemoryState {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
     ) -> Result<(), StateError> {
+        self.scan_keys(from, to, reverse, &mut |key, bytes| {
+            READ.set(READ.get() + bytes);
+            visit(key, &self.0[key])
+        })
+    }
+
+    fn scan_keys(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], usize) -> bool,
+    ) -> Result<(), StateError> {
         let range = self.0.range::<[u8], _>((from, to)).inspect(|_| SCANNED.set(SCANNED.get() + 1));
         if reverse {
-            let _ = range.rev().all(|(key, value)| visit(key, value));
+            let _ = range.rev().all(|(key, value)| visit(key, value.len()));
         } else {
-            let _ = range.into_iter().all(|(key, value)| visit(key, value));
+            let _ = range.into_iter().all(|(key, value)| visit(key, value.len()));
         }
         Ok(())
     }
@@ -70,6 +85,10 @@ pub(crate) struct Store {
     pub user: String,
     /// Size limit in bytes; 0 is no limit.
     pub quota: u64,
+    /// Of every command.
+    pub limits: Option<Limits>,
+    /// Whether commands are applied as on a follower.
+    pub is_unanswered: bool,
 }
 
 impl Store {
@@ -82,20 +101,50 @@ impl Store {
             time_ms: 0,
         };
         let (token, certified_user) = (self.token.clone(), self.user.clone());
-        let command = Command { kind: Some(kind), token, certified_user, quota: self.quota };
+        let command = Command {
+            kind: Some(kind),
+            token,
+            certified_user,
+            quota: self.quota,
+            limits: self.limits,
+        };
         let command = command.encode_to_vec();
         let before = self.state.clone();
-        let response = self.keyspace.apply(&mut self.state, &context, &command).unwrap();
+        let apply = if self.is_unanswered { Keyspace::apply_unanswered } else { Keyspace::apply };
+        let response = apply(&mut self.keyspace, &mut self.state, &context, &command).unwrap();
         if !response.is_accepted() {
-            assert_eq!(before.0, self.state.0, "a refused command has written");
+            assert!(
+                self.limits.is_some() || before.0 == self.state.0,
+                "a refused command has written"
+            );
+            self.state = before;
         }
-        opened(response.body().clone())
+        match response {
+            Response::Accepted(body) if body.is_empty() => Ok(AnswerKind::Done(Default::default())),
+            Response::Rejected(body) if body.is_empty() => Err(Refusal::Unspecified),
+            response => opened(response.body().clone()),
+        }
     }
 
     pub fn query(&self, kind: QueryKind) -> Result<AnswerKind, Refusal> {
+        opened(self.ask(kind, None))
+    }
+
+    /// The answer to every slice of a query.
+    pub fn slices(&self, kind: &QueryKind) -> Vec<AnswerKind> {
+        let (mut answers, mut rest) = (Vec::new(), Some(Slice::default()));
+        while rest.is_some() {
+            let answer = Answer::decode(self.ask(kind.clone(), rest)).unwrap();
+            answers.extend(answer.kind);
+            rest = answer.rest;
+        }
+        answers
+    }
+
+    fn ask(&self, kind: QueryKind, slice: Option<Slice>) -> Bytes {
         let (token, certified_user) = (self.token.clone(), self.user.clone());
-        let query = Query { kind: Some(kind), token, certified_user }.encode_to_vec();
-        opened(self.keyspace.query(&self.state, &query).unwrap())
+        let query = Query { kind: Some(kind), token, certified_user, slice }.encode_to_vec();
+        self.keyspace.query(&self.state, &query).unwrap()
     }
 
     /// What a restart does.

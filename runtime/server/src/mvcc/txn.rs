@@ -1,12 +1,12 @@
 //! `Txn`: every comparison first, nested ones included, then every check, then the writes.
 //!
 //! That order is etcd's: no comparison sees the transaction's own writes, and a transaction that is
-//! refused has written nothing.
+//! refused has written nothing. One that passes its budget is rolled back.
 
 use std::cmp::Ordering;
 
 use super::range::range;
-use super::reader::Reader;
+use super::reader::{Reader, Values};
 use super::refused::Refused;
 use super::rows::KeyRange;
 use super::writer::{Writer, header};
@@ -145,28 +145,24 @@ fn check_range(reader: &Reader<'_>, request: &RangeRequest) -> Result<(), Refuse
 /// except that its value equals nothing and differs from nothing.
 fn holds(reader: &Reader<'_>, compare: &Compare) -> Result<bool, Refused> {
     let range = KeyRange::new(&compare.key, &compare.range_end);
-    let mut all = true;
-    let mut found = false;
-    let mut failed = None;
-    reader.visit(range, reader.revision, &mut |live| {
-        found = true;
-        match live.decode() {
-            Ok(kv) => all = holds_for(compare, &kv),
-            Err(error) => failed = Some(error),
-        }
-        all && failed.is_none()
+    let (mut all, mut found) = (true, false);
+    let needs_values = compare.target() != CompareTarget::Mod;
+    reader.visit(range, reader.revision, Values::read_if(needs_values), &mut |live| {
+        reader.budget.read(if needs_values { live.bytes } else { 0 });
+        (all, found) = (holds_for(compare, &live.decode()?), true);
+        Ok(all)
     })?;
-    if let Some(error) = failed {
-        return Err(error.into());
-    }
-    if !found {
-        let on_value = compare.target() == CompareTarget::Value;
-        return Ok(!on_value && holds_for(compare, &KeyValue::default()));
-    }
-    Ok(all)
+    reader.budget.check()?;
+    Ok(if found { all } else { holds_for_none(compare) })
 }
 
-fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
+/// Whether a comparison holds that names no key which exists.
+pub(crate) fn holds_for_none(compare: &Compare) -> bool {
+    compare.target() != CompareTarget::Value && holds_for(compare, &KeyValue::default())
+}
+
+/// Whether a comparison holds for one pair.
+pub(crate) fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
     let ordering = match compare.target() {
         CompareTarget::Value => match &compare.target_union {
             Some(TargetUnion::Value(value)) => kv.value.cmp(value),

@@ -4,30 +4,42 @@ use bytes::Bytes;
 use polyraft::State;
 use prost::Message;
 
-use super::reader::Reader;
+use super::budget::{Budget, PAIR_BYTES};
+use super::reader::{Reader, Values};
 use super::refused::Refused;
 use super::rows::{self, KeyRange, Revision};
-use super::{lease, size};
+use super::{lease, range, size};
 use crate::proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseHeader,
 };
 use crate::proto::keyspace::{Refusal, StoredVersion};
+use crate::proto::mvccpb::KeyValue;
 
-/// A transaction in progress. Every check comes before the first write.
+/// A transaction in progress. Only its budget refuses it after the first write, and the runtime then rolls it back.
 pub(super) struct Writer<'a> {
     pub state: &'a mut dyn State,
     /// The revision before the transaction.
     base: i64,
     compacted: i64,
+    budget: &'a Budget,
+    answers: bool,
+    /// How many leases there are.
+    leases: usize,
     writes: u32,
     /// Bytes of the rows written.
     added: u64,
 }
 
 impl<'a> Writer<'a> {
-    /// Starts after revision `base`.
-    pub fn new(state: &'a mut dyn State, base: i64, compacted: i64) -> Self {
-        Self { state, base, compacted, writes: 0, added: 0 }
+    /// Starts after revision `base`, in a keyspace with so many leases. For `answers` see [`Reader`].
+    pub fn new(
+        state: &'a mut dyn State,
+        (base, compacted): (i64, i64),
+        leases: usize,
+        budget: &'a Budget,
+        answers: bool,
+    ) -> Self {
+        Self { state, base, compacted, budget, answers, leases, writes: 0, added: 0 }
     }
 
     /// Bytes that this transaction has added.
@@ -42,13 +54,17 @@ impl<'a> Writer<'a> {
 
     /// The keyspace as the transaction sees it.
     pub fn reader(&self) -> Reader<'_> {
-        Reader { state: self.state, revision: self.revision(), compacted: self.compacted }
+        let Self { compacted, budget, answers, .. } = *self;
+        Reader { state: self.state, revision: self.revision(), compacted, budget, answers }
     }
 
     /// Whether `request` may be carried out.
     pub fn check_put(&self, request: &PutRequest) -> Result<(), Refused> {
         if !rows::can_store(&request.key) {
             return Err(Refusal::KeyTooLong.into());
+        }
+        if !rows::fits(&request.key, self.state.key_bytes_max()) {
+            return Err(Refusal::KeyNeedsUpgrade.into());
         }
         if request.lease != 0 && self.state.get(&rows::lease_row(request.lease))?.is_none() {
             return Err(Refusal::LeaseNotFound.into());
@@ -63,6 +79,11 @@ impl<'a> Writer<'a> {
     /// Writes a key that [`Self::check_put`] has passed.
     pub fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Refused> {
         let previous = self.reader().get(&request.key)?;
+        if let Some(kv) = previous.as_ref().filter(|_| request.prev_kv || request.ignore_value) {
+            // A value that is kept is written again: a small request could fill the memory with it.
+            self.budget.hold(PAIR_BYTES + kv.key.len() + kv.value.len());
+            self.budget.check()?;
+        }
         let main = self.base + 1;
         let (created, version) =
             previous.as_ref().map_or((main, 1), |kv| (kv.create_revision, kv.version + 1));
@@ -77,7 +98,7 @@ impl<'a> Writer<'a> {
         self.attach(&request.key, before, lease)?;
         Ok(PutResponse {
             header: header(main),
-            prev_kv: if request.prev_kv { previous } else { None },
+            prev_kv: previous.filter(|_| request.prev_kv && self.answers),
         })
     }
 
@@ -87,25 +108,31 @@ impl<'a> Writer<'a> {
         request: &DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Refused> {
         let range = KeyRange::new(&request.key, &request.range_end);
-        let mut found = Vec::new();
-        let mut failed = None;
-        let reader = self.reader();
-        reader.visit(range, reader.revision, &mut |live| {
-            match live.decode() {
-                Ok(kv) => found.push(kv),
-                Err(error) => failed = Some(error),
-            }
-            failed.is_none()
+        let (mut found, reader) = (Vec::new(), self.reader());
+        reader.visit(range, reader.revision, Values::Skipped, &mut |live| {
+            let key = Bytes::from(rows::key_of(live.prefix));
+            reader.budget.delete(&key);
+            reader.budget.hold(if request.prev_kv { range::charge(&live, true) } else { 0 });
+            found.push((key, Revision { main: live.mod_revision, sub: live.sub }));
+            Ok(true)
         })?;
-        if let Some(error) = failed {
-            return Err(error.into());
+        reader.budget.check()?;
+        let load = |(key, revision): &(Bytes, Revision)| reader.load(key.clone(), *revision);
+        let answered = found.iter().filter(|_| request.prev_kv && reader.answers);
+        let prev_kvs = answered.map(load).collect::<Result<_, _>>()?;
+        // A key's lease is part of its value. Many keys are cheaper to look for in each lease.
+        let mut leased = Vec::new();
+        if self.leases > 0 && found.len() > self.leases {
+            leased = lease::rows_within(reader.state, range)?;
+        } else if self.leases > 0 {
+            for kv in found.iter().map(load) {
+                let KeyValue { key, lease, .. } = kv?;
+                leased.extend((lease != 0).then(|| rows::leased_row(lease, &key)));
+            }
         }
-        for kv in &found {
-            self.write(&kv.key, Bytes::new())?;
-            self.attach(&kv.key, kv.lease, 0)?;
-        }
+        leased.iter().try_for_each(|row| self.state.delete(row))?;
         let deleted = found.len() as i64;
-        let prev_kvs = if request.prev_kv { found } else { Vec::new() };
+        found.into_iter().try_for_each(|(key, _)| self.write(&key, Bytes::new()))?;
         Ok(DeleteRangeResponse { header: header(self.revision()), deleted, prev_kvs })
     }
 

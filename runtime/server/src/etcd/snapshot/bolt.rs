@@ -7,8 +7,9 @@
 //! Numbers are little-endian, as on the machines that etcd supports.
 //! Source: go.etcd.io/bbolt, `page.go`, `db.go`, `bucket.go`.
 
-use std::fs::File;
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};
+
+use super::scratch::Scratch;
 
 const PAGE_BYTES: usize = 4_096;
 /// Of a page, and of each of its elements.
@@ -30,7 +31,7 @@ pub(super) type Pair = (Vec<u8>, Vec<u8>);
 
 /// A database that is being written.
 pub(super) struct Database {
-    file: BufWriter<File>,
+    file: BufWriter<Scratch>,
     next_page: u64,
     buckets: Vec<Pair>,
 }
@@ -63,8 +64,8 @@ impl Page {
 
 impl Database {
     /// An empty one.
-    pub fn new(file: File) -> io::Result<Self> {
-        let mut file = BufWriter::new(file);
+    pub fn new() -> io::Result<Self> {
+        let mut file = BufWriter::with_capacity(64 * PAGE_BYTES, Scratch::new()?);
         // The first three pages are written in the end.
         file.seek(SeekFrom::Start(3 * PAGE_BYTES as u64))?;
         Ok(Self { file, next_page: 3, buckets: Vec::new() })
@@ -83,7 +84,7 @@ impl Database {
     }
 
     /// Writes the buckets' names and what leads to them.
-    pub fn finish(mut self) -> io::Result<File> {
+    pub fn finish(mut self) -> io::Result<Scratch> {
         let mut buckets = std::mem::take(&mut self.buckets);
         buckets.sort();
         let root = self.tree(buckets.into_iter().map(Ok), IS_BUCKET)?;
@@ -209,12 +210,12 @@ mod tests {
         let pairs: Vec<Pair> = (0..5_000u32)
             .map(|n| (n.to_be_bytes().to_vec(), vec![n as u8; n as usize % 97 * 100]))
             .collect();
-        let mut database = Database::new(tempfile::tempfile().unwrap()).unwrap();
+        let mut database = Database::new().unwrap();
         database.bucket("many", pairs.iter().cloned().map(Ok)).unwrap();
         database.bucket("empty", std::iter::empty()).unwrap();
         let (mut file, mut bytes) = (database.finish().unwrap(), Vec::new());
         file.seek(SeekFrom::Start(0)).unwrap();
-        file.read_to_end(&mut bytes).unwrap();
+        file.file().as_ref().read_to_end(&mut bytes).unwrap();
         assert_eq!(bytes.len() % PAGE_BYTES, 0);
         let root = u64::from_le_bytes(bytes[32..40].try_into().unwrap());
         let mut buckets = Vec::new();

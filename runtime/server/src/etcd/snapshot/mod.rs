@@ -8,10 +8,10 @@
 //! newest version of every pair, as after a compaction, the leases, and users with their roles.
 
 mod bolt;
+mod scratch;
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,13 +23,15 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use self::bolt::Database;
+use self::scratch::Scratch;
 use super::keyspaces::{KeyspaceHandle, mismatched};
+use super::reads::{self, Read, Source};
 use super::received::Received;
 use super::shares::{Turn, blocking};
-use crate::proto::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, SnapshotResponse};
+use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, SnapshotResponse};
 use crate::proto::keyspace::answer::Kind as AnswerKind;
 use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Dump, DumpedPair, SavedAuth, SavedLease};
+use crate::proto::keyspace::{Dump, DumpedPair, SavedAuth, SavedLease, Slice};
 
 /// Bytes of one response, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -77,41 +79,43 @@ struct Rest {
 }
 
 /// Writes the database.
-async fn make(keyspace: &KeyspaceHandle, turn: Arc<Turn>) -> Result<File, Status> {
+async fn make(keyspace: &KeyspaceHandle, turn: Arc<Turn>) -> Result<Scratch, Status> {
     let revision = keyspace.position(false).await?.revision;
     let (leases, mut named) = (leases(keyspace).await?, BTreeSet::new());
-    let mut pairs = BufWriter::new(tempfile::tempfile().map_err(failed)?);
+    let (mut pairs, mut rows) = (Scratch::new().map_err(failed)?, Vec::new());
     let (mut places, mut end): (Vec<Place>, _) = (Vec::new(), 0);
     let (mut after, mut auth) = (Bytes::new(), SavedAuth::default());
+    let (mut read, mut slice) = (Read::new(keyspace, Source::Local), Slice::default());
     loop {
         let asked = QueryKind::Dump(Dump { revision, after: after.clone() });
-        let AnswerKind::Dumped(piece) = keyspace.read(asked, true).await? else {
-            return Err(mismatched());
-        };
+        let part = read.ask(asked, slice).await?;
+        let AnswerKind::Dumped(piece) = part.kind else { return Err(mismatched()) };
+        slice = part.rest.unwrap_or_default();
         auth = piece.auth.unwrap_or(auth);
         for DumpedPair { kv, sub } in piece.pairs {
             let Some(kv) = kv else { continue };
             named.extend((kv.lease != 0).then_some(kv.lease));
             let row = kv.encode_to_vec();
-            pairs.write_all(&row).map_err(failed)?;
+            rows.extend_from_slice(&row);
             places.push(((kv.mod_revision, sub), (end, row.len())));
             (end, after) = (end + row.len() as u64, kv.key);
+        }
+        if !piece.more || rows.len() as u64 >= PIECE_BYTES {
+            let rows = std::mem::take(&mut rows);
+            let written = blocking((), move || pairs.write_all(&rows).map(|()| pairs));
+            pairs = written.await?.map_err(failed)?;
         }
         if !piece.more {
             break;
         }
     }
     let rest = Rest { revision, leases: with_named(leases, named), auth };
-    let pairs = pairs.into_inner().map_err(|error| failed(error.into_error()))?;
     blocking(turn, move || write(&pairs, places, &rest)).await?.map_err(failed)
 }
 
 /// Ids and lengths of all leases.
 async fn leases(keyspace: &KeyspaceHandle) -> Result<Vec<SavedLease>, Status> {
-    let asked = QueryKind::Leases(LeaseLeasesRequest {});
-    let AnswerKind::Leases(listed) = keyspace.read(asked, true).await? else {
-        return Err(mismatched());
-    };
+    let (listed, _) = reads::leases(keyspace, Source::Local).await?;
     let mut leases = Vec::new();
     for id in listed.leases.iter().map(|lease| lease.id) {
         let asked = QueryKind::TimeToLive(LeaseTimeToLiveRequest { id, keys: false });
@@ -139,9 +143,9 @@ fn revision_key((main, sub): (i64, u32)) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
 }
 
-fn write(pairs: &File, mut places: Vec<Place>, rest: &Rest) -> io::Result<File> {
+fn write(pairs: &Scratch, mut places: Vec<Place>, rest: &Rest) -> io::Result<Scratch> {
     places.sort_unstable();
-    let mut database = Database::new(tempfile::tempfile()?)?;
+    let mut database = Database::new()?;
     for name in EMPTY_BUCKETS {
         database.bucket(name, std::iter::empty())?;
     }
@@ -150,7 +154,7 @@ fn write(pairs: &File, mut places: Vec<Place>, rest: &Rest) -> io::Result<File> 
         "key",
         places.iter().map(|(revision, (at, length))| {
             let mut row = vec![0; *length];
-            pairs.read_exact_at(&mut row, *at)?;
+            pairs.file().read_exact_at(&mut row, *at)?;
             Ok((revision_key(*revision), row))
         }),
     )?;
@@ -182,23 +186,27 @@ fn write_auth(database: &mut Database, auth: &SavedAuth) -> io::Result<()> {
 
 /// Sends the file and its hash, and waits until the client has taken all.
 async fn send(
-    file: File,
+    database: Scratch,
     keyspace: &KeyspaceHandle,
     out: &mpsc::Sender<Blob>,
 ) -> Result<(), Status> {
+    let (file, mut hash) = (database.file(), digest::Context::new(&digest::SHA256));
     let length = file.metadata().map_err(failed)?.len();
-    let (file, mut hash) = (Arc::new(file), digest::Context::new(&digest::SHA256));
     let response = |blob, remaining_bytes| {
         Ok(SnapshotResponse { header: keyspace.header_at(0), remaining_bytes, blob })
     };
     let mut at = 0;
     while at < length {
         let (file, mut piece) = (file.clone(), vec![0; (length - at).min(PIECE_BYTES) as usize]);
-        let read = blocking((), move || file.read_exact_at(&mut piece, at).map(|()| piece));
-        let mut piece = Bytes::from(read.await?.map_err(failed)?);
+        let read = blocking((), move || {
+            file.read_exact_at(&mut piece, at)?;
+            hash.update(&piece);
+            Ok((Bytes::from(piece), hash))
+        });
+        let mut piece;
+        (piece, hash) = read.await?.map_err(failed)?;
         while !piece.is_empty() {
             let blob = piece.split_to(piece.len().min(BLOB_BYTES));
-            hash.update(&blob);
             at += blob.len() as u64;
             in_time(out.send(response(blob, length - at))).await?;
         }

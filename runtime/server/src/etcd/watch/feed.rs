@@ -11,24 +11,21 @@
 //! Promise: a watcher gets every event that it wants from its first revision on, once and in order, those of one
 //! transaction together. One that is slow costs its own queue, and nobody else's time.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use polyraft::{GroupHandle, LogIndex, ReadError};
-use prost::Message;
-use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tonic::Status;
 
 use super::delivery::{Delivery, Pick};
 use super::interest::{Index, Interest};
 use super::outbox::Outbox;
+use super::past::{Found, Past, asked};
+use crate::etcd::room::{Memory, Room};
 use crate::proto::etcdserverpb::WatchResponse;
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Answer, Events, History, Query};
+use crate::proto::keyspace::{Events, History, Slice};
 use crate::proto::mvccpb::Event;
 
 /// Longest that one read waits for a further entry.
@@ -40,10 +37,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 const STREAMS_PER_MS: u64 = 5;
 /// Longest that events gather.
 const GATHER_MAX: Duration = Duration::from_millis(10);
-/// Watchers of a keyspace that read at once to catch up.
-const READS_MAX: usize = 8;
-/// Largest answer whose events are parts of it. One event keeps all of it in memory until it is sent.
-const SHARED_BYTES_MAX: usize = 64 << 10;
+/// Largest transaction that is read for all watchers. Of a larger one each reads what it wants.
+const SHARED_BYTES_MAX: u64 = 8 << 20;
+/// Events times their watchers after which one round of handing out ends with its transaction.
+const PICKS_MAX: usize = 1 << 15;
 
 /// What a stream of watchers is told, in order.
 #[derive(Debug)]
@@ -52,6 +49,8 @@ pub(in crate::etcd) enum Notice {
     Events { watch: i64, events: Vec<Event>, revision: i64, may_be_cut: bool },
     /// What a watcher wants next is compacted; the oldest revision that is not.
     Compacted { watch: i64, oldest: i64 },
+    /// A watcher cannot go on behind a revision.
+    Cancelled { watch: i64, reason: String, revision: i64 },
     /// What the stream says itself.
     Answer(WatchResponse),
     /// The last.
@@ -62,7 +61,8 @@ pub(in crate::etcd) enum Notice {
 pub(in crate::etcd) struct Feed {
     group: GroupHandle,
     table: Mutex<Table>,
-    reads: Semaphore,
+    past: Past,
+    memory: Arc<Memory>,
 }
 
 #[derive(Default)]
@@ -128,16 +128,28 @@ impl Table {
         }
     }
 
-    /// Hands out the events up to `revision` to watchers that are up to date, all of a stream at once. Returns those that
-    /// did not get theirs, some more than once: their queue is full, or they want previous values that the events lack.
-    fn hand_out(&mut self, events: Vec<Event>, revision: i64, has_previous: bool) -> Vec<u64> {
-        let (mut streams, mut late) = (BTreeMap::new(), Vec::new());
+    /// Hands out the events up to `upto`, or the first transactions of them, to watchers that are up to date, all of a stream
+    /// at once. Returns those that did not get theirs: their queue is full, they want previous values that the events lack,
+    /// or one transaction has too many events for too many of them.
+    fn hand_out(&mut self, events: Vec<Event>, upto: i64, has_previous: bool) -> BTreeSet<u64> {
+        let (mut streams, mut late) = (BTreeMap::new(), BTreeSet::new());
+        let (mut revision, mut last, mut picked) = (upto, 0, 0);
         for event in events.into_iter().map(Arc::new) {
             let Some(kv) = &event.kv else { continue };
+            if picked > PICKS_MAX && kv.mod_revision > last {
+                revision = last;
+                break;
+            }
+            last = kv.mod_revision;
+            if picked > 8 * PICKS_MAX {
+                self.revision = self.revision.max(last);
+                return self.watchers.keys().copied().collect();
+            }
             for id in self.index.watchers_of(&kv.key) {
                 let Watcher { watch, interest, next, to, .. } = &self.watchers[&id];
+                picked += 1;
                 if interest.previous && !has_previous {
-                    late.push(id);
+                    late.insert(id);
                 } else if kv.mod_revision >= *next && interest.wants(&event) {
                     let (_, ids, picks) = streams.entry(to.id()).or_insert((to, vec![], vec![]));
                     ids.push(id);
@@ -145,6 +157,8 @@ impl Table {
                 }
             }
         }
+        revision = revision.max(self.revision);
+        self.revision = revision;
         self.gather = Duration::from_millis(streams.len() as u64 / STREAMS_PER_MS).min(GATHER_MAX);
         let mut handed = 0;
         for (to, ids, picks) in streams.into_values() {
@@ -160,8 +174,8 @@ impl Table {
 
 impl Feed {
     /// Of a keyspace's group. Nothing runs before somebody watches.
-    pub fn new(group: GroupHandle) -> Arc<Self> {
-        Arc::new(Self { group, table: Mutex::default(), reads: Semaphore::new(READS_MAX) })
+    pub fn new(group: GroupHandle, memory: Arc<Memory>) -> Arc<Self> {
+        Arc::new(Self { past: Past::new(group.clone()), group, table: Mutex::default(), memory })
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -232,31 +246,36 @@ impl Feed {
         to: Outbox,
     ) {
         let Interest { key, range_end, previous: prev_kv, may_be_cut, .. } = interest.clone();
+        let mut request = Events { after: 0, key, range_end, prev_kv, by_keys: true };
+        let (mut room, mut has_read) = (self.room(), false);
         loop {
-            let _alone = to.read_alone().await;
-            let (key, range_end) = (key.clone(), range_end.clone());
-            let request = Events { after: next - 1, key, range_end, prev_kv };
-            let history = match self.reads.acquire().await {
-                Ok(_place) => self.group.read_stale(asked(request)).await,
-                Err(_) => return,
-            };
-            let Some(History { events, upto, compacted, .. }) = history.ok().and_then(answered)
-            else {
-                tokio::time::sleep(PAUSE).await;
-                continue;
-            };
+            let alone = to.read_alone().await;
+            request.after = next - 1;
+            let History { events, upto, compacted, by_keys, .. } =
+                match self.past.read(&request, has_read, &mut room).await {
+                    Ok(Some(history)) => history,
+                    Ok(None) => {
+                        tokio::time::sleep(PAUSE).await;
+                        continue;
+                    }
+                    Err(stop) => {
+                        let Err(status) = room.after(stop).await else { continue };
+                        let (reason, revision) = (status.message().to_owned(), next - 1);
+                        return self
+                            .end(id, Notice::Cancelled { watch, reason, revision }, &to)
+                            .await;
+                    }
+                };
             if compacted > next {
-                let _ = to.send(Notice::Compacted { watch, oldest: compacted }).await;
-                self.table().remove(id);
-                return;
+                return self.end(id, Notice::Compacted { watch, oldest: compacted }, &to).await;
             }
             let events: Vec<_> = events.into_iter().filter(|event| interest.wants(event)).collect();
-            next = next.max(upto + 1);
-            let revision = next - 1;
+            (next, request.by_keys, has_read) = (next.max(upto + 1), by_keys, true);
             count_events(events.len());
-            let notice = Notice::Events { watch, events, revision, may_be_cut };
-            let is_news = matches!(&notice, Notice::Events { events, .. } if !events.is_empty());
-            if is_news && !to.send(notice).await {
+            let (is_news, held) =
+                (!events.is_empty(), (alone, std::mem::replace(&mut room, self.room())));
+            let notice = Notice::Events { watch, events, revision: next - 1, may_be_cut };
+            if is_news && !to.send_holding(notice, Box::new(held)).await {
                 return; // The stream has ended, and drops its watchers.
             }
             let mut table = self.table();
@@ -270,6 +289,16 @@ impl Feed {
                 return;
             }
         }
+    }
+
+    fn room(&self) -> Room {
+        Room::new(self.memory.clone(), self.group.id())
+    }
+
+    /// Sends a watcher's last notice.
+    async fn end(&self, id: u64, notice: Notice, to: &Outbox) {
+        let _ = to.send(notice).await;
+        self.table().remove(id);
     }
 
     /// What to read next; `None` if nobody watches any more.
@@ -289,25 +318,42 @@ impl Feed {
         while let Some(request) = self.next_request() {
             let has_previous = request.prev_kv;
             let applied = self.group.status().applied;
+            let query = asked(request.clone(), Slice::default());
             let answer = match is_sure {
-                true => patient.read_behind(behind, asked(request)).await,
-                false => self.group.read(asked(request)).await,
+                true => patient.read_behind(behind, query).await,
+                false => self.group.read(query).await,
             };
             is_sure = true;
-            match answer.map(answered) {
-                Ok(Some(history)) => {
-                    let has_all = history.upto >= history.revision;
-                    self.hand_out(history, has_previous);
-                    if has_all {
+            match answer.map(Found::decode) {
+                Ok(Some(found)) => {
+                    let newest = found.history.revision;
+                    let history = self.complete(&request, found).await;
+                    if self.hand_out(history, has_previous) >= newest {
                         behind = behind.max(applied).next();
                         self.gather().await;
                     }
                 }
                 // Another node's replica, which may have lost touch: the leader is asked.
                 Err(ReadError::TimedOut { .. }) => is_sure = self.group.is_here(),
-                Ok(None) | Err(_) => tokio::time::sleep(PAUSE).await,
+                // As when a node of an earlier version cannot send so much. Each watcher may ask for less, or is told why.
+                Ok(None) | Err(ReadError::Query { .. }) => {
+                    self.fall_behind(&mut self.table(), request.after + 1, None);
+                    tokio::time::sleep(10 * PAUSE).await;
+                }
+                Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }
+    }
+
+    /// Reads the rest of a transaction; `None` if that fails or is too much.
+    async fn complete(&self, request: &Events, mut found: Found) -> Option<History> {
+        while let Some(rest) = found.rest.take() {
+            let answer = self.group.read_stale(asked(request.clone(), rest)).await;
+            let next =
+                Found::decode(answer.ok()?).filter(|next| next.history.revision > request.after);
+            found.extend(next.filter(|_| found.bytes <= SHARED_BYTES_MAX)?);
+        }
+        Some(found.history)
     }
 
     async fn gather(&self) {
@@ -317,23 +363,34 @@ impl Feed {
         }
     }
 
-    fn hand_out(self: &Arc<Self>, history: History, has_previous: bool) {
+    /// Hands out what was read; without it, each watcher reads the next transaction itself. Returns how far the feed is.
+    fn hand_out(self: &Arc<Self>, history: Option<History>, has_previous: bool) -> i64 {
         let mut table = self.table();
         let first = table.revision + 1;
-        table.revision = table.revision.max(history.upto);
-        let (revision, is_torn) = (table.revision, history.compacted > first);
-        let late = match is_torn {
-            // The replica was replaced by a copy: each watcher finds out what is left for it.
-            true => table.watchers.keys().copied().collect(),
-            false => table.hand_out(history.events, revision, has_previous),
+        let late = match history {
+            Some(history) if history.compacted <= first => {
+                Some(table.hand_out(history.events, history.upto, has_previous))
+            }
+            // Also if the replica was replaced by a copy: each watcher finds out what is left for it.
+            history => {
+                table.revision = table.revision.max(history.map_or(first, |history| history.upto));
+                None
+            }
         };
+        self.fall_behind(&mut table, first, late);
+        table.revision
+    }
+
+    /// Has these watchers, or all, read by themselves from revision `first` on.
+    fn fall_behind(self: &Arc<Self>, table: &mut Table, first: i64, late: Option<BTreeSet<u64>>) {
+        let late = late.unwrap_or_else(|| table.watchers.keys().copied().collect());
         for id in late {
             let Some(watcher) = table.watchers.get_mut(&id) else { continue };
             if watcher.catching_up.is_none() {
                 watcher.next = watcher.next.max(first);
                 let interest = watcher.interest.clone();
                 table.index.remove(id, &interest);
-                self.begin_to_catch_up(&mut table, id);
+                self.begin_to_catch_up(table, id);
             }
         }
     }
@@ -341,21 +398,6 @@ impl Feed {
 
 fn count_events(events: usize) {
     metrics::counter!("polyraft_watch_events_total").increment(events as u64);
-}
-
-fn asked(request: Events) -> Vec<u8> {
-    Query { kind: Some(QueryKind::Events(request)), ..Query::default() }.encode_to_vec()
-}
-
-fn answered(answer: Bytes) -> Option<History> {
-    let answer = match answer.len() > SHARED_BYTES_MAX {
-        true => Answer::decode(&answer[..]), // Copies.
-        false => Answer::decode(answer),
-    };
-    match answer.ok()?.kind? {
-        AnswerKind::History(history) => Some(history),
-        _ => None,
-    }
 }
 
 #[cfg(test)]
@@ -402,17 +444,22 @@ mod tests {
         assert_eq!([1, 4, 20, 1_000].map(gather_ms), [0, 0, 4, 10]);
     }
 
-    /// Goal: an event that waits for a slow client does not hold megabytes of others.
     #[test]
-    fn events_of_a_large_answer_stand_alone() {
-        let of = |bytes: usize| {
-            let kv = KeyValue { value: vec![0; bytes].into(), ..KeyValue::default() };
-            let events = vec![Event { kv: Some(kv), ..Event::default() }];
-            let kind = Some(AnswerKind::History(History { events, ..History::default() }));
-            let answer: Bytes = Answer { kind }.encode_to_vec().into();
-            let history = answered(answer.clone());
-            (history.is_some(), answer.is_unique())
+    fn a_round_ends_with_the_transaction_in_which_it_has_done_enough() {
+        let handed = |revisions: fn(i64) -> i64| {
+            let (mut table, (to, _notices)) = (Table::default(), outbox(1));
+            for watch in 0..1_000 {
+                let (interest, to) = (Interest::in_key("a".into()), to.clone());
+                table.insert(Watcher { watch, interest, next: 1, to, catching_up: None });
+            }
+            let kv =
+                |mod_revision| KeyValue { key: "a".into(), mod_revision, ..KeyValue::default() };
+            let events =
+                (1..=4_000).map(|at| Event { kv: Some(kv(revisions(at))), ..Event::default() });
+            let late = table.hand_out(events.collect(), revisions(4_000), true);
+            (table.revision, late.len())
         };
-        assert_eq!((of(100), of(SHARED_BYTES_MAX)), ((true, false), (true, true)));
+        assert_eq!(handed(|at| at), (33, 0));
+        assert_eq!(handed(|_| 1), (1, 1_000), "one transaction: each reads it alone");
     }
 }

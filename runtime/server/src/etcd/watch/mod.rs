@@ -10,6 +10,7 @@ mod delivery;
 mod feed;
 mod interest;
 mod outbox;
+mod past;
 mod responses;
 
 use std::collections::{BTreeMap, HashMap};
@@ -17,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{GroupHandle, GroupId};
+use polyraft::GroupId;
 use tonic::{Request, Response, Status, Streaming};
 
 pub(super) use feed::{Feed, Notice, Watching};
@@ -27,6 +28,7 @@ use outbox::{Notices, Outbox};
 use responses::Responses;
 
 use super::keyspaces::{KeyspaceHandle, Keyspaces};
+use super::shares::Turn;
 use crate::proto::authpb::Permission;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
@@ -48,13 +50,14 @@ const FEEDS_KEPT: usize = 64;
 pub(super) struct Feeds(Mutex<HashMap<GroupId, Arc<Feed>>>);
 
 impl Feeds {
-    /// The feed of a group.
-    pub fn of(&self, group: &GroupHandle) -> Arc<Feed> {
+    /// The feed of a keyspace.
+    pub fn of(&self, keyspace: &KeyspaceHandle) -> Arc<Feed> {
+        let (group, memory) = (keyspace.group(), &keyspace.commons().memory);
         let mut feeds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if feeds.len() > FEEDS_KEPT {
             feeds.retain(|_, feed| feed.is_used());
         }
-        feeds.entry(group.id()).or_insert_with(|| Feed::new(group.clone())).clone()
+        feeds.entry(group.id()).or_insert_with(|| Feed::new(group.clone(), memory.clone())).clone()
     }
 }
 
@@ -73,7 +76,8 @@ impl Watch for WatchService {
         let (out, notices) = outbox(QUEUE_MAX);
         let responses = Responses::new(notices, keyspace.clone());
         let stream = WatchStream {
-            feed: self.0.feeds().of(keyspace.group()),
+            _turn: keyspace.stream_turn()?,
+            feed: self.0.feeds().of(&keyspace),
             keyspace,
             out,
             watchers: BTreeMap::new(),
@@ -95,12 +99,14 @@ struct WatchStream {
     next_id: i64,
     /// Whether the client has asked how far it is, and was not told yet.
     owes_progress: bool,
+    _turn: Turn,
 }
 
 struct Watcher {
     watching: Watching,
     /// Whether it is told regularly how far it is.
     hears_progress: bool,
+    _turn: Turn,
 }
 
 impl WatchStream {
@@ -168,21 +174,31 @@ impl WatchStream {
             }
             forbidden => forbidden,
         };
-        if let Some(cancel_reason) = refusal {
-            let watch_id = NO_WATCH;
-            return self
-                .say(WatchResponse { watch_id, canceled: true, cancel_reason, ..created })
-                .await;
-        }
+        let turn = match refusal.map_or_else(|| self.turn_for(&interest), Err) {
+            Ok(turn) => turn,
+            Err(cancel_reason) => {
+                let watch_id = NO_WATCH;
+                return self
+                    .say(WatchResponse { watch_id, canceled: true, cancel_reason, ..created })
+                    .await;
+            }
+        };
         let watch_id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };
         self.say(WatchResponse { watch_id, ..created }).await?;
         let next =
             if request.start_revision > 0 { request.start_revision } else { position.revision + 1 };
         let out = self.out.clone();
         let watching = self.feed.watch(watch_id, interest, (next, position.revision), out);
-        let watcher = Watcher { watching, hears_progress: request.progress_notify };
+        let watcher = Watcher { watching, hears_progress: request.progress_notify, _turn: turn };
         self.watchers.insert(watch_id, watcher);
         Ok(())
+    }
+
+    /// A watcher counts once more for each 512 bytes of its keys.
+    fn turn_for(&self, interest: &Interest) -> Result<Turn, String> {
+        let units = 1 + (interest.key.len() + interest.range_end.len()) as u32 / 512;
+        let turn = self.keyspace.commons().watchers.turn_now(self.keyspace.group().id(), units);
+        turn.map_err(|status| status.message().to_owned())
     }
 
     /// Why the client's user may not read what is to be watched, in the words of etcd's Go server.

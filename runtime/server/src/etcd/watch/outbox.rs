@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::Notice;
 use super::delivery::Delivery;
@@ -33,13 +33,19 @@ pub(in crate::etcd) struct Outbox {
 pub(in crate::etcd) struct Notices {
     queue: mpsc::Receiver<(Waiting, Room)>,
     begun: Option<(Delivery, Room)>,
+    /// Of the last notice. The next one is asked for only when that one is nearly sent.
+    held: Option<Held>,
 }
 
 /// What takes one place.
 enum Waiting {
     Notice(Notice),
+    /// With what is kept until the client has read it.
+    Holding(Notice, Held),
     Delivery(Delivery),
 }
+
+type Held = Box<dyn Send + Sync>;
 
 /// Held until the client has taken what waited.
 type Room = OwnedSemaphorePermit;
@@ -48,7 +54,7 @@ type Room = OwnedSemaphorePermit;
 pub(in crate::etcd) fn outbox(places: usize) -> (Outbox, Notices) {
     let (notices, queue) = mpsc::channel(places);
     let (room, reading) = (Arc::new(Semaphore::new(BYTES_MAX)), Arc::new(Semaphore::new(1)));
-    (Outbox { notices, room, reading }, Notices { queue, begun: None })
+    (Outbox { notices, room, reading }, Notices { queue, begun: None, held: None })
 }
 
 impl Outbox {
@@ -74,15 +80,23 @@ impl Outbox {
 
     /// Puts a notice in once there is room. Returns false if the client has gone.
     pub async fn send(&self, notice: Notice) -> bool {
-        let waiting = Waiting::Notice(notice);
+        self.put(Waiting::Notice(notice)).await
+    }
+
+    /// The same, keeping `held` until the client has read the notice.
+    pub async fn send_holding(&self, notice: Notice, held: Held) -> bool {
+        self.put(Waiting::Holding(notice, held)).await
+    }
+
+    async fn put(&self, waiting: Waiting) -> bool {
         let room = self.room.clone().acquire_many_owned(room_of(&waiting)).await;
         let Ok(room) = room else { return false };
         self.notices.send((waiting, room)).await.is_ok()
     }
 
-    /// Waits until no other watcher of this client holds what it has read and cannot send yet.
-    pub async fn read_alone(&self) -> Option<SemaphorePermit<'_>> {
-        self.reading.acquire().await.ok()
+    /// Waits until no other watcher of this client holds what it has read and the client has not.
+    pub async fn read_alone(&self) -> Option<OwnedSemaphorePermit> {
+        self.reading.clone().acquire_owned().await.ok()
     }
 
     /// Resolves once the client has gone.
@@ -99,6 +113,7 @@ impl Notices {
 
     /// As [`Notices::recv`], for a stream.
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Notice>> {
+        self.held = None;
         loop {
             if let Some(notice) = self.begun.as_mut().and_then(|(delivery, _)| delivery.next()) {
                 return Poll::Ready(Some(notice));
@@ -107,6 +122,10 @@ impl Notices {
             match ready!(self.queue.poll_recv(context)) {
                 Some((Waiting::Delivery(delivery), room)) => self.begun = Some((delivery, room)),
                 Some((Waiting::Notice(notice), _)) => return Poll::Ready(Some(notice)),
+                Some((Waiting::Holding(notice, held), _)) => {
+                    self.held = Some(held);
+                    return Poll::Ready(Some(notice));
+                }
                 None => return Poll::Ready(None),
             }
         }
@@ -123,7 +142,8 @@ fn room_of(waiting: &Waiting) -> u32 {
     let bytes = match waiting {
         Waiting::Delivery(delivery) => delivery.events().map(of_event).sum(),
         Waiting::Notice(Notice::Events { events, .. }) => events.iter().map(of_event).sum(),
-        Waiting::Notice(_) => 0,
+        // One at a time, which is charged elsewhere if it is large.
+        Waiting::Notice(_) | Waiting::Holding(..) => 0,
     };
     BYTES_MAX.min(bytes) as u32
 }

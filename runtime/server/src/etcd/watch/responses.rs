@@ -45,6 +45,13 @@ impl Responses {
                 compact_revision: oldest,
                 ..WatchResponse::default()
             }),
+            Notice::Cancelled { watch, reason, revision } => Ok(WatchResponse {
+                header: self.keyspace.header_at(revision),
+                watch_id: watch,
+                canceled: true,
+                cancel_reason: reason,
+                ..WatchResponse::default()
+            }),
             Notice::Answer(response) => Ok(response),
             Notice::End(status) => {
                 self.is_over = true;
@@ -55,10 +62,11 @@ impl Responses {
 }
 
 /// Parts of a response that are small enough, or have one event; all but the last say that more follows.
-fn cut(whole: WatchResponse) -> VecDeque<WatchResponse> {
-    let head = WatchResponse { events: Vec::new(), fragment: true, ..whole.clone() };
+fn cut(mut whole: WatchResponse) -> VecDeque<WatchResponse> {
+    let events = std::mem::take(&mut whole.events);
+    let head = WatchResponse { fragment: true, ..whole };
     let (mut parts, mut bytes) = (VecDeque::from([head.clone()]), 0);
-    for event in whole.events {
+    for event in events {
         let more = event.encoded_len();
         if bytes > 0 && bytes + more > REQUEST_BYTES_MAX {
             parts.push_back(head.clone());

@@ -24,6 +24,7 @@ pub(super) use needs::{Need, of_command, of_query};
 use permissions::may;
 pub use tokens::{hash, is_right, sign, user_of};
 
+use super::budget::PAIR_BYTES;
 use super::lease;
 use super::refused::Refused;
 use super::rows::{AUTH_ROW, ROLE_TAG, USER_TAG, named_row};
@@ -54,13 +55,23 @@ pub(super) struct Auth {
     state: StoredAuth,
     users: BTreeMap<String, StoredUser>,
     roles: BTreeMap<String, StoredRole>,
+    /// Charged for all of them.
+    bytes: u64,
 }
 
 impl Auth {
     /// Reads all of it.
     pub fn load(state: &dyn State) -> Result<Self, ApplyError> {
         let stored = state.get(AUTH_ROW)?.map(decoded).transpose()?.unwrap_or_default();
-        Ok(Self { state: stored, users: named(state, USER_TAG)?, roles: named(state, ROLE_TAG)? })
+        let (users, roles) = (named(state, USER_TAG)?, named(state, ROLE_TAG)?);
+        let of_users = users.iter().map(|(name, user)| charge(name, user));
+        let bytes = of_users.chain(roles.iter().map(|(name, role)| charge(name, role))).sum();
+        Ok(Self { state: stored, users, roles, bytes })
+    }
+
+    /// What users and roles count for the quota.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Whether anything is checked.
@@ -199,7 +210,8 @@ impl Auth {
             }
             CommandKind::DeleteUser(request) => {
                 self.keep_root(&request.name, ROOT)?;
-                self.users.remove(&request.name).ok_or(Refusal::UserNotFound)?;
+                let user = self.users.remove(&request.name).ok_or(Refusal::UserNotFound)?;
+                self.bytes -= charge(&request.name, &user);
                 state.delete(&named_row(USER_TAG, &request.name))?;
             }
             CommandKind::ChangePassword(request) => {
@@ -244,7 +256,8 @@ impl Auth {
             }
             CommandKind::DeleteRole(request) => {
                 self.keep_root(ROOT, &request.role)?;
-                self.roles.remove(&request.role).ok_or(Refusal::RoleNotFound)?;
+                let role = self.roles.remove(&request.role).ok_or(Refusal::RoleNotFound)?;
+                self.bytes -= charge(&request.role, &role);
                 state.delete(&named_row(ROLE_TAG, &request.role))?;
                 let has_role = |user: &StoredUser| user.roles.contains(&request.role);
                 let with = self.users.iter().filter(|(_, user)| has_role(user));
@@ -318,7 +331,8 @@ impl Auth {
         user: StoredUser,
     ) -> Result<(), Refused> {
         state.put(&named_row(USER_TAG, name), user.encode_to_vec().into())?;
-        self.users.insert(name.to_owned(), user);
+        self.bytes += charge(name, &user);
+        self.bytes -= self.users.insert(name.to_owned(), user).map_or(0, |old| charge(name, &old));
         Ok(())
     }
 
@@ -329,7 +343,8 @@ impl Auth {
         role: StoredRole,
     ) -> Result<(), Refused> {
         state.put(&named_row(ROLE_TAG, name), role.encode_to_vec().into())?;
-        self.roles.insert(name.to_owned(), role);
+        self.bytes += charge(name, &role);
+        self.bytes -= self.roles.insert(name.to_owned(), role).map_or(0, |old| charge(name, &old));
         Ok(())
     }
 }
@@ -345,6 +360,10 @@ fn may_write_leased(
     let may_write = |key: &[u8], end: &[u8]| may(permissions, Type::Write, key, end);
     Ok(may_write(&first, &[&last[..], &[0]].concat())
         || lease::keys_of(state, id)?.iter().all(|key| may_write(key, &[])))
+}
+
+fn charge(name: &str, stored: &impl Message) -> u64 {
+    (PAIR_BYTES + name.len() + stored.encoded_len()) as u64
 }
 
 fn is_name(name: &str, if_empty: Refusal) -> Result<(), Refusal> {

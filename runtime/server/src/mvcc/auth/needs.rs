@@ -6,6 +6,7 @@ use polyraft::{ApplyError, State};
 use crate::mvcc::lease;
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+use crate::proto::keyspace::Slice;
 use crate::proto::keyspace::command::Kind as CommandKind;
 use crate::proto::keyspace::query::Kind as QueryKind;
 
@@ -47,6 +48,7 @@ pub(in crate::mvcc) fn of_command(command: &CommandKind) -> Vec<Need> {
 pub(in crate::mvcc) fn of_query(
     state: &dyn State,
     query: &QueryKind,
+    slice: Option<&Slice>,
 ) -> Result<Vec<Need>, ApplyError> {
     let mut needs = Vec::new();
     match query {
@@ -58,7 +60,7 @@ pub(in crate::mvcc) fn of_query(
             needs.push(Need::Read(range.key.clone(), range.range_end.clone()));
         }
         QueryKind::TimeToLive(request) if request.keys => {
-            let keys = lease::keys_of(state, request.id)?;
+            let (keys, _) = lease::some_keys_of(state, request.id, slice)?;
             needs.extend(keys.into_iter().map(|key| Need::Read(key.into(), Bytes::new())));
         }
         QueryKind::User(request) => needs.push(Need::User(request.name.clone())),

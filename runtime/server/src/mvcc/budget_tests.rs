@@ -1,0 +1,252 @@
+//! Goal: no request does more at once than its budget allows, and slices add up to the whole. Method: a keyspace in memory
+//! that counts the rows and bytes that are read.
+
+use bytes::Bytes;
+
+use super::Selection;
+use super::budget::{SLICE_BYTES, SLICE_ROWS};
+use super::testing::*;
+use crate::proto::authpb::Permission;
+use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::proto::etcdserverpb::request_op::Request;
+use crate::proto::etcdserverpb::*;
+use crate::proto::keyspace::answer::Kind as AnswerKind;
+use crate::proto::keyspace::command::Kind as CommandKind;
+use crate::proto::keyspace::query::Kind as QueryKind;
+use crate::proto::keyspace::{Events, Limits, Refusal, Sweep};
+
+const KEYS: usize = 3 * SLICE_ROWS as usize / 2;
+const VALUE_BYTES: usize = 100;
+const WIDE: Limits = Limits { answer_bytes: 1 << 30, deleted_keys: 1 << 30, rows: 1 << 30 };
+
+fn key(number: usize) -> Vec<u8> {
+    format!("k{number:05}").into_bytes()
+}
+
+fn op(request: Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+/// Keys that were written in another order than theirs, some twice, some deleted.
+fn filled() -> Store {
+    let mut store = Store { limits: Some(WIDE), ..Store::default() };
+    let numbers: Vec<_> = (0..KEYS + 2_000).map(|at| at * 7_919 % KEYS).collect();
+    for some in numbers.chunks(4_000) {
+        let put = |number: &usize| {
+            op(Request::RequestPut(put_request(&key(*number), &[(number % 13) as u8; VALUE_BYTES])))
+        };
+        store
+            .txn(TxnRequest { success: some.iter().map(put).collect(), ..TxnRequest::default() })
+            .unwrap();
+    }
+    store.delete(&key(100), &key(200));
+    store
+}
+
+fn all() -> RangeRequest {
+    range_request(b"k", b"l")
+}
+
+/// What the server makes of the slices, and how many they are.
+fn in_slices(store: &Store, request: &RangeRequest) -> (RangeResponse, usize) {
+    let slices = store.slices(&QueryKind::Range(request.clone()));
+    let mut whole = RangeResponse::default();
+    for slice in &slices {
+        let AnswerKind::Range(slice) = slice else { panic!("{slice:?}") };
+        assert!(slice.kvs.len() * VALUE_BYTES < SLICE_BYTES as usize);
+        whole.kvs.extend(slice.kvs.iter().cloned());
+        (whole.header, whole.count) = (slice.header, whole.count + slice.count);
+    }
+    Selection::finish(request, &mut whole);
+    (whole, slices.len())
+}
+
+#[test]
+fn the_slices_of_a_range_add_up_in_every_order() {
+    let store = filled();
+    let pairs = store.range(all()).unwrap().kvs;
+    for target in [SortTarget::Key, SortTarget::Mod, SortTarget::Create, SortTarget::Value] {
+        for (order, limit, min_mod_revision) in [
+            (SortOrder::None, 3, 0),
+            (SortOrder::Ascend, 0, 3),
+            (SortOrder::Descend, 1, 0),
+            (SortOrder::Descend, 3_000, 3),
+        ] {
+            let (sort_target, sort_order, keys_only) = (target.into(), order.into(), limit == 1);
+            let request = RangeRequest {
+                sort_target,
+                sort_order,
+                limit,
+                min_mod_revision,
+                keys_only,
+                ..all()
+            };
+            // As etcd does it, on all pairs.
+            let kept = if order == SortOrder::None { limit as usize + 1 } else { usize::MAX };
+            let kvs = pairs.iter().take(kept).filter(|kv| kv.mod_revision >= min_mod_revision);
+            let (got, slices) = in_slices(&store, &request);
+            let mut expected = RangeResponse {
+                kvs: kvs.cloned().collect(),
+                count: pairs.len() as i64,
+                ..got.clone()
+            };
+            Selection::finish(&request, &mut expected);
+            expected.kvs.iter_mut().filter(|_| keys_only).for_each(|kv| kv.value = Bytes::new());
+            assert!(slices > 1 && got == expected, "{request:?}");
+            assert!(store.range(request.clone()).unwrap() == expected, "{request:?}");
+        }
+    }
+}
+
+#[test]
+fn values_that_no_answer_needs_are_not_read() {
+    let mut store = filled();
+    let newest = RangeRequest {
+        limit: 1,
+        sort_order: SortOrder::Descend.into(),
+        sort_target: SortTarget::Mod.into(),
+        ..all()
+    };
+    for request in
+        [RangeRequest { count_only: true, ..all() }, RangeRequest { limit: 5, ..all() }, newest]
+    {
+        READ.set(0);
+        in_slices(&store, &request);
+        assert!(READ.get() < 20 * VALUE_BYTES, "{} bytes for {request:?}", READ.get());
+    }
+    READ.set(0);
+    store
+        .command(CommandKind::DeleteRange(DeleteRangeRequest {
+            prev_kv: false,
+            ..delete_request(b"k", b"l")
+        }))
+        .unwrap();
+    assert_eq!(READ.get(), 0);
+}
+
+#[test]
+fn the_slices_of_a_hash_add_up() {
+    let mut store = filled();
+    store.compact(4).unwrap();
+    let slices = store.slices(&QueryKind::Hash(HashKvRequest { revision: 5 }));
+    assert!(slices.len() > 1);
+    assert_eq!(slices.last(), Some(&AnswerKind::Hash(store.hash(5).unwrap())));
+}
+
+/// The leader builds the answer, a follower does not.
+#[test]
+fn a_command_beyond_its_limits_is_refused_alike_on_every_replica() {
+    let range = |request| op(Request::RequestRange(request));
+    let count = range(RangeRequest { count_only: true, ..all() });
+    let delete = op(Request::RequestDeleteRange(DeleteRangeRequest {
+        prev_kv: false,
+        ..delete_request(b"k", b"l")
+    }));
+    let cases = [
+        (vec![range(range_request(&key(1), b"")); 3], Limits { answer_bytes: 800, ..WIDE }, None),
+        (
+            vec![range(range_request(&key(1), b"")); 4],
+            Limits { answer_bytes: 800, ..WIDE },
+            Some(Refusal::AnswerTooLarge),
+        ),
+        (vec![count.clone()], Limits { rows: 2 * KEYS as u64, ..WIDE }, None),
+        (vec![count; 2], Limits { rows: 2 * KEYS as u64, ..WIDE }, Some(Refusal::TooManyRows)),
+        (
+            vec![delete.clone()],
+            Limits { deleted_keys: KEYS as u64 - 101, ..WIDE },
+            Some(Refusal::DeletionTooLarge),
+        ),
+        (vec![delete], Limits { deleted_keys: KEYS as u64 - 100, ..WIDE }, None),
+    ];
+    let (mut leader, mut follower) = (filled(), Store { is_unanswered: true, ..filled() });
+    for (ops, limits, refusal) in cases {
+        let success = [vec![op(Request::RequestPut(put_request(b"a", b"")))], ops].concat();
+        let command = CommandKind::Txn(TxnRequest { success, ..TxnRequest::default() });
+        (leader.limits, follower.limits) = (Some(limits), Some(limits));
+        assert_eq!(leader.command(command.clone()).err(), refusal);
+        READ.set(0);
+        assert_eq!(follower.command(command).is_err(), refusal.is_some());
+        assert!(READ.get() < VALUE_BYTES && leader.state.0 == follower.state.0);
+    }
+}
+
+#[test]
+fn a_deletion_takes_its_keys_out_of_their_leases() {
+    for deleted_until in [2, 9] {
+        let mut store = Store::default();
+        for id in [1, 2] {
+            store.command(CommandKind::LeaseGrant(LeaseGrantRequest { id, ttl: 9 })).unwrap();
+        }
+        for number in 0..10 {
+            store
+                .put_with(PutRequest { lease: number as i64 % 3, ..put_request(&key(number), b"") })
+                .unwrap();
+        }
+        store.delete(&key(1), &key(deleted_until));
+        let leased = |lease| super::lease::keys_of(&store.state, lease).unwrap();
+        let left = |lease| {
+            (deleted_until..10).filter(|number| number % 3 == lease).map(key).collect::<Vec<_>>()
+        };
+        assert_eq!([leased(1), leased(2)], [left(1), left(2)]);
+    }
+}
+
+#[test]
+fn a_large_transaction_is_watched_in_slices_and_a_quiet_key_without_its_neighbours() {
+    let mut store = filled();
+    let after = store.delete(b"k", b"l").header.unwrap().revision - 1;
+    let slices =
+        store.slices(&QueryKind::Events(Events { after, prev_kv: true, ..Events::default() }));
+    let histories = slices.into_iter().map(|slice| match slice {
+        AnswerKind::History(history) => (history.upto - after, history.events.len()),
+        other => panic!("{other:?}"),
+    });
+    let (ends, events): (Vec<_>, Vec<_>) = histories.unzip();
+    assert!(ends.len() > 5 && ends.iter().sum::<i64>() == 1 && ends.ends_with(&[1]));
+    assert_eq!(events.iter().sum::<usize>(), KEYS - 100);
+    SCANNED.set(0);
+    let of_one = Events { key: key(7).into(), by_keys: true, ..Events::default() };
+    let [AnswerKind::History(history)] = &store.slices(&QueryKind::Events(of_one))[..] else {
+        panic!("slices")
+    };
+    assert!(history.upto == after + 1 && history.events.len() >= 2 && SCANNED.get() < 10);
+}
+
+#[test]
+fn a_compaction_frees_what_its_own_revision_has_deleted() {
+    let mut store = filled();
+    let revision = store.delete(b"k", b"l").header.unwrap().revision;
+    store.compact(revision).unwrap();
+    while matches!(store.command(CommandKind::Sweep(Sweep {})), Ok(AnswerKind::Swept(swept)) if swept.more)
+    {
+        store.reopen();
+    }
+    assert!(store.state.0.values().all(|value| value.len() < VALUE_BYTES));
+    let events =
+        store.query(QueryKind::Events(Events { after: revision - 1, ..Events::default() }));
+    assert!(
+        matches!(events, Ok(AnswerKind::History(history)) if history.events.len() == KEYS - 100)
+    );
+}
+
+#[test]
+fn roles_and_leases_count_for_the_quota() {
+    let mut store = Store { limits: Some(WIDE), quota: 1_000, ..Store::default() };
+    let role = |name: &str| CommandKind::AddRole(AuthRoleAddRequest { name: name.into() });
+    let lease = |id| CommandKind::LeaseGrant(LeaseGrantRequest { id, ttl: 9 });
+    let perm = Some(Permission { key: vec![b'k'; 1_000].into(), ..Permission::default() });
+    store.command(role("a")).unwrap();
+    store
+        .command(CommandKind::GrantPermission(AuthRoleGrantPermissionRequest {
+            name: "a".into(),
+            perm,
+        }))
+        .unwrap();
+    store.reopen();
+    assert_eq!(
+        [role("b"), lease(1)].map(|command| store.command(command).err()),
+        [Some(Refusal::NoSpace); 2]
+    );
+    store.command(CommandKind::DeleteRole(AuthRoleDeleteRequest { role: "a".into() })).unwrap();
+    assert_eq!((1..100).take_while(|id| store.command(lease(*id)).is_ok()).count(), 8);
+}
