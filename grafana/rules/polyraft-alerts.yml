@@ -306,7 +306,7 @@ groups:
           severity: critical
         annotations:
           summary: 'There is no room for the state of node {{ $labels.node }} of {{ $labels.cluster }}'
-          description: 'Its disk or its map is full. Commands are still applied, but logs grow until there is room.'
+          description: 'Its disk or its map is full. Keyspaces that are written will soon wait until there is room.'
           runbook_url: https://runbooks.example/polyraft/PolyraftStateFull.md
       - alert: PolyraftKeyspaceNearlyFull
         expr: polyraft_keyspaces_nearly_full >= 1
@@ -326,6 +326,24 @@ groups:
           summary: '{{ $value }} keyspaces on node {{ $labels.node }} of {{ $labels.cluster }} are full'
           description: 'They have reached their quota, and refuse puts until they are compacted.'
           runbook_url: https://runbooks.example/polyraft/PolyraftKeyspaceFull.md
+      - alert: PolyraftStorageShort
+        expr: polyraft_storage_short >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The {{ $labels.store }} store of node {{ $labels.node }} of {{ $labels.cluster }} is short of space'
+          description: 'Its disk or its map is nearly full. The node refuses puts; deletions and compactions go on.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftStorageShort.md
+      - alert: PolyraftHistoryNotCompacted
+        expr: polyraft_history_revisions > 100000 and resets(polyraft_history_revisions[2h]) == 0 and delta(polyraft_history_revisions[2h]) > 0
+        for: 90m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Nobody compacts a keyspace on node {{ $labels.node }} of {{ $labels.cluster }}'
+          description: 'Its history has {{ $value | humanize }} revisions, and has only grown for hours.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftHistoryNotCompacted.md
       - alert: PolyraftStorageFailed
         expr: polyraft_storage_failed >= 1
         for: 1m
@@ -345,7 +363,7 @@ groups:
           description: 'At its limit the store takes nothing more.'
           runbook_url: https://runbooks.example/polyraft/PolyraftMapHeadroomLow.md
       - alert: PolyraftMapHeadroomGone
-        expr: polyraft_storage_used_bytes / polyraft_storage_map_limit_bytes > 0.95
+        expr: polyraft_storage_used_bytes / polyraft_storage_map_limit_bytes > 0.9
         for: 10m
         labels:
           severity: critical

@@ -18,8 +18,8 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::certificates::{CertificateAuthority, Validity};
 use polyraft::chaos::Fault;
 use polyraft::{
-    GroupId, GroupSpec, LimitsConfig, NodeId, ProposeError, Response, StateMachine, StorageConfig,
-    TlsPaths,
+    ApplyContext, ApplyError, GroupId, GroupSpec, LimitsConfig, NodeId, ProposeError, Response,
+    State, StateMachine, StorageConfig, TlsPaths,
 };
 use polyraft_actors::group::log_share::LogShare;
 use polyraft_actors::metric_catalogue::{HANDSHAKE_FAILURES, METRICS, MetricKind};
@@ -41,10 +41,12 @@ use polyraft_server::line_writer::LineWriter;
 use polyraft_server::listener::Listener;
 use polyraft_server::proto::etcdserverpb::kv_client::KvClient;
 use polyraft_server::proto::etcdserverpb::lease_client::LeaseClient;
+use polyraft_server::proto::etcdserverpb::request_op::Request::{RequestRange, RequestTxn};
 use polyraft_server::proto::etcdserverpb::watch_client::WatchClient;
 use polyraft_server::proto::etcdserverpb::watch_request::RequestUnion;
 use polyraft_server::proto::etcdserverpb::{
-    LeaseGrantRequest, PutRequest, WatchCreateRequest, WatchRequest,
+    LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest,
 };
 use polyraft_server::recorder::install_metrics;
 use polyraft_server::summary::SummarySource;
@@ -238,6 +240,7 @@ async fn watch_a_keyspace(scraper: &mut Scraper) {
         writer.put(of(&name, put)).await.expect("a put");
     }
     let families = [
+        "polyraft_history_revisions",
         "polyraft_keyspaces_full",
         "polyraft_keyspaces_nearly_full",
         "polyraft_lease_overdue_seconds",
@@ -247,6 +250,16 @@ async fn watch_a_keyspace(scraper: &mut Scraper) {
         "polyraft_watch_events_total",
     ];
     scraper.expect("a watched keyspace", &families).await;
+    let put = PutRequest { key: "a".into(), value: vec![0; 1 << 20].into(), ..Default::default() };
+    writer.put(of(&name, put)).await.expect("a put");
+    let range = RequestOp {
+        request: Some(RequestRange(RangeRequest { key: "a".into(), ..Default::default() })),
+    };
+    let inner = TxnRequest { success: vec![range; 32], ..TxnRequest::default() };
+    let inner = RequestOp { request: Some(RequestTxn(inner)) };
+    let txn = TxnRequest { success: vec![inner; 32], ..TxnRequest::default() };
+    writer.txn(of(&name, txn)).await.expect_err("an answer of 1 GiB");
+    scraper.expect("an answer beyond the limit", &["polyraft_requests_refused_total"]).await;
     ended.abort();
 }
 
@@ -463,6 +476,38 @@ async fn fill_a_log(scraper: &mut Scraper) {
     let refused = cluster.group(1, 1).propose(add("no room for it")).await;
     assert!(refused.is_err(), "acknowledged on a full disk");
     scraper.expect("a full log", &["polyraft_log_full", "polyraft_log_queue_appends"]).await;
+}
+
+/// Keeps 1 MiB for each command.
+struct Hoard;
+
+impl StateMachine for Hoard {
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        _: &ApplyContext,
+        key: &[u8],
+    ) -> Result<Response, ApplyError> {
+        state.put(key, vec![7; 1 << 20].into())?;
+        Ok(Response::Accepted(Bytes::new()))
+    }
+
+    fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(Bytes::new())
+    }
+}
+
+/// A node alone whose state nearly fills its map.
+async fn fill_a_map(scraper: &mut Scraper) {
+    let storage = StorageConfig { state_map_bytes: 48 << 20, ..StorageConfig::default() };
+    let machine = |_: NodeId, _: &GroupSpec| -> Box<dyn StateMachine> { Box::new(Hoard) };
+    let mut cluster = Cluster::prepare(Shape::new(1, 1).storage(storage), Arc::new(machine)).await;
+    cluster.start_all().await;
+    let group = cluster.leading(1).await;
+    for number in 1..=45 {
+        insist(&group, Bytes::from(vec![number])).await;
+    }
+    scraper.expect("a map that is nearly full", &["polyraft_storage_short"]).await;
 }
 
 /// A node alone that compacts, meets damage, finds no room for state, and whose disk then fails.
@@ -710,6 +755,7 @@ async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
     return_by_a_copy(&mut scraper).await;
     restore_backups(&mut scraper).await;
     fill_a_log(&mut scraper).await;
+    fill_a_map(&mut scraper).await;
     wear_a_node_out(&mut scraper).await;
     check_exported(&scraper.scrape_over_http(&cluster).await);
     let never: Vec<_> =

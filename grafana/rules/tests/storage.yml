@@ -147,7 +147,7 @@ tests:
           - exp_labels: {cluster: 'demo', node: '1', severity: 'critical'}
             exp_annotations:
               summary: 'There is no room for the state of node 1 of demo'
-              description: 'Its disk or its map is full. Commands are still applied, but logs grow until there is room.'
+              description: 'Its disk or its map is full. Keyspaces that are written will soon wait until there is room.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftStateFull.md'
   - interval: 1m
     input_series:
@@ -182,7 +182,7 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'polyraft_storage_used_bytes{cluster="demo", node="1", store="state"}', values: '960x300'}
-      - {series: 'polyraft_storage_used_bytes{cluster="demo", node="2", store="state"}', values: '940x300'}
+      - {series: 'polyraft_storage_used_bytes{cluster="demo", node="2", store="state"}', values: '890x300'}
       - {series: 'polyraft_storage_map_limit_bytes{cluster="demo", node="1", store="state"}', values: '1000x300'}
       - {series: 'polyraft_storage_map_limit_bytes{cluster="demo", node="2", store="state"}', values: '1000x300'}
     alert_rule_test:
@@ -242,3 +242,33 @@ tests:
               summary: 'Damaged data was met in the log store of node 1 of demo'
               description: 'Counted since the process started. A damaged group is out of service on this node until a majority of its other replicas replaces it.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftChecksumFailures.md'
+  - interval: 1m
+    input_series:
+      - {series: 'polyraft_storage_short{cluster="demo", node="1", store="state"}', values: '0x4 1x300'}
+      - {series: 'polyraft_storage_short{cluster="demo", node="2", store="state"}', values: '0x300'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: PolyraftStorageShort, exp_alerts: []}
+      - eval_time: 10m
+        alertname: PolyraftStorageShort
+        exp_alerts:
+          - exp_labels: {cluster: 'demo', node: '1', severity: 'critical', store: 'state'}
+            exp_annotations:
+              summary: 'The state store of node 1 of demo is short of space'
+              description: 'Its disk or its map is nearly full. The node refuses puts; deletions and compactions go on.'
+              runbook_url: 'https://runbooks.example/polyraft/PolyraftStorageShort.md'
+  # PolyraftHistoryNotCompacted: it only grows at node 1, is compacted after an hour at node 2, and stands still at node 3
+  - interval: 1m
+    input_series:
+      - {series: 'polyraft_history_revisions{cluster="demo", node="1"}', values: '0+10000x150'}
+      - {series: 'polyraft_history_revisions{cluster="demo", node="2"}', values: '0+10000x66 600000+10000x83'}
+      - {series: 'polyraft_history_revisions{cluster="demo", node="3"}', values: '500000x150'}
+    alert_rule_test:
+      - {eval_time: 95m, alertname: PolyraftHistoryNotCompacted, exp_alerts: []}
+      - eval_time: 120m
+        alertname: PolyraftHistoryNotCompacted
+        exp_alerts:
+          - exp_labels: {cluster: 'demo', node: '1', severity: 'warning'}
+            exp_annotations:
+              summary: 'Nobody compacts a keyspace on node 1 of demo'
+              description: 'Its history has 1.2M revisions, and has only grown for hours.'
+              runbook_url: 'https://runbooks.example/polyraft/PolyraftHistoryNotCompacted.md'

@@ -3,7 +3,7 @@
 //! ```text
 //! stage "processes"  dead, restarted, in turn         stage "disks"    slow, still, full, broken
 //! stage "identity"   certificates, data                stage "entries"  one keyspace: lag, actors
-//! stage "room"       maps that are nearly full
+//! stage "room"       maps that are nearly full         stage "history"  one keyspace: no compaction
 //! ```
 //!
 //! Promise: troubles on one stage follow each other, so that none masks another; stages play at the same
@@ -39,7 +39,7 @@ const fn layout(name: &'static str, tables: &'static str) -> Layout {
 }
 
 /// The stages.
-pub const LAYOUTS: [Layout; 5] = [
+pub const LAYOUTS: [Layout; 6] = [
     layout("processes", ""),
     layout("disks", ""),
     layout("identity", "quota_per_keyspace = \"2MiB\"\n"),
@@ -53,6 +53,7 @@ pub const LAYOUTS: [Layout; 5] = [
         )
     },
     layout("room", "[storage]\nstate_map_bytes = \"48MiB\"\n"),
+    Layout { keyspaces: 1, traffic: Amount { keyspaces: 1, ..TRAFFIC }, ..layout("history", "") },
 ];
 
 const fn scenario(
@@ -65,7 +66,7 @@ const fn scenario(
 }
 
 /// Every scenario, in the order of its stage.
-pub const SCENARIOS: [Scenario; 28] = [
+pub const SCENARIOS: [Scenario; 29] = [
     scenario(
         "processes",
         "a node is dead",
@@ -247,6 +248,12 @@ pub const SCENARIOS: [Scenario; 28] = [
         "room",
         "the state outgrows its map",
         Filled,
-        &["PolyraftMapHeadroomLow", "PolyraftMapHeadroomGone", "PolyraftStorageGrowing"],
+        &[
+            "PolyraftMapHeadroomLow",
+            "PolyraftMapHeadroomGone",
+            "PolyraftStorageGrowing",
+            "PolyraftStorageShort",
+        ],
     ),
+    scenario("history", "nobody compacts", Uncompacted, &["PolyraftHistoryNotCompacted"]),
 ];

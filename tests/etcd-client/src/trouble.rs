@@ -62,6 +62,8 @@ pub enum Trouble {
     Flooded(usize, Duration, usize),
     /// The state's map is filled, or the quota of keyspaces, on every node; it is over when they may grow again.
     Filled,
+    /// The first keyspace is written fast. Its end compacts it.
+    Uncompacted,
     /// A client watches the first keyspace on a node, and takes no event.
     Unread(usize),
     /// A lease of the first keyspace ends soon.
@@ -125,6 +127,7 @@ impl Trouble {
                 flood(stage, clients, pause, value_bytes)?;
             }
             Self::Filled => flood(stage, FILLING_CLIENTS, Duration::ZERO, FILLING_VALUE_BYTES)?,
+            Self::Uncompacted => flood(stage, 128, Duration::from_millis(10), 16)?,
             Self::Unread(at) => stage.watch_unread(at).await?,
             Self::Leased => {
                 let mut client = connect(&stage.cluster.endpoints()[0]).await?;
@@ -185,6 +188,12 @@ impl Trouble {
                 }
             }
             Self::Flooded(..) => stage.flood = None,
+            Self::Uncompacted => {
+                stage.flood = None;
+                let mut client = connect(&stage.cluster.endpoints()[0]).await?;
+                let newest = client.get("any", None).await?.header().map_or(0, |it| it.revision());
+                client.compact(newest, None).await?;
+            }
             Self::Filled => {
                 stage.flood = None;
                 for at in 0..3 {

@@ -36,7 +36,7 @@ const SHORTER: f64 = 30.0;
 const CALM: Duration = Duration::from_secs(30);
 /// How long after the start of a cluster alerts may still be about that.
 const SETTLE: Duration = Duration::from_secs(20);
-const FIRE_WITHIN: Duration = Duration::from_secs(100);
+const FIRE_WITHIN: Duration = Duration::from_secs(300);
 const RESOLVE_WITHIN: Duration = Duration::from_secs(150);
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
 
