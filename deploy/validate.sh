@@ -156,7 +156,7 @@ readonly ISSUED='{"replicas":5,"firstNode":3,"antiAffinity":"preferred","network
 readonly LARGE_IDS='{"firstNode":1000000,"certificates":{"certManager":{"enabled":true}},
     "cluster":{"groups":[{"id":1000000,"name":"a","nodes":[1000001]},{"id":9007199254740991,"name":"b"}]}}'
 readonly SERVER='{"server":{"watch_progress_interval":"5s","quota_per_keyspace":2147483648,
-    "operators_keyspace":"default","keyspace_by_user":{"billing":"billing"}}}'
+    "operators_keyspace":"default","keyspace_by_user":{"billing":"billing"},"auto_compaction_by_keyspace":{"billing":"off"}}}'
 
 chart() {
     chart_with "$1/defaults" '{}'

@@ -35,7 +35,7 @@ data:
     [server]
     client_listen = ":2379"
     admin_listen = ":2381"
-    {{- range $key, $value := omit .Values.server "keyspace_by_user" }}
+    {{- range $key, $value := omit .Values.server "auto_compaction_by_keyspace" "keyspace_by_user" }}
     {{ $key }} = {{ toJson $value }}
     {{- end }}
 
@@ -43,11 +43,11 @@ data:
     {{- range $id := include "polyraft.ids" $ | splitList "," }}
     {{ $id }} = "http://{{ include "polyraft.host" (list $ $id) }}:2379"
     {{- end }}
-    {{- with .Values.server.keyspace_by_user }}
+    {{- range $table, $pairs := pick .Values.server "auto_compaction_by_keyspace" "keyspace_by_user" }}
 
-    [server.keyspace_by_user]
-    {{- range $user, $keyspace := . }}
-    {{ $user | quote }} = {{ $keyspace | quote }}
+    [server.{{ $table }}]
+    {{- range $key, $value := $pairs }}
+    {{ $key | quote }} = {{ $value | quote }}
     {{- end }}
     {{- end }}
 
