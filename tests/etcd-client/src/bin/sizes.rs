@@ -38,6 +38,8 @@ const SETTLE: Duration = Duration::from_secs(2);
 const REST: Duration = Duration::from_secs(4);
 /// The last step's name, for `--only`.
 const DISK: &str = "state on disk";
+/// What a state without live data may take of the disk.
+const EMPTY_BYTES_MAX: u64 = 32 << 20;
 
 /// What the command line asks for.
 struct Plan {
@@ -54,6 +56,8 @@ struct Plan {
 struct Results {
     rows: Vec<Row>,
     notes: Vec<String>,
+    /// Whether the emptied state takes more than [`EMPTY_BYTES_MAX`].
+    keeps_space: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -151,7 +155,10 @@ fn print(ours: &Results, etcd: &Results) -> usize {
     }
     println!();
     ours.notes.iter().chain(&etcd.notes).for_each(|note| println!("- {note}"));
-    missed
+    if ours.keeps_space {
+        println!("- **missed**: the {DISK} takes more than {EMPTY_BYTES_MAX} B.");
+    }
+    missed + usize::from(ours.keeps_space)
 }
 
 /// A server that cannot be filled or restarted ends its own part only: its other rows say why.
@@ -181,7 +188,7 @@ async fn run_calls(
     plan: &Plan,
     server: &mut SingleServer,
     keys: usize,
-    Results { rows, notes }: &mut Results,
+    Results { rows, notes, keeps_space }: &mut Results,
 ) -> Result<(), Box<dyn Error>> {
     let (system, began) = (server.system(), Instant::now());
     let data = FilledPrefix::fill(server, keys, plan.value_bytes).await?;
@@ -215,6 +222,7 @@ async fn run_calls(
             "{name}, {DISK} after deleting everything, compacting and defragmenting: \
              {allocated} B allocated, in files of {length} B."
         ));
+        *keeps_space = allocated > EMPTY_BYTES_MAX;
     }
     Ok(())
 }
@@ -236,11 +244,22 @@ async fn measure_call(
     let mut caller = Caller::connect(server.endpoint(), data).await?;
     let probers = Probers::start(server).await?;
     let began = Instant::now();
+    give_way(true)?;
     let (outcome, time, runs) = repeat(&mut caller, call).await;
+    give_way(false)?;
     let aftermath = if call.is_repeatable() { Duration::ZERO } else { AFTERMATH };
     sleep(WINDOW_MIN.saturating_sub(began.elapsed()).max(aftermath)).await;
     let (system, findings) = (server.system(), probers.stop().await);
     Ok(Row { call: name, system, outcome, time, runs, findings, p99_at_rest: None })
+}
+
+/// Sets this thread's priority. Decoding a large answer is the work of a client's own machine, and should not delay the
+/// server here. Only root can take that back, so others leave it.
+fn give_way(gives_way: bool) -> rustix::io::Result<()> {
+    match rustix::process::geteuid().is_root() {
+        true => rustix::process::setpriority_process(None, if gives_way { 19 } else { 0 }),
+        false => Ok(()),
+    }
 }
 
 /// Makes the call until the window is full. Returns the worst outcome, its time, and the number of runs.
