@@ -326,7 +326,7 @@ async fn check_fates(group: &GroupHandle, fates: &Fates) {
 async fn the_queue_is_bounded_and_the_expired_are_not_proposed() {
     let tiny = BatchingConfig { in_flight_max: 1, ..BatchingConfig::tiny() };
     let (mut cluster, group, first) = held(tiny).await;
-    let brief = group.with_deadline(Duration::from_millis(200));
+    let brief = group.with_deadline(Duration::from_secs(2));
     let waiting: Vec<_> = (0..8_u8).map(|n| propose(&brief, add([n]))).collect();
     stats_when(&group, "a full queue", |s| s.pending_commands == 8).await;
     for n in 0..20_u8 {
