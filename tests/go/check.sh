@@ -30,22 +30,33 @@ run_tests() {
     TMPDIR=$scratch go test "./$package" -v -count=1 -timeout=30m -polyraft "$binary" -reference "$scratch/etcd" "$@"
 }
 
-# Reads the output of `go test -v`. Passes on all but the progress lines, and counts the results below TestStorage.
+# Reads the output of `go test -v`. Keeps the messages of tests that did not pass, and counts those below TestStorage.
 summarize() {
     awk '
-        $1 == "===" { next }
-        $1 == "---" && $3 ~ /^TestStorage\// {
-            level = split($3, parts, "/") == 2 ? "tests" : "subtests"
-            count[level, $2]++
-            if ($2 != "PASS:") named = named $2 " " $3 "\n"
+        $1 == "===" {
+            current = $3
+            if ($2 == "RUN") names[++started] = current
             next
         }
+        $1 == "---" { result[$3] = $2; next }
+        /^ / && started { messages[current] = messages[current] $0 "\n"; next }
         { print; fflush() }
         function total(level) {
             printf "%s: %d passed, %d failed, %d skipped\n", level,
                 count[level, "PASS:"], count[level, "FAIL:"], count[level, "SKIP:"]
         }
-        END { printf "%s", named; total("tests"); total("subtests") }'
+        END {
+            for (at = 1; at <= started; at++) {
+                name = names[at]
+                # A panic or a timeout leaves a test without a result.
+                outcome = name in result ? result[name] : "FAIL:"
+                if (outcome != "PASS:") printf "%s %s\n%s", outcome, name, messages[name]
+                depth = split(name, parts, "/")
+                if (depth > 1) count[depth == 2 ? "tests" : "subtests", outcome]++
+            }
+            total("tests")
+            total("subtests")
+        }'
 }
 
 (($# >= 2)) || usage

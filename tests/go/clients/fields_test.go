@@ -59,7 +59,8 @@ func (a api) addFile(file *descriptorpb.FileDescriptorProto) {
 	a.addTypes(file.GetPackage(), file.MessageType, file.EnumType)
 }
 
-func (a api) addTypes(scope string, messages []*descriptorpb.DescriptorProto, enums []*descriptorpb.EnumDescriptorProto) {
+func (a api) addTypes(scope string, messages []*descriptorpb.DescriptorProto,
+	enums []*descriptorpb.EnumDescriptorProto) {
 	for _, message := range messages {
 		name := scope + "." + message.GetName()
 		a["message "+name] = ""

@@ -51,7 +51,8 @@ func (w *keyWatcher) follow(responses clientv3.WatchChan, history *timeline) {
 		cause = response.Err()
 		for _, event := range response.Events {
 			round, pair := w.events.Load()+1, event.Kv
-			if string(pair.Key) != w.key || pair.Version != round || string(pair.Value) != strconv.FormatInt(round, 10) {
+			value := strconv.FormatInt(round, 10)
+			if string(pair.Key) != w.key || pair.Version != round || string(pair.Value) != value {
 				history.lose("the order of events", fmt.Sprintf("event %d of %s is %v", round, w.key, event))
 			}
 			w.events.Add(1)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -39,8 +38,10 @@ func configurePolyraft(c *Cluster, options Options) error {
 			options.ProgressInterval.Milliseconds()) + clusterTables(c, options)
 		path := filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", node.ID))
 		node.command = []string{*Polyraft, "node", "--config", path}
-		err := errors.Join(os.WriteFile(path, []byte(config), 0o600), certs(c, "issue", "--node", strconv.Itoa(node.ID)))
-		if err != nil {
+		if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
+			return err
+		}
+		if err := certs(c, "issue", "--node", strconv.Itoa(node.ID)); err != nil {
 			return err
 		}
 	}

@@ -75,6 +75,7 @@ func (c *breakableCodec) Decode(data []byte, kind *schema.GroupVersionKind, into
 func corruptionError() error {
 	broken := &swappableTransformer{}
 	broken.isBroken.Store(true)
-	_, _, err := etcd3.WithCorruptObjErrorHandlingTransformer(broken).TransformFromStorage(context.Background(), nil, nil)
+	wrapper := etcd3.WithCorruptObjErrorHandlingTransformer(broken)
+	_, _, err := wrapper.TransformFromStorage(context.Background(), nil, nil)
 	return err
 }

@@ -2,6 +2,8 @@ package kubernetes
 
 import (
 	"context"
+	"io"
+	"log/slog"
 	"maps"
 	"os"
 	"os/exec"
@@ -11,13 +13,21 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/grpclog"
 	utilfeature "k8s.io/apiserver/pkg/util/feature"
 	gatetesting "k8s.io/component-base/featuregate/testing"
+	"k8s.io/klog/v2"
 )
 
 // leftOut names the functions of the suite that do not run, with the reason.
 var leftOut = map[string]string{
 	"RunTestOptionalWatchBookmarksWithCorrectResourceVersion": "it tests the watch cache; etcd3 does not run it either",
+}
+
+// gRPC warns about each attempt to connect to a node that is still starting, and the store logs each injected fault.
+func init() {
+	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, os.Stderr))
+	klog.SetSlogLogger(slog.New(slog.DiscardHandler))
 }
 
 func TestStorage(t *testing.T) {
