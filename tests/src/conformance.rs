@@ -182,10 +182,12 @@ mod tests {
     use std::sync::Arc;
 
     use polyraft::ApplyError;
+    use polyraft_server::messages::etcdserverpb::{
+        CompactionRequest, DeleteRangeRequest, PutRequest,
+    };
+    use polyraft_server::messages::keyspace::Command;
+    use polyraft_server::messages::keyspace::command::Kind;
     use polyraft_server::mvcc::Keyspace;
-    use polyraft_server::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
-    use polyraft_server::proto::keyspace::Command;
-    use polyraft_server::proto::keyspace::command::Kind;
     use prost::Message;
 
     use super::*;

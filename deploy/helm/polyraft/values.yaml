@@ -24,10 +24,13 @@ cluster:
   domain: cluster.local
 
 # Settings of the etcd API, as in [server] of deploy/node.example.toml: watch_progress_interval (clients such as Kubernetes
-# expect 5s), quota_per_keyspace, answer_bytes_max, auto_compaction_by_keyspace, operators_keyspace, keyspace_by_user.
+# expect 5s), quota_per_keyspace, answer_bytes_max, request_bytes_max, txn_ops_max, token_lifetime,
+# auto_compaction_by_keyspace, operators_keyspace, keyspace_by_user.
 server:
   # How much history each keyspace keeps: a time, a number such as "10000 revisions", or "off".
   auto_compaction: 1h
+  # Certificates count only in their users' keyspaces, and `etcdctl member` needs an admin token.
+  isolate_keyspaces: true
 
 # Further tables of the nodes' configuration file, as TOML: [batching], [compression], [limits], [storage], [threads].
 extraConfig: ""

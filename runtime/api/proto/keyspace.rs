@@ -2,7 +2,7 @@
 /// A change of one keyspace, as it stands in the log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
-    /// Of the user who asks; looked at once authentication is on.
+    /// Of the user who asks; looked at once authentication is on. From cluster version 4 on, `proof` takes its place.
     #[prost(string, tag = "20")]
     pub token: ::prost::alloc::string::String,
     /// The user in the client's certificate. Counts if there is no token.
@@ -15,6 +15,12 @@ pub struct Command {
     /// own revision has replaced. A put without `prev_kv` and without a quota needs none.
     #[prost(message, optional, tag = "23")]
     pub limits: ::core::option::Option<Limits>,
+    #[prost(message, optional, tag = "24")]
+    pub proof: ::core::option::Option<TokenProof>,
+    /// Set from cluster version 4 on. With it, a large value gets a head row, a user without a password gets none, and the end
+    /// of a lease keeps to `limits`.
+    #[prost(bool, tag = "25")]
+    pub is_version_4: bool,
     #[prost(
         oneof = "command::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
@@ -65,6 +71,18 @@ pub mod command {
         #[prost(message, tag = "19")]
         RevokePermission(super::super::etcdserverpb::AuthRoleRevokePermissionRequest),
     }
+}
+/// Shows that a client had a token, and cannot be used as one. The node that was asked has checked the token's time.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenProof {
+    /// The token's claims.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    /// SHA-256 of the token.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub digest: ::prost::bytes::Bytes,
 }
 /// What a command may take. Beyond that it is refused, and writes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -122,6 +140,11 @@ pub struct Query {
     /// If set, the answer may end early, and says where. Earlier versions give the whole answer.
     #[prost(message, optional, tag = "22")]
     pub slice: ::core::option::Option<Slice>,
+    /// As in a command.
+    #[prost(message, optional, tag = "23")]
+    pub proof: ::core::option::Option<TokenProof>,
+    #[prost(enumeration = "Access", tag = "24")]
+    pub access: i32,
     #[prost(
         oneof = "query::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
@@ -245,6 +268,10 @@ pub struct Events {
     /// Looks at the versions of these keys instead of at all events, if there are few.
     #[prost(bool, tag = "5")]
     pub by_keys: bool,
+    /// The node whose feed asks for all events; otherwise 0. A compaction keeps in memory what that feed has not read yet.
+    /// An `after` beyond every revision ends that.
+    #[prost(uint64, tag = "6")]
+    pub feed: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct History {
@@ -345,10 +372,10 @@ pub mod answer {
         Dumped(super::Dumped),
     }
 }
-/// How a sweep left the keyspace.
+/// How a sweep, or a step of the end of a very large lease, left the keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Swept {
-    /// Whether compacted versions are left to free.
+    /// Whether more is left to free.
     #[prost(bool, tag = "1")]
     pub more: bool,
 }
@@ -425,6 +452,39 @@ pub struct SavedLease {
     pub id: i64,
     #[prost(int64, tag = "2")]
     pub seconds: i64,
+}
+/// Who may ask a query, once authentication is on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Access {
+    /// Its kind decides. Earlier versions know nothing else.
+    ByKind = 0,
+    /// Every client, unless it shows a token that is invalid.
+    Open = 1,
+    /// Every client with a valid token or a certificate.
+    Identified = 2,
+}
+impl Access {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::ByKind => "ACCESS_BY_KIND",
+            Self::Open => "ACCESS_OPEN",
+            Self::Identified => "ACCESS_IDENTIFIED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACCESS_BY_KIND" => Some(Self::ByKind),
+            "ACCESS_OPEN" => Some(Self::Open),
+            "ACCESS_IDENTIFIED" => Some(Self::Identified),
+            _ => None,
+        }
+    }
 }
 /// Why a command or query was refused by the keyspace's rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -10,5 +10,7 @@
 pub mod access_token;
 pub mod admin_client;
 pub mod etcd_words;
+#[doc(hidden)]
+pub mod messages;
 pub mod proto;
 pub mod report;

@@ -1,6 +1,9 @@
-//! Generated messages: etcd's API, which clients see, and the keyspace's own records.
+//! Generated messages for programs: etcd's API as of its release 3.5, and the keyspace's own records.
+//!
+//! These types never gain a field, a variant or a method, since that would break programs that name all of them. Every
+//! server understands them. For etcd's later additions, use one of etcd's own clients.
 
-/// The descriptors of all of them, a `FileDescriptorSet`.
+/// The descriptors of all that the server speaks, a `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../proto/descriptors.bin");
 
 /// `mvccpb`: the stored pair as clients see it.
@@ -12,13 +15,13 @@ pub mod mvccpb {
 /// `etcdserverpb`: requests, responses, services and clients of the etcd v3 API.
 #[allow(missing_docs, clippy::all)]
 pub mod etcdserverpb {
-    include!("../proto/etcdserverpb.rs");
+    include!("../released/proto/etcdserverpb.rs");
 }
 
 /// What is proposed to, asked of and stored in a keyspace's group.
 #[allow(missing_docs, clippy::all)]
 pub mod keyspace {
-    include!("../proto/keyspace.rs");
+    include!("../released/proto/keyspace.rs");
 }
 
 /// `v3lockpb`: etcd's locks.

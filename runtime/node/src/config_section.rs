@@ -201,7 +201,8 @@ impl<'c> Reader<'c> {
     /// Gives the value to a type; says where it was if it is refused.
     fn give<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Refusal> {
         let key = self.key.clone();
-        let value = if key.contains("token") { NOT_SHOWN.into() } else { render(&self.value) };
+        let is_token = key.contains("token") && !key.ends_with("_lifetime");
+        let value = if is_token { NOT_SHOWN.into() } else { render(&self.value) };
         seed.deserialize(self).map_err(|refusal| match refusal.reason {
             // The innermost value that was given knows best.
             _ if !refusal.value.is_empty() => refusal,

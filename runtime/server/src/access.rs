@@ -56,7 +56,7 @@ impl AccessRole {
     }
 
     /// The key that names the file of its token.
-    const fn key(self) -> &'static str {
+    pub(crate) const fn key(self) -> &'static str {
         match self {
             Self::Read => "server.admin_access.read_token_file",
             Self::Operate => "server.admin_access.operate_token_file",
@@ -226,14 +226,33 @@ impl Access {
     }
 
     /// Writes down a change that was asked for by other means than the admin interface's.
-    pub(crate) async fn note(&self, peer: Option<SocketAddr>, path: &str, status: StatusCode) {
-        let record = AuditRecord::new(peer, None, (&Method::POST, path), status);
+    pub(crate) async fn note(
+        &self,
+        (peer, role): (Option<SocketAddr>, Option<AccessRole>),
+        path: &str,
+        status: StatusCode,
+    ) {
+        let record = AuditRecord::new(peer, role, (&Method::POST, path), status);
         self.inner.audit.write(record).await;
     }
 
     /// The most that the shown token allows. Every token is compared, whichever it is.
     fn role_of(&self, headers: &HeaderMap) -> Option<AccessRole> {
-        let shown = headers.get(header::AUTHORIZATION)?.as_bytes();
+        self.role_shown_by(headers.get(header::AUTHORIZATION)?.as_bytes())
+    }
+
+    /// The same for a token without a scheme.
+    pub(crate) fn role_of_token(&self, token: &str) -> Option<AccessRole> {
+        let shown = (!token.is_empty()).then(|| format!("Bearer {token}"))?;
+        self.role_shown_by(shown.as_bytes())
+    }
+
+    /// Whether some token allows more than to look.
+    pub(crate) fn has_token_for_changes(&self) -> bool {
+        self.tokens().iter().any(|(role, _)| *role > AccessRole::Read)
+    }
+
+    fn role_shown_by(&self, shown: &[u8]) -> Option<AccessRole> {
         let tokens = self.tokens();
         let roles = tokens.iter().map(|(role, token)| (role, token.is_shown_by(shown)));
         roles.fold(None, |most, (role, is_shown)| most.max(is_shown.then_some(*role)))

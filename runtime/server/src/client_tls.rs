@@ -8,11 +8,13 @@
 //! is used only after two reads have returned the same content, so half-written files are ignored.
 //! Not here: what a user may do ([`crate::mvcc`]).
 
+mod version_1;
+
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use polyraft::certificates::{certificates_in, key_in, lists_in};
 use polyraft::config_text;
@@ -26,6 +28,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+
+use self::version_1::WithVersion1;
+
+/// Shortest time between two log lines about refused clients.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The `[server.client_tls]` table. The files may be PEM or DER, and are read again when they change.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -80,6 +87,8 @@ struct State {
     tried: Content,
     /// Contents at the previous look, if they were different.
     seen: Option<Content>,
+    /// When a refused client was logged last.
+    refused: Option<Instant>,
 }
 
 impl ClientTls {
@@ -91,7 +100,7 @@ impl ClientTls {
         let tried = config.read()?;
         let in_force = config.judge(&tried)?;
         tell_dates(&tried.cert);
-        let state = Mutex::new(State { in_force, tried, seen: None });
+        let state = Mutex::new(State { in_force, tried, seen: None, refused: None });
         Ok(Self { config: config.clone(), state })
     }
 
@@ -167,10 +176,24 @@ impl ClientTls {
         stream: TcpStream,
     ) -> io::Result<(TlsStream<TcpStream>, Option<CertifiedUser>)> {
         let in_force = self.lock().in_force.clone();
-        let stream = TlsAcceptor::from(in_force).accept(stream).await?;
+        let peer = stream.peer_addr()?;
+        let accepted = TlsAcceptor::from(in_force).accept(stream).await;
+        let stream = accepted.inspect_err(|error| self.log_refusal(peer, error))?;
         let chain = stream.get_ref().1.peer_certificates();
         let user = chain.and_then(|chain| common_name(chain.first()?));
         Ok((stream, user))
+    }
+
+    /// The client itself learns only that it is refused. One that merely closes, as probes do, is not logged.
+    fn log_refusal(&self, peer: std::net::SocketAddr, error: &io::Error) {
+        let Some(error) = error.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>()) else {
+            return;
+        };
+        let mut state = self.lock();
+        if state.refused.is_none_or(|last| last.elapsed() >= REFUSAL_INTERVAL) {
+            state.refused = Some(Instant::now());
+            tracing::warn!(%peer, %error, cure = cure_for(error), "a client's TLS handshake failed");
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -223,15 +246,34 @@ impl ClientTlsConfig {
             return Err(wrong("crl", list_path)(rule));
         }
         let mut roots = RootCertStore::empty();
-        for root in authorities {
-            roots.add(root.into()).map_err(wrong("ca", path))?;
+        for root in &authorities {
+            roots.add(root[..].into()).map_err(wrong("ca", path))?;
         }
         let provider = Arc::new(ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-            .with_crls(lists.into_iter().map(Into::into))
+            .with_crls(lists.iter().cloned().map(Into::into))
             // An authority without a revocation list has revoked nothing.
             .allow_unknown_revocation_status();
-        verifier.build().map_err(wrong("crl", list_path))
+        let others = verifier.build().map_err(wrong("crl", list_path))?;
+        Ok(Arc::new(WithVersion1 { others, authorities, lists }))
+    }
+}
+
+fn cure_for(error: &rustls::Error) -> &'static str {
+    use rustls::Error::{
+        AlertReceived, InvalidCertificate, InvalidMessage, NoCertificatesPresented,
+    };
+    match error {
+        NoCertificatesPresented => "give the client a certificate of server.client_tls.ca",
+        InvalidCertificate(_) => {
+            "issue the client a certificate of server.client_tls.ca that is valid today and is no authority itself; \
+             only an authority in that file may sign one of X.509 version 1"
+        }
+        InvalidMessage(_) => "the client must use https://",
+        AlertReceived(_) => {
+            "the client must trust server.client_tls.cert, under the name that it dials"
+        }
+        _ => "the client must speak TLS 1.2 or 1.3, with keys of RSA, P-256, P-384 or Ed25519",
     }
 }
 
@@ -283,8 +325,9 @@ fn wrong<E: Into<Box<dyn Error + Send + Sync>>>(
     move |source| ClientTlsError { key, path, source: source.into() }
 }
 
+/// Of several, the last one, as in etcd.
 fn common_name(certificate: &CertificateDer<'_>) -> Option<CertifiedUser> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-    let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;
+    let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
     (!name.is_empty()).then(|| CertifiedUser(name.into()))
 }

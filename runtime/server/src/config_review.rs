@@ -9,7 +9,7 @@ use std::path::Path;
 
 use polyraft::{NodeConfig, NodeId};
 
-use crate::auto_compaction::AutoCompaction;
+use crate::etcd_settings;
 use crate::server_config::ServerSettings;
 
 /// How much a finding matters.
@@ -45,7 +45,8 @@ pub(crate) fn review(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
         config.node_id(),
     ));
     findings.extend(bootstrap(config));
-    findings.extend(etcds_compaction(server));
+    let warnings = openings(config, server).into_iter().chain(etcd_settings::for_variables());
+    findings.extend(warnings.map(|text| Finding { severity: Severity::Warning, text }));
     findings
 }
 
@@ -149,8 +150,10 @@ fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
     let endpoints = endpoints.map(|(at, e)| (format!("endpoints[{at}].keyspace"), &e.keyspace));
     let operators =
         server.operators_keyspace.iter().map(|name| ("operators_keyspace".to_owned(), name));
+    let users = server.keyspace_by_user.iter();
+    let users = users.map(|(user, name)| (format!("keyspace_by_user.{user:?}"), name));
     let mut findings = Vec::new();
-    for (key, name) in endpoints.chain(operators) {
+    for (key, name) in endpoints.chain(operators).chain(users) {
         if cluster.groups().iter().any(|group| group.name() == name) {
             continue;
         }
@@ -172,13 +175,30 @@ fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
     findings
 }
 
-/// A unit or a manifest that was copied from etcd must not leave history to grow in silence.
-fn etcds_compaction(server: &ServerSettings) -> Option<Finding> {
-    const VARIABLE: &str = "ETCD_AUTO_COMPACTION_RETENTION";
-    let value = std::env::var_os(VARIABLE)?;
-    let text = format!("{VARIABLE} = {value:?} is not read: set server.auto_compaction");
-    let is_missed = server.auto_compaction == AutoCompaction::Off;
-    is_missed.then_some(Finding { severity: Severity::Warning, text })
+/// The ways from one keyspace into another that the settings leave open.
+fn openings(config: &NodeConfig, server: &ServerSettings) -> Vec<String> {
+    let has_tenants = config.cluster().groups().len() > 1
+        || !server.endpoints.is_empty()
+        || !server.keyspace_by_user.is_empty();
+    let has_certificates = server.client_tls.as_ref().is_some_and(|tls| tls.ca.is_some());
+    let access = &server.admin_access;
+    let has_token = access.operate_token_file.is_some() || access.destroy_token_file.is_some();
+    let openings = [
+        (
+            !server.endpoints.is_empty(),
+            "the keyspaces of server.endpoints are served on server.client_listen too",
+        ),
+        (
+            has_certificates && has_tenants,
+            "a certificate whose name is not in server.keyspace_by_user stands for the user of that name in every keyspace",
+        ),
+        (
+            server.operators_keyspace.is_some() && !has_token,
+            "until server.operators_keyspace has authentication, any client can become its root and change the cluster's nodes",
+        ),
+    ];
+    let open = openings.into_iter().filter(|(is_open, _)| *is_open && !server.isolate_keyspaces);
+    open.map(|(_, what)| format!("{what}: set server.isolate_keyspaces = true")).collect()
 }
 
 fn bootstrap(config: &NodeConfig) -> Option<Finding> {

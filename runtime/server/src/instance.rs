@@ -110,7 +110,8 @@ impl Instance {
         chaos_token: Option<AccessToken>,
         otlp: Option<&Otlp>,
     ) -> Result<Self, InstanceError> {
-        let server = server.into();
+        let server: ServerSettings = server.into();
+        let (bounds, isolated) = (server.bounds(), server.isolated());
         let client_tls = server.client_tls.as_ref().map(ClientTls::load).transpose()?.map(Arc::new);
         let urls = client_urls(&server.client_urls)?;
         let has_chaos = chaos_token.is_some();
@@ -158,7 +159,8 @@ impl Instance {
         let keyspaces =
             Keyspaces::new(node.clone(), etcd::advertised(urls, &node, client.1, scheme))
                 .with_quota(quota)
-                .with_answer_bytes_max(server.answer_bytes_max)
+                .within(bounds)
+                .isolating(isolated)
                 .with_operators(server.operators_keyspace, &access)
                 .by_user(server.keyspace_by_user)
                 .progress_every(server.watch_progress_interval);

@@ -15,6 +15,8 @@
 // They panic where nobody reads: see `output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+#[doc(hidden)]
+pub use polyraft_api::messages;
 pub use polyraft_api::{access_token, admin_client, proto, report};
 pub use polyraft_chaos as chaos;
 
@@ -34,6 +36,7 @@ pub mod commands;
 mod config_review;
 pub mod descriptors;
 pub mod etcd;
+pub mod etcd_settings;
 pub mod event_log;
 pub mod event_watch;
 mod group_costs;

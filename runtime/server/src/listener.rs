@@ -29,7 +29,7 @@ use hyper_util::server::conn::auto;
 use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tonic::codegen::Service;
 
@@ -48,6 +48,19 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_ANSWER_MAX: Duration = Duration::from_secs(20);
 /// Requests at once on one HTTP/2 connection: more than clients want, and no reason to run out of memory.
 const STREAMS_MAX: u32 = 16_384;
+/// Bytes that a client may send on a stream before they are read. A larger request takes a round trip for each.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// The same for a connection. h2 ends one whose unread frames, each counted as 256 bytes, pass half of this. etcd's client sends
+/// each keep-alive in a frame of 7 to 15 bytes, and a stream's window full of those must fit.
+const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+const _: () = assert!(STREAM_WINDOW_BYTES / 7 * 256 < CONNECTION_WINDOW_BYTES / 2);
+/// Streams that a connection may spoil in its whole life. Data for a call that was just refused counts.
+const STREAM_ERRORS_MAX: usize = 1 << 16;
+/// Bytes of a request's headers, and of a frame: h2's defaults. The longest token takes a quarter.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+const FRAME_BYTES_MAX: u32 = 16 << 10;
+/// Bytes of an answer that wait for the client's window before the next message is made.
+const SEND_BYTES_MAX: usize = 400 << 10;
 /// What every HTTP/2 connection begins with (RFC 9113, section 3.4).
 pub(crate) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -62,6 +75,12 @@ pub(crate) trait Shortcut: Send + Sync {
     /// Begins to answer `request`, or gives it back for the router.
     fn serve(self: Arc<Self>, request: Request<Incoming>)
     -> Result<Answer, Box<Request<Incoming>>>;
+}
+
+/// A connection's place among those that may be open, until the last clone is dropped.
+#[derive(Clone)]
+pub(crate) struct Place {
+    _permits: Arc<(Option<OwnedSemaphorePermit>, Option<SemaphorePermit<'static>>)>,
 }
 
 /// What a port serves.
@@ -83,6 +102,7 @@ impl Handlers {
             }
         }
         request.extensions_mut().insert(ConnectInfo(client.peer));
+        request.extensions_mut().insert(client.place.clone());
         Box::pin(self.routes.clone().call(request))
     }
 }
@@ -149,11 +169,9 @@ impl Listener {
                 continue;
             }
             let (tls, routes) = (self.tls.clone(), routes.clone());
-            let connection = serve_client(stream, peer, tls, routes, stop.clone());
-            connections.spawn(async move {
-                connection.await;
-                drop((own, common));
-            });
+            let client =
+                Client { peer, user: None, place: Place { _permits: Arc::new((own, common)) } };
+            connections.spawn(serve_client(stream, client, tls, routes, stop.clone()));
         }
         // Clients find another node at once, instead of waiting in the backlog.
         drop(self.socket);
@@ -200,7 +218,7 @@ async fn after_failure(error: &io::Error, is_told: &mut bool) {
 /// Serves one connection until its end, or, after `stop`, until its requests are answered.
 async fn serve_client(
     stream: TcpStream,
-    peer: SocketAddr,
+    client: Client,
     tls: Option<Arc<ClientTls>>,
     routes: Handlers,
     mut stop: watch::Receiver<bool>,
@@ -209,7 +227,7 @@ async fn serve_client(
     let _ = stream.set_nodelay(true);
     let Some(tls) = tls else {
         if in_time(opened(&stream), &mut stop).await.is_some() {
-            serve_stream(stream, Client { peer, user: None }, routes, stop).await;
+            serve_stream(stream, client, routes, stop).await;
         }
         return;
     };
@@ -218,7 +236,7 @@ async fn serve_client(
         Ok((opened_secure(stream).await?, user))
     };
     if let Some((stream, user)) = in_time(secured, &mut stop).await {
-        serve_stream(stream, Client { peer, user }, routes, stop).await;
+        serve_stream(stream, Client { user, ..client }, routes, stop).await;
     }
 }
 
@@ -270,6 +288,7 @@ async fn opened_secure<S: AsyncRead + AsyncWrite>(
 struct Client {
     peer: SocketAddr,
     user: Option<CertifiedUser>,
+    place: Place,
 }
 
 /// Serves the bytes of one connection, whatever carries them.
@@ -282,8 +301,9 @@ async fn serve_stream(
     let peer = client.peer;
     let service = service_fn(move |request| routes.answer(request, &client));
     let http = http();
-    let mut connection =
-        pin!(http.serve_connection(TokioIo::new(AuthorityFilter::new(stream)), service));
+    let mut connection = pin!(
+        http.serve_connection_with_upgrades(TokioIo::new(AuthorityFilter::new(stream)), service)
+    );
     let served = tokio::select! {
         served = behind_others(connection.as_mut()) => served,
         () = stopped(&mut stop) => {
@@ -320,7 +340,15 @@ fn http() -> auto::Builder<TokioExecutor> {
         .auto_date_header(false)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_ANSWER_MAX)
-        .max_concurrent_streams(STREAMS_MAX);
+        .max_concurrent_streams(STREAMS_MAX)
+        // A client may cancel all that it may have open, also before this node has looked at any.
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .max_local_error_reset_streams(STREAM_ERRORS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_send_buf_size(SEND_BYTES_MAX);
     http
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use polyraft_server::commands::{Cli, LogFormat};
-use polyraft_server::{descriptors, output, request_threads};
+use polyraft_server::{descriptors, etcd_settings, output, request_threads};
 use tracing_subscriber::EnvFilter;
 
 /// Proposals are many small buffers that one thread makes and another drops.
@@ -31,7 +31,10 @@ pub(crate) fn main() -> ExitCode {
 }
 
 async fn run() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => return refuse(&error),
+    };
     let filter = EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| EnvFilter::new(cli.default_log_level()));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(output::stderr);
@@ -49,4 +52,21 @@ async fn run() -> ExitCode {
             error.exit_code()
         }
     }
+}
+
+/// Says what is wrong with the command line, or shows the help that it asks for.
+fn refuse(error: &clap::Error) -> ExitCode {
+    let arguments = std::env::args_os().skip(1).map(|it| it.to_string_lossy().into_owned());
+    let arguments: Vec<_> = arguments.collect();
+    let mut advice = etcd_settings::for_arguments(&arguments);
+    if arguments.is_empty() || !advice.is_empty() {
+        advice.extend(etcd_settings::for_variables());
+    }
+    if advice.is_empty() || !error.use_stderr() {
+        error.exit();
+    }
+    let usage =
+        "polyraft: a node is started by `polyraft node --config FILE`, and set up in that file:";
+    output::complain(&format!("{usage}\n  {}", advice.join("\n  ")));
+    ExitCode::from(2)
 }

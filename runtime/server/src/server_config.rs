@@ -1,6 +1,6 @@
 //! The `[server]` table of a node's configuration: what the etcd API and the admin interface need.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,13 +13,21 @@ use crate::access::AdminAccessConfig;
 use crate::access_token::printable;
 use crate::auto_compaction::AutoCompaction;
 use crate::client_tls::ClientTlsConfig;
-use crate::etcd::{ANSWER_BYTES_DEFAULT, PROGRESS_INTERVAL};
+use crate::etcd::{Bounds, PROGRESS_INTERVAL};
 
 /// Shortest interval of progress notifications to watchers.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Sizes that the largest answer may be given: a pair of any size fits, and gRPC's clients take it.
 const ANSWER_BYTES: std::ops::RangeInclusive<u64> = (4 << 20)..=(2 << 30);
+
+/// Those of the largest request: with its sender it must fit a command of 4 MiB.
+const REQUEST_BYTES: std::ops::RangeInclusive<u64> = (4 << 10)..=(4_032 << 10);
+/// Operations that a transaction may be allowed.
+const TXN_OPS: std::ops::RangeInclusive<usize> = 1..=65_536;
+/// Lifetimes of a token.
+const TOKEN_LIFETIMES: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
 
 /// The `[server]` table as of release 0.1, kept for programs that build it. [`ServerSettings`] has all keys.
 #[derive(Debug, Clone, Deserialize, Serialize)]
@@ -76,6 +84,24 @@ pub struct ServerSettings {
     /// together take at most one and a half times as much for a keyspace, and four times for the node. Default 256 MiB.
     #[serde(default = "default_answer_bytes", deserialize_with = "answer_bytes")]
     pub answer_bytes_max: u64,
+    /// Size of the largest request that writes, in bytes, from 4 KiB to 4,032 KiB. Default 1.5 MiB, as in etcd.
+    #[serde(default = "default_request_bytes", deserialize_with = "request_bytes")]
+    pub request_bytes_max: usize,
+    /// Most comparisons of a transaction, and most operations of either branch, from 1 to 65,536. Default 128, as in etcd.
+    #[serde(default = "default_txn_ops", deserialize_with = "txn_ops")]
+    pub txn_ops_max: usize,
+    /// How long a user's token is valid after its last use on a node, or else after the sign-in; from 1 s to 365 days.
+    /// Default 30 minutes.
+    #[serde(
+        default = "default_token_lifetime",
+        deserialize_with = "token_lifetime",
+        serialize_with = "config_text::duration::serialize"
+    )]
+    pub token_lifetime: Duration,
+    /// Whether a keyspace with an endpoint is served only there, a certificate counts only in its user's keyspace
+    /// (`keyspace_by_user`, or else `default`), and etcd's member calls always need an admin token. Default: false.
+    #[serde(default)]
+    pub isolate_keyspaces: bool,
     /// How much history each keyspace keeps. The node that leads a keyspace applies its own value, so it should be the
     /// same on every node. Default: all, as in etcd.
     #[serde(default)]
@@ -83,14 +109,14 @@ pub struct ServerSettings {
     /// Keyspace → its own value of `auto_compaction`. Default: none.
     #[serde(default)]
     pub auto_compaction_by_keyspace: BTreeMap<String, AutoCompaction>,
-    /// The keyspace whose users with the role `root` may add, move and remove the cluster's nodes by etcd's member calls,
-    /// once it has authentication. All other keyspaces feel these changes. Default: none, and only `polyraft cluster`
-    /// changes nodes.
+    /// The keyspace in which etcd's member calls add, move and remove the cluster's nodes. They need a token of
+    /// `admin_access`; on a node without one for changes, and without `isolate_keyspaces`, the role `root`. All other
+    /// keyspaces feel these changes. Default: none, and only `polyraft cluster` changes nodes.
     #[serde(default)]
     pub operators_keyspace: Option<String>,
     /// User → the keyspace that this user's requests mean on `client_listen` if they name none: for programs that know
-    /// nothing of keyspaces. A user is who signs in, or else the common name of the client's certificate. It keeps
-    /// nobody out of other keyspaces: their own users do. Default: all users mean `default`.
+    /// nothing of keyspaces. A user is who signs in, or else the common name of the client's certificate, which then
+    /// counts in no other keyspace. A keyspace without authentication keeps nobody out. Default: all users mean `default`.
     #[serde(default)]
     pub keyspace_by_user: BTreeMap<String, String>,
     /// Who may do what on the admin interface. Default: on the loopback interface whoever reaches it
@@ -110,12 +136,29 @@ impl Default for ServerSettings {
             watch_progress_interval: default_progress_interval(),
             quota_per_keyspace: None,
             answer_bytes_max: default_answer_bytes(),
+            request_bytes_max: default_request_bytes(),
+            txn_ops_max: default_txn_ops(),
+            token_lifetime: default_token_lifetime(),
+            isolate_keyspaces: false,
             auto_compaction: AutoCompaction::Off,
             auto_compaction_by_keyspace: BTreeMap::new(),
             operators_keyspace: None,
             keyspace_by_user: BTreeMap::new(),
             admin_access: AdminAccessConfig::default(),
         }
+    }
+}
+
+impl ServerSettings {
+    pub(crate) fn bounds(&self) -> Bounds {
+        let Self { answer_bytes_max, request_bytes_max, txn_ops_max, token_lifetime, .. } = *self;
+        Bounds { answer_bytes_max, request_bytes_max, txn_ops_max, token_lifetime }
+    }
+
+    /// The keyspaces that only their endpoints serve; `None` without `isolate_keyspaces`.
+    pub(crate) fn isolated(&self) -> Option<BTreeSet<String>> {
+        let with_endpoints = self.endpoints.iter().map(|endpoint| endpoint.keyspace.clone());
+        self.isolate_keyspaces.then(|| with_endpoints.collect())
     }
 }
 
@@ -160,7 +203,38 @@ fn client_tls<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ClientTlsConf
 }
 
 fn default_answer_bytes() -> u64 {
-    ANSWER_BYTES_DEFAULT
+    Bounds::DEFAULT.answer_bytes_max
+}
+
+fn default_request_bytes() -> usize {
+    Bounds::DEFAULT.request_bytes_max
+}
+
+fn request_bytes<'de, D: Deserializer<'de>>(from: D) -> Result<usize, D::Error> {
+    let bytes: Option<u64> = config_text::bytes(from)?;
+    let bytes = bytes.filter(|bytes| REQUEST_BYTES.contains(bytes));
+    bytes
+        .map(|bytes| bytes as usize)
+        .ok_or_else(|| D::Error::custom("must be from 4KiB to 4032KiB"))
+}
+
+fn default_txn_ops() -> usize {
+    Bounds::DEFAULT.txn_ops_max
+}
+
+fn txn_ops<'de, D: Deserializer<'de>>(from: D) -> Result<usize, D::Error> {
+    let ops = Some(usize::deserialize(from)?).filter(|ops| TXN_OPS.contains(ops));
+    ops.ok_or_else(|| D::Error::custom("must be from 1 to 65536"))
+}
+
+fn default_token_lifetime() -> Duration {
+    Bounds::DEFAULT.token_lifetime
+}
+
+fn token_lifetime<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    let lifetime: Duration = config_text::duration::deserialize(from)?;
+    let lifetime = Some(lifetime).filter(|lifetime| TOKEN_LIFETIMES.contains(lifetime));
+    lifetime.ok_or_else(|| D::Error::custom("must be from 1s to 8760h"))
 }
 
 fn answer_bytes<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"testing"
 
@@ -19,6 +20,10 @@ import (
 )
 
 const descriptorsPath = "../../../runtime/api/proto/descriptors.bin"
+
+// Messages of etcd's own log and storage, which no method takes or returns.
+var internal = regexp.MustCompile(
+	` (authpb\.(User|Role)|etcdserverpb\.(LeaseCheckpoint(Request|Response)?|DowngradeVersionTestRequest))(\.|$)`)
 
 // Protobuf drops unknown fields silently, so polyraft must know every field, also one that it refuses.
 func TestFields(t *testing.T) {
@@ -36,6 +41,7 @@ func TestFields(t *testing.T) {
 	} {
 		theirs.addFile(protodesc.ToFileDescriptorProto(file))
 	}
+	maps.DeleteFunc(theirs, func(item, _ string) bool { return internal.MatchString(item) })
 	for _, item := range slices.Sorted(maps.Keys(theirs)) {
 		if _, isKnown := ours[item]; !isKnown {
 			t.Errorf("polyraft lacks %s %s", item, theirs[item])

@@ -19,9 +19,9 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use crate::admin_client::{self, AdminError};
 use crate::client_tls::ClientTlsConfig;
 use crate::instance::{Instance, ServerSettings};
-use crate::proto::etcdserverpb::cluster_client::ClusterClient;
-use crate::proto::etcdserverpb::kv_client::KvClient;
-use crate::proto::etcdserverpb::{Member, MemberListRequest, RangeRequest};
+use crate::messages::etcdserverpb::cluster_client::ClusterClient;
+use crate::messages::etcdserverpb::kv_client::KvClient;
+use crate::messages::etcdserverpb::{Member, MemberListRequest, RangeRequest};
 use crate::server_config::EndpointConfig;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -159,7 +159,7 @@ async fn health_version_and_metrics_are_on_the_client_port() {
         assert!(node.get(&format!("/health?{query}")).await.is_ok(), "{query}");
     }
     let version = node.get("/version").await.unwrap();
-    assert_eq!(version, r#"{"etcdserver":"3.5.13","etcdcluster":"3.5.13"}"#);
+    assert_eq!(version, r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
     assert!(node.get("/metrics").await.unwrap().contains("seen_total 7"));
     for path in ["/livez", "/readyz", "/readyz/linearizable_read", "/readyz?exclude=other"] {
         assert_eq!(node.get(path).await.unwrap(), "ok\n", "{path}");
@@ -201,9 +201,9 @@ async fn member_lists_say_where_members_are() {
     assert_eq!(
         list.members.iter().map(urls).collect::<Vec<_>>(),
         [
-            ("quic://127.0.0.1:1".to_owned(), own),
-            ("quic://127.0.0.1:2".to_owned(), String::new()),
-            ("quic://127.0.0.1:3".to_owned(), "http://three:2379".to_owned()),
+            ("https://127.0.0.1:1".to_owned(), own),
+            ("https://127.0.0.1:2".to_owned(), String::new()),
+            ("https://127.0.0.1:3".to_owned(), "http://three:2379".to_owned()),
         ]
     );
 }

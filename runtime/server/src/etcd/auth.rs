@@ -3,24 +3,24 @@
 //! Everything but the password is decided by the keyspace's state machine ([`crate::mvcc::auth`]).
 
 use std::pin::Pin;
-use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
+use super::keyspace_handle::now_s;
 use super::keyspaces::{Keyspaces, mismatched};
 use super::lease::wait_until_ready;
 use super::validate::check_permission;
-use crate::mvcc::auth::{hash, is_right, sign};
-use crate::proto::etcdserverpb::auth_server::Auth;
-use crate::proto::etcdserverpb::*;
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{AddUser, AskCredentials, ChangePassword, EnableAuth};
+use crate::messages::etcdserverpb::auth_server::Auth;
+use crate::messages::etcdserverpb::*;
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{Access, AddUser, AskCredentials, ChangePassword, EnableAuth};
+use crate::mvcc::auth::{COSTS, NO_HASH, hash, imported, is_right, proof_of, sign};
 
-/// How long a token is valid. etcd's clients sign in again by themselves.
-const TOKEN_LIFETIME: Duration = Duration::from_secs(30 * 60);
+/// The name under which a token of the admin interface is given as a password: `etcdctl` can send one in no other way.
+pub(super) const ADMIN_USER: &str = "polyraft-admin";
 const SECRET_BYTES: usize = 32;
 
 /// The Auth service.
@@ -50,7 +50,6 @@ impl AuthService {
         let keyspace = self.0.pick(request).await?;
         let answer = keyspace.read(query, false).await?;
         let header = match &answer {
-            AnswerKind::AuthStatus(answer) => answer.header,
             AnswerKind::User(answer) => answer.header,
             AnswerKind::Users(answer) => answer.header,
             AnswerKind::Role(answer) => answer.header,
@@ -60,10 +59,57 @@ impl AuthService {
         Ok((answer, keyspace.header(header)))
     }
 
-    /// Hashes a password, in the turn of the request's keyspace.
-    async fn hashed<T>(&self, request: &Request<T>, password: String) -> Result<Bytes, Status> {
+    /// What is stored of a password, which is hashed in the turn of the request's keyspace, or of the client's own hash.
+    async fn hashed<T>(
+        &self,
+        request: &Request<T>,
+        password: String,
+        hashed: &str,
+    ) -> Result<Bytes, Status> {
         let keyspace = self.0.pick(request).await?;
+        keyspace.require_root(true).await?;
+        if password.is_empty() && !hashed.is_empty() {
+            return imported(hashed).ok_or_else(|| {
+                let (least, most) = COSTS.into_inner();
+                Status::invalid_argument(format!(
+                    "polyraft: hashedPassword must be a bcrypt hash of cost {least} to {most}, in base64"
+                ))
+            });
+        }
         self.0.commons.passwords.run(keyspace.group().id(), move || hash(&password)).await
+    }
+
+    /// The token for a name and a password.
+    async fn sign_in(
+        &self,
+        request: Request<AuthenticateRequest>,
+    ) -> Result<AuthenticateResponse, Status> {
+        let (keyspace, is_routed) = self.0.pick_for(&request, &request.get_ref().name).await?;
+        let AuthenticateRequest { name, password } = request.into_inner();
+        let (id, commons) = (keyspace.group().id(), &self.0.commons);
+        let end = now_s() + commons.bounds.token_lifetime.as_secs() + 1;
+        let asked = QueryKind::Credentials(AskCredentials { name: name.clone() });
+        let token = match keyspace.read(asked, false).await {
+            Ok(AnswerKind::Credentials(known)) => {
+                let signed = commons.passwords.run(id, move || {
+                    let is_right = is_right(&password, &known.password);
+                    is_right.then(|| sign(&name, end, &known.password, &known.secret))
+                });
+                let why = "etcdserver: authentication failed, invalid user ID or password";
+                let token = signed.await?.ok_or_else(|| Status::invalid_argument(why))?;
+                proof_of(&token).iter().for_each(|proof| commons.tokens.add(id, proof));
+                token
+            }
+            Ok(_) => return Err(mismatched()),
+            // Authentication is off. A client that learns so goes on without a token, and would reach `default`. This one
+            // names the user and proves nothing.
+            Err(status) if is_routed && status.code() == Code::FailedPrecondition => {
+                sign(&name, 0, &[], &[])
+            }
+            Err(status) => return Err(status),
+        };
+        let header = keyspace.header(Some(keyspace.position(true).await?));
+        Ok(AuthenticateResponse { header, token })
     }
 }
 
@@ -124,34 +170,35 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
-        let keyspace = self.0.pick_for(&request, || Some(request.get_ref().name.clone())).await?;
-        let AuthenticateRequest { name, password } = request.into_inner();
-        let asked = QueryKind::Credentials(AskCredentials { name: name.clone() });
-        let AnswerKind::Credentials(known) = keyspace.read(asked, false).await? else {
-            return Err(mismatched());
-        };
-        let end = SystemTime::now() + TOKEN_LIFETIME;
-        let end = end.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        let signed = self.0.commons.passwords.run(keyspace.group().id(), move || {
-            let is_right = is_right(&password, &known.password);
-            is_right.then(|| sign(&name, end, &known.password, &known.secret))
-        });
-        let token = signed.await?.ok_or_else(|| {
-            let why = "etcdserver: authentication failed, invalid user ID or password";
-            Status::invalid_argument(why)
-        })?;
-        let header = keyspace.header(Some(keyspace.position(true).await?));
-        Ok(Response::new(AuthenticateResponse { header, token }))
+        let AuthenticateRequest { name, password } = request.get_ref();
+        let operators = self.0.operators().filter(|_| name == ADMIN_USER);
+        if operators.is_some_and(|operators| operators.access.role_of_token(password).is_some()) {
+            let header = Some(ResponseHeader::default());
+            return Ok(Response::new(AuthenticateResponse { header, token: password.clone() }));
+        }
+        self.sign_in(request).await.map(Response::new)
+    }
+
+    async fn auth_status(
+        &self,
+        request: Request<AuthStatusRequest>,
+    ) -> Result<Response<AuthStatusResponse>, Status> {
+        let keyspace = self.0.pick(&request).await?;
+        let status = keyspace.auth_status(Access::Open, false).await?;
+        Ok(Response::new(AuthStatusResponse { header: keyspace.header(status.header), ..status }))
     }
 
     async fn user_add(
         &self,
         request: Request<AuthUserAddRequest>,
     ) -> Result<Response<AuthUserAddResponse>, Status> {
-        let AuthUserAddRequest { name, password, options } = request.get_ref().clone();
+        let AuthUserAddRequest { name, password, options, hashed_password } =
+            request.get_ref().clone();
         let has_none = options.is_some_and(|options| options.no_password);
-        let password =
-            if has_none { Bytes::new() } else { self.hashed(&request, password).await? };
+        let password = match has_none {
+            true => Bytes::new(),
+            false => self.hashed(&request, password, &hashed_password).await?,
+        };
         let command = CommandKind::AddUser(AddUser { name, password });
         let header = self.change(&request, command).await?;
         Ok(Response::new(AuthUserAddResponse { header }))
@@ -161,8 +208,13 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthUserChangePasswordRequest>,
     ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
-        let AuthUserChangePasswordRequest { name, password } = request.get_ref().clone();
-        let password = self.hashed(&request, password).await?;
+        let AuthUserChangePasswordRequest { name, password, hashed_password } =
+            request.get_ref().clone();
+        let password = match password.is_empty() && hashed_password.is_empty() {
+            // As in etcd, the user cannot sign in until the next change.
+            true => NO_HASH.into(),
+            false => self.hashed(&request, password, &hashed_password).await?,
+        };
         let command = CommandKind::ChangePassword(ChangePassword { name, password });
         let header = self.change(&request, command).await?;
         Ok(Response::new(AuthUserChangePasswordResponse { header }))
@@ -190,7 +242,6 @@ impl Auth for AuthService {
     }
 
     questions! {
-        auth_status: AuthStatusRequest => AuthStatusResponse by AuthStatus;
         user_get: AuthUserGetRequest => AuthUserGetResponse by User;
         user_list: AuthUserListRequest => AuthUserListResponse by Users;
         role_get: AuthRoleGetRequest => AuthRoleGetResponse by Role;

@@ -1,12 +1,12 @@
 //! `etcdserverpb.Cluster`: who serves a keyspace.
 
-use polyraft::Configuration;
+use polyraft::{Configuration, LogIndex};
 use tonic::{Request, Response, Status};
 
 use super::keyspaces::Keyspaces;
-use super::members::{self as changes, client_of, noted};
-use crate::proto::etcdserverpb::cluster_server::Cluster;
-use crate::proto::etcdserverpb::{
+use super::members::{self as changes, client_of, noted, url_of};
+use crate::messages::etcdserverpb::cluster_server::Cluster;
+use crate::messages::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
@@ -23,16 +23,22 @@ impl Cluster for ClusterService {
     ) -> Result<Response<MemberListResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let is_linearizable = request.into_inner().linearizable;
-        let header = if is_linearizable { Some(keyspace.position(false).await?) } else { None };
+        // A replica that has applied nothing yet knows no users, and cannot be read.
+        let is_blank =
+            keyspace.group().is_here() && keyspace.group().status().applied == LogIndex::ZERO;
+        let revision = match is_blank && !is_linearizable {
+            true => 0,
+            false => keyspace.require_identity(!is_linearizable).await?.revision,
+        };
         let members = members(&self.0, &keyspace.group().status().configuration);
-        Ok(Response::new(MemberListResponse { header: keyspace.header(header), members }))
+        Ok(Response::new(MemberListResponse { header: keyspace.header_at(revision), members }))
     }
 
     async fn member_add(
         &self,
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
-        let client = client_of(&request);
+        let client = client_of(&self.0, &request);
         noted(&self.0, "MemberAdd", client, changes::add(&self.0, request).await).await
     }
 
@@ -40,7 +46,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        let client = client_of(&request);
+        let client = client_of(&self.0, &request);
         noted(&self.0, "MemberRemove", client, changes::remove(&self.0, request).await).await
     }
 
@@ -48,7 +54,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        let client = client_of(&request);
+        let client = client_of(&self.0, &request);
         noted(&self.0, "MemberUpdate", client, changes::update(&self.0, request).await).await
     }
 
@@ -56,7 +62,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        let client = client_of(&request);
+        let client = client_of(&self.0, &request);
         noted(&self.0, "MemberPromote", client, changes::promote(&self.0, request).await).await
     }
 }
@@ -68,7 +74,7 @@ pub(super) fn members(keyspaces: &Keyspaces, configuration: &Configuration) -> V
         Member {
             id: node.get(),
             name: format!("node-{node}"),
-            peer_ur_ls: address.map(|address| format!("quic://{address}")).into_iter().collect(),
+            peer_ur_ls: address.map(|address| url_of(&address)).into_iter().collect(),
             client_ur_ls: keyspaces.client_url(node).map(str::to_owned).into_iter().collect(),
             is_learner: configuration.learners.contains(&replica.replica),
         }

@@ -21,13 +21,13 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::Lessor;
-use super::limits::WITH_LIMITS;
+use super::limits::blank_command;
 use crate::auto_compaction::AutoCompaction;
+use crate::messages::etcdserverpb::CompactionRequest;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::{Command, Limits, Sweep};
 use crate::mvcc::Vitals;
 use crate::mvcc::auth::ROOT;
-use crate::proto::etcdserverpb::CompactionRequest;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::{Command, Limits, Sweep};
 
 /// Between two looks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -131,7 +131,7 @@ impl Compactor {
             if let Some(revision) = due.filter(|_| is_idle(&open.compacting))
                 && let Some(group) = led()
             {
-                let limits = (node.cluster_version() >= WITH_LIMITS).then(Limits::default);
+                let limits = blank_command(node, node.cluster_version(), 0).limits;
                 open.compacting =
                     Some(self.tasks.spawn(compact(group, revision, limits, self.turns.clone())));
             }

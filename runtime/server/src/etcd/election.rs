@@ -1,21 +1,24 @@
 //! `v3electionpb.Election`: one leader at a time, with a value that others can see.
 
-use std::pin::Pin;
+use std::convert::Infallible;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_core::Stream;
-use tokio::sync::mpsc;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::keyspaces::{KeyspaceHandle, Keyspaces};
 use super::kv::{range, txn};
 use super::queue::{self, op};
-use super::received::Received;
-use super::watch::{Interest, Notice, outbox};
-use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, ResponseHeader, TxnRequest};
-use crate::proto::v3electionpb::election_server::Election;
-use crate::proto::v3electionpb::{
+use super::received::{Received, Sender, produced};
+use super::watch::{Feed, Interest, Notice, outbox};
+use crate::messages::etcdserverpb::request_op::Request as Op;
+use crate::messages::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader, TxnRequest,
+};
+use crate::messages::mvccpb::KeyValue;
+use crate::messages::mvccpb::event::EventType;
+use crate::messages::v3electionpb::election_server::Election;
+use crate::messages::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
@@ -34,8 +37,7 @@ impl Election for ElectionService {
     ) -> Result<Response<CampaignResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let CampaignRequest { name, lease, value } = request.into_inner();
-        let place = queue::take_turn(&self.0, &keyspace, (&name, lease), value).await?;
-        let header = keyspace.header(Some(keyspace.position(false).await?));
+        let (place, header) = queue::take_turn(&self.0, &keyspace, (&name, lease), value).await?;
         let (rev, lease) = (place.revision, place.lease);
         let leader = LeaderKey { name, key: place.keep(), rev, lease };
         Ok(Response::new(CampaignResponse { header, leader: Some(leader) }))
@@ -63,28 +65,23 @@ impl Election for ElectionService {
         }
     }
 
-    type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
+    type ObserveStream = Received<Result<LeaderResponse, Status>>;
 
     async fn observe(
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        let (out, leaders) = mpsc::channel(QUEUE_MAX);
-        let (keyspaces, name) = (self.0.clone(), request.into_inner().name);
-        let turn = keyspace.stream_turn()?;
-        tokio::spawn(async move {
-            let _turn = turn;
-            let ended = tokio::select! {
-                ended = observe(&keyspaces, &keyspace, &name, &out) => ended,
-                status = keyspaces.stream_end(&keyspace) => Err(status),
-                () = out.closed() => return,
-            };
-            if let Err(status) = ended {
-                let _ = out.send(Err(status)).await;
+        let (turn, end) = (keyspace.stream_turn()?, self.0.stream_end(&keyspace));
+        let (feed, name) = (self.0.feeds().of(&keyspace), request.into_inner().name);
+        Ok(Response::new(produced(QUEUE_MAX, |out| async move {
+            let (_turn, mut observer) =
+                (turn, Observer { keyspace, name, out, leader: None, known: 0 });
+            tokio::select! {
+                Err(status) = observer.run(feed) => Err(status),
+                status = end => Err(status),
             }
-        });
-        Ok(Response::new(Box::pin(Received(leaders))))
+        })))
     }
 
     async fn resign(
@@ -130,32 +127,67 @@ async fn proclaim(
     }
 }
 
-/// Sends each leader, and each value that it proclaims.
-async fn observe(
-    keyspaces: &Keyspaces,
-    keyspace: &KeyspaceHandle,
-    name: &[u8],
-    out: &mpsc::Sender<Result<LeaderResponse, Status>>,
-) -> Result<(), Status> {
-    let feed = keyspaces.feeds().of(keyspace);
-    let interest = Interest::in_prefix(&queue::prefix_of(name));
-    let mut told = 0;
-    loop {
-        // Only that something has changed matters: one notice that waits is enough.
-        let (to, mut notices) = outbox(1);
-        let found = range(keyspace, queue::first_of(name)).await?;
-        let now = found.header.map_or(0, |header| header.revision);
-        let here = keyspace.position(true).await?.revision;
-        let _watching = feed.watch(0, interest.clone(), (now + 1, here), to);
-        if let Some(kv) = found.kvs.into_iter().next().filter(|kv| kv.mod_revision != told) {
-            told = kv.mod_revision;
-            let leader = LeaderResponse { header: found.header, kv: Some(kv) };
-            if out.send(Ok(leader)).await.is_err() {
-                return Ok(());
+/// Sends each leader of an election, and each value that it proclaims.
+struct Observer {
+    keyspace: KeyspaceHandle,
+    name: Bytes,
+    out: Sender<LeaderResponse>,
+    /// The key and the revision that were sent last, while that key leads.
+    leader: Option<(Bytes, i64)>,
+    /// The revision as of which the leader was looked up.
+    known: i64,
+}
+
+impl Observer {
+    async fn run(&mut self, feed: Arc<Feed>) -> Result<Infallible, Status> {
+        let interest = Interest::in_prefix(&queue::prefix_of(&self.name));
+        loop {
+            self.look_up(0).await?;
+            let ((to, mut notices), here) =
+                (outbox(QUEUE_MAX), self.keyspace.position(true).await?);
+            let _watching = feed.watch(0, interest.clone(), (self.known + 1, here.revision), to);
+            // After any other notice a compaction has overtaken the client, which goes on with the present leader.
+            while let Some(Notice::Events { events, .. }) = notices.recv().await {
+                for event in events {
+                    let kind = event.r#type();
+                    self.follow(kind, event.kv.unwrap_or_default()).await?;
+                }
             }
         }
-        if let Some(Notice::End(status)) = notices.recv().await {
-            return Err(status);
+    }
+
+    async fn follow(&mut self, kind: EventType, kv: KeyValue) -> Result<(), Status> {
+        let is_leader = self.leader.as_ref().is_none_or(|(key, _)| *key == kv.key);
+        match kind {
+            _ if !is_leader || kv.mod_revision <= self.known => Ok(()),
+            EventType::Put => self.send(kv.mod_revision, kv).await,
+            EventType::Delete => match self.look_up(kv.mod_revision).await {
+                Err(compacted) if compacted.code() == Code::OutOfRange => self.look_up(0).await,
+                looked => looked,
+            },
         }
+    }
+
+    /// Finds who leads at a revision; 0 is the newest.
+    async fn look_up(&mut self, revision: i64) -> Result<(), Status> {
+        let first = RangeRequest { revision, ..queue::first_of(&self.name) };
+        let mut found = range(&self.keyspace, first).await?;
+        self.known =
+            if revision > 0 { revision } else { found.header.unwrap_or_default().revision };
+        match (found.kvs.pop(), self.leader.take()) {
+            (Some(kv), Some(sent)) if sent == (kv.key.clone(), kv.mod_revision) => {
+                self.leader = Some(sent)
+            }
+            (Some(kv), _) => self.send(self.known, kv).await?,
+            (None, _) => {}
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, revision: i64, kv: KeyValue) -> Result<(), Status> {
+        self.leader = Some((kv.key.clone(), kv.mod_revision));
+        self.out
+            .send(LeaderResponse { header: self.keyspace.header_at(revision), kv: Some(kv) })
+            .await
     }
 }

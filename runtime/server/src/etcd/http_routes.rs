@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/health` | 200 and `{"health":"true","reason":""}` while the keyspace answers a linearizable read, else 503 and why. With `?serializable=true` this node's replica is enough, and with `?exclude=NOSPACE` a keyspace may be full |
 //! | `/version` | the etcd release whose API is spoken |
-//! | `/metrics` | Prometheus text, as on the admin port, and `process_resident_memory_bytes` |
+//! | `/metrics` | Prometheus text, as on the admin port, and some [under etcd's names](super::etcd_metrics) |
 //!
 //! The header `polyraft-keyspace` names the keyspace, as it does in gRPC.
 
@@ -14,31 +14,23 @@ use axum::routing::get;
 use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusHandle;
 use serde::{Deserialize, Serialize};
+use tonic::Status;
 use tonic::metadata::MetadataMap;
-use tonic::{Extensions, Request, Status};
 
+use super::etcd_metrics::EtcdMetrics;
 use super::keyspaces::{KeyspaceHandle, Keyspaces};
-use super::maintenance::ETCD_API_VERSION;
+use super::maintenance::{ETCD_API_VERSION, ETCD_MINOR_VERSION};
 use super::probes::probes;
 
 /// The plain HTTP routes, for every keyspace of a node.
 pub(super) fn http_routes(keyspaces: Keyspaces, metrics: PrometheusHandle) -> Router {
+    let etcds = EtcdMetrics::new(keyspaces.clone());
     Router::new()
         .route("/health", get(health))
         .with_state(keyspaces.clone())
         .merge(probes(keyspaces))
         .route("/version", get(version))
-        .route("/metrics", get(async move || with_etcds_name(metrics.render())))
-}
-
-/// Adds the one figure that clients of etcd look for, under the name that they know.
-fn with_etcds_name(metrics: String) -> String {
-    const NAME: &str = "process_resident_memory_bytes";
-    let own = metrics.lines().find_map(|line| line.strip_prefix("polyraft_process_resident_bytes"));
-    match own.map(str::trim) {
-        Some(bytes) => format!("{metrics}\n# TYPE {NAME} gauge\n{NAME} {bytes}\n"),
-        None => metrics,
-    }
+        .route("/metrics", get(async move || etcds.added_to(metrics.render()).await))
 }
 
 #[derive(Deserialize)]
@@ -76,8 +68,7 @@ pub(super) async fn picked(
     keyspaces: &Keyspaces,
     headers: HeaderMap,
 ) -> Result<KeyspaceHandle, Status> {
-    let metadata = MetadataMap::from_headers(headers);
-    keyspaces.pick(&Request::from_parts(metadata, Extensions::default(), ())).await
+    keyspaces.pick_for_health(&MetadataMap::from_headers(headers)).await
 }
 
 /// Why a keyspace cannot be read.
@@ -107,8 +98,10 @@ async fn trouble(
 struct Versions {
     etcdserver: &'static str,
     etcdcluster: &'static str,
+    storage: &'static str,
 }
 
 async fn version() -> Json<Versions> {
-    Json(Versions { etcdserver: ETCD_API_VERSION, etcdcluster: ETCD_API_VERSION })
+    let minor = ETCD_MINOR_VERSION;
+    Json(Versions { etcdserver: ETCD_API_VERSION, etcdcluster: minor, storage: minor })
 }

@@ -1,23 +1,28 @@
 //! Speaks to one keyspace's group in commands and queries.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use polyraft::GroupHandle;
 use prost::Message;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::limits::{Commons, Limit};
 use super::reads::{Part, Source};
 use super::room::{Room, SMALL_BYTES, Stop};
 use super::shares::{Turn, blocking};
-use super::{statuses, validate};
+use super::statuses;
+use crate::access::AccessRole;
+use crate::messages::etcdserverpb::{AuthStatusRequest, AuthStatusResponse, ResponseHeader};
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{
+    Access, Answer, Command, Position, Query, Refusal, Slice, TokenProof,
+};
+use crate::mvcc::auth::proof_of;
 use crate::mvcc::is_grown_by;
-use crate::proto::etcdserverpb::{AuthStatusRequest, ResponseHeader};
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Answer, Command, Position, Query, Refusal, Slice};
 
 /// Longer answers are decoded beside the threads that serve requests.
 const INLINE_BYTES_MAX: usize = 2 << 20;
@@ -31,15 +36,62 @@ pub(super) struct KeyspaceHandle {
     pub member_id: u64,
     /// Whether the client wants no answers from a node without a leader.
     pub requires_leader: bool,
-    /// Of the client's user; empty without one.
-    pub token: String,
-    /// The user in the client's certificate; empty without one.
-    pub user: String,
+    pub caller: Caller,
     /// Size limit in bytes; 0 is no limit.
     pub quota: u64,
 }
 
+/// Who has sent a request.
+#[derive(Clone, Default)]
+pub(super) struct Caller {
+    /// The token itself, while it is checked or some node knows no proofs; otherwise empty.
+    pub token: String,
+    /// Of the token. An empty one stands for a token that is invalid.
+    pub proof: Option<TokenProof>,
+    /// The user in the client's certificate; empty without one.
+    pub user: String,
+    /// Set if the token is one of the admin interface.
+    pub admin: Option<AccessRole>,
+}
+
+/// Seconds after 1970.
+pub(super) fn now_s() -> u64 {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
 impl KeyspaceHandle {
+    /// Checks the caller's token, and puts its proof in its place. An invalid token is refused where a user is needed.
+    pub async fn check_token(&mut self) -> Result<(), Status> {
+        let (id, mut proof) = (self.group.id(), proof_of(&self.caller.token));
+        if !proof.as_ref().is_some_and(|proof| self.commons.tokens.renew(id, proof)) {
+            match self.auth_status(Access::Identified, true).await {
+                Ok(AuthStatusResponse { enabled: true, .. }) => {
+                    proof.iter().for_each(|proof| self.commons.tokens.add(id, proof));
+                }
+                // This replica may be behind the entry that enables authentication.
+                Ok(_) => proof = proof.filter(|proof| now_s() < proof.end),
+                Err(status) if status.code() == Code::Unauthenticated => {
+                    proof = Some(TokenProof::default());
+                }
+                Err(status) => return Err(status),
+            }
+        }
+        (self.caller.token, self.caller.proof) = (String::new(), proof);
+        Ok(())
+    }
+
+    /// A message on a stream uses the stream's token, too.
+    pub fn renew_token(&self) {
+        if let Some(proof) = &self.caller.proof {
+            self.commons.tokens.renew(self.group.id(), proof);
+        }
+    }
+
+    /// Whether this node's replica knows no leader. Without a replica here, only a request can tell.
+    pub fn is_leaderless(&self) -> bool {
+        self.group.is_here() && self.group.status().leader.is_none()
+    }
+
     pub fn group(&self) -> &GroupHandle {
         &self.group
     }
@@ -66,10 +118,11 @@ impl KeyspaceHandle {
     ) -> impl Future<Output = Result<(AnswerKind, u64), Status>> {
         // Most commands are puts, which are shorter without limits that they cannot pass.
         let is_plain = self.quota == 0 && matches!(command, CommandKind::Put(_));
-        let limits = (!is_plain).then(|| self.commons.limits(SMALL_BYTES)).flatten();
         // Before the future is made, which then keeps neither the request nor the connection's buffer.
-        let command =
-            self.checked(command).map(|command| Command { limits, ..command }.encode_to_vec());
+        let command = self.checked(command).map(|mut command| {
+            command.limits.take_if(|_| is_plain);
+            command.encode_to_vec()
+        });
         async {
             let (body, term) = self.applied(command?).await?;
             Ok((accepted(decoded(body)?)?.kind, term))
@@ -87,7 +140,7 @@ impl KeyspaceHandle {
             false => self.commons.growth.forget(),
         }
         loop {
-            command.limits = self.commons.limits(room.bytes());
+            command.limits = self.commons.command(room.bytes()).limits;
             let (body, term) = self.applied(command.encode_to_vec()).await?;
             let bytes = body.len();
             let answer = match bytes > INLINE_BYTES_MAX {
@@ -106,10 +159,22 @@ impl KeyspaceHandle {
         if self.commons.is_short_of_space() && is_grown_by(&kind) {
             return Err(Limit::Disk.refuse(statuses::NO_SPACE));
         }
-        let (token, certified_user) = (self.token.clone(), self.user.clone());
-        let command =
-            Command { kind: Some(kind), token, certified_user, quota: self.quota, limits: None };
-        validate::check_size(command.encoded_len()).map(|()| command)
+        let Caller { token, proof, user: certified_user, .. } = self.caller.clone();
+        if proof.as_ref().is_some_and(|proof| proof.digest.is_empty()) {
+            return Err(statuses::of_refusal(Refusal::InvalidToken));
+        }
+        if kind.encoded_len() > self.commons.bounds.request_bytes_max {
+            return Err(statuses::too_large());
+        }
+        let (kind, quota) = (Some(kind), self.quota);
+        Ok(Command {
+            kind,
+            token,
+            proof,
+            certified_user,
+            quota,
+            ..self.commons.command(SMALL_BYTES)
+        })
     }
 
     async fn applied(&self, command: Vec<u8>) -> Result<(Bytes, u64), Status> {
@@ -131,8 +196,19 @@ impl KeyspaceHandle {
         slice: Option<Slice>,
         source: Source,
     ) -> impl Future<Output = Result<Part, Status>> {
-        let (token, certified_user) = (self.token.clone(), self.user.clone());
-        let query = Query { kind: Some(query), token, certified_user, slice }.encode_to_vec();
+        self.ask_with(Access::ByKind, query, slice, source)
+    }
+
+    fn ask_with(
+        &self,
+        access: Access,
+        query: QueryKind,
+        slice: Option<Slice>,
+        source: Source,
+    ) -> impl Future<Output = Result<Part, Status>> {
+        let Caller { token, proof, user: certified_user, .. } = self.caller.clone();
+        let (kind, access) = (Some(query), access.into());
+        let query = Query { kind, token, proof, certified_user, slice, access }.encode_to_vec();
         async move {
             let reply = match source {
                 Source::Latest => self.group.read(query).await,
@@ -143,10 +219,47 @@ impl KeyspaceHandle {
         }
     }
 
+    /// Answers a small query for those with `access`. If `serializable`, this replica answers; but it may be behind, so it
+    /// refuses no user without asking the leader.
+    async fn read_for(
+        &self,
+        access: Access,
+        query: QueryKind,
+        serializable: bool,
+    ) -> Result<AnswerKind, Status> {
+        let answer = self.ask_with(access, query.clone(), None, Source::of(serializable)).await;
+        let is_refused = answer.as_ref().is_err_and(|status| {
+            matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied)
+        });
+        match serializable && is_refused && !self.is_leaderless() {
+            true => Ok(self.ask_with(access, query, None, Source::Latest).await?.kind),
+            false => Ok(answer?.kind),
+        }
+    }
+
+    /// Whether the keyspace has authentication. With [`Access::ByKind`], only root may ask.
+    pub async fn auth_status(
+        &self,
+        access: Access,
+        serializable: bool,
+    ) -> Result<AuthStatusResponse, Status> {
+        let query = QueryKind::AuthStatus(AuthStatusRequest {});
+        match self.read_for(access, query, serializable).await? {
+            AnswerKind::AuthStatus(status) => Ok(status),
+            _ => Err(mismatched()),
+        }
+    }
+
     /// Refuses everybody but root, if the keyspace has authentication. Returns whether it has. See [`Self::read`].
     pub async fn require_root(&self, serializable: bool) -> Result<bool, Status> {
-        match self.read(QueryKind::AuthStatus(AuthStatusRequest {}), serializable).await? {
-            AnswerKind::AuthStatus(status) => Ok(status.enabled),
+        Ok(self.auth_status(Access::ByKind, serializable).await?.enabled)
+    }
+
+    /// As [`Self::extent`], but refuses a client without a token or a certificate if the keyspace has authentication.
+    pub async fn require_identity(&self, serializable: bool) -> Result<Position, Status> {
+        let access = if self.caller.admin.is_some() { Access::Open } else { Access::Identified };
+        match self.read_for(access, QueryKind::Position(Position::default()), serializable).await? {
+            AnswerKind::Position(position) => Ok(position),
             _ => Err(mismatched()),
         }
     }

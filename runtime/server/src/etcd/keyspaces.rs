@@ -1,6 +1,6 @@
 //! Finds a request's keyspace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,21 +10,21 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
 use super::client_urls::ClientUrls;
+use super::keyspace_handle::Caller;
 pub(super) use super::keyspace_handle::{KeyspaceHandle, mismatched};
-use super::leader_loss::leader_lost;
-use super::limits::{ANSWER_BYTES_DEFAULT, Commons};
+use super::limits::{Bounds, Commons};
 use super::members::Operators;
+use super::routing::Routing;
+use super::stream_ends::StreamEnds;
 use super::watch::Feeds;
-use super::{DEFAULT_KEYSPACE, KEYSPACE_METADATA, statuses};
-use crate::access::Access;
+use super::{KEYSPACE_METADATA, statuses};
+use crate::access::{Access, AccessRole};
 use crate::client_tls::CertifiedUser;
-use crate::mvcc::auth::user_of;
+use crate::messages::keyspace::Refusal;
+use crate::mvcc::auth::proof_of;
 
 /// The gRPC metadata by which etcd's clients refuse answers from a member without a leader.
 const REQUIRE_LEADER_METADATA: &str = "hasleader";
-
-/// Election timeouts without a leader after which streams end that require one, as in etcd.
-const LEADERLESS_ELECTIONS: u32 = 3;
 
 /// Between two looks whether the node has left service.
 const SERVICE_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,15 +38,13 @@ pub struct Keyspaces {
     node: Node,
     cluster_id: u64,
     client_urls: Arc<ClientUrls>,
-    /// Set where only this one is served.
-    only: Option<Arc<str>>,
-    /// What users mean who name no keyspace.
-    by_user: Arc<BTreeMap<String, String>>,
+    routing: Routing,
     progress_interval: Duration,
     /// Size limit of each keyspace in bytes; 0 is no limit.
     quota: u64,
     operators: Option<Operators>,
     feeds: Arc<Feeds>,
+    stream_ends: Arc<StreamEnds>,
     pub(super) commons: Arc<Commons>,
     stopping: watch::Sender<bool>,
     /// Whether the node was out of service at the last look.
@@ -70,16 +68,16 @@ impl Keyspaces {
         let (progress_interval, feeds) = (PROGRESS_INTERVAL, Arc::default());
         let stopping = watch::Sender::new(false);
         Self {
-            commons: Commons::new(node.clone(), ANSWER_BYTES_DEFAULT),
+            commons: Commons::new(node.clone(), Bounds::DEFAULT),
             node,
             cluster_id,
             client_urls,
-            only: None,
-            by_user: Arc::default(),
+            routing: Routing::default(),
             progress_interval,
             quota: 0,
             operators: None,
             feeds,
+            stream_ends: Arc::default(),
             stopping,
             is_out: watch::Sender::new(false),
         }
@@ -93,10 +91,18 @@ impl Keyspaces {
         self
     }
 
-    /// The same, where some users mean another keyspace than `default` if they name none.
+    /// The same, where some users mean another keyspace than `default` if they name none. Their certificates count
+    /// in no other keyspace.
     #[must_use]
     pub fn by_user(mut self, keyspaces: BTreeMap<String, String>) -> Self {
-        self.by_user = Arc::new(keyspaces);
+        self.routing.by_user = Arc::new(keyspaces);
+        self
+    }
+
+    /// The same, with `server.isolate_keyspaces` if the keyspaces that have endpoints are given.
+    #[must_use]
+    pub(crate) fn isolating(mut self, with_endpoints: Option<BTreeSet<String>>) -> Self {
+        self.routing.isolated = with_endpoints.map(Arc::new);
         self
     }
 
@@ -107,10 +113,10 @@ impl Keyspaces {
         self
     }
 
-    /// The same, with another size of the largest answer, in bytes.
+    /// The same, with other limits.
     #[must_use]
-    pub(crate) fn with_answer_bytes_max(self, bytes: u64) -> Self {
-        Self { commons: Commons::new(self.node.clone(), bytes), ..self }
+    pub(crate) fn within(self, bounds: Bounds) -> Self {
+        Self { commons: Commons::new(self.node.clone(), bounds), ..self }
     }
 
     /// The same, with a keyspace whose users may change the cluster's nodes, and whose attempts `access` notes.
@@ -125,7 +131,8 @@ impl Keyspaces {
     #[must_use]
     pub fn only(&self, keyspace: &str, client_urls: BTreeMap<NodeId, String>) -> Self {
         let client_urls = urls_in(&self.node, client_urls);
-        Self { only: Some(keyspace.into()), client_urls, ..self.clone() }
+        let routing = Routing { only: Some(keyspace.into()), ..self.routing.clone() };
+        Self { routing, client_urls, ..self.clone() }
     }
 
     /// Ends every stream.
@@ -156,7 +163,7 @@ impl Keyspaces {
     }
 
     /// Resolves when clients that wait here are to go to another node: this one stops, or is out of service.
-    pub(super) fn service_end(&self) -> impl Future<Output = ()> + Send + 'static {
+    fn service_end(&self) -> impl Future<Output = ()> + Send + 'static {
         let (stopped, mut is_out) = (self.stopped(), self.is_out.subscribe());
         async move {
             tokio::select! {
@@ -166,25 +173,27 @@ impl Keyspaces {
         }
     }
 
-    /// Resolves when a stream of `keyspace` is to end, and says why: the node serves no more, or it has lost the leader,
-    /// which the client requires. Without a replica here no leader is missed: reads go elsewhere.
+    /// Resolves when a stream or a wait of `keyspace` is to end, and says why.
     pub(super) fn stream_end(
         &self,
         keyspace: &KeyspaceHandle,
     ) -> impl Future<Output = Status> + Send + 'static {
-        let (ended, needs_leader) = (self.service_end(), keyspace.requires_leader);
-        let election_timeout = self.node.config().cluster().effective_timing().election_timeout;
-        let group = keyspace.group.clone();
-        let lost = async move {
-            let timeout = LEADERLESS_ELECTIONS * election_timeout;
-            leader_lost(group.subscribe(), || is_leaderless(&group), timeout).await;
-        };
+        let (of_node, of_keyspace) = (self.service_end(), self.stream_ends.of(keyspace));
         async move {
             tokio::select! {
-                () = ended => statuses::stopped(),
-                () = lost, if needs_leader => statuses::no_leader(),
+                () = of_node => statuses::stopped(),
+                status = of_keyspace => status,
             }
         }
+    }
+
+    pub(super) fn is_isolating(&self) -> bool {
+        self.routing.isolated.is_some()
+    }
+
+    /// The role of the request's token, if that is one of the admin interface and nodes may be changed by etcd's calls.
+    pub(super) fn admin_role<T>(&self, request: &Request<T>) -> Option<AccessRole> {
+        self.operators.as_ref()?.access.role_of_token(token_in(request.metadata()))
     }
 
     pub(super) fn feeds(&self) -> &Feeds {
@@ -219,74 +228,100 @@ impl Keyspaces {
         request: &Request<T>,
     ) -> impl Future<Output = Result<KeyspaceHandle, Status>> + use<'a, T> {
         // The future keeps nothing of the request: that of a stream cannot be shared between threads.
-        self.open(self.asked(request, || {
-            let certified = request.extensions().get::<CertifiedUser>();
-            let signed_in = user_of(&token_in(request.metadata()));
-            signed_in.or_else(|| certified.map(|user| user.0.to_string()))
-        }))
+        self.open(self.asked(request))
     }
 
-    /// The same for a request of `user`, who may be anybody: the keyspace knows its own users.
+    /// The same for a sign-in of `user`, whatever token the request has. Says too whether the user has decided the keyspace.
     pub(super) async fn pick_for<T>(
         &self,
         request: &Request<T>,
-        user: impl FnOnce() -> Option<String>,
-    ) -> Result<KeyspaceHandle, Status> {
-        self.open(self.asked(request, user)).await
+        user: &str,
+    ) -> Result<(KeyspaceHandle, bool), Status> {
+        let named = named_in(request.metadata())?;
+        let is_routed = self.routing.needs_user(named) && self.routing.by_user.contains_key(user);
+        let asked = self.asked_by(request, named, Some(user), Caller::default());
+        Ok((self.open(asked).await?, is_routed))
     }
 
-    fn asked<T>(
+    /// The keyspace whose health a plain request asks for. That is told on every port.
+    pub(super) async fn pick_for_health(
+        &self,
+        metadata: &MetadataMap,
+    ) -> Result<KeyspaceHandle, Status> {
+        let routing = Routing { isolated: None, ..self.routing.clone() };
+        let name = routing.keyspace(named_in(metadata)?, [None; 2])?;
+        self.open(self.asked_of(name, Caller::default())).await
+    }
+
+    fn asked<T>(&self, request: &Request<T>) -> Result<Asked, Status> {
+        let (named, token) = (named_in(request.metadata())?, token_in(request.metadata()));
+        if let (admin @ Some(_), Some(operators)) = (self.admin_role(request), &self.operators) {
+            let named = named.or(self.routing.only.as_deref()).or(Some(&operators.keyspace));
+            return self.asked_by(request, named, None, Caller { admin, ..Caller::default() });
+        }
+        let mut user = None;
+        if self.routing.needs_user(named) && !token.is_empty() {
+            // Whose token it is cannot be told, and so neither can the keyspace.
+            user = Some(
+                proof_of(token).ok_or_else(|| statuses::of_refusal(Refusal::InvalidToken))?.user,
+            );
+        }
+        let caller = Caller { token: token.to_owned(), ..Caller::default() };
+        self.asked_by(request, named, user.as_deref(), caller)
+    }
+
+    fn asked_by<T>(
         &self,
         request: &Request<T>,
-        user: impl FnOnce() -> Option<String>,
+        named: Option<&str>,
+        signed_in: Option<&str>,
+        caller: Caller,
     ) -> Result<Asked, Status> {
-        let of_user = (!self.by_user.is_empty()).then(user).flatten();
-        let of_user = of_user.and_then(|user| self.by_user.get(&user));
-        let name = match (named_in(request.metadata())?, &self.only) {
-            (None, None) => of_user.map_or(DEFAULT_KEYSPACE, String::as_str),
-            (None, Some(only)) => only,
-            (Some(name), Some(only)) if name != &**only => {
-                let rule = format!("polyraft: only the keyspace {only:?} is served here");
-                return Err(Status::permission_denied(rule));
-            }
-            (Some(name), _) => name,
-        };
-        if self.is_out_of_service() {
-            return Err(statuses::stopped());
-        }
-        let certified = request.extensions().get::<CertifiedUser>();
+        let certified = request.extensions().get::<CertifiedUser>().map(|user| &*user.0);
+        let name = self.routing.keyspace(named, [signed_in, certified])?;
+        let user = certified.filter(|user| self.routing.counts_in(user, name));
+        let caller = Caller { user: user.unwrap_or_default().to_owned(), ..caller };
         Ok(Asked {
-            group: self.node.group(name).ok_or_else(|| name.to_owned()),
             requires_leader: requires_leader(request.metadata()),
             trace: request.extensions().get().copied(),
-            token: token_in(request.metadata()),
-            user: certified.map(|user| user.0.to_string()).unwrap_or_default(),
+            ..self.asked_of(name, caller)?
         })
     }
 
+    fn asked_of(&self, name: &str, caller: Caller) -> Result<Asked, Status> {
+        if self.is_out_of_service() {
+            return Err(statuses::stopped());
+        }
+        let group = self.node.group(name).ok_or_else(|| name.to_owned());
+        Ok(Asked { group, requires_leader: false, trace: None, caller })
+    }
+
     async fn open(&self, asked: Result<Asked, Status>) -> Result<KeyspaceHandle, Status> {
-        let Asked { group, requires_leader, trace, token, user } = asked?;
+        let Asked { group, requires_leader, trace, caller } = asked?;
         let mut group = match group {
             Ok(group) => group,
             // Boxed, which keeps the future of every request small.
             Err(name) => Box::pin(self.look_up(name)).await?,
         };
-        if requires_leader && is_leaderless(&group) {
-            return Err(statuses::no_leader());
-        }
         if let Some(trace) = trace {
             group = group.with_trace(trace);
         }
-        Ok(KeyspaceHandle {
+        let mut keyspace = KeyspaceHandle {
             group,
             commons: self.commons.clone(),
             cluster_id: self.cluster_id,
             member_id: self.node.id().get(),
             requires_leader,
-            token,
-            user,
+            caller,
             quota: if self.quota > 0 && self.has_leases_and_users() { self.quota } else { 0 },
-        })
+        };
+        if requires_leader && keyspace.is_leaderless() {
+            return Err(statuses::no_leader());
+        }
+        if !keyspace.caller.token.is_empty() && self.commons.has_proofs() {
+            Box::pin(keyspace.check_token()).await?;
+        }
+        Ok(keyspace)
     }
 
     /// Asks the cluster for a keyspace that this node does not know. Clients give up on `NotFound`, and try another
@@ -317,13 +352,7 @@ struct Asked {
     group: Result<GroupHandle, String>,
     requires_leader: bool,
     trace: Option<TraceContext>,
-    token: String,
-    user: String,
-}
-
-/// Whether this node's replica knows no leader. Without a replica here, only a request can tell.
-fn is_leaderless(group: &GroupHandle) -> bool {
-    group.is_here() && group.status().leader.is_none()
+    caller: Caller,
 }
 
 fn named_in(metadata: &MetadataMap) -> Result<Option<&str>, Status> {
@@ -334,14 +363,13 @@ fn named_in(metadata: &MetadataMap) -> Result<Option<&str>, Status> {
 }
 
 /// The token of a user, as etcd's clients and those of its gateway send it.
-fn token_in(metadata: &MetadataMap) -> String {
+fn token_in(metadata: &MetadataMap) -> &str {
     let token = metadata.get("token").or_else(|| metadata.get("authorization"));
     let token = token.and_then(|token| token.to_str().ok()).unwrap_or_default();
     match token.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("Bearer") => token.trim_start(),
         _ => token,
     }
-    .to_owned()
 }
 
 fn requires_leader(metadata: &MetadataMap) -> bool {

@@ -6,16 +6,17 @@ use tonic::{Request, Response, Status};
 
 use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
 use super::reads::{self, Source};
+use super::received::Received;
 use super::room::Room;
-use super::validate;
-use crate::proto::etcdserverpb::kv_server::Kv;
-use crate::proto::etcdserverpb::{
+use super::{range_stream, validate};
+use crate::messages::etcdserverpb::kv_server::Kv;
+use crate::messages::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::{Sweep, Swept};
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::{Sweep, Swept};
 
 /// The KV service over all keyspaces of a node.
 pub(super) struct KvService(pub Keyspaces);
@@ -30,6 +31,16 @@ impl Kv for KvService {
         let request = request.into_inner();
         validate::check_range(&request)?;
         range_in_room(&keyspace, &request).await.map(in_room)
+    }
+
+    type RangeStreamStream = Received<Result<RangeStreamResponse, Status>>;
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        let keyspace = self.0.pick(&request).await?;
+        range_stream::of(keyspace, request.into_inner()).await.map(Response::new)
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -61,7 +72,7 @@ impl Kv for KvService {
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
-        validate::check_txn(&request)?;
+        validate::check_txn_within(&request, keyspace.commons().bounds.txn_ops_max)?;
         txn_in_room(&keyspace, request).await.map(in_room)
     }
 
@@ -71,6 +82,7 @@ impl Kv for KvService {
     ) -> Result<Response<CompactionResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let request = request.into_inner();
+        keyspace.require_root(false).await?;
         match keyspace.propose(CommandKind::Compact(request)).await? {
             (AnswerKind::Compact(mut response), term) => {
                 if request.physical {

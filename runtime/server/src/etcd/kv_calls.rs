@@ -15,6 +15,7 @@
 //! Not here: traces. A server that exports them serves KV through its routes.
 
 use std::convert::Infallible;
+use std::io::Read as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -23,6 +24,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request};
 use axum::response::Response;
 use bytes::{Buf, Bytes, BytesMut};
+use flate2::read::GzDecoder;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming};
 use prost::Message;
@@ -30,14 +32,15 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::framing::{PREFIX_BYTES, prefix_of, put_message};
+use super::grpc_gate::{check_len, is_grpc};
 use super::keyspaces::Keyspaces;
 use super::kv::KvService;
 use super::request_figures::RequestFigures;
 use super::room::Room;
-use super::routes::{FRAME_BYTES_MAX, RESPONSE_BYTES_MAX};
+use super::routes::RESPONSE_BYTES_MAX;
 use super::shares::blocking;
 use crate::listener::{Answer, Shortcut};
-use crate::proto::etcdserverpb::kv_server::Kv;
+use crate::messages::etcdserverpb::kv_server::Kv;
 
 /// Larger answers are encoded on another thread.
 const INLINE_BYTES_MAX: u64 = 512 << 10;
@@ -47,7 +50,7 @@ type Answering<'a, T> =
     Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send + 'a>>;
 type Method<Q, A> = for<'a> fn(&'a KvService, tonic::Request<Q>) -> Answering<'a, A>;
 
-/// Serves uncompressed calls of `Range`, `Put`, `DeleteRange` and `Txn`.
+/// Serves calls of `Range`, `Put`, `DeleteRange` and `Txn`.
 pub(crate) struct KvCalls {
     kv: KvService,
     /// Unless somebody else counts.
@@ -69,8 +72,10 @@ impl KvCalls {
         self: Arc<Self>,
         request: Request<B>,
     ) -> Result<Answer, Box<Request<B>>> {
-        let is_plain = !request.headers().contains_key("grpc-encoding");
-        Ok(match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| is_plain) {
+        let is_call = request.method() == axum::http::Method::POST
+            && is_grpc(request.headers())
+            && matches!(encoding_of(request.headers()), b"identity" | b"gzip");
+        Ok(match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| is_call) {
             Some("Range") => self.call(request, |kv, request| kv.range(request)),
             Some("Put") => self.call(request, |kv, request| kv.put(request)),
             Some("DeleteRange") => self.call(request, |kv, request| kv.delete_range(request)),
@@ -90,10 +95,12 @@ impl KvCalls {
     {
         let counted = self.figures.clone().map(|figures| figures.begin(request.uri().path()));
         let (head, body) = request.into_parts();
+        let (is_gzip, max) =
+            (encoding_of(&head.headers) == b"gzip", self.kv.0.commons.bounds.frame_bytes_max());
         let (metadata, extensions) = (MetadataMap::from_headers(head.headers), head.extensions);
         Box::pin(async move {
             let answered = async {
-                let message = read_message(body).await?;
+                let message = read_message(body, is_gzip, max).await?;
                 let request = tonic::Request::from_parts(metadata, extensions, message);
                 let (_, answer, mut extensions) = method(&self.kv, request).await?.into_parts();
                 match extensions.remove::<Arc<Room>>() {
@@ -126,24 +133,42 @@ pub(super) trait RequestBody:
 impl RequestBody for Incoming {}
 impl RequestBody for axum::body::Body {}
 
+fn encoding_of(headers: &HeaderMap) -> &[u8] {
+    headers.get("grpc-encoding").map_or(b"identity", HeaderValue::as_bytes)
+}
+
 /// Reads a request's body to its end, and decodes the first message. One that is too large is refused by its prefix.
-async fn read_message<Q: Message + Default>(mut body: impl RequestBody) -> Result<Q, Status> {
+async fn read_message<Q: Message + Default>(
+    mut body: impl RequestBody,
+    is_gzip: bool,
+    max: usize,
+) -> Result<Q, Status> {
     let (mut read, mut len) = (Bytes::new(), None);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::from_error(error.into()))?;
         let is_whole = len.is_some_and(|len| PREFIX_BYTES + len <= read.len());
         if let Some(data) = frame.into_data().ok().filter(|_| !is_whole) {
             read = joined(read, data);
-            len = prefix_of(&read).map(checked_len).transpose()?;
+            len = prefix_of(&read).map(|(_, len)| check_len(len, max).map(|()| len)).transpose()?;
         }
     }
     let Some(len) = len.filter(|len| PREFIX_BYTES + len <= read.len()) else {
         let bytes = read.len();
         return Err(Status::internal(format!("polyraft: a request of {bytes} bytes is cut short")));
     };
+    let flag = read[0];
     read.advance(PREFIX_BYTES);
     read.truncate(len);
-    Q::decode(read).map_err(|error| Status::internal(error.to_string()))
+    let message = match flag {
+        0 => read,
+        1 if is_gzip => inflated(&read, max)?,
+        _ => {
+            let rule =
+                format!("polyraft: a message has the flag {flag}, which its grpc-encoding has not");
+            return Err(Status::internal(rule));
+        }
+    };
+    Q::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// A body in one frame is not copied. Later frames are appended to the copy that the second one made.
@@ -156,16 +181,11 @@ fn joined(read: Bytes, more: Bytes) -> Bytes {
     all.freeze()
 }
 
-fn checked_len((flag, len): (u8, usize)) -> Result<usize, Status> {
-    match len {
-        _ if flag != 0 => Err(Status::internal(format!(
-            "polyraft: a message has the flag {flag}; without grpc-encoding it must be 0"
-        ))),
-        len if len > FRAME_BYTES_MAX => Err(Status::out_of_range(format!(
-            "polyraft: a message of {len} bytes; at most {FRAME_BYTES_MAX} are read"
-        ))),
-        len => Ok(len),
-    }
+fn inflated(compressed: &[u8], max: usize) -> Result<Bytes, Status> {
+    let mut message = Vec::new();
+    let read = GzDecoder::new(compressed).take(max as u64 + 1).read_to_end(&mut message);
+    let len = read.map_err(|error| Status::internal(format!("polyraft: gzip: {error}")))?;
+    check_len(len, max).map(|()| message.into())
 }
 
 fn framed(message: &impl Message) -> Result<Vec<u8>, Status> {
@@ -227,27 +247,20 @@ mod tests {
 
     use super::*;
     use crate::etcd::api_tests::Lone;
-    use crate::proto::etcdserverpb::{PutRequest, RangeRequest};
+    use crate::messages::etcdserverpb::{PutRequest, RangeRequest};
 
     fn framed(message: &impl Message) -> Vec<u8> {
         let len = message.encoded_len() as u32;
         [&[0][..], &len.to_be_bytes(), &message.encode_to_vec()].concat()
     }
 
-    /// The status and the body of the answer to a request in these frames. An encoding sends it through the routes.
-    async fn ask(
-        node: &Lone,
-        method: &str,
-        frames: &[&[u8]],
-        by_routes: bool,
-    ) -> (Status, Vec<u8>) {
+    /// The status and the body of the answer to a request in these frames.
+    async fn ask(node: &Lone, method: &str, frames: &[&[u8]], encoding: &str) -> (Status, Vec<u8>) {
         let stream = tokio::net::TcpStream::connect(node.instance.client_address()).await.unwrap();
         let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
         tokio::spawn(connection);
-        let mut request = Request::post(format!("http://node/etcdserverpb.KV/{method}"));
-        if by_routes {
-            request = request.header("grpc-encoding", "identity");
-        }
+        let request = Request::post(format!("http://node/etcdserverpb.KV/{method}"));
+        let request = request.header("grpc-encoding", encoding);
         let request = request.header(CONTENT_TYPE, "application/grpc").body(()).unwrap();
         let (response, mut body) = client.send_request(request, false).unwrap();
         // A server that refuses early ends the stream.
@@ -270,38 +283,48 @@ mod tests {
         (Status::from_header_map(&trailers).unwrap(), answer)
     }
 
-    /// Goal: both ways give the same code and answer. Method: whole, split and broken requests on both. The text of a
-    /// refusal shows which way a call took.
+    fn compressed(message: &[u8]) -> Vec<u8> {
+        let mut data = Vec::new();
+        flate2::read::GzEncoder::new(message, flate2::Compression::fast())
+            .read_to_end(&mut data)
+            .unwrap();
+        [&[1][..], &(data.len() as u32).to_be_bytes(), &data].concat()
+    }
+
+    /// Goal: both ways give the same code. Method: whole, split and broken requests as `Range`, which is framed here, and
+    /// as `RangeStream`, which tonic frames.
     #[tokio::test]
-    async fn calls_end_as_they_do_through_the_routes() {
+    async fn calls_end_as_they_do_through_tonic() {
         let node = Lone::start(1).await;
         let value = Bytes::from_iter((0..100_000).map(|n| (n % 251) as u8));
         let put =
             framed(&PutRequest { key: "a".into(), value: value.clone(), ..Default::default() });
-        assert_eq!(ask(&node, "Put", &[&put], false).await.0.code(), Code::Ok);
+        assert_eq!(ask(&node, "Put", &[&put], "identity").await.0.code(), Code::Ok);
         let get = framed(&RangeRequest { key: "a".into(), ..RangeRequest::default() });
-        let too_large = [&[0][..], &(FRAME_BYTES_MAX as u32 + 1).to_be_bytes()].concat();
-        let cases: [(&str, Vec<&[u8]>, Code); 10] = [
-            ("whole", vec![&get], Code::Ok),
-            ("byte by byte", get.chunks(1).collect(), Code::Ok),
-            ("twice", vec![&get, &get], Code::Ok),
-            ("without a key", vec![&[0; PREFIX_BYTES]], Code::InvalidArgument),
-            ("nothing", vec![], Code::Internal),
-            ("half a prefix", vec![&get[..3]], Code::Internal),
-            ("half a message", vec![&get[..PREFIX_BYTES + 1]], Code::Internal),
-            ("compressed", vec![&[1], &get[1..]], Code::Internal),
-            ("no message", vec![&[0, 0, 0, 0, 1, 0xff]], Code::Internal),
-            ("too large", vec![&too_large], Code::OutOfRange),
+        let max = crate::etcd::Bounds::DEFAULT.frame_bytes_max();
+        let too_large = [&[0][..], &(max as u32 + 1).to_be_bytes()].concat();
+        let (small, inflating) = (compressed(&get[PREFIX_BYTES..]), compressed(&vec![0; max + 1]));
+        let cases: [(&str, &str, Vec<&[u8]>, Code); 14] = [
+            ("whole", "identity", vec![&get], Code::Ok),
+            ("byte by byte", "identity", get.chunks(1).collect(), Code::Ok),
+            ("twice", "identity", vec![&get, &get], Code::Ok),
+            ("without a key", "identity", vec![&[0; PREFIX_BYTES]], Code::InvalidArgument),
+            ("nothing", "identity", vec![], Code::Internal),
+            ("half a prefix", "identity", vec![&get[..3]], Code::Internal),
+            ("half a message", "identity", vec![&get[..PREFIX_BYTES + 1]], Code::Internal),
+            ("compressed", "identity", vec![&small], Code::Internal),
+            ("no message", "identity", vec![&[0, 0, 0, 0, 1, 0xff]], Code::Internal),
+            ("too large", "identity", vec![&too_large], Code::ResourceExhausted),
+            ("compressed", "gzip", vec![&small], Code::Ok),
+            ("not compressed", "gzip", vec![&get], Code::Ok),
+            ("too large once inflated", "gzip", vec![&inflating], Code::ResourceExhausted),
+            ("whole", "snappy", vec![&get], Code::Unimplemented),
         ];
-        for (name, frames, code) in cases {
-            let (status, body) = ask(&node, "Range", &frames, false).await;
-            let (routed_status, routed_body) = ask(&node, "Range", &frames, true).await;
-            assert_eq!((status.code(), routed_status.code()), (code, code), "{name}");
-            assert!(body == routed_body, "{name}");
-            assert_eq!(body.windows(value.len()).any(|part| part == value), code == Code::Ok);
-            if code == Code::OutOfRange {
-                let is_ours = |status: &Status| status.message().starts_with("polyraft: ");
-                assert!(is_ours(&status) && !is_ours(&routed_status), "{status}, {routed_status}");
+        for (name, encoding, frames, code) in cases {
+            for method in ["Range", "RangeStream"] {
+                let (status, body) = ask(&node, method, &frames, encoding).await;
+                assert_eq!(status.code(), code, "{method}, {name}, {encoding}: {status}");
+                assert_eq!(body.windows(value.len()).any(|part| part == value), code == Code::Ok);
             }
         }
     }

@@ -3,30 +3,28 @@
 //! Granting and revoking are entries of the log; keeping alive and looking are questions to the leader, which
 //! counts the time ([`super::lessor`]).
 
-use std::pin::Pin;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
-use futures_core::Stream;
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::JoinHandle;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
 use super::reads::{self, Source};
-use super::received::Received;
-use crate::proto::etcdserverpb::lease_server::Lease;
-use crate::proto::etcdserverpb::{
+use super::received::{Received, Sender, produced};
+use crate::messages::etcdserverpb::lease_server::Lease;
+use crate::messages::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
 
 /// Keep-alives of one stream that are asked about at once.
-const KEPT_AT_ONCE: usize = 64;
+const KEPT_AT_ONCE: usize = 256;
 /// Answers that wait for a client.
 const QUEUE_MAX: usize = 64;
 /// Between two looks at whether the cluster can have leases.
@@ -52,37 +50,35 @@ impl Lease for LeaseService {
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        match keyspace.propose(CommandKind::LeaseRevoke(request.into_inner())).await? {
-            (AnswerKind::LeaseRevoke(mut response), term) => {
-                response.header = keyspace.header_in(response.header, term);
-                Ok(Response::new(response))
+        let command = CommandKind::LeaseRevoke(request.into_inner());
+        loop {
+            match keyspace.propose(command.clone()).await? {
+                (AnswerKind::LeaseRevoke(mut response), term) => {
+                    response.header = keyspace.header_in(response.header, term);
+                    return Ok(Response::new(response));
+                }
+                // It has more keys than one command deletes.
+                (AnswerKind::Swept(_), _) => {}
+                _ => return Err(mismatched()),
             }
-            _ => Err(mismatched()),
         }
     }
 
-    type LeaseKeepAliveStream =
-        Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
+    type LeaseKeepAliveStream = Received<Result<LeaseKeepAliveResponse, Status>>;
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        let (out, responses) = mpsc::channel(QUEUE_MAX);
-        let (keyspaces, turn) = (self.0.clone(), keyspace.stream_turn()?);
-        tokio::spawn(async move {
+        let (turn, end) = (keyspace.stream_turn()?, self.0.stream_end(&keyspace));
+        Ok(Response::new(produced(QUEUE_MAX, |out| async move {
             let _turn = turn;
-            let kept = keep_all_alive(&keyspace, request.into_inner(), &out);
-            let ended = tokio::select! {
-                ended = kept => ended,
-                status = keyspaces.stream_end(&keyspace) => Err(status),
-            };
-            if let Err(status) = ended {
-                let _ = out.send(Err(status)).await;
+            tokio::select! {
+                ended = keep_all_alive(&keyspace, request.into_inner(), &out) => ended,
+                status = end => Err(status),
             }
-        });
-        Ok(Response::new(Box::pin(Received(responses))))
+        })))
     }
 
     async fn lease_time_to_live(
@@ -150,31 +146,29 @@ fn next_id() -> i64 {
     (now.as_millis() as i64) << 20 | count
 }
 
-/// Answers every request of a stream; ends with the first that cannot be answered.
+/// Answers every request of a stream, in their order; ends with the first that cannot be answered.
 async fn keep_all_alive(
     keyspace: &KeyspaceHandle,
     mut requests: Streaming<LeaseKeepAliveRequest>,
-    out: &mpsc::Sender<Result<LeaseKeepAliveResponse, Status>>,
+    out: &Sender<LeaseKeepAliveResponse>,
 ) -> Result<(), Status> {
-    let (mut asked, mut is_open) = (JoinSet::new(), true);
+    let (mut asked, mut is_open) = (VecDeque::<JoinHandle<_>>::new(), true);
     while is_open || !asked.is_empty() {
         tokio::select! {
             request = requests.message(), if is_open && asked.len() < KEPT_AT_ONCE => {
                 match request? {
                     Some(LeaseKeepAliveRequest { id }) => {
+                        keyspace.renew_token();
                         let keyspace = keyspace.clone();
-                        asked.spawn(async move { keep_alive(&keyspace, id).await });
+                        asked.push_back(tokio::spawn(async move { keep_alive(&keyspace, id).await }));
                     }
                     None => is_open = false,
                 }
             }
-            Some(answer) = asked.join_next() => {
-                let answer = answer.map_err(|_| Status::internal("polyraft: no answer"))??;
-                if out.send(Ok(answer)).await.is_err() {
-                    return Ok(());
-                }
+            Some(answer) = async { Some(asked.front_mut()?.await) } => {
+                asked.pop_front();
+                out.send(answer.map_err(|_| Status::internal("polyraft: no answer"))??).await?;
             }
-            () = out.closed() => return Ok(()),
         }
     }
     Ok(())

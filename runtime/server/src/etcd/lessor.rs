@@ -16,10 +16,11 @@ use std::time::{Duration, Instant};
 use polyraft::{GroupHandle, Node, Role};
 use prost::Message;
 
+use super::limits::blank_command;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{Command, Expire, Position, Query};
 use crate::mvcc::{Keyspace, TermNow, Vitals};
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Command, Expire, Position, Query};
 
 /// Between two looks, as in etcd: a lease may live so much longer.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -75,7 +76,8 @@ impl Lessor {
                 }
                 let (term, now) = (group.status().term.get(), Instant::now());
                 if vitals.leases.has_due(term, now) {
-                    tokio::spawn(expire(group.clone(), vitals.clone(), term, now));
+                    let blank = blank_command(&node, node.cluster_version(), 0);
+                    tokio::spawn(expire(group.clone(), vitals.clone(), blank, (term, now)));
                 }
                 overdue = overdue.max(vitals.leases.overdue(now));
             }
@@ -119,7 +121,12 @@ impl Leased {
 }
 
 /// Proposes the end of what was due at `now`, unless it is kept alive by a request that waits. What gets lost is due again.
-async fn expire(group: GroupHandle, vitals: Arc<Vitals>, term: u64, now: Instant) {
+async fn expire(
+    group: GroupHandle,
+    vitals: Arc<Vitals>,
+    blank: Command,
+    (term, now): (u64, Instant),
+) {
     // The leader answers these queries in order: when this one returns, so have all keep-alives from before.
     let query = Query { kind: Some(QueryKind::Position(Position::default())), ..Query::default() };
     if group.read_of_leader(query.encode_to_vec()).await.is_err()
@@ -131,7 +138,7 @@ async fn expire(group: GroupHandle, vitals: Arc<Vitals>, term: u64, now: Instant
     for some in due.chunks(EXPIRED_MAX) {
         let command = |lease: &i64| {
             let expire = CommandKind::Expire(Expire { lease: *lease, term });
-            Command { kind: Some(expire), ..Command::default() }.encode_to_vec().into()
+            Command { kind: Some(expire), ..blank.clone() }.encode_to_vec().into()
         };
         let (group, commands) = (group.clone(), some.iter().map(command).collect());
         tokio::spawn(async move {

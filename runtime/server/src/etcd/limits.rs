@@ -1,8 +1,9 @@
 //! Limits: what the keyspaces of a node may take of it, and the refusals that name them.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use polyraft::metric_catalogue::REQUEST_LIMITS;
 use polyraft::{GroupId, Node};
@@ -11,11 +12,12 @@ use tonic::Status;
 use super::page_counts::PageCounts;
 use super::room::Memory;
 use super::shares::Shares;
-use crate::proto::keyspace::Limits;
+use super::token_uses::TokenUses;
+use crate::messages::keyspace::{Command, Limits};
 use crate::request_threads::half_of_the_cores;
 
-/// The default of `server.answer_bytes_max`.
-pub(crate) const ANSWER_BYTES_DEFAULT: u64 = 256 << 20;
+/// A message may be so much larger than the largest request before it is refused unread, as in etcd.
+const FRAME_MARGIN_BYTES: usize = 512 << 10;
 /// Keys that one request deletes at most. Each takes some 600 bytes of memory until it is flushed.
 pub(super) const DELETED_KEYS_MAX: u64 = 1 << 20;
 /// The same on a node that is short of space: a deletion writes a row for each key.
@@ -25,7 +27,42 @@ const GROWTH_BYTES_MAX_IF_SHORT: u64 = 2 << 20;
 /// Rows that a request which writes may look at.
 pub(super) const ROWS_MAX: u64 = 1 << 21;
 /// The cluster version from which commands have limits.
-pub(super) const WITH_LIMITS: u32 = 3;
+const WITH_LIMITS: u32 = 3;
+/// The one from which they have proofs of tokens: see `Command::is_version_4`.
+const WITH_PROOFS: u32 = 4;
+
+/// The limits that are settings; see [`crate::server_config::ServerSettings`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Bounds {
+    pub answer_bytes_max: u64,
+    pub request_bytes_max: usize,
+    pub txn_ops_max: usize,
+    pub token_lifetime: Duration,
+}
+
+impl Bounds {
+    pub const DEFAULT: Self = Self {
+        answer_bytes_max: 256 << 20,
+        request_bytes_max: 1536 << 10,
+        txn_ops_max: 128,
+        token_lifetime: Duration::from_secs(30 * 60),
+    };
+
+    /// Larger messages are refused unread.
+    pub(super) fn frame_bytes_max(&self) -> usize {
+        self.request_bytes_max + FRAME_MARGIN_BYTES
+    }
+}
+
+/// A command without a kind or a sender, with all that a cluster of this `version` understands.
+pub(super) fn blank_command(node: &Node, version: u32, answer_bytes: u64) -> Command {
+    let is_short = node.is_short_of_space();
+    let deleted_keys = if is_short { DELETED_KEYS_MAX_IF_SHORT } else { DELETED_KEYS_MAX };
+    let limits = Limits { answer_bytes, deleted_keys, rows: ROWS_MAX };
+    let (limits, is_version_4) =
+        ((version >= WITH_LIMITS).then_some(limits), version >= WITH_PROOFS);
+    Command { limits, is_version_4, ..Command::default() }
+}
 
 /// A limit that refuses requests. In the order of [`REQUEST_LIMITS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,12 +94,17 @@ fn refusals(limit: &'static str) -> metrics::Counter {
 
 /// The least size of each keyspace since the node ran short of space. A deletion adds rows, and only a compaction frees any.
 #[derive(Default)]
-pub(super) struct Growth(Mutex<HashMap<GroupId, u64>>);
+pub(super) struct Growth {
+    sizes: Mutex<HashMap<GroupId, u64>>,
+    /// Spares every write the lock while there is room.
+    has_sizes: AtomicBool,
+}
 
 impl Growth {
     /// Refuses a deletion in a keyspace that has grown too much, to `bytes`.
     pub fn check(&self, keyspace: GroupId, bytes: u64) -> Result<(), Status> {
-        let mut sizes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        self.has_sizes.store(true, Relaxed);
         let least = sizes.entry(keyspace).or_insert(bytes);
         *least = bytes.min(*least);
         match bytes - *least > GROWTH_BYTES_MAX_IF_SHORT {
@@ -76,23 +118,31 @@ impl Growth {
 
     /// The node has room.
     pub fn forget(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        if self.has_sizes.load(Relaxed) {
+            let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+            self.has_sizes.store(false, Relaxed);
+            sizes.clear();
+        }
     }
 }
 
 /// What the keyspaces of one node share.
 pub(super) struct Commons {
-    node: Node,
-    has_limits: AtomicBool,
+    pub node: Node,
+    /// The cluster version at the last look.
+    version: AtomicU32,
+    pub bounds: Bounds,
+    pub tokens: TokenUses,
     pub memory: Arc<Memory>,
     pub defragmentations: Shares,
     /// Hashes and checks of passwords, which take a thread for some 50 ms.
     pub passwords: Shares,
     /// Slices of reads, but for the first one of each.
     pub reads: Shares,
+    pub range_streams: Shares,
     /// Snapshots, which take temporary files of twice their keyspace's size until they are read.
     pub snapshots: Shares,
-    /// Of watchers, keep-alives and observers.
+    /// Of watchers, keep-alives, observers, and candidates that wait.
     pub streams: Shares,
     pub watchers: Shares,
     pub pages: PageCounts,
@@ -100,18 +150,21 @@ pub(super) struct Commons {
 }
 
 impl Commons {
-    pub fn new(node: Node, answer_bytes_max: u64) -> Arc<Self> {
+    pub fn new(node: Node, bounds: Bounds) -> Arc<Self> {
         // Exported from the start: a panel without series looks broken.
         REQUEST_LIMITS.into_iter().for_each(|limit| refusals(limit).increment(0));
         let half = half_of_the_cores();
         Arc::new(Self {
             node,
-            has_limits: AtomicBool::new(false),
-            memory: Arc::new(Memory::new(answer_bytes_max)),
+            version: AtomicU32::new(0),
+            bounds,
+            tokens: TokenUses::new(bounds.token_lifetime),
+            memory: Arc::new(Memory::new(bounds.answer_bytes_max)),
             defragmentations: Shares::new(Limit::Disk, "defragmentations", (1, 1), 16),
             passwords: Shares::new(Limit::Passwords, "password checks", (half, 2 * half), 4_096),
             // The workers take keyspaces in turn, so the node needs no limit of its own.
             reads: Shares::new(Limit::Reads, "large reads", (1, 1 << 20), 4_096),
+            range_streams: Shares::new(Limit::Reads, "streamed ranges", (16, 256), 4_096),
             snapshots: Shares::new(Limit::Snapshots, "snapshots", (2, 64), 16),
             streams: Shares::new(Limit::Streams, "streams", (1 << 15, 1 << 17), usize::MAX),
             watchers: Shares::new(Limit::Watchers, "watchers", (1 << 18, 1 << 20), usize::MAX),
@@ -124,15 +177,21 @@ impl Commons {
         self.node.is_short_of_space()
     }
 
-    /// The limits of a command whose answer may have so many bytes; `None` while some node would ignore them.
-    pub fn limits(&self, answer_bytes: u64) -> Option<Limits> {
-        if !self.has_limits.load(Relaxed) {
-            (self.node.cluster_version() >= WITH_LIMITS)
-                .then(|| self.has_limits.store(true, Relaxed))?;
+    fn version(&self) -> u32 {
+        if self.version.load(Relaxed) < WITH_PROOFS {
+            self.version.fetch_max(self.node.cluster_version(), Relaxed);
         }
-        let is_short = self.is_short_of_space();
-        let deleted_keys = if is_short { DELETED_KEYS_MAX_IF_SHORT } else { DELETED_KEYS_MAX };
-        Some(Limits { answer_bytes, deleted_keys, rows: ROWS_MAX })
+        self.version.load(Relaxed)
+    }
+
+    /// Whether every node understands the proofs of tokens.
+    pub fn has_proofs(&self) -> bool {
+        self.version() >= WITH_PROOFS
+    }
+
+    /// See [`blank_command`].
+    pub fn command(&self, answer_bytes: u64) -> Command {
+        blank_command(&self.node, self.version(), answer_bytes)
     }
 }
 

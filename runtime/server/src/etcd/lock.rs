@@ -3,11 +3,11 @@
 use tonic::{Request, Response, Status};
 
 use super::keyspaces::Keyspaces;
-use super::kv::{delete_range, range};
+use super::kv::delete_range;
 use super::queue;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
-use crate::proto::v3lockpb::lock_server::Lock;
-use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use crate::messages::etcdserverpb::DeleteRangeRequest;
+use crate::messages::v3lockpb::lock_server::Lock;
+use crate::messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 /// The Lock service.
 pub(super) struct LockService(pub Keyspaces);
@@ -17,14 +17,9 @@ impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let LockRequest { name, lease } = request.into_inner();
-        let place =
+        let (place, header) =
             queue::take_turn(&self.0, &keyspace, (&name, lease), Default::default()).await?;
-        let held = RangeRequest { key: place.key.clone(), ..RangeRequest::default() };
-        let held = range(&keyspace, held).await?;
-        if held.kvs.is_empty() {
-            return Err(queue::lease_ended());
-        }
-        Ok(Response::new(LockResponse { header: held.header, key: place.keep() }))
+        Ok(Response::new(LockResponse { header, key: place.keep() }))
     }
 
     async fn unlock(

@@ -9,18 +9,20 @@ use super::keyspaces::{KeyspaceHandle, Keyspaces};
 use super::limits::Limit;
 use super::received::Received;
 use super::{reads, snapshot};
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
-use crate::proto::etcdserverpb::maintenance_server::Maintenance;
-use crate::proto::etcdserverpb::{
+use crate::messages::etcdserverpb::alarm_request::AlarmAction;
+use crate::messages::etcdserverpb::downgrade_request::DowngradeAction;
+use crate::messages::etcdserverpb::maintenance_server::Maintenance;
+use crate::messages::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
-    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
-    StatusResponse,
+    DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
+    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse,
 };
 
-/// The etcd release whose API is spoken, for clients that look at it.
-pub(super) const ETCD_API_VERSION: &str = "3.5.13";
+/// The etcd release that a keyspace is compared with, for clients that look at it.
+pub(super) const ETCD_API_VERSION: &str = "3.7.5";
+/// The same as the version of a cluster, or of its data.
+pub(super) const ETCD_MINOR_VERSION: &str = "3.7.0";
 
 /// What the size of a keyspace on disk is a multiple of.
 const PAGE_BYTES: u64 = 4_096;
@@ -43,10 +45,13 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<AlarmResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let action = request.into_inner().action();
+        if action != AlarmAction::Get {
+            keyspace.require_root(true).await?;
+        }
         if action == AlarmAction::Activate {
             return Err(Status::unimplemented("polyraft: alarms cannot be activated"));
         }
-        let extent = keyspace.extent(true).await?;
+        let extent = keyspace.require_identity(true).await?;
         let is_told = action == AlarmAction::Get && keyspace.is_full(extent.bytes);
         let alarm =
             AlarmMember { member_id: self.0.node().id().get(), alarm: AlarmType::Nospace.into() };
@@ -59,7 +64,7 @@ impl Maintenance for MaintenanceService {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        let extent = keyspace.extent(true).await?;
+        let extent = keyspace.require_identity(true).await?;
         let group = keyspace.group().status();
         let mut response = status_response(&group, extent.bytes);
         if keyspace.is_full(extent.bytes) {
@@ -68,6 +73,7 @@ impl Maintenance for MaintenanceService {
         }
         Ok(Response::new(StatusResponse {
             header: keyspace.header_at(extent.revision),
+            db_size_quota: i64::try_from(keyspace.quota).unwrap_or(i64::MAX),
             ..response
         }))
     }
@@ -114,6 +120,7 @@ impl Maintenance for MaintenanceService {
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let keyspace = self.0.pick(&request).await?;
+        keyspace.require_root(true).await?;
         let turn = self.0.commons.snapshots.turn(keyspace.group().id()).await?;
         Ok(Response::new(snapshot::of(keyspace, turn)))
     }
@@ -123,6 +130,7 @@ impl Maintenance for MaintenanceService {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
+        keyspace.require_root(true).await?;
         let (group, to) = (keyspace.group(), NodeId::new(request.into_inner().target_id));
         if group.status().role != Role::Leader {
             return Err(Status::failed_precondition("etcdserver: not leader"));
@@ -148,7 +156,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        self.0.pick(&request).await?;
+        self.0.pick(&request).await?.require_root(true).await?;
         Err(no_downgrade(&request.into_inner()))
     }
 }
@@ -203,6 +211,11 @@ async fn settle(keyspace: &KeyspaceHandle) -> Result<(), Status> {
     })
 }
 
+/// What etcd would call the size of the file. Keyspaces share one, whose free pages belong to none of them.
+pub(super) fn file_bytes(used_bytes: u64) -> u64 {
+    (used_bytes + 1).next_multiple_of(PAGE_BYTES)
+}
+
 fn status_response(group: &GroupStatus, used_bytes: u64) -> StatusResponse {
     let mut errors = Vec::new();
     match &group.health {
@@ -218,8 +231,7 @@ fn status_response(group: &GroupStatus, used_bytes: u64) -> StatusResponse {
     StatusResponse {
         header: None,
         version: ETCD_API_VERSION.to_owned(),
-        // Keyspaces share one file, whose free pages belong to none of them.
-        db_size: size((used_bytes + 1).next_multiple_of(PAGE_BYTES)),
+        db_size: size(file_bytes(used_bytes)),
         leader: group.leader.map_or(0, |leader| leader.get()),
         raft_index: group.commit.get(),
         raft_term: group.term.get(),
@@ -227,6 +239,9 @@ fn status_response(group: &GroupStatus, used_bytes: u64) -> StatusResponse {
         errors,
         db_size_in_use: size(used_bytes),
         is_learner: group.configuration.learners.contains(&group.replica),
+        storage_version: ETCD_MINOR_VERSION.to_owned(),
+        db_size_quota: 0,
+        downgrade_info: Some(DowngradeInfo::default()),
     }
 }
 

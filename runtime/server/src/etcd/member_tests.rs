@@ -8,9 +8,9 @@ use tonic::{Code, Request, Status};
 use super::api_tests::Lone;
 use crate::access::AdminAccessConfig;
 use crate::instance::ServerSettings;
-use crate::proto::etcdserverpb::auth_client::AuthClient;
-use crate::proto::etcdserverpb::cluster_client::ClusterClient;
-use crate::proto::etcdserverpb::*;
+use crate::messages::etcdserverpb::auth_client::AuthClient;
+use crate::messages::etcdserverpb::cluster_client::ClusterClient;
+use crate::messages::etcdserverpb::*;
 
 const PASSWORD: &str = "of a test";
 
@@ -78,9 +78,9 @@ async fn users(node: &Lone) -> [Caller; 2] {
     callers.try_into().ok().unwrap()
 }
 
-fn authpb_all() -> crate::proto::authpb::Permission {
-    let perm_type = crate::proto::authpb::permission::Type::Readwrite.into();
-    crate::proto::authpb::Permission { perm_type, key: "\0".into(), range_end: "\0".into() }
+fn authpb_all() -> crate::messages::authpb::Permission {
+    let perm_type = crate::messages::authpb::permission::Type::Readwrite.into();
+    crate::messages::authpb::Permission { perm_type, key: "\0".into(), range_end: "\0".into() }
 }
 
 fn told<T>(answer: Result<T, Status>) -> (Code, String) {
@@ -217,4 +217,46 @@ async fn a_removal_that_costs_a_quorum_is_refused_for_good() {
     assert!(code == Code::FailedPrecondition && words.contains("the registry"), "{code}: {words}");
     let registry = node.instance.node().registry().await.unwrap().unwrap();
     assert!(registry.nodes()[&NodeId::new(1)].is_member());
+}
+
+/// Goal: a client that makes itself root of the operators' keyspace changes no nodes, where there are admin tokens.
+#[tokio::test]
+async fn changes_need_an_admin_token_where_the_node_has_one() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let dir = tempfile::tempdir().unwrap();
+    let [operate_token_file, destroy_token_file] = ["o", "d"].map(|letter| {
+        let path = dir.path().join(letter);
+        std::fs::write(&path, letter.repeat(32)).unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
+        Some(path)
+    });
+    let admin_access =
+        AdminAccessConfig { operate_token_file, destroy_token_file, ..Default::default() };
+    let operators_keyspace = Some("default".to_owned());
+    let settings = ServerSettings { operators_keyspace, ..ServerSettings::default() };
+    let node = Lone::start_as(1, ServerSettings { admin_access, ..settings.clone() }).await;
+    let isolating = Lone::start_as(1, ServerSettings { isolate_keyspaces: true, ..settings }).await;
+    let [root, _] = users(&node).await;
+    assert!(told(root.add("http://2@127.0.0.1:2").await).1.contains("operate_token_file"));
+    let channel =
+        Channel::from_shared(format!("http://{}", isolating.instance.endpoint_addresses()[0]));
+    let anybody = Caller { channel: channel.unwrap().connect().await.unwrap(), token: None };
+    assert!(told(anybody.add("http://2@127.0.0.1:2").await).1.contains("operate_token_file"));
+
+    let admin = async |letter: &str| {
+        let request =
+            AuthenticateRequest { name: "polyraft-admin".into(), password: letter.repeat(32) };
+        let signed = AuthClient::new(root.channel.clone()).authenticate(request).await?;
+        Ok(Caller { channel: root.channel.clone(), token: Some(signed.into_inner().token) })
+    };
+    assert_eq!(told(admin("x").await).0, Code::InvalidArgument);
+    let operator = admin("o").await.unwrap();
+    let url =
+        operator.add("http://2@127.0.0.1:2").await.unwrap().member.unwrap().peer_ur_ls.remove(0);
+    assert_eq!(url, "https://127.0.0.1:2");
+    operator.update(2, &url).await.unwrap();
+    let mut cluster = ClusterClient::new(root.channel.clone());
+    cluster.member_list(operator.request(MemberListRequest::default())).await.unwrap();
+    assert!(told(operator.remove(2).await).1.contains("destroy_token_file"));
+    admin("d").await.unwrap().remove(2).await.unwrap();
 }

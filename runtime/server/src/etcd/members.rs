@@ -1,13 +1,13 @@
 //! Changes of members: what `polyraft cluster` does, by etcd's own calls.
 //!
 //! ```text
-//! root of the operators' keyspace ─MemberAdd, MemberUpdate, MemberRemove→ registry ─→ every node
-//!                                  └→ audit log
+//! an operator ─MemberAdd, MemberUpdate, MemberRemove→ registry ─→ every node
+//!              └→ audit log
 //! ```
 //!
 //! A node serves many keyspaces, and a change of nodes concerns all of them. Only the keyspace that
-//! `server.operators_keyspace` names may therefore make one, while it has authentication, and there only users with
-//! the role `root`.
+//! `server.operators_keyspace` names may therefore make one, and only with a token of the admin interface. A node that has
+//! no such token, and does not isolate keyspaces, takes users with the role `root` instead.
 //!
 //! Promise: every attempt is in the audit log, unless no keyspace may make changes.
 
@@ -20,11 +20,12 @@ use axum::extract::ConnectInfo;
 use polyraft::{Change, NodeId, RegistryError, RegistryRefusal};
 use tonic::{Code, Request, Response, Status};
 
+use super::auth::ADMIN_USER;
 use super::cluster::members;
 use super::gateway::http_status;
 use super::keyspaces::{KeyspaceHandle, Keyspaces};
-use crate::access::Access;
-use crate::proto::etcdserverpb::{
+use crate::access::{Access, AccessRole};
+use crate::messages::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
     ResponseHeader,
@@ -56,7 +57,7 @@ pub(super) async fn add(
     keyspaces: &Keyspaces,
     request: Request<MemberAddRequest>,
 ) -> Result<Response<MemberAddResponse>, Status> {
-    let keyspace = operators(keyspaces, &request).await?;
+    let keyspace = operators(keyspaces, &request, AccessRole::Operate).await?;
     let MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
     let (node, address) = peer_of(&peer_ur_ls)?;
     let node = node.ok_or_else(|| {
@@ -91,7 +92,7 @@ pub(super) async fn update(
     keyspaces: &Keyspaces,
     request: Request<MemberUpdateRequest>,
 ) -> Result<Response<MemberUpdateResponse>, Status> {
-    let keyspace = operators(keyspaces, &request).await?;
+    let keyspace = operators(keyspaces, &request, AccessRole::Operate).await?;
     let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
     let (named, address) = peer_of(&peer_ur_ls)?;
     let known = known(keyspaces).await?;
@@ -117,7 +118,7 @@ pub(super) async fn remove(
     keyspaces: &Keyspaces,
     request: Request<MemberRemoveRequest>,
 ) -> Result<Response<MemberRemoveResponse>, Status> {
-    let keyspace = operators(keyspaces, &request).await?;
+    let keyspace = operators(keyspaces, &request, AccessRole::Destroy).await?;
     let id = request.into_inner().id;
     let node = member(id, &known(keyspaces).await?)?;
     let removal = Change::RemoveNode { node, is_dead: false };
@@ -138,7 +139,7 @@ pub(super) async fn promote(
     keyspaces: &Keyspaces,
     request: Request<MemberPromoteRequest>,
 ) -> Result<Response<MemberPromoteResponse>, Status> {
-    let keyspace = operators(keyspaces, &request).await?;
+    let keyspace = operators(keyspaces, &request, AccessRole::Operate).await?;
     let id = request.into_inner().id;
     member(id, &known(keyspaces).await?)?;
     let votes = || {
@@ -174,33 +175,45 @@ fn learners(keyspaces: &Keyspaces, change: impl FnOnce(&mut BTreeSet<u64>) -> bo
 pub(super) async fn noted<T>(
     keyspaces: &Keyspaces,
     method: &str,
-    peer: Option<SocketAddr>,
+    client: Client,
     answer: Result<T, Status>,
 ) -> Result<T, Status> {
     if let Some(operators) = keyspaces.operators() {
         let code = answer.as_ref().err().map_or(Code::Ok, Status::code);
         let path = format!("/etcdserverpb.Cluster/{method}");
-        operators.access.note(peer, &path, http_status(code)).await;
+        operators.access.note(client, &path, http_status(code)).await;
     }
     answer
 }
 
-/// Where a request came from.
-pub(super) fn client_of<T>(request: &Request<T>) -> Option<SocketAddr> {
-    request.extensions().get().map(|ConnectInfo(peer): &ConnectInfo<_>| *peer)
+/// Where a request came from, and the role of its admin token.
+type Client = (Option<SocketAddr>, Option<AccessRole>);
+
+pub(super) fn client_of<T>(keyspaces: &Keyspaces, request: &Request<T>) -> Client {
+    let peer = request.extensions().get().map(|ConnectInfo(peer): &ConnectInfo<_>| *peer);
+    (peer, keyspaces.admin_role(request))
 }
 
-/// The request's keyspace, if the request may change the cluster's nodes.
+/// The request's keyspace, if the request may make a change that `needs` this role.
 async fn operators<T>(
     keyspaces: &Keyspaces,
     request: &Request<T>,
+    needs: AccessRole,
 ) -> Result<KeyspaceHandle, Status> {
     let keyspace = keyspaces.pick(request).await?;
-    let allowed = keyspaces.operators().map(|operators| operators.keyspace.clone());
-    if allowed != Some(keyspace.group().name()) {
-        return Err(Status::unimplemented("polyraft: nodes are changed by `polyraft cluster`"));
-    }
-    if !keyspace.require_root(false).await? {
+    let operators = keyspaces.operators().filter(|it| it.keyspace == keyspace.group().name());
+    let operators = operators.ok_or_else(|| {
+        Status::unimplemented("polyraft: nodes are changed by `polyraft cluster`")
+    })?;
+    // Any client can become root of a keyspace that has no authentication yet.
+    if keyspaces.is_isolating() || operators.access.has_token_for_changes() {
+        if keyspace.caller.admin < Some(needs) {
+            return Err(Status::permission_denied(format!(
+                "polyraft: this change needs the token of {}: give it as in `etcdctl --user {ADMIN_USER}:TOKEN`",
+                needs.key()
+            )));
+        }
+    } else if !keyspace.require_root(false).await? {
         let rule = "polyraft: nodes are changed by the user root: enable authentication first";
         return Err(Status::permission_denied(rule));
     }
@@ -243,8 +256,9 @@ fn peer_of(urls: &[String]) -> Result<(Option<NodeId>, String), Status> {
     Ok((Some(NodeId::new(node)), address.to_owned()))
 }
 
-fn url_of(address: &str) -> String {
-    format!("quic://{address}")
+/// Nodes speak QUIC, but the clients of etcd take only its own schemes back.
+pub(super) fn url_of(address: &str) -> String {
+    format!("https://{address}")
 }
 
 fn urls_taken() -> Status {

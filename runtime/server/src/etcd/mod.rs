@@ -11,21 +11,24 @@
 //! Changes of members concern all keyspaces: see `members`.
 
 #[cfg(test)]
+mod access_tests;
+#[cfg(test)]
 mod api_tests;
 mod auth;
 mod client_urls;
 mod cluster;
 mod compactor;
 mod election;
+mod etcd_metrics;
 mod framing;
 mod gateway;
+mod grpc_gate;
 mod health_service;
 mod http_routes;
 mod keyspace_handle;
 mod keyspaces;
 mod kv;
 mod kv_calls;
-mod leader_loss;
 mod lease;
 mod lessor;
 mod limits;
@@ -37,22 +40,28 @@ mod members;
 mod page_counts;
 mod probes;
 mod queue;
+mod range_stream;
 mod reads;
 mod received;
 mod request_figures;
 mod room;
 mod routes;
+mod routing;
 mod shares;
 #[cfg(test)]
 mod size_tests;
 mod snapshot;
 mod statuses;
+mod stream_ends;
 #[cfg(test)]
 mod stream_tests;
 #[cfg(test)]
 mod tls_tests;
+mod token_uses;
 mod validate;
 mod watch;
+#[cfg(test)]
+mod wire_tests;
 
 pub(crate) use client_urls::advertised;
 pub(crate) use compactor::Compactor;
@@ -60,7 +69,7 @@ pub use keyspaces::Keyspaces;
 pub(crate) use keyspaces::PROGRESS_INTERVAL;
 pub(crate) use kv_calls::KvCalls;
 pub use lessor::Lessor;
-pub(crate) use limits::ANSWER_BYTES_DEFAULT;
+pub(crate) use limits::Bounds;
 pub use polyraft_api::etcd_words::{DEFAULT_KEYSPACE, KEYSPACE_METADATA};
 #[cfg(feature = "otlp")]
 pub(crate) use request_figures::code_of;

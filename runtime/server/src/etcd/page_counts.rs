@@ -13,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 
 use polyraft::GroupId;
 
-use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::messages::etcdserverpb::{RangeRequest, RangeResponse};
 
 /// Pages that are remembered at least, and half of what is at most.
 const PAGES_MAX: usize = 16_384;
@@ -61,7 +61,7 @@ impl PageCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::mvccpb::KeyValue;
+    use crate::messages::mvccpb::KeyValue;
 
     #[test]
     fn the_next_page_of_the_same_keyspace_and_revision_is_known_for_a_while() {

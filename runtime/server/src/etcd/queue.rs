@@ -7,8 +7,10 @@
 //!
 //! Keys and their order are those of etcd's own clients (`concurrency`), so that both queue together.
 //!
-//! Promise: a call that fails, or whose client has gone, leaves no place behind that would be held for nobody.
+//! Promise: only its client keeps a lease alive that a call names. A call that fails, or whose client has gone, leaves no place
+//! behind that would be held for nobody.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,17 +18,19 @@ use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
 use super::keyspaces::{KeyspaceHandle, Keyspaces};
-use super::kv::{range, txn};
+use super::kv::txn;
 use super::lease::{grant, keep_alive};
 use super::watch::{Interest, Notice, end_of_prefix, outbox};
-use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::request_op::Request as Op;
-use crate::proto::etcdserverpb::response_op::Response as Done;
-use crate::proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+use crate::messages::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::messages::etcdserverpb::request_op::Request as Op;
+use crate::messages::etcdserverpb::response_op::Response as Done;
+use crate::messages::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
+    ResponseHeader, TxnRequest, TxnResponse,
 };
-use crate::proto::mvccpb::event::EventType;
+use crate::messages::mvccpb::KeyValue;
+use crate::messages::mvccpb::event::EventType;
 
 /// Seconds of the lease of a candidate that names none, as in etcd.
 const LEASE_SECONDS: i64 = 60;
@@ -129,17 +133,19 @@ pub(super) fn prefix_of(name: &[u8]) -> Vec<u8> {
 }
 
 /// The lease of a candidate has ended, as etcd says it.
-pub(super) fn lease_ended() -> Status {
+fn lease_ended() -> Status {
     Status::unknown("etcdserver: requested lease not found")
 }
 
-/// Queues up with `value`, or finds the place that the lease has already, and waits for its turn.
+/// Queues up with `value`, or finds the place that the lease has already, and waits for its turn. Returns the place, and the
+/// header of the read that found it first.
 pub(super) async fn take_turn(
     keyspaces: &Keyspaces,
     keyspace: &KeyspaceHandle,
     (name, lease): (&[u8], i64),
     value: Bytes,
-) -> Result<Place, Status> {
+) -> Result<(Place, Option<ResponseHeader>), Status> {
+    let (_turn, is_own) = (keyspace.stream_turn()?, lease == 0);
     let lease = match lease {
         0 => {
             let request = LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 };
@@ -151,8 +157,23 @@ pub(super) async fn take_turn(
     // As a task, so that a place that is taken after the client has gone is given up, too.
     let queued = tokio::spawn(queue_up(keyspace.clone(), key, lease, value)).await;
     let mut place = queued.map_err(|_| Status::internal("polyraft: no answer"))??;
-    wait_for_turn(keyspaces, keyspace, name, &mut place).await?;
-    Ok(place)
+    let header = tokio::select! {
+        header = wait_for_turn(keyspaces, keyspace, name, &mut place) => header?,
+        // The client does not know this lease yet.
+        Err(status) = keep_renewing(keyspace, lease), if is_own => return Err(status),
+        status = keyspaces.stream_end(keyspace) => return Err(status),
+    };
+    Ok((place, header))
+}
+
+/// Returns only if the lease has ended.
+async fn keep_renewing(keyspace: &KeyspaceHandle, lease: i64) -> Result<Infallible, Status> {
+    loop {
+        tokio::time::sleep(Duration::from_secs(LEASE_SECONDS.unsigned_abs() / 3)).await;
+        if keep_alive(keyspace, lease).await?.ttl <= 0 {
+            return Err(lease_ended());
+        }
+    }
 }
 
 async fn queue_up(
@@ -172,69 +193,62 @@ async fn queue_up(
         Code::NotFound => lease_ended(),
         _ => status,
     })?;
-    let earlier = response.responses.into_iter().find_map(|done| match done.response {
-        Some(Done::ResponseRange(mut found)) => found.kvs.pop(),
-        _ => None,
-    });
-    let (written, is_given_up) = (response.header.map_or(0, |h| h.revision), earlier.is_none());
+    let (written, earlier) = (response.header.map_or(0, |h| h.revision), pair_in(response));
+    let is_given_up = earlier.is_none();
     let revision = earlier.map_or(written, |kv| kv.create_revision);
     Ok(Place { key, revision, lease, written, is_given_up, keyspace })
 }
 
-/// Waits until everybody before `place` has gone. Its lease is kept alive meanwhile.
+/// Waits until everybody before `place` has gone. Fails once the place itself has.
 async fn wait_for_turn(
     keyspaces: &Keyspaces,
     keyspace: &KeyspaceHandle,
     name: &[u8],
     place: &mut Place,
-) -> Result<(), Status> {
-    let (lease, revision) = (place.lease, place.revision);
-    let kept = async {
-        loop {
-            let ttl = keep_alive(keyspace, lease).await?.ttl;
-            if ttl <= 0 {
-                return Err(lease_ended());
-            }
-            tokio::time::sleep(Duration::from_millis(ttl.unsigned_abs().saturating_mul(333))).await;
-        }
+) -> Result<Option<ResponseHeader>, Status> {
+    let before = RangeRequest {
+        max_create_revision: place.revision - 1,
+        sort_order: SortOrder::Descend.into(),
+        keys_only: true,
+        ..first_of(name)
     };
-    let come = async {
-        loop {
-            let before = RangeRequest {
-                max_create_revision: revision - 1,
-                sort_order: SortOrder::Descend.into(),
-                keys_only: true,
-                ..first_of(name)
-            };
-            let found = range(keyspace, before).await?;
-            let now = found.header.map_or(0, |header| header.revision);
-            match found.kvs.first() {
-                None => return Ok(()),
-                Some(kv) => {
-                    place.is_given_up = true;
-                    wait_until_deleted(keyspaces, keyspace, kv.key.clone(), now).await?;
-                }
-            }
-        }
+    let request = TxnRequest {
+        compare: vec![created_at(&place.key, place.revision)],
+        success: vec![op(Op::RequestRange(before))],
+        failure: Vec::new(),
     };
-    tokio::select! {
-        come = come => come,
-        lost = kept => lost,
-        () = keyspaces.service_end() => Err(super::statuses::stopped()),
+    loop {
+        let response = txn(keyspace, request.clone()).await?;
+        if !response.succeeded {
+            return Err(Status::unknown("mutex: session is expired"));
+        }
+        let header = response.header;
+        let Some(before) = pair_in(response) else { return Ok(header) };
+        place.is_given_up = true;
+        let now = header.map_or(0, |header| header.revision);
+        wait_until_deleted(keyspaces, keyspace, [before.key, place.key.clone()], now).await?;
     }
 }
 
-/// Returns once `key`, which existed at revision `now`, was deleted.
+/// The pair that a transaction's range has found.
+fn pair_in(response: TxnResponse) -> Option<KeyValue> {
+    response.responses.into_iter().find_map(|done| match done.response {
+        Some(Done::ResponseRange(mut found)) => found.kvs.pop(),
+        _ => None,
+    })
+}
+
+/// Returns once one of `keys`, which existed at revision `now`, was deleted.
 async fn wait_until_deleted(
     keyspaces: &Keyspaces,
     keyspace: &KeyspaceHandle,
-    key: Bytes,
+    keys: [Bytes; 2],
     now: i64,
 ) -> Result<(), Status> {
-    let (to, mut notices) = outbox(QUEUE_MAX);
-    let (feed, interest) = (keyspaces.feeds().of(keyspace), Interest::in_key(key));
+    let ((to, mut notices), feed) = (outbox(QUEUE_MAX), keyspaces.feeds().of(keyspace));
     let here = keyspace.position(true).await?.revision;
-    let _watching = feed.watch(0, interest, (now + 1, here), to);
+    let _watching =
+        keys.map(|key| feed.watch(0, Interest::in_key(key), (now + 1, here), to.clone()));
     while let Some(notice) = notices.recv().await {
         match notice {
             Notice::Events { events, .. }

@@ -14,19 +14,19 @@ use super::keyspaces::{KeyspaceHandle, mismatched};
 use super::room::{Room, Stop};
 use super::shares::blocking;
 use super::statuses;
-use crate::mvcc::{PAIR_BYTES, Selection, holds_for, holds_for_none, is_filtered};
-use crate::proto::etcdserverpb::compare::CompareTarget;
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::response_op::Response;
-use crate::proto::etcdserverpb::{
+use crate::messages::etcdserverpb::compare::CompareTarget;
+use crate::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::response_op::Response;
+use crate::messages::etcdserverpb::{
     Compare, HashKvRequest, HashKvResponse, LeaseLeasesRequest, LeaseLeasesResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
     ResponseOp, TxnRequest, TxnResponse,
 };
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Position, Refusal, Slice};
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{Position, Refusal, Slice};
+use crate::mvcc::{PAIR_BYTES, Selection, holds_for, holds_for_none, is_filtered};
 
 /// Once a range without a limit has this many bytes, the rest of it is measured before it is read.
 const MEASURED_FROM_BYTES: u64 = 8 << 20;

@@ -29,7 +29,8 @@ const FAILED_PRECONDITION: usize = 9;
 /// Methods that wait for other clients: how long says nothing about the node.
 const WAITING: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 /// Answers that count as OK, although their codes mean in other calls that the node has failed.
-const ANSWERS: [&str; 5] = [
+const ANSWERS: [&str; 6] = [
+    "mutex: session is expired",
     "election: no leader",
     "election: not leader",
     "\"leader\" field must be provided",

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 
 use super::auth::AuthService;
 use super::cluster::ClusterService;
 use super::election::ElectionService;
 use super::gateway::gateway;
+use super::grpc_gate::{self, is_grpc};
 use super::health_service::health_service;
 use super::http_routes::http_routes;
 use super::keyspaces::Keyspaces;
@@ -26,41 +27,45 @@ use super::lock::LockService;
 use super::maintenance::MaintenanceService;
 use super::request_figures::{self, RequestFigures};
 use super::watch::WatchService;
+use crate::messages::etcdserverpb::auth_server::AuthServer;
+use crate::messages::etcdserverpb::cluster_server::ClusterServer;
+use crate::messages::etcdserverpb::kv_server::KvServer;
+use crate::messages::etcdserverpb::lease_server::LeaseServer;
+use crate::messages::etcdserverpb::maintenance_server::MaintenanceServer;
+use crate::messages::etcdserverpb::watch_server::WatchServer;
+use crate::messages::v3electionpb::election_server::ElectionServer;
+use crate::messages::v3lockpb::lock_server::LockServer;
 use crate::otlp::Otlp;
-use crate::proto::etcdserverpb::auth_server::AuthServer;
-use crate::proto::etcdserverpb::cluster_server::ClusterServer;
-use crate::proto::etcdserverpb::kv_server::KvServer;
-use crate::proto::etcdserverpb::lease_server::LeaseServer;
-use crate::proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use crate::proto::etcdserverpb::watch_server::WatchServer;
-use crate::proto::v3electionpb::election_server::ElectionServer;
-use crate::proto::v3lockpb::lock_server::LockServer;
 
-/// Frames above this are refused unread. Above etcd's request limit, so that a request somewhat too
-/// large still gets etcd's answer.
-pub(super) const FRAME_BYTES_MAX: usize = 4 << 20;
 /// What gRPC's clients can take. `server.answer_bytes_max` comes first.
 pub(super) const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// The etcd v3 API over `keyspaces`, for a tonic server, traced if there is somewhere to trace to.
 pub fn routes(keyspaces: Keyspaces, otlp: Option<&Otlp>) -> Routes {
     let node = keyspaces.node().id();
-    let watches = WatchServer::new(WatchService(keyspaces.clone()))
-        .max_encoding_message_size(RESPONSE_BYTES_MAX);
-    let kv = KvServer::new(KvService(keyspaces.clone()))
-        .max_decoding_message_size(FRAME_BYTES_MAX)
-        .max_encoding_message_size(RESPONSE_BYTES_MAX);
-    let framed = from_fn_with_state(KvCalls::uncounted(keyspaces.clone()), frame_kv);
-    let served = Routes::new(kv)
-        .add_service(watches)
-        .add_service(AuthServer::new(AuthService(keyspaces.clone())))
-        .add_service(LeaseServer::new(LeaseService(keyspaces.clone())))
-        .add_service(LockServer::new(LockService(keyspaces.clone())))
-        .add_service(ElectionServer::new(ElectionService(keyspaces.clone())))
-        .add_service(ClusterServer::new(ClusterService(keyspaces.clone())))
-        .add_service(MaintenanceServer::new(MaintenanceService(keyspaces)));
+    let frame_bytes_max = keyspaces.commons.bounds.frame_bytes_max();
+    // The generated servers have these methods in common, but no trait.
+    macro_rules! served {
+        ($server:ident, $service:ident) => {
+            $server::new($service(keyspaces.clone()))
+                .accept_compressed(CompressionEncoding::Gzip)
+                .max_decoding_message_size(frame_bytes_max)
+                .max_encoding_message_size(RESPONSE_BYTES_MAX)
+        };
+    }
+    let served = Routes::new(served!(KvServer, KvService))
+        .add_service(served!(WatchServer, WatchService))
+        .add_service(served!(AuthServer, AuthService))
+        .add_service(served!(LeaseServer, LeaseService))
+        .add_service(served!(LockServer, LockService))
+        .add_service(served!(ElectionServer, ElectionService))
+        .add_service(served!(ClusterServer, ClusterService))
+        .add_service(served!(MaintenanceServer, MaintenanceService))
+        .into_axum_router()
+        .route_layer(from_fn_with_state(frame_bytes_max, grpc_gate::admit));
+    let framed = from_fn_with_state(KvCalls::uncounted(keyspaces), frame_kv);
     let counted = from_fn_with_state(RequestFigures::new(), request_figures::count);
-    let served = served.into_axum_router().fallback(not_served).layer(framed).layer(counted);
+    let served = served.fallback(not_served).layer(framed).layer(counted);
     Routes::from(match otlp {
         Some(otlp) => otlp.around(served, node),
         None => served,
@@ -100,8 +105,7 @@ async fn frame_kv(State(calls): State<Arc<KvCalls>>, request: Request, next: Nex
 }
 
 async fn not_served(uri: Uri, headers: HeaderMap) -> Response {
-    let is_grpc = |kind: &axum::http::HeaderValue| kind.as_bytes().starts_with(b"application/grpc");
-    if headers.get(CONTENT_TYPE).is_some_and(is_grpc) {
+    if is_grpc(&headers) {
         let method = uri.path().trim_start_matches('/');
         let status = Status::unimplemented(format!("polyraft: {method} is not served"));
         return status.into_http::<Body>().into_response();

@@ -11,14 +11,14 @@ use super::received::Received;
 use super::stream_tests::serving;
 use crate::auto_compaction::AutoCompaction;
 use crate::instance::ServerSettings;
-use crate::proto::etcdserverpb::auth_client::AuthClient;
-use crate::proto::etcdserverpb::kv_client::KvClient;
-use crate::proto::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use crate::proto::etcdserverpb::range_request::SortOrder;
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::watch_client::WatchClient;
-use crate::proto::etcdserverpb::*;
+use crate::messages::etcdserverpb::auth_client::AuthClient;
+use crate::messages::etcdserverpb::kv_client::KvClient;
+use crate::messages::etcdserverpb::lease_client::LeaseClient;
+use crate::messages::etcdserverpb::maintenance_client::MaintenanceClient;
+use crate::messages::etcdserverpb::range_request::SortOrder;
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::watch_client::WatchClient;
+use crate::messages::etcdserverpb::*;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -66,13 +66,21 @@ async fn a_keyspace_is_compacted_by_its_own_setting_also_under_authentication() 
     let node = Lone::start_as(1, settings).await;
     overwrite(&node).await;
     let mut auth = AuthClient::new(node.channel().await);
-    let (name, options) = ("root".to_owned(), None);
-    auth.user_add(AuthUserAddRequest { name, password: "a".into(), options }).await.unwrap();
+    let user =
+        AuthUserAddRequest { name: "root".into(), password: "a".into(), ..Default::default() };
+    auth.user_add(user).await.unwrap();
     let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
     auth.user_grant_role(grant).await.unwrap();
     auth.auth_enable(AuthEnableRequest {}).await.unwrap();
+    let keyspaces = super::Keyspaces::new(node.instance.node().clone(), [].into());
+    let keyspace = keyspaces.pick(&tonic::Request::new(())).await.unwrap();
     // Each of the 6,400 versions has more than 20 bytes.
-    shrinks_below(&node, 128 * 200).await;
+    let shrunk = async {
+        while keyspace.extent(true).await.unwrap().bytes >= 128 * 200 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, shrunk).await.expect("it is compacted");
     node.instance.stop().await;
 }
 
@@ -298,4 +306,54 @@ async fn deleting_compacting_and_defragmenting_returns_the_space() {
     assert!(maintenance.status(StatusRequest {}).await.unwrap().into_inner().db_size < 20_000);
     filled(&node, 1, 1).await;
     node.instance.stop().await;
+}
+
+/// Goal: pairs that are ranked out of a slice do not make a transaction fail or answer wrongly.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sorted_range_of_large_values_is_the_same_in_any_transaction() {
+    let node = Lone::start(1).await;
+    let mut kv = filled(&node, 9, 200_000).await;
+    let last = RangeRequest { limit: 1, sort_order: SortOrder::Descend.into(), ..under_k() };
+    let range = op(Request::RequestRange(last));
+    let put = op(Request::RequestPut(PutRequest { key: "z".into(), ..PutRequest::default() }));
+    for success in [vec![range.clone()], vec![range, put]] {
+        let answer = kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+        let first = answer.into_inner().responses.remove(0).response;
+        let Some(response_op::Response::ResponseRange(found)) = first else { panic!("no range") };
+        assert_eq!((&found.kvs[0].key[..], found.count, found.more), (&b"k00008"[..], 9, true));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_parts_of_a_streamed_range_add_up_whatever_the_limit_on_answers() {
+    let node =
+        Lone::start_as(1, ServerSettings { answer_bytes_max: 4 << 20, ..Default::default() }).await;
+    let mut kv = filled(&node, 50, 100_000).await;
+    for (limit, pairs, more) in [(0, 50, false), (50, 50, false), (20, 20, true), (1, 1, true)] {
+        let parts = kv.range_stream(RangeRequest { limit, ..under_k() }).await;
+        let (mut parts, mut whole) = (parts.unwrap().into_inner(), RangeResponse::default());
+        while let Some(part) = parts.message().await.unwrap() {
+            let part = prost::Message::encode_to_vec(&part.range_response.unwrap());
+            assert!(part.len() < 1 << 20);
+            prost::Message::merge(&mut whole, &part[..]).unwrap();
+        }
+        assert_eq!((whole.kvs.len(), whole.count, whole.more), (pairs, 50, more), "{limit}");
+        assert!(whole.header.is_some() && whole.kvs.is_sorted_by(|a, b| a.key < b.key));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_size_of_requests_and_of_transactions_can_be_set() {
+    let (request_bytes_max, txn_ops_max) = (4_032 << 10, 1_000);
+    let settings = ServerSettings { request_bytes_max, txn_ops_max, ..Default::default() };
+    let node = Lone::start_as(1, settings).await;
+    let mut kv = serving(&node).await;
+    let put =
+        |bytes| PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..Default::default() };
+    kv.put(put(request_bytes_max - 20)).await.unwrap();
+    assert_eq!(kv.put(put(request_bytes_max)).await.unwrap_err().code(), Code::InvalidArgument);
+    let delete = op(Request::RequestDeleteRange(delete_all(false)));
+    let txn = |ops| TxnRequest { success: vec![delete.clone(); ops], ..TxnRequest::default() };
+    kv.txn(txn(txn_ops_max)).await.unwrap();
+    assert_eq!(kv.txn(txn(txn_ops_max + 1)).await.unwrap_err().code(), Code::InvalidArgument);
 }

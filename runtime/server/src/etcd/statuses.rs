@@ -7,7 +7,7 @@ use polyraft_api::etcd_words::{
 use tonic::Status;
 
 use super::limits::{DELETED_KEYS_MAX, DELETED_KEYS_MAX_IF_SHORT, Limit, ROWS_MAX};
-use crate::proto::keyspace::Refusal;
+use crate::messages::keyspace::Refusal;
 
 pub(super) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 

@@ -10,18 +10,20 @@ use tonic::{Code, Request, Status, Streaming};
 use super::api_tests::Lone;
 use super::received::Received;
 use crate::admin_client::{Authorized, send};
-use crate::proto::etcdserverpb::auth_client::AuthClient;
-use crate::proto::etcdserverpb::kv_client::KvClient;
-use crate::proto::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use crate::proto::etcdserverpb::watch_client::WatchClient;
-use crate::proto::etcdserverpb::watch_create_request::FilterType;
-use crate::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::proto::etcdserverpb::*;
-use crate::proto::v3electionpb::election_client::ElectionClient;
-use crate::proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
-use crate::proto::v3lockpb::lock_client::LockClient;
-use crate::proto::v3lockpb::{LockRequest, UnlockRequest};
+use crate::messages::etcdserverpb::auth_client::AuthClient;
+use crate::messages::etcdserverpb::kv_client::KvClient;
+use crate::messages::etcdserverpb::lease_client::LeaseClient;
+use crate::messages::etcdserverpb::maintenance_client::MaintenanceClient;
+use crate::messages::etcdserverpb::watch_client::WatchClient;
+use crate::messages::etcdserverpb::watch_create_request::FilterType;
+use crate::messages::etcdserverpb::watch_request::RequestUnion;
+use crate::messages::etcdserverpb::*;
+use crate::messages::v3electionpb::election_client::ElectionClient;
+use crate::messages::v3electionpb::{
+    CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest,
+};
+use crate::messages::v3lockpb::lock_client::LockClient;
+use crate::messages::v3lockpb::{LockRequest, UnlockRequest};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -277,7 +279,8 @@ async fn users_sign_in() {
     let mut kv = serving(&node).await;
     let mut auth = AuthClient::new(node.channel().await);
     let (name, password) = ("root".to_owned(), "secret".to_owned());
-    let add = AuthUserAddRequest { name: name.clone(), password: password.clone(), options: None };
+    let add =
+        AuthUserAddRequest { name: name.clone(), password: password.clone(), ..Default::default() };
     auth.user_add(add).await.unwrap();
     let grant = AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() };
     auth.user_grant_role(grant).await.unwrap();
@@ -301,4 +304,119 @@ async fn users_sign_in() {
     // The header says Bearer, as HTTP has it.
     let answer = send(&address, asked).await.unwrap();
     assert!(String::from_utf8_lossy(&answer).contains(r#""value":"eA==""#), "{answer:?}");
+}
+
+/// Goal: a client that hangs loses its locks, also while it waits for another one, and that wait ends.
+#[tokio::test]
+async fn a_wait_for_a_lock_does_not_keep_the_lease_alive() {
+    let node = Lone::start(1).await;
+    serving(&node).await;
+    let mut locks = LockClient::new(node.channel().await);
+    locks.lock(LockRequest { name: "l".into(), lease: 0 }).await.unwrap();
+    let mut leases = LeaseClient::new(node.channel().await);
+    leases.lease_grant(LeaseGrantRequest { ttl: 4, id: 7 }).await.unwrap();
+    let wait = locks.lock(LockRequest { name: "l".into(), lease: 7 });
+    let ended = timeout(DEADLINE, wait).await.expect("the lease ends").unwrap_err();
+    assert_eq!(ended.message(), "mutex: session is expired");
+}
+
+/// Method: the observer reads only after two leaders have proclaimed more than its queue holds.
+#[tokio::test]
+async fn an_observer_gets_every_proclamation_of_every_leader() {
+    let node = Lone::start(1).await;
+    let mut kv = serving(&node).await;
+    let mut elections = ElectionClient::new(node.channel().await);
+    let campaign =
+        |value: String| CampaignRequest { name: "e".into(), lease: 0, value: value.into() };
+    let mut leader = elections.campaign(campaign("0".into())).await.unwrap().into_inner().leader;
+    let observed = elections.observe(LeaderRequest { name: "e".into() }).await;
+    let mut observed = observed.unwrap().into_inner();
+    let mut next = async || timeout(DEADLINE, observed.message()).await.unwrap().unwrap().unwrap();
+    assert_eq!(next().await.kv.unwrap().value, "0");
+    for number in 1..100 {
+        let value = number.to_string();
+        if number == 50 {
+            let waits = PutRequest { value: value.into(), ..put("e/next") };
+            let rev = kv.put(waits).await.unwrap().into_inner().header.unwrap().revision;
+            let next = crate::messages::v3electionpb::LeaderKey {
+                key: "e/next".into(),
+                rev,
+                ..Default::default()
+            };
+            elections.resign(ResignRequest { leader: leader.replace(next) }).await.unwrap();
+        } else {
+            let proclaim = ProclaimRequest { leader: leader.clone(), value: value.into() };
+            elections.proclaim(proclaim).await.unwrap();
+        }
+    }
+    for number in 1..100 {
+        assert_eq!(next().await.kv.unwrap().value, number.to_string());
+    }
+}
+
+/// Method: each request for progress is followed by one that is answered, whose answer must come next.
+#[tokio::test]
+async fn progress_is_not_told_without_watchers_or_before_their_start() {
+    let node = Lone::start(1).await;
+    serving(&node).await;
+    let mut stream = Watching::start(node.channel().await).await;
+    for (start, is_refused) in [(100, false), (-1, true)] {
+        stream.ask(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
+        stream.ask(RequestUnion::CreateRequest(watch("a", "", start))).await;
+        let answer = stream.next().await;
+        assert_eq!((answer.created, answer.canceled), (true, is_refused), "{answer:?}");
+    }
+}
+
+/// Goal: no stream waits for a keyspace that is gone, even if another one has its name by now.
+#[tokio::test]
+async fn streams_and_waits_end_when_their_keyspace_is_removed() {
+    let node = Lone::start(1).await;
+    let mut kv = serving(&node).await;
+    kv.put(put("e/leader")).await.unwrap();
+    let mut watches = Watching::start(node.channel().await).await;
+    let (_kept, kept) = mpsc::channel(1);
+    let kept = LeaseClient::new(node.channel().await).lease_keep_alive(Received(kept)).await;
+    let mut locks = LockClient::new(node.channel().await);
+    let waits =
+        tokio::spawn(async move { locks.lock(LockRequest { name: "e".into(), lease: 0 }).await });
+    watches.ask(RequestUnion::CreateRequest(watch("e/0", "e/g", 1))).await;
+    while watches.next().await.events.is_empty() {}
+    node.instance.node().remove_group(polyraft::GroupId::new(1)).await.unwrap();
+    let ended = async {
+        assert!(waits.await.unwrap().is_err());
+        [
+            watches.responses.message().await.unwrap_err(),
+            kept.unwrap().into_inner().message().await.unwrap_err(),
+        ]
+    };
+    for status in timeout(DEADLINE, ended).await.expect("they end") {
+        assert_eq!(
+            (status.code(), status.message()),
+            (Code::NotFound, "polyraft: keyspace \"default\" was removed")
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_stream_that_requires_a_leader_ends_on_a_node_without_a_replica_too() {
+    let [node, other] = Lone::pair().await;
+    serving(&node).await;
+    let runtime = node.instance.node();
+    let placed = async {
+        while runtime.add_group("far", [other.instance.node().id()]).await.is_err() {}
+        while runtime.group("far").is_none() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(DEADLINE, placed).await.expect("it is created");
+    let (_watches, watched) = mpsc::channel(1);
+    let mut request = Request::new(Received(watched));
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    request.metadata_mut().insert("polyraft-keyspace", "far".parse().unwrap());
+    let mut responses =
+        WatchClient::new(node.channel().await).watch(request).await.unwrap().into_inner();
+    other.instance.stop().await;
+    let ended = timeout(DEADLINE, responses.message()).await.expect("it ends").unwrap_err();
+    assert_eq!(ended.message(), "etcdserver: no leader");
 }

@@ -22,10 +22,10 @@ use tonic::{Code, Status};
 
 use super::api_tests::Lone;
 use crate::client_tls::{ClientTls, ClientTlsConfig};
-use crate::proto::etcdserverpb::auth_client::AuthClient;
-use crate::proto::etcdserverpb::cluster_client::ClusterClient;
-use crate::proto::etcdserverpb::kv_client::KvClient;
-use crate::proto::etcdserverpb::*;
+use crate::messages::etcdserverpb::auth_client::AuthClient;
+use crate::messages::etcdserverpb::cluster_client::ClusterClient;
+use crate::messages::etcdserverpb::kv_client::KvClient;
+use crate::messages::etcdserverpb::*;
 
 /// An authority, and the files of a server that trusts it.
 struct Files {
@@ -143,7 +143,7 @@ async fn a_client_is_the_user_that_its_certificate_names() {
     let mut auth = AuthClient::new(root.clone());
     let user = AuthUserAddRequest {
         name: "root".to_owned(),
-        options: Some(crate::proto::authpb::UserAddOptions { no_password: true }),
+        options: Some(crate::messages::authpb::UserAddOptions { no_password: true }),
         ..AuthUserAddRequest::default()
     };
     auth.user_add(user).await.unwrap();
@@ -247,4 +247,110 @@ fn a_certificate_that_has_ended_is_told_of() {
     let why = std::error::Error::source(&error).unwrap().to_string();
     assert!(why.contains("until Jan  1") && why.contains("2025"), "{why}");
     assert!(ClientTls::load(&files.config()).is_ok());
+}
+
+/// The answer to a JSON call; empty if the handshake is refused.
+async fn post(mut config: ClientConfig, node: &Lone, call: &str, body: &str) -> String {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    config.alpn_protocols.clear();
+    let connector = Connector(TlsConnector::from(Arc::new(config)));
+    let head =
+        format!("POST /v3/{call} HTTP/1.1\r\nConnection: close\r\nContent-Length: {}", body.len());
+    let mut answer = String::new();
+    if let Ok(mut stream) = connector.connect(node.instance.client_address().to_string()).await {
+        let _ = stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
+        let _ = stream.read_to_string(&mut answer).await;
+    }
+    answer
+}
+
+/// Method: the refusal names the keyspace, which does not exist.
+#[tokio::test]
+async fn a_certificate_decides_the_keyspace_of_a_json_call() {
+    let files = Files::new();
+    let (client_tls, keyspace_by_user) =
+        (Some(files.config()), [("ann".into(), "own".into())].into());
+    let settings =
+        crate::instance::ServerSettings { client_tls, keyspace_by_user, ..Default::default() };
+    let node = Lone::start_as(1, settings).await;
+    let config = ClientConfig::clone(files.client(Some("ann")).0.config());
+    let answer = post(config, &node, "kv/put", r#"{"key":"YQ=="}"#).await;
+    assert!(answer.contains(r#"keyspace \"own\" does not exist"#), "{answer}");
+}
+
+/// An element of DER.
+fn der(tag: u8, content: &[u8]) -> Vec<u8> {
+    let len = match (content.len() as u16).to_be_bytes() {
+        [0, len @ ..0x80] => vec![len],
+        [0, len] => vec![0x81, len],
+        [high, low] => vec![0x82, high, low],
+    };
+    [&[tag][..], &len, content].concat()
+}
+
+/// A certificate of version 1 in the name of `files`' authority: one without extensions, less its version, signed anew.
+fn version_1(files: &Files, params: CertificateParams, key: &KeyPair, signer: &KeyPair) -> Vec<u8> {
+    use rcgen::SigningKey as _;
+    const VERSION_3: [u8; 5] = [0xA0, 3, 2, 1, 2];
+    const ECDSA_WITH_SHA256: [u8; 12] = [0x30, 10, 6, 8, 0x2A, 0x86, 0x48, 0xCE, 0x3D, 4, 3, 2];
+    let newer = params.signed_by(key, &files.authority).unwrap();
+    let (_, newer) = x509_parser::parse_x509_certificate(newer.der()).unwrap();
+    let signed = newer.tbs_certificate.as_ref();
+    let at = signed.windows(VERSION_3.len()).position(|part| part == VERSION_3).unwrap();
+    let signed = der(0x30, &signed[at + VERSION_3.len()..]);
+    let signature = der(3, &[&[0][..], &signer.sign(&signed).unwrap()].concat());
+    der(0x30, &[&signed[..], &ECDSA_WITH_SHA256, &signature].concat())
+}
+
+#[tokio::test]
+async fn a_certificate_of_version_1_is_checked_as_any_other() {
+    use rustls::sign::{CertifiedKey, SingleCertAndKey};
+    let (files, key, other) =
+        (Files::new(), KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let list = CertificateRevocationListParams {
+        this_update: rcgen::date_time_ymd(2025, 1, 1),
+        next_update: rcgen::date_time_ymd(2125, 1, 1),
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: vec![rcgen::RevokedCertParams {
+            serial_number: 13.into(),
+            revocation_time: rcgen::date_time_ymd(2025, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        }],
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    std::fs::write(files.path("crl"), list.signed_by(&files.authority).unwrap().der()).unwrap();
+    let node = Lone::start_with(
+        1,
+        Some(ClientTlsConfig { crl: Some(files.path("crl")), ..files.config() }),
+    )
+    .await;
+    let authority = files.authority.key();
+    for (what, serial, years, signer, holder, is_served) in [
+        ("good", 1, (2025, 2125), authority, &key, true),
+        ("revoked", 13, (2025, 2125), authority, &key, false),
+        ("ended", 1, (2020, 2021), authority, &key, false),
+        ("early", 1, (2124, 2125), authority, &key, false),
+        ("forged", 1, (2025, 2125), &other, &key, false),
+        ("stolen", 1, (2025, 2125), authority, &other, false),
+    ] {
+        let mut params = CertificateParams::default();
+        params.serial_number = Some(serial.into());
+        [params.not_before, params.not_after] =
+            [years.0, years.1].map(|it| rcgen::date_time_ymd(it, 1, 1));
+        let chain = vec![version_1(&files, params, &key, signer).into()];
+        let holder = ring::sign::any_supported_type(&holder.serialize_der().try_into().unwrap());
+        let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, holder.unwrap())));
+        for version in rustls::ALL_VERSIONS {
+            let mut roots = RootCertStore::empty();
+            roots.add(files.authority.der().clone()).unwrap();
+            let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+            let config =
+                config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
+            let answer =
+                post(config.with_client_cert_resolver(shown.clone()), &node, "none", "").await;
+            assert_eq!(answer.starts_with("HTTP/1.1 404"), is_served, "{what}, {version:?}");
+        }
+    }
 }

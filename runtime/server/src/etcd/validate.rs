@@ -1,33 +1,22 @@
 //! What can be refused from the request alone, before anything is proposed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::Status;
 
 use super::statuses;
-use crate::mvcc::KeyRange;
-use crate::proto::authpb::Permission;
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{
+use crate::messages::authpb::Permission;
+use crate::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use crate::proto::keyspace::Refusal;
+use crate::messages::keyspace::Refusal;
+use crate::mvcc::KeyRange;
 
-/// Largest request, as in etcd.
-pub(super) const REQUEST_BYTES_MAX: usize = 1536 << 10;
-/// Most comparisons, and most operations of either branch, as in etcd.
-const TXN_OPS_MAX: usize = 128;
 /// Deepest nesting of transactions. etcd has no such limit, but decoders do: what passes here must
 /// decode on every replica.
 const TXN_DEPTH_MAX: usize = 24;
-
-const _: () = assert!(REQUEST_BYTES_MAX < 4 << 20);
-
-/// Refuses a command whose encoding is larger than etcd's limit.
-pub(super) fn check_size(bytes: usize) -> Result<(), Status> {
-    if bytes > REQUEST_BYTES_MAX { Err(statuses::too_large()) } else { Ok(()) }
-}
 
 /// Refuses what no range can mean.
 pub fn check_range(request: &RangeRequest) -> Result<(), Status> {
@@ -63,10 +52,16 @@ pub(super) fn check_permission(permission: &Permission) -> Result<(), Status> {
     }
 }
 
-/// Refuses transactions that are too large, that hold a bad operation, or that could write a key
-/// twice.
+/// Refuses a transaction as a node with the default limits does.
+#[cfg(any(test, feature = "fuzzing"))]
 pub fn check_txn(request: &TxnRequest) -> Result<(), Status> {
-    check_txn_ops(request, TXN_OPS_MAX, TXN_DEPTH_MAX)?;
+    check_txn_within(request, super::Bounds::DEFAULT.txn_ops_max)
+}
+
+/// Refuses transactions with more than `ops_max` comparisons or operations in a branch, with a bad operation, or that
+/// could write a key twice.
+pub(super) fn check_txn_within(request: &TxnRequest, ops_max: usize) -> Result<(), Status> {
+    check_txn_ops(request, ops_max, TXN_DEPTH_MAX)?;
     Touched::of(&request.success)?;
     Touched::of(&request.failure)?;
     Ok(())
@@ -120,7 +115,9 @@ fn check_txn_ops(txn: &TxnRequest, ops_max: usize, depth_max: usize) -> Result<(
 #[derive(Default)]
 struct Touched<'t> {
     puts: BTreeSet<&'t [u8]>,
-    deletes: Vec<(&'t [u8], &'t [u8])>,
+    deleted_keys: BTreeSet<&'t [u8]>,
+    /// The ends of ranges that do not overlap, by their first keys.
+    deleted_ranges: BTreeMap<&'t [u8], &'t [u8]>,
 }
 
 impl<'t> Touched<'t> {
@@ -129,7 +126,7 @@ impl<'t> Touched<'t> {
         let requests = || ops.iter().filter_map(|op| op.request.as_ref());
         for request in requests() {
             if let Request::RequestDeleteRange(delete) = request {
-                touched.deletes.push((&delete.key, &delete.range_end));
+                touched.add_delete(&delete.key, &delete.range_end);
             }
         }
         for request in requests() {
@@ -154,16 +151,31 @@ impl<'t> Touched<'t> {
                 self.add_put(key)?;
             }
         }
-        self.deletes.extend(success.deletes);
-        self.deletes.extend(failure.deletes);
+        self.deleted_keys.extend(success.deleted_keys.into_iter().chain(failure.deleted_keys));
+        for (first, end) in success.deleted_ranges.into_iter().chain(failure.deleted_ranges) {
+            self.add_delete(first, end);
+        }
         Ok(())
     }
 
+    fn add_delete(&mut self, mut first: &'t [u8], mut end: &'t [u8]) {
+        if end.is_empty() {
+            self.deleted_keys.insert(first);
+        } else if first < end {
+            while let Some((&from, &to)) = self.deleted_ranges.range::<&[u8], _>(..=end).next_back()
+                && to >= first
+            {
+                self.deleted_ranges.remove(from);
+                (first, end) = (first.min(from), end.max(to));
+            }
+            self.deleted_ranges.insert(first, end);
+        }
+    }
+
     fn add_put(&mut self, key: &'t [u8]) -> Result<(), Status> {
-        let is_deleted = self.deletes.iter().any(|(first, end)| match *end {
-            [] => *first == key,
-            end => *first <= key && key < end,
-        });
+        let before = self.deleted_ranges.range::<&[u8], _>(..=key).next_back();
+        let is_deleted =
+            self.deleted_keys.contains(key) || before.is_some_and(|(_, end)| key < *end);
         if is_deleted || !self.puts.insert(key) {
             return Err(Status::invalid_argument("etcdserver: duplicate key given in txn request"));
         }
@@ -177,8 +189,8 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::proto::etcdserverpb::Compare;
-    use crate::proto::keyspace::{Command, command};
+    use crate::messages::etcdserverpb::Compare;
+    use crate::messages::keyspace::{Command, command};
 
     const DUPLICATE: &str = "etcdserver: duplicate key given in txn request";
     const TOO_MANY: &str = "etcdserver: too many operations in txn request";
@@ -300,9 +312,15 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_limited_in_bytes() {
-        assert!(check_size(REQUEST_BYTES_MAX).is_ok());
-        assert!(check_size(REQUEST_BYTES_MAX + 1).is_err());
+    fn a_put_is_found_in_deleted_ranges_that_overlap_or_touch() {
+        let mut touched = Touched::default();
+        for (first, end) in [("d", "f"), ("b", "c"), ("a", "e"), ("f", "g"), ("k", ""), ("z", "m")]
+        {
+            touched.add_delete(first.as_bytes(), end.as_bytes());
+        }
+        let keys = ["a", "c", "e", "f", "g", "k", "ka", "n", "z"];
+        let free = keys.into_iter().filter(|key| touched.add_put(key.as_bytes()).is_ok());
+        assert_eq!(free.collect::<Vec<_>>(), ["g", "ka", "n", "z"]);
     }
 
     #[test]

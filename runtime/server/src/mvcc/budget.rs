@@ -5,7 +5,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use crate::proto::keyspace::{Limits, Refusal};
+use crate::messages::keyspace::{Limits, Refusal};
 
 /// Charged for a pair beside its key and value: about what it takes in memory.
 pub(crate) const PAIR_BYTES: usize = 128;
@@ -19,6 +19,8 @@ const SLICE_ROWS_MIN: u64 = 64;
 const CLOCK_ROWS: u64 = 16;
 /// Bytes of a value that count as one more row when they are read.
 const ROW_BYTES: usize = 512;
+/// Rows that a slice is charged for a row that it will look up after its scan.
+const LOOKUP_ROWS: u64 = 24;
 /// Bytes of a key that count as one more key when it is deleted.
 const KEY_BYTES: usize = 128;
 
@@ -66,6 +68,11 @@ impl Budget {
     /// A value has to be read, whoever waits for the answer.
     pub fn read(&self, bytes: usize) {
         self.rows.update(|rows| rows + (bytes / ROW_BYTES) as u64);
+    }
+
+    /// A row will be looked up when the clock is watched no more. Commands pay nothing: only one replica does it.
+    pub fn look_up_later(&self) {
+        self.rows.update(|rows| rows + if self.is_timed { LOOKUP_ROWS } else { 0 });
     }
 
     /// The answer grows.

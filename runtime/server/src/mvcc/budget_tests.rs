@@ -6,14 +6,14 @@ use bytes::Bytes;
 use super::Selection;
 use super::budget::{SLICE_BYTES, SLICE_ROWS};
 use super::testing::*;
-use crate::proto::authpb::Permission;
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::*;
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Events, Limits, Refusal, Sweep};
+use crate::messages::authpb::Permission;
+use crate::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::*;
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{Events, Limits, Refusal, Sweep};
 
 const KEYS: usize = 3 * SLICE_ROWS as usize / 2;
 const VALUE_BYTES: usize = 100;
@@ -183,7 +183,7 @@ fn a_deletion_takes_its_keys_out_of_their_leases() {
                 .unwrap();
         }
         store.delete(&key(1), &key(deleted_until));
-        let leased = |lease| super::lease::keys_of(&store.state, lease).unwrap();
+        let leased = |lease| super::lease::some_keys_of(&store.state, lease, None).unwrap().0;
         let left = |lease| {
             (deleted_until..10).filter(|number| number % 3 == lease).map(key).collect::<Vec<_>>()
         };
@@ -249,4 +249,68 @@ fn roles_and_leases_count_for_the_quota() {
     );
     store.command(CommandKind::DeleteRole(AuthRoleDeleteRequest { role: "a".into() })).unwrap();
     assert_eq!((1..100).take_while(|id| store.command(lease(*id)).is_ok()).count(), 8);
+}
+
+/// Keys whose values are large, with a lease on the first.
+fn large(is_old: bool) -> Store {
+    let mut store = Store { is_old, ..Store::default() };
+    store.command(CommandKind::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 })).unwrap();
+    for number in (0..10).chain(0..5) {
+        let request = put_request(&key(number), &[number as u8; 4_000]);
+        store.put_with(PutRequest { lease: if number == 0 { 7 } else { 0 }, ..request }).unwrap();
+    }
+    store
+}
+
+#[test]
+fn keys_are_listed_without_reading_large_values() {
+    let listed = |store: &Store| {
+        READ.set(0);
+        (store.range(RangeRequest { keys_only: true, ..all() }).unwrap(), READ.get())
+    };
+    let (mut new, old) = (large(false), large(true));
+    let ((keys, bytes), (old_keys, old_bytes)) = (listed(&new), listed(&old));
+    assert!(keys == old_keys && (keys.kvs[0].lease, keys.kvs[0].version) == (7, 2));
+    assert!(bytes < 200 && old_bytes > 40_000, "{bytes}, {old_bytes}");
+    assert_eq!(new.hash(0), old.hash(0));
+    new.delete(b"k", b"l");
+    let revision = new.put(b"z", b"");
+    new.compact(revision).unwrap();
+    assert!(!new.state.0.keys().any(|row| row[0] == b'h'), "heads go with their versions");
+}
+
+/// Goal: a sorted range gives the right pairs or none. Method: a budget that the scan passes, and its ranked pairs do not.
+#[test]
+fn a_sorted_range_of_a_transaction_is_whole_or_refused() {
+    let last = RangeRequest { limit: 1, sort_order: SortOrder::Descend.into(), ..all() };
+    let success =
+        vec![op(Request::RequestPut(put_request(b"a", b""))), op(Request::RequestRange(last))];
+    let mut outcomes = std::collections::BTreeSet::new();
+    for answer_bytes in (4_000..24_000).step_by(1_000) {
+        let mut store = Store { limits: Some(Limits { answer_bytes, ..WIDE }), ..large(false) };
+        let answer = store.txn(TxnRequest { success: success.clone(), ..TxnRequest::default() });
+        outcomes.insert(answer.map(|mut answer| match answer.responses.remove(1).response {
+            Some(response_op::Response::ResponseRange(found)) => {
+                (found.kvs[0].key.to_vec(), found.count)
+            }
+            other => panic!("{other:?}"),
+        }));
+    }
+    assert_eq!(outcomes, [Ok((key(9), 10)), Err(Refusal::AnswerTooLarge)].into());
+}
+
+#[test]
+fn a_lease_with_more_keys_than_one_command_deletes_ends_in_steps() {
+    for (is_old, steps) in [(false, 3), (true, 1)] {
+        let limits = Some(Limits { deleted_keys: 4, ..WIDE });
+        let mut store = Store { limits, is_old, ..Store::default() };
+        store.command(CommandKind::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 })).unwrap();
+        for number in 0..10 {
+            store.put_with(PutRequest { lease: 7, ..put_request(&key(number), b"") }).unwrap();
+        }
+        let revoke = || store.command(CommandKind::LeaseRevoke(LeaseRevokeRequest { id: 7 })).ok();
+        let answers: Vec<_> = std::iter::from_fn(revoke).collect();
+        assert!(answers.len() == steps && matches!(answers[steps - 1], AnswerKind::LeaseRevoke(_)));
+        assert_eq!(store.range(all()).unwrap().count, 0);
+    }
 }

@@ -18,7 +18,7 @@ use polyraft::{ApplyError, State};
 use super::refused::Refused;
 use super::rows::{self, Revision};
 use super::size;
-use crate::proto::keyspace::Refusal;
+use crate::messages::keyspace::Refusal;
 
 /// Events walked by an ordinary command while compacted rows are left.
 pub(super) const SWEEP_EVENTS_PER_COMMAND: usize = 64;
@@ -72,8 +72,7 @@ pub(super) fn sweep(
     let (mut freed, events_left) = (0, events_max - events.len());
     for (event, key) in events {
         for (row, bytes) in freed_rows(state, &key, rows::event_revision(&event))? {
-            freed += bytes;
-            state.delete(&row)?;
+            freed += free(state, row, bytes)?;
         }
         freed += size::of_row(&event, &key);
         state.delete(&event)?;
@@ -109,8 +108,7 @@ fn sweep_compacted(
     for (revision, key) in events {
         for (row, bytes) in freed_rows(state, &key, revision)? {
             if rows::split_version_row(&row).1.main < main {
-                freed += bytes;
-                state.delete(&row)?;
+                freed += free(state, row, bytes)?;
             }
         }
     }
@@ -150,19 +148,29 @@ fn compacted_events(
     Ok((events, more))
 }
 
-/// The version that the one at `revision` superseded, and that one itself if it is a deletion; each with its size.
+/// Deletes a version whose value has `bytes`, and returns what it counted for the keyspace's size.
+fn free(state: &mut dyn State, row: Vec<u8>, bytes: usize) -> Result<u64, ApplyError> {
+    let freed = size::of_row(&row, &[]) + bytes as u64;
+    state.delete(&row)?;
+    if bytes >= rows::LARGE_BYTES {
+        state.delete(&rows::head_row(row))?;
+    }
+    Ok(freed)
+}
+
+/// The version that the one at `revision` superseded, and that one itself if it is a deletion; each with its value's size.
 fn freed_rows(
     state: &dyn State,
     key: &[u8],
     revision: Revision,
-) -> Result<Vec<(Vec<u8>, u64)>, ApplyError> {
+) -> Result<Vec<(Vec<u8>, usize)>, ApplyError> {
     let own = rows::version_row(key, revision);
     let end = rows::after_key(&rows::key_prefix(key));
     let mut freed = Vec::new();
     state.scan_keys(Bound::Included(&own), Bound::Excluded(&end), false, &mut |row, bytes| {
         let is_own = row == own;
         if !is_own || bytes == 0 {
-            freed.push((row.to_vec(), size::of_row(row, &[]) + bytes as u64));
+            freed.push((row.to_vec(), bytes));
         }
         is_own
     })?;

@@ -5,7 +5,7 @@ use super::range::charge;
 use super::reader::{Reader, Values};
 use super::refused::Refused;
 use super::rows::KeyRange;
-use crate::proto::keyspace::{Dump, Dumped, DumpedPair, Slice};
+use crate::messages::keyspace::{Dump, Dumped, DumpedPair, Slice};
 
 /// Answers `request` from what `reader` sees. An asker without slices goes on behind the last pair.
 pub(super) fn dump(
@@ -33,8 +33,8 @@ pub(super) fn dump(
 mod tests {
     use super::super::testing::Store;
     use super::*;
-    use crate::proto::keyspace::answer::Kind as AnswerKind;
-    use crate::proto::keyspace::query::Kind as QueryKind;
+    use crate::messages::keyspace::answer::Kind as AnswerKind;
+    use crate::messages::keyspace::query::Kind as QueryKind;
 
     #[test]
     fn pieces_add_up_to_the_pairs_of_one_revision() {

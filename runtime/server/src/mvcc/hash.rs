@@ -10,8 +10,8 @@ use polyraft::ApplyError;
 use super::reader::Reader;
 use super::refused::Refused;
 use super::rows::{self, KeyRange};
-use crate::proto::etcdserverpb::HashKvResponse;
-use crate::proto::keyspace::Slice;
+use crate::messages::etcdserverpb::HashKvResponse;
+use crate::messages::keyspace::Slice;
 
 /// Hashes every readable version up to `revision`; 0 or less: the newest. Slices of different compacted revisions do not
 /// add up.

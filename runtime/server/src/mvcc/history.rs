@@ -16,9 +16,9 @@ use super::budget::PAIR_BYTES;
 use super::reader::{Reader, pair_of};
 use super::refused::Refused;
 use super::rows::{self, KeyRange, Revision};
-use crate::proto::keyspace::{Events, History, Slice};
-use crate::proto::mvccpb::event::EventType;
-use crate::proto::mvccpb::{Event, KeyValue};
+use crate::messages::keyspace::{Events, History, Slice};
+use crate::messages::mvccpb::event::EventType;
+use crate::messages::mvccpb::{Event, KeyValue};
 
 /// Bytes of events after which an answer ends.
 const BYTES_MAX: u64 = 512 << 10;
@@ -145,7 +145,9 @@ fn event(
         }
         false => (EventType::Put, pair_of(key.clone(), revision.main, &row)?),
     };
-    let prev_kv = if with_previous { previous(reader, key, &own)? } else { None };
+    // What the compacted revision has replaced is compacted, whether it is freed yet or not.
+    let has_previous = with_previous && revision.main > reader.compacted;
+    let prev_kv = if has_previous { previous(reader, key, &own)? } else { None };
     Ok(Some(Event { r#type: kind.into(), kv: Some(kv), prev_kv }))
 }
 
@@ -165,8 +167,8 @@ fn previous(reader: &Reader<'_>, key: &Bytes, own: &[u8]) -> Result<Option<KeyVa
 mod tests {
     use super::super::testing::Store;
     use super::*;
-    use crate::proto::keyspace::answer::Kind as AnswerKind;
-    use crate::proto::keyspace::query::Kind as QueryKind;
+    use crate::messages::keyspace::answer::Kind as AnswerKind;
+    use crate::messages::keyspace::query::Kind as QueryKind;
 
     fn ask(store: &Store, request: Events) -> History {
         match store.query(QueryKind::Events(request)) {

@@ -7,24 +7,25 @@ use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
 use prost::Message;
 
-use super::auth::{Auth, Caller};
+use super::auth::{Auth, Caller, Need};
 use super::budget::Budget;
 use super::compaction::{self, SWEEP_EVENTS_PER_COMMAND, SWEEP_EVENTS_PER_SWEEP};
+use super::feeds::Feeds;
 use super::reader::Reader;
 use super::refused::Refused;
 use super::txn::{Decided, with_revision};
 use super::vitals::Vitals;
 use super::writer::{Writer, header};
-use super::{auth, dump, hash, history, lease, range, rows, size};
-use crate::proto::etcdserverpb::{
+use super::{auth, dump, hash, lease, range, rows, size};
+use crate::messages::etcdserverpb::{
     AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse,
     AuthUserListResponse, CompactionRequest, CompactionResponse, PutRequest, TxnRequest,
 };
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{
-    Answer, Command, Dumped, Limits, Position, Query, Refusal, Slice, Swept,
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{
+    Access, Answer, Command, Dumped, Position, Query, Refusal, Slice, Swept,
 };
 
 /// The revision of an empty keyspace, as in etcd.
@@ -43,6 +44,7 @@ pub struct Keyspace {
     bytes: u64,
     vitals: Arc<Vitals>,
     auth: Auth,
+    feeds: Feeds,
 }
 
 impl Default for Keyspace {
@@ -66,6 +68,7 @@ impl StateMachine for Keyspace {
         self.vitals.leases.load(lease::all(state)?.into_iter());
         self.bytes = size::load(state)?;
         self.auth = Auth::load(state)?;
+        self.feeds = Feeds::default();
         self.tell_vitals();
         Ok(())
     }
@@ -89,15 +92,17 @@ impl StateMachine for Keyspace {
     }
 
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
-        let Query { kind, token, certified_user, slice } = Query::decode(query)
+        let query = Query::decode(query)
             .map_err(|error| ApplyError::Decode { what: format!("a query: {error}") })?;
+        let (access, Query { kind, token, certified_user, slice, proof, .. }) =
+            (query.access(), query);
         let kind =
             kind.ok_or_else(|| ApplyError::Decode { what: "a query of unknown kind".into() })?;
         let budget = if slice.is_some() { Budget::of_slice() } else { Budget::within(None) };
         let (revision, compacted) = (self.revision, self.compacted);
         let reader = Reader { state, revision, compacted, budget: &budget, answers: true };
-        let caller = Caller { token: &token, user: &certified_user };
-        let answer = self.check_query(state, caller, &kind, slice.as_ref());
+        let caller = Caller { token: &token, proof: proof.as_ref(), user: &certified_user };
+        let answer = self.check_query(state, (caller, access), &kind, slice.as_ref());
         match answer.and_then(|()| self.answer_slice(&reader, &kind, slice.as_ref())) {
             Ok((kind, rest)) => {
                 Ok(Answer { kind: Some(kind), rest, bytes: budget.held() }.encode_to_vec().into())
@@ -118,6 +123,7 @@ impl Keyspace {
             bytes: 0,
             vitals,
             auth: Auth::default(),
+            feeds: Feeds::default(),
         }
     }
 
@@ -138,11 +144,12 @@ impl Keyspace {
         let kind = command.kind.as_ref();
         let kind =
             kind.ok_or_else(|| ApplyError::Decode { what: "a command of unknown kind".into() })?;
-        let caller = Caller { token: &command.token, user: &command.certified_user };
+        let proof = command.proof.as_ref();
+        let caller = Caller { token: &command.token, proof, user: &command.certified_user };
         let checked = self.check_command(state, caller, context.time_ms, kind);
         let carried_out = checked.and_then(|()| match self.lacks_space(&command, kind) {
             true => self.refuse_for_space(state),
-            false => self.carry_out(state, context.term.get(), (kind, command.limits), answers),
+            false => self.carry_out(state, context.term.get(), (kind, &command), answers),
         });
         let body = |kind| if answers { encode(kind) } else { Bytes::new() };
         match carried_out {
@@ -180,7 +187,7 @@ impl Keyspace {
     fn check_query(
         &self,
         state: &dyn State,
-        caller: Caller<'_>,
+        (caller, access): (Caller<'_>, Access),
         query: &QueryKind,
         slice: Option<&Slice>,
     ) -> Result<(), Refused> {
@@ -188,28 +195,29 @@ impl Keyspace {
             return Ok(());
         }
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        self.auth.check(
-            state,
-            caller,
-            now.as_millis() as u64,
-            &auth::of_query(state, query, slice)?,
-        )
+        let needs = match access {
+            Access::ByKind => auth::of_query(state, query, slice)?,
+            Access::Open if !caller.has_token() => Vec::new(),
+            Access::Open | Access::Identified => vec![Need::Identity],
+        };
+        self.auth.check(state, caller, now.as_millis() as u64, &needs)
     }
 
     fn carry_out(
         &mut self,
         state: &mut dyn State,
         term: u64,
-        (command, limits): (&CommandKind, Option<Limits>),
+        (command, &Command { limits, is_version_4, .. }): (&CommandKind, &Command),
         answers: bool,
     ) -> Result<AnswerKind, Refused> {
-        if self.auth.change(state, command)? {
+        if self.auth.change(state, command, is_version_4)? {
             self.tell_vitals();
             return Ok(AnswerKind::Done(header(self.revision).unwrap_or_default()));
         }
         let (budget, leases) = (Budget::within(limits), self.vitals.leases.count());
         let mut writer =
             Writer::new(state, (self.revision, self.compacted), leases, &budget, answers);
+        writer.is_version_4 = is_version_4;
         let answer = match command {
             CommandKind::Put(request) => put(&mut writer, request)?,
             CommandKind::DeleteRange(request) => {
@@ -277,6 +285,9 @@ impl Keyspace {
         includes_compacted: bool,
     ) -> Result<AnswerKind, Refused> {
         compaction::compact(state, request.revision, self.revision, self.compacted)?;
+        let (revision, compacted, budget) = (self.revision, self.compacted, &Budget::within(None));
+        let reader = Reader { state, revision, compacted, budget, answers: true };
+        self.feeds.keep_until(&reader, request.revision);
         if includes_compacted {
             compaction::include_compacted(state)?;
         }
@@ -320,14 +331,16 @@ impl Keyspace {
                 (AnswerKind::Dumped(Dumped { auth, ..dumped }), rest)
             }
             QueryKind::Events(request) => {
-                with(history::history(reader, request, slice)?, AnswerKind::History)
+                with(self.feeds.history(reader, request, slice)?, AnswerKind::History)
             }
             QueryKind::Leases(_) => lease::list(reader, slice)?,
             QueryKind::TimeToLive(request) => {
                 lease::time_to_live(reader, &self.vitals.leases, request, slice)?
             }
             QueryKind::Txn(request) => match read_txn(reader, request) {
-                Err(Refused::ByRule(_)) if reader.budget.is_spent() => (self.position(), None),
+                Err(Refused::ByRule(Refusal::AnswerTooLarge | Refusal::TooManyRows)) => {
+                    (self.position(), None)
+                }
                 answer => (answer?, None),
             },
             query => (self.answer(reader, query)?, None),

@@ -10,12 +10,12 @@ use super::reader::Reader;
 use super::refused::Refused;
 use super::rows::{self, KeyRange};
 use super::writer::{Writer, header};
-use crate::proto::etcdserverpb::{
+use crate::messages::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::{Refusal, Slice};
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::{Refusal, Slice, Swept};
 
 /// Shortest lease in seconds, as in etcd: one that ends before a new leader is elected would be of no use.
 const SECONDS_MIN: i64 = 2;
@@ -36,14 +36,26 @@ pub(super) fn all(state: &dyn State) -> Result<Vec<(i64, i64)>, ApplyError> {
     Ok(leases)
 }
 
-/// The keys that end with a lease, ascending.
-pub(super) fn keys_of(state: &dyn State, lease: i64) -> Result<Vec<Vec<u8>>, ApplyError> {
-    let (mut keys, (from, to)) = (Vec::new(), rows::leased_bounds(lease));
-    state.scan(Bound::Included(&from), Bound::Excluded(&to), false, &mut |row, _| {
-        keys.push(rows::leased_key(row));
-        true
+/// Visits the keys that end with a lease, ascending, until `visit` returns false. Returns whether it never did.
+pub(super) fn visit_keys(
+    state: &dyn State,
+    lease: i64,
+    mut visit: impl FnMut(Vec<u8>) -> bool,
+) -> Result<bool, ApplyError> {
+    let (mut goes_on, (from, to)) = (true, rows::leased_bounds(lease));
+    state.scan_keys(Bound::Included(&from), Bound::Excluded(&to), false, &mut |row, _| {
+        goes_on = visit(rows::leased_key(row));
+        goes_on
     })?;
-    Ok(keys)
+    Ok(goes_on)
+}
+
+/// The leases that one slice has, and the next one. Without a slice, all of them.
+pub(super) fn some_ids(
+    state: &dyn State,
+    slice: Option<&Slice>,
+) -> Result<(Vec<i64>, Option<Slice>), ApplyError> {
+    some_rows(state, rows::lease_bounds(), slice, rows::lease_of)
 }
 
 /// The keys of a lease that one slice has, and the next one. Without a slice, all of them.
@@ -123,13 +135,15 @@ pub(super) fn grant(
     Ok(AnswerKind::LeaseGrant(LeaseGrantResponse { header, id, ttl, error: String::new() }))
 }
 
-/// Ends a lease with its keys.
+/// Ends a lease with its keys, or deletes as many of them as one command may.
 pub(super) fn revoke(
     writer: &mut Writer<'_>,
     leases: &Leases,
     lease: i64,
 ) -> Result<AnswerKind, Refused> {
-    writer.revoke(lease)?;
+    if !writer.revoke(lease)? {
+        return Ok(AnswerKind::Swept(Swept { more: true }));
+    }
     leases.revoked(lease);
     Ok(AnswerKind::LeaseRevoke(LeaseRevokeResponse { header: header(writer.revision()) }))
 }
@@ -139,8 +153,8 @@ pub(super) fn list(
     reader: &Reader<'_>,
     slice: Option<&Slice>,
 ) -> Result<(AnswerKind, Option<Slice>), Refused> {
-    let status = |row: &[u8]| LeaseStatus { id: rows::lease_of(row) };
-    let (leases, rest) = some_rows(reader.state, rows::lease_bounds(), slice, status)?;
+    let (ids, rest) = some_ids(reader.state, slice)?;
+    let leases: Vec<_> = ids.into_iter().map(|id| LeaseStatus { id }).collect();
     reader.budget.hold(size_of_val(&leases[..]));
     Ok((AnswerKind::Leases(LeaseLeasesResponse { header: header(reader.revision), leases }), rest))
 }
@@ -178,10 +192,10 @@ pub(super) fn keep_alive(reader: &Reader<'_>, leases: &Leases, id: i64) -> Answe
 mod tests {
     use super::super::testing::{Store, put_request};
     use super::*;
-    use crate::proto::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest, PutRequest};
-    use crate::proto::keyspace::Expire;
-    use crate::proto::keyspace::command::Kind as CommandKind;
-    use crate::proto::keyspace::query::Kind as QueryKind;
+    use crate::messages::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest, PutRequest};
+    use crate::messages::keyspace::Expire;
+    use crate::messages::keyspace::command::Kind as CommandKind;
+    use crate::messages::keyspace::query::Kind as QueryKind;
 
     fn granted(store: &mut Store, id: i64, ttl: i64) -> Result<i64, Refusal> {
         match store.command(CommandKind::LeaseGrant(LeaseGrantRequest { id, ttl }))? {

@@ -7,6 +7,7 @@
 //! | row | value | why |
 //! |---|---|---|
 //! | `v` key, revision descending | value, create revision, version; empty: deleted | one seek finds a key's version at any revision; a range is one scan |
+//! | `h` key, revision descending | the same without the value, for large values only | keys are listed without reading values |
 //! | `e` revision | key | finds the current revision, and what a compaction may free, without a scan of the keys |
 //! | `l` lease, `a` lease key | a lease's length; nothing | tell which keys end with a lease |
 //! | `u` name, `r` name, `c` | users, roles, whether they count | |
@@ -31,6 +32,7 @@ mod budget;
 mod budget_tests;
 mod compaction;
 mod dump;
+mod feeds;
 mod hash;
 mod history;
 mod keyspace;

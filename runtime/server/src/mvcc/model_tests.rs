@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::testing::*;
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::*;
-use crate::proto::keyspace::Refusal;
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::*;
+use crate::messages::keyspace::Refusal;
 
 #[derive(Debug, Clone)]
 enum Step {

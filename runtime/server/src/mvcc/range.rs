@@ -16,10 +16,10 @@ use super::reader::{Live, Reader, Values};
 use super::refused::Refused;
 use super::rows::{KeyRange, Revision};
 use super::writer::header;
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
-use crate::proto::keyspace::Slice;
-use crate::proto::mvccpb::KeyValue;
+use crate::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::messages::etcdserverpb::{RangeRequest, RangeResponse};
+use crate::messages::keyspace::{Refusal, Slice};
+use crate::messages::mvccpb::KeyValue;
 
 /// Which pairs of a range can be in its answer.
 #[derive(Debug, Clone, Copy)]
@@ -73,9 +73,10 @@ impl Selection {
 
 /// Answers `request` from what `reader` sees, if its budget allows.
 pub(super) fn range(reader: &Reader<'_>, request: &RangeRequest) -> Result<RangeResponse, Refused> {
-    let (response, _) = slice(reader, request, &Slice::default())?;
+    let (response, rest) = slice(reader, request, &Slice::default())?;
     reader.budget.check()?;
-    Ok(response)
+    // Pairs that were ranked out have given their bytes back, but the scan has ended for them.
+    rest.map_or(Ok(response), |_| Err(Refusal::AnswerTooLarge.into()))
 }
 
 /// Answers as much as the budget allows, and says what is left. Only a slice that is the first and the last one is
@@ -129,6 +130,8 @@ enum Rest {
 struct Candidate {
     kv: KeyValue,
     sub: u32,
+    /// Of its row.
+    bytes: usize,
     charged: usize,
 }
 
@@ -143,12 +146,14 @@ fn select(
         is_ranked && !matches!(request.sort_target(), SortTarget::Key | SortTarget::Mod);
     let decides =
         ranks_by_value || request.min_create_revision != 0 || request.max_create_revision != 0;
-    let values = Values::read_if(decides || reader.answers && !is_ranked);
+    let has_values = keeps_values(request);
+    let by_heads = !has_values && !decides && reader.begins_large(range)?;
+    let values = Values::read_if(decides || reader.answers && !is_ranked && !by_heads);
     let rank = |found: &mut Vec<Candidate>| {
         found.sort_by(|a, b| order(request, &a.kv, &b.kv));
         found.drain(keep.min(found.len())..).for_each(|out| reader.budget.release(out.charged));
     };
-    let (mut found, has_values) = (Vec::new(), keeps_values(request));
+    let mut found = Vec::new();
     let rest = reader.visit(range, at, values, &mut |live| {
         response.count += 1;
         reader.budget.read(if decides || !has_values { live.bytes } else { 0 });
@@ -156,7 +161,10 @@ fn select(
         if is_wanted(request, &kv) {
             kv.value = if has_values { kv.value } else { Bytes::new() };
             reader.budget.hold(charged);
-            found.push(Candidate { kv, sub: live.sub, charged });
+            if by_heads && !is_ranked {
+                reader.budget.look_up_later();
+            }
+            found.push(Candidate { kv, sub: live.sub, bytes: live.bytes, charged });
         }
         if is_ranked && found.len() / 2 >= keep {
             rank(&mut found);
@@ -172,12 +180,13 @@ fn select(
     if is_ranked {
         rank(&mut found);
     }
-    for Candidate { mut kv, sub, .. } in found.into_iter().filter(|_| reader.answers) {
-        if values == Values::Skipped {
-            kv = reader.load(kv.key, Revision { main: kv.mod_revision, sub })?;
-            kv.value = if has_values { kv.value } else { Bytes::new() };
-        }
-        response.kvs.push(kv);
+    for Candidate { kv, sub, bytes, .. } in found.into_iter().filter(|_| reader.answers) {
+        let revision = Revision { main: kv.mod_revision, sub };
+        response.kvs.push(match values {
+            Values::Read => kv,
+            Values::Skipped if has_values => reader.load(kv.key, revision)?,
+            Values::Skipped => reader.load_head(kv.key, revision, bytes)?,
+        });
     }
     Ok(rest)
 }

@@ -9,8 +9,8 @@ use prost::Message;
 use super::budget::Budget;
 use super::refused::Refused;
 use super::rows::{self, KeyRange, Revision};
-use crate::proto::keyspace::{Refusal, StoredVersion};
-use crate::proto::mvccpb::KeyValue;
+use crate::messages::keyspace::{Refusal, StoredVersion};
+use crate::messages::mvccpb::KeyValue;
 
 /// Superseded versions stepped over one by one before a scan seeks past the rest of them.
 const STEPS_BEFORE_SEEK: usize = 8;
@@ -105,6 +105,32 @@ impl Reader<'_> {
     pub fn load(&self, key: Bytes, revision: Revision) -> Result<KeyValue, ApplyError> {
         let row = self.state.get(&rows::version_row(&key, revision))?;
         pair_of(key, revision.main, &row.unwrap_or_default())
+    }
+
+    /// The same without its value, which is not read if the version has a head row. The version's row has `bytes`.
+    pub fn load_head(
+        &self,
+        key: Bytes,
+        revision: Revision,
+        bytes: usize,
+    ) -> Result<KeyValue, ApplyError> {
+        if bytes >= rows::LARGE_BYTES
+            && let Some(head) =
+                self.state.get(&rows::head_row(rows::version_row(&key, revision)))?
+        {
+            return pair_of(key, revision.main, &head);
+        }
+        Ok(KeyValue { value: Bytes::new(), ..self.load(key, revision)? })
+    }
+
+    /// Whether the first value in `range` is large, of whatever revision. Costs nothing of the budget.
+    pub fn begins_large(&self, range: KeyRange<'_>) -> Result<bool, StateError> {
+        let (Some((from, to)), mut is_large) = (range.rows(), false) else { return Ok(false) };
+        self.scan((&from, &to), Values::Skipped, &mut |_, bytes, _| {
+            is_large = bytes >= rows::LARGE_BYTES;
+            false
+        })?;
+        Ok(is_large)
     }
 
     /// Visits the keys of `range` that exist at revision `at`, in key order, until `visit` returns `false`. If the budget is

@@ -2,7 +2,7 @@
 
 use polyraft::{ApplyError, StateError};
 
-use crate::proto::keyspace::Refusal;
+use crate::messages::keyspace::Refusal;
 
 /// Ends the evaluation of a request.
 #[derive(Debug, thiserror::Error)]

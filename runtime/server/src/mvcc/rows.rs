@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! 'v' encoded key ¬main ¬sub           newest version of a key first
+//! 'h' encoded key ¬main ¬sub           a large version without its value
 //! 'e' main sub                         oldest revision first
 //! 'l' lease                            a lease's length in seconds
 //! 'a' lease encoded key                a key that ends with a lease
@@ -31,6 +32,7 @@ const END_BYTES: usize = 2;
 /// Zeros that one code stands for at the most, and the code of exactly so many when more follows.
 const ZEROS_MAX: usize = 0x7F;
 const VERSION_TAG: u8 = b'v';
+const HEAD_TAG: u8 = b'h';
 const EVENT_TAG: u8 = b'e';
 const LEASE_TAG: u8 = b'l';
 const LEASED_TAG: u8 = b'a';
@@ -38,6 +40,9 @@ const LEASED_TAG: u8 = b'a';
 /// Longest key that can be stored, in bytes as [`encoded_key_len`] counts them: 1,945 for keys without
 /// zero bytes. etcd has no limit of its own below that of a request; LMDB does.
 pub const KEY_ENCODED_BYTES_MAX: usize = ROW_KEY_BYTES_MAX - 1 - END_BYTES - REVISION_BYTES;
+
+/// Bytes from which a version has a head row. LMDB keeps about so large a value on pages of its own.
+pub(super) const LARGE_BYTES: usize = 1_900;
 
 pub(super) const USER_TAG: u8 = b'u';
 pub(super) const ROLE_TAG: u8 = b'r';
@@ -93,6 +98,12 @@ pub(super) fn version_row(key: &[u8], revision: Revision) -> Vec<u8> {
     let mut row = key_prefix(key);
     push_descending(&mut row, revision);
     row
+}
+
+/// The head row of a version's row.
+pub(super) fn head_row(mut version: Vec<u8>) -> Vec<u8> {
+    version[0] = HEAD_TAG;
+    version
 }
 
 /// The row that sorts where `revision` of the key with this `prefix` would.

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use polyraft::{ApplyError, State};
 
 use super::rows::{self, KeyRange};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{RequestOp, TxnRequest};
-use crate::proto::keyspace::command::Kind as CommandKind;
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::{RequestOp, TxnRequest};
+use crate::messages::keyspace::command::Kind as CommandKind;
 
 /// Charged for a lease: about what it takes in memory.
 pub(super) const LEASE_BYTES: u64 = 128;
@@ -77,7 +77,7 @@ fn has_put(txn: &TxnRequest) -> bool {
 mod tests {
     use super::super::testing::{Store, put_request, txn_of_puts};
     use super::*;
-    use crate::proto::keyspace::Refusal;
+    use crate::messages::keyspace::Refusal;
 
     fn counted(store: &Store) -> u64 {
         let mut uncounted = store.state.clone();

@@ -9,11 +9,11 @@ use polyraft::{ApplyContext, GroupId, LogIndex, Response, State, StateError, Sta
 use prost::Message;
 
 use super::Keyspace;
-use crate::proto::etcdserverpb::*;
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Answer, Command, Limits, Query, Refusal, Slice};
+use crate::messages::etcdserverpb::*;
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{Answer, Command, Limits, Query, Refusal, Slice, TokenProof};
 
 /// An ordered map that refuses what the runtime's state refuses.
 #[derive(Default, Clone)]
@@ -81,6 +81,11 @@ pub(crate) struct Store {
     pub keyspace: Keyspace,
     /// Shown with every command and query.
     pub token: String,
+    pub proof: Option<TokenProof>,
+    /// Whether commands are those of a cluster before version 4.
+    pub is_old: bool,
+    /// Of the log.
+    pub time_ms: u64,
     /// The user in the client's certificate.
     pub user: String,
     /// Size limit in bytes; 0 is no limit.
@@ -98,7 +103,7 @@ impl Store {
             index: LogIndex::new(1),
             term: Term::new(1),
             sub_index: 0,
-            time_ms: 0,
+            time_ms: self.time_ms,
         };
         let (token, certified_user) = (self.token.clone(), self.user.clone());
         let command = Command {
@@ -107,6 +112,8 @@ impl Store {
             certified_user,
             quota: self.quota,
             limits: self.limits,
+            proof: self.proof.clone(),
+            is_version_4: !self.is_old,
         };
         let command = command.encode_to_vec();
         let before = self.state.clone();
@@ -143,8 +150,9 @@ impl Store {
 
     fn ask(&self, kind: QueryKind, slice: Option<Slice>) -> Bytes {
         let (token, certified_user) = (self.token.clone(), self.user.clone());
-        let query = Query { kind: Some(kind), token, certified_user, slice }.encode_to_vec();
-        self.keyspace.query(&self.state, &query).unwrap()
+        let proof = self.proof.clone();
+        let query = Query { kind: Some(kind), token, certified_user, slice, proof, access: 0 };
+        self.keyspace.query(&self.state, &query.encode_to_vec()).unwrap()
     }
 
     /// What a restart does.

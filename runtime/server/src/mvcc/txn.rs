@@ -10,14 +10,14 @@ use super::reader::{Reader, Values};
 use super::refused::Refused;
 use super::rows::KeyRange;
 use super::writer::{Writer, header};
-use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::response_op::Response;
-use crate::proto::etcdserverpb::{
+use crate::messages::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::response_op::Response;
+use crate::messages::etcdserverpb::{
     Compare, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use crate::proto::keyspace::Refusal;
-use crate::proto::mvccpb::KeyValue;
+use crate::messages::keyspace::Refusal;
+use crate::messages::mvccpb::KeyValue;
 
 /// A transaction whose comparisons are decided: the branch taken, and the same of every nested one.
 pub(super) struct Decided<'t> {

@@ -9,11 +9,11 @@ use super::reader::{Reader, Values};
 use super::refused::Refused;
 use super::rows::{self, KeyRange, Revision};
 use super::{lease, range, size};
-use crate::proto::etcdserverpb::{
+use crate::messages::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseHeader,
 };
-use crate::proto::keyspace::{Refusal, StoredVersion};
-use crate::proto::mvccpb::KeyValue;
+use crate::messages::keyspace::{Refusal, StoredVersion};
+use crate::messages::mvccpb::KeyValue;
 
 /// A transaction in progress. Only its budget refuses it after the first write, and the runtime then rolls it back.
 pub(super) struct Writer<'a> {
@@ -28,6 +28,8 @@ pub(super) struct Writer<'a> {
     writes: u32,
     /// Bytes of the rows written.
     added: u64,
+    /// See `Command::is_version_4`.
+    pub is_version_4: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -39,7 +41,8 @@ impl<'a> Writer<'a> {
         budget: &'a Budget,
         answers: bool,
     ) -> Self {
-        Self { state, base, compacted, budget, answers, leases, writes: 0, added: 0 }
+        let (writes, added, is_version_4) = (0, 0, false);
+        Self { state, base, compacted, budget, answers, leases, writes, added, is_version_4 }
     }
 
     /// Bytes that this transaction has added.
@@ -94,7 +97,13 @@ impl<'a> Writer<'a> {
         let before = previous.as_ref().map_or(0, |kv| kv.lease);
         let lease = if request.ignore_lease { before } else { request.lease };
         let stored = StoredVersion { create_revision: created, version, value, lease };
-        self.write(&request.key, stored.encode_to_vec().into())?;
+        let row = stored.encode_to_vec();
+        if self.is_version_4 && row.len() >= rows::LARGE_BYTES {
+            let own = rows::version_row(&request.key, Revision { main, sub: self.writes });
+            let head = StoredVersion { value: Bytes::new(), ..stored };
+            self.state.put(&rows::head_row(own), head.encode_to_vec().into())?;
+        }
+        self.write(&request.key, row.into())?;
         self.attach(&request.key, before, lease)?;
         Ok(PutResponse {
             header: header(main),
@@ -145,17 +154,27 @@ impl<'a> Writer<'a> {
         Ok(self.state.put(&row, Bytes::copy_from_slice(&seconds.to_be_bytes()))?)
     }
 
-    /// Ends a lease, and deletes its keys in one revision.
-    pub fn revoke(&mut self, id: i64) -> Result<(), Refused> {
+    /// Deletes a lease's keys in one revision, as many as the budget allows. If those are all, ends it and returns true.
+    pub fn revoke(&mut self, id: i64) -> Result<bool, Refused> {
         let row = rows::lease_row(id);
         if self.state.get(&row)?.is_none() {
             return Err(Refusal::LeaseNotFound.into());
         }
-        for key in lease::keys_of(self.state, id)? {
+        let mut keys = Vec::new();
+        let is_all = lease::visit_keys(self.state, id, |key| {
+            self.budget.delete(&key);
+            let is_within = !self.is_version_4 || !self.budget.is_spent();
+            keys.extend(is_within.then_some(key));
+            is_within
+        })?;
+        for key in keys {
             self.write(&key, Bytes::new())?;
             self.attach(&key, id, 0)?;
         }
-        Ok(self.state.delete(&row)?)
+        if is_all {
+            self.state.delete(&row)?;
+        }
+        Ok(is_all)
     }
 
     /// Moves a key from one lease to another; 0 is none.

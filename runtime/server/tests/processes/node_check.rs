@@ -134,7 +134,8 @@ fn an_endpoint_needs_a_keyspace_unless_the_cluster_may_have_it_already() {
     assert!(!passes && told.contains(r#"server.endpoints[0].keyspace = "bills""#), "{told}");
 
     let group = ("POLYRAFT_CLUSTER__GROUPS", r#"[{ id = 1, name = "bills" }]"#);
-    assert_eq!(verdict(dir.path(), &[endpoint, group]), (true, String::new()));
+    let isolate = ("POLYRAFT_SERVER__ISOLATE_KEYSPACES", "true");
+    assert_eq!(verdict(dir.path(), &[endpoint, group, isolate]), (true, String::new()));
 
     std::fs::create_dir(dir.path().join("data")).expect("there is room");
     std::fs::write(dir.path().join("data/cluster"), "").expect("there is room");
@@ -191,4 +192,33 @@ fn a_stop_delay_is_checked_and_kept() {
     for _ in 0..500 {
         get(files.addresses.admin, "/readyz").expect("it serves on");
     }
+}
+
+#[test]
+fn each_way_between_keyspaces_is_warned_of_until_they_are_isolated() {
+    let dir = node();
+    let mut vars = vec![
+        ("POLYRAFT_CLUSTER__GROUPS", r#"[{ id = 1, name = "a" }]"#),
+        ("POLYRAFT_SERVER__ENDPOINTS", r#"[{ keyspace = "a", listen = "127.0.0.1:2479" }]"#),
+        (
+            "POLYRAFT_SERVER__CLIENT_TLS",
+            r#"{ cert = "~/node-1.pem", key = "~/node-1.key", ca = "~/ca.pem" }"#,
+        ),
+        ("POLYRAFT_SERVER__OPERATORS_KEYSPACE", "a"),
+    ];
+    let (passes, told) = verdict(dir.path(), &vars);
+    assert!(passes && told.matches("set server.isolate_keyspaces").count() == 3, "{told}");
+    vars.push(("POLYRAFT_SERVER__ISOLATE_KEYSPACES", "true"));
+    assert_eq!(verdict(dir.path(), &vars), (true, String::new()));
+}
+
+#[test]
+fn flags_and_variables_of_etcd_get_their_settings() {
+    let dir = node();
+    let vars = [("ETCD_MAX_TXN_OPS", "999"), ("ETCD_SERVICE_HOST", "of Kubernetes")];
+    let wanted = "warning: ETCD_MAX_TXN_OPS is a variable of etcd, and is not read: set server.txn_ops_max\n";
+    assert_eq!(verdict(dir.path(), &vars), (true, wanted.to_owned()));
+    let output = polyraft(&["--quota-backend-bytes=1"]).output().expect("it starts");
+    assert!(text(&output.stderr).contains("set server.quota_per_keyspace"));
+    assert_eq!(output.status.code(), Some(2));
 }

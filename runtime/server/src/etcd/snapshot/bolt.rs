@@ -8,6 +8,7 @@
 //! Source: go.etcd.io/bbolt, `page.go`, `db.go`, `bucket.go`.
 
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};
+use std::path::Path;
 
 use super::scratch::Scratch;
 
@@ -63,9 +64,9 @@ impl Page {
 }
 
 impl Database {
-    /// An empty one.
-    pub fn new() -> io::Result<Self> {
-        let mut file = BufWriter::with_capacity(64 * PAGE_BYTES, Scratch::new()?);
+    /// An empty one, in a file without a name.
+    pub fn new(folder: &Path) -> io::Result<Self> {
+        let mut file = BufWriter::with_capacity(64 * PAGE_BYTES, Scratch::new(folder)?);
         // The first three pages are written in the end.
         file.seek(SeekFrom::Start(3 * PAGE_BYTES as u64))?;
         Ok(Self { file, next_page: 3, buckets: Vec::new() })
@@ -115,8 +116,10 @@ impl Database {
         pages.push(self.write(leaf, LEAF)?);
         while pages.len() > 1 {
             let (mut branch, mut above) = (Page::default(), Vec::new());
-            for (key, page) in pages {
-                if !branch.has_room_for(key.len()) {
+            let count = pages.len();
+            for (at, (key, page)) in pages.into_iter().enumerate() {
+                // bbolt panics on a branch with one child. The last child rather makes its page overflow.
+                if !branch.has_room_for(key.len()) && branch.elements.len() > 1 && at + 1 < count {
                     above.push(self.write(std::mem::take(&mut branch), BRANCH)?);
                 }
                 branch.push(Element { says: page, key, value: Vec::new() });
@@ -193,6 +196,7 @@ mod tests {
         let word = |at: usize| u32::from_le_bytes(page[at..at + 4].try_into().unwrap()) as usize;
         assert_eq!(u64::from_le_bytes(page[..8].try_into().unwrap()), number);
         let (kind, count) = (word(8) & 0xFFFF, word(8) >> 16);
+        assert!(kind != usize::from(BRANCH) || count > 1, "page {number} has one child");
         for at in (1..=count).map(|element| element * HEAD_BYTES) {
             if kind == usize::from(BRANCH) {
                 let child = u64::from_le_bytes(page[at + 8..at + 16].try_into().unwrap());
@@ -210,7 +214,7 @@ mod tests {
         let pairs: Vec<Pair> = (0..5_000u32)
             .map(|n| (n.to_be_bytes().to_vec(), vec![n as u8; n as usize % 97 * 100]))
             .collect();
-        let mut database = Database::new().unwrap();
+        let mut database = Database::new(&std::env::temp_dir()).unwrap();
         database.bucket("many", pairs.iter().cloned().map(Ok)).unwrap();
         database.bucket("empty", std::iter::empty()).unwrap();
         let (mut file, mut bytes) = (database.finish().unwrap(), Vec::new());
@@ -229,5 +233,21 @@ mod tests {
         assert!(found.is_empty());
         read(&bytes, page_of(&buckets[1].1), &mut found);
         assert!(found == pairs, "{} of {} pairs", found.len(), pairs.len());
+    }
+
+    /// Goal: every branch has two children or more. Method: long keys, so that few sizes pass the ends of three levels.
+    #[test]
+    fn no_size_leaves_a_branch_with_one_child() {
+        for count in 0..130u32 {
+            let pair = |n: u32| ([&n.to_be_bytes()[..], &[0; 900]].concat(), vec![0; 2_000]);
+            let mut database = Database::new(&std::env::temp_dir()).unwrap();
+            let root = database.tree((0..count).map(pair).map(Ok), 0).unwrap();
+            let (mut file, mut bytes) = (database.finish().unwrap(), Vec::new());
+            file.seek(SeekFrom::Start(0)).unwrap();
+            file.file().as_ref().read_to_end(&mut bytes).unwrap();
+            let mut found = Vec::new();
+            read(&bytes, root, &mut found);
+            assert_eq!(found.len(), count as usize);
+        }
     }
 }

@@ -13,32 +13,31 @@ mod scratch;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
 use ring::digest;
-use tokio::sync::mpsc;
 use tonic::Status;
 
 use self::bolt::Database;
-use self::scratch::Scratch;
+use self::scratch::{Scratch, folder_for};
 use super::keyspaces::{KeyspaceHandle, mismatched};
+use super::limits::Limit;
+use super::maintenance::ETCD_MINOR_VERSION;
 use super::reads::{self, Read, Source};
-use super::received::Received;
+use super::received::{Received, Sender, produced};
 use super::shares::{Turn, blocking};
-use crate::proto::etcdserverpb::{LeaseTimeToLiveRequest, SnapshotResponse};
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Dump, DumpedPair, SavedAuth, SavedLease, Slice};
+use crate::messages::etcdserverpb::{LeaseTimeToLiveRequest, SnapshotResponse};
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{Dump, DumpedPair, Position, SavedAuth, SavedLease, Slice};
 
 /// Bytes of one response, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 /// Bytes of the file that are read at once.
 const PIECE_BYTES: u64 = 1 << 20;
-/// Longest that a client may pause.
-const READ_MAX: Duration = Duration::from_secs(300);
 /// Responses that wait for the client.
 const QUEUE_MAX: usize = 16;
 /// Length of a lease that has ended while the snapshot was made: its keys end soon after a restore.
@@ -47,25 +46,22 @@ const ENDED_SECONDS: i64 = 2;
 const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
 
 /// The snapshot of a keyspace, as it is made. It keeps `turn` until the client has read it, has gone, or is too slow.
-pub(super) fn of(keyspace: KeyspaceHandle, turn: Turn) -> Received<Blob> {
-    let (out, blobs) = mpsc::channel(QUEUE_MAX + 1);
-    tokio::spawn(async move {
-        // An error needs a place in the queue, also behind a client that does not read.
-        let Ok(last) = out.reserve().await else { return };
+pub(super) fn of(
+    keyspace: KeyspaceHandle,
+    turn: Turn,
+) -> Received<Result<SnapshotResponse, Status>> {
+    produced(QUEUE_MAX, |out| async move {
         let turn = Arc::new(turn);
-        let sent = async { send(make(&keyspace, turn.clone()).await?, &keyspace, &out).await };
-        tokio::select! {
-            sent = sent => sent.unwrap_or_else(|status| last.send(Err(status))),
-            () = out.closed() => {}
-        }
-    });
-    Received(blobs)
+        send(make(&keyspace, turn.clone()).await?, &keyspace, &out).await
+    })
 }
 
-type Blob = Result<SnapshotResponse, Status>;
-
 fn failed(error: io::Error) -> Status {
-    Status::internal(format!("polyraft: the snapshot cannot be written: {error}"))
+    let words = format!("polyraft: the snapshot cannot be written: {error}");
+    match error.kind() {
+        io::ErrorKind::StorageFull => Limit::Disk.refuse(words),
+        _ => Status::internal(words),
+    }
 }
 
 /// Where a pair is in the file of pairs, by its revision.
@@ -80,9 +76,12 @@ struct Rest {
 
 /// Writes the database.
 async fn make(keyspace: &KeyspaceHandle, turn: Arc<Turn>) -> Result<Scratch, Status> {
-    let revision = keyspace.position(false).await?.revision;
+    let Position { revision, bytes, .. } = keyspace.extent(false).await?;
+    let data_dir = keyspace.commons().node.config().data_dir().to_owned();
+    // The pairs are written twice. History counts too, which is more than enough.
+    let folder = blocking((), move || folder_for(&data_dir, 2 * bytes)).await?.map_err(failed)?;
     let (leases, mut named) = (leases(keyspace).await?, BTreeSet::new());
-    let (mut pairs, mut rows) = (Scratch::new().map_err(failed)?, Vec::new());
+    let (mut pairs, mut rows) = (Scratch::new(&folder).map_err(failed)?, Vec::new());
     let (mut places, mut end): (Vec<Place>, _) = (Vec::new(), 0);
     let (mut after, mut auth) = (Bytes::new(), SavedAuth::default());
     let (mut read, mut slice) = (Read::new(keyspace, Source::Local), Slice::default());
@@ -110,7 +109,7 @@ async fn make(keyspace: &KeyspaceHandle, turn: Arc<Turn>) -> Result<Scratch, Sta
         }
     }
     let rest = Rest { revision, leases: with_named(leases, named), auth };
-    blocking(turn, move || write(&pairs, places, &rest)).await?.map_err(failed)
+    blocking(turn, move || write(&folder, &pairs, places, &rest)).await?.map_err(failed)
 }
 
 /// Ids and lengths of all leases.
@@ -143,9 +142,14 @@ fn revision_key((main, sub): (i64, u32)) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
 }
 
-fn write(pairs: &Scratch, mut places: Vec<Place>, rest: &Rest) -> io::Result<Scratch> {
+fn write(
+    folder: &Path,
+    pairs: &Scratch,
+    mut places: Vec<Place>,
+    rest: &Rest,
+) -> io::Result<Scratch> {
     places.sort_unstable();
-    let mut database = Database::new()?;
+    let mut database = Database::new(folder)?;
     for name in EMPTY_BUCKETS {
         database.bucket(name, std::iter::empty())?;
     }
@@ -188,12 +192,13 @@ fn write_auth(database: &mut Database, auth: &SavedAuth) -> io::Result<()> {
 async fn send(
     database: Scratch,
     keyspace: &KeyspaceHandle,
-    out: &mpsc::Sender<Blob>,
+    out: &Sender<SnapshotResponse>,
 ) -> Result<(), Status> {
     let (file, mut hash) = (database.file(), digest::Context::new(&digest::SHA256));
     let length = file.metadata().map_err(failed)?.len();
     let response = |blob, remaining_bytes| {
-        Ok(SnapshotResponse { header: keyspace.header_at(0), remaining_bytes, blob })
+        let (header, version) = (keyspace.header_at(0), ETCD_MINOR_VERSION.to_owned());
+        SnapshotResponse { header, remaining_bytes, blob, version }
     };
     let mut at = 0;
     while at < length {
@@ -208,19 +213,11 @@ async fn send(
         while !piece.is_empty() {
             let blob = piece.split_to(piece.len().min(BLOB_BYTES));
             at += blob.len() as u64;
-            in_time(out.send(response(blob, length - at))).await?;
+            out.send_in_time(response(blob, length - at)).await?;
         }
     }
-    in_time(out.send(response(hash.finish().as_ref().to_vec().into(), 0))).await?;
-    in_time(out.reserve_many(QUEUE_MAX)).await.map(drop)
-}
-
-/// Waits for room in a client's queue.
-async fn in_time<T, E>(room: impl Future<Output = Result<T, E>>) -> Result<T, Status> {
-    let room = tokio::time::timeout(READ_MAX, room).await.ok().and_then(Result::ok);
-    room.ok_or_else(|| {
-        Status::deadline_exceeded(format!("polyraft: the snapshot was not read for {READ_MAX:?}"))
-    })
+    out.send_in_time(response(hash.finish().as_ref().to_vec().into(), 0)).await?;
+    out.taken().await
 }
 
 #[cfg(test)]

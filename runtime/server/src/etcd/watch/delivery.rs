@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::{Interest, Notice};
-use crate::proto::mvccpb::Event;
+use crate::messages::mvccpb::Event;
 
 /// One event for one watcher.
 pub(super) struct Pick {

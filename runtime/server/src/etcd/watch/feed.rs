@@ -24,9 +24,9 @@ use super::interest::{Index, Interest};
 use super::outbox::Outbox;
 use super::past::{Found, Past, asked};
 use crate::etcd::room::{Memory, Room};
-use crate::proto::etcdserverpb::WatchResponse;
-use crate::proto::keyspace::{Events, History, Slice};
-use crate::proto::mvccpb::Event;
+use crate::messages::etcdserverpb::WatchResponse;
+use crate::messages::keyspace::{Events, History, Slice};
+use crate::messages::mvccpb::Event;
 
 /// Longest that one read waits for a further entry.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -60,6 +60,8 @@ pub(in crate::etcd) enum Notice {
 /// The events of one keyspace.
 pub(in crate::etcd) struct Feed {
     group: GroupHandle,
+    /// The id of this node.
+    node: u64,
     table: Mutex<Table>,
     past: Past,
     memory: Arc<Memory>,
@@ -174,8 +176,9 @@ impl Table {
 
 impl Feed {
     /// Of a keyspace's group. Nothing runs before somebody watches.
-    pub fn new(group: GroupHandle, memory: Arc<Memory>) -> Arc<Self> {
-        Arc::new(Self { past: Past::new(group.clone()), group, table: Mutex::default(), memory })
+    pub fn new(group: GroupHandle, node: u64, memory: Arc<Memory>) -> Arc<Self> {
+        let (past, table) = (Past::new(group.clone()), Mutex::default());
+        Arc::new(Self { group, node, table, past, memory })
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -208,20 +211,21 @@ impl Feed {
         Watching { feed: self.clone(), id }
     }
 
-    /// Sends what `notice` makes of the revision up to which all of `watchers` have everything. Returns false if
-    /// one of them is behind, or the queue is full: it may be tried again.
+    /// Sends what `notice` makes of the revision up to which all of `watchers` have everything; nothing if they have all
+    /// ended. Returns false if one of them is behind, or below the revision given with it, or the queue is full.
     pub fn tell_progress<'w>(
         &self,
-        mut watchers: impl Iterator<Item = &'w Watching>,
+        watchers: impl Iterator<Item = (&'w Watching, i64)>,
         to: &Outbox,
         notice: impl FnOnce(i64) -> Notice,
     ) -> bool {
         // While the table is locked nobody else sends events.
         let table = self.table();
-        let is_up_to_date = |watching: &Watching| {
-            table.watchers.get(&watching.id).is_none_or(|watcher| watcher.catching_up.is_none())
+        let is_ready = |(watching, least): (&Watching, i64)| {
+            Some(table.watchers.get(&watching.id)?.catching_up.is_none() && table.revision >= least)
         };
-        watchers.all(is_up_to_date) && to.try_send(notice(table.revision))
+        let mut ready = watchers.filter_map(is_ready).peekable();
+        ready.peek().is_none() || ready.all(|it| it) && to.try_send(notice(table.revision))
     }
 
     fn begin_to_catch_up(self: &Arc<Self>, table: &mut Table, id: u64) {
@@ -246,7 +250,7 @@ impl Feed {
         to: Outbox,
     ) {
         let Interest { key, range_end, previous: prev_kv, may_be_cut, .. } = interest.clone();
-        let mut request = Events { after: 0, key, range_end, prev_kv, by_keys: true };
+        let mut request = Events { after: 0, key, range_end, prev_kv, by_keys: true, feed: 0 };
         let (mut room, mut has_read) = (self.room(), false);
         loop {
             let alone = to.read_alone().await;
@@ -309,7 +313,7 @@ impl Feed {
             return None;
         }
         let prev_kv = table.want_previous > 0;
-        Some(Events { after: table.revision, prev_kv, ..Events::default() })
+        Some(Events { after: table.revision, prev_kv, feed: self.node, ..Events::default() })
     }
 
     async fn run(self: Arc<Self>) {
@@ -343,6 +347,9 @@ impl Feed {
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }
+        // If this is lost, the replica forgets the feed once it is far behind.
+        let last = Events { after: i64::MAX, feed: self.node, ..Events::default() };
+        let _ = self.group.read_stale(asked(last, Slice::default())).await;
     }
 
     /// Reads the rest of a transaction; `None` if that fails or is too much.
@@ -404,7 +411,7 @@ fn count_events(events: usize) {
 mod tests {
     use super::*;
     use crate::etcd::watch::outbox;
-    use crate::proto::mvccpb::KeyValue;
+    use crate::messages::mvccpb::KeyValue;
 
     /// Goal: a stream falls behind because its client is slow, not because it has many watchers.
     #[tokio::test]

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 
+use crate::messages::mvccpb::Event;
+use crate::messages::mvccpb::event::EventType;
 use crate::mvcc::KeyRange;
-use crate::proto::mvccpb::Event;
-use crate::proto::mvccpb::event::EventType;
 
 /// What a watcher wants to hear of.
 #[derive(Debug, Clone, Default)]

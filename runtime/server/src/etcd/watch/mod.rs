@@ -29,17 +29,19 @@ use responses::Responses;
 
 use super::keyspaces::{KeyspaceHandle, Keyspaces};
 use super::shares::Turn;
-use crate::proto::authpb::Permission;
-use crate::proto::etcdserverpb::watch_create_request::FilterType;
-use crate::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::proto::etcdserverpb::watch_server::Watch;
-use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::proto::keyspace::query::Kind as QueryKind;
+use super::statuses;
+use crate::messages::authpb::Permission;
+use crate::messages::etcdserverpb::watch_create_request::FilterType;
+use crate::messages::etcdserverpb::watch_request::RequestUnion;
+use crate::messages::etcdserverpb::watch_server::Watch;
+use crate::messages::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::messages::keyspace::Refusal;
+use crate::messages::keyspace::query::Kind as QueryKind;
 
 /// Reads whose events wait for a client, and other notices; beyond that its watchers fall behind and catch up.
 const QUEUE_MAX: usize = 64;
-/// Before a progress notice that could not be sent is tried again.
-const PROGRESS_AGAIN: Duration = Duration::from_millis(100);
+/// Before a progress notice that could not be sent is tried again: the first time, and at most.
+const PROGRESS_AGAIN: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 /// The id of a watcher that there is not, and of progress notices that were asked for.
 const NO_WATCH: i64 = -1;
 /// What the feeds hold of keyspaces that nobody watches any more is let go beyond so many.
@@ -57,7 +59,8 @@ impl Feeds {
         if feeds.len() > FEEDS_KEPT {
             feeds.retain(|_, feed| feed.is_used());
         }
-        feeds.entry(group.id()).or_insert_with(|| Feed::new(group.clone(), memory.clone())).clone()
+        let new = || Feed::new(group.clone(), keyspace.member_id, memory.clone());
+        feeds.entry(group.id()).or_insert_with(new).clone()
     }
 }
 
@@ -82,7 +85,7 @@ impl Watch for WatchService {
             out,
             watchers: BTreeMap::new(),
             next_id: 0,
-            owes_progress: false,
+            owed_progress: None,
         };
         let keyspaces = self.0.clone();
         tokio::spawn(stream.serve(request.into_inner(), keyspaces));
@@ -97,13 +100,15 @@ struct WatchStream {
     out: Outbox,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
-    /// Whether the client has asked how far it is, and was not told yet.
-    owes_progress: bool,
+    /// If the client has asked how far it is: the revision that the answer must reach, and the pause before the next try.
+    owed_progress: Option<(i64, Duration)>,
     _turn: Turn,
 }
 
 struct Watcher {
     watching: Watching,
+    /// The revision that it asked to start at, or 0. Clients would resume behind a progress notice below that.
+    start: i64,
     /// Whether it is told regularly how far it is.
     hears_progress: bool,
     _turn: Turn,
@@ -117,6 +122,7 @@ impl WatchStream {
         let mut end = std::pin::pin!(keyspaces.stream_end(&self.keyspace));
         let mut is_open = true;
         loop {
+            let owed = self.owed_progress;
             tokio::select! {
                 request = requests.message(), if is_open => match request {
                     Ok(Some(WatchRequest { request_union: Some(request) })) => {
@@ -128,10 +134,13 @@ impl WatchStream {
                     Ok(Some(_)) => {}
                     // It may go on listening.
                     Ok(None) => is_open = false,
-                    Err(_) => return,
+                    Err(status) => {
+                        out.send(Notice::End(status)).await;
+                        return;
+                    }
                 },
                 _ = progress.tick() => self.tell_progress(),
-                () = tokio::time::sleep(PROGRESS_AGAIN), if self.owes_progress => {
+                () = tokio::time::sleep(owed.unwrap_or_default().1), if owed.is_some() => {
                     self.answer_progress();
                 }
                 status = &mut end => {
@@ -148,6 +157,7 @@ impl WatchStream {
     }
 
     async fn handle(&mut self, request: RequestUnion) -> Result<(), Status> {
+        self.keyspace.renew_token();
         match request {
             RequestUnion::CreateRequest(request) => self.create(request).await?,
             RequestUnion::CancelRequest(request) => {
@@ -157,7 +167,14 @@ impl WatchStream {
                         .await?;
                 }
             }
-            RequestUnion::ProgressRequest(_) => self.answer_progress(),
+            RequestUnion::ProgressRequest(_) => {
+                let now = self.keyspace.position(true).await?.revision;
+                // As in etcd, there is no answer while a watcher has not begun.
+                if self.watchers.values().all(|watcher| watcher.start <= now) {
+                    self.owed_progress = self.owed_progress.or(Some((now, PROGRESS_AGAIN.0)));
+                    self.answer_progress();
+                }
+            }
         }
         Ok(())
     }
@@ -168,6 +185,9 @@ impl WatchStream {
         let created = WatchResponse { header, created: true, ..WatchResponse::default() };
         let interest = interest_of(&request);
         let refusal = match self.is_forbidden(&interest).await {
+            _ if request.start_revision < 0 => {
+                Some(statuses::of_refusal(Refusal::Compacted).message().to_owned())
+            }
             None if interest.range().is_empty() => Some("mvcc: watcher range is empty".to_owned()),
             None if request.watch_id != 0 && self.watchers.contains_key(&request.watch_id) => {
                 Some("mvcc: duplicate watch ID provided on the WatchStream".to_owned())
@@ -189,7 +209,8 @@ impl WatchStream {
             if request.start_revision > 0 { request.start_revision } else { position.revision + 1 };
         let out = self.out.clone();
         let watching = self.feed.watch(watch_id, interest, (next, position.revision), out);
-        let watcher = Watcher { watching, hears_progress: request.progress_notify, _turn: turn };
+        let (start, hears_progress) = (request.start_revision, request.progress_notify);
+        let watcher = Watcher { watching, start, hears_progress, _turn: turn };
         self.watchers.insert(watch_id, watcher);
         Ok(())
     }
@@ -233,16 +254,23 @@ impl WatchStream {
 
     /// Says how far every watcher of the stream is, or tries again soon.
     fn answer_progress(&mut self) {
-        let watchings = self.watchers.values().map(|watcher| &watcher.watching);
+        let Some((revision, pause)) = self.owed_progress.take() else { return };
+        let watchings = self.watchers.values().map(|it| (&it.watching, it.start.max(revision)));
         let notice = |revision| progress(&self.keyspace, NO_WATCH, revision);
-        self.owes_progress = !self.feed.tell_progress(watchings, &self.out, notice);
+        if !self.feed.tell_progress(watchings, &self.out, notice) {
+            self.owed_progress = Some((revision, PROGRESS_AGAIN.1.min(2 * pause)));
+        }
     }
 
     /// Tells those who want it how far they are. One that is behind hears events anyway.
     fn tell_progress(&self) {
         for (id, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.hears_progress) {
             let notice = |revision| progress(&self.keyspace, *id, revision);
-            self.feed.tell_progress([&watcher.watching].into_iter(), &self.out, notice);
+            self.feed.tell_progress(
+                [(&watcher.watching, watcher.start)].into_iter(),
+                &self.out,
+                notice,
+            );
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::Notice;
 use super::delivery::Delivery;
-use crate::proto::mvccpb::{Event, KeyValue};
+use crate::messages::mvccpb::{Event, KeyValue};
 
 /// Bytes of events that wait for a client; beyond that its watchers fall behind and catch up.
 const BYTES_MAX: usize = 16 << 20;

@@ -12,9 +12,9 @@ use tonic::Status;
 use crate::etcd::keyspaces::mismatched;
 use crate::etcd::room::{Room, Stop};
 use crate::etcd::statuses;
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{Answer, Events, History, Query, Slice};
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{Answer, Events, History, Query, Slice};
 
 /// Slices that the watchers of a keyspace read at once to catch up.
 const READS_MAX: usize = 2;
@@ -144,7 +144,7 @@ impl Past {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::mvccpb::{Event, KeyValue};
+    use crate::messages::mvccpb::{Event, KeyValue};
 
     /// Goal: an event that waits for a slow client does not hold megabytes of others.
     #[test]

@@ -10,8 +10,11 @@ use tonic::Status;
 
 use super::{Notice, Notices};
 use crate::etcd::keyspaces::KeyspaceHandle;
-use crate::etcd::validate::REQUEST_BYTES_MAX;
-use crate::proto::etcdserverpb::WatchResponse;
+use crate::messages::etcdserverpb::{ResponseHeader, WatchResponse};
+use crate::messages::mvccpb::Event;
+
+/// Bytes of events in one response, unless one revision has more. gRPC's clients take 4 MiB by default.
+const EVENT_BYTES_MAX: usize = 1536 << 10;
 
 /// The stream's other end.
 pub(in crate::etcd) struct Responses {
@@ -32,8 +35,8 @@ impl Responses {
             Notice::Events { watch, events, revision, may_be_cut } => {
                 let header = self.keyspace.header_at(revision);
                 let whole = WatchResponse { header, watch_id: watch, events, ..Default::default() };
-                if may_be_cut && whole.encoded_len() > REQUEST_BYTES_MAX {
-                    self.rest = cut(whole);
+                if whole.encoded_len() > EVENT_BYTES_MAX {
+                    self.rest = cut(whole, may_be_cut);
                     return self.rest.pop_front().ok_or(Status::internal("polyraft: no part"));
                 }
                 Ok(whole)
@@ -61,26 +64,36 @@ impl Responses {
     }
 }
 
-/// Parts of a response that are small enough, or have one event; all but the last say that more follows.
-fn cut(mut whole: WatchResponse) -> VecDeque<WatchResponse> {
-    let events = std::mem::take(&mut whole.events);
-    let head = WatchResponse { fragment: true, ..whole };
-    let (mut parts, mut bytes) = (VecDeque::from([head.clone()]), 0);
-    for event in events {
-        let more = event.encoded_len();
-        if bytes > 0 && bytes + more > REQUEST_BYTES_MAX {
-            parts.push_back(head.clone());
-            bytes = 0;
-        }
-        bytes += more;
-        if let Some(part) = parts.back_mut() {
-            part.events.push(event);
+/// Parts of a response that are small enough. They end between revisions; within one only if it is too large by itself and
+/// the client takes `fragments`.
+fn cut(mut whole: WatchResponse, fragments: bool) -> VecDeque<WatchResponse> {
+    let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+    let (events, mut parts) = (std::mem::take(&mut whole.events), VecDeque::new());
+    let (mut part, mut bytes) = (Vec::new(), 0);
+    let mut end = |events: Vec<Event>, fragment| {
+        let revision = events.last().map_or(0, revision_of);
+        let header = whole.header.map(|header| ResponseHeader { revision, ..header });
+        parts.push_back(WatchResponse { header, events, fragment, ..whole.clone() });
+    };
+    for revision in events.chunk_by(|a, b| revision_of(a) == revision_of(b)) {
+        let all: usize = revision.iter().map(bytes_of).sum();
+        for (at, event) in revision.iter().enumerate() {
+            let (is_within, more) = (at > 0, if at > 0 { bytes_of(event) } else { all });
+            if bytes > 0 && bytes + more > EVENT_BYTES_MAX && (fragments || !is_within) {
+                end(std::mem::take(&mut part), is_within);
+                bytes = 0;
+            }
+            bytes += bytes_of(event);
+            part.push(event.clone());
         }
     }
-    if let Some(last) = parts.back_mut() {
-        last.fragment = false;
-    }
+    parts.push_back(WatchResponse { events: part, ..whole });
     parts
+}
+
+/// With its tag and its length.
+fn bytes_of(event: &Event) -> usize {
+    event.encoded_len() + 5
 }
 
 impl Stream for Responses {
@@ -101,19 +114,38 @@ impl Stream for Responses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::mvccpb::{Event, KeyValue};
+    use crate::messages::mvccpb::KeyValue;
+
+    /// Events, whether more follows, and the revision of each part. The events have these revisions and halves of a part.
+    fn shape(events: &[(i64, usize)], fragments: bool) -> Vec<(usize, bool, i64)> {
+        let event = |&(mod_revision, halves): &(i64, usize)| {
+            let value = vec![1; halves * (EVENT_BYTES_MAX / 2 - 100)].into();
+            Event {
+                kv: Some(KeyValue { value, mod_revision, ..KeyValue::default() }),
+                ..Event::default()
+            }
+        };
+        let header = Some(ResponseHeader { revision: 99, ..ResponseHeader::default() });
+        let events = events.iter().map(event).collect();
+        let parts =
+            cut(WatchResponse { header, watch_id: 3, events, ..Default::default() }, fragments);
+        assert!(parts.iter().all(|part| part.watch_id == 3));
+        parts.iter().map(|it| (it.events.len(), it.fragment, it.header.unwrap().revision)).collect()
+    }
 
     #[test]
-    fn a_large_response_is_cut_and_says_so() {
-        let event = |bytes: usize| {
-            let kv = KeyValue { value: vec![1; bytes].into(), ..KeyValue::default() };
-            Event { kv: Some(kv), ..Event::default() }
-        };
-        let half = REQUEST_BYTES_MAX / 2 - 100;
-        let events = vec![event(half), event(half), event(3 * half), event(1)];
-        let parts = cut(WatchResponse { watch_id: 3, events, ..WatchResponse::default() });
-        let shape: Vec<_> = parts.iter().map(|part| (part.events.len(), part.fragment)).collect();
-        assert_eq!(shape, [(2, true), (1, true), (1, false)]);
-        assert!(parts.iter().all(|part| part.watch_id == 3));
+    fn a_large_revision_is_cut_only_for_a_client_that_takes_fragments() {
+        let events = [(7, 1), (7, 1), (7, 3), (7, 0)];
+        assert_eq!(shape(&events, true), [(2, true, 7), (1, true, 7), (1, false, 99)]);
+        assert_eq!(shape(&events, false), [(4, false, 99)]);
+    }
+
+    #[test]
+    fn a_large_response_is_cut_between_revisions() {
+        for fragments in [false, true] {
+            let events = [(1, 1), (2, 1), (2, 1), (3, 1), (4, 1), (5, 1)];
+            let parts = [(1, false, 1), (2, false, 2), (2, false, 4), (1, false, 99)];
+            assert_eq!(shape(&events, fragments), parts);
+        }
     }
 }

@@ -7,7 +7,7 @@
 //! All of it is replicated state, and the state machine itself checks each command and query: a change holds for
 //! everything behind it in the log, on every node. Until authentication is switched on, nothing is checked.
 //!
-//! Promise: names, rules and refusals are etcd's. Nested transactions are checked too, which etcd does not do.
+//! Promise: names, rules and refusals are etcd's.
 
 mod needs;
 mod permissions;
@@ -22,17 +22,18 @@ use prost::Message;
 
 pub(super) use needs::{Need, of_command, of_query};
 use permissions::may;
-pub use tokens::{hash, is_right, sign, user_of};
+pub use tokens::{COSTS, NO_HASH, hash, imported, is_right, proof_of, sign};
 
 use super::budget::PAIR_BYTES;
 use super::lease;
 use super::refused::Refused;
 use super::rows::{AUTH_ROW, ROLE_TAG, USER_TAG, named_row};
-use crate::proto::authpb::permission::Type;
-use crate::proto::authpb::{Permission, UserAddOptions};
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::{
+use crate::messages::authpb::permission::Type;
+use crate::messages::authpb::{Permission, UserAddOptions};
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::{
     Credentials, Refusal, SavedAuth, SavedRole, SavedUser, StoredAuth, StoredRole, StoredUser,
+    TokenProof,
 };
 
 /// The user and the role that may do everything.
@@ -45,8 +46,17 @@ const NAME_BYTES_MAX: usize = 400;
 pub(super) struct Caller<'a> {
     /// Its token; empty without one.
     pub token: &'a str,
+    /// Or the proof of one.
+    pub proof: Option<&'a TokenProof>,
     /// The user in its certificate; empty without one.
     pub user: &'a str,
+}
+
+impl Caller<'_> {
+    /// Whether it shows a token, valid or not.
+    pub fn has_token(&self) -> bool {
+        !self.token.is_empty() || self.proof.is_some()
+    }
 }
 
 /// What is known of a keyspace's users. Follows the state.
@@ -142,8 +152,13 @@ impl Auth {
 
     /// The caller's user name at `now_ms`. A token takes precedence over a certificate.
     fn name_of(&self, caller: Caller<'_>, now_ms: u64) -> Result<String, Refusal> {
+        let password = |name: &str| Some(&self.users.get(name)?.password[..]);
+        if let Some(proof) = caller.proof {
+            let is_proven = |hash| tokens::is_proven(proof, hash, &self.state.secret);
+            let is_valid = password(&proof.user).is_some_and(is_proven);
+            return is_valid.then(|| proof.user.clone()).ok_or(Refusal::InvalidToken);
+        }
         if !caller.token.is_empty() {
-            let password = |name: &str| Some(&self.users.get(name)?.password[..]);
             let name = tokens::verify(caller.token, &self.state.secret, now_ms, password);
             return name.ok_or(Refusal::InvalidToken);
         }
@@ -165,23 +180,27 @@ impl Auth {
             return Ok(());
         }
         let name = self.name_of(caller, now_ms)?;
-        let user = self.users.get(&name).ok_or(Refusal::PermissionDenied)?;
-        if user.roles.iter().any(|role| role == ROOT) {
+        let user = self.users.get(&name);
+        let own = user.map_or(&[][..], |user| &user.roles);
+        if own.iter().any(|role| role == ROOT) {
             return Ok(());
         }
-        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
+        let roles = own.iter().filter_map(|role| self.roles.get(role));
         let permissions: Vec<&Permission> = roles.flat_map(|role| &role.permissions).collect();
         let mut leases = BTreeSet::new();
         for need in needs {
             let is_met = match need {
+                Need::Identity => true,
+                // A certificate may name a user that the keyspace does not have.
+                _ if user.is_none() => false,
                 Need::AnyUser => true,
                 Need::Root => false,
                 Need::User(wanted) => *wanted == name,
-                Need::Role(wanted) => user.roles.contains(wanted),
+                Need::Role(wanted) => own.contains(wanted),
                 Need::Read(key, end) => may(&permissions, Type::Read, key, end),
                 Need::Write(key, end) => may(&permissions, Type::Write, key, end),
-                Need::WriteLeased(id) => {
-                    !leases.insert(*id) || may_write_leased(state, &permissions, *id)?
+                Need::Leased(kind, id) => {
+                    !leases.insert(*id) || may_leased(state, &permissions, *kind, *id)?
                 }
             };
             if !is_met {
@@ -196,6 +215,7 @@ impl Auth {
         &mut self,
         state: &mut dyn State,
         command: &CommandKind,
+        is_version_4: bool,
     ) -> Result<bool, Refused> {
         match command {
             CommandKind::EnableAuth(request) => self.enable(&request.secret)?,
@@ -215,8 +235,10 @@ impl Auth {
                 state.delete(&named_row(USER_TAG, &request.name))?;
             }
             CommandKind::ChangePassword(request) => {
-                let user = self.user(&request.name)?;
-                let user = StoredUser { password: request.password.clone(), ..user };
+                let mut user = self.user(&request.name)?;
+                if !(is_version_4 && user.password.is_empty()) {
+                    user.password = request.password.clone();
+                }
                 self.put_user(state, &request.name, user)?;
             }
             CommandKind::GrantRole(request) => {
@@ -349,17 +371,18 @@ impl Auth {
     }
 }
 
-/// Whether every key of a lease may be written. The keys are read one by one only if permissions have a gap between the
-/// first and the last.
-fn may_write_leased(
+/// Whether every key of a lease may be read, or written. The keys are looked at one by one only if permissions have a gap
+/// between the first and the last.
+fn may_leased(
     state: &dyn State,
     permissions: &[&Permission],
+    kind: Type,
     id: i64,
 ) -> Result<bool, ApplyError> {
     let Some([first, last]) = lease::first_and_last_key(state, id)? else { return Ok(true) };
-    let may_write = |key: &[u8], end: &[u8]| may(permissions, Type::Write, key, end);
-    Ok(may_write(&first, &[&last[..], &[0]].concat())
-        || lease::keys_of(state, id)?.iter().all(|key| may_write(key, &[])))
+    let is_allowed = |key: &[u8], end: &[u8]| may(permissions, kind, key, end);
+    Ok(is_allowed(&first, &[&last[..], &[0]].concat())
+        || lease::visit_keys(state, id, |key| is_allowed(&key, &[]))?)
 }
 
 fn charge(name: &str, stored: &impl Message) -> u64 {

@@ -3,17 +3,20 @@
 use bytes::Bytes;
 use polyraft::{ApplyError, State};
 
+use crate::messages::authpb::permission::Type;
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+use crate::messages::keyspace::Slice;
+use crate::messages::keyspace::command::Kind as CommandKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::mvcc::lease;
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
-use crate::proto::keyspace::Slice;
-use crate::proto::keyspace::command::Kind as CommandKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
 
 /// One thing that a user must be allowed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::mvcc) enum Need {
-    /// Any user will do.
+    /// A valid token, or a certificate of any name.
+    Identity,
+    /// Any user of the keyspace will do.
     AnyUser,
     /// One who may do everything.
     Root,
@@ -25,11 +28,12 @@ pub(in crate::mvcc) enum Need {
     Read(Bytes, Bytes),
     /// To write them.
     Write(Bytes, Bytes),
-    /// To write every key of this lease.
-    WriteLeased(i64),
+    /// To read, or to write, every key of this lease.
+    Leased(Type, i64),
 }
 
-/// What a command needs. What the servers propose by themselves needs nothing.
+/// What a command needs. What the servers propose by themselves needs nothing. That a compaction needs root is checked
+/// before it is proposed: logs have those of other users.
 pub(in crate::mvcc) fn of_command(command: &CommandKind) -> Vec<Need> {
     let mut needs = Vec::new();
     match command {
@@ -37,7 +41,7 @@ pub(in crate::mvcc) fn of_command(command: &CommandKind) -> Vec<Need> {
         CommandKind::DeleteRange(request) => delete(request, &mut needs),
         CommandKind::Txn(request) => txn(request, &mut needs),
         CommandKind::Compact(_) | CommandKind::LeaseGrant(_) => needs.push(Need::AnyUser),
-        CommandKind::LeaseRevoke(request) => needs.push(Need::WriteLeased(request.id)),
+        CommandKind::LeaseRevoke(request) => needs.push(Need::Leased(Type::Write, request.id)),
         CommandKind::Sweep(_) | CommandKind::Expire(_) => {}
         _ => needs.push(Need::Root),
     }
@@ -60,8 +64,16 @@ pub(in crate::mvcc) fn of_query(
             needs.push(Need::Read(range.key.clone(), range.range_end.clone()));
         }
         QueryKind::TimeToLive(request) if request.keys => {
+            needs.push(Need::Identity);
             let (keys, _) = lease::some_keys_of(state, request.id, slice)?;
             needs.extend(keys.into_iter().map(|key| Need::Read(key.into(), Bytes::new())));
+        }
+        QueryKind::TimeToLive(_) => needs.push(Need::Identity),
+        QueryKind::KeepAlive(request) => needs.push(Need::Leased(Type::Write, request.id)),
+        QueryKind::Leases(_) => {
+            needs.push(Need::Identity);
+            let (ids, _) = lease::some_ids(state, slice)?;
+            needs.extend(ids.into_iter().map(|id| Need::Leased(Type::Read, id)));
         }
         QueryKind::User(request) => needs.push(Need::User(request.name.clone())),
         QueryKind::Role(request) => needs.push(Need::Role(request.role.clone())),
@@ -69,12 +81,7 @@ pub(in crate::mvcc) fn of_query(
             needs.push(Need::Root)
         }
         QueryKind::Users(_) | QueryKind::Roles(_) => needs.push(Need::Root),
-        QueryKind::Position(_)
-        | QueryKind::Events(_)
-        | QueryKind::Leases(_)
-        | QueryKind::TimeToLive(_)
-        | QueryKind::KeepAlive(_)
-        | QueryKind::Credentials(_) => {}
+        QueryKind::Position(_) | QueryKind::Events(_) | QueryKind::Credentials(_) => {}
     }
     Ok(needs)
 }
@@ -85,7 +92,7 @@ fn put(request: &PutRequest, needs: &mut Vec<Need>) {
         needs.push(Need::Read(request.key.clone(), Bytes::new()));
     }
     // Otherwise the lease's owner could not revoke it any more.
-    needs.extend((request.lease != 0).then_some(Need::WriteLeased(request.lease)));
+    needs.extend((request.lease != 0).then_some(Need::Leased(Type::Write, request.lease)));
 }
 
 fn delete(request: &DeleteRangeRequest, needs: &mut Vec<Need>) {

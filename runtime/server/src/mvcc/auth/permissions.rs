@@ -1,7 +1,7 @@
 //! Whether permissions together cover a range.
 
-use crate::proto::authpb::Permission;
-use crate::proto::authpb::permission::Type;
+use crate::messages::authpb::Permission;
+use crate::messages::authpb::permission::Type;
 
 /// The end of the keys that `key` and `range_end` mean; `None`: there is no end.
 fn end_of(key: &[u8], range_end: &[u8]) -> Option<Vec<u8>> {

@@ -1,16 +1,16 @@
 //! A keyspace with users, asked through its commands and queries.
 
 use super::*;
-use crate::mvcc::testing::{SCANNED, Store, put_request, range_request};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::{
     AuthDisableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
     AuthStatusRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest,
     AuthUserRevokeRoleRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
 };
-use crate::proto::keyspace::answer::Kind as AnswerKind;
-use crate::proto::keyspace::query::Kind as QueryKind;
-use crate::proto::keyspace::{AddUser, ChangePassword, Dump, EnableAuth};
+use crate::messages::keyspace::answer::Kind as AnswerKind;
+use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{AddUser, AskCredentials, ChangePassword, Dump, EnableAuth};
+use crate::mvcc::testing::{SCANNED, Store, put_request, range_request};
 
 const SECRET: &[u8] = b"key";
 
@@ -146,4 +146,32 @@ fn a_dump_has_users_and_roles() {
     assert_eq!((auth.is_enabled, auth.roles.len(), auth.roles[0].permissions.len()), (true, 1, 2));
     let AnswerKind::Dumped(next) = store.query(dump("a")).unwrap() else { panic!("no piece") };
     assert_eq!(next.auth, None);
+}
+
+/// Goal: a clock that was once far ahead locks nobody out. Method: a log whose time is past the token's end.
+#[test]
+fn a_proof_counts_whatever_time_the_log_has() {
+    let mut store = guarded();
+    let token = sign(ROOT, 1_000, ROOT.as_bytes(), SECRET);
+    (store.time_ms, store.token) = (86_400_000, token.clone());
+    assert_eq!(store.put_with(put_request(b"a", b"1")).unwrap_err(), Refusal::InvalidToken);
+    (store.token, store.proof) = (String::new(), proof_of(&token));
+    assert_eq!(store.put(b"a", b"1"), 2);
+    let (name, password) = (ROOT.to_owned(), "new".into());
+    store.command(CommandKind::ChangePassword(ChangePassword { name, password })).unwrap();
+    assert_eq!(store.put_with(put_request(b"a", b"1")).unwrap_err(), Refusal::InvalidToken);
+}
+
+#[test]
+fn a_user_without_a_password_gets_one_only_from_old_commands() {
+    for (is_old, stored) in [(false, ""), (true, "new")] {
+        let mut store = Store { token: token(ROOT), is_old, ..guarded() };
+        let name = || "c".to_owned();
+        store.command(CommandKind::AddUser(AddUser { name: name(), password: "".into() })).unwrap();
+        let change = ChangePassword { name: name(), password: "new".into() };
+        store.command(CommandKind::ChangePassword(change)).unwrap();
+        let asked = QueryKind::Credentials(AskCredentials { name: name() });
+        let Ok(AnswerKind::Credentials(known)) = store.query(asked) else { panic!("none") };
+        assert_eq!(known.password, stored);
+    }
 }

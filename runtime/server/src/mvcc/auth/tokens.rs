@@ -7,23 +7,30 @@
 //! Hashes are etcd's own, so that a snapshot takes users along. bcrypt looks at the first 72 bytes alone: a longer
 //! password has a hash of PBKDF2, which etcd cannot check.
 //!
-//! A token is valid on every node without being stored anywhere, until its time is over or the password changes.
+//! A token is valid on every node without being stored anywhere, until its time is over or the password changes. The log
+//! gets a proof of it, which replicas check without a clock.
 //! Source: RFC 7519 (JWT), with HS256.
 
 use std::num::NonZeroU32;
+use std::ops::RangeInclusive;
 
 use base64::Engine;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64};
 use bytes::Bytes;
-use ring::{hmac, pbkdf2};
+use ring::{digest, hmac, pbkdf2};
 use serde::{Deserialize, Serialize};
+use subtle::ConstantTimeEq;
+
+use crate::messages::keyspace::TokenProof;
 
 /// Binary logarithm of bcrypt's rounds, as in etcd: some 50 ms.
 const COST: u32 = 10;
+/// The costs of a hash that a client brings. Each one more doubles the time of a sign-in.
+pub const COSTS: RangeInclusive<u32> = 4..=14;
 /// Longest password that bcrypt tells from others.
 const BCRYPT_BYTES_MAX: usize = 72;
 /// A hash that no password has.
-const NO_HASH: &str = "$2b$10$.....................................................";
+pub const NO_HASH: &str = "$2b$10$.....................................................";
 /// Rounds of PBKDF2-HMAC-SHA256. They are part of the hash, so that they may become more.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(60_000).expect("it is above 0");
 const ALGORITHM: pbkdf2::Algorithm = pbkdf2::PBKDF2_HMAC_SHA256;
@@ -44,6 +51,13 @@ pub fn hash(password: &str) -> Bytes {
     let mut derived = [0; HASH_BYTES];
     pbkdf2::derive(ALGORITHM, ROUNDS, &salt, password.as_bytes(), &mut derived);
     [&ROUNDS.get().to_be_bytes()[..], &salt, &derived].concat().into()
+}
+
+/// What is stored of a hash that a client brings in base64; `None` unless it is bcrypt's, of one of the [`COSTS`].
+pub fn imported(encoded: &str) -> Option<Bytes> {
+    let hash = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    let parts: bcrypt::HashParts = hash.parse().ok()?;
+    COSTS.contains(&parts.get_cost()).then(|| hash.into())
 }
 
 /// Whether a hash is that of `password`. Takes as long for a wrong one, and for a user who has none.
@@ -88,10 +102,18 @@ fn claims(signed: &str) -> Option<Claims> {
     serde_json::from_slice(&BASE64.decode(claims).ok()?).ok()
 }
 
-/// Whose token it says it is. Only the user's keyspace can tell whether that is so.
-pub fn user_of(token: &str) -> Option<String> {
+/// The proof of a token; `None` if the text is none. Only the user's keyspace can tell whether its claims are true.
+pub fn proof_of(token: &str) -> Option<TokenProof> {
     let (signed, _) = token.rsplit_once('.')?;
-    Some(claims(signed)?.username)
+    let Claims { username: user, exp: end } = claims(signed)?;
+    let digest = Bytes::copy_from_slice(digest::digest(&digest::SHA256, token.as_bytes()).as_ref());
+    Some(TokenProof { user, end, digest })
+}
+
+/// Whether this is the proof of a token that was signed for a password with this hash.
+pub(super) fn is_proven(proof: &TokenProof, hash: &[u8], secret: &[u8]) -> bool {
+    let token = sign(&proof.user, proof.end, hash, secret);
+    digest::digest(&digest::SHA256, token.as_bytes()).as_ref().ct_eq(&proof.digest).into()
 }
 
 /// Whose token it is, if it is valid at `now_ms`.
@@ -164,5 +186,23 @@ mod tests {
         assert_eq!(parts[0], br#"{"alg":"HS256","typ":"JWT"}"#);
         assert_eq!(parts[1], br#"{"username":"ada","exp":1700000000}"#);
         assert_eq!(parts.len(), 3);
+    }
+
+    #[test]
+    fn a_proof_holds_for_its_own_claims_and_password_alone() {
+        let proof = proof_of(&sign("ada", 7, b"hash", b"key")).unwrap();
+        assert!(is_proven(&proof, b"hash", b"key"));
+        assert!(!is_proven(&proof, b"other", b"key") && !is_proven(&proof, b"hash", b"other"));
+        let later = TokenProof { end: 8, ..proof.clone() };
+        let of_root = TokenProof { user: "root".into(), ..proof };
+        assert!(!is_proven(&later, b"hash", b"key") && !is_proven(&of_root, b"hash", b"key"));
+    }
+
+    #[test]
+    fn only_hashes_of_bcrypt_that_can_be_checked_in_time_are_imported() {
+        let of = |hash: &[u8]| imported(&BASE64_STANDARD.encode(hash));
+        assert_eq!(of(ETCDS_HASH).as_deref(), Some(ETCDS_HASH));
+        let costly = [b"$2a$31", &ETCDS_HASH[6..]].concat();
+        assert_eq!([of(&costly), of(b"pw"), of(b""), imported("!")], [None, None, None, None]);
     }
 }

@@ -2,12 +2,12 @@
 
 use super::super::rows::KEY_ENCODED_BYTES_MAX;
 use super::super::testing::*;
-use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::response_op::Response;
-use crate::proto::etcdserverpb::*;
-use crate::proto::keyspace::Refusal;
+use crate::messages::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use crate::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
+use crate::messages::etcdserverpb::request_op::Request;
+use crate::messages::etcdserverpb::response_op::Response;
+use crate::messages::etcdserverpb::*;
+use crate::messages::keyspace::Refusal;
 
 fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }

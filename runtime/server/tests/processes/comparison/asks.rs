@@ -1,9 +1,9 @@
 //! Random calls of etcd's clients.
 
 use bytes::Bytes;
-use polyraft_server::proto::authpb::Permission;
-use polyraft_server::proto::etcdserverpb::request_op::Request as Op;
-use polyraft_server::proto::etcdserverpb::*;
+use polyraft_server::messages::authpb::Permission;
+use polyraft_server::messages::etcdserverpb::request_op::Request as Op;
+use polyraft_server::messages::etcdserverpb::*;
 use proptest::prelude::*;
 
 /// One call.
@@ -33,12 +33,40 @@ pub enum Ask {
     Roles,
     Allow(AuthRoleGrantPermissionRequest),
     Disallow(AuthRoleRevokePermissionRequest),
+    /// One of the first four, through the gateway.
+    AsJson(Box<Ask>),
+    /// A call of the gateway, of which only the refusal is compared.
+    Guarded(&'static str, &'static str),
+    /// A lock that one lease takes, another one waits for, and both give back.
+    Lock([i64; 2]),
+    /// A campaign with this lease, a proclamation, and a resignation.
+    Elect(i64),
 }
 
 /// The leases that there may be: 1 to this.
 const LEASES: i64 = 4;
 /// Seconds of a lease: more than a run takes; and too many.
 const LEASE_SECONDS: [i64; 2] = [100_000, 10_000_000_000];
+/// Calls whose answers differ between any two clusters, with bodies that change nothing.
+const GUARDED: [(&str, &str); 17] = [
+    ("maintenance/status", "{}"),
+    ("maintenance/alarm", "{}"),
+    ("maintenance/alarm", r#"{"action":"DEACTIVATE","alarm":"NOSPACE"}"#),
+    ("maintenance/hash", "{}"),
+    ("maintenance/hashkv", "{}"),
+    ("maintenance/defragment", "{}"),
+    ("maintenance/snapshot", "{}"),
+    ("maintenance/downgrade", r#"{"action":"CANCEL"}"#),
+    ("maintenance/transfer-leadership", r#"{"targetID":99}"#),
+    ("cluster/member/list", "{}"),
+    ("auth/status", "{}"),
+    ("auth/enable", "{}"),
+    ("auth/authenticate", r#"{"name":"ann","password":"guess"}"#),
+    ("auth/user/add", r#"{"name":"ann","options":{"no_password":true}}"#),
+    ("auth/user/changepw", r#"{"name":"nobody","password":"x"}"#),
+    ("auth/user/delete", r#"{"name":"root"}"#),
+    ("lease/leases", "{}"),
+];
 /// The users and roles that there may be.
 pub const NAMES: [&str; 3] = ["ann", "bob", "eve"];
 /// Of every user.
@@ -197,7 +225,20 @@ pub fn data() -> impl Strategy<Value = Ask> {
         3 => (id(), any::<bool>()).prop_map(|(id, keys)| Ask::TimeToLive(LeaseTimeToLiveRequest { id, keys })),
         1 => Just(Ask::Leases),
         4 => watch().prop_map(Ask::Watch),
+        12 => prop_oneof![
+            range().prop_map(Ask::Range),
+            put().prop_map(Ask::Put),
+            delete().prop_map(Ask::Delete),
+            txn_of(op().boxed()).prop_map(Ask::Txn),
+        ].prop_map(|ask| Ask::AsJson(Box::new(ask))),
+        1 => id().prop_map(|id| Ask::Lock([id, id % LEASES + 1])),
+        1 => id().prop_map(Ask::Elect),
     ]
+}
+
+/// Every call that [`data`] and [`permissions`] leave out, but for changes of members and the end of authentication.
+pub fn guarded() -> impl Iterator<Item = Ask> {
+    GUARDED.into_iter().map(|(call, body)| Ask::Guarded(call, body))
 }
 
 /// What concerns users, but for their number.
@@ -227,29 +268,32 @@ pub fn permissions() -> impl Strategy<Value = Ask> {
     ]
 }
 
-/// Whether a keyspace may judge otherwise what `user` asks for. etcd wants no permission inside of nested transactions,
-/// nor for a lease's keys before 3.4.26; it lets strangers compact, grant leases and end them; and its answer about a
-/// range that ends before it begins depends on the order of the permissions.
-pub fn may_differ(user: &str, ask: &Ask) -> bool {
-    let is_odd = |key: &Bytes, end: &Bytes| !end.is_empty() && end != "\0" && end <= key;
-    let is_odd_op = |op: &RequestOp| match &op.request {
-        Some(Op::RequestRange(range)) => is_odd(&range.key, &range.range_end),
-        Some(Op::RequestDeleteRange(range)) => is_odd(&range.key, &range.range_end),
-        Some(Op::RequestTxn(_)) => true,
-        Some(Op::RequestPut(_)) | None => false,
-    };
+/// Whether a keyspace may judge otherwise who may ask this. etcd's answer about a range that ends before it begins depends on
+/// the order of the permissions.
+pub fn may_differ(ask: &Ask) -> bool {
     match ask {
         Ask::Range(range) => is_odd(&range.key, &range.range_end),
         Ask::Delete(range) => is_odd(&range.key, &range.range_end),
         Ask::Watch(watch) => is_odd(&watch.key, &watch.range_end),
-        Ask::Txn(txn) => {
-            txn.compare.iter().any(|compare| is_odd(&compare.key, &compare.range_end))
-                || txn.success.iter().chain(&txn.failure).any(is_odd_op)
-        }
-        Ask::TimeToLive(request) => request.keys && user != "root",
-        Ask::Compact(_) | Ask::Grant(_) | Ask::Revoke(_) => user.is_empty(),
+        Ask::Txn(txn) => has_odd(txn),
+        Ask::AsJson(ask) => may_differ(ask),
         _ => false,
     }
+}
+
+fn is_odd(key: &Bytes, end: &Bytes) -> bool {
+    !end.is_empty() && end != "\0" && end <= key
+}
+
+fn has_odd(txn: &TxnRequest) -> bool {
+    let is_odd_op = |op: &RequestOp| match &op.request {
+        Some(Op::RequestRange(range)) => is_odd(&range.key, &range.range_end),
+        Some(Op::RequestDeleteRange(range)) => is_odd(&range.key, &range.range_end),
+        Some(Op::RequestTxn(nested)) => has_odd(nested),
+        Some(Op::RequestPut(_)) | None => false,
+    };
+    txn.compare.iter().any(|compare| is_odd(&compare.key, &compare.range_end))
+        || txn.success.iter().chain(&txn.failure).any(is_odd_op)
 }
 
 /// Users come and go.
@@ -259,7 +303,7 @@ pub fn users() -> impl Strategy<Value = Ask> {
         name().prop_map(|name| Ask::AddUser(AuthUserAddRequest {
             name,
             password: PASSWORD.to_owned(),
-            options: None,
+            ..AuthUserAddRequest::default()
         })),
         name().prop_map(|name| Ask::DeleteUser(AuthUserDeleteRequest { name })),
     ]
@@ -270,6 +314,7 @@ pub fn settle(ask: &mut Ask, current: i64) {
     match ask {
         Ask::Range(range) => settle_range(range, current),
         Ask::Txn(txn) => settle_txn(txn, current),
+        Ask::AsJson(ask) => settle(ask, current),
         Ask::Compact(compact) => compact.revision = current - compact.revision,
         Ask::Watch(watch) if watch.start_revision != 0 => {
             watch.start_revision = (current - watch.start_revision).max(1);

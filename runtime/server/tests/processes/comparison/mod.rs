@@ -1,24 +1,25 @@
 //! Goal: programs cannot tell a keyspace from etcd. Method: thousands of random calls, each to a real etcd and to
 //! `polyraft dev`, whose nodes take turns; answers, refusals and what watchers are told must be equal.
 //!
-//! Opt-in, because it needs `etcd` 3.4 or later on the `PATH`, or at `ETCD`, built with Go 1.19 or later: before, equal
-//! pairs are sorted in another order.
+//! Calls go by gRPC and through the JSON gateway, before and after authentication is enabled. Opt-in, because it needs the etcd
+//! that `tests/go/check.sh etcd PATH` builds, at `ETCD` or on the `PATH`.
 //!
 //! ```text
 //! cargo test --workspace --test processes -- --ignored a_keyspace_answers_as_etcd_does
 //! ```
 
 mod asks;
+mod gateway;
 mod server;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use polyraft_server::proto::etcdserverpb::*;
+use polyraft_server::messages::etcdserverpb::*;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
-use self::asks::{Ask, NAMES, PASSWORD, data, may_differ, permissions, settle, users};
+use self::asks::{Ask, NAMES, PASSWORD, data, guarded, may_differ, permissions, settle, users};
 use self::server::Server;
 use crate::process::{DEADLINE, POLL, Process, dev, free_address};
 
@@ -41,7 +42,20 @@ struct Pair {
 
 impl Pair {
     /// Asks both under the name of `user`, and compares.
-    async fn ask(&mut self, user: &str, mut ask: Ask) {
+    async fn ask(&mut self, user: &str, ask: Ask) {
+        // etcd may keep an earlier permission for the same range beside the new one.
+        if let Ask::Allow(AuthRoleGrantPermissionRequest { name, perm: Some(perm) }) = ask.clone() {
+            let (role, key, range_end) = (name, perm.key, perm.range_end);
+            self.compare(
+                user,
+                Ask::Disallow(AuthRoleRevokePermissionRequest { role, key, range_end }),
+            )
+            .await;
+        }
+        self.compare(user, ask).await;
+    }
+
+    async fn compare(&mut self, user: &str, mut ask: Ask) {
         settle(&mut ask, self.revision);
         let node = self.calls / TURN % self.ours.len();
         let theirs = self.etcd.ask(user, ask.clone()).await;
@@ -93,8 +107,11 @@ async fn a_keyspace_answers_as_etcd_does() {
         pair.ask("", ask).await;
     }
     for name in NAMES.into_iter().chain([ROOT]) {
-        let user =
-            AuthUserAddRequest { name: name.into(), password: PASSWORD.into(), options: None };
+        let user = AuthUserAddRequest {
+            name: name.into(),
+            password: PASSWORD.into(),
+            ..Default::default()
+        };
         pair.ask("", Ask::AddUser(user)).await;
         pair.ask("", Ask::AddRole(AuthRoleAddRequest { name: name.into() })).await;
     }
@@ -110,10 +127,14 @@ async fn a_keyspace_answers_as_etcd_does() {
     for n in 0..CALLS[1] {
         let by = [NAMES[0], NAMES[1], ROOT, ""][n % 4];
         let ask = if n % 5 == 0 { pair.draw(&permissions) } else { pair.draw(&data) };
-        if may_differ(by, &ask) {
-            continue;
+        if !may_differ(&ask) {
+            pair.ask(by, ask).await;
         }
-        pair.ask(by, ask).await;
+    }
+    for by in ["", NAMES[0], ROOT] {
+        for ask in guarded().chain([Ask::Lock([1, 2]), Ask::Elect(1)]) {
+            pair.ask(by, ask).await;
+        }
     }
     let Pair { answered, refused, revision, .. } = pair;
     println!("{answered} answered alike, {refused} refused alike, up to revision {revision}");

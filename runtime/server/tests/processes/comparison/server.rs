@@ -6,15 +6,16 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_core::Stream;
-use polyraft_server::proto::etcdserverpb::auth_client::AuthClient;
-use polyraft_server::proto::etcdserverpb::kv_client::KvClient;
-use polyraft_server::proto::etcdserverpb::lease_client::LeaseClient;
-use polyraft_server::proto::etcdserverpb::watch_client::WatchClient;
-use polyraft_server::proto::etcdserverpb::*;
+use polyraft_server::messages::etcdserverpb::auth_client::AuthClient;
+use polyraft_server::messages::etcdserverpb::kv_client::KvClient;
+use polyraft_server::messages::etcdserverpb::lease_client::LeaseClient;
+use polyraft_server::messages::etcdserverpb::watch_client::WatchClient;
+use polyraft_server::messages::etcdserverpb::*;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::asks::{Ask, PASSWORD};
+use super::gateway::Gateway;
 
 /// Numbers that two clusters choose for themselves; only whether there is one is compared.
 const OWN: [&str; 5] = ["cluster_id: ", "member_id: ", "raft_term: ", " ttl: ", "granted_ttl: "];
@@ -32,6 +33,7 @@ impl<T: Unpin> Stream for Once<T> {
 
 /// One of the two.
 pub struct Server {
+    port: u16,
     channel: Channel,
     /// Of users that have signed in.
     tokens: BTreeMap<String, String>,
@@ -42,7 +44,7 @@ impl Server {
         let endpoint =
             Channel::from_shared(format!("http://127.0.0.1:{port}")).expect("an address");
         let channel = endpoint.connect().await.ok()?;
-        let mut server = Self { channel, tokens: BTreeMap::new() };
+        let mut server = Self { port, channel, tokens: BTreeMap::new() };
         // It serves when it has a leader.
         server
             .ask("", Ask::Range(RangeRequest { key: "x".into(), ..RangeRequest::default() }))
@@ -106,6 +108,10 @@ impl Server {
                 told(answer)
             }
             Ask::Watch(request) => self.watch(user, request).await,
+            Ask::AsJson(_) | Ask::Guarded(..) | Ask::Lock(_) | Ask::Elect(_) => {
+                let token = self.tokens.get(user).cloned();
+                Gateway { port: self.port, token }.ask(ask).await
+            }
             users => self.ask_of_users(user, users).await,
         }
     }
@@ -206,5 +212,7 @@ fn told(answer: impl Debug) -> Result<String, Status> {
         });
         text = std::iter::once(parts[0].to_owned()).chain(masked).collect();
     }
-    Ok(text)
+    // With `keys_only` etcd leaves the lease out.
+    Ok((1..10)
+        .fold(text, |text, id| text.replace(&format!(r#"b"", lease: {id}"#), r#"b"", lease: 0"#)))
 }
