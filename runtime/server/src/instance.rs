@@ -126,10 +126,7 @@ impl Instance {
         let admin = listen("admin interface", server.admin_listen)?;
         let groups_expected = groups_here(&config);
         let config = if has_chaos { config.with_chaos() } else { config };
-        let config = match otlp {
-            Some(otlp) => config.with_trace_sink(otlp.sink()),
-            None => config,
-        };
+        let config = otlp.iter().fold(config, |config, otlp| config.with_trace_sink(otlp.sink()));
         let lessor = Arc::new(Lessor::default());
         let machines = lessor.clone();
         let machine = move |spec: &GroupSpec| -> Box<dyn StateMachine> {

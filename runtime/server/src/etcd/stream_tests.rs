@@ -382,8 +382,11 @@ async fn streams_and_waits_end_when_their_keyspace_is_removed() {
         tokio::spawn(async move { locks.lock(LockRequest { name: "e".into(), lease: 0 }).await });
     watches.ask(RequestUnion::CreateRequest(watch("e/0", "e/g", 1))).await;
     while watches.next().await.events.is_empty() {}
-    node.instance.node().remove_group(polyraft::GroupId::new(1)).await.unwrap();
     let ended = async {
+        // The registry is founded for this, and learns of the configured keyspace a moment later.
+        while node.instance.node().remove_group(polyraft::GroupId::new(1)).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         assert!(waits.await.unwrap().is_err());
         [
             watches.responses.message().await.unwrap_err(),

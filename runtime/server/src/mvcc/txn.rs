@@ -49,13 +49,13 @@ impl<'t> Decided<'t> {
         Ok(Self { succeeded, steps })
     }
 
-    /// Refuses the whole transaction if one of its operations must be: puts first, then ranges.
+    /// Refuses the whole transaction if one of its operations must be, for the first of them.
     pub fn check(&self, writer: &Writer<'_>) -> Result<(), Refused> {
         self.for_each(&mut |request| match request {
             Request::RequestPut(put) => writer.check_put(put),
+            Request::RequestRange(range) => check_range(&writer.reader(), range),
             _ => Ok(()),
-        })?;
-        self.check_ranges(&writer.reader())
+        })
     }
 
     /// The part of [`Self::check`] that a transaction without writes needs.

@@ -56,7 +56,7 @@ const GUARDED: [(&str, &str); 17] = [
     ("maintenance/hashkv", "{}"),
     ("maintenance/defragment", "{}"),
     ("maintenance/snapshot", "{}"),
-    ("maintenance/downgrade", r#"{"action":"CANCEL"}"#),
+    ("maintenance/downgrade", r#"{"action":"VALIDATE","version":"1.0"}"#),
     ("maintenance/transfer-leadership", r#"{"targetID":99}"#),
     ("cluster/member/list", "{}"),
     ("auth/status", "{}"),

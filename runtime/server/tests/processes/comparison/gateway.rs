@@ -43,8 +43,8 @@ impl Gateway {
                 }
                 answer => answer.map(|_| Vec::new())?,
             },
-            Ask::Lock(leases) => self.lock(leases).await?,
-            Ask::Elect(lease) => self.elect(lease).await?,
+            Ask::Lock(leases) => self.lock(leases).await.map_err(as_unknown)?,
+            Ask::Elect(lease) => self.elect(lease).await.map_err(as_unknown)?,
             other => unreachable!("no call of the gateway: {other:?}"),
         };
         // In the form in which the comparison looks for revisions.
@@ -111,6 +111,16 @@ impl Gateway {
         }
         mask(&mut body);
         Ok(body)
+    }
+}
+
+/// etcd's locks and elections lose the code of a refused user.
+fn as_unknown(status: Status) -> Status {
+    match status.code() {
+        Code::InvalidArgument | Code::PermissionDenied => {
+            Status::unknown(format!("500{}", &status.message()[3..]))
+        }
+        _ => status,
     }
 }
 

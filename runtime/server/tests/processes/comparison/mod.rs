@@ -27,6 +27,8 @@ use crate::process::{DEADLINE, POLL, Process, dev, free_address};
 const CALLS: [usize; 2] = [4_000, 2_000];
 /// Calls to one node before the next has its turn.
 const TURN: usize = 100;
+/// Differences that are shown before the test gives up. One in a write causes many others.
+const DIFFERENT_MAX: usize = 30;
 const ROOT: &str = "root";
 
 /// Both servers, and what they agreed on.
@@ -38,6 +40,7 @@ struct Pair {
     revision: i64,
     answered: usize,
     refused: usize,
+    different: usize,
 }
 
 impl Pair {
@@ -64,7 +67,14 @@ impl Pair {
             answer.map_err(|status| (status.code(), status.message().to_owned()))
         };
         let (theirs, ours) = (told(theirs), told(ours));
-        assert_eq!(ours, theirs, "call {} to node {}, by {user:?}: {ask:?}", self.calls, node + 1);
+        if ours != theirs {
+            let (call, node) = (self.calls, node + 1);
+            println!(
+                "call {call} to node {node}, by {user:?}: {ask:?}\n  ours: {ours:?}\n  etcd: {theirs:?}"
+            );
+            self.different += 1;
+            assert!(self.different < DIFFERENT_MAX, "the two have parted");
+        }
         let revision = |text: String| {
             let (_, rest) = text.split_once("revision: ")?;
             rest.split(|c: char| !c.is_ascii_digit()).next()?.parse::<i64>().ok()
@@ -96,7 +106,8 @@ async fn a_keyspace_answers_as_etcd_does() {
         ours.push(connect(port + 100 * node).await);
     }
     let (etcd, runner) = (connect(etcd).await, TestRunner::deterministic());
-    let mut pair = Pair { etcd, ours, runner, calls: 0, revision: 1, answered: 0, refused: 0 };
+    let mut pair =
+        Pair { etcd, ours, runner, calls: 0, revision: 1, answered: 0, refused: 0, different: 0 };
     let (data, permissions, users) = (data(), permissions(), users());
     for n in 0..CALLS[0] {
         let ask = match n % 20 {
@@ -136,7 +147,8 @@ async fn a_keyspace_answers_as_etcd_does() {
             pair.ask(by, ask).await;
         }
     }
-    let Pair { answered, refused, revision, .. } = pair;
+    let Pair { answered, refused, revision, different, .. } = pair;
+    assert_eq!(different, 0);
     println!("{answered} answered alike, {refused} refused alike, up to revision {revision}");
     assert!(answered > CALLS[0] / 2 && refused > CALLS[0] / 10);
 }
