@@ -164,6 +164,15 @@ async fn compact(group: GroupHandle, revision: i64, limits: Option<Limits>, turn
     }
 }
 
+/// Leaves the keyspace as much time as the sweep took that `began` then. One that `may_wait` also waits for a flush: to free
+/// rows takes far longer on the disk than in memory, and a full buffer would hold up the keyspace's writes.
+pub(super) async fn pause_after_sweep(group: &GroupHandle, began: Instant, may_wait: bool) {
+    sleep(began.elapsed()).await;
+    while may_wait && group.is_flushing() && began.elapsed() < LOOK_INTERVAL {
+        sleep(FLUSH_PAUSE).await;
+    }
+}
+
 /// Frees garbage until there is none, or this node leads no more.
 async fn sweep(group: GroupHandle, vitals: Arc<Vitals>, turns: Arc<Semaphore>) {
     let (command, mut sweeps) = (as_root(CommandKind::Sweep(Sweep {}), None), 1);
@@ -174,11 +183,7 @@ async fn sweep(group: GroupHandle, vitals: Arc<Vitals>, turns: Arc<Semaphore>) {
             return tracing::debug!(%error, "a keyspace is swept at the next look");
         }
         drop(turn);
-        sleep(began.elapsed()).await;
-        // To free rows takes far longer on the disk than here, and a full buffer would hold up the keyspace's writes.
-        while sweeps == 1 && group.is_flushing() && began.elapsed() < LOOK_INTERVAL {
-            sleep(FLUSH_PAUSE).await;
-        }
+        pause_after_sweep(&group, began, sweeps == 1).await;
         let has_grown = std::mem::replace(&mut bytes, vitals.bytes()) < bytes;
         sweeps = if has_grown { 2 * sweeps } else { sweeps - 1 }.clamp(1, SWEEPS_MAX);
     }

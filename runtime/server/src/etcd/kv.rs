@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 
+use super::compactor::pause_after_sweep;
 use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
 use super::reads::{self, Source};
 use super::received::Received;
@@ -184,8 +185,9 @@ async fn txn_in_room(
 /// Waits until the compacted rows are freed, in steps that leave room for other commands.
 async fn sweep_all(keyspace: &KeyspaceHandle) -> Result<(), Status> {
     loop {
+        let began = tokio::time::Instant::now();
         match keyspace.propose(CommandKind::Sweep(Sweep {})).await? {
-            (AnswerKind::Swept(Swept { more: true }), _) => {}
+            (AnswerKind::Swept(Swept { more: true }), _) => pause_after_sweep(keyspace.group(), began, true).await,
             (AnswerKind::Swept(Swept { more: false }), _) => return Ok(()),
             _ => return Err(mismatched()),
         }
