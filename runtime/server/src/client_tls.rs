@@ -254,7 +254,10 @@ impl ClientTlsConfig {
             .with_crls(lists.iter().cloned().map(Into::into))
             // An authority without a revocation list has revoked nothing.
             .allow_unknown_revocation_status();
-        let others = verifier.build().map_err(wrong("crl", list_path))?;
+        let others = verifier.build().map_err(|error| {
+            let rule = "a list must be of version 2, which `openssl ca` writes if its configuration has crlnumber";
+            wrong("crl", list_path)(format!("{error}; {rule}"))
+        })?;
         Ok(Arc::new(WithVersion1 { others, authorities, lists }))
     }
 }
@@ -266,11 +269,12 @@ fn cure_for(error: &rustls::Error) -> &'static str {
     match error {
         NoCertificatesPresented => "give the client a certificate of server.client_tls.ca",
         InvalidCertificate(_) => {
-            "issue the client a certificate of server.client_tls.ca that is valid today and is no authority itself; \
-             only an authority in that file may sign one of X.509 version 1"
+            "issue the client a certificate of server.client_tls.ca: valid today, with CA:FALSE, for clientAuth or without \
+             extendedKeyUsage, without critical policies, and signed with SHA-256 or SHA-384. An intermediate authority must \
+             add an extension"
         }
         InvalidMessage(_) => "the client must use https://",
-        AlertReceived(_) => {
+        AlertReceived(alert) if *alert != rustls::AlertDescription::HandshakeFailure => {
             "the client must trust server.client_tls.cert, under the name that it dials"
         }
         _ => "the client must speak TLS 1.2 or 1.3, with keys of RSA, P-256, P-384 or Ed25519",

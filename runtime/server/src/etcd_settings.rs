@@ -28,6 +28,12 @@ const ADVICE: &[(&str, &str)] = &[
     ("watch-progress-notify-interval", "set server.watch_progress_interval"),
     ("auth-token-ttl", "set server.token_lifetime"),
     ("auth-token", "none is needed: tokens are signed, and valid on every node"),
+    ("bcrypt-cost", "none is needed: the cost is 10"),
+    // Not of etcd itself, but of its common images.
+    (
+        "root-password*",
+        "authentication stays off until `etcdctl user add root` and `etcdctl auth enable`",
+    ),
     ("cert-file", "set server.client_tls.cert"),
     ("key-file", "set server.client_tls.key"),
     ("trusted-ca-file client-cert-auth", "set server.client_tls.ca"),
@@ -70,7 +76,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("snapshot-catchup-entries", "set limits.catch_up_bytes"),
     ("force-new-cluster", "there is no such setting: see `polyraft cluster remove --dead`"),
     (
-        "max-concurrent-streams grpc-keepalive-* bcrypt-cost",
+        "max-concurrent-streams grpc-keepalive-*",
         "none is needed: the value is fixed, and listed in runtime/LIMITS.md",
     ),
     (

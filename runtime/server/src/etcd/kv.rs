@@ -187,7 +187,9 @@ async fn sweep_all(keyspace: &KeyspaceHandle) -> Result<(), Status> {
     loop {
         let began = tokio::time::Instant::now();
         match keyspace.propose(CommandKind::Sweep(Sweep {})).await? {
-            (AnswerKind::Swept(Swept { more: true }), _) => pause_after_sweep(keyspace.group(), began, true).await,
+            (AnswerKind::Swept(Swept { more: true }), _) => {
+                pause_after_sweep(keyspace.group(), began, true).await
+            }
             (AnswerKind::Swept(Swept { more: false }), _) => return Ok(()),
             _ => return Err(mismatched()),
         }

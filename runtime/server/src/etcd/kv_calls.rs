@@ -14,11 +14,10 @@
 //! Promise: a call gets the answer and the code that tonic gives it, and is counted in the same way.
 //! Not here: traces. A server that exports them serves KV through its routes.
 
-use std::convert::Infallible;
 use std::io::Read as _;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request};
@@ -35,8 +34,9 @@ use super::framing::{PREFIX_BYTES, prefix_of, put_message};
 use super::grpc_gate::{check_len, is_grpc};
 use super::keyspaces::Keyspaces;
 use super::kv::KvService;
+use super::received::Received;
 use super::request_figures::RequestFigures;
-use super::room::Room;
+use super::room::{Room, in_pieces};
 use super::routes::RESPONSE_BYTES_MAX;
 use super::shares::blocking;
 use crate::listener::{Answer, Shortcut};
@@ -49,6 +49,10 @@ const INLINE_BYTES_MAX: u64 = 512 << 10;
 type Answering<'a, T> =
     Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send + 'a>>;
 type Method<Q, A> = for<'a> fn(&'a KvService, tonic::Request<Q>) -> Answering<'a, A>;
+
+/// Marks a call from this process. It gets its answer in one frame, which keeps the answer's room.
+#[derive(Clone, Copy)]
+pub(super) struct Internal;
 
 /// Serves calls of `Range`, `Put`, `DeleteRange` and `Txn`.
 pub(crate) struct KvCalls {
@@ -97,6 +101,7 @@ impl KvCalls {
         let (head, body) = request.into_parts();
         let (is_gzip, max) =
             (encoding_of(&head.headers) == b"gzip", self.kv.0.commons.bounds.frame_bytes_max());
+        let is_internal = head.extensions.get::<Internal>().is_some();
         let (metadata, extensions) = (MetadataMap::from_headers(head.headers), head.extensions);
         Box::pin(async move {
             let answered = async {
@@ -104,8 +109,8 @@ impl KvCalls {
                 let request = tonic::Request::from_parts(metadata, extensions, message);
                 let (_, answer, mut extensions) = method(&self.kv, request).await?.into_parts();
                 match extensions.remove::<Arc<Room>>() {
-                    Some(room) => Box::pin(respond_in(room, answer)).await,
-                    None => Ok(respond(framed(&answer)?.into())),
+                    Some(room) => Box::pin(respond_in(room, answer, is_internal)).await,
+                    None => Ok(respond(Some(framed(&answer)?.into()), None)),
                 }
             };
             let response = answered.await.unwrap_or_else(Status::into_http);
@@ -200,17 +205,22 @@ fn framed(message: &impl Message) -> Result<Vec<u8>, Status> {
     Ok(data)
 }
 
-fn respond(data: Bytes) -> Response {
-    let body = OneMessage { data: Some(data), is_over: false };
+fn respond(data: Option<Bytes>, pieces: Option<Received<Result<Bytes, Status>>>) -> Response {
+    let body = OneMessage { data, pieces, is_over: false };
     let mut response = Response::new(axum::body::Body::new(body));
     *response.headers_mut() = one_header(CONTENT_TYPE, "application/grpc");
     response
 }
 
-async fn respond_in(room: Arc<Room>, answer: impl Message + 'static) -> Result<Response, Status> {
+async fn respond_in(
+    room: Arc<Room>,
+    answer: impl Message + 'static,
+    is_internal: bool,
+) -> Result<Response, Status> {
     let is_inline = room.bytes() <= INLINE_BYTES_MAX;
     let encode = move || framed(&answer).map(|data| Room::around(room, data));
-    Ok(respond(if is_inline { encode()? } else { blocking((), encode).await?? }))
+    let data = if is_inline { encode()? } else { blocking((), encode).await?? };
+    Ok(if is_internal { respond(Some(data), None) } else { respond(None, Some(in_pieces(data))) })
 }
 
 fn one_header(name: HeaderName, value: &'static str) -> HeaderMap {
@@ -221,18 +231,32 @@ fn one_header(name: HeaderName, value: &'static str) -> HeaderMap {
 
 /// The body of a call that has succeeded. It has no size hint, unlike `Full`, so hyper adds no `content-length`.
 struct OneMessage {
+    /// The message, whole or in pieces.
     data: Option<Bytes>,
+    pieces: Option<Received<Result<Bytes, Status>>>,
     is_over: bool,
 }
 
 impl Body for OneMessage {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = Status;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(pieces) = &mut self.pieces {
+            match ready!(pieces.0.poll_recv(context)).transpose() {
+                Ok(piece) => self.data = piece,
+                Err(status) => {
+                    let mut trailers = HeaderMap::new();
+                    (self.pieces, self.is_over) = (None, true);
+                    return Poll::Ready(Some(
+                        status.add_header(&mut trailers).map(|()| Frame::trailers(trailers)),
+                    ));
+                }
+            }
+        }
         let frame = self.data.take().map(Frame::data).or_else(|| {
             let was_over = std::mem::replace(&mut self.is_over, true);
             (!was_over).then(|| Frame::trailers(one_header(Status::GRPC_STATUS, "0")))

@@ -8,8 +8,8 @@ use futures_core::Stream;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// Longest that the client of a stream with an end may pause.
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Longest that the client of a stream with an end, or of a WebSocket, may read nothing.
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// What arrives in a channel.
 pub(crate) struct Received<T>(pub mpsc::Receiver<T>);

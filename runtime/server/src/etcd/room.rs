@@ -15,12 +15,17 @@ use polyraft::GroupId;
 use tonic::Status;
 
 use super::limits::Limit;
+use super::received::{Received, produced};
 use super::shares::{Shares, Turn};
 
 /// Answers up to this size are not charged.
 pub(super) const SMALL_BYTES: u64 = 64 << 10;
 /// Longest that an answer waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(20);
+/// Longest that the client of a charged answer may read nothing. Those who wait for its memory outlast that.
+const UNREAD_MAX: Duration = Duration::from_secs(15);
+/// Bytes of such an answer that go to its connection at once.
+const PIECE_BYTES: usize = 128 << 10;
 /// How much more an answer waits for than it had.
 const GROWTH: u64 = 8;
 /// Times that a read begins again because its revision was gone.
@@ -63,6 +68,21 @@ impl From<Status> for Stop {
     fn from(status: Status) -> Self {
         Self::Failed(status)
     }
+}
+
+/// Copies of an answer's pieces, made as its client reads. A connection would keep the answer itself, with its room, for as long as
+/// the client likes; here it is dropped after [`UNREAD_MAX`], and the last item says so.
+pub(super) fn in_pieces(answer: Bytes) -> Received<Result<Bytes, Status>> {
+    produced(1, |out| async move {
+        for piece in answer.chunks(PIECE_BYTES) {
+            let sent = tokio::time::timeout(UNREAD_MAX, out.send(Bytes::copy_from_slice(piece)));
+            sent.await.map_err(|_| {
+                Limit::Memory
+                    .refuse(format!("polyraft: a large answer was not read for {UNREAD_MAX:?}"))
+            })??;
+        }
+        Ok(())
+    })
 }
 
 /// The memory of one answer, until it is dropped.
@@ -188,5 +208,20 @@ mod tests {
         first.shrink_to(8 * MIB);
         second.after(Stop::NoRoom(9 * MIB)).await.unwrap();
         assert_eq!(second.bytes(), 16 * MIB);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_that_is_not_read_gives_its_room_to_one_that_waits() {
+        let (memory, bytes) = (Arc::new(Memory::new(4 << 20)), 4 << 20);
+        let [mut held, mut next] = [(); 2].map(|()| Room::new(memory.clone(), GroupId::new(1)));
+        held.grow_to(bytes).unwrap();
+        let mut pieces = in_pieces(Room::around(held, vec![0; bytes as usize])).0;
+        for _ in 0..3 {
+            tokio::time::sleep(UNREAD_MAX / 2).await;
+            assert_eq!(pieces.recv().await.unwrap().unwrap().len(), PIECE_BYTES);
+        }
+        let stop = next.grow_to(bytes).expect_err("a slow client keeps its room");
+        next.after(stop).await.unwrap();
+        assert!(pieces.recv().await.unwrap().is_ok() && pieces.recv().await.unwrap().is_err());
     }
 }

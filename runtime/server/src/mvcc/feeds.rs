@@ -15,6 +15,7 @@ use super::budget::Budget;
 use super::history::history;
 use super::reader::Reader;
 use super::refused::Refused;
+use super::rows;
 use crate::messages::keyspace::{Events, History, Slice};
 use crate::messages::mvccpb::Event;
 
@@ -48,12 +49,13 @@ impl Feeds {
     ) -> Result<(History, Option<Slice>), Refused> {
         let (&Events { feed, after, .. }, revision) = (request, reader.revision);
         let mut all = self.all();
-        let is_first = slice.is_none_or(|slice| slice.from.is_empty());
-        let has_next = |kept: &&Kept| is_first && (kept.after..kept.upto).contains(&after);
-        if let Some(kept) = all.get(&feed).filter(has_next) {
+        if let Some(kept) = all.get(&feed).filter(|kept| (kept.after..kept.upto).contains(&after)) {
             let is_new =
                 |event: &&Event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision > after);
-            let events = kept.events.iter().filter(is_new).cloned().collect();
+            // Earlier slices have given so many events of the next revision.
+            let from = slice.map(|slice| &slice.from).filter(|from| !from.is_empty());
+            let given = from.map_or(0, |from| rows::event_revision(from).sub as usize);
+            let events = kept.events.iter().filter(is_new).skip(given).cloned().collect();
             return Ok((History { events, upto: kept.upto, revision, ..History::default() }, None));
         }
         let (history, rest) = history(reader, request, slice)?;
@@ -95,9 +97,9 @@ impl Kept {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::keyspace::Limits;
     use crate::messages::keyspace::answer::Kind as AnswerKind;
     use crate::messages::keyspace::query::Kind as QueryKind;
+    use crate::messages::keyspace::{Answer, Limits};
     use crate::mvcc::testing::Store;
 
     /// The revisions of the events and of their previous values; `None` if some may be missing.
@@ -143,5 +145,27 @@ mod tests {
         read(&store, 1, 1);
         put_and_compact(&mut store, 10, 1 << 20);
         assert_eq!(read(&store, 1, 1), None);
+    }
+
+    #[test]
+    fn a_compaction_between_two_slices_of_a_revision_costs_no_previous_value() {
+        let mut store = Store::default();
+        let last = (0..4).map(|key| store.put(&[b'k', key], &vec![0; 300_000])).max().unwrap();
+        store.delete(b"k", b"l");
+        let request =
+            QueryKind::Events(Events { after: last, feed: 1, prev_kv: true, ..Events::default() });
+        let (mut keys, mut rest) = (Vec::new(), Some(Slice::default()));
+        while rest.is_some() {
+            let answer: Answer = prost::Message::decode(store.ask(request.clone(), rest)).unwrap();
+            let Some(AnswerKind::History(history)) = answer.kind else { panic!("no history") };
+            keys.extend(history.events.into_iter().map(|event| event.prev_kv.unwrap().key[1]));
+            rest = answer.rest;
+            assert_eq!(
+                store.compact(last + 1).is_ok(),
+                rest.is_some(),
+                "once, behind the first slice"
+            );
+        }
+        assert_eq!(keys, [0, 1, 2, 3]);
     }
 }

@@ -148,7 +148,7 @@ impl Store {
         answers
     }
 
-    fn ask(&self, kind: QueryKind, slice: Option<Slice>) -> Bytes {
+    pub fn ask(&self, kind: QueryKind, slice: Option<Slice>) -> Bytes {
         let (token, certified_user) = (self.token.clone(), self.user.clone());
         let proof = self.proof.clone();
         let query = Query { kind: Some(kind), token, certified_user, slice, proof, access: 0 };

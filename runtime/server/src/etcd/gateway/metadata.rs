@@ -13,6 +13,7 @@ use tonic::Status;
 
 use crate::client_tls::CertifiedUser;
 use crate::etcd::KEYSPACE_METADATA;
+use crate::etcd::kv_calls::Internal;
 
 /// The call that a gRPC client would make. It comes from the same peer, with the same certificate.
 pub(super) fn call_of(
@@ -30,6 +31,7 @@ pub(super) fn call_of(
     if let Some(user) = from.extensions.get::<CertifiedUser>() {
         request.extensions_mut().insert(user.clone());
     }
+    request.extensions_mut().insert(Internal);
     *request.headers_mut() = metadata_in(&from.headers);
     Ok(request)
 }
@@ -50,7 +52,7 @@ fn metadata_in(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// The time in `Grpc-Timeout`, if there is one.
+/// The time in `Grpc-Timeout`, if there is one. 0 is none.
 pub(super) fn timeout_in(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let timeout = || {
@@ -66,7 +68,7 @@ pub(super) fn timeout_in(headers: &HeaderMap) -> Result<Option<Duration>, Status
         };
         Some(unit * str::from_utf8(digits).ok()?.parse().ok()?)
     };
-    timeout().map(Some).ok_or_else(|| {
+    timeout().map(|timeout| Some(timeout).filter(|it| !it.is_zero())).ok_or_else(|| {
         Status::invalid_argument(format!(
             "polyraft: Grpc-Timeout is {value:?}; it must be a number and one of H, M, S, m, u and n, as in 5S"
         ))
@@ -105,6 +107,6 @@ mod tests {
     fn a_timeout_is_a_number_and_a_unit() {
         let of = |text| timeout_in(&headers(&[("Grpc-Timeout", text)])).ok().flatten();
         assert_eq!([of("2M"), of("120000m")], [Some(Duration::from_secs(120)); 2]);
-        assert_eq!([of("5"), of("S"), of("5s"), of("-1S"), of("")], [None; 5]);
+        assert_eq!([of("5"), of("S"), of("5s"), of("-1S"), of(""), of("0S")], [None; 6]);
     }
 }

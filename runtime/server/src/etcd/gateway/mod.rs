@@ -21,7 +21,7 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -36,7 +36,7 @@ use tonic::{Code, Status};
 use self::bodies::{Frames, Objects, REQUEST_BYTES_MAX};
 use self::json::Translator;
 use super::received::{Received, produced};
-use super::room::Room;
+use super::room::{Room, SMALL_BYTES, in_pieces};
 use super::statuses;
 
 /// Responses that wait for a client that reads slowly.
@@ -70,7 +70,11 @@ async fn call(
     let (parts, body) = request.into_parts();
     let answer = async { gateway.answer(&method_at(&call)?, &parts, body).await };
     match answer.await {
-        Ok(Answer::One(text)) => as_json(text.into()),
+        Ok(Answer::One(text)) if text.len() as u64 <= SMALL_BYTES => as_json(text.into()),
+        Ok(Answer::One(text)) => {
+            ([(CONTENT_LENGTH, text.len())], as_json(Body::from_stream(in_pieces(text))))
+                .into_response()
+        }
         Ok(Answer::Lines(lines)) => as_json(Body::from_stream(WithFailure(lines))),
         Err(status) => refusal(&status),
     }
@@ -92,9 +96,15 @@ impl Gateway {
         let (translator, kind) = (self.translator.clone(), method.output());
         let mut frames = until(deadline, self.ask(method, from, body)).await?;
         if method.is_server_streaming() {
+            // Scripts judge a single keep-alive by the HTTP status. The other streams may have nothing to say for long.
+            let is_prompt = method.name() == "LeaseKeepAlive";
+            let mut first = if is_prompt { until(deadline, frames.next()).await? } else { None };
             return Ok(Answer::Lines(produced(QUEUE_MAX, |out| {
                 until(deadline, async move {
-                    while let Some(message) = frames.next().await? {
+                    while let Some(message) = match first.take() {
+                        None => frames.next().await?,
+                        first => first,
+                    } {
                         let text = translator.text_of(message, kind.clone()).await?;
                         out.send(format!("{{\"result\":{text}}}\n").into()).await?;
                     }

@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::bodies::REQUEST_BYTES_MAX;
 use super::{Answer, Gateway, failure_line, failure_text, method_at, refusal};
-use crate::etcd::received::{Received, Sender, produced};
+use crate::etcd::received::{PAUSE_MAX, Received, Sender, produced};
 use crate::listener::Place;
 
 /// Between two pings, which find a client that has vanished.
@@ -121,7 +121,7 @@ async fn serve(
             },
             _ = pings.tick() => Message::Ping(Bytes::new()),
         };
-        if socket.send(message).await.is_err() {
+        if !tokio::time::timeout(PAUSE_MAX, socket.send(message)).await.is_ok_and(|it| it.is_ok()) {
             return;
         }
     };

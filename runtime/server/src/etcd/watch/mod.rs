@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::GroupId;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 pub(super) use feed::{Feed, Notice, Watching};
 pub(super) use interest::{Interest, end_of_prefix};
@@ -27,15 +27,18 @@ pub(super) use outbox::outbox;
 use outbox::{Notices, Outbox};
 use responses::Responses;
 
-use super::keyspaces::{KeyspaceHandle, Keyspaces};
+use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
 use super::shares::Turn;
 use super::statuses;
 use crate::messages::authpb::Permission;
 use crate::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::messages::etcdserverpb::watch_request::RequestUnion;
 use crate::messages::etcdserverpb::watch_server::Watch;
-use crate::messages::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::messages::etcdserverpb::{
+    ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use crate::messages::keyspace::Refusal;
+use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 
 /// Reads whose events wait for a client, and other notices; beyond that its watchers fall behind and catch up.
@@ -180,11 +183,11 @@ impl WatchStream {
     }
 
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
-        let position = self.keyspace.position(true).await?;
+        let interest = interest_of(&request);
+        let (position, forbidden) = self.position_for(&interest).await?;
         let header = self.keyspace.header(Some(position));
         let created = WatchResponse { header, created: true, ..WatchResponse::default() };
-        let interest = interest_of(&request);
-        let refusal = match self.is_forbidden(&interest).await {
+        let refusal = match forbidden {
             _ if request.start_revision < 0 => {
                 Some(statuses::of_refusal(Refusal::Compacted).message().to_owned())
             }
@@ -222,12 +225,24 @@ impl WatchStream {
         turn.map_err(|status| status.message().to_owned())
     }
 
-    /// Why the client's user may not read what is to be watched, in the words of etcd's Go server.
-    async fn is_forbidden(&self, interest: &Interest) -> Option<String> {
+    /// How far the keyspace is, and why the client's user may not read what is to be watched, in the words of etcd's Go server.
+    async fn position_for(
+        &self,
+        interest: &Interest,
+    ) -> Result<(ResponseHeader, Option<String>), Status> {
         let (key, range_end) = (interest.key.clone(), interest.range_end.clone());
         let range = Permission { key, range_end, ..Permission::default() };
-        let status = self.keyspace.read(QueryKind::MayRead(range), true).await.err()?;
-        Some(format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
+        match self.keyspace.read(QueryKind::MayRead(range), true).await {
+            Ok(AnswerKind::Done(position)) => Ok((position, None)),
+            Ok(_) => Err(mismatched()),
+            // The client is to try another node.
+            Err(status) if status.code() == Code::Unavailable => Err(status),
+            Err(status) => {
+                let why =
+                    format!("rpc error: code = {:?} desc = {}", status.code(), status.message());
+                Ok((self.keyspace.position(true).await?, Some(why)))
+            }
+        }
     }
 
     fn free_id(&mut self) -> i64 {

@@ -55,7 +55,9 @@ pub fn hash(password: &str) -> Bytes {
 
 /// What is stored of a hash that a client brings in base64; `None` unless it is bcrypt's, of one of the [`COSTS`].
 pub fn imported(encoded: &str) -> Option<Bytes> {
-    let hash = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    // Shell commands leave a line break behind the hash, and within its base64.
+    let hash = BASE64_STANDARD.decode(encoded.replace(['\r', '\n'], "")).ok()?;
+    let hash = str::from_utf8(&hash).ok()?.trim_end().to_owned();
     let parts: bcrypt::HashParts = hash.parse().ok()?;
     COSTS.contains(&parts.get_cost()).then(|| hash.into())
 }
@@ -202,6 +204,7 @@ mod tests {
     fn only_hashes_of_bcrypt_that_can_be_checked_in_time_are_imported() {
         let of = |hash: &[u8]| imported(&BASE64_STANDARD.encode(hash));
         assert_eq!(of(ETCDS_HASH).as_deref(), Some(ETCDS_HASH));
+        assert_eq!(of(&[ETCDS_HASH, b"\n"].concat()).as_deref(), Some(ETCDS_HASH));
         let costly = [b"$2a$31", &ETCDS_HASH[6..]].concat();
         assert_eq!([of(&costly), of(b"pw"), of(b""), imported("!")], [None, None, None, None]);
     }
