@@ -267,7 +267,9 @@ fn cure_for(error: &rustls::Error) -> &'static str {
         AlertReceived, InvalidCertificate, InvalidMessage, NoCertificatesPresented,
     };
     match error {
-        NoCertificatesPresented => "give the client a certificate of server.client_tls.ca",
+        NoCertificatesPresented => {
+            "give the client a certificate of server.client_tls.ca, with a key of RSA, P-256, P-384 or Ed25519"
+        }
         InvalidCertificate(_) => {
             "issue the client a certificate of server.client_tls.ca: valid today, with CA:FALSE, for clientAuth or without \
              extendedKeyUsage, without critical policies, and signed with SHA-256 or SHA-384. An intermediate authority must \

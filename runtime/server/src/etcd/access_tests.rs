@@ -131,8 +131,10 @@ async fn every_call_needs_what_the_table_says() {
             assert!(is_refused(&node, token, method).await, "{method} is served for {user:?}");
         }
     }
-    let renewal = ask(&node, "", "lease/keepalive", json!({ "ID": 7 })).await;
-    assert!(renewal.starts_with("HTTP/1.1 400"), "{renewal}");
+    for stream in ["lease/keepalive", "election/observe"] {
+        let refusal = ask(&node, "", stream, json!({ "ID": 7 })).await;
+        assert!(refusal.starts_with("HTTP/1.1 400"), "{refusal}");
+    }
     for (method, need) in table() {
         assert!(!is_refused(&node, &tokens[need], method).await, "{method} is refused");
     }

@@ -74,6 +74,8 @@ impl Election for ElectionService {
         let keyspace = self.0.pick(&request).await?;
         let (turn, end) = (keyspace.stream_turn()?, self.0.stream_end(&keyspace));
         let (feed, name) = (self.0.feeds().of(&keyspace), request.into_inner().name);
+        // A user who may not read the election is refused before the stream begins.
+        range(&keyspace, queue::first_of(&name)).await?;
         Ok(Response::new(produced(QUEUE_MAX, |out| async move {
             let (_turn, mut observer) =
                 (turn, Observer { keyspace, name, out, leader: None, known: 0 });

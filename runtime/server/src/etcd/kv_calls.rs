@@ -50,7 +50,7 @@ type Answering<'a, T> =
     Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send + 'a>>;
 type Method<Q, A> = for<'a> fn(&'a KvService, tonic::Request<Q>) -> Answering<'a, A>;
 
-/// Marks a call from this process. It gets its answer in one frame, which keeps the answer's room.
+/// Marks a call from this process. It gets its answer in one frame, and the answer's room as an extension.
 #[derive(Clone, Copy)]
 pub(super) struct Internal;
 
@@ -218,9 +218,15 @@ async fn respond_in(
     is_internal: bool,
 ) -> Result<Response, Status> {
     let is_inline = room.bytes() <= INLINE_BYTES_MAX;
-    let encode = move || framed(&answer).map(|data| Room::around(room, data));
-    let data = if is_inline { encode()? } else { blocking((), encode).await?? };
-    Ok(if is_internal { respond(Some(data), None) } else { respond(None, Some(in_pieces(data))) })
+    // The room stays taken until the work ends, even if the client has gone.
+    let encode = move || framed(&answer).map(|data| (Bytes::from(data), room));
+    let (data, room) = if is_inline { encode()? } else { blocking((), encode).await?? };
+    if !is_internal {
+        return Ok(respond(None, Some(in_pieces(data, room))));
+    }
+    let mut response = respond(Some(data), None);
+    response.extensions_mut().insert(room);
+    Ok(response)
 }
 
 fn one_header(name: HeaderName, value: &'static str) -> HeaderMap {

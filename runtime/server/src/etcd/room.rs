@@ -22,8 +22,8 @@ use super::shares::{Shares, Turn};
 pub(super) const SMALL_BYTES: u64 = 64 << 10;
 /// Longest that an answer waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(20);
-/// Longest that the client of a charged answer may read nothing. Those who wait for its memory outlast that.
-const UNREAD_MAX: Duration = Duration::from_secs(15);
+/// Longest that the client of a charged answer may read nothing while others wait for its memory.
+const UNREAD_MAX: Duration = Duration::from_secs(5);
 /// Bytes of such an answer that go to its connection at once.
 const PIECE_BYTES: usize = 128 << 10;
 /// How much more an answer waits for than it had.
@@ -71,15 +71,18 @@ impl From<Status> for Stop {
 }
 
 /// Copies of an answer's pieces, made as its client reads. A connection would keep the answer itself, with its room, for as long as
-/// the client likes; here it is dropped after [`UNREAD_MAX`], and the last item says so.
-pub(super) fn in_pieces(answer: Bytes) -> Received<Result<Bytes, Status>> {
+/// the client likes. Here the last item is an error once the client stands in the way of others, or pauses too long.
+pub(super) fn in_pieces(answer: Bytes, room: Arc<Room>) -> Received<Result<Bytes, Status>> {
     produced(1, |out| async move {
         for piece in answer.chunks(PIECE_BYTES) {
-            let sent = tokio::time::timeout(UNREAD_MAX, out.send(Bytes::copy_from_slice(piece)));
-            sent.await.map_err(|_| {
-                Limit::Memory
-                    .refuse(format!("polyraft: a large answer was not read for {UNREAD_MAX:?}"))
-            })??;
+            let mut sent = std::pin::pin!(out.send_in_time(Bytes::copy_from_slice(piece)));
+            while tokio::time::timeout(UNREAD_MAX, &mut sent).await.ok().transpose()?.is_none() {
+                if room.turn.as_ref().is_some_and(Turn::is_wanted) {
+                    return Err(Limit::Memory.refuse(format!(
+                        "polyraft: a large answer was not read for {UNREAD_MAX:?}, and others wait for its memory"
+                    )));
+                }
+            }
         }
         Ok(())
     })
@@ -108,17 +111,6 @@ impl Room {
     /// Whether it holds memory of the keyspace's share.
     pub fn is_charged(&self) -> bool {
         self.turn.is_some()
-    }
-
-    /// Bytes that keep `held` until the last of them is dropped.
-    pub fn around(held: impl Send + 'static, data: Vec<u8>) -> Bytes {
-        struct Kept<T>(Vec<u8>, T);
-        impl<T> AsRef<[u8]> for Kept<T> {
-            fn as_ref(&self) -> &[u8] {
-                &self.0
-            }
-        }
-        Bytes::from_owner(Kept(data, held))
     }
 
     pub fn is_too_large(&self, bytes: u64) -> bool {
@@ -215,12 +207,13 @@ mod tests {
         let (memory, bytes) = (Arc::new(Memory::new(4 << 20)), 4 << 20);
         let [mut held, mut next] = [(); 2].map(|()| Room::new(memory.clone(), GroupId::new(1)));
         held.grow_to(bytes).unwrap();
-        let mut pieces = in_pieces(Room::around(held, vec![0; bytes as usize])).0;
+        let mut pieces = in_pieces(vec![0; bytes as usize].into(), Arc::new(held)).0;
         for _ in 0..3 {
-            tokio::time::sleep(UNREAD_MAX / 2).await;
+            tokio::time::sleep(10 * UNREAD_MAX).await;
             assert_eq!(pieces.recv().await.unwrap().unwrap().len(), PIECE_BYTES);
         }
-        let stop = next.grow_to(bytes).expect_err("a slow client keeps its room");
+        let stop =
+            next.grow_to(bytes).expect_err("a slow client keeps its room while nobody waits");
         next.after(stop).await.unwrap();
         assert!(pieces.recv().await.unwrap().is_ok() && pieces.recv().await.unwrap().is_err());
     }

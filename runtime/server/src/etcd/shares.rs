@@ -39,6 +39,11 @@ impl Turn {
         self.0.iter_mut().zip(other.0).for_each(|(own, other)| own.merge(other));
     }
 
+    /// Whether others may be waiting for these units: one that waits has taken all that were free.
+    pub fn is_wanted(&self) -> bool {
+        self.0.iter().any(|permit| permit.semaphore().available_permits() == 0)
+    }
+
     /// Gives back all units beyond so many.
     pub fn shrink_to(&mut self, units: u32) {
         for permit in &mut self.0 {

@@ -15,6 +15,7 @@ mod websocket;
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::Router;
@@ -36,7 +37,7 @@ use tonic::{Code, Status};
 use self::bodies::{Frames, Objects, REQUEST_BYTES_MAX};
 use self::json::Translator;
 use super::received::{Received, produced};
-use super::room::{Room, SMALL_BYTES, in_pieces};
+use super::room::{Room, in_pieces};
 use super::statuses;
 
 /// Responses that wait for a client that reads slowly.
@@ -58,7 +59,8 @@ struct Gateway {
 
 /// The JSON of a call that has not failed at once.
 enum Answer {
-    One(Bytes),
+    /// With its room, if it is large.
+    One(Bytes, Option<Arc<Room>>),
     Lines(Received<Result<Bytes, Status>>),
 }
 
@@ -70,9 +72,9 @@ async fn call(
     let (parts, body) = request.into_parts();
     let answer = async { gateway.answer(&method_at(&call)?, &parts, body).await };
     match answer.await {
-        Ok(Answer::One(text)) if text.len() as u64 <= SMALL_BYTES => as_json(text.into()),
-        Ok(Answer::One(text)) => {
-            ([(CONTENT_LENGTH, text.len())], as_json(Body::from_stream(in_pieces(text))))
+        Ok(Answer::One(text, None)) => as_json(text.into()),
+        Ok(Answer::One(text, Some(room))) => {
+            ([(CONTENT_LENGTH, text.len())], as_json(Body::from_stream(in_pieces(text, room))))
                 .into_response()
         }
         Ok(Answer::Lines(lines)) => as_json(Body::from_stream(WithFailure(lines))),
@@ -94,7 +96,8 @@ impl Gateway {
     ) -> Result<Answer, Status> {
         let deadline = metadata::timeout_in(&from.headers)?.map(|timeout| Instant::now() + timeout);
         let (translator, kind) = (self.translator.clone(), method.output());
-        let mut frames = until(deadline, self.ask(method, from, body)).await?;
+        let (mut head, body) = until(deadline, self.ask(method, from, body)).await?.into_parts();
+        let mut frames = Frames::new(body);
         if method.is_server_streaming() {
             // Scripts judge a single keep-alive by the HTTP status. The other streams may have nothing to say for long.
             let is_prompt = method.name() == "LeaseKeepAlive";
@@ -114,9 +117,8 @@ impl Gateway {
         }
         let message =
             frames.next().await?.ok_or_else(|| Status::internal("polyraft: no answer"))?;
-        let text = translator.text_of(message.clone(), kind).await?;
-        // The message keeps the answer's room.
-        Ok(Answer::One(Room::around(message, text.into_bytes())))
+        let text = translator.text_of(message, kind).await?;
+        Ok(Answer::One(text.into(), head.extensions.remove()))
     }
 
     /// Calls a method as a gRPC client does.
@@ -125,13 +127,13 @@ impl Gateway {
         method: &MethodDescriptor,
         from: &Parts,
         body: Body,
-    ) -> Result<Frames, Status> {
+    ) -> Result<Response, Status> {
         let request =
             metadata::call_of(method, from, requests(self.translator, method, body).await?)?;
         let response = self.services.call(request).await.unwrap_or_else(|never| match never {});
         match Status::from_header_map(response.headers()) {
             Some(status) if status.code() != Code::Ok => Err(status),
-            _ => Ok(Frames::new(response.into_body())),
+            _ => Ok(response),
         }
     }
 }

@@ -77,7 +77,10 @@ async fn answer(
         false => Body::from(asked.recv().await.transpose()?.unwrap_or_default()),
     };
     match gateway.answer(&method, &parts, body).await {
-        Ok(Answer::One(text)) => out.send(text).await,
+        Ok(Answer::One(text, _room)) => {
+            out.send(text).await?;
+            out.taken().await
+        }
         Ok(Answer::Lines(mut lines)) => {
             while let Some(line) = lines.0.recv().await {
                 out.send(line?).await?;
