@@ -147,6 +147,7 @@ container() {
     chown -R 65532:65532 /etc/polyraft /srv/polyraft
     in_a_terminal "$commands"
     until_it_works meanwhile etcdctl put hello world
+    until_it_works meanwhile etcdctl snapshot save snapshot.db
     stop_nodes "$(podman ps --quiet)"
     wait "$terminal" || fail "the commands below Container"
     # Another container finds the data.

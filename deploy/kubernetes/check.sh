@@ -166,6 +166,10 @@ has_writes() { # more than this number
     (($(wc -l <writes) > $1))
 }
 
+has_snapshot() {
+    curl -fs -m 60 "$SERVICE/v3/maintenance/snapshot" -d '{}' | tail -n 1 | jq -e '.result.blob | length == 44'
+}
+
 address() { # node
     echo "http://db-polyraft-$1.db-polyraft-peers.default.svc.cluster.local:2379"
 }
@@ -236,6 +240,8 @@ if [[ -n "$ledger" ]]; then
     clients+=("$!")
 fi
 until_it_works has_writes 0
+# A pod has no temporary directory. The last part of a snapshot is its hash, of 32 bytes.
+until_it_works has_snapshot
 [[ -z "$ledger" ]] || step "restart" restart
 step "upgrade" upgrade
 step "grow to 5" readme '### Changing the cluster in Kubernetes' 1
