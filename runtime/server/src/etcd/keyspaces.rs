@@ -243,7 +243,7 @@ impl Keyspaces {
         Ok((self.open(asked).await?, is_routed))
     }
 
-    /// The keyspace whose health a plain request asks for. That is told on every port.
+    /// The keyspace whose health a plain request asks for. Every port answers, also with isolation.
     pub(super) async fn pick_for_health(
         &self,
         metadata: &MetadataMap,

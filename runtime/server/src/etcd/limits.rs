@@ -16,7 +16,7 @@ use super::token_uses::TokenUses;
 use crate::messages::keyspace::{Command, Limits};
 use crate::request_threads::half_of_the_cores;
 
-/// A message may be so much larger than the largest request before it is refused unread, as in etcd.
+/// A message that exceeds the largest request by more than this is refused unread, as in etcd.
 const FRAME_MARGIN_BYTES: usize = 512 << 10;
 /// Keys that one request deletes at most. Each takes some 600 bytes of memory until it is flushed.
 pub(super) const DELETED_KEYS_MAX: u64 = 1 << 20;

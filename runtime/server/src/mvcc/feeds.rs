@@ -52,7 +52,7 @@ impl Feeds {
         if let Some(kept) = all.get(&feed).filter(|kept| (kept.after..kept.upto).contains(&after)) {
             let is_new =
                 |event: &&Event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision > after);
-            // Earlier slices have given so many events of the next revision.
+            // The number of events of the next revision that earlier slices have given.
             let from = slice.map(|slice| &slice.from).filter(|from| !from.is_empty());
             let given = from.map_or(0, |from| rows::event_revision(from).sub as usize);
             let events = kept.events.iter().filter(is_new).skip(given).cloned().collect();

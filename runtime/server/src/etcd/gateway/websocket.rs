@@ -25,7 +25,7 @@ use crate::listener::Place;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Longest that a client gets to take the last message and to close.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
-/// Bytes that are read at once. Every open socket keeps so many.
+/// Size of the read buffer, which every open socket keeps.
 const READ_BYTES: usize = 8 << 10;
 
 /// Answers a `GET`.
