@@ -13,12 +13,13 @@ use polyraft_core::limits::FRAME_BYTES_MAX;
 use polyraft_core::ports::{Lane, SendError, Transport};
 use polyraft_transport::{MemoryNetwork, QuicTransport};
 use support::recorder::Event;
-use support::{Authority, Recorder, at, config, id, runtime, wait_until};
+use support::{Authority, DEADLINE, IDLE_TIMEOUT, Recorder, at, config, id, runtime, wait_until};
 use tokio::runtime::Runtime;
 
 /// Starts nodes on one kind of network.
 trait Rig: Sized {
-    fn new() -> Self;
+    /// A peer that is silent for `idle_timeout` counts as gone.
+    fn new(idle_timeout: Duration) -> Self;
 
     /// Starts `node`, listening where the rig always puts it.
     fn start(&self, node: u64) -> Node;
@@ -57,9 +58,13 @@ impl Node {
     }
 }
 
+/// Nodes 1 and 2 on one connection, which no pause of the machine ends. Order is promised within a connection only,
+/// so node 2 dials where nobody listens.
 fn linked<R: Rig>() -> (R, Node, Node) {
-    let rig = R::new();
-    let (a, b) = (rig.join(1, &[2]), rig.join(2, &[1]));
+    let rig = R::new(3 * DEADLINE);
+    let b = rig.start(2);
+    b.transport.set_peers(&[at(1, rig.address(0))]);
+    let a = rig.join(1, &[2]);
     wait_connected(&a, &b);
     (rig, a, b)
 }
@@ -74,7 +79,7 @@ struct Memory {
 }
 
 impl Rig for Memory {
-    fn new() -> Self {
+    fn new(_: Duration) -> Self {
         Self { network: MemoryNetwork::new(), runtime: runtime() }
     }
 
@@ -93,15 +98,16 @@ impl Rig for Memory {
 struct Quic {
     authority: Authority,
     ports: Vec<u16>,
+    idle_timeout: Duration,
 }
 
 impl Rig for Quic {
-    fn new() -> Self {
+    fn new(idle_timeout: Duration) -> Self {
         // Held together, then released: distinct ports that stay the nodes' over restarts.
         let sockets: Vec<_> =
             (0..4).map(|_| std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
         let ports = sockets.iter().map(|socket| socket.local_addr().unwrap().port()).collect();
-        Self { authority: Authority::default(), ports }
+        Self { authority: Authority::default(), ports, idle_timeout }
     }
 
     fn start(&self, node: u64) -> Node {
@@ -109,7 +115,8 @@ impl Rig for Quic {
         let runtime = runtime();
         let mut started = None;
         wait_until("the port is free", || {
-            let config = config(node, &self.address(node), self.authority.identity(node));
+            let config = config(node, &self.address(node), self.authority.identity(node))
+                .idle_timeout(self.idle_timeout);
             let handle = runtime.handle().clone();
             started = QuicTransport::start(config, recorder.clone(), handle).ok();
             started.is_some()
@@ -123,12 +130,7 @@ impl Rig for Quic {
 }
 
 fn delivers_in_order_on_every_lane<R: Rig>() {
-    // Order is that of one connection: so node 2 dials where nobody listens.
-    let rig = R::new();
-    let b = rig.start(2);
-    b.transport.set_peers(&[at(1, rig.address(3))]);
-    let a = rig.join(1, &[2]);
-    wait_connected(&a, &b);
+    let (_rig, a, b) = linked::<R>();
     let sent: Vec<Bytes> = (0..300_u32)
         .map(|i| Bytes::from(i.to_be_bytes().repeat(1 + (i as usize * 37) % 4_000)))
         .chain([Bytes::new(), Bytes::from(vec![7; FRAME_BYTES_MAX])])
@@ -192,7 +194,7 @@ fn a_blocked_lane_is_full_and_delays_no_other<R: Rig>() {
 
 fn connects_in_any_order_of_start_and_restart<R: Rig>() {
     for [first, second] in [[1, 2], [2, 1]] {
-        let rig = R::new();
+        let rig = R::new(IDLE_TIMEOUT);
         let mut nodes = BTreeMap::from([(first, rig.join(first, &[second]))]);
         let early = nodes[&first].send(second, Lane::Control, b"x");
         assert_eq!(early, Err(SendError::Disconnected));
@@ -219,7 +221,7 @@ fn connects_in_any_order_of_start_and_restart<R: Rig>() {
 
 fn a_peer_that_is_back_is_linked_by_its_own_dial<R: Rig>() {
     for (keeper, victim) in [(1, 2), (2, 1)] {
-        let rig = R::new();
+        let rig = R::new(IDLE_TIMEOUT);
         let kept = rig.join(keeper, &[victim]);
         let killed = rig.join(victim, &[keeper]);
         wait_until("connected", || kept.recorder.connected(id(victim)));

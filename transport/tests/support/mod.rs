@@ -22,6 +22,9 @@ pub use recorder::Recorder;
 /// Longest that a test waits for a state; reached only when the test fails.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
+/// Short, for tests that wait until a peer counts as gone.
+pub const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
+
 /// Waits until `state` is there.
 pub fn wait_until(what: &str, mut state: impl FnMut() -> bool) {
     let start = Instant::now();
@@ -48,8 +51,7 @@ pub fn runtime() -> Runtime {
 
 pub fn config(node: u64, listen: &str, identity: Identity) -> QuicConfig {
     let cluster = polyraft_transport::ClusterName::new(certificates::CLUSTER).unwrap();
-    QuicConfig::new(id(node), cluster, listen.parse().unwrap(), identity)
-        .idle_timeout(Duration::from_millis(900))
+    QuicConfig::new(id(node), cluster, listen.parse().unwrap(), identity).idle_timeout(IDLE_TIMEOUT)
 }
 
 /// A QUIC node for tests that look at QUIC alone.
