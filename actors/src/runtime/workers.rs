@@ -44,7 +44,9 @@ pub const WORKERS_MAX_DEFAULT: usize = 16;
 
 /// How long a job waits behind others before one more thread works. With more, a slow state machine
 /// delays its siblings for longer; with less, threads are woken for jobs that were about to run.
-const PATIENCE: Duration = Duration::from_millis(1);
+const JOB_WAIT_MAX: Duration = Duration::from_micros(200);
+/// Threads that take no job for this long may be blocked, and no longer count against the cores.
+const BLOCKED_AFTER: Duration = Duration::from_millis(1);
 
 /// A bounded pool of threads over one queue.
 pub struct ThreadWorkers {
@@ -72,7 +74,7 @@ struct Queue {
     calls: VecDeque<Duty>,
     /// Threads that work, but for those that were given up.
     working: usize,
-    /// Counts how often all who worked were given up, because none had taken a job for [`PATIENCE`].
+    /// Counts how often all who worked were given up, because none had taken a job for [`BLOCKED_AFTER`].
     given_up: u64,
     taken_at: Option<Instant>,
     /// Whether a thread looks out or was called to.
@@ -85,7 +87,7 @@ struct Queue {
 enum Duty {
     /// To run jobs until none waits.
     Work,
-    /// To work too as soon as a job has waited for [`PATIENCE`].
+    /// To work too as soon as a job has waited for [`JOB_WAIT_MAX`].
     LookOut,
 }
 
@@ -189,7 +191,7 @@ impl Pool {
         self: &'a Arc<Self>,
         mut queue: MutexGuard<'a, Queue>,
     ) -> MutexGuard<'a, Queue> {
-        let mut pause = PATIENCE;
+        let mut pause = JOB_WAIT_MAX;
         loop {
             let waited = self.stopping.wait_timeout(queue, pause);
             queue = waited.expect("no job runs while the queue is locked").0;
@@ -197,18 +199,18 @@ impl Pool {
                 queue.looked_out = false;
                 return queue;
             };
-            pause = PATIENCE.saturating_sub(came.elapsed());
+            pause = JOB_WAIT_MAX.saturating_sub(came.elapsed());
             if !pause.is_zero() {
                 continue;
             }
-            if queue.taken_at.is_none_or(|taken| taken.elapsed() >= PATIENCE) {
+            if queue.taken_at.is_none_or(|taken| taken.elapsed() >= BLOCKED_AFTER) {
                 queue.given_up += 1;
                 queue.working = 0;
             }
             if queue.working < self.cores {
                 break;
             }
-            pause = PATIENCE;
+            pause = BLOCKED_AFTER;
         }
         queue.looked_out = queue.jobs.len() > 1 && self.call(&mut queue, Duty::LookOut);
         self.work(queue)

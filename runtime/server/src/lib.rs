@@ -61,3 +61,4 @@ pub mod status_report;
 pub mod summary;
 pub mod systemd;
 mod wording;
+mod yielding;

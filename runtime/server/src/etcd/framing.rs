@@ -15,8 +15,14 @@ pub(super) fn put_message(body: &mut Vec<u8>, message: &impl Message) {
     let start = body.len();
     body.put_bytes(0, PREFIX_BYTES);
     message.encode(body).expect("a vector grows");
-    let len = (body.len() - start - PREFIX_BYTES) as u32;
-    body[start + 1..start + PREFIX_BYTES].copy_from_slice(&len.to_be_bytes());
+    let prefix = prefix_for(body.len() - start - PREFIX_BYTES);
+    body[start..start + PREFIX_BYTES].copy_from_slice(&prefix);
+}
+
+/// The prefix of an uncompressed message of less than 4 GiB.
+pub(super) fn prefix_for(len: usize) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = (len as u32).to_be_bytes();
+    [0, a, b, c, d]
 }
 
 /// The flag and the length of the first message in `body`; `None` until its whole prefix is there.

@@ -30,10 +30,11 @@ use prost::Message;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::framing::{PREFIX_BYTES, prefix_of, put_message};
+use super::framing::{PREFIX_BYTES, prefix_for, prefix_of, put_message};
 use super::grpc_gate::{check_len, is_grpc};
 use super::keyspaces::Keyspaces;
 use super::kv::KvService;
+use super::parts::InParts;
 use super::received::Received;
 use super::request_figures::RequestFigures;
 use super::room::{Room, in_pieces};
@@ -42,7 +43,7 @@ use super::shares::blocking;
 use crate::listener::{Answer, Shortcut};
 use crate::messages::etcdserverpb::kv_server::Kv;
 
-/// Larger answers are encoded on another thread.
+/// Larger answers are measured on another thread.
 const INLINE_BYTES_MAX: u64 = 512 << 10;
 
 /// The answer of a method of [`Kv`].
@@ -95,7 +96,7 @@ impl KvCalls {
     ) -> Answer
     where
         Q: Message + Default + 'static,
-        A: Message + 'static,
+        A: InParts,
     {
         let counted = self.figures.clone().map(|figures| figures.begin(request.uri().path()));
         let (head, body) = request.into_parts();
@@ -193,14 +194,18 @@ fn inflated(compressed: &[u8], max: usize) -> Result<Bytes, Status> {
     check_len(len, max).map(|()| message.into())
 }
 
-fn framed(message: &impl Message) -> Result<Vec<u8>, Status> {
+fn checked_len(message: &impl Message) -> Result<usize, Status> {
     let len = message.encoded_len();
     if len > RESPONSE_BYTES_MAX {
         return Err(Status::out_of_range(format!(
             "polyraft: an answer of {len} bytes; at most {RESPONSE_BYTES_MAX} are sent"
         )));
     }
-    let mut data = Vec::with_capacity(PREFIX_BYTES + len);
+    Ok(len)
+}
+
+fn framed(message: &impl Message) -> Result<Vec<u8>, Status> {
+    let mut data = Vec::with_capacity(PREFIX_BYTES + checked_len(message)?);
     put_message(&mut data, message);
     Ok(data)
 }
@@ -214,19 +219,21 @@ fn respond(data: Option<Bytes>, pieces: Option<Received<Result<Bytes, Status>>>)
 
 async fn respond_in(
     room: Arc<Room>,
-    answer: impl Message + 'static,
+    answer: impl InParts,
     is_internal: bool,
 ) -> Result<Response, Status> {
     let is_inline = room.bytes() <= INLINE_BYTES_MAX;
     // The room stays taken until the work ends, even if the client has gone.
-    let encode = move || framed(&answer).map(|data| (Bytes::from(data), room));
-    let (data, room) = if is_inline { encode()? } else { blocking((), encode).await?? };
-    if !is_internal {
-        return Ok(respond(None, Some(in_pieces(data, room))));
-    }
-    let mut response = respond(Some(data), None);
-    response.extensions_mut().insert(room);
-    Ok(response)
+    let begin = move || {
+        if is_internal {
+            let mut response = respond(Some(framed(&answer)?.into()), None);
+            response.extensions_mut().insert(room);
+            return Ok(response);
+        }
+        let prefix = Bytes::copy_from_slice(&prefix_for(checked_len(&answer)?));
+        Ok(respond(None, Some(in_pieces([prefix].into_iter().chain(answer.into_parts()), room))))
+    };
+    if is_inline { begin() } else { blocking((), begin).await? }
 }
 
 fn one_header(name: HeaderName, value: &'static str) -> HeaderMap {

@@ -38,6 +38,7 @@ mod maintenance;
 mod member_tests;
 mod members;
 mod page_counts;
+mod parts;
 mod probes;
 mod queue;
 mod range_stream;

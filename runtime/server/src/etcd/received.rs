@@ -8,6 +8,8 @@ use futures_core::Stream;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::yielding;
+
 /// Longest that the client of a stream with an end, or of a WebSocket, may read nothing.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(300);
 
@@ -52,8 +54,9 @@ impl<T> Sender<T> {
         self.0.send(Ok(item)).await.map_err(|_| Status::cancelled("polyraft: the client has gone"))
     }
 
-    /// The same, but fails after [`PAUSE_MAX`].
+    /// The same for one of many large items: lets others go first, and fails after [`PAUSE_MAX`].
     pub async fn send_in_time(&self, item: T) -> Result<(), Status> {
+        yielding::task().await;
         tokio::time::timeout(PAUSE_MAX, self.send(item)).await.map_err(|_| unread())?
     }
 

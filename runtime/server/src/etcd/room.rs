@@ -72,10 +72,17 @@ impl From<Status> for Stop {
 
 /// Copies of an answer's pieces, made as its client reads. A connection would keep the answer itself, with its room, for as long as
 /// the client likes. Here the last item is an error once the client stands in the way of others, or pauses too long.
-pub(super) fn in_pieces(answer: Bytes, room: Arc<Room>) -> Received<Result<Bytes, Status>> {
+pub(super) fn in_pieces(
+    parts: impl IntoIterator<Item = Bytes, IntoIter: Send + 'static>,
+    room: Arc<Room>,
+) -> Received<Result<Bytes, Status>> {
+    let pieces = parts.into_iter().flat_map(|part| {
+        let starts = (0..part.len()).step_by(PIECE_BYTES);
+        starts.map(move |at| Bytes::copy_from_slice(&part[at..part.len().min(at + PIECE_BYTES)]))
+    });
     produced(1, |out| async move {
-        for piece in answer.chunks(PIECE_BYTES) {
-            let mut sent = std::pin::pin!(out.send_in_time(Bytes::copy_from_slice(piece)));
+        for piece in pieces {
+            let mut sent = std::pin::pin!(out.send_in_time(piece));
             while tokio::time::timeout(UNREAD_MAX, &mut sent).await.ok().transpose()?.is_none() {
                 if room.turn.as_ref().is_some_and(Turn::is_wanted) {
                     return Err(Limit::Memory.refuse(format!(
@@ -207,7 +214,7 @@ mod tests {
         let (memory, bytes) = (Arc::new(Memory::new(4 << 20)), 4 << 20);
         let [mut held, mut next] = [(); 2].map(|()| Room::new(memory.clone(), GroupId::new(1)));
         held.grow_to(bytes).unwrap();
-        let mut pieces = in_pieces(vec![0; bytes as usize].into(), Arc::new(held)).0;
+        let mut pieces = in_pieces([vec![0; bytes as usize].into()], Arc::new(held)).0;
         for _ in 0..3 {
             tokio::time::sleep(10 * UNREAD_MAX).await;
             assert_eq!(pieces.recv().await.unwrap().unwrap().len(), PIECE_BYTES);

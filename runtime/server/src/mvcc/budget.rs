@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use crate::messages::keyspace::{Limits, Refusal};
+use crate::yielding;
 
 /// Charged for a pair beside its key and value: about what it takes in memory.
 pub(crate) const PAIR_BYTES: usize = 128;
@@ -33,6 +34,7 @@ pub(super) struct Budget {
     rows: Cell<u64>,
     /// Rows that were looked at, whatever they cost.
     looks: Cell<u64>,
+    steps: Cell<u64>,
     is_timed: bool,
     began: Cell<Option<Instant>>,
     is_late: Cell<bool>,
@@ -41,9 +43,9 @@ pub(super) struct Budget {
 impl Budget {
     /// Requests of earlier versions have no limits.
     pub fn within(limits: Option<Limits>) -> Self {
-        let (bytes, deleted_keys, rows, looks, began, is_late) = Default::default();
+        let (bytes, deleted_keys, rows, looks, steps, began, is_late) = Default::default();
         let limits = limits.unwrap_or(NO_LIMITS);
-        Self { limits, bytes, deleted_keys, rows, looks, is_timed: false, began, is_late }
+        Self { limits, bytes, deleted_keys, rows, looks, steps, is_timed: false, began, is_late }
     }
 
     pub fn of_slice() -> Self {
@@ -56,6 +58,7 @@ impl Budget {
     pub fn look(&self) {
         self.rows.update(|rows| rows + 1);
         self.looks.update(|looks| looks + 1);
+        self.step();
         let looks = self.looks.get();
         if self.is_timed && looks.is_multiple_of(CLOCK_ROWS) {
             let now = Instant::now();
@@ -63,6 +66,12 @@ impl Budget {
             self.began.set(Some(began));
             self.is_late.set(looks >= SLICE_ROWS_MIN && now - began > SLICE_TIME);
         }
+    }
+
+    /// A row is worked on, at no charge. Long work lets other threads go first.
+    pub fn step(&self) {
+        self.steps.update(|steps| steps + 1);
+        yielding::at_row(self.steps.get());
     }
 
     /// A value has to be read, whoever waits for the answer.
@@ -86,6 +95,7 @@ impl Budget {
     }
 
     pub fn delete(&self, key: &[u8]) {
+        self.step();
         self.deleted_keys.update(|keys| keys + 1 + (key.len() / KEY_BYTES) as u64);
     }
 

@@ -19,6 +19,7 @@ use super::refused::Refused;
 use super::rows::{self, Revision};
 use super::size;
 use crate::messages::keyspace::Refusal;
+use crate::yielding;
 
 /// Events walked by an ordinary command while compacted rows are left.
 pub(super) const SWEEP_EVENTS_PER_COMMAND: usize = 64;
@@ -70,7 +71,8 @@ pub(super) fn sweep(
 ) -> Result<Swept, ApplyError> {
     let (events, more) = compacted_events(state, compacted, events_max)?;
     let (mut freed, events_left) = (0, events_max - events.len());
-    for (event, key) in events {
+    for (row, (event, key)) in (0..).zip(events) {
+        yielding::at_row(row);
         for (row, bytes) in freed_rows(state, &key, rows::event_revision(&event))? {
             freed += free(state, row, bytes)?;
         }
@@ -105,7 +107,8 @@ fn sweep_compacted(
         events.len() <= events_max
     })?;
     let next = (events.len() > events_max).then(|| events.pop()).flatten();
-    for (revision, key) in events {
+    for (row, (revision, key)) in (0..).zip(events) {
+        yielding::at_row(row);
         for (row, bytes) in freed_rows(state, &key, revision)? {
             if rows::split_version_row(&row).1.main < main {
                 freed += free(state, row, bytes)?;

@@ -89,6 +89,7 @@ fn written(
     reader.state.scan(Bound::Included(&from), to, false, &mut |row, key| {
         let revision = rows::event_revision(row);
         looks += 1;
+        reader.budget.step();
         let is_enough = looks > LOOKED_AT_MAX || written.keys.len() >= LOOKED_AT_MAX / 8;
         if is_enough && may_end(revision) {
             written.next = Some(revision);
@@ -118,6 +119,7 @@ fn versions(
                     keys.push((revision, rows::key_of(prefix)));
                 }
                 looks += 1;
+                reader.budget.step();
                 // A key's versions come newest first.
                 looks <= VERSIONS_MAX && (revision >= first || !matches!(range, KeyRange::One(_)))
             },

@@ -181,6 +181,7 @@ fn select(
         rank(&mut found);
     }
     for Candidate { kv, sub, bytes, .. } in found.into_iter().filter(|_| reader.answers) {
+        reader.budget.step();
         let revision = Revision { main: kv.mod_revision, sub };
         response.kvs.push(match values {
             Values::Read => kv,

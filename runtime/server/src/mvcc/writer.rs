@@ -126,7 +126,10 @@ impl<'a> Writer<'a> {
             Ok(true)
         })?;
         reader.budget.check()?;
-        let load = |(key, revision): &(Bytes, Revision)| reader.load(key.clone(), *revision);
+        let load = |(key, revision): &(Bytes, Revision)| {
+            reader.budget.step();
+            reader.load(key.clone(), *revision)
+        };
         let answered = found.iter().filter(|_| request.prev_kv && reader.answers);
         let prev_kvs = answered.map(load).collect::<Result<_, _>>()?;
         // A key's lease is part of its value. Many keys are cheaper to look for in each lease.
@@ -139,7 +142,10 @@ impl<'a> Writer<'a> {
                 leased.extend((lease != 0).then(|| rows::leased_row(lease, &key)));
             }
         }
-        leased.iter().try_for_each(|row| self.state.delete(row))?;
+        for row in leased {
+            self.budget.step();
+            self.state.delete(&row)?;
+        }
         let deleted = found.len() as i64;
         found.into_iter().try_for_each(|(key, _)| self.write(&key, Bytes::new()))?;
         Ok(DeleteRangeResponse { header: header(self.revision()), deleted, prev_kvs })
@@ -195,6 +201,7 @@ impl<'a> Writer<'a> {
         self.state.put(&version, row)?;
         self.state.put(&event, Bytes::copy_from_slice(key))?;
         self.writes += 1;
+        self.budget.step();
         Ok(())
     }
 }

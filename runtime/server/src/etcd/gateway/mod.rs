@@ -74,7 +74,7 @@ async fn call(
     match answer.await {
         Ok(Answer::One(text, None)) => as_json(text.into()),
         Ok(Answer::One(text, Some(room))) => {
-            ([(CONTENT_LENGTH, text.len())], as_json(Body::from_stream(in_pieces(text, room))))
+            ([(CONTENT_LENGTH, text.len())], as_json(Body::from_stream(in_pieces([text], room))))
                 .into_response()
         }
         Ok(Answer::Lines(lines)) => as_json(Body::from_stream(WithFailure(lines))),

@@ -4,7 +4,7 @@
 //! group ─pieces, by key→ a file of pairs ─by revision→ bbolt file ─→ blobs … SHA-256
 //! ```
 //!
-//! `etcdctl snapshot status` and `restore` read it, so that it is a backup and a way back to etcd. It has the
+//! `etcdutl snapshot status` and `restore` read it, so that it is a backup and a way back to etcd. It has the
 //! newest version of every pair, as after a compaction, the leases, and users with their roles.
 
 mod bolt;
@@ -33,6 +33,7 @@ use crate::messages::etcdserverpb::{LeaseTimeToLiveRequest, SnapshotResponse};
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{Dump, DumpedPair, Position, SavedAuth, SavedLease, Slice};
+use crate::yielding;
 
 /// Bytes of one response, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -157,6 +158,7 @@ fn write(
     database.bucket(
         "key",
         places.iter().map(|(revision, (at, length))| {
+            yielding::thread();
             let mut row = vec![0; *length];
             pairs.file().read_exact_at(&mut row, *at)?;
             Ok((revision_key(*revision), row))
@@ -204,8 +206,11 @@ async fn send(
     while at < length {
         let (file, mut piece) = (file.clone(), vec![0; (length - at).min(PIECE_BYTES) as usize]);
         let read = blocking((), move || {
-            file.read_exact_at(&mut piece, at)?;
-            hash.update(&piece);
+            for (blob, at) in piece.chunks_mut(BLOB_BYTES).zip((at..).step_by(BLOB_BYTES)) {
+                yielding::thread();
+                file.read_exact_at(blob, at)?;
+                hash.update(blob);
+            }
             Ok((Bytes::from(piece), hash))
         });
         let mut piece;

@@ -8,6 +8,10 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::yielding;
+
+/// Bytes of one write.
+const STEP_BYTES: usize = 128 << 10;
 /// Bytes that are written between two syncs.
 const WRITE_BYTES: usize = 1 << 20;
 /// Bytes that are freed between two syncs.
@@ -60,7 +64,10 @@ impl Write for Scratch {
             check_room(&self.file, 0)?;
             self.unsynced = 0;
         }
-        self.file.write(bytes).inspect(|written| self.unsynced += written)
+        yielding::thread();
+        self.file
+            .write(&bytes[..bytes.len().min(STEP_BYTES)])
+            .inspect(|written| self.unsynced += written)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,0 +1,97 @@
+//! Parts: a large answer, encoded as its client reads it.
+//!
+//! Protobuf messages that follow each other are read as one. So the pairs of an answer are encoded a few at a time, each time as a
+//! message of the answer's type, and freed at once.
+//!
+//! Promise: the parts, joined, are the bytes of the whole answer.
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::messages::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse};
+use crate::messages::mvccpb::KeyValue;
+
+/// A part ends with the pair that reaches this many bytes, or with this many pairs.
+const PART_BYTES: usize = 96 << 10;
+const PART_PAIRS: usize = 1_024;
+
+/// An answer in its parts, in order.
+pub(super) type Parts = Box<dyn Iterator<Item = Bytes> + Send>;
+
+/// An answer that may be large.
+pub(super) trait InParts: Message + Sized + 'static {
+    /// An answer without a list of pairs is encoded here and now.
+    fn into_parts(self) -> Parts {
+        Box::new(std::iter::once(self.encode_to_vec().into()))
+    }
+}
+
+impl InParts for PutResponse {}
+impl InParts for TxnResponse {}
+
+impl InParts for RangeResponse {
+    fn into_parts(self) -> Parts {
+        let Self { header, kvs, more, count } = self;
+        let pairs = in_runs(kvs).map(|kvs| Self { kvs, ..Self::default() });
+        let first = Self { header, ..Self::default() };
+        encoded([first].into_iter().chain(pairs).chain([Self { more, count, ..Self::default() }]))
+    }
+}
+
+impl InParts for DeleteRangeResponse {
+    fn into_parts(self) -> Parts {
+        let Self { header, deleted, prev_kvs } = self;
+        let pairs = in_runs(prev_kvs).map(|prev_kvs| Self { prev_kvs, ..Self::default() });
+        encoded([Self { header, deleted, prev_kvs: Vec::new() }].into_iter().chain(pairs))
+    }
+}
+
+fn encoded(parts: impl Iterator<Item = impl Message> + Send + 'static) -> Parts {
+    Box::new(parts.map(|part| part.encode_to_vec().into()))
+}
+
+fn in_runs(pairs: Vec<KeyValue>) -> impl Iterator<Item = Vec<KeyValue>> {
+    let mut pairs = pairs.into_iter();
+    std::iter::from_fn(move || {
+        let (mut run, mut bytes) = (Vec::new(), 0);
+        while bytes < PART_BYTES
+            && run.len() < PART_PAIRS
+            && let Some(pair) = pairs.next()
+        {
+            bytes += pair.key.len() + pair.value.len();
+            run.push(pair);
+        }
+        (!run.is_empty()).then_some(run)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::etcdserverpb::ResponseHeader;
+
+    /// Returns how many parts there are.
+    fn assert_joined(answer: impl InParts) -> usize {
+        let whole = answer.encode_to_vec();
+        let parts: Vec<_> = answer.into_parts().collect();
+        assert_eq!(parts.concat(), whole);
+        parts.len()
+    }
+
+    #[test]
+    fn the_parts_are_the_bytes_of_the_whole() {
+        let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
+        for (pairs, bytes, runs) in [(0, 0, 0), (PART_PAIRS + 1, 1, 2), (3, PART_BYTES, 3)] {
+            let pair = |n: usize| KeyValue {
+                key: n.to_string().into(),
+                value: vec![1; bytes].into(),
+                ..KeyValue::default()
+            };
+            let kvs: Vec<_> = (0..pairs).map(pair).collect();
+            let range = RangeResponse { header, kvs: kvs.clone(), more: true, count: 9 };
+            assert_eq!(assert_joined(range), runs + 2);
+            let deletion = DeleteRangeResponse { header, deleted: 9, prev_kvs: kvs };
+            assert_eq!(assert_joined(deletion), runs + 1);
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Yielding: long work lets short work of other threads and tasks go first.
+//!
+//! Linux often wakes a thread on a core that is busy, even beside an idle one, and has it wait there for milliseconds. A small
+//! call passes half a dozen threads. So a thread with long work yields its core every [`RUN`].
+//!
+//! Promise: a thread works at least as long as it has yielded, so that long work goes on where all cores are busy.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// Between two yields, if the last one was short. A yield to nobody takes less than a microsecond.
+const RUN: Duration = Duration::from_micros(100);
+/// Rows of work between two looks at the clock.
+const CLOCK_ROWS: u64 = 16;
+/// Work of fewer rows is short, and never yields.
+const LONG_ROWS: u64 = 64;
+
+thread_local! {
+    static DUE: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Yields the core, if that is due. For each step of long work.
+pub(crate) fn thread() {
+    let now = Instant::now();
+    if DUE.get().is_none_or(|due| now >= due) {
+        std::thread::yield_now();
+        DUE.set(Some(next_due(now, Instant::now())));
+    }
+}
+
+fn next_due(yielded: Instant, resumed: Instant) -> Instant {
+    resumed + RUN.max(resumed - yielded)
+}
+
+/// The same for work that may be short, and is at this row.
+pub(crate) fn at_row(row: u64) {
+    if row >= LONG_ROWS && row.is_multiple_of(CLOCK_ROWS) {
+        thread();
+    }
+}
+
+/// Yields the core, and lets the runtime read its sockets. While tasks are ready, tokio does that only after 61 polls.
+pub(crate) async fn task() {
+    thread();
+    tokio::task::yield_now().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_works_as_long_as_it_has_yielded() {
+        let (began, long) = (Instant::now(), 40 * RUN);
+        assert_eq!(next_due(began, began), began + RUN);
+        assert_eq!(next_due(began, began + long), began + 2 * long);
+    }
+
+    #[test]
+    fn short_work_never_yields() {
+        (0..LONG_ROWS).for_each(at_row);
+        assert_eq!(DUE.get(), None);
+        at_row(LONG_ROWS);
+        assert!(DUE.get().is_some());
+    }
+}
