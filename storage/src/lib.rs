@@ -34,6 +34,7 @@ mod set_aside;
 mod starts_file;
 pub mod state;
 pub mod table;
+pub mod yielding;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

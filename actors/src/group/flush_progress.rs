@@ -68,8 +68,9 @@ impl FlushProgress {
     /// `flush_bytes`. Returns whether there is a new flush to submit.
     pub fn turn(&mut self, bench: &mut ApplyBench, flush_bytes: usize) -> bool {
         if std::mem::take(&mut self.completed) {
-            bench.state().flushed();
+            // First, so that the state decides where a large buffer is freed.
             self.outstanding = None;
+            bench.state().flushed();
         }
         self.buffered_bytes = bench.buffered_bytes();
         self.due |= self.buffered_bytes >= flush_bytes;

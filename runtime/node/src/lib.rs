@@ -127,6 +127,7 @@ pub use polyraft_core::status::{CopyStatus, GroupEvent, GroupStatus, Health, Rol
 pub use polyraft_core::trace::TraceContext;
 pub use polyraft_storage::OpenError;
 pub use polyraft_storage::identity::IdentityError as DataIdentityError;
+pub use polyraft_storage::yielding::{yield_core, yield_core_at};
 pub use polyraft_transport::{
     ConfigError as TransportConfigError, IdentityError, IdentityPart, NodeUri, NodeUriError,
     Refusal, StartError as TransportStartError,

@@ -61,4 +61,3 @@ pub mod status_report;
 pub mod summary;
 pub mod systemd;
 mod wording;
-mod yielding;

@@ -26,6 +26,13 @@ impl Drop for Call {
     }
 }
 
+/// Between the steps of a large request: yields the core, and lets the runtime read its sockets. While tasks are ready, tokio
+/// does that only after 61 polls.
+pub(crate) async fn yield_to_others() {
+    polyraft::yield_core();
+    tokio::task::yield_now().await;
+}
+
 /// Half of the cores that the process may use, rounded up.
 pub(crate) fn half_of_the_cores() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))

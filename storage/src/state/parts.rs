@@ -22,6 +22,7 @@ use crate::state::state_store::{
 };
 use crate::state::write_buffer::WriteBuffer;
 use crate::table::{TableRead, TableStore, TableWrite, WriteSize};
+use crate::yielding::yield_core_at;
 
 /// A part ends with this many rows, or with the row that reaches this many bytes.
 const PART_ROWS: usize = 4_096;
@@ -173,6 +174,7 @@ impl<T: TableStore> TableStateStore<T> {
             && part.len() < PART_BYTES
             && let Some((key, value)) = rest.next()
         {
+            yield_core_at(rows as u64);
             encode_write(&mut part, (key, value.as_deref()));
             (rows, adds) = (rows + 1, adds || value.is_some());
         }
@@ -208,7 +210,8 @@ impl<T: TableStore> TableStateStore<T> {
         // The part's own pages become free.
         let (bytes, operations) = (part.stored.len() as u64, writes.len() as u64 + 2);
         self.write(WriteSize { bytes, operations, makes_room: true }, &mut |write| {
-            for (key, value) in &writes {
+            for (row, (key, value)) in (0..).zip(&writes) {
+                yield_core_at(row);
                 put_value(write, table, &FullKey::new(group, key), *value, &mut stored)?;
             }
             write.delete(APPLIED, &part.key)?;

@@ -31,8 +31,9 @@ use smallvec::SmallVec;
 use crate::field_reader::Malformed;
 use crate::state::applied_row::{AppliedRow, Placement, Side};
 use crate::state::parts;
-use crate::state::write_buffer::WriteBuffer;
+use crate::state::write_buffer::{self, WriteBuffer};
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
+use crate::yielding::yield_core_at;
 
 /// Tables of the state's store, in the order of these ids.
 pub const STATE_TABLES: [&str; 3] = ["state", "applied", "state-2"];
@@ -250,7 +251,8 @@ impl<T: TableStore> TableStateStore<T> {
         }
         let placement = self.remembered(*group);
         let table = table_of(placement.side);
-        for (key, value) in writes.iter() {
+        for (row, (key, value)) in (0..).zip(writes.iter()) {
+            yield_core_at(row);
             put_value(write, table, &FullKey::new(*group, key), value.as_deref(), stored)?;
         }
         let (index, term) = (*applied, *applied_term);
@@ -475,6 +477,7 @@ impl<T: TableStore> GroupState for BufferedState<T> {
     fn flushed(&mut self) {
         if let Some(frozen) = self.frozen.take() {
             self.durable = frozen.applied;
+            write_buffer::free(frozen.writes);
         }
     }
 }

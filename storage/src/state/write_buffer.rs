@@ -11,9 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use polyraft_core::ports::BufferedKey;
+
+use crate::yielding::yield_core_at;
 
 /// Key to value, or `None` for a deletion.
 pub(crate) type Writes = BTreeMap<BufferedKey, Option<Bytes>>;
@@ -23,6 +26,9 @@ const WRITE_OVERHEAD_BYTES: usize = 64;
 
 /// Places in the undo log that stay allocated after a large entry.
 const UNDO_KEPT: usize = 4_096;
+
+/// Rows of a flushed buffer that are dropped without a thread of their own.
+const FREED_IN_PLACE_MAX: usize = 8_192;
 
 /// The active buffer of one group.
 #[derive(Debug, Default)]
@@ -103,6 +109,17 @@ impl WriteBuffer {
         let released = before.as_ref().map_or(0, |value| charge(key, value));
         self.bytes = self.bytes + charged - released;
         before
+    }
+}
+
+/// Drops a frozen buffer. Its caller runs on a thread that groups share, and a million rows take a quarter of a second.
+pub(crate) fn free(writes: Arc<Writes>) {
+    if writes.len() > FREED_IN_PLACE_MAX {
+        // Otherwise the flusher still has it, and drops it on its own thread.
+        let rows = Arc::into_inner(writes).into_iter().flatten();
+        let free = move || (0..).zip(rows).for_each(|(row, _)| yield_core_at(row));
+        // Without a thread they are dropped here.
+        let _ = std::thread::Builder::new().name("polyraft-free".to_owned()).spawn(free);
     }
 }
 

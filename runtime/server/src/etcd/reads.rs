@@ -27,7 +27,7 @@ use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{Position, Refusal, Slice};
 use crate::mvcc::{PAIR_BYTES, Selection, holds_for, holds_for_none, is_filtered};
-use crate::yielding;
+use crate::request_threads::yield_to_others;
 
 /// Once a range without a limit has this many bytes, the rest of it is measured before it is read.
 const MEASURED_FROM_BYTES: u64 = 8 << 20;
@@ -147,7 +147,7 @@ impl<'k> Read<'k> {
             return Ok(part);
         }
         Box::pin(async {
-            yielding::task().await;
+            yield_to_others().await;
             let _turn = self.keyspace.commons().reads.turn(self.keyspace.group().id()).await?;
             self.keyspace.ask(query, Some(slice), Source::Local).await
         })

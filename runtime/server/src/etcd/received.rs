@@ -8,7 +8,7 @@ use futures_core::Stream;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::yielding;
+use crate::request_threads::yield_to_others;
 
 /// Longest that the client of a stream with an end, or of a WebSocket, may read nothing.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -56,7 +56,7 @@ impl<T> Sender<T> {
 
     /// The same for one of many large items: lets others go first, and fails after [`PAUSE_MAX`].
     pub async fn send_in_time(&self, item: T) -> Result<(), Status> {
-        yielding::task().await;
+        yield_to_others().await;
         tokio::time::timeout(PAUSE_MAX, self.send(item)).await.map_err(|_| unread())?
     }
 

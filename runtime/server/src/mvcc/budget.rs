@@ -6,7 +6,6 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use crate::messages::keyspace::{Limits, Refusal};
-use crate::yielding;
 
 /// Charged for a pair beside its key and value: about what it takes in memory.
 pub(crate) const PAIR_BYTES: usize = 128;
@@ -71,7 +70,7 @@ impl Budget {
     /// A row is worked on, at no charge. Long work lets other threads go first.
     pub fn step(&self) {
         self.steps.update(|steps| steps + 1);
-        yielding::at_row(self.steps.get());
+        polyraft::yield_core_at(self.steps.get());
     }
 
     /// A value has to be read, whoever waits for the answer.

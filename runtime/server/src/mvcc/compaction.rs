@@ -19,7 +19,6 @@ use super::refused::Refused;
 use super::rows::{self, Revision};
 use super::size;
 use crate::messages::keyspace::Refusal;
-use crate::yielding;
 
 /// Events walked by an ordinary command while compacted rows are left.
 pub(super) const SWEEP_EVENTS_PER_COMMAND: usize = 64;
@@ -63,17 +62,19 @@ pub(super) struct Swept {
     pub more: bool,
 }
 
-/// Frees what at most `events_max` compacted events left behind.
+/// Frees what at most `events_max` compacted events left behind. No event is left before `from`, which moves on: a scan from the
+/// start would step over every deletion that is not flushed yet.
 pub(super) fn sweep(
     state: &mut dyn State,
-    compacted: i64,
+    (from, compacted): (&mut Revision, i64),
     events_max: usize,
 ) -> Result<Swept, ApplyError> {
-    let (events, more) = compacted_events(state, compacted, events_max)?;
+    let (events, more) = compacted_events(state, (*from, compacted), events_max)?;
     let (mut freed, events_left) = (0, events_max - events.len());
     for (row, (event, key)) in (0..).zip(events) {
-        yielding::at_row(row);
-        for (row, bytes) in freed_rows(state, &key, rows::event_revision(&event))? {
+        polyraft::yield_core_at(row);
+        *from = rows::event_revision(&event);
+        for (row, bytes) in freed_rows(state, &key, *from)? {
             freed += free(state, row, bytes)?;
         }
         freed += size::of_row(&event, &key);
@@ -108,7 +109,7 @@ fn sweep_compacted(
     })?;
     let next = (events.len() > events_max).then(|| events.pop()).flatten();
     for (row, (revision, key)) in (0..).zip(events) {
-        yielding::at_row(row);
+        polyraft::yield_core_at(row);
         for (row, bytes) in freed_rows(state, &key, revision)? {
             if rows::split_version_row(&row).1.main < main {
                 freed += free(state, row, bytes)?;
@@ -126,21 +127,22 @@ fn sweep_compacted(
 
 /// Whether a sweep would free anything.
 pub(super) fn has_garbage(state: &dyn State, compacted: i64) -> Result<bool, ApplyError> {
-    Ok(compacted_events(state, compacted, 0)?.1 || state.get(rows::SWEPT_ROW)?.is_some())
+    Ok(compacted_events(state, (Revision::default(), compacted), 0)?.1
+        || state.get(rows::SWEPT_ROW)?.is_some())
 }
 
 type Events = Vec<(Vec<u8>, Bytes)>;
 
-/// The oldest compacted events, and whether there are more of them.
+/// The oldest compacted events from a revision on, and whether there are more of them.
 fn compacted_events(
     state: &dyn State,
-    compacted: i64,
+    (from, compacted): (Revision, i64),
     events_max: usize,
 ) -> Result<(Events, bool), ApplyError> {
     let mut events = Vec::new();
     let mut more = false;
-    let (from, to) = rows::event_bounds();
-    state.scan(from, to, false, &mut |row, key| {
+    let (from, (_, to)) = (rows::event_row(from), rows::event_bounds());
+    state.scan(Bound::Included(&from), to, false, &mut |row, key| {
         let due = rows::event_revision(row).main < compacted;
         more = due && events.len() == events_max;
         if due && !more {

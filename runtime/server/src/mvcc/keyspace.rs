@@ -13,10 +13,11 @@ use super::compaction::{self, SWEEP_EVENTS_PER_COMMAND, SWEEP_EVENTS_PER_SWEEP};
 use super::feeds::Feeds;
 use super::reader::Reader;
 use super::refused::Refused;
+use super::rows::{self, Revision};
 use super::txn::{Decided, with_revision};
 use super::vitals::Vitals;
 use super::writer::{Writer, header};
-use super::{auth, dump, hash, lease, range, rows, size};
+use super::{auth, dump, hash, lease, range, size};
 use crate::messages::etcdserverpb::{
     AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse,
     AuthUserListResponse, CompactionRequest, CompactionResponse, PutRequest, TxnRequest,
@@ -40,6 +41,8 @@ pub struct Keyspace {
     compacted: i64,
     /// Whether compacted rows are left to free.
     sweeping: bool,
+    /// No event is left before this.
+    swept: Revision,
     /// Of its keys and their history. See [`size`].
     bytes: u64,
     vitals: Arc<Vitals>,
@@ -65,6 +68,7 @@ impl StateMachine for Keyspace {
         // Freed events are at most the compacted revision, which never exceeded the current one.
         self.revision = last.max(self.compacted).max(FIRST_REVISION);
         self.sweeping = compaction::has_garbage(state, self.compacted)?;
+        self.swept = Revision::default();
         self.vitals.leases.load(lease::all(state)?.into_iter());
         self.bytes = size::load(state)?;
         self.auth = Auth::load(state)?;
@@ -120,6 +124,7 @@ impl Keyspace {
             revision: FIRST_REVISION,
             compacted: compaction::NEVER_COMPACTED,
             sweeping: false,
+            swept: Revision::default(),
             bytes: 0,
             vitals,
             auth: Auth::default(),
@@ -256,7 +261,7 @@ impl Keyspace {
         let before = self.bytes;
         self.bytes += added;
         if self.sweeping {
-            let swept = compaction::sweep(state, self.compacted, events_max)?;
+            let swept = compaction::sweep(state, (&mut self.swept, self.compacted), events_max)?;
             self.sweeping = swept.more;
             self.bytes = self.bytes.saturating_sub(swept.freed);
         }

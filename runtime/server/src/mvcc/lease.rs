@@ -16,7 +16,6 @@ use crate::messages::etcdserverpb::{
 };
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::{Refusal, Slice, Swept};
-use crate::yielding;
 
 /// Shortest lease in seconds, as in etcd: one that ends before a new leader is elected would be of no use.
 const SECONDS_MIN: i64 = 2;
@@ -78,7 +77,7 @@ fn some_rows<T>(
     let from = slice.filter(|it| !it.from.is_empty()).map_or(first, |it| Bound::Included(&it.from));
     let (mut found, mut rest) = (Vec::new(), None);
     state.scan_keys(from, to, false, &mut |row, _| {
-        yielding::at_row(found.len() as u64);
+        polyraft::yield_core_at(found.len() as u64);
         match slice.is_some() && found.len() == SLICE_LEN {
             true => rest = Some(Slice { from: row.to_vec().into(), ..Slice::default() }),
             false => found.push(read(row)),
@@ -98,7 +97,7 @@ pub(super) fn rows_within(
         let (start, _) = rows::leased_bounds(lease);
         let (from, to) = ([&start[..], &first].concat(), [&start[..], &end].concat());
         state.scan_keys(Bound::Included(&from), Bound::Excluded(&to), false, &mut |row, _| {
-            yielding::at_row(found.len() as u64);
+            polyraft::yield_core_at(found.len() as u64);
             found.extend(range.contains(&rows::leased_key(row)).then(|| row.to_vec()));
             true
         })?;

@@ -78,7 +78,7 @@ pub(super) fn is_clipped(bound: &[u8]) -> bool {
 }
 
 /// One write's place in the keyspace's history.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Revision {
     /// The transaction.
     pub main: i64,

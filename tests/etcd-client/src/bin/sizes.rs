@@ -24,13 +24,19 @@ use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::probers::{Findings, Probers};
 use polyraft_etcd_client_tests::single_server::{Limits, SingleServer, System, client};
 use polyraft_etcd_client_tests::size_table::{HEAD, Outcome, Row, first_words};
+use thread_priority::NormalThreadSchedulePolicy::{Idle, Other};
+use thread_priority::{
+    ThreadPriority, ThreadSchedulePolicy, set_thread_priority_and_policy, thread_native_id,
+};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The probers run at least this long, and a shorter call is repeated meanwhile.
+/// The probers run at least this long.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
+/// A shorter call is repeated for this long: the 99th percentile then rests on ten puts.
+const REPEATED_FOR: Duration = Duration::from_secs(3);
 /// The probers go on after a call that destroys data, since part of its work follows the answer.
 const AFTERMATH: Duration = Duration::from_millis(500);
 /// For the server to write out the fill, or what it replayed at a restart.
@@ -253,11 +259,14 @@ async fn measure_call(
     Ok(Row { call: name, system, outcome, time, runs, findings, p99_at_rest: None })
 }
 
-/// Sets this thread's priority. Decoding a large answer is the work of a client's own machine, and should not delay the
-/// server here. Only root can take that back, so others leave it.
-fn give_way(gives_way: bool) -> rustix::io::Result<()> {
+/// Has this thread run only while a core is idle, or as usual again. Decoding a large answer is the work of a client's own
+/// machine, and should not delay the server here. Only root can take that back, so others leave it.
+fn give_way(gives_way: bool) -> Result<(), thread_priority::Error> {
+    let policy = if gives_way { Idle } else { Other };
+    let (policy, priority) =
+        (ThreadSchedulePolicy::Normal(policy), ThreadPriority::Os(Default::default()));
     match rustix::process::geteuid().is_root() {
-        true => rustix::process::setpriority_process(None, if gives_way { 19 } else { 0 }),
+        true => set_thread_priority_and_policy(thread_native_id(), priority, policy),
         false => Ok(()),
     }
 }
@@ -266,7 +275,7 @@ fn give_way(gives_way: bool) -> rustix::io::Result<()> {
 async fn repeat(caller: &mut Caller, call: Call) -> (Outcome, Duration, usize) {
     let (first, mut times, mut runs) = (Instant::now(), Vec::new(), 0);
     let (mut answer, mut refusal) = (Answer::default(), None);
-    while runs == 0 || (call.is_repeatable() && first.elapsed() < WINDOW_MIN) {
+    while runs == 0 || (call.is_repeatable() && first.elapsed() < REPEATED_FOR) {
         let began = Instant::now();
         let result = timeout(CALL_TIMEOUT, caller.call(call)).await;
         let time = began.elapsed();

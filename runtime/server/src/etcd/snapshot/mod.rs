@@ -33,7 +33,6 @@ use crate::messages::etcdserverpb::{LeaseTimeToLiveRequest, SnapshotResponse};
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{Dump, DumpedPair, Position, SavedAuth, SavedLease, Slice};
-use crate::yielding;
 
 /// Bytes of one response, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -158,7 +157,7 @@ fn write(
     database.bucket(
         "key",
         places.iter().map(|(revision, (at, length))| {
-            yielding::thread();
+            polyraft::yield_core();
             let mut row = vec![0; *length];
             pairs.file().read_exact_at(&mut row, *at)?;
             Ok((revision_key(*revision), row))
@@ -207,7 +206,7 @@ async fn send(
         let (file, mut piece) = (file.clone(), vec![0; (length - at).min(PIECE_BYTES) as usize]);
         let read = blocking((), move || {
             for (blob, at) in piece.chunks_mut(BLOB_BYTES).zip((at..).step_by(BLOB_BYTES)) {
-                yielding::thread();
+                polyraft::yield_core();
                 file.read_exact_at(blob, at)?;
                 hash.update(blob);
             }

@@ -8,8 +8,6 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::yielding;
-
 /// Bytes of one write.
 const STEP_BYTES: usize = 128 << 10;
 /// Bytes that are written between two syncs.
@@ -64,7 +62,7 @@ impl Write for Scratch {
             check_room(&self.file, 0)?;
             self.unsynced = 0;
         }
-        yielding::thread();
+        polyraft::yield_core();
         self.file
             .write(&bytes[..bytes.len().min(STEP_BYTES)])
             .inspect(|written| self.unsynced += written)

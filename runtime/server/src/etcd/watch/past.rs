@@ -15,7 +15,7 @@ use crate::etcd::statuses;
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{Answer, Events, History, Query, Slice};
-use crate::yielding;
+use crate::request_threads::yield_to_others;
 
 /// Slices that the watchers of a keyspace read at once to catch up.
 const READS_MAX: usize = 2;
@@ -115,7 +115,7 @@ impl Past {
     }
 
     async fn slice(&self, request: &Events, slice: Slice) -> Result<Option<Found>, Status> {
-        yielding::task().await;
+        yield_to_others().await;
         match self.group.read_stale(asked(request.clone(), slice)).await {
             Ok(answer) => Found::decode(answer).map(Some).ok_or_else(mismatched),
             Err(error @ ReadError::Query { .. }) => Err(statuses::of_read(&error)),

@@ -1,4 +1,4 @@
-//! Yielding: long work lets short work of other threads and tasks go first.
+//! Yielding: long work lets short work of other threads go first.
 //!
 //! Linux often wakes a thread on a core that is busy, even beside an idle one, and has it wait there for milliseconds. A small
 //! call passes half a dozen threads. So a thread with long work yields its core every [`RUN`].
@@ -19,8 +19,9 @@ thread_local! {
     static DUE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Yields the core, if that is due. For each step of long work.
-pub(crate) fn thread() {
+/// Lets other threads of this core go first, unless this thread has done so within the last 0.1 ms. Call it between the steps
+/// of work that takes milliseconds. Where all cores are busy, the work takes up to twice as long.
+pub fn yield_core() {
     let now = Instant::now();
     if DUE.get().is_none_or(|due| now >= due) {
         std::thread::yield_now();
@@ -32,17 +33,12 @@ fn next_due(yielded: Instant, resumed: Instant) -> Instant {
     resumed + RUN.max(resumed - yielded)
 }
 
-/// The same for work that may be short, and is at this row.
-pub(crate) fn at_row(row: u64) {
+/// [`yield_core`] for a loop over rows that may be short. `row` counts from 0; the first 64 never yield, and only every 16th
+/// reads the clock.
+pub fn yield_core_at(row: u64) {
     if row >= LONG_ROWS && row.is_multiple_of(CLOCK_ROWS) {
-        thread();
+        yield_core();
     }
-}
-
-/// Yields the core, and lets the runtime read its sockets. While tasks are ready, tokio does that only after 61 polls.
-pub(crate) async fn task() {
-    thread();
-    tokio::task::yield_now().await;
 }
 
 #[cfg(test)]
@@ -58,9 +54,9 @@ mod tests {
 
     #[test]
     fn short_work_never_yields() {
-        (0..LONG_ROWS).for_each(at_row);
+        (0..LONG_ROWS).for_each(yield_core_at);
         assert_eq!(DUE.get(), None);
-        at_row(LONG_ROWS);
+        yield_core_at(LONG_ROWS);
         assert!(DUE.get().is_some());
     }
 }
