@@ -11,9 +11,9 @@ use std::sync::Arc;
 /// Bytes of one write.
 const STEP_BYTES: usize = 128 << 10;
 /// Bytes that are written between two syncs.
-const WRITE_BYTES: usize = 1 << 20;
+const WRITE_BYTES: usize = 256 << 10;
 /// Bytes that are freed between two syncs.
-const FREE_BYTES: u64 = 4 << 20;
+const FREE_BYTES: u64 = 1 << 20;
 
 /// Bytes that stay free on the disk, or a third of a small one: more than a node needs to take puts.
 const KEPT_BYTES: u64 = 128 << 20;
