@@ -33,6 +33,7 @@ mod lease;
 mod lessor;
 mod limits;
 mod lock;
+mod long_polls;
 mod maintenance;
 #[cfg(test)]
 mod member_tests;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tonic::Status;
@@ -24,6 +24,7 @@ use super::kv::KvService;
 use super::kv_calls::KvCalls;
 use super::lease::LeaseService;
 use super::lock::LockService;
+use super::long_polls;
 use super::maintenance::MaintenanceService;
 use super::request_figures::{self, RequestFigures};
 use super::watch::WatchService;
@@ -62,6 +63,7 @@ pub fn routes(keyspaces: Keyspaces, otlp: Option<&Otlp>) -> Routes {
         .add_service(served!(ClusterServer, ClusterService))
         .add_service(served!(MaintenanceServer, MaintenanceService))
         .into_axum_router()
+        .route_layer(map_response(long_polls::allow))
         .route_layer(from_fn_with_state(frame_bytes_max, grpc_gate::admit));
     let framed = from_fn_with_state(KvCalls::uncounted(keyspaces), frame_kv);
     let counted = from_fn_with_state(RequestFigures::new(), request_figures::count);

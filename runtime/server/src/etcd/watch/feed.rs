@@ -255,7 +255,7 @@ impl Feed {
         loop {
             let alone = to.read_alone().await;
             request.after = next - 1;
-            let History { events, upto, compacted, by_keys, .. } =
+            let History { mut events, upto, compacted, by_keys, .. } =
                 match self.past.read(&request, has_read, &mut room).await {
                     Ok(Some(history)) => history,
                     Ok(None) => {
@@ -273,7 +273,7 @@ impl Feed {
             if compacted > next {
                 return self.end(id, Notice::Compacted { watch, oldest: compacted }, &to).await;
             }
-            let events: Vec<_> = events.into_iter().filter(|event| interest.wants(event)).collect();
+            events.retain(|event| interest.wants(event));
             (next, request.by_keys, has_read) = (next.max(upto + 1), by_keys, true);
             count_events(events.len());
             let (is_news, held) =

@@ -80,7 +80,7 @@ impl Watch for WatchService {
     ) -> Result<Response<Responses>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let (out, notices) = outbox(QUEUE_MAX);
-        let responses = Responses::new(notices, keyspace.clone());
+        let response = Responses::respond_with(notices, keyspace.clone());
         let stream = WatchStream {
             _turn: keyspace.stream_turn()?,
             feed: self.0.feeds().of(&keyspace),
@@ -92,7 +92,7 @@ impl Watch for WatchService {
         };
         let keyspaces = self.0.clone();
         tokio::spawn(stream.serve(request.into_inner(), keyspaces));
-        Ok(Response::new(responses))
+        Ok(response)
     }
 }
 

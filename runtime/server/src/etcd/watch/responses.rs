@@ -6,15 +6,18 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use prost::Message as _;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::{Notice, Notices};
 use crate::etcd::keyspaces::KeyspaceHandle;
+use crate::etcd::long_polls::NextPoll;
 use crate::messages::etcdserverpb::{ResponseHeader, WatchResponse};
 use crate::messages::mvccpb::Event;
 
 /// Bytes of events in one response, unless one revision has more. gRPC's clients take 4 MiB by default.
 const EVENT_BYTES_MAX: usize = 1536 << 10;
+/// More events at once are encoded while another thread serves the other requests.
+const INLINE_EVENTS_MAX: usize = 4_096;
 
 /// The stream's other end.
 pub(in crate::etcd) struct Responses {
@@ -22,12 +25,25 @@ pub(in crate::etcd) struct Responses {
     keyspace: KeyspaceHandle,
     /// Parts of a response that was cut.
     rest: VecDeque<WatchResponse>,
+    /// A notice that waits for a long poll.
+    large: Option<Notice>,
+    next: NextPoll,
     is_over: bool,
 }
 
 impl Responses {
-    pub fn new(notices: Notices, keyspace: KeyspaceHandle) -> Self {
-        Self { notices, keyspace, rest: VecDeque::new(), is_over: false }
+    pub fn respond_with(notices: Notices, keyspace: KeyspaceHandle) -> Response<Self> {
+        let (rest, large, next) = <(_, _, NextPoll)>::default();
+        let mut response = Response::new(Self {
+            notices,
+            keyspace,
+            rest,
+            large,
+            next: next.clone(),
+            is_over: false,
+        });
+        response.extensions_mut().insert(next);
+        response
     }
 
     fn respond(&mut self, notice: Notice) -> Result<WatchResponse, Status> {
@@ -106,7 +122,15 @@ impl Stream for Responses {
         if self.is_over {
             return Poll::Ready(None);
         }
+        if let Some(notice) = self.large.take() {
+            return Poll::Ready(Some(self.respond(notice)));
+        }
         let notice = ready!(self.notices.poll_recv(context));
+        if matches!(&notice, Some(Notice::Events { events, .. }) if events.len() > INLINE_EVENTS_MAX)
+        {
+            self.large = notice;
+            return self.next.ask_for_long(context);
+        }
         Poll::Ready(notice.map(|notice| self.respond(notice)))
     }
 }
