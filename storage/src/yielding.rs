@@ -1,7 +1,7 @@
 //! Yielding: long work lets short work of other threads go first.
 //!
 //! Linux often wakes a thread on a core that is busy, even beside an idle one, and has it wait there for milliseconds. A small
-//! call passes half a dozen threads. So a thread with long work yields its core every [`RUN`].
+//! call passes half a dozen threads. So a thread with long work yields its core every 0.1 ms.
 //!
 //! Promise: a thread works at least as long as it has yielded, so that long work goes on where all cores are busy.
 
