@@ -120,6 +120,12 @@ pub trait TableStore: Clone + Send + Sync + 'static {
     /// [`StorageError::Full`] if there is none; [`StorageError::Io`] if the store cannot be asked.
     fn check_room(&self, size: WriteSize) -> Result<(), StorageError>;
 
+    /// Whether the disk's reserve stays free, even if a transaction of `size` copies and splits a page for each row. If not,
+    /// several small ones are better: they reuse each other's pages. May block.
+    fn has_room_to_spare(&self, _size: WriteSize) -> bool {
+        true
+    }
+
     /// Sets `key`, which is greater than every key that `table` ever had, to `value`, durably. The
     /// cheapest change there is.
     ///

@@ -125,3 +125,20 @@ fn a_group_at_rest_replaces_a_leader_whose_disk_stands_still() {
         });
     }
 }
+
+/// Goal: a flush that was put off, because the buffer filled fast, does not wait for the next write.
+#[test]
+fn the_state_is_durable_soon_after_a_burst_of_writes() {
+    simulate(async {
+        let (cluster, _, leader) = at_rest(3).await;
+        let (cell, mut writes) = (cluster.node(leader).cell(GROUP), tokio::task::JoinSet::new());
+        for number in 0..4_000 {
+            let cell = cell.clone();
+            writes.spawn(async move { propose(&cell, GROUP, command(number), DEADLINE).await });
+        }
+        assert!(writes.join_all().await.iter().all(Result::is_ok));
+        sleep(2 * SECOND).await;
+        assert_eq!(cell.addrs().unwrap().desk.durable(), cell.status().applied);
+        cluster.stop().await;
+    });
+}

@@ -209,6 +209,18 @@ fn right_authority_but_not_a_peer() {
     scene.refuses(stranger, Refusal::UnknownPeer);
 }
 
+/// Goal: nodes that start together log no refusal. Method: one names its peers only once the other one has dialled.
+#[test]
+fn a_node_that_has_not_named_its_peers_yet_lets_callers_wait() {
+    let (runtime, authority) = (runtime(), Authority::default());
+    let [early, late] = [1, 2].map(|node| QuicNode::start(&authority, node, runtime.handle()));
+    early.transport.set_peers(&[at(2, late.address())]);
+    runtime.block_on(async { tokio::time::sleep(Duration::from_millis(100)).await });
+    late.transport.set_peers(&[at(1, early.address())]);
+    wait_until("connected", || early.connected(2) && late.connected(1));
+    assert_eq!(late.refused(Refusal::UnknownPeer), 0);
+}
+
 #[test]
 fn a_node_dialled_is_another_one() {
     let scene = Scene::new();

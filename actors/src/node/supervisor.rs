@@ -562,19 +562,21 @@ impl Supervisor {
     }
 
     /// Once an interval, appliers that have something to flush bring their durable state up to date. Returns whether
-    /// the interval has passed.
+    /// the interval has passed and every state was durable: a flush that is put off needs the next interval, too.
     fn flush_all(&mut self, now: Moment) -> bool {
         if now.since(self.looked) < self.parts.settings.flush_interval {
             return false;
         }
         self.looked = now;
+        let mut is_durable = true;
         for (_, cell) in self.parts.directory.groups() {
             let addrs = cell.addrs().filter(|addrs| addrs.desk.progress.wants_flush());
             if let Some(addrs) = addrs {
                 let _ = offer(&addrs.applier, ActorKind::Applier, FlushTick);
+                is_durable &= addrs.desk.durable() >= addrs.desk.progress.applied();
             }
         }
-        true
+        is_durable
     }
 }
 

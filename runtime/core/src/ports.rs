@@ -203,7 +203,8 @@ pub trait StateStore: Send + Sync {
     /// many applied indexes were found damaged, and written anew.
     ///
     /// # Errors
-    /// Nothing may be assumed durable; the store is poisoned.
+    /// [`StorageError::Full`]: nothing was written, and [`Self::flush_part`] may find room. After any other error nothing may be
+    /// assumed durable, and the store is poisoned.
     fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError>;
 
     /// Does one bounded transaction towards the flush of one buffer of any size. Returns whether more are needed. After a

@@ -30,6 +30,8 @@ const APPEARS_MAX: Duration = Duration::from_secs(10);
 const APPEARS_POLL: Duration = Duration::from_millis(20);
 /// Before the registry is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// A registry that does not answer so soon after a start is worth no warning: it may be electing its leader.
+const ELECTED_WITHIN: Duration = Duration::from_secs(20);
 /// Changes of one call that are on their way together.
 const CHANGES_AT_ONCE: usize = 256;
 
@@ -273,7 +275,7 @@ impl Node {
         let (command, group) = (self.group_wish(spec), spec.id());
         let node = Arc::downgrade(self.parts());
         tokio::spawn(async move {
-            let mut is_told = false;
+            let (mut is_told, began) = (false, tokio::time::Instant::now());
             while let Some(parts) = node.upgrade().filter(|parts| !parts.is_stopping()) {
                 // The registry does not hear a question that is sent before there is a link.
                 let mut links = parts.transport.link_status().into_iter();
@@ -284,7 +286,8 @@ impl Node {
                         error,
                         RegistryError::Refused(why) if !matches!(why, Refusal::NotRegistered(_) | Refusal::BeingDeleted(_))
                     );
-                    if is_refused || !std::mem::replace(&mut is_told, true) {
+                    let is_late = began.elapsed() >= ELECTED_WITHIN;
+                    if is_refused || is_late && !std::mem::replace(&mut is_told, true) {
                         tracing::warn!(%group, %error, "a group of the configuration is not created");
                     }
                     if is_refused {

@@ -40,6 +40,12 @@ impl Node {
         is_short(StoreKind::Log, log) || is_short(StoreKind::State, state)
     }
 
+    /// Bytes by which the state of all groups can still grow: free pages in its file, and what its disk and its map have left.
+    /// What was applied within the last seconds may not be counted yet: see [`GroupHandle::durable`]. Never waits.
+    pub fn room_bytes(&self) -> u64 {
+        self.tables()[1].room_bytes()
+    }
+
     /// Returns the free space in the state's file to the file system, while all groups go on. It copies the state of all
     /// of them, and needs room for that. Less than 16 MiB, or an eighth of what is in use, is left where it is. What was
     /// applied within the last seconds may not be in the file yet: see [`GroupHandle::durable`].

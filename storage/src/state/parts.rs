@@ -12,7 +12,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use polyraft_core::ids::{GroupId, LogIndex};
-use polyraft_core::ports::{StateFlush, StateStore, StorageError};
+use polyraft_core::ports::{StateFlush, StorageError};
 
 use crate::field_reader::{FieldReader, Malformed};
 use crate::state::applied_row::AppliedRow;
@@ -25,8 +25,14 @@ use crate::table::{TableRead, TableStore, TableWrite, WriteSize};
 use crate::yielding::yield_core_at;
 
 /// A part ends with this many rows, or with the row that reaches this many bytes.
-const PART_ROWS: usize = 4_096;
-const PART_BYTES: usize = 2 << 20;
+pub(super) struct PartSize {
+    pub rows: usize,
+    bytes: usize,
+}
+
+const PART: PartSize = PartSize { rows: 4_096, bytes: 2 << 20 };
+/// On a disk that has no room to spare for such a part. Each row may copy a page, and LMDB keeps the pages of three transactions.
+pub(super) const SHORT_PART: PartSize = PartSize { rows: 512, bytes: 256 << 10 };
 
 /// Group, applied index, and the part's number.
 type PartKey = [u8; 24];
@@ -106,7 +112,7 @@ struct Part {
 }
 
 impl<T: TableStore> TableStateStore<T> {
-    /// See [`StateStore::flush_part`].
+    /// See [`polyraft_core::ports::StateStore::flush_part`].
     pub(super) fn next_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
         let row = applied_row(&self.table.read()?, flush.group);
         let step = match row {
@@ -125,7 +131,7 @@ impl<T: TableStore> TableStateStore<T> {
     }
 
     fn flush_whole(&self, flush: &StateFlush) -> Result<bool, StorageError> {
-        self.flush(std::slice::from_ref(flush)).map(|_| false)
+        self.flush_at_once(std::slice::from_ref(flush)).map(|_| false)
     }
 
     /// The first part or the last one, of one flush or of all.
@@ -170,8 +176,12 @@ impl<T: TableStore> TableStateStore<T> {
         }
         let mut rest = writes.range::<[u8], _>((after, Bound::Unbounded)).peekable();
         let (mut part, mut rows, mut adds) = (vec![0; size_of::<u32>()], 0, false);
-        while rows < PART_ROWS
-            && part.len() < PART_BYTES
+        let (bytes, operations) = (PART.bytes as u64, PART.rows as u64);
+        let is_roomy =
+            self.table.has_room_to_spare(WriteSize { bytes, operations, makes_room: false });
+        let most = if is_roomy { PART } else { SHORT_PART };
+        while rows < most.rows
+            && part.len() < most.bytes
             && let Some((key, value)) = rest.next()
         {
             yield_core_at(rows as u64);
@@ -224,14 +234,14 @@ impl<T: TableStore> TableStateStore<T> {
 #[cfg(test)]
 mod tests {
     use polyraft_core::ids::Term;
-    use polyraft_core::ports::GroupState;
+    use polyraft_core::ports::{GroupState, StateStore};
 
     use super::*;
     use crate::state::state_store::STATE_TABLES;
     use crate::table::memory::MemoryTable;
 
     const GROUP: GroupId = GroupId::new(7);
-    const KEYS: u32 = 3 * PART_ROWS as u32;
+    const KEYS: u32 = 3 * PART.rows as u32;
 
     /// Entry `index` sets every key to its index, but deletes one in three.
     fn apply(state: &mut dyn GroupState, index: u8) -> StateFlush {
@@ -298,6 +308,22 @@ mod tests {
         state.set_applied(LogIndex::new(3), Term::new(2));
         store.flush(&[state.freeze().unwrap()]).unwrap();
         assert_eq!((shown_entry(&*store.open(GROUP).unwrap()), has_parts(&store)), (2, false));
+    }
+
+    #[test]
+    fn a_disk_that_is_short_of_space_takes_only_small_transactions() {
+        let store = TableStateStore::new(MemoryTable::new(STATE_TABLES.len()));
+        store.table().set_short(true);
+        let flush = apply(&mut *store.open(GROUP).unwrap(), 1);
+        let refused = store.flush(std::slice::from_ref(&flush));
+        assert!(matches!(refused, Err(StorageError::Full { .. })), "{refused:?}");
+        let rows = || store.table().stats().puts + store.table().stats().deletes;
+        let (mut before, mut more) = (rows(), true);
+        while more {
+            more = store.flush_part(&flush).unwrap();
+            assert!(rows() - std::mem::replace(&mut before, rows()) <= SHORT_PART.rows as u64 + 2);
+        }
+        assert_eq!(shown_entry(&*store.open(GROUP).unwrap()), 1);
     }
 
     #[test]

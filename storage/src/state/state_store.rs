@@ -169,25 +169,12 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
     }
 
     fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError> {
-        let mut size = WriteSize::default();
-        for flush in flushes {
-            size.operations += flush.writes.len() as u64 + 1;
-            let values = flush.writes.iter().map(|(key, value)| {
-                (PREFIX_BYTES + key.len() + 4 + value.as_ref().map_or(0, Bytes::len)) as u64
-            });
-            size.bytes += values.sum::<u64>();
+        let rows = flushes.iter().map(|flush| flush.writes.len()).sum::<usize>();
+        if rows > parts::SHORT_PART.rows && !self.table.has_room_to_spare(size_of_all(flushes)) {
+            // The caller goes on in parts, which reuse each other's pages. A larger file would keep its room from the log.
+            return Err(StorageError::Full { what: "the disk, for a large transaction".into() });
         }
-        let (mut value, mut damaged) = (Vec::new(), 0);
-        self.write(size, &mut |write| {
-            failpoint::hit(Step::FlushStart)?;
-            damaged = 0;
-            for flush in flushes {
-                damaged += usize::from(self.flush_group(write, flush, &mut value)?);
-            }
-            Ok(failpoint::hit(Step::FlushInside)?)
-        })?;
-        failpoint::pass(Step::FlushCommitted);
-        Ok(damaged)
+        self.flush_at_once(flushes)
     }
 
     fn flush_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
@@ -230,6 +217,21 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
 }
 
 impl<T: TableStore> TableStateStore<T> {
+    /// [`StateStore::flush`], however short of space the disk is.
+    pub(super) fn flush_at_once(&self, flushes: &[StateFlush]) -> Result<usize, StorageError> {
+        let (mut value, mut damaged) = (Vec::new(), 0);
+        self.write(size_of_all(flushes), &mut |write| {
+            failpoint::hit(Step::FlushStart)?;
+            damaged = 0;
+            for flush in flushes {
+                damaged += usize::from(self.flush_group(write, flush, &mut value)?);
+            }
+            Ok(failpoint::hit(Step::FlushInside)?)
+        })?;
+        failpoint::pass(Step::FlushCommitted);
+        Ok(damaged)
+    }
+
     /// Returns whether the applied row was damaged: it went bad after the group was opened on it, and is
     /// written anew, as all of it is known.
     fn flush_group(
@@ -260,6 +262,18 @@ impl<T: TableStore> TableStateStore<T> {
         write.put(APPLIED, &applied_key, &row.encode(*group))?;
         Ok(is_damaged)
     }
+}
+
+fn size_of_all(flushes: &[StateFlush]) -> WriteSize {
+    let mut size = WriteSize::default();
+    for flush in flushes {
+        size.operations += flush.writes.len() as u64 + 1;
+        let values = flush.writes.iter().map(|(key, value)| {
+            (PREFIX_BYTES + key.len() + 4 + value.as_ref().map_or(0, Bytes::len)) as u64
+        });
+        size.bytes += values.sum::<u64>();
+    }
+    size
 }
 
 /// The table that holds the state of groups on `side`.

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use polyraft_core::ports::BufferedKey;
@@ -29,6 +29,11 @@ const UNDO_KEPT: usize = 4_096;
 
 /// Rows of a flushed buffer that are dropped without a thread of their own.
 const FREED_IN_PLACE_MAX: usize = 8_192;
+/// Threads of a process that drop larger ones.
+const FREEING_THREADS_MAX: usize = 4;
+
+/// Each of those threads holds a clone.
+static FREEING: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 
 /// The active buffer of one group.
 #[derive(Debug, Default)]
@@ -114,10 +119,14 @@ impl WriteBuffer {
 
 /// Drops a frozen buffer. Its caller runs on a thread that groups share, and a million rows take a quarter of a second.
 pub(crate) fn free(writes: Arc<Writes>) {
-    if writes.len() > FREED_IN_PLACE_MAX {
+    if writes.len() > FREED_IN_PLACE_MAX && Arc::strong_count(&FREEING) <= FREEING_THREADS_MAX {
         // Otherwise the flusher still has it, and drops it on its own thread.
         let rows = Arc::into_inner(writes).into_iter().flatten();
-        let free = move || (0..).zip(rows).for_each(|(row, _)| yield_core_at(row));
+        let place = FREEING.clone();
+        let free = move || {
+            (0..).zip(rows).for_each(|(row, _)| yield_core_at(row));
+            drop(place);
+        };
         // Without a thread they are dropped here.
         let _ = std::thread::Builder::new().name("polyraft-free".to_owned()).spawn(free);
     }
@@ -137,6 +146,38 @@ mod tests {
 
     fn writes(pairs: &[(&'static str, Option<&'static str>)]) -> Writes {
         pairs.iter().map(|(key, value)| (key.as_bytes().into(), value.map(Bytes::from))).collect()
+    }
+
+    /// A value that tells on which thread it is dropped.
+    struct Telling(std::sync::mpsc::Sender<std::thread::ThreadId>);
+
+    impl AsRef<[u8]> for Telling {
+        fn as_ref(&self) -> &[u8] {
+            &[]
+        }
+    }
+
+    impl Drop for Telling {
+        fn drop(&mut self) {
+            self.0.send(std::thread::current().id()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_large_buffer_is_freed_on_another_thread_while_one_is_left() {
+        let is_in_place = |rows: usize| {
+            let (tell, told) = std::sync::mpsc::channel();
+            let mut writes: Writes =
+                (1..rows).map(|row| (row.to_be_bytes()[..].into(), None)).collect();
+            writes.insert(BufferedKey::new(), Some(Bytes::from_owner(Telling(tell))));
+            free(Arc::new(writes));
+            told.recv().unwrap() == std::thread::current().id()
+        };
+        assert!(is_in_place(FREED_IN_PLACE_MAX));
+        // Other tests may have all threads for a moment.
+        assert!((0..1_000).any(|_| !is_in_place(FREED_IN_PLACE_MAX + 1)));
+        let _taken = vec![FREEING.clone(); FREEING_THREADS_MAX];
+        assert!(is_in_place(FREED_IN_PLACE_MAX + 1));
     }
 
     #[test]

@@ -24,7 +24,7 @@ use std::ops::{Bound, Deref};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -51,6 +51,8 @@ const ROW_BYTES: u64 = 32;
 /// Bytes of the map beyond its limit, kept back for transactions that make room: two pieces of garbage
 /// collection whose pages are not free yet, each with a redo log and its share of copied branches.
 const ROOM_BYTES: usize = 32 << 20;
+/// After a transaction of this many rows, the room that is left is noted at once.
+const NOTED_ROWS: u64 = 256;
 /// How often, and with what pause, growth waits for the readers inside to leave.
 const GROW_ATTEMPTS: u32 = 2_000;
 const GROW_PAUSE: Duration = Duration::from_millis(1);
@@ -106,6 +108,7 @@ struct Inner {
     defragmenting: Mutex<()>,
     is_short_of_space: AtomicBool,
     is_nearly_full: AtomicBool,
+    room_bytes: AtomicU64,
 }
 
 /// Locked by whoever changes the file.
@@ -187,6 +190,7 @@ impl LmdbTable {
             defragmenting: Mutex::default(),
             is_short_of_space: AtomicBool::new(false),
             is_nearly_full: AtomicBool::new(false),
+            room_bytes: AtomicU64::new(u64::MAX),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -349,7 +353,19 @@ impl TableStore for LmdbTable {
         if let (Ok(()), Some(changed)) = (&written, changed) {
             self.repeat_in_rewrite(&mut writing, changed);
         }
+        if size.operations >= NOTED_ROWS
+            && let Ok(disk) = self.enter().map(|inside| inside.disk())
+        {
+            self.note_space(&disk);
+        }
         written
+    }
+
+    fn has_room_to_spare(&self, size: WriteSize) -> bool {
+        self.enter().is_ok_and(|inside| {
+            let disk = inside.disk();
+            inside.extent_max_after(size) + disk.short <= disk.free + disk.own
+        })
     }
 
     /// Pages are counted only where the file has once been as long as the limit.

@@ -49,6 +49,7 @@ struct Disk {
     stats: MemoryStats,
     next_commit: Option<FailedCommit>,
     full: bool,
+    short: bool,
     hold_syncs: bool,
     /// How to take back, newest last, what was committed but never synced.
     unsynced: Vec<Undo>,
@@ -72,6 +73,12 @@ impl MemoryTable {
     /// Makes every write fail as full, or heals that.
     pub fn set_full(&self, full: bool) {
         self.lock().full = full;
+    }
+
+    /// Makes the disk say that it is short of space, or not.
+    #[cfg(test)]
+    pub(crate) fn set_short(&self, short: bool) {
+        self.lock().short = short;
     }
 
     /// Takes back every fault that was switched on and has not happened, and frees a full disk.
@@ -180,6 +187,10 @@ impl TableStore for MemoryTable {
         }
         let source = std::io::Error::other("simulated sync failure");
         Err(StorageError::Io { doing: "committing to memory", source: Box::new(source) })
+    }
+
+    fn has_room_to_spare(&self, _: WriteSize) -> bool {
+        !self.lock().short
     }
 
     /// It has no limit: a disk that is full is met by the write.

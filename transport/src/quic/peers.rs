@@ -31,9 +31,17 @@ pub(super) const CANDIDATES_MAX: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
+    /// Whether the set was ever changed: a node listens before it names its peers.
+    is_named: watch::Sender<bool>,
 }
 
 impl Peers {
+    /// Returns once the set has been changed for the first time.
+    pub(super) async fn named(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.is_named.subscribe().wait_for(|is_named| *is_named).await;
+    }
+
     pub(super) fn get(&self, node: NodeId) -> Option<Arc<Link>> {
         self.links.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
     }
@@ -45,7 +53,9 @@ impl Peers {
 
     /// Changes the set as a whole.
     pub(super) fn change<T>(&self, f: impl FnOnce(&mut BTreeMap<NodeId, Arc<Link>>) -> T) -> T {
-        f(&mut self.links.write().unwrap_or_else(PoisonError::into_inner))
+        let changed = f(&mut self.links.write().unwrap_or_else(PoisonError::into_inner));
+        self.is_named.send_replace(true);
+        changed
     }
 }
 

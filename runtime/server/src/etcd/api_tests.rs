@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use polyraft::certificates::{CertificateAuthority, Validity};
 use polyraft::{
-    ClusterConfig, ClusterConfigBuilder, GroupId, GroupSpec, NodeConfig, NodeId, Profile, TlsPaths,
+    ClusterConfig, ClusterConfigBuilder, GroupId, GroupSpec, NodeConfig, NodeConfigBuilder, NodeId,
+    Profile, StorageConfig, TlsPaths,
 };
 use tempfile::TempDir;
 use tonic::transport::Channel;
@@ -49,6 +50,14 @@ impl Lone {
         Self::start_in(certified(nodes), 1, cluster, "127.0.0.1:0", settings).await
     }
 
+    /// One node with the smallest map for its state.
+    pub async fn small() -> Self {
+        let cluster = cluster_of(&["127.0.0.1:1".to_owned()]);
+        let storage = StorageConfig { state_map_bytes: 48 << 20, ..StorageConfig::default() };
+        let config = NodeConfig::builder().cluster(cluster).storage(storage);
+        Self::start_from(config, certified(1), 1, "127.0.0.1:0", ServerSettings::default()).await
+    }
+
     /// Two nodes that reach each other.
     pub async fn pair() -> [Self; 2] {
         let (dir, addresses) = (certified(2), free_addresses());
@@ -80,8 +89,17 @@ impl Lone {
         listen: &str,
         settings: ServerSettings,
     ) -> Self {
-        let config = NodeConfig::builder()
-            .cluster(cluster)
+        Self::start_from(NodeConfig::builder().cluster(cluster), dir, node, listen, settings).await
+    }
+
+    async fn start_from(
+        config: NodeConfigBuilder,
+        dir: Arc<TempDir>,
+        node: u64,
+        listen: &str,
+        settings: ServerSettings,
+    ) -> Self {
+        let config = config
             .node_id(NodeId::new(node))
             .data_dir(dir.path().join(format!("data-{node}")))
             .listen(listen.parse().unwrap())

@@ -8,11 +8,11 @@ use polyraft::GroupHandle;
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::limits::{Commons, Limit};
+use super::limits::{Commons, Limit, ROWS_WITHOUT_TURN, WAIT_MAX};
 use super::reads::{Part, Source};
 use super::room::{Room, SMALL_BYTES, Stop};
 use super::shares::{Turn, blocking};
-use super::statuses;
+use super::{deletions, statuses};
 use crate::access::AccessRole;
 use crate::messages::etcdserverpb::{AuthStatusRequest, AuthStatusResponse, ResponseHeader};
 use crate::messages::keyspace::answer::Kind as AnswerKind;
@@ -129,7 +129,8 @@ impl KeyspaceHandle {
         }
     }
 
-    /// The same for a command that may need much memory. If it does, the command is refused, and proposed again with more room.
+    /// The same for a command that may need much memory or time. If it does, the command is refused, and proposed again with
+    /// more room, or as a long write.
     pub async fn write(&self, command: CommandKind) -> Result<(AnswerKind, u64, Room), Status> {
         let (mut command, mut room) = (self.checked(command)?, self.room());
         match self.commons.is_short_of_space() {
@@ -139,20 +140,53 @@ impl KeyspaceHandle {
             }
             false => self.commons.growth.forget(),
         }
+        let ranges = command.kind.as_ref().map(deletions::ranges_of).unwrap_or_default();
+        let _admitted = match ranges.is_empty() {
+            true => None,
+            false => Some(Box::pin(deletions::admit(self, &ranges)).await?),
+        };
+        let mut is_long = false;
         loop {
             command.limits = self.commons.command(room.bytes()).limits;
-            let (body, term) = self.applied(command.encode_to_vec()).await?;
+            let (body, term) = if is_long {
+                Box::pin(self.applied_in_turn(command.encode_to_vec())).await?
+            } else {
+                command.limits.iter_mut().for_each(|limits| limits.rows = ROWS_WITHOUT_TURN);
+                self.applied(command.encode_to_vec()).await?
+            };
             let bytes = body.len();
             let answer = match bytes > INLINE_BYTES_MAX {
                 true => Box::pin(blocking((), || decoded(body))).await??,
                 false => decoded(body)?,
             };
-            if answer.kind != Some(AnswerKind::Refusal(Refusal::AnswerTooLarge.into())) {
+            let is_refused = |why: Refusal| answer.kind == Some(AnswerKind::Refusal(why.into()));
+            if is_refused(Refusal::AnswerTooLarge) {
+                Box::pin(room.after(Stop::NoRoom(room.bytes() + 1))).await?;
+            } else if is_refused(Refusal::TooManyRows) && !is_long {
+                is_long = true;
+            } else {
                 room.shrink_to(bytes as u64);
                 return Ok((accepted(answer)?.kind, term, room));
             }
-            Box::pin(room.after(Stop::NoRoom(room.bytes() + 1))).await?;
         }
+    }
+
+    /// Long writes enter the log one by one: other calls get in between, and one whose client has gone is never proposed.
+    async fn applied_in_turn(&self, command: Vec<u8>) -> Result<(Bytes, u64), Status> {
+        let turn = tokio::time::timeout(WAIT_MAX, self.commons.long_writes.turn(self.group.id()));
+        let turn = turn.await.map_err(|_| {
+            Limit::Rows.refuse(format!(
+                "polyraft: writes that look at more than {ROWS_WITHOUT_TURN} versions take turns, and this one has waited \
+                 {WAIT_MAX:?}; read large ranges in requests of their own"
+            ))
+        })??;
+        // The turn lasts until the entry is applied, also if the client goes.
+        let keyspace = Self { group: self.group.with_deadline(WAIT_MAX), ..self.clone() };
+        let applied = tokio::spawn(async move {
+            let _turn = turn;
+            keyspace.applied(command).await
+        });
+        applied.await.map_err(|_| Status::internal("polyraft: the request was interrupted"))?
     }
 
     fn checked(&self, kind: CommandKind) -> Result<Command, Status> {

@@ -1,14 +1,12 @@
 //! `etcdserverpb.KV`.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response, Status};
 
 use super::compactor::pause_after_sweep;
 use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
 use super::reads::{self, Source};
 use super::received::Received;
-use super::room::Room;
+use super::room::{Room, in_room};
 use super::{range_stream, validate};
 use crate::messages::etcdserverpb::kv_server::Kv;
 use crate::messages::etcdserverpb::{
@@ -95,15 +93,6 @@ impl Kv for KvService {
             _ => Err(mismatched()),
         }
     }
-}
-
-/// A response that keeps its room for as long as its extensions are kept.
-fn in_room<T>((answer, room): (T, Room)) -> Response<T> {
-    let mut response = Response::new(answer);
-    if room.is_charged() {
-        response.extensions_mut().insert(Arc::new(room));
-    }
-    response
 }
 
 /// Answers a range, which must be valid.

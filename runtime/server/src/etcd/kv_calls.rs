@@ -34,6 +34,7 @@ use super::framing::{PREFIX_BYTES, prefix_for, prefix_of, put_message};
 use super::grpc_gate::{check_len, is_grpc};
 use super::keyspaces::Keyspaces;
 use super::kv::KvService;
+use super::lease::LeaseService;
 use super::parts::InParts;
 use super::received::Received;
 use super::request_figures::RequestFigures;
@@ -42,34 +43,41 @@ use super::routes::RESPONSE_BYTES_MAX;
 use super::shares::blocking;
 use crate::listener::{Answer, Shortcut};
 use crate::messages::etcdserverpb::kv_server::Kv;
+use crate::messages::etcdserverpb::lease_server::Lease;
 
 /// Larger answers are measured on another thread.
 const INLINE_BYTES_MAX: u64 = 512 << 10;
 
-/// The answer of a method of [`Kv`].
+/// The answer of a method of a service.
 type Answering<'a, T> =
     Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send + 'a>>;
-type Method<Q, A> = for<'a> fn(&'a KvService, tonic::Request<Q>) -> Answering<'a, A>;
+type Method<Q, A> = for<'a> fn(&'a KvCalls, tonic::Request<Q>) -> Answering<'a, A>;
 
 /// Marks a call from this process. It gets its answer in one frame, and the answer's room as an extension.
 #[derive(Clone, Copy)]
 pub(super) struct Internal;
 
-/// Serves calls of `Range`, `Put`, `DeleteRange` and `Txn`.
+/// Serves calls of `Range`, `Put`, `DeleteRange` and `Txn`, and the two of leases whose answers may be large.
 pub(crate) struct KvCalls {
     kv: KvService,
+    leases: LeaseService,
     /// Unless somebody else counts.
     figures: Option<Arc<RequestFigures>>,
 }
 
 impl KvCalls {
     pub fn new(keyspaces: Keyspaces) -> Arc<Self> {
-        Arc::new(Self { kv: KvService(keyspaces), figures: Some(RequestFigures::new()) })
+        Self::counted_in(keyspaces, Some(RequestFigures::new()))
     }
 
     /// For routes, which count their requests themselves.
     pub(super) fn uncounted(keyspaces: Keyspaces) -> Arc<Self> {
-        Arc::new(Self { kv: KvService(keyspaces), figures: None })
+        Self::counted_in(keyspaces, None)
+    }
+
+    fn counted_in(keyspaces: Keyspaces, figures: Option<Arc<RequestFigures>>) -> Arc<Self> {
+        let leases = LeaseService(keyspaces.clone());
+        Arc::new(Self { kv: KvService(keyspaces), leases, figures })
     }
 
     /// Begins to answer `request`, or gives it back.
@@ -80,11 +88,17 @@ impl KvCalls {
         let is_call = request.method() == axum::http::Method::POST
             && is_grpc(request.headers())
             && matches!(encoding_of(request.headers()), b"identity" | b"gzip");
-        Ok(match request.uri().path().strip_prefix("/etcdserverpb.KV/").filter(|_| is_call) {
-            Some("Range") => self.call(request, |kv, request| kv.range(request)),
-            Some("Put") => self.call(request, |kv, request| kv.put(request)),
-            Some("DeleteRange") => self.call(request, |kv, request| kv.delete_range(request)),
-            Some("Txn") => self.call(request, |kv, request| kv.txn(request)),
+        Ok(match request.uri().path().strip_prefix("/etcdserverpb.").filter(|_| is_call) {
+            Some("KV/Range") => self.call(request, |it, request| it.kv.range(request)),
+            Some("KV/Put") => self.call(request, |it, request| it.kv.put(request)),
+            Some("KV/DeleteRange") => self.call(request, |it, request| it.kv.delete_range(request)),
+            Some("KV/Txn") => self.call(request, |it, request| it.kv.txn(request)),
+            Some("Lease/LeaseTimeToLive") => {
+                self.call(request, |it, request| it.leases.lease_time_to_live(request))
+            }
+            Some("Lease/LeaseLeases") => {
+                self.call(request, |it, request| it.leases.lease_leases(request))
+            }
             _ => return Err(Box::new(request)),
         })
     }
@@ -108,7 +122,7 @@ impl KvCalls {
             let answered = async {
                 let message = read_message(body, is_gzip, max).await?;
                 let request = tonic::Request::from_parts(metadata, extensions, message);
-                let (_, answer, mut extensions) = method(&self.kv, request).await?.into_parts();
+                let (_, answer, mut extensions) = method(&self, request).await?.into_parts();
                 match extensions.remove::<Arc<Room>>() {
                     Some(room) => Box::pin(respond_in(room, answer, is_internal)).await,
                     None => Ok(respond(Some(framed(&answer)?.into()), None)),

@@ -13,6 +13,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
 use super::reads::{self, Source};
 use super::received::{Received, Sender, produced};
+use super::room::in_room;
 use crate::messages::etcdserverpb::lease_server::Lease;
 use crate::messages::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -86,9 +87,9 @@ impl Lease for LeaseService {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        let (mut response, _) = reads::time_to_live(&keyspace, request.into_inner()).await?;
+        let (mut response, room) = reads::time_to_live(&keyspace, request.into_inner()).await?;
         response.header = keyspace.header(response.header);
-        Ok(Response::new(response))
+        Ok(in_room((response, room)))
     }
 
     async fn lease_leases(
@@ -96,9 +97,9 @@ impl Lease for LeaseService {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        let (mut response, _) = reads::leases(&keyspace, Source::Latest).await?;
+        let (mut response, room) = reads::leases(&keyspace, Source::Latest).await?;
         response.header = keyspace.header(response.header);
-        Ok(Response::new(response))
+        Ok(in_room((response, room)))
     }
 }
 

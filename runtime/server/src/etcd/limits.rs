@@ -26,6 +26,10 @@ pub(super) const DELETED_KEYS_MAX_IF_SHORT: u64 = 1 << 15;
 const GROWTH_BYTES_MAX_IF_SHORT: u64 = 2 << 20;
 /// Rows that a request which writes may look at.
 pub(super) const ROWS_MAX: u64 = 1 << 21;
+/// The same unless it has its keyspace's turn for long writes: some milliseconds.
+pub(super) const ROWS_WITHOUT_TURN: u64 = 1 << 14;
+/// Longest that a request waits for memory in all, or for a turn to write.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(20);
 /// The cluster version from which commands have limits.
 const WITH_LIMITS: u32 = 3;
 /// The one from which they have proofs of tokens: see `Command::is_version_4`.
@@ -135,11 +139,15 @@ pub(super) struct Commons {
     pub tokens: TokenUses,
     pub memory: Arc<Memory>,
     pub defragmentations: Shares,
+    /// Deletions that need much of the room on the disk.
+    pub deletions: Shares,
     /// Hashes and checks of passwords, which take a thread for some 50 ms.
     pub passwords: Shares,
     /// Slices of reads, but for the first one of each.
     pub reads: Shares,
     pub range_streams: Shares,
+    /// Writes that look at more than [`ROWS_WITHOUT_TURN`]. Nothing interrupts one that is in the log.
+    pub long_writes: Shares,
     /// Snapshots, which take temporary files of twice their keyspace's size until they are read.
     pub snapshots: Shares,
     /// Of watchers, keep-alives, observers, and candidates that wait.
@@ -161,10 +169,12 @@ impl Commons {
             tokens: TokenUses::new(bounds.token_lifetime),
             memory: Arc::new(Memory::new(bounds.answer_bytes_max)),
             defragmentations: Shares::new(Limit::Disk, "defragmentations", (1, 1), 16),
+            deletions: Shares::new(Limit::Disk, "large deletions", (1, 1), 4_096),
             passwords: Shares::new(Limit::Passwords, "password checks", (half, 2 * half), 4_096),
             // The workers take keyspaces in turn, so the node needs no limit of its own.
             reads: Shares::new(Limit::Reads, "large reads", (1, 1 << 20), 4_096),
             range_streams: Shares::new(Limit::Reads, "streamed ranges", (16, 256), 4_096),
+            long_writes: Shares::new(Limit::Rows, "long writes", (1, 1 << 20), 4_096),
             snapshots: Shares::new(Limit::Snapshots, "snapshots", (2, 64), 16),
             streams: Shares::new(Limit::Streams, "streams", (1 << 15, 1 << 17), usize::MAX),
             watchers: Shares::new(Limit::Watchers, "watchers", (1 << 18, 1 << 20), usize::MAX),

@@ -198,13 +198,7 @@ async fn settle(keyspace: &KeyspaceHandle) -> Result<(), Status> {
     };
     // A keyspace that is compacted all the time always has some garbage.
     let _ = tokio::time::timeout(SETTLE_MAX, swept).await;
-    let applied = group.status().applied;
-    let flushed = async {
-        while group.durable().is_some_and(|durable| durable < applied) {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-        }
-    };
-    tokio::time::timeout(SETTLE_MAX, flushed).await.map_err(|_| {
+    super::deletions::flushed(group, SETTLE_MAX).await.then_some(()).ok_or_else(|| {
         Limit::Disk.refuse(format!(
             "polyraft: the keyspace's state was not written within {SETTLE_MAX:?}; is the disk full? See /readyz"
         ))

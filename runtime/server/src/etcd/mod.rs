@@ -18,6 +18,7 @@ mod auth;
 mod client_urls;
 mod cluster;
 mod compactor;
+mod deletions;
 mod election;
 mod etcd_metrics;
 mod framing;
@@ -49,6 +50,7 @@ mod request_figures;
 mod room;
 mod routes;
 mod routing;
+mod runs;
 mod shares;
 #[cfg(test)]
 mod size_tests;

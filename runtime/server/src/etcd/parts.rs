@@ -8,7 +8,10 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::messages::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse};
+use crate::messages::etcdserverpb::{
+    DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse,
+    TxnResponse,
+};
 use crate::messages::mvccpb::KeyValue;
 
 /// A part ends with the pair that reaches this many bytes, or with this many pairs.
@@ -28,11 +31,19 @@ pub(super) trait InParts: Message + Sized + 'static {
 
 impl InParts for PutResponse {}
 impl InParts for TxnResponse {}
+impl InParts for LeaseLeasesResponse {}
+
+impl InParts for LeaseTimeToLiveResponse {
+    fn into_parts(mut self) -> Parts {
+        let keys = in_runs(std::mem::take(&mut self.keys), Bytes::len);
+        encoded([self].into_iter().chain(keys.map(|keys| Self { keys, ..Self::default() })))
+    }
+}
 
 impl InParts for RangeResponse {
     fn into_parts(self) -> Parts {
         let Self { header, kvs, more, count } = self;
-        let pairs = in_runs(kvs).map(|kvs| Self { kvs, ..Self::default() });
+        let pairs = in_runs(kvs, pair_bytes).map(|kvs| Self { kvs, ..Self::default() });
         let first = Self { header, ..Self::default() };
         encoded([first].into_iter().chain(pairs).chain([Self { more, count, ..Self::default() }]))
     }
@@ -41,7 +52,8 @@ impl InParts for RangeResponse {
 impl InParts for DeleteRangeResponse {
     fn into_parts(self) -> Parts {
         let Self { header, deleted, prev_kvs } = self;
-        let pairs = in_runs(prev_kvs).map(|prev_kvs| Self { prev_kvs, ..Self::default() });
+        let pairs =
+            in_runs(prev_kvs, pair_bytes).map(|prev_kvs| Self { prev_kvs, ..Self::default() });
         encoded([Self { header, deleted, prev_kvs: Vec::new() }].into_iter().chain(pairs))
     }
 }
@@ -50,7 +62,11 @@ fn encoded(parts: impl Iterator<Item = impl Message> + Send + 'static) -> Parts 
     Box::new(parts.map(|part| part.encode_to_vec().into()))
 }
 
-fn in_runs(pairs: Vec<KeyValue>) -> impl Iterator<Item = Vec<KeyValue>> {
+fn pair_bytes(pair: &KeyValue) -> usize {
+    pair.key.len() + pair.value.len()
+}
+
+fn in_runs<T>(pairs: Vec<T>, bytes_of: fn(&T) -> usize) -> impl Iterator<Item = Vec<T>> {
     let mut pairs = pairs.into_iter();
     std::iter::from_fn(move || {
         let (mut run, mut bytes) = (Vec::new(), 0);
@@ -58,7 +74,7 @@ fn in_runs(pairs: Vec<KeyValue>) -> impl Iterator<Item = Vec<KeyValue>> {
             && run.len() < PART_PAIRS
             && let Some(pair) = pairs.next()
         {
-            bytes += pair.key.len() + pair.value.len();
+            bytes += bytes_of(&pair);
             run.push(pair);
         }
         (!run.is_empty()).then_some(run)
@@ -90,6 +106,9 @@ mod tests {
             let kvs: Vec<_> = (0..pairs).map(pair).collect();
             let range = RangeResponse { header, kvs: kvs.clone(), more: true, count: 9 };
             assert_eq!(assert_joined(range), runs + 2);
+            let keys = kvs.iter().map(|kv| kv.value.clone()).collect();
+            let lease = LeaseTimeToLiveResponse { header, id: 1, ttl: 2, granted_ttl: 3, keys };
+            assert_eq!(assert_joined(lease), runs + 1);
             let deletion = DeleteRangeResponse { header, deleted: 9, prev_kvs: kvs };
             assert_eq!(assert_joined(deletion), runs + 1);
         }

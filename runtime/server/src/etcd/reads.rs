@@ -6,12 +6,14 @@
 //!
 //! Promise: all slices of a range or a transaction are of one revision. A read ends when its client has gone.
 
+use std::mem::take;
 use std::pin::Pin;
 
 use tonic::{Code, Status};
 
 use super::keyspaces::{KeyspaceHandle, mismatched};
 use super::room::{Room, Stop};
+use super::runs::Runs;
 use super::shares::blocking;
 use super::statuses;
 use crate::messages::etcdserverpb::compare::CompareTarget;
@@ -210,6 +212,7 @@ impl<'k> Read<'k> {
     ) -> Result<RangeResponse, Stop> {
         let (selection, mut rest) = (Selection::of(request), Some(rest));
         let mut is_measured = selection.keep < usize::MAX || is_filtered(request);
+        let (mut pairs, mut runs) = (response.kvs.len(), Runs::new(take(&mut response.kvs)));
         while let Some(slice) = rest {
             if !is_measured && self.bytes > MEASURED_FROM_BYTES {
                 self.measure(request, slice.clone()).await?;
@@ -218,10 +221,12 @@ impl<'k> Read<'k> {
             let part = self.next(QueryKind::Range(request.clone()), slice).await?;
             let AnswerKind::Range(more) = part.kind else { return Err(mismatched().into()) };
             self.bytes += part.bytes;
-            response.kvs.extend(more.kvs);
+            pairs += more.kvs.len();
+            runs.push(more.kvs);
             (response.count, rest) = (response.count + more.count, part.rest);
             let is_too_large = selection.is_ranked && self.room.is_too_large(self.bytes);
-            if is_too_large || selection.is_crowded(response.kvs.len()) {
+            if is_too_large || selection.is_crowded(pairs) {
+                response.kvs = runs.joined().await;
                 response = sorted(request, response, move |request, all| {
                     selection.rank(request, &mut all.kvs)
                 })
@@ -229,9 +234,11 @@ impl<'k> Read<'k> {
                 let bytes =
                     response.kvs.iter().map(|kv| PAIR_BYTES + kv.key.len() + kv.value.len());
                 self.bytes = before + bytes.sum::<usize>() as u64;
+                (pairs, runs) = (response.kvs.len(), Runs::new(take(&mut response.kvs)));
             }
             self.room.grow_to(self.bytes)?;
         }
+        response.kvs = runs.joined().await;
         Ok(sorted(request, response, Selection::finish).await?)
     }
 
@@ -341,18 +348,19 @@ impl<'k> Read<'k> {
         &mut self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Stop> {
-        let (mut all, mut slice) = (None, Slice::default());
+        let (mut first, mut keys, mut slice) = (None, Runs::new(Vec::new()), Slice::default());
         loop {
             let part = self.next(QueryKind::TimeToLive(request), slice).await?;
             let AnswerKind::TimeToLive(mut more) = part.kind else {
                 return Err(mismatched().into());
             };
             self.hold(part.bytes)?;
-            let keys = std::mem::take(&mut more.keys);
-            let mut response = all.unwrap_or(more);
-            response.keys.extend(keys);
-            let Some(rest) = part.rest else { return Ok(response) };
-            (all, slice) = (Some(response), rest);
+            keys.push(take(&mut more.keys));
+            let response = first.unwrap_or(more);
+            let Some(rest) = part.rest else {
+                return Ok(LeaseTimeToLiveResponse { keys: keys.joined().await, ..response });
+            };
+            (first, slice) = (Some(response), rest);
         }
     }
 }

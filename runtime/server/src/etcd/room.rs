@@ -12,16 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::GroupId;
-use tonic::Status;
+use tokio::time::Instant;
+use tonic::{Response, Status};
 
-use super::limits::Limit;
+use super::limits::{Limit, WAIT_MAX};
 use super::received::{Received, produced};
 use super::shares::{Shares, Turn};
 
 /// Answers up to this size are not charged.
 pub(super) const SMALL_BYTES: u64 = 64 << 10;
-/// Longest that an answer waits for memory.
-const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Longest that the client of a charged answer may read nothing while others wait for its memory.
 const UNREAD_MAX: Duration = Duration::from_secs(5);
 /// Bytes of such an answer that go to its connection at once.
@@ -70,6 +69,15 @@ impl From<Status> for Stop {
     }
 }
 
+/// A response that keeps its room for as long as its extensions are kept.
+pub(super) fn in_room<T>((answer, room): (T, Room)) -> Response<T> {
+    let mut response = Response::new(answer);
+    if room.is_charged() {
+        response.extensions_mut().insert(Arc::new(room));
+    }
+    response
+}
+
 /// Copies of an answer's pieces, made as its client reads. A connection would keep the answer itself, with its room, for as long as
 /// the client likes. Here the last item is an error once the client stands in the way of others, or pauses too long.
 pub(super) fn in_pieces(
@@ -103,11 +111,13 @@ pub(super) struct Room {
     /// What the turn is for.
     bytes: u64,
     tears: u32,
+    /// For memory, over all tries.
+    waited: Duration,
 }
 
 impl Room {
     pub fn new(memory: Arc<Memory>, keyspace: GroupId) -> Self {
-        Self { memory, keyspace, turn: None, bytes: 0, tears: 0 }
+        Self { memory, keyspace, turn: None, bytes: 0, tears: 0, waited: Duration::ZERO }
     }
 
     /// Bytes that the answer may have now.
@@ -174,9 +184,10 @@ impl Room {
         self.check(bytes)?;
         self.shrink_to(0);
         let bytes = bytes.saturating_mul(GROWTH).min(self.memory.answer_bytes_max);
-        let turn =
-            tokio::time::timeout(WAIT_MAX, self.memory.shares.turn_of(self.keyspace, kib(bytes)));
-        let turn = turn.await.map_err(|_| {
+        let (turn, began) = (self.memory.shares.turn_of(self.keyspace, kib(bytes)), Instant::now());
+        let turn = tokio::time::timeout(WAIT_MAX.saturating_sub(self.waited), turn).await;
+        self.waited += began.elapsed();
+        let turn = turn.map_err(|_| {
             Limit::Memory.refuse(format!(
                 "polyraft: other large answers have held the memory for {WAIT_MAX:?} (server.answer_bytes_max)"
             ))
@@ -207,6 +218,23 @@ mod tests {
         first.shrink_to(8 * MIB);
         second.after(Stop::NoRoom(9 * MIB)).await.unwrap();
         assert_eq!(second.bytes(), 16 * MIB);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_waits_of_one_answer_add_up() {
+        let memory = Arc::new(Memory::new(16 * MIB));
+        let [mut first, mut second, mut waiting] =
+            [(); 3].map(|()| Room::new(memory.clone(), GroupId::new(1)));
+        first.grow_to(16 * MIB).unwrap();
+        second.grow_to(8 * MIB).unwrap();
+        let began = Instant::now();
+        tokio::spawn(async move {
+            tokio::time::sleep(WAIT_MAX / 2).await;
+            drop(second);
+        });
+        waiting.after(Stop::NoRoom(MIB)).await.unwrap();
+        waiting.after(Stop::NoRoom(9 * MIB)).await.unwrap_err();
+        assert_eq!(began.elapsed().as_secs(), WAIT_MAX.as_secs());
     }
 
     #[tokio::test(start_paused = true)]

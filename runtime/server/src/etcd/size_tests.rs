@@ -1,5 +1,6 @@
 //! Goal: garbage goes, large requests are served, and a greedy client is bounded. Method: real nodes and their client ports.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -7,13 +8,16 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::api_tests::Lone;
+use super::lease::LeaseService;
 use super::received::Received;
+use super::room::Room;
 use super::stream_tests::serving;
 use crate::auto_compaction::AutoCompaction;
 use crate::instance::ServerSettings;
 use crate::messages::etcdserverpb::auth_client::AuthClient;
 use crate::messages::etcdserverpb::kv_client::KvClient;
 use crate::messages::etcdserverpb::lease_client::LeaseClient;
+use crate::messages::etcdserverpb::lease_server::Lease;
 use crate::messages::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::messages::etcdserverpb::range_request::SortOrder;
 use crate::messages::etcdserverpb::request_op::Request;
@@ -287,6 +291,75 @@ async fn a_keep_alive_that_waits_for_a_busy_keyspace_keeps_its_lease() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     out.try_send(LeaseKeepAliveRequest { id }).unwrap();
     assert_eq!(responses.message().await.unwrap().unwrap().ttl, 3);
+    node.instance.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_keys_of_a_lease_are_charged_until_they_are_read() {
+    let node = Lone::start(1).await;
+    let mut kv = filled(&node, 0, 1).await;
+    let mut leases = LeaseClient::new(node.channel().await);
+    leases.lease_grant(LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
+    let keys = Vec::from_iter((1..=100).map(|key| Bytes::from(vec![key; 1_000])));
+    for key in keys.clone() {
+        kv.put(PutRequest { key, lease: 7, ..PutRequest::default() }).await.unwrap();
+    }
+    let request = LeaseTimeToLiveRequest { id: 7, keys: true };
+    assert_eq!(leases.lease_time_to_live(request).await.unwrap().into_inner().keys, keys);
+    let service = LeaseService(super::Keyspaces::new(node.instance.node().clone(), [].into()));
+    let unread = service.lease_time_to_live(tonic::Request::new(request)).await.unwrap();
+    assert!(unread.extensions().get::<Arc<Room>>().is_some());
+    node.instance.stop().await;
+}
+
+/// Method: the smallest map of a state, filled with values of which a page holds few.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_without_room_is_refused_and_goes_in_parts() {
+    let node = Lone::small().await;
+    let mut kv = filled(&node, 16_000, 1_000).await;
+    let group = node.instance.node().group("default").unwrap();
+    assert!(super::deletions::flushed(&group, DEADLINE).await);
+    let success = vec![op(Request::RequestDeleteRange(delete_all(false)))];
+    let in_txn = kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap_err();
+    for refused in [kv.delete_range(delete_all(false)).await.unwrap_err(), in_txn] {
+        assert_eq!(refused.code(), Code::ResourceExhausted);
+        assert!(refused.message().contains("compact after each"), "{refused}");
+    }
+    for end in (2_000..=16_000).step_by(2_000) {
+        let part =
+            DeleteRangeRequest { range_end: format!("k{end:05}").into(), ..delete_all(false) };
+        let deleted = kv.delete_range(part).await.unwrap().into_inner();
+        assert_eq!(deleted.deleted, 2_000);
+        let revision = deleted.header.unwrap().revision;
+        kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+    }
+    node.instance.stop().await;
+}
+
+/// Method: the test holds the keyspace's turn, as a long write does.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_writes_take_turns_and_end_with_their_clients() {
+    let node = Lone::start(1).await;
+    filled(&node, 1_024, 1).await;
+    let keyspaces = super::Keyspaces::new(node.instance.node().clone(), [].into());
+    let keyspace = keyspaces.pick(&tonic::Request::new(())).await.unwrap();
+    let counting = |counts: usize| {
+        let count = op(Request::RequestRange(RangeRequest { count_only: true, ..under_k() }));
+        let put = op(Request::RequestPut(PutRequest { key: "a".into(), ..Default::default() }));
+        let success = [vec![count; counts], vec![put]].concat();
+        Box::pin(super::kv::txn(&keyspace, TxnRequest { success, ..TxnRequest::default() }))
+    };
+    let turn = keyspace.commons().long_writes.turn(keyspace.group().id()).await.unwrap();
+    let (mut gone, mut waiting) = (counting(20), counting(20));
+    let first = tokio::select! {
+        biased;
+        _ = &mut gone => panic!("it had no turn"),
+        _ = &mut waiting => panic!("it had no turn"),
+        short = async { counting(1).await.and(counting(1).await) } => short.unwrap(),
+    };
+    drop((gone, turn));
+    let revision = |response: TxnResponse| response.header.unwrap().revision;
+    assert_eq!(revision(waiting.await.unwrap()), revision(first) + 1);
     node.instance.stop().await;
 }
 

@@ -94,7 +94,12 @@ fn check_key(key: &[u8]) -> Result<(), Status> {
 
 fn check_txn_ops(txn: &TxnRequest, ops_max: usize, depth_max: usize) -> Result<(), Status> {
     let ops = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    if ops > ops_max || depth_max == 0 {
+    if depth_max == 0 {
+        return Err(Status::invalid_argument(format!(
+            "polyraft: a transaction has at most {TXN_DEPTH_MAX} levels, its own included"
+        )));
+    }
+    if ops > ops_max {
         return Err(Status::invalid_argument("etcdserver: too many operations in txn request"));
     }
     txn.compare.iter().try_for_each(|compare| check_key(&compare.key))?;
@@ -291,7 +296,7 @@ mod tests {
         let decoded = Command::decode(&command.encode_to_vec()[..]).unwrap();
         assert_eq!(decoded, command);
         let deeper = txn(vec![RequestOp { request: Some(Request::RequestTxn(deep)) }], vec![]);
-        assert_eq!(message(check_txn(&deeper)), TOO_MANY);
+        assert!(message(check_txn(&deeper)).contains("at most 24 levels"));
     }
 
     #[test]

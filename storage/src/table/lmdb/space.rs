@@ -46,6 +46,15 @@ impl Opened {
         (self.extent() / 8).clamp(*AHEAD_BYTES.start(), *AHEAD_BYTES.end())
     }
 
+    /// The most that the extent can be after a transaction of `size`.
+    pub(super) fn extent_max_after(&self, size: WriteSize) -> u64 {
+        let (extent, rows) = (self.extent(), size.bytes + ROW_BYTES * size.operations);
+        // Each row may copy a page and split it.
+        let scattered = 2 * size.operations * self.page_bytes + size.bytes + size.bytes / 2;
+        // But no page is copied twice, and new rows fill a quarter of their pages at least.
+        extent + RESERVE_PAGES * self.page_bytes + scattered.min(2 * extent + 4 * rows)
+    }
+
     /// Returns whether the file has blocks up to `target` now.
     fn allocate(&self, reserved: &mut u64, target: u64) -> Result<bool, StorageError> {
         let target = target.next_multiple_of(self.page_bytes);
@@ -73,6 +82,11 @@ impl LmdbTable {
         self.inner.is_nearly_full.load(Relaxed)
     }
 
+    /// Bytes by which its data could grow then; [`u64::MAX`] before the first look or write. Never blocks.
+    pub fn room_bytes(&self) -> u64 {
+        self.inner.room_bytes.load(Relaxed)
+    }
+
     /// Finds out whether the store is short of space. On a disk that is nearly full it gives back what one large transaction
     /// has reserved. May block.
     pub fn look_at_space(&self) {
@@ -88,13 +102,14 @@ impl LmdbTable {
         self.note_space(&disk);
     }
 
-    fn note_space(&self, disk: &Disk) {
+    pub(super) fn note_space(&self, disk: &Disk) {
         let Ok(used) = self.used_bytes() else { return };
         let map = self.inner.map_bytes_max as u64;
-        let is_below = |part: u64| {
-            (disk.free + disk.own).saturating_sub(used) < disk.short / part
-                || map.saturating_sub(used) < SHORT_BYTES.min(map / 16) / part
-        };
+        let (on_disk, in_map) =
+            ((disk.free + disk.own).saturating_sub(used), map.saturating_sub(used));
+        let is_below =
+            |part: u64| on_disk < disk.short / part || in_map < SHORT_BYTES.min(map / 16) / part;
+        self.inner.room_bytes.store(on_disk.min(in_map), Relaxed);
         self.inner.is_short_of_space.store(is_below(1), Relaxed);
         self.inner.is_nearly_full.store(is_below(4), Relaxed);
     }
@@ -110,10 +125,7 @@ impl LmdbTable {
         let (extent, page_bytes, ahead) = (inside.extent(), inside.page_bytes, inside.ahead());
         let (base, rows) =
             (extent + RESERVE_PAGES * page_bytes, size.bytes + ROW_BYTES * size.operations);
-        // Each row may copy a page and split it.
-        let scattered = 2 * size.operations * page_bytes + size.bytes + size.bytes / 2;
-        // But no page is copied twice, and new rows fill a quarter of their pages at least.
-        let most = base + scattered.min(2 * extent + 4 * rows);
+        let most = inside.extent_max_after(size);
         if most + ahead / 2 <= *reserved {
             return Ok(true);
         }

@@ -1,6 +1,7 @@
 //! Past: reads the events of whole transactions, however many slices they take.
 
 use std::collections::HashMap;
+use std::mem::take;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use tonic::Status;
 
 use crate::etcd::keyspaces::mismatched;
 use crate::etcd::room::{Room, Stop};
+use crate::etcd::runs::Runs;
 use crate::etcd::statuses;
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
@@ -50,7 +52,7 @@ impl Found {
     /// Adds the slice that follows.
     pub fn extend(&mut self, mut next: Self) {
         self.history.events.append(&mut next.history.events);
-        let events = std::mem::take(&mut self.history.events);
+        let events = take(&mut self.history.events);
         *self = Self {
             history: History { events, ..next.history },
             rest: next.rest,
@@ -87,6 +89,9 @@ impl Past {
         may_skip: bool,
         room: &mut Room,
     ) -> Result<Option<History>, Stop> {
+        if may_skip {
+            yield_to_others().await;
+        }
         let turn = self.reads.acquire().await;
         let after = if may_skip { self.quiet_until(request) } else { request.after };
         let request = Events { after, ..request.clone() };
@@ -101,21 +106,25 @@ impl Past {
         }
         drop(turn);
         let request = Events { by_keys: found.history.by_keys, ..request };
+        let mut events = Runs::new(take(&mut found.history.events));
         while let Some(rest) = found.rest.take() {
+            yield_to_others().await;
             room.grow_to(found.bytes)?;
             let _turn = self.reads.acquire().await;
             match self.slice(&request, rest).await? {
                 // Another replica may answer, which is behind.
-                Some(next) if next.history.revision > after => found.extend(next),
+                Some(mut next) if next.history.revision > after => {
+                    events.push(take(&mut next.history.events));
+                    found.extend(next);
+                }
                 _ => return Ok(None),
             }
         }
         room.shrink_to(found.bytes);
-        Ok(Some(found.history))
+        Ok(Some(History { events: events.joined().await, ..found.history }))
     }
 
     async fn slice(&self, request: &Events, slice: Slice) -> Result<Option<Found>, Status> {
-        yield_to_others().await;
         match self.group.read_stale(asked(request.clone(), slice)).await {
             Ok(answer) => Found::decode(answer).map(Some).ok_or_else(mismatched),
             Err(error @ ReadError::Query { .. }) => Err(statuses::of_read(&error)),
