@@ -303,6 +303,18 @@ pub struct Position {
     /// Whether compacted versions are left to free.
     #[prost(bool, tag = "4")]
     pub has_garbage: bool,
+    /// Of the node that answers. Nodes of earlier versions leave it out.
+    #[prost(message, optional, tag = "5")]
+    pub space: ::core::option::Option<Space>,
+}
+/// The room that a node has for the state of its groups.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Space {
+    #[prost(uint64, tag = "1")]
+    pub room_bytes: u64,
+    /// Whether it takes no puts.
+    #[prost(bool, tag = "2")]
+    pub is_short: bool,
 }
 /// The answer to a command or a query. Headers carry the revision alone.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -314,6 +314,9 @@ impl StoreFigures {
             StoreKind::State => storage.state_map_bytes,
         });
         self.map_bytes.set(table.map_bytes() as u64);
+        if self.store == StoreKind::Log {
+            table.claim_room();
+        }
         table.look_at_space();
         self.short.set(crate::space::is_short(self.store, table).into());
         // What cannot be asked keeps its last figure; the store itself says why.

@@ -151,6 +151,22 @@ fn a_redo_log_on_a_full_disk_is_written_when_there_is_room() {
     assert_eq!(RedoFile::open(&path).unwrap().1, vec![7; 256 * BLOCK_BYTES]);
 }
 
+/// Goal: the log can go on when the state has taken all of the disk.
+#[test]
+fn a_store_keeps_the_room_that_it_has_claimed() {
+    let Some(disk) = SmallDisk::mount(&["-t", "tmpfs", "-o", "size=48m", "tmpfs"]) else {
+        eprintln!("SKIPPED: a full disk needs root, to mount a small tmpfs");
+        return;
+    };
+    let store = open(&disk.folder("env"));
+    std::fs::write(disk.dir.path().join("state"), vec![7; 30 << 20]).unwrap();
+    store.claim_room();
+    disk.fill();
+    store.look_at_space();
+    assert!(!store.is_nearly_full());
+    (0..32).for_each(|key| put(&store, key).unwrap());
+}
+
 /// Goal: deleting, and then defragmenting, gives a full disk room again. Method: a store that stops adding once it is short
 /// of space, on a disk whose last bytes somebody else takes.
 #[test]

@@ -1,13 +1,17 @@
-//! Deletions: whether the disk has room for one, decided before it is proposed.
+//! Deletions: whether the disk has room for one, decided before it is carried out.
 //!
-//! A deletion writes two rows for each key, and splits the pages that they go to. Only a later compaction frees anything. So a
-//! deletion that fills the disk would stop the compaction that is its cure.
+//! A deletion writes two rows for each key, and splits the pages that they go to. Only a later compaction frees anything, and it
+//! frees whole pages only where the keys followed each other. A deletion that fills the disk would stop that compaction.
 //!
-//! Promise: a deletion of ranges takes at most half of the room that this node has, by an estimate that is rather too high.
+//! Promise: the large deletions of a node take at most half of the room, by an estimate that is rather too high.
 
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use polyraft::GroupHandle;
+use bytes::Bytes;
+use polyraft::{GroupHandle, GroupId};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -17,30 +21,124 @@ use super::reads::{Read, Source};
 use super::shares::Turn;
 use crate::messages::etcdserverpb::request_op::Request;
 use crate::messages::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
-use crate::messages::keyspace::Slice;
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
+use crate::messages::keyspace::{Command, Slice, Space};
 
-/// A deletion that needs no more, some 500 keys, passes on any disk.
-const ALWAYS_BYTES: u64 = 256 << 10;
-/// One that needs at most this part of the room waits for no other.
-const SMALL_PART: u64 = 64;
+/// What a deleted key takes of the disk at most: its rows, and a page that is split.
+const KEY_BYTES_MAX: u64 = 4_608;
+/// Keys that a deletion of ranges may have on any disk.
+const ALWAYS_KEYS: u64 = 256;
+/// The room is counted in this many parts. A deletion that needs one of them at most waits for no other.
+const PARTS: u64 = 64;
+/// The parts that deletions take at once, for a keyspace and for all.
+pub(super) const UNITS: (usize, usize) = (PARTS as usize / 2, PARTS as usize / 2);
 /// What a deleted key takes of the disk, in what it takes of an answer: two rows, and their copies while they are flushed.
 const KEY_FACTOR: u64 = 3;
 /// The same for the page that it splits, at most. Larger values have pages of their own.
 const PAGE_FACTOR: u64 = 32;
+/// With less room, a node that is short of space deletes only ranges.
+const NEARLY_FULL_BYTES: u64 = 8 << 20;
+/// Bytes that a keyspace's deletions may add on a node that is short of space, until it is compacted.
+const GROWTH_BYTES_MAX: u64 = 2 << 20;
+/// Deletions of single keys may add only this part of the room: some 80 bytes of them split a page.
+const SCATTERED_PART: u64 = 100;
 /// Between two looks at a flush.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// About when another node has flushed a deletion, and this one knows its room again.
+const REMOTE_FLUSH: Duration = Duration::from_millis(1_500);
 
-/// The node's turn for a large deletion. It ends once this is dropped and the deletion is in the state's file: only then can
-/// the next one know its room.
+/// A first key, and the end of a range unless it has none.
+type Range = (Bytes, Option<Bytes>);
+
+/// The least size of each keyspace since its disk ran short of space.
+#[derive(Default)]
+pub(super) struct Growth {
+    sizes: Mutex<HashMap<GroupId, u64>>,
+    /// Spares every write the lock while there is room.
+    has_sizes: AtomicBool,
+}
+
+impl Growth {
+    /// How much a keyspace has grown, which has `bytes` now.
+    fn of(&self, keyspace: GroupId, bytes: u64) -> u64 {
+        let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        self.has_sizes.store(true, Relaxed);
+        let least = sizes.entry(keyspace).or_insert(bytes);
+        *least = bytes.min(*least);
+        bytes - *least
+    }
+
+    /// The keyspace has room.
+    pub fn forget(&self, keyspace: GroupId) {
+        if self.has_sizes.load(Relaxed) {
+            let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+            sizes.remove(&keyspace);
+            self.has_sizes.store(!sizes.is_empty(), Relaxed);
+        }
+    }
+}
+
+/// Whether single keys and leases must stay.
+pub(super) fn is_nearly_full(space: Space) -> bool {
+    space.is_short && space.room_bytes < NEARLY_FULL_BYTES
+}
+
+/// Refuses to delete keys that need not follow each other, if the disk is nearly full.
+pub(super) fn check_scattered(space: Space) -> Result<(), Status> {
+    match is_nearly_full(space) {
+        true => Err(Limit::Disk.refuse(format!(
+            "polyraft: the disk has {} KiB left, too little to delete single keys or leases; delete a range or a prefix, \
+             then compact",
+            space.room_bytes >> 10
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Refuses a deletion on a disk that is short of space, if the keyspace must be compacted first.
+pub(super) async fn check_short(
+    keyspace: &KeyspaceHandle,
+    space: Space,
+    has_ranges: bool,
+) -> Result<(), Status> {
+    let mut most = GROWTH_BYTES_MAX;
+    if !has_ranges {
+        check_scattered(space)?;
+        most = most.min(space.room_bytes / SCATTERED_PART);
+    }
+    let bytes = keyspace.extent(true).await?.bytes;
+    match keyspace.commons().growth.of(keyspace.group().id(), bytes) > most {
+        true => Err(Limit::Disk.refuse(
+            "polyraft: the disk is nearly full, and deleted keys take room until they are compacted; compact this keyspace, \
+             then go on",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Keys that a write may delete without being [admitted](admit).
+pub(super) fn unmeasured(space: Space) -> u64 {
+    ALWAYS_KEYS.max(space.room_bytes / PARTS / KEY_BYTES_MAX)
+}
+
+/// Has each of `leases` commands delete so few keys of its lease that all take a quarter of the room at most.
+pub(super) fn fit_leases(command: &mut Command, space: Space, leases: usize) {
+    let keys = space.room_bytes / 4 / KEY_BYTES_MAX / leases.max(1) as u64;
+    if let Some(limits) = &mut command.limits {
+        limits.deleted_keys = limits.deleted_keys.min(keys.max(ALWAYS_KEYS / 4));
+    }
+}
+
+/// A large deletion's part of the room. It is given back once this is dropped and the deletion is in the state's file: only
+/// then can the next one know its room.
 pub(super) struct Admitted(Option<(Turn, GroupHandle)>);
 
 impl Drop for Admitted {
     fn drop(&mut self) {
         if let Some((turn, group)) = self.0.take() {
             tokio::spawn(async move {
-                flushed(&group, 3 * WAIT_MAX).await;
+                settled(&group).await;
                 drop(turn);
             });
         }
@@ -58,81 +156,146 @@ pub(super) async fn flushed(group: &GroupHandle, limit: Duration) -> bool {
     timeout(limit, reached).await.is_ok()
 }
 
-/// The ranges that a command may delete, in any branch. Single keys are left out.
-pub(super) fn ranges_of(command: &CommandKind) -> Vec<&DeleteRangeRequest> {
-    fn add<'t>(txn: &'t TxnRequest, ranges: &mut Vec<&'t DeleteRangeRequest>) {
+/// Waits until the room that a keyspace has shows what is committed now, for a limited time.
+pub(super) async fn settled(group: &GroupHandle) {
+    match group.is_here() {
+        true => drop(flushed(group, WAIT_MAX).await),
+        false => sleep(REMOTE_FLUSH).await,
+    }
+}
+
+/// The ranges that a command may delete in any branch, ascending and without overlaps. Single keys are left out.
+pub(super) fn ranges_of(command: &CommandKind) -> Vec<Range> {
+    fn add_txn(txn: &TxnRequest, ranges: &mut Vec<Range>) {
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
-                Some(Request::RequestTxn(nested)) => add(nested, ranges),
-                Some(Request::RequestDeleteRange(it)) if !it.range_end.is_empty() => {
-                    ranges.push(it)
-                }
+                Some(Request::RequestTxn(nested)) => add_txn(nested, ranges),
+                Some(Request::RequestDeleteRange(delete)) => add(delete, ranges),
                 _ => {}
             }
         }
     }
+    fn add(
+        DeleteRangeRequest { key, range_end, .. }: &DeleteRangeRequest,
+        ranges: &mut Vec<Range>,
+    ) {
+        match &range_end[..] {
+            [0] => ranges.push((key.clone(), None)),
+            end if *end > **key => ranges.push((key.clone(), Some(range_end.clone()))),
+            _ => {}
+        }
+    }
     let mut ranges = Vec::new();
     match command {
-        CommandKind::DeleteRange(it) if !it.range_end.is_empty() => ranges.push(it),
-        CommandKind::Txn(txn) => add(txn, &mut ranges),
+        CommandKind::DeleteRange(delete) => add(delete, &mut ranges),
+        CommandKind::Txn(txn) => add_txn(txn, &mut ranges),
         _ => {}
     }
+    ranges.sort();
+    ranges.dedup_by(|(key, end), (_, kept)| {
+        let overlaps = kept.as_ref().is_none_or(|kept| *key <= *kept);
+        if overlaps {
+            *kept = kept.take().zip(end.take()).map(|(kept, end)| kept.max(end));
+        }
+        overlaps
+    });
     ranges
 }
 
-/// Refuses the deletion of `ranges` if this node's replica has no room for it.
-pub(super) async fn admit(
-    keyspace: &KeyspaceHandle,
-    ranges: &[&DeleteRangeRequest],
-) -> Result<Admitted, Status> {
-    let (commons, group) = (keyspace.commons(), keyspace.group());
-    let (room, mut needed) = (|| commons.node.room_bytes(), 0);
-    for range in ranges.iter().filter(|_| group.is_here()) {
-        needed += needed_for(keyspace, range, room() / SMALL_PART / ranges.len() as u64).await;
-    }
-    if needed <= ALWAYS_BYTES.max(room() / SMALL_PART) {
+/// Refuses the deletion of `ranges` if the keyspace's disk has no room for it.
+pub(super) async fn admit(keyspace: &KeyspaceHandle, ranges: &[Range]) -> Result<Admitted, Status> {
+    let room = async || Ok::<_, Status>(keyspace.space(0).await?.room_bytes);
+    let (group, part) = (keyspace.group(), (room().await? / PARTS).max(1));
+    let keys = measured(keyspace, ranges, true).await;
+    if (KEY_FACTOR + PAGE_FACTOR) * keys <= part {
         return Ok(Admitted(None));
     }
-    let turn = timeout(WAIT_MAX, commons.deletions.turn(group.id())).await.map_err(|_| {
+    let needed =
+        KEY_FACTOR * keys + measured(keyspace, ranges, false).await.min(PAGE_FACTOR * keys);
+    if needed <= part {
+        return Ok(Admitted(None));
+    }
+    let units = needed.div_ceil(part).min(UNITS.0 as u64) as u32;
+    let turn = timeout(WAIT_MAX, keyspace.commons().deletions.turn_of(group.id(), units));
+    let turn = turn.await.map_err(|_| {
         Limit::Disk.refuse(format!(
-            "polyraft: large deletions take turns while the disk has little room, and this one has waited {WAIT_MAX:?}"
+            "polyraft: large deletions take turns while the disk has little room, and this one has waited {WAIT_MAX:?}; \
+             try again"
         ))
     })??;
-    if needed > room() / 2 {
+    if needed > usable(room().await?) {
         // A compaction may just have made room.
-        flushed(group, WAIT_MAX).await;
+        settled(group).await;
     }
-    match room() {
-        room if needed > room / 2 => Err(Limit::Disk.refuse(format!(
-            "polyraft: deleted keys take room until they are compacted, and these need some {} KiB; a deletion may take half \
-             of the {} KiB that are left on the disk; delete the range in parts, and compact after each",
+    match room().await? {
+        room if needed > usable(room) => Err(Limit::Disk.refuse(format!(
+            "polyraft: deleted keys take room until they are compacted, and these need some {} KiB; the disk has room for a \
+             deletion of {} KiB; delete the range in parts, and compact after each",
             needed >> 10,
-            room >> 10
+            usable(room) >> 10
         ))),
         _ => Ok(Admitted(Some((turn, group.clone())))),
     }
 }
 
-/// Bytes of the disk that the deletion of `range` needs. Below `enough` the estimate is rougher.
-async fn needed_for(keyspace: &KeyspaceHandle, range: &DeleteRangeRequest, enough: u64) -> u64 {
-    let keys = measured(keyspace, range, true).await;
-    let most = (KEY_FACTOR + PAGE_FACTOR) * keys;
-    match most <= enough {
-        true => most,
-        false => KEY_FACTOR * keys + measured(keyspace, range, false).await.min(PAGE_FACTOR * keys),
-    }
+/// What a deletion may take of `room`. A compaction needs some, too.
+fn usable(room: u64) -> u64 {
+    room.saturating_sub(NEARLY_FULL_BYTES / 2) / 2
 }
 
-/// The size of an answer with all of `range`, as far as it can be read. The deletion itself reports what is wrong.
-async fn measured(keyspace: &KeyspaceHandle, range: &DeleteRangeRequest, keys_only: bool) -> u64 {
-    let (key, range_end) = (range.key.clone(), range.range_end.clone());
-    let query = QueryKind::Range(RangeRequest { key, range_end, keys_only, ..Default::default() });
+/// The size of an answer with all of `ranges`, as far as they can be read. The deletion itself reports what is wrong.
+async fn measured(keyspace: &KeyspaceHandle, ranges: &[Range], keys_only: bool) -> u64 {
     let (mut read, mut bytes) = (Read::new(keyspace, Source::Local), 0);
-    let mut rest = Some(Slice { measures: true, ..Slice::default() });
-    while let Some(slice) = rest.take()
-        && let Ok(part) = read.ask(query.clone(), slice).await
-    {
-        (bytes, rest) = (bytes + part.bytes, part.rest);
+    for (key, end) in ranges.iter().cloned() {
+        let range_end = end.unwrap_or(Bytes::from_static(&[0]));
+        let query =
+            QueryKind::Range(RangeRequest { key, range_end, keys_only, ..Default::default() });
+        let mut rest = Some(Slice { measures: true, ..Slice::default() });
+        while let Some(slice) = rest {
+            let Ok(part) = read.ask(query.clone(), slice).await else { return bytes };
+            (bytes, rest) = (bytes + part.bytes, part.rest);
+        }
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::etcdserverpb::RequestOp;
+
+    #[test]
+    fn growth_counts_from_a_keyspaces_least_size() {
+        let (growth, [a, b]) = (Growth::default(), [1, 2].map(GroupId::new));
+        assert_eq!([growth.of(a, 50), growth.of(a, 53), growth.of(b, 53)], [0, 3, 0]);
+        assert_eq!([growth.of(a, 40), growth.of(a, 43)], [0, 3]);
+        growth.forget(a);
+        assert_eq!([growth.of(a, 43), growth.of(b, 54)], [0, 1]);
+    }
+
+    #[test]
+    fn no_key_is_measured_twice() {
+        let delete = |(key, end): (&'static str, &'static str)| {
+            let delete =
+                DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false };
+            RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
+        };
+        let success =
+            [("b", "d"), ("x", "y"), ("f", ""), ("a", "c"), ("h", "g")].map(delete).into();
+        let failure = [("b", "c"), ("w", "\0")].map(delete).into();
+        let ranges = ranges_of(&CommandKind::Txn(TxnRequest { success, failure, compare: vec![] }));
+        assert_eq!(ranges, [("a".into(), Some("d".into())), ("w".into(), None)]);
+    }
+
+    #[test]
+    fn leases_end_in_steps_that_fit_and_wait_on_a_full_disk() {
+        let keys = |mebibytes: u64, leases| {
+            let space = Space { room_bytes: mebibytes << 20, is_short: mebibytes < 64 };
+            let mut command = super::super::limits::blank_command(space, 4, 0);
+            fit_leases(&mut command, space, leases);
+            check_scattered(space).ok().and(command.limits).map(|limits| limits.deleted_keys)
+        };
+        assert_eq!([keys(100_000, 1), keys(900, 1)], [Some(1 << 20), Some(51_200)]);
+        assert_eq!([keys(36, 2), keys(36, 100), keys(7, 1)], [Some(1_024), Some(64), None]);
+    }
 }

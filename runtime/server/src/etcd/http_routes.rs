@@ -86,9 +86,7 @@ async fn trouble(
         return Some("RAFT NO LEADER".to_owned());
     }
     match keyspace.extent(serializable).await {
-        Ok(extent) if keyspace.is_full(extent.bytes) && !may_be_full => {
-            Some("ALARM NOSPACE".to_owned())
-        }
+        Ok(extent) if keyspace.is_full(&extent) && !may_be_full => Some("ALARM NOSPACE".to_owned()),
         Ok(_) => None,
         Err(status) => Some(format!("RANGE ERROR:{}", status.message())),
     }

@@ -19,7 +19,7 @@ use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{
-    Access, Answer, Command, Position, Query, Refusal, Slice, TokenProof,
+    Access, Answer, Command, Position, Query, Refusal, Slice, Space, TokenProof,
 };
 use crate::mvcc::auth::proof_of;
 use crate::mvcc::is_grown_by;
@@ -118,40 +118,53 @@ impl KeyspaceHandle {
     ) -> impl Future<Output = Result<(AnswerKind, u64), Status>> {
         // Most commands are puts, which are shorter without limits that they cannot pass.
         let is_plain = self.quota == 0 && matches!(command, CommandKind::Put(_));
+        let grows = is_grown_by(&command);
         // Before the future is made, which then keeps neither the request nor the connection's buffer.
         let command = self.checked(command).map(|mut command| {
             command.limits.take_if(|_| is_plain);
             command.encode_to_vec()
         });
-        async {
-            let (body, term) = self.applied(command?).await?;
+        async move {
+            let command = command?;
+            if grows && self.space(command.len() as u64).await?.is_short {
+                return Err(Limit::Disk.refuse(statuses::NO_SPACE));
+            }
+            let (body, term) = self.applied(command).await?;
             Ok((accepted(decoded(body)?)?.kind, term))
         }
     }
 
-    /// The same for a command that may need much memory or time. If it does, the command is refused, and proposed again with
-    /// more room, or as a long write.
-    pub async fn write(&self, command: CommandKind) -> Result<(AnswerKind, u64, Room), Status> {
-        let (mut command, mut room) = (self.checked(command)?, self.room());
-        match self.commons.is_short_of_space() {
-            true => {
-                let bytes = Box::pin(self.extent(true)).await?.bytes;
-                self.commons.growth.check(self.group.id(), bytes)?;
-            }
-            false => self.commons.growth.forget(),
+    /// The same for the end of a lease, with as many of its keys as the disk surely has room for.
+    pub async fn revoke(&self, kind: CommandKind) -> Result<(AnswerKind, u64), Status> {
+        let (mut command, space) = (self.checked(kind)?, self.space(0).await?);
+        deletions::check_scattered(space)?;
+        command.limits = self.commons.command(space, SMALL_BYTES).limits;
+        deletions::fit_leases(&mut command, space, 1);
+        let (body, term) = self.applied(command.encode_to_vec()).await?;
+        Ok((accepted(decoded(body)?)?.kind, term))
+    }
+
+    /// The same for a command that may need much memory, time or disk. It is first proposed with small limits. If it is
+    /// refused for them, it is proposed again with more memory, or as a long write.
+    pub async fn write(&self, kind: CommandKind) -> Result<(AnswerKind, u64, Room), Status> {
+        let (grows, ranges) = (is_grown_by(&kind), deletions::ranges_of(&kind));
+        let (mut command, mut room) = (self.checked(kind)?, self.room());
+        let space = self.space(command.encoded_len() as u64).await?;
+        match space.is_short {
+            true if grows => return Err(Limit::Disk.refuse(statuses::NO_SPACE)),
+            true => Box::pin(deletions::check_short(self, space, !ranges.is_empty())).await?,
+            false => self.commons.growth.forget(self.group.id()),
         }
-        let ranges = command.kind.as_ref().map(deletions::ranges_of).unwrap_or_default();
-        let _admitted = match ranges.is_empty() {
-            true => None,
-            false => Some(Box::pin(deletions::admit(self, &ranges)).await?),
-        };
-        let mut is_long = false;
+        let mut long = None;
         loop {
-            command.limits = self.commons.command(room.bytes()).limits;
-            let (body, term) = if is_long {
+            command.limits = self.commons.command(space, room.bytes()).limits;
+            let (body, term) = if long.is_some() {
                 Box::pin(self.applied_in_turn(command.encode_to_vec())).await?
             } else {
-                command.limits.iter_mut().for_each(|limits| limits.rows = ROWS_WITHOUT_TURN);
+                if let Some(limits) = &mut command.limits {
+                    limits.rows = ROWS_WITHOUT_TURN;
+                    limits.deleted_keys = limits.deleted_keys.min(deletions::unmeasured(space));
+                }
                 self.applied(command.encode_to_vec()).await?
             };
             let bytes = body.len();
@@ -160,10 +173,11 @@ impl KeyspaceHandle {
                 false => decoded(body)?,
             };
             let is_refused = |why: Refusal| answer.kind == Some(AnswerKind::Refusal(why.into()));
+            let is_long = is_refused(Refusal::TooManyRows) || is_refused(Refusal::DeletionTooLarge);
             if is_refused(Refusal::AnswerTooLarge) {
                 Box::pin(room.after(Stop::NoRoom(room.bytes() + 1))).await?;
-            } else if is_refused(Refusal::TooManyRows) && !is_long {
-                is_long = true;
+            } else if is_long && long.is_none() {
+                long = Some(Box::pin(deletions::admit(self, &ranges)).await?);
             } else {
                 room.shrink_to(bytes as u64);
                 return Ok((accepted(answer)?.kind, term, room));
@@ -190,9 +204,6 @@ impl KeyspaceHandle {
     }
 
     fn checked(&self, kind: CommandKind) -> Result<Command, Status> {
-        if self.commons.is_short_of_space() && is_grown_by(&kind) {
-            return Err(Limit::Disk.refuse(statuses::NO_SPACE));
-        }
         let Caller { token, proof, user: certified_user, .. } = self.caller.clone();
         if proof.as_ref().is_some_and(|proof| proof.digest.is_empty()) {
             return Err(statuses::of_refusal(Refusal::InvalidToken));
@@ -207,7 +218,7 @@ impl KeyspaceHandle {
             proof,
             certified_user,
             quota,
-            ..self.commons.command(SMALL_BYTES)
+            ..self.commons.command(Space::default(), SMALL_BYTES)
         })
     }
 
@@ -312,9 +323,9 @@ impl KeyspaceHandle {
         }
     }
 
-    /// Whether a keyspace of this size takes no puts on this node.
-    pub fn is_full(&self, bytes: u64) -> bool {
-        self.quota > 0 && bytes >= self.quota || self.commons.is_short_of_space()
+    /// Whether a keyspace with this extent takes no puts on this node.
+    pub fn is_full(&self, extent: &Position) -> bool {
+        self.quota > 0 && extent.bytes >= self.quota || extent.space.is_some_and(|it| it.is_short)
     }
 
     /// Completes the header of an answer to a read.

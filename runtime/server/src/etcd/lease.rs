@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use tokio::task::JoinHandle;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::deletions;
 use super::keyspaces::{KeyspaceHandle, Keyspaces, mismatched};
 use super::reads::{self, Source};
 use super::received::{Received, Sender, produced};
@@ -51,17 +52,24 @@ impl Lease for LeaseService {
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        let command = CommandKind::LeaseRevoke(request.into_inner());
+        let (command, mut has_begun) = (CommandKind::LeaseRevoke(request.into_inner()), false);
         loop {
-            match keyspace.propose(command.clone()).await? {
-                (AnswerKind::LeaseRevoke(mut response), term) => {
+            match keyspace.revoke(command.clone()).await {
+                Ok((AnswerKind::LeaseRevoke(mut response), term)) => {
                     response.header = keyspace.header_in(response.header, term);
                     return Ok(Response::new(response));
                 }
                 // It has more keys than one command deletes.
-                (AnswerKind::Swept(_), _) => {}
-                _ => return Err(mismatched()),
+                Ok((AnswerKind::Swept(_), _)) => deletions::settled(keyspace.group()).await,
+                Ok(_) => return Err(mismatched()),
+                // The leader has deleted the rest.
+                Err(status) if has_begun && status.code() == Code::NotFound => {
+                    let header = keyspace.header(Some(keyspace.position(false).await?));
+                    return Ok(Response::new(LeaseRevokeResponse { header }));
+                }
+                Err(status) => return Err(status),
             }
+            has_begun = true;
         }
     }
 

@@ -16,11 +16,13 @@ use std::time::{Duration, Instant};
 use polyraft::{GroupHandle, Node, Role};
 use prost::Message;
 
+use super::deletions;
 use super::limits::blank_command;
+use super::spaces::space_of;
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
-use crate::messages::keyspace::{Command, Expire, Position, Query};
-use crate::mvcc::{Keyspace, TermNow, Vitals};
+use crate::messages::keyspace::{Command, Expire, Position, Query, Space};
+use crate::mvcc::{Keyspace, SpaceNow, TermNow, Vitals};
 
 /// Between two looks, as in etcd: a lease may live so much longer.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,13 +35,16 @@ const EXPIRED_MAX: usize = 100;
 
 /// The leases and sizes of a node's keyspaces.
 #[derive(Debug, Default)]
-pub struct Lessor(Mutex<BTreeMap<String, Weak<Vitals>>>);
+pub struct Lessor {
+    keyspaces: Mutex<BTreeMap<String, Weak<Vitals>>>,
+    space: Arc<SpaceNow>,
+}
 
 impl Lessor {
     /// The state machine of the keyspace `name`.
     pub fn keyspace(&self, name: &str) -> Keyspace {
-        let vitals = Arc::default();
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let vitals = Arc::new(Vitals::on(self.space.clone()));
+        let mut all = self.keyspaces.lock().unwrap_or_else(PoisonError::into_inner);
         all.insert(name.to_owned(), Arc::downgrade(&vitals));
         Keyspace::new(vitals)
     }
@@ -49,6 +54,9 @@ impl Lessor {
         let mut interval = tokio::time::interval(LOOK_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut seen, mut leased, mut looked) = (None, Vec::new(), Instant::now());
+        let asked = node.clone();
+        let space_now: Arc<dyn Fn() -> Space + Send + Sync> = Arc::new(move || space_of(&asked));
+        self.space.get_or_init(|| Arc::downgrade(&space_now));
         loop {
             interval.tick().await;
             let gap = std::mem::replace(&mut looked, Instant::now()).elapsed();
@@ -67,7 +75,7 @@ impl Lessor {
                 let longest = kept.map(|(oldest, newest)| newest - oldest).max().unwrap_or(0);
                 metrics::gauge!("polyraft_history_revisions").set(longest as f64);
             }
-            let (mut led, mut overdue) = (0, Duration::ZERO);
+            let (mut led, mut overdue, space) = (0, Duration::ZERO, space_now());
             let are_led = |leased: &&Leased| leased.group.status().role == Role::Leader;
             for Leased { group, vitals, .. } in leased.iter().filter(are_led) {
                 led += vitals.leases.count();
@@ -75,8 +83,8 @@ impl Lessor {
                     vitals.leases.postpone(gap);
                 }
                 let (term, now) = (group.status().term.get(), Instant::now());
-                if vitals.leases.has_due(term, now) {
-                    let blank = blank_command(&node, node.cluster_version(), 0);
+                if vitals.leases.has_due(term, now) && !deletions::is_nearly_full(space) {
+                    let blank = (blank_command(space, node.cluster_version(), 0), space);
                     tokio::spawn(expire(group.clone(), vitals.clone(), blank, (term, now)));
                 }
                 overdue = overdue.max(vitals.leases.overdue(now));
@@ -95,7 +103,7 @@ impl Lessor {
 
     /// The keyspaces on this node that meet a condition.
     pub(super) fn which(&self, is_meant: impl Fn(&Vitals) -> bool) -> Vec<(String, Arc<Vitals>)> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.keyspaces.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, vitals| vitals.strong_count() > 0);
         let vitals = all.iter().filter_map(|(name, vitals)| Some((name, vitals.upgrade()?)));
         let meant = vitals.filter(|(_, vitals)| is_meant(vitals));
@@ -124,7 +132,7 @@ impl Leased {
 async fn expire(
     group: GroupHandle,
     vitals: Arc<Vitals>,
-    blank: Command,
+    (mut blank, space): (Command, Space),
     (term, now): (u64, Instant),
 ) {
     // The leader answers these queries in order: when this one returns, so have all keep-alives from before.
@@ -134,7 +142,13 @@ async fn expire(
     {
         return;
     }
-    let due = vitals.leases.due(term, now);
+    let (mut due, mut at_once) = (vitals.leases.due(term, now), 1);
+    if space.is_short {
+        // The others are due again in a second, when these are on the disk.
+        due.truncate(EXPIRED_MAX);
+        at_once = due.len();
+    }
+    deletions::fit_leases(&mut blank, space, at_once);
     for some in due.chunks(EXPIRED_MAX) {
         let command = |lease: &i64| {
             let expire = CommandKind::Expire(Expire { lease: *lease, term });

@@ -1,19 +1,20 @@
 //! Limits: what the keyspaces of a node may take of it, and the refusals that name them.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
+use polyraft::Node;
 use polyraft::metric_catalogue::REQUEST_LIMITS;
-use polyraft::{GroupId, Node};
 use tonic::Status;
 
+use super::deletions::{self, Growth};
 use super::page_counts::PageCounts;
 use super::room::Memory;
 use super::shares::Shares;
+use super::spaces::Spaces;
 use super::token_uses::TokenUses;
-use crate::messages::keyspace::{Command, Limits};
+use crate::messages::keyspace::{Command, Limits, Space};
 use crate::request_threads::half_of_the_cores;
 
 /// A message that exceeds the largest request by more than this is refused unread, as in etcd.
@@ -22,8 +23,6 @@ const FRAME_MARGIN_BYTES: usize = 512 << 10;
 pub(super) const DELETED_KEYS_MAX: u64 = 1 << 20;
 /// The same on a node that is short of space: a deletion writes a row for each key.
 pub(super) const DELETED_KEYS_MAX_IF_SHORT: u64 = 1 << 15;
-/// Bytes that a keyspace's deletions may add there, until it is compacted.
-const GROWTH_BYTES_MAX_IF_SHORT: u64 = 2 << 20;
 /// Rows that a request which writes may look at.
 pub(super) const ROWS_MAX: u64 = 1 << 21;
 /// The same unless it has its keyspace's turn for long writes: some milliseconds.
@@ -59,9 +58,8 @@ impl Bounds {
 }
 
 /// A command without a kind or a sender, with all that a cluster of this `version` understands.
-pub(super) fn blank_command(node: &Node, version: u32, answer_bytes: u64) -> Command {
-    let is_short = node.is_short_of_space();
-    let deleted_keys = if is_short { DELETED_KEYS_MAX_IF_SHORT } else { DELETED_KEYS_MAX };
+pub(super) fn blank_command(space: Space, version: u32, answer_bytes: u64) -> Command {
+    let deleted_keys = if space.is_short { DELETED_KEYS_MAX_IF_SHORT } else { DELETED_KEYS_MAX };
     let limits = Limits { answer_bytes, deleted_keys, rows: ROWS_MAX };
     let (limits, is_version_4) =
         ((version >= WITH_LIMITS).then_some(limits), version >= WITH_PROOFS);
@@ -96,40 +94,6 @@ fn refusals(limit: &'static str) -> metrics::Counter {
     metrics::counter!("polyraft_requests_refused_total", "limit" => limit)
 }
 
-/// The least size of each keyspace since the node ran short of space. A deletion adds rows, and only a compaction frees any.
-#[derive(Default)]
-pub(super) struct Growth {
-    sizes: Mutex<HashMap<GroupId, u64>>,
-    /// Spares every write the lock while there is room.
-    has_sizes: AtomicBool,
-}
-
-impl Growth {
-    /// Refuses a deletion in a keyspace that has grown too much, to `bytes`.
-    pub fn check(&self, keyspace: GroupId, bytes: u64) -> Result<(), Status> {
-        let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
-        self.has_sizes.store(true, Relaxed);
-        let least = sizes.entry(keyspace).or_insert(bytes);
-        *least = bytes.min(*least);
-        match bytes - *least > GROWTH_BYTES_MAX_IF_SHORT {
-            true => Err(Limit::Disk.refuse(
-                "polyraft: the disk is nearly full, and deleted keys take room until they are compacted; compact this \
-                 keyspace, then go on",
-            )),
-            false => Ok(()),
-        }
-    }
-
-    /// The node has room.
-    pub fn forget(&self) {
-        if self.has_sizes.load(Relaxed) {
-            let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
-            self.has_sizes.store(false, Relaxed);
-            sizes.clear();
-        }
-    }
-}
-
 /// What the keyspaces of one node share.
 pub(super) struct Commons {
     pub node: Node,
@@ -155,6 +119,7 @@ pub(super) struct Commons {
     pub watchers: Shares,
     pub pages: PageCounts,
     pub growth: Growth,
+    pub spaces: Spaces,
 }
 
 impl Commons {
@@ -169,7 +134,7 @@ impl Commons {
             tokens: TokenUses::new(bounds.token_lifetime),
             memory: Arc::new(Memory::new(bounds.answer_bytes_max)),
             defragmentations: Shares::new(Limit::Disk, "defragmentations", (1, 1), 16),
-            deletions: Shares::new(Limit::Disk, "large deletions", (1, 1), 4_096),
+            deletions: Shares::new(Limit::Disk, "large deletions", deletions::UNITS, 4_096),
             passwords: Shares::new(Limit::Passwords, "password checks", (half, 2 * half), 4_096),
             // The workers take keyspaces in turn, so the node needs no limit of its own.
             reads: Shares::new(Limit::Reads, "large reads", (1, 1 << 20), 4_096),
@@ -180,11 +145,8 @@ impl Commons {
             watchers: Shares::new(Limit::Watchers, "watchers", (1 << 18, 1 << 20), usize::MAX),
             pages: PageCounts::default(),
             growth: Growth::default(),
+            spaces: Spaces::default(),
         })
-    }
-
-    pub fn is_short_of_space(&self) -> bool {
-        self.node.is_short_of_space()
     }
 
     fn version(&self) -> u32 {
@@ -200,27 +162,14 @@ impl Commons {
     }
 
     /// See [`blank_command`].
-    pub fn command(&self, answer_bytes: u64) -> Command {
-        blank_command(&self.node, self.version(), answer_bytes)
+    pub fn command(&self, space: Space, answer_bytes: u64) -> Command {
+        blank_command(space, self.version(), answer_bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn deletions_on_a_short_disk_wait_for_a_compaction() {
-        let (growth, [a, b]) = (Growth::default(), [1, 2].map(GroupId::new));
-        let passes = |keyspace, mebibytes: u64| growth.check(keyspace, mebibytes << 20).is_ok();
-        assert_eq!(
-            [passes(a, 50), passes(a, 52), passes(a, 53), passes(b, 53)],
-            [true, true, false, true]
-        );
-        assert_eq!([passes(a, 40), passes(a, 43)], [true, false]);
-        growth.forget();
-        assert!(passes(a, 43));
-    }
 
     #[test]
     fn limits_are_counted_under_their_own_names() {

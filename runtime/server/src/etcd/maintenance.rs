@@ -52,7 +52,7 @@ impl Maintenance for MaintenanceService {
             return Err(Status::unimplemented("polyraft: alarms cannot be activated"));
         }
         let extent = keyspace.require_identity(true).await?;
-        let is_told = action == AlarmAction::Get && keyspace.is_full(extent.bytes);
+        let is_told = action == AlarmAction::Get && keyspace.is_full(&extent);
         let alarm =
             AlarmMember { member_id: self.0.node().id().get(), alarm: AlarmType::Nospace.into() };
         let alarms = is_told.then_some(alarm).into_iter().collect();
@@ -67,7 +67,7 @@ impl Maintenance for MaintenanceService {
         let extent = keyspace.require_identity(true).await?;
         let group = keyspace.group().status();
         let mut response = status_response(&group, extent.bytes);
-        if keyspace.is_full(extent.bytes) {
+        if keyspace.is_full(&extent) {
             let node = self.0.node().id();
             response.errors.push(format!("memberID:{node} alarm:NOSPACE "));
         }

@@ -55,6 +55,7 @@ mod shares;
 #[cfg(test)]
 mod size_tests;
 mod snapshot;
+mod spaces;
 mod statuses;
 mod stream_ends;
 #[cfg(test)]

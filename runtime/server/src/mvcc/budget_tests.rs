@@ -171,6 +171,23 @@ fn a_command_beyond_its_limits_is_refused_alike_on_every_replica() {
 }
 
 #[test]
+fn a_lease_that_has_lost_some_keys_cannot_be_kept_alive() {
+    let mut store = Store::default();
+    store.command(CommandKind::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 9 })).unwrap();
+    for number in 0..3 {
+        store.put_with(PutRequest { lease: 1, ..put_request(&key(number), b"") }).unwrap();
+    }
+    store.limits = Some(Limits { deleted_keys: 2, ..WIDE });
+    let revoked = store.command(CommandKind::LeaseRevoke(LeaseRevokeRequest { id: 1 }));
+    assert!(matches!(revoked, Ok(AnswerKind::Swept(swept)) if swept.more));
+    for _ in 0..2 {
+        let kept = store.slices(&QueryKind::KeepAlive(LeaseKeepAliveRequest { id: 1 }));
+        assert!(matches!(&kept[..], [AnswerKind::KeepAlive(kept)] if kept.ttl == 0), "{kept:?}");
+        store.reopen();
+    }
+}
+
+#[test]
 fn a_deletion_takes_its_keys_out_of_their_leases() {
     for deleted_until in [2, 9] {
         let mut store = Store::default();

@@ -354,7 +354,8 @@ impl Keyspace {
 
     fn position(&self) -> AnswerKind {
         let Self { revision, compacted, sweeping: has_garbage, .. } = *self;
-        AnswerKind::Position(Position { revision, compacted, bytes: self.size(), has_garbage })
+        let (bytes, space) = (self.size(), self.vitals.space());
+        AnswerKind::Position(Position { revision, compacted, bytes, has_garbage, space })
     }
 
     /// Answers what needs no slices.

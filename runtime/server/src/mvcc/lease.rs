@@ -105,20 +105,24 @@ pub(super) fn rows_within(
     Ok(found)
 }
 
-/// The smallest and the largest key of a lease, if it has any.
-pub(super) fn first_and_last_key(
+/// The least key of a lease from `key` on.
+pub(super) fn first_key_from(
     state: &dyn State,
     lease: i64,
-) -> Result<Option<[Vec<u8>; 2]>, ApplyError> {
-    let ((from, to), mut ends) = (rows::leased_bounds(lease), [None, None]);
-    for (end, reverse) in ends.iter_mut().zip([false, true]) {
-        state.scan(Bound::Included(&from), Bound::Excluded(&to), reverse, &mut |row, _| {
-            *end = Some(rows::leased_key(row));
-            false
-        })?;
-    }
-    let [first, last] = ends;
-    Ok(first.zip(last).map(Into::into))
+    key: &[u8],
+) -> Result<Option<Vec<u8>>, ApplyError> {
+    let (from, (_, to), mut first) =
+        (rows::leased_row(lease, key), rows::leased_bounds(lease), None);
+    // A permission's end may be longer than any row. Rows that equal its beginning are before it.
+    let from = match from.split_at_checked(polyraft::limits::STATE_KEY_BYTES_MAX) {
+        Some((start, [_, ..])) => Bound::Excluded(start),
+        _ => Bound::Included(&from[..]),
+    };
+    state.scan_keys(from, Bound::Excluded(&to), false, &mut |row, _| {
+        first = Some(rows::leased_key(row));
+        false
+    })?;
+    Ok(first)
 }
 
 /// Begins a lease. Its id was chosen before.
@@ -137,16 +141,19 @@ pub(super) fn grant(
     Ok(AnswerKind::LeaseGrant(LeaseGrantResponse { header, id, ttl, error: String::new() }))
 }
 
-/// Ends a lease with its keys, or deletes as many of them as one command may.
+/// Ends a lease with its keys, or deletes as many of them as one command may. Its length is 0 then: nobody can keep it alive,
+/// and the leader deletes the rest.
 pub(super) fn revoke(
     writer: &mut Writer<'_>,
     leases: &Leases,
     lease: i64,
 ) -> Result<AnswerKind, Refused> {
-    if !writer.revoke(lease)? {
+    let is_all = writer.revoke(lease)?;
+    leases.revoked(lease);
+    if !is_all {
+        leases.granted(lease, 0);
         return Ok(AnswerKind::Swept(Swept { more: true }));
     }
-    leases.revoked(lease);
     Ok(AnswerKind::LeaseRevoke(LeaseRevokeResponse { header: header(writer.revision()) }))
 }
 

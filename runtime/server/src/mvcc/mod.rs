@@ -59,4 +59,5 @@ pub(crate) use rows::KeyRange;
 pub use rows::{KEY_ENCODED_BYTES_MAX, encoded_key_len};
 pub(crate) use size::is_grown_by;
 pub(crate) use txn::{holds_for, holds_for_none};
+pub(crate) use vitals::SpaceNow;
 pub use vitals::Vitals;

@@ -177,8 +177,9 @@ impl<'a> Writer<'a> {
             self.write(&key, Bytes::new())?;
             self.attach(&key, id, 0)?;
         }
-        if is_all {
-            self.state.delete(&row)?;
+        match is_all {
+            true => self.state.delete(&row)?,
+            false => self.state.put(&row, Bytes::copy_from_slice(&0i64.to_be_bytes()))?,
         }
         Ok(is_all)
     }

@@ -102,6 +102,21 @@ impl LmdbTable {
         self.note_space(&disk);
     }
 
+    /// On a disk that fills up, reserves enough blocks not to be [nearly full](Self::is_nearly_full). Another store may take
+    /// the rest then, and keep it as free pages. May block.
+    pub fn claim_room(&self) {
+        let (Ok(used), Ok(mut writing)) = (self.used_bytes(), self.inner.writing.try_lock()) else {
+            return;
+        };
+        let Ok(inside) = self.enter() else { return };
+        let disk = inside.disk();
+        let target = used + disk.short * 3 / 8;
+        if disk.free < 2 * disk.short && (disk.own..disk.own + disk.free).contains(&target) {
+            // The next write meets an error again, and reports it.
+            let _ = inside.allocate(&mut writing.reserved, target);
+        }
+    }
+
     pub(super) fn note_space(&self, disk: &Disk) {
         let Ok(used) = self.used_bytes() else { return };
         let map = self.inner.map_bytes_max as u64;

@@ -21,7 +21,7 @@ use polyraft::{ApplyError, State};
 use prost::Message;
 
 pub(super) use needs::{Need, of_command, of_query};
-use permissions::may;
+use permissions::{may, may_all};
 pub use tokens::{COSTS, NO_HASH, hash, imported, is_right, proof_of, sign};
 
 use super::budget::PAIR_BYTES;
@@ -379,10 +379,7 @@ fn may_leased(
     kind: Type,
     id: i64,
 ) -> Result<bool, ApplyError> {
-    let Some([first, last]) = lease::first_and_last_key(state, id)? else { return Ok(true) };
-    let is_allowed = |key: &[u8], end: &[u8]| may(permissions, kind, key, end);
-    Ok(is_allowed(&first, &[&last[..], &[0]].concat())
-        || lease::visit_keys(state, id, |key| is_allowed(&key, &[]))?)
+    may_all(permissions, kind, |from| lease::first_key_from(state, id, from))
 }
 
 fn charge(name: &str, stored: &impl Message) -> u64 {

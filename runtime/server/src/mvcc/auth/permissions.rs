@@ -12,19 +12,41 @@ fn end_of(key: &[u8], range_end: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// Whether every key of the range may be read, or written, by one permission or another.
-pub(super) fn may(permissions: &[&Permission], wanted: Type, key: &[u8], range_end: &[u8]) -> bool {
-    let allows = |permission: &&&Permission| {
-        permission.perm_type() == wanted || permission.perm_type() == Type::Readwrite
-    };
+/// The ranges that may be read, or written, ascending by their first keys.
+fn ranges_of<'p>(permissions: &[&'p Permission], wanted: Type) -> Vec<(&'p [u8], Option<Vec<u8>>)> {
     let mut ranges: Vec<_> = permissions
         .iter()
-        .filter(allows)
+        .filter(|permission| [wanted, Type::Readwrite].contains(&permission.perm_type()))
         .map(|permission| (&permission.key[..], end_of(&permission.key, &permission.range_end)))
         .collect();
     ranges.sort();
+    ranges
+}
+
+/// Whether every key of a set may be read, or written. `first_from` finds the set's least key from a given one on, and is asked
+/// at most once for each permission, however large the set is.
+pub(super) fn may_all<E>(
+    permissions: &[&Permission],
+    wanted: Type,
+    first_from: impl Fn(&[u8]) -> Result<Option<Vec<u8>>, E>,
+) -> Result<bool, E> {
+    let mut unchecked = first_from(&[])?;
+    for (from, to) in ranges_of(permissions, wanted) {
+        match (&unchecked, to) {
+            (None, _) => break,
+            (Some(key), _) if from > &key[..] => break,
+            (_, None) => return Ok(true),
+            (Some(key), Some(to)) if to > *key => unchecked = first_from(&to)?,
+            _ => {}
+        }
+    }
+    Ok(unchecked.is_none())
+}
+
+/// Whether every key of the range may be read, or written, by one permission or another.
+pub(super) fn may(permissions: &[&Permission], wanted: Type, key: &[u8], range_end: &[u8]) -> bool {
     let (mut reached, end) = (key.to_vec(), end_of(key, range_end));
-    for (from, to) in ranges {
+    for (from, to) in ranges_of(permissions, wanted) {
         if end.as_ref().is_some_and(|end| reached >= *end) || from > &reached[..] {
             break;
         }
@@ -62,5 +84,16 @@ mod tests {
         assert!(!read("e", b"") && !read("a", b"f") && !read("a", b"\0") && !read("l", b"n"));
         assert!(write("a", b"c") && write("x", b"") && !write("c", b"") && !write("x", b"y"));
         assert!(!may(&[], Type::Read, b"a", b""));
+        let keys = ["a", "c", "dzz", "e", "m", "p", "u", "x", "x0"];
+        for (set, wanted) in
+            (0..1 << keys.len()).flat_map(|set| [(set, Type::Read), (set, Type::Write)])
+        {
+            let set = (0..).zip(keys).filter(|(at, _)| set >> at & 1 == 1);
+            let set: Vec<_> = set.map(|(_, key)| key.as_bytes().to_vec()).collect();
+            let first_from =
+                |from: &[u8]| Ok::<_, ()>(set.iter().find(|key| ***key >= *from).cloned());
+            let each = set.iter().all(|key| may(&all, wanted, key, b""));
+            assert_eq!(may_all(&all, wanted, first_from), Ok(each), "{set:?}");
+        }
     }
 }

@@ -77,7 +77,7 @@ fn users_may_do_what_their_roles_allow() {
 }
 
 #[test]
-fn a_leased_put_needs_all_keys_of_its_lease_and_reads_them_only_across_a_gap() {
+fn a_leased_put_needs_all_keys_of_its_lease_but_reads_one_for_each_permission() {
     let mut store = guarded();
     store.token = token(ROOT);
     let (key, range_end) = ("d".into(), "e".into());
@@ -97,7 +97,7 @@ fn a_leased_put_needs_all_keys_of_its_lease_and_reads_them_only_across_a_gap() {
         }
     }
     put("reader", "b").unwrap();
-    put("reader", "d").expect("the gap has no key");
+    assert!(put("reader", "d").expect("the gap has no key") < 10);
     put(ROOT, "c").unwrap();
     assert_eq!(put("reader", "d"), Err(Refusal::PermissionDenied));
 }

@@ -1,0 +1,91 @@
+//! Spaces: the room on the disk that a keyspace's writes go to, also where this node has no replica.
+//!
+//! Promise: what is known of another node is half a second old at most, and is asked for again once writes may have taken a
+//! sixteenth of that room.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use polyraft::{GroupId, Node};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::keyspaces::KeyspaceHandle;
+use crate::messages::keyspace::Space;
+
+const KNOWN_FOR: Duration = Duration::from_millis(500);
+/// Of a node that tells nothing.
+const AMPLE: Space = Space { room_bytes: u64::MAX, is_short: false };
+
+/// This node's own.
+pub(super) fn space_of(node: &Node) -> Space {
+    Space { room_bytes: node.room_bytes(), is_short: node.is_short_of_space() }
+}
+
+/// What the replicas of keyspaces on other nodes have said.
+#[derive(Default)]
+pub(super) struct Spaces(Mutex<HashMap<GroupId, Known>>);
+
+struct Known {
+    space: Space,
+    since: Instant,
+    /// Bytes of the writes since then.
+    written: u64,
+}
+
+impl Spaces {
+    fn known(&self) -> MutexGuard<'_, HashMap<GroupId, Known>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// For a write of `bytes`, unless a replica has to be asked.
+    fn take(&self, keyspace: GroupId, bytes: u64) -> Option<Space> {
+        let mut all = self.known();
+        let Known { space, since, written } = all.get_mut(&keyspace)?;
+        *written = written.saturating_add(bytes);
+        (since.elapsed() < KNOWN_FOR && *written <= space.room_bytes / 16).then_some(*space)
+    }
+
+    fn note(&self, keyspace: GroupId, space: Space) {
+        let mut all = self.known();
+        all.retain(|_, known| known.since.elapsed() < KNOWN_FOR);
+        all.insert(keyspace, Known { space, since: Instant::now(), written: 0 });
+    }
+}
+
+impl KeyspaceHandle {
+    /// The room for a write of `bytes`: this node's if it has a replica, or else that of a node with one.
+    pub async fn space(&self, bytes: u64) -> Result<Space, Status> {
+        if self.group.is_here() {
+            return Ok(space_of(&self.commons.node));
+        }
+        let (spaces, id) = (&self.commons.spaces, self.group.id());
+        if let Some(space) = spaces.take(id, bytes) {
+            return Ok(space);
+        }
+        let space = Box::pin(self.extent(true)).await?.space.unwrap_or(AMPLE);
+        spaces.note(id, space);
+        Ok(space)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_room_of_another_node_is_asked_for_again_after_time_or_bytes() {
+        let (spaces, [a, b]) = (Spaces::default(), [1, 2].map(GroupId::new));
+        let space = Space { room_bytes: 1_600, is_short: false };
+        assert_eq!(spaces.take(a, 0), None);
+        [a, b].into_iter().for_each(|keyspace| spaces.note(keyspace, space));
+        assert_eq!(
+            [60, 40, 1].map(|bytes| spaces.take(a, bytes)),
+            [Some(space), Some(space), None]
+        );
+        assert_eq!(spaces.take(b, 0), Some(space));
+        tokio::time::advance(KNOWN_FOR).await;
+        assert_eq!(spaces.take(b, 0), None);
+    }
+}
