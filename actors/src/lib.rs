@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Tick ─TickGroup→ Group ─Append→ LogWriter ─AppendPersisted→ Group
-//!                    └──Apply→ Applier ─Flush→ StateFlusher
+//!                    └─entries→ apply queue, shared with Applier and workers ─Flush→ StateFlusher
 //! ```
 //!
 //! Threads, clocks and randomness come through ports ([`runtime::spawner::Spawner`], [`runtime::clock::Clock`],

@@ -6,9 +6,9 @@
 //!
 //! In production each [`Place`] maps to threads by its needs: what blocks (log writer, state
 //! flusher) is alone, groups are spread over shards by id, links share the first of these with the
-//! transport, and the tick shares with nobody; where the system allows it, the tick's thread goes
-//! before the others when all cores are busy. Under the simulator every place is the one current
-//! arbiter.
+//! transport, and the tick shares only with the watchdog; where the system allows it, the tick's
+//! thread goes before the others when all cores are busy. Under the simulator every place is the
+//! one current arbiter.
 
 use std::io;
 use std::pin::Pin;

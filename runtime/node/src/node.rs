@@ -6,7 +6,7 @@
 //! Node::stop ──→ hand leadership over, end every actor, join every thread
 //! ```
 //!
-//! Only this file picks adapters: LMDB for the ports of storage, QUIC for the transport's.
+//! Not here: choosing and opening the adapters, LMDB for storage and QUIC for the transport (`node_start`).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

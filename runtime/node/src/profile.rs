@@ -16,7 +16,7 @@
 //!
 //! Promise: the effective heartbeat interval is the one asked, at any tick; a timeout that starts at
 //! any moment between two ticks ends in `[election_timeout, 2 × election_timeout)`.
-//! Not here: the timer (`TickActor`), the choice of a timeout (seeded, in the core).
+//! Not here: the timer (the actor `Tick`), the choice of a timeout (seeded, in the core).
 //! Source: Raft thesis §3.9 (timing requirement), raft-rs `pass_election_timeout`.
 
 use std::fmt;
