@@ -30,7 +30,7 @@ RAN = "ran: "
 
 # Blocks that no drill can run, and what runs them instead. .ci/run starts all of it.
 ELSEWHERE = {
-    Block("A cluster on one machine"): "run by `documented_commands` of .ci/run",
+    Block("A cluster on one machine"): "run by tests/e2e/documents.sh",
     Block("Container"): "run by deploy/container/check.sh, on stand-ins for the base images",
     Block("Compose"): "run by deploy/container/check.sh, on stand-ins for the base images",
     Block("Kubernetes"): "run by deploy/kubernetes/check.sh",
