@@ -145,7 +145,7 @@ const TURNING_NAMES: [&str; TURNING.len()] = {
 };
 
 /// Why a handshake failed or an authenticated connection was given up, as the transport says it.
-pub const HANDSHAKE_FAILURES: [&str; 24] = [
+pub const HANDSHAKE_FAILURE_REASONS: &[&str] = &[
     "no_certificate",
     "untrusted_issuer",
     "expired",
@@ -172,6 +172,11 @@ pub const HANDSHAKE_FAILURES: [&str; 24] = [
     "older_version",
 ];
 
+/// The first 23 of [`HANDSHAKE_FAILURE_REASONS`]. The length is part of its type, so it cannot grow.
+#[deprecated = "use `HANDSHAKE_FAILURE_REASONS`, which has all"]
+pub const HANDSHAKE_FAILURES: [&str; 23] =
+    *HANDSHAKE_FAILURE_REASONS.first_chunk().expect("no reason is ever removed");
+
 const ACTOR: Label = label("actor", &ACTORS);
 const API: Label = label("api", &["etcd", "admin"]);
 const TURN: Label = label("actor", &TURNING_NAMES);
@@ -181,7 +186,7 @@ const DIRECTION: Label = label("direction", &["given", "taken"]);
 const DROP: Label = label("reason", &["outbox", "disconnected"]);
 const FAULT: Label = label("kind", &["kill_actor", "stall_actor", "link", "disk", "clock"]);
 const FLUSH: Label = label("reason", &["count", "bytes", "linger", "idle", "off"]);
-const HANDSHAKE: Label = label("reason", &HANDSHAKE_FAILURES);
+const HANDSHAKE: Label = label("reason", HANDSHAKE_FAILURE_REASONS);
 const HEALTH: Label = label("health", &["healthy", "restarting", "faulted", "stopped"]);
 const LANE: Label = label("lane", &["control", "append", "request"]);
 const METHOD: Label = label("method", &REQUEST_METHODS);

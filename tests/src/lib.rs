@@ -39,6 +39,8 @@ mod memory_records;
 mod memory_remains;
 pub mod node_sim;
 pub mod proxy;
+#[cfg(test)]
+mod released_api;
 pub mod rows;
 pub mod sim;
 pub mod stale_disks;

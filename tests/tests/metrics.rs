@@ -22,7 +22,7 @@ use polyraft::{
     State, StateMachine, StorageConfig, TlsPaths,
 };
 use polyraft_actors::group::log_share::LogShare;
-use polyraft_actors::metric_catalogue::{HANDSHAKE_FAILURES, METRICS, MetricKind};
+use polyraft_actors::metric_catalogue::{HANDSHAKE_FAILURE_REASONS, METRICS, MetricKind};
 use polyraft_actors::node::messages::TakeCopy;
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::{ActorKind, capacity};
@@ -774,7 +774,7 @@ async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
 #[test]
 fn handshake_failures_are_those_of_the_transport() {
     let reasons: Vec<_> = Refusal::ALL.iter().map(|why| why.label()).collect();
-    assert_eq!(reasons, HANDSHAKE_FAILURES);
+    assert_eq!(reasons, HANDSHAKE_FAILURE_REASONS);
 }
 
 /// A check that cannot fail proves nothing.
