@@ -2,23 +2,22 @@
 //!
 //! ```text
 //! links, Batcher, LogWriter, readers ─→ inbox ─┬→ feed ─→ one turn: take the output, dispatch it
-//! Tick, Steward, Applier ─→ mailbox ───────────┘
+//! Tick, Reconciler, Applier ─→ mailbox ───────────┘
 //! ```
 //!
 //! Every message only feeds the replica. One turn behind all of them takes the output, so that a burst of messages
 //! makes one append and one send. Inputs that would let nothing go on wait for the next turn. The actor never waits.
 //! Not here: anything about terms or quorums (`polyraft_core::raft::replica`).
 
-pub mod answer_sheet;
 pub mod applier;
 mod apply_backlog;
-pub mod apply_desk;
 pub mod apply_progress;
+pub mod apply_scheduler;
 mod apply_slice;
 pub mod batcher;
 mod commit_linger;
 mod election_watch;
-pub(crate) mod entry_figures;
+pub(crate) mod entry_metrics;
 mod flush_progress;
 pub mod group_life;
 pub mod held_answers;
@@ -30,7 +29,11 @@ pub mod messages;
 pub mod proposal;
 pub mod proposal_trace;
 pub mod remote_reply;
+pub mod reply_slots;
 mod stage_clock;
+
+#[doc(hidden)]
+pub use crate::deprecated::group::*;
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -54,10 +57,10 @@ use polyraft_core::time::Moment;
 use polyraft_core::wire::message::Envelope;
 
 use crate::group::apply_backlog::Queries;
-use crate::group::apply_desk::ApplyDesk;
+use crate::group::apply_scheduler::ApplyScheduler;
 use crate::group::commit_linger::CommitLinger;
 use crate::group::election_watch::ElectionWatch;
-use crate::group::entry_figures::EntryFigures;
+use crate::group::entry_metrics::EntryMetrics;
 use crate::group::log_share::LogShare;
 use crate::group::messages::{
     Applied, Campaign, GroupMail, LeaderChanged, LeaderDenied, LogWriterReplaced, PeerUnreachable,
@@ -108,7 +111,7 @@ pub struct GroupPorts {
     /// The ticks that the replica needs.
     pub next_tick: Arc<NextTick>,
     /// The state machine.
-    pub desk: Arc<ApplyDesk>,
+    pub desk: Arc<ApplyScheduler>,
     /// Links to peers, and the copier.
     pub directory: Arc<Directory>,
     /// How much of the log is kept.
@@ -123,7 +126,7 @@ pub struct GroupPorts {
     pub failed: Recipient<GroupFailed>,
     /// Gets the report that the replica is stale, once.
     pub stale: Option<Recipient<ReplicaStale>>,
-    pub(crate) figures: Arc<EntryFigures>,
+    pub(crate) metrics: Arc<EntryMetrics>,
 }
 
 /// A read that waits for its index.
@@ -255,7 +258,7 @@ impl Group {
             });
         }
         let took = output.reads.first().map(|(reader, _)| now.since(reader.asked));
-        self.ports.figures.reads(output.read_rounds, took);
+        self.ports.metrics.reads(output.read_rounds, took);
         let queries = self.confirmed(output.reads, leads);
         let status = self.replica.status();
         for waiter in output.reads_failed {
@@ -372,7 +375,7 @@ impl Group {
         for Committed { entry, waiter } in committed.drain(..) {
             let durable = self.stages.committed(entry.index).filter(|_| waiter.is_some());
             if let Some(durable) = durable {
-                self.ports.figures.reached(Stage::Committed, now.since(durable.since));
+                self.ports.metrics.reached(Stage::Committed, now.since(durable.since));
             }
             if let Some(took) = waiter.as_ref().and_then(|waiters| waiters.since(now)) {
                 self.linger.committed(now, took);
@@ -524,7 +527,7 @@ impl Handler<Fetched> for Group {
             Err(StorageError::Compacted { .. }) => {}
             Err(error) => {
                 note_damage(StoreKind::Log, &error);
-                // The fault desk takes the group out of service.
+                // The fault collector takes the group out of service.
                 deliver_fact(&self.ports.failed, GroupFailed { group: self.id, error });
             }
         }

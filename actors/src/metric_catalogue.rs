@@ -609,7 +609,7 @@ Every series family that a node exports, rendered from
 here is not renamed or given another meaning without a line in the change log.
 
 Histograms have `_bucket`, `_sum` and `_count`. No label grows with the groups: a node exports as many
-series with ten thousand groups as with ten. Figures of single groups are at the admin interface, as
+series with ten thousand groups as with ten. Metrics of single groups are at the admin interface, as
 JSON. Counters and histograms with known labels are there from the start, at zero; gauges as soon as the
 node knows a value, at the latest a second after it started. A process that runs several nodes exports
 sums of counters, and of gauges what its nodes have together where that is a sum, else what one of them said

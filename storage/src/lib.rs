@@ -15,6 +15,8 @@
 //! on a memory disk that fails when told to. FORMAT.md has every record byte by byte.
 //!
 //! Promise: `Ok` means durable; default sync flags only (ST-3). Checksums on everything (ST-7).
+//!
+//! This crate is internal: embed `polyraft`. Its paths stay, but its types may gain fields and variants.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

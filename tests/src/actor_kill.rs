@@ -50,13 +50,13 @@ pub fn is_whole(parts: &NodeParts) -> bool {
     let actors = parts.actors().is_some_and(|actors| actors.are_all_alive());
     let links = parts.directory.links().iter().all(|(_, link)| link.connected());
     let copier = parts.directory.copier().is_some_and(|copier| copier.connected());
-    let steward = parts.directory.steward().is_some_and(|steward| steward.connected());
+    let reconciler = parts.directory.reconciler().is_some_and(|reconciler| reconciler.connected());
     let watchdog = parts.watchdog().is_some_and(|(watchdog, _)| watchdog.connected());
     groups
         && actors
         && links
         && copier
-        && steward
+        && reconciler
         && watchdog
         && parts.supervisor().is_some_and(|s| s.connected())
 }

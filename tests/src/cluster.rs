@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use polyraft::certificates::{CertificateAuthority, Validity};
-use polyraft::seams::Seams;
+use polyraft::test_hooks::TestHooks;
 use polyraft::{
     Applied, BatchingConfig, ClusterConfig, CompressionConfig, GroupHandle, GroupId, GroupSpec,
     Health, LimitsConfig, Node, NodeConfig, NodeId, Profile, Role, StartError, StateMachine,
@@ -252,9 +252,9 @@ impl Cluster {
         let id = NodeId::new(node);
         let (disk, settings) = (self.disk(node), self.shape.settings);
         let log = move |journal| disk.around_log(journal).expect("no test of real disks arms this");
-        let seams = Seams { log: Arc::new(log), settings: Arc::new(settings) };
+        let hooks = TestHooks { log: Arc::new(log), settings: Arc::new(settings) };
         let machine = move |spec: &GroupSpec| machines(id, spec);
-        Node::start_with_seams(self.config(node), machine, seams).await
+        Node::start_with_hooks(self.config(node), machine, hooks).await
     }
 
     /// What a node is started with.

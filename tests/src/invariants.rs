@@ -10,11 +10,11 @@ pub mod index_order;
 pub mod leader_completeness;
 pub mod linearizable_reads;
 pub mod log_matching;
-pub mod loyalty;
 pub mod one_change;
 pub mod one_vote;
 pub mod state_agreement;
 pub mod state_machine_safety;
+pub mod stickiness;
 pub mod unbroken_support;
 
 use polyraft_core::entry::{EntryKind, LogEntry};

@@ -5,7 +5,7 @@
 //!                          ├─→ host: the production replica over the production journal
 //! one u64 seed ───→ sim ───┘        └─→ invariants
 //! one u64 seed ─→ founding_sim: who may create the first groups of a cluster that grows
-//!              ├→ steward_sim: how the registry's wishes are carried out
+//!              ├→ reconciler_sim: how the registry's wishes are carried out
 //!              └→ copy_sim: how a copy takes the place of a state and its log
 //! memory_node: whole nodes, production actors, one paused thread, behind a gate
 //! one u64 seed ─→ node_sim ─→ memory_node; what clients heard ─→ linearizability
@@ -39,11 +39,11 @@ mod memory_records;
 mod memory_remains;
 pub mod node_sim;
 pub mod proxy;
+pub mod reconciler_sim;
 #[cfg(test)]
 mod released_api;
 pub mod rows;
 pub mod sim;
 pub mod stale_disks;
-pub mod steward_sim;
 pub mod store_faults;
 pub mod trace;

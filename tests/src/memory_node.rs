@@ -22,7 +22,6 @@ use polyraft_actors::group::log_share::LogShare;
 use polyraft_actors::group::messages::{Propose, Query, Read};
 use polyraft_actors::group::proposal::UnitReply;
 use polyraft_actors::link::link_events::LinkEvents;
-use polyraft_actors::node::any_group::AnyGroup;
 use polyraft_actors::node::cluster_memory::ClusterMemory;
 use polyraft_actors::node::creation::{AskedBy, CreateAndStart};
 use polyraft_actors::node::directory::{Directory, GroupCell};
@@ -31,6 +30,7 @@ use polyraft_actors::node::founder::Founder;
 use polyraft_actors::node::log_writer::LogWriterConfig;
 use polyraft_actors::node::messages::CreateGroup;
 use polyraft_actors::node::node_parts::{MakeMachine, NodeParts, NodeSettings, OpenLog, Slots};
+use polyraft_actors::node::router::GroupRouter;
 use polyraft_actors::node::state_flusher::StateFlusherConfig;
 use polyraft_actors::node::supervisor::start_supervisor;
 use polyraft_actors::runtime::clock::{Clock, SystemClock, VirtualClock};
@@ -528,8 +528,8 @@ impl MemoryNode {
     }
 
     /// A group of the cluster, wherever its replicas are, as `Node::group` finds it.
-    pub fn any_group(&self, name: &str) -> Option<AnyGroup> {
-        AnyGroup::named(name, self.parts.directory.clone(), self.parts.clock.clone())
+    pub fn any_group(&self, name: &str) -> Option<GroupRouter> {
+        GroupRouter::named(name, self.parts.directory.clone(), self.parts.clock.clone())
     }
 
     /// A linearizable read through this node.

@@ -16,15 +16,15 @@ mod clients;
 mod clock;
 pub mod controls;
 mod counts;
-mod desk;
 mod dice;
+mod frontend;
 mod habits;
 mod history;
-mod loyal;
 mod misfortune;
 mod network;
 mod operator;
 mod quiet;
+mod sticky;
 mod usurped;
 mod world;
 

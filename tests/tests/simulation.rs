@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use polyraft_tests::host::Sabotage;
 use polyraft_tests::node_sim;
 use polyraft_tests::sim::{self, Counts, controls};
-use polyraft_tests::{copy_sim, founding_sim, steward_sim};
+use polyraft_tests::{copy_sim, founding_sim, reconciler_sim};
 
 /// Seeds in one test run.
 const SEEDS: u64 = 200;
@@ -90,18 +90,18 @@ fn assert_hold(seeds: u64, needed: &[&str], run: impl Fn(u64) -> Result<node_sim
     assert!(quiet.is_empty(), "the storm is too quiet to prove anything: {quiet:?}");
 }
 
-/// Goal: stewards carry out every wish, and no replica that is needed is deleted, forgotten or made twice. Method:
-/// seeds; see `polyraft_tests::steward_sim`.
+/// Goal: reconcilers carry out every wish, and no replica that is needed is deleted, forgotten or made twice. Method:
+/// seeds; see `polyraft_tests::reconciler_sim`.
 #[test]
-fn stewards_carry_out_every_wish_and_lose_nothing() {
+fn reconcilers_carry_out_every_wish_and_lose_nothing() {
     let needed = ["wipe", "crash", "cut", "replica made", "replica deleted", "change of members"];
-    assert_hold(200, &needed, |seed| steward_sim::run(seed, None, false));
+    assert_hold(200, &needed, |seed| reconciler_sim::run(seed, None, false));
 }
 
 #[test]
-fn every_broken_steward_is_noticed() {
-    for sabotage in steward_sim::Sabotage::ALL {
-        assert_noticed(sabotage, 100, |seed| steward_sim::run(seed, Some(sabotage), false));
+fn every_broken_reconciler_is_noticed() {
+    for sabotage in reconciler_sim::Sabotage::ALL {
+        assert_noticed(sabotage, 100, |seed| reconciler_sim::run(seed, Some(sabotage), false));
     }
 }
 

@@ -9,6 +9,8 @@
 //! connection; a blocked lane does not delay the others. Frames may be lost when a connection is.
 //! Not here: what frames contain, batching messages into frames, and what to do about a lost one.
 //! The bytes on the wire are described in `WIRE.md`.
+//!
+//! This crate is internal: embed `polyraft`. Its paths stay, but its types may gain fields and variants.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail where it stands"))]

@@ -1,7 +1,7 @@
-//! Applier: the actor that keeps one group's state machine, and its [desk](super::apply_desk).
+//! Applier: the actor that keeps one group's state machine, and its [scheduler](super::apply_scheduler).
 //!
 //! ```text
-//! held answers, flush intervals, Flushed ─→ Applier ─→ desk ←─ Group, stale reads, workers
+//! held answers, flush intervals, Flushed ─→ Applier ─→ scheduler ←─ Group, stale reads, workers
 //! ```
 //!
 //! The machine never runs on this actor's thread: slices, bounded in bytes and time, run on workers. So a slow machine
@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use polyraft_core::apply::apply_bench::ApplyBench;
+use polyraft_core::apply::executor::Executor;
 
-use crate::group::apply_desk::{ApplyDesk, Staff};
-use crate::group::entry_figures::EntryFigures;
+use crate::group::apply_scheduler::{ApplyPorts, ApplyScheduler};
+use crate::group::entry_metrics::EntryMetrics;
 use crate::group::held_answers::HOLD_SWEEP;
 use crate::group::messages::{Applied, ApplyFailed, FlushTick, FlusherReplaced, HoldAnswers};
 use crate::node::directory::GroupCell;
@@ -81,28 +81,28 @@ pub struct ApplierPorts {
     pub applied: Recipient<Applied>,
     /// Who takes a faulted group out of service.
     pub failed: Recipient<ApplyFailed>,
-    pub(crate) figures: Arc<EntryFigures>,
+    pub(crate) metrics: Arc<EntryMetrics>,
 }
 
 /// The actor.
 pub struct Applier {
-    desk: Arc<ApplyDesk>,
+    scheduler: Arc<ApplyScheduler>,
     sweeping: bool,
     _guard: DownGuard,
 }
 
 impl Applier {
-    /// An applier for one life of a group. It opens `desk`, which was made for the state of `bench`.
+    /// An applier for one life of a group. It opens `scheduler`, which was made for the state of `executor`.
     pub fn new(
-        desk: Arc<ApplyDesk>,
-        bench: ApplyBench,
+        scheduler: Arc<ApplyScheduler>,
+        executor: Executor,
         ports: ApplierPorts,
         guard: DownGuard,
         ctx: &Context<Self>,
     ) -> Self {
         let (flushed, panicked) = (ctx.address().recipient(), ctx.address().recipient());
-        desk.open(Box::new(bench), Staff { ports, flushed, panicked });
-        Self { desk, sweeping: false, _guard: guard }
+        scheduler.open(Box::new(executor), ApplyPorts { ports, flushed, panicked });
+        Self { scheduler, sweeping: false, _guard: guard }
     }
 
     /// One timer at a time, and none while nothing waits.
@@ -118,10 +118,10 @@ impl Actor for Applier {
     type Context = Context<Self>;
 }
 
-/// The desk closes before the mailbox does. So no flush can follow once a rebuild finds this actor gone.
+/// The scheduler closes before the mailbox does. So no flush can follow once a rebuild finds this actor gone.
 impl Drop for Applier {
     fn drop(&mut self) {
-        self.desk.close();
+        self.scheduler.close();
     }
 }
 
@@ -137,7 +137,7 @@ impl Handler<Stall> for Applier {
     type Result = ();
 
     fn handle(&mut self, stall: Stall, ctx: &mut Self::Context) {
-        self.desk.pause(true);
+        self.scheduler.pause(true);
         stall.obey(self, ctx);
         ctx.notify(Resume);
     }
@@ -147,7 +147,7 @@ impl Handler<Resume> for Applier {
     type Result = ();
 
     fn handle(&mut self, _: Resume, _: &mut Self::Context) {
-        self.desk.pause(false);
+        self.scheduler.pause(false);
     }
 }
 
@@ -163,7 +163,7 @@ impl Handler<HoldAnswers> for Applier {
     type Result = ();
 
     fn handle(&mut self, HoldAnswers(answers): HoldAnswers, ctx: &mut Self::Context) {
-        self.sweep_later(self.desk.hold(answers), ctx);
+        self.sweep_later(self.scheduler.hold(answers), ctx);
     }
 }
 
@@ -172,7 +172,7 @@ impl Handler<SweepHeld> for Applier {
 
     fn handle(&mut self, _: SweepHeld, ctx: &mut Self::Context) {
         self.sweeping = false;
-        self.sweep_later(self.desk.sweep_held(), ctx);
+        self.sweep_later(self.scheduler.sweep_held(), ctx);
     }
 }
 
@@ -180,7 +180,7 @@ impl Handler<FlushTick> for Applier {
     type Result = ();
 
     fn handle(&mut self, _: FlushTick, _: &mut Self::Context) {
-        self.desk.on_interval();
+        self.scheduler.on_interval();
     }
 }
 
@@ -188,7 +188,7 @@ impl Handler<Flushed> for Applier {
     type Result = ();
 
     fn handle(&mut self, flushed: Flushed, _: &mut Self::Context) {
-        self.desk.on_flushed(flushed.applied);
+        self.scheduler.on_flushed(flushed.applied);
     }
 }
 
@@ -196,7 +196,7 @@ impl Handler<FlusherReplaced> for Applier {
     type Result = ();
 
     fn handle(&mut self, replaced: FlusherReplaced, _: &mut Self::Context) {
-        self.desk.on_flusher_replaced(replaced.to);
+        self.scheduler.on_flusher_replaced(replaced.to);
     }
 }
 

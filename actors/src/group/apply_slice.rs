@@ -1,7 +1,7 @@
-//! Apply slice: what a worker takes from a desk, and brings back.
+//! Apply slice: what a worker takes from a scheduler, and brings back.
 //!
 //! ```text
-//! bench + entries + queries → [worker] → bench + what there was no time for
+//! executor + entries + queries → [worker] → executor + what there was no time for
 //! ```
 //!
 //! Waiters are answered here, entry by entry, before the slice is over (AP-11).
@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_core::apply::apply_bench::{ApplyBench, ApplyFault, QueryError};
+use polyraft_core::apply::executor::{ApplyFault, Executor, QueryError};
 use polyraft_core::error::ReadError;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::time::Moment;
 
 use crate::group::apply_backlog::Queries;
-use crate::group::entry_figures::EntryFigures;
+use crate::group::entry_metrics::EntryMetrics;
 use crate::group::messages::Query;
 use crate::group::proposal::CommittedEntry;
 use crate::metric_catalogue::Stage;
@@ -30,14 +30,14 @@ use crate::runtime::clock::Clock;
 pub(super) struct ApplySlice {
     pub group: GroupId,
     /// The machine and its state.
-    pub bench: Box<ApplyBench>,
+    pub executor: Box<Executor>,
     /// To apply; afterwards, what there was no time for.
     pub entries: VecDeque<CommittedEntry>,
     /// To answer; afterwards, those whose index was not reached, and those that there was no time for.
     pub queries: Queries,
     /// Afterwards, how long the machine has worked.
     pub took: Duration,
-    /// The entry that could not be applied, and why. The bench is then of no use.
+    /// The entry that could not be applied, and why. The executor is then of no use.
     pub fault: Option<(LogIndex, ApplyFault)>,
     /// Whether the machine opens its state first.
     pub open_first: bool,
@@ -46,7 +46,7 @@ pub(super) struct ApplySlice {
     /// After this long no further entry begins. Queries have as long again.
     pub duration_max: Duration,
     pub clock: Arc<dyn Clock>,
-    pub figures: Arc<EntryFigures>,
+    pub metrics: Arc<EntryMetrics>,
 }
 
 impl ApplySlice {
@@ -54,7 +54,7 @@ impl ApplySlice {
     pub fn run(&mut self) {
         let started = self.clock.now();
         if let Err(fault) = self.open() {
-            self.fault = Some((self.bench.applied().next(), fault));
+            self.fault = Some((self.executor.applied().next(), fault));
         }
         let (mut applied, mut took) = (0, Duration::ZERO);
         while self.fault.is_none() && (applied == 0 || took < self.duration_max) {
@@ -64,7 +64,7 @@ impl ApplySlice {
             self.apply(committed);
             (applied, took) = (applied + 1, self.clock.now().since(started));
         }
-        self.figures.slice(applied, took);
+        self.metrics.slice(applied, took);
         let (mut now, queries) = (started.after(took), std::mem::take(&mut self.queries));
         self.queries.urgent = self.answer_some(queries.urgent, true, &mut now);
         self.queries.others = self.answer_some(queries.others, false, &mut now);
@@ -76,32 +76,32 @@ impl ApplySlice {
     }
 
     fn open(&mut self) -> Result<(), ApplyFault> {
-        if std::mem::take(&mut self.open_first) { self.bench.open() } else { Ok(()) }
+        if std::mem::take(&mut self.open_first) { self.executor.open() } else { Ok(()) }
     }
 
     /// Comes last: readers need not wait for the disk.
     fn persist(&mut self) {
         if self.persist
             && self.fault.is_none()
-            && let Err(fault) = self.bench.persist()
+            && let Err(fault) = self.executor.persist()
         {
-            self.fault = Some((self.bench.applied().next(), fault));
+            self.fault = Some((self.executor.applied().next(), fault));
         }
     }
 
     fn apply(&mut self, committed: CommittedEntry) {
         let CommittedEntry { entry, waiters } = committed;
-        match self.bench.apply_for(&entry, waiters.is_some()) {
+        match self.executor.apply_for(&entry, waiters.is_some()) {
             Ok(responses) => {
                 failpoint::pass(Step::ApplyDone);
-                self.figures.applied(&responses);
+                self.metrics.applied(&responses);
                 if let Some(waiters) = waiters {
                     let now = self.clock.now();
                     let took = waiters.since(now);
                     waiters.reached(now).resolve(entry.index, entry.term, responses);
                     failpoint::pass(Step::ReplySent);
                     if let Some(took) = took {
-                        self.figures.reached(Stage::Applied, took);
+                        self.metrics.reached(Stage::Applied, took);
                     }
                 }
             }
@@ -120,7 +120,7 @@ impl ApplySlice {
         is_urgent: bool,
         now: &mut Moment,
     ) -> Vec<Query> {
-        let (reached, until) = (self.bench.applied(), now.after(self.duration_max));
+        let (reached, until) = (self.executor.applied(), now.after(self.duration_max));
         for query in queries.extract_if(.., |query| query.at_least <= reached) {
             if !is_urgent && query.reply.is_abandoned() {
                 continue;
@@ -142,7 +142,7 @@ impl ApplySlice {
         }
         // A query changes no state, so its panic is that caller's error, and the replica goes on.
         let answer =
-            catch_unwind(AssertUnwindSafe(|| self.bench.query(query))).map_err(|panic| {
+            catch_unwind(AssertUnwindSafe(|| self.executor.query(query))).map_err(|panic| {
                 let text = panic.downcast_ref::<String>().map(String::as_str);
                 let text =
                     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
@@ -152,7 +152,7 @@ impl ApplySlice {
             QueryError::Machine(error) => ReadError::Query { group, what: error.to_string() },
             QueryError::Damaged(damage) => {
                 let what = damage.to_string();
-                self.fault = Some((self.bench.applied().next(), ApplyFault::Damaged(damage)));
+                self.fault = Some((self.executor.applied().next(), ApplyFault::Damaged(damage)));
                 ReadError::Damaged { group, what }
             }
         })

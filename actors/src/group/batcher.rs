@@ -31,7 +31,7 @@ use polyraft_core::time::Moment;
 use polyraft_core::wire::message::{Body, Envelope, Forward};
 use tokio::sync::watch;
 
-use crate::group::entry_figures::EntryFigures;
+use crate::group::entry_metrics::EntryMetrics;
 use crate::group::held_answers::HeldAnswer;
 use crate::group::messages::{
     BatchDecided, BatcherMail, CommitLearned, ForwardOutcome, Forwarded, ForwardsLost,
@@ -77,7 +77,7 @@ pub struct BatcherPorts {
     pub batching: watch::Receiver<Option<BatchConfig>>,
     /// Which batches are compressed.
     pub compression: CompressionConfig,
-    pub(crate) figures: Arc<EntryFigures>,
+    pub(crate) metrics: Arc<EntryMetrics>,
 }
 
 /// Someone who waits, and for how long they were ready to.
@@ -270,7 +270,7 @@ impl Batcher {
         }
         let time_ms = self.ports.clock.wall_ms();
         while let Some(cut) = self.batcher.poll(now, time_ms) {
-            self.ports.figures.cut(&cut);
+            self.ports.metrics.cut(&cut);
             let units = cut.waiters.into_iter().map(|(waiter, commands)| UnitWaiter {
                 commands: u32::try_from(commands).expect("a unit's commands are capped"),
                 reply: waiter.reply,
@@ -302,7 +302,7 @@ impl Batcher {
             let Some((unit, waiter)) = self.batcher.pass_on(now) else { break };
             envelopes.extend(self.forward(now, leader, unit, waiter));
         }
-        self.ports.figures.forwarded.increment(envelopes.len() as u64);
+        self.ports.metrics.forwarded.increment(envelopes.len() as u64);
         outgoing::send(&self.ports.directory, envelopes);
     }
 

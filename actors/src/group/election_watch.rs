@@ -1,4 +1,4 @@
-//! Election watch: what one replica's outputs say about elections, as figures.
+//! Election watch: what one replica's outputs say about elections, as metrics.
 //!
 //! ```text
 //! after each output: role, term, leader, events ─observe→ started, won after, leaderless for

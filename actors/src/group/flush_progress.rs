@@ -2,7 +2,7 @@
 //!
 //! Promise: one flush is outstanding at most, and none begins before the machine's own storage has persisted.
 
-use polyraft_core::apply::apply_bench::ApplyBench;
+use polyraft_core::apply::executor::Executor;
 use polyraft_core::ids::LogIndex;
 use polyraft_core::ports::StateFlush;
 
@@ -66,19 +66,20 @@ impl FlushProgress {
 
     /// Tells the state of a flush that is durable, and freezes its buffer if the next one is due, or if the buffer has
     /// `flush_bytes`. Returns whether there is a new flush to submit.
-    pub fn turn(&mut self, bench: &mut ApplyBench, flush_bytes: usize) -> bool {
+    pub fn turn(&mut self, executor: &mut Executor, flush_bytes: usize) -> bool {
         if std::mem::take(&mut self.completed) {
             // First, so that the state decides where a large buffer is freed.
             self.outstanding = None;
-            bench.state().flushed();
+            executor.state().flushed();
         }
-        self.buffered_bytes = bench.buffered_bytes();
+        self.buffered_bytes = executor.buffered_bytes();
         self.due |= self.buffered_bytes >= flush_bytes;
         // The machine's own storage comes first, on a worker.
-        let begins = self.may_begin() && !bench.must_persist();
+        let begins = self.may_begin() && !executor.must_persist();
         if begins {
-            let outstanding = bench.state().freeze();
-            *self = Self { outstanding, buffered_bytes: bench.buffered_bytes(), ..Self::default() };
+            let outstanding = executor.state().freeze();
+            *self =
+                Self { outstanding, buffered_bytes: executor.buffered_bytes(), ..Self::default() };
         }
         begins
     }

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_core::apply::apply_bench::ApplyBench;
+use polyraft_core::apply::executor::Executor;
 use polyraft_core::copy::Cut;
 use polyraft_core::entry::CompactionPoint;
 use polyraft_core::failpoint::{self, Step};
@@ -24,7 +24,7 @@ use polyraft_core::status::GroupStatus;
 use tokio::sync::oneshot;
 
 use crate::group::applier::{Applier, ApplierPorts};
-use crate::group::apply_desk::ApplyDesk;
+use crate::group::apply_scheduler::ApplyScheduler;
 use crate::group::batcher::{Batcher, BatcherPorts};
 use crate::group::machine_lease::MachineLease;
 use crate::group::messages::{BatcherMail, GroupMail};
@@ -35,7 +35,7 @@ use crate::node::messages::{
     CreateGroup, InstallCopy, OpenState, RegisterGroup, RemoveState, Restore,
 };
 use crate::node::next_tick::NextTick;
-use crate::node::node_parts::{FaultDeskMailbox, NodeActors, NodeParts};
+use crate::node::node_parts::{FaultCollectorMailbox, NodeActors, NodeParts};
 use crate::runtime::address::Address;
 use crate::runtime::guard::DownGuard;
 use crate::runtime::inbox::OwnInbox;
@@ -89,7 +89,7 @@ pub(crate) async fn rebuild(
     cell: Arc<GroupCell>,
     group: GroupId,
     incarnation: Incarnation,
-    desk: Address<dyn FaultDeskMailbox>,
+    collector: Address<dyn FaultCollectorMailbox>,
     copy: Option<Installation>,
 ) -> Result<Option<LogIndex>, LifeError> {
     cell.retire();
@@ -121,7 +121,7 @@ pub(crate) async fn rebuild(
     if !actors.are_all_alive() {
         return Err(LifeError::Interrupted);
     }
-    let life = Life { parts, actors, cell, group, incarnation, desk };
+    let life = Life { parts, actors, cell, group, incarnation, collector };
     life.start(replica, state);
     Ok(installed)
 }
@@ -237,7 +237,7 @@ struct Life {
     cell: Arc<GroupCell>,
     group: GroupId,
     incarnation: Incarnation,
-    desk: Address<dyn FaultDeskMailbox>,
+    collector: Address<dyn FaultCollectorMailbox>,
 }
 
 impl Life {
@@ -255,7 +255,7 @@ impl Life {
             batcher: batcher.addr.clone().into(),
             applier: applier.addr.clone().into(),
             next_tick: Arc::new(NextTick::new(self.group, self.parts.slots.ticks.clone())),
-            desk: ApplyDesk::new(life, &*state, self.parts.settings.applier),
+            desk: ApplyScheduler::new(life, &*state, self.parts.settings.applier),
             machine: MachineLease::default(),
         };
         self.start_applier(applier, &addrs, state, &replica.status());
@@ -269,7 +269,7 @@ impl Life {
     }
 
     fn guard(&self, actor: ActorKind) -> DownGuard {
-        let down = self.desk.recipient();
+        let down = self.collector.recipient();
         DownGuard::new(actor, Some(self.group), self.incarnation, down)
     }
 
@@ -291,17 +291,17 @@ impl Life {
             flusher: self.actors.flusher.clone().recipient(),
             cell: self.cell.clone(),
             applied: addrs.group.recipient(),
-            failed: self.desk.recipient(),
-            figures: parts.slots.figures.clone(),
+            failed: self.collector.recipient(),
+            metrics: parts.slots.metrics.clone(),
         };
-        let desk = addrs.desk.clone();
+        let scheduler = addrs.desk.clone();
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |ctx| {
             let machine = match group {
                 REGISTRY_GROUP => Box::new(RegistryMachine::default()),
                 _ => (parts.machine)(group, &name),
             };
-            let bench = ApplyBench::new(group, lease.lend(machine), state).behind_log(last, fence);
-            Applier::new(desk, bench, ports, guard, ctx)
+            let executor = Executor::new(group, lease.lend(machine), state).behind_log(last, fence);
+            Applier::new(scheduler, executor, ports, guard, ctx)
         });
     }
 
@@ -322,7 +322,7 @@ impl Life {
             traces: self.traces(),
             batching: parts.new_batching(),
             compression: parts.settings.compression,
-            figures: parts.slots.figures.clone(),
+            metrics: parts.slots.metrics.clone(),
         };
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {
             let first_request = parts.entropy.next_u64() >> 1;
@@ -361,9 +361,9 @@ impl Life {
             cell: self.cell.clone(),
             leader_changed: addrs.batcher.recipient(),
             refused: addrs.batcher.recipient(),
-            failed: self.desk.recipient(),
-            stale: Some(self.desk.recipient()),
-            figures: parts.slots.figures.clone(),
+            failed: self.collector.recipient(),
+            stale: Some(self.collector.recipient()),
+            metrics: parts.slots.metrics.clone(),
         };
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {
             Group::new(

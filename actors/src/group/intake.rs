@@ -53,9 +53,9 @@ impl Group {
         failpoint::pass(Step::MessageReceived);
         let Err(error) = self.replica.on_message(from, envelope) else { return };
         if let StepError::Stale(fence) = error
-            && let Some(desk) = self.ports.stale.take()
+            && let Some(scheduler) = self.ports.stale.take()
         {
-            deliver_fact(&desk, ReplicaStale { group: self.id, fence });
+            deliver_fact(&scheduler, ReplicaStale { group: self.id, fence });
         }
         let reason = match error {
             StepError::Invalid(_) | StepError::Stale(_) => "invalid",
@@ -74,7 +74,7 @@ impl Group {
         match self.replica.propose(batch, waiters) {
             Ok(()) => {
                 if let Some(waited) = waited {
-                    self.ports.figures.reached(Stage::Submitted, waited);
+                    self.ports.metrics.reached(Stage::Submitted, waited);
                 }
             }
             Err(Refused { waiter, batch, why }) => {
@@ -86,8 +86,8 @@ impl Group {
     fn on_persisted(&mut self, AppendPersisted { incarnation, upto, at, .. }: AppendPersisted) {
         if incarnation == self.incarnation {
             failpoint::pass(Step::AppendPersisted);
-            let figures = &self.ports.figures;
-            self.stages.persisted(upto, at, |took| figures.reached(Stage::Persisted, took));
+            let metrics = &self.ports.metrics;
+            self.stages.persisted(upto, at, |took| metrics.reached(Stage::Persisted, took));
             self.replica.on_persisted(upto);
         }
     }

@@ -1,4 +1,4 @@
-//! Members: what a steward asks of a group that is led here.
+//! Members: what a reconciler asks of a group that is led here.
 //!
 //! Not here: what it wants ([`polyraft_core::membership::steward`]), and whether that is possible now
 //! ([`polyraft_core::raft::replica`]).
@@ -12,7 +12,7 @@ impl Handler<GetProgress> for Group {
     type Result = ();
 
     fn handle(&mut self, GetProgress { reply }: GetProgress, _: &mut Self::Context) {
-        // An Err means that the steward has stopped waiting.
+        // An Err means that the reconciler has stopped waiting.
         let _ = reply.send(self.replica().progress());
     }
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use actix::Recipient;
 use bytes::Bytes;
-use polyraft_core::apply::apply_bench::ApplyFault;
+use polyraft_core::apply::executor::ApplyFault;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::membership::conf_change::ConfChange;
-use polyraft_core::membership::steward::Progress;
+use polyraft_core::membership::reconciler::Progress;
 use polyraft_core::ports::LogReader;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
@@ -191,14 +191,14 @@ pub struct LogWriterReplaced {
     pub reader: Arc<dyn LogReader>,
 }
 
-/// Question of the steward: how the group's members stand. Offered; one per look.
+/// Question of the reconciler: how the group's members stand. Offered; one per look.
 #[derive(Debug)]
 pub struct GetProgress {
     /// Answered at once; with nothing if this replica does not lead.
     pub reply: oneshot::Sender<BTreeMap<ReplicaId, Progress>>,
 }
 
-/// Command from the steward: propose a change of members. Offered; the next look shows what became of it.
+/// Command from the reconciler: propose a change of members. Offered; the next look shows what became of it.
 #[derive(Debug)]
 pub struct ChangeMembers {
     /// The index of the configuration that the change was made for. With another one nothing is proposed.
@@ -207,7 +207,7 @@ pub struct ChangeMembers {
     pub change: ConfChange,
 }
 
-/// Question of the steward: an index that everything committed by now is within. Offered.
+/// Question of the reconciler: an index that everything committed by now is within. Offered.
 #[derive(Debug)]
 pub struct ConfirmIndex {
     /// Answered with the index, 8 bytes big-endian, once a quorum has confirmed the leader.
@@ -287,7 +287,7 @@ pub struct SubmitRefused {
 #[derive(Debug)]
 pub struct HoldAnswers(pub(crate) Vec<HeldAnswer>);
 
-/// Asks for the figures (BP-21).
+/// Asks for the metrics (BP-21).
 #[derive(Debug)]
 pub struct GetBatcherStats {
     /// Where they go.
@@ -327,7 +327,7 @@ pub struct ApplyFailed {
     pub reason: ApplyFault,
 }
 
-/// A query for the applier's desk. Refused when too many wait.
+/// A query for the applier's scheduler. Refused when too many wait.
 #[derive(Debug)]
 pub struct Query {
     /// For the machine.

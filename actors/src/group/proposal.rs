@@ -22,9 +22,9 @@ use polyraft_core::time::Moment;
 use polyraft_core::wire::message::AppliedUnit;
 use tokio::sync::oneshot;
 
-use crate::group::answer_sheet::{CallerReply, Outcome};
 use crate::group::proposal_trace::{TraceOutlet, TracedBatch, TracedUnit};
 use crate::group::remote_reply::{RemoteReplies, RemoteReply};
+use crate::group::reply_slots::{CallerReply, Outcome};
 use crate::group::stage_clock::Durable;
 
 /// Where the outcome of one unit goes.

@@ -101,9 +101,9 @@ impl LinkEvents {
             };
         }
         if registry_wire::is_registry_frame(&frame) {
-            return match (RegistryFrame::decode(frame), self.directory.steward()) {
-                (Ok(frame), Some(steward)) => {
-                    let _ = offer(&steward, ActorKind::Steward, RegistryArrived { from, frame });
+            return match (RegistryFrame::decode(frame), self.directory.reconciler()) {
+                (Ok(frame), Some(reconciler)) => {
+                    let _ = offer(&reconciler, ActorKind::Steward, RegistryArrived { from, frame });
                 }
                 (Ok(_), None) => {}
                 (Err(error), _) => self.refuse(from, &error),
@@ -164,9 +164,9 @@ impl LinkEvents {
         }
     }
 
-    fn wake_steward(&self) {
-        if let Some(steward) = self.directory.steward() {
-            let _ = offer(&steward, ActorKind::Steward, Called);
+    fn wake_reconciler(&self) {
+        if let Some(reconciler) = self.directory.reconciler() {
+            let _ = offer(&reconciler, ActorKind::Steward, Called);
         }
     }
 
@@ -314,14 +314,14 @@ impl TransportEvents for LinkEvents {
             if !self.founder.as_ref().is_some_and(|founder| founder.met_member(member)) {
                 self.directory.callers.called(&caller);
             }
-            self.wake_steward();
+            self.wake_reconciler();
         }
         is_removed
     }
 
     fn on_older_copy(&self, peer: NodeId) {
         self.directory.callers.knows_later(peer);
-        self.wake_steward();
+        self.wake_reconciler();
     }
 }
 

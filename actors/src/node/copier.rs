@@ -1,7 +1,7 @@
 //! Copier: moves copies of groups' state between nodes.
 //!
 //! ```text
-//! Group, steward ─TakeCopy→ Copier ─Ask→ peer's Copier ─ReadCopy→ its StateFlusher
+//! Group, reconciler ─TakeCopy→ Copier ─Ask→ peer's Copier ─ReadCopy→ its StateFlusher
 //!                             │ ←───Part──────┘
 //!                             └ whole chunk ─ReceiveCopy→ StateFlusher    the last one ─→ Supervisor installs
 //! ```

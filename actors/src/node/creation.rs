@@ -27,6 +27,6 @@ pub enum AskedBy {
     Program,
     /// The founder, which promised it: it is tried until it succeeds.
     Founder,
-    /// The registry, whose steward asks again.
+    /// The registry, whose reconciler asks again.
     Registry,
 }

@@ -22,8 +22,8 @@ use polyraft_core::status::{GroupEvent, GroupStatus, Health};
 use polyraft_core::wire::message::Envelope;
 use tokio::sync::{broadcast, watch};
 
-use crate::group::apply_desk::ApplyDesk;
 use crate::group::apply_progress::ApplyProgress;
+use crate::group::apply_scheduler::ApplyScheduler;
 use crate::group::machine_lease::MachineLease;
 use crate::group::messages::{
     ApplierMailbox, BatcherMail, BatcherMailbox, GroupMail, GroupMailbox,
@@ -32,9 +32,9 @@ use crate::group::remote_reply::ReplyPort;
 use crate::link::messages::{LinkMailbox, SendEnvelopes};
 use crate::node::beats::Beats;
 use crate::node::callers::Callers;
-use crate::node::elsewhere::Elsewhere;
-use crate::node::messages::{CopierMailbox, StewardMailbox};
+use crate::node::messages::{CopierMailbox, ReconcilerMailbox};
 use crate::node::next_tick::NextTick;
+use crate::node::route_table::RouteTable;
 use crate::runtime::address::{Address, Mailbox};
 use crate::runtime::guard::{Kill, KillMode};
 use crate::runtime::inbox::Inbox;
@@ -60,7 +60,7 @@ pub struct GroupAddrs {
     /// The ticks that the replica needs.
     pub(crate) next_tick: Arc<NextTick>,
     /// What waits for its state machine.
-    pub desk: Arc<ApplyDesk>,
+    pub desk: Arc<ApplyScheduler>,
     /// Its machine, which may outlive its applier.
     pub(crate) machine: MachineLease,
 }
@@ -363,7 +363,7 @@ struct Groups {
 #[derive(Default)]
 pub struct Directory {
     /// The groups of the whole cluster, for callers here.
-    pub elsewhere: Elsewhere,
+    pub elsewhere: RouteTable,
     /// The nodes that are near.
     pub beats: Beats,
     /// What nodes without a link have said about this one.
@@ -372,13 +372,13 @@ pub struct Directory {
     news: Arc<News>,
     links: RwLock<BTreeMap<NodeId, Address<dyn LinkMailbox>>>,
     copier: RwLock<Option<Address<dyn CopierMailbox>>>,
-    steward: RwLock<Option<Address<dyn StewardMailbox>>>,
+    reconciler: RwLock<Option<Address<dyn ReconcilerMailbox>>>,
 }
 
 impl Directory {
-    /// An empty one. See [`Elsewhere::new`].
+    /// An empty one. See [`RouteTable::new`].
     pub fn new(first_call: u64) -> Self {
-        Self { elsewhere: Elsewhere::new(first_call), ..Self::default() }
+        Self { elsewhere: RouteTable::new(first_call), ..Self::default() }
     }
 
     /// Grows whenever a group on this node has published something else, has come or has gone.
@@ -483,13 +483,13 @@ impl Directory {
         *self.copier.write().unwrap_or_else(PoisonError::into_inner) = Some(copier);
     }
 
-    /// The node's steward; `None` before its start.
-    pub fn steward(&self) -> Option<Address<dyn StewardMailbox>> {
-        self.steward.read().unwrap_or_else(PoisonError::into_inner).clone()
+    /// The node's reconciler; `None` before its start.
+    pub fn reconciler(&self) -> Option<Address<dyn ReconcilerMailbox>> {
+        self.reconciler.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_steward(&self, steward: Address<dyn StewardMailbox>) {
-        *self.steward.write().unwrap_or_else(PoisonError::into_inner) = Some(steward);
+    pub(crate) fn set_reconciler(&self, reconciler: Address<dyn ReconcilerMailbox>) {
+        *self.reconciler.write().unwrap_or_else(PoisonError::into_inner) = Some(reconciler);
     }
 
     /// How many groups there are.

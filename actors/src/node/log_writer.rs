@@ -6,7 +6,7 @@
 //!
 //! The commit blocks this actor's thread; whatever arrives meanwhile waits in the mailbox and makes
 //! up the next batch, up to a byte cap. No timer, no linger: a lone append is committed at once,
-//! and a crowd shares one sync (ST-2).
+//! and many share one sync (ST-2).
 //!
 //! Promise: `AppendPersisted { upto: n }` follows the sync that covers `n`, in order. A `Restore`
 //! sees every append that was queued before it. After a failed commit nothing is acknowledged again
@@ -32,7 +32,7 @@ use polyraft_core::prefetch;
 use polyraft_core::time::Moment;
 use tokio::sync::oneshot;
 
-use crate::node::commit_figures::CommitFigures;
+use crate::node::commit_metrics::CommitMetrics;
 use crate::node::log_writer_progress::LogWriterProgress;
 use crate::node::messages::{
     Append, AppendPersisted, Appends, CreateGroup, GroupRefused, Restore, StorageFailed,
@@ -132,7 +132,7 @@ pub struct LogWriter {
     /// Bytes written that no garbage collection has followed yet.
     uncollected_bytes: u64,
     no_room: LogTally,
-    figures: CommitFigures,
+    metrics: CommitMetrics,
     turn: Turn,
     _guard: DownGuard,
 }
@@ -156,7 +156,7 @@ impl LogWriter {
             garbage_notified: false,
             uncollected_bytes: 0,
             no_room: LogTally::default(),
-            figures: CommitFigures::new(),
+            metrics: CommitMetrics::new(),
             turn: Turn::of(ActorKind::LogWriter),
             _guard: guard,
         }
@@ -209,7 +209,7 @@ impl LogWriter {
         let undurable = self.queue.len() + appends.len();
         self.ports.progress.commit_started(self.ports.clock.now(), undurable);
         // Before the commit: while it stalls, this is what there is to see.
-        self.figures.queued(undurable);
+        self.metrics.queued(undurable);
         let result = self.store.commit(&appends);
         let now = self.ports.clock.now();
         let took = self.ports.progress.commit_ended(now, self.queue.len());
@@ -218,9 +218,9 @@ impl LogWriter {
                 let stored = self.store.stats();
                 self.ports.progress.commit_is_durable(stored.sequence);
                 self.uncollected_bytes += stats.bytes.max(self.config.collection_bytes / 64);
-                self.figures.committed(stats, took, appends.len());
-                self.figures.queued(self.queue.len());
-                self.figures.stored(stored);
+                self.metrics.committed(stats, took, appends.len());
+                self.metrics.queued(self.queue.len());
+                self.metrics.stored(stored);
                 acknowledge_all(&appends, acknowledgements, now);
             }
             Err(StorageError::Full { what }) => {
@@ -353,7 +353,7 @@ impl LogWriter {
         metrics::counter!("polyraft_journal_collections_total").increment(1);
         metrics::counter!("polyraft_journal_collected_bytes_total")
             .increment(after.collected_bytes.saturating_sub(before.collected_bytes));
-        self.figures.stored(after);
+        self.metrics.stored(after);
         match collected {
             Ok(true) => self.collect_after(COLLECTION_PAUSE, ctx),
             Ok(false) => self.uncollected_bytes = 0,
@@ -433,8 +433,8 @@ impl Actor for LogWriter {
         record_failed(StoreKind::Log, false);
         let stats = self.store.stats();
         metrics::gauge!("polyraft_journal_limit_bytes").set(stats.bytes_max as f64);
-        self.figures.stored(stats);
-        self.figures.queued(0);
+        self.metrics.stored(stats);
+        self.metrics.queued(0);
     }
 }
 

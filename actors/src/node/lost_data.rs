@@ -1,6 +1,6 @@
 //! Lost data: peers that came with an empty directory, and since when nobody has come with the one before.
 //!
-//! Not here: what follows. The steward has their replicas replaced, and the registry is founded without them.
+//! Not here: what follows. The reconciler has their replicas replaced, and the registry is founded without them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

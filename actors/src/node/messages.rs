@@ -19,6 +19,8 @@ use polyraft_core::wire::copy_wire::CopyFrame;
 use polyraft_core::wire::registry_wire::RegistryFrame;
 use tokio::sync::oneshot;
 
+#[doc(hidden)]
+pub use crate::deprecated::StewardMailbox;
 use crate::node::next_tick::NextTick;
 use crate::node::stall::Stall;
 use crate::node::store_kind::StoreKind;
@@ -63,8 +65,8 @@ mailbox! {
 }
 
 mailbox! {
-    /// The mailbox of the steward.
-    StewardMailbox: Called, Kill, RegistryArrived, Stall
+    /// The mailbox of the reconciler.
+    ReconcilerMailbox: Called, Kill, RegistryArrived, Stall
 }
 
 /// Command from the groups of a shard: make the readies of one turn durable. A fact by its credits: a group has a
@@ -279,7 +281,7 @@ pub struct InstallGroup {
     pub done: oneshot::Sender<bool>,
 }
 
-/// Command from the steward: end a group's replica on this node, and delete all that it stored. At most one per
+/// Command from the reconciler: end a group's replica on this node, and delete all that it stored. At most one per
 /// group.
 pub struct RemoveGroup {
     /// The group.
@@ -296,7 +298,7 @@ pub struct LookAtFounding;
 /// To the supervisor, from itself or an earlier one: compare what should run with what does.
 pub struct LookAround;
 
-/// Command from a group that is too far behind for its leader's log, or from the steward for a new replica. Offered;
+/// Command from a group that is too far behind for its leader's log, or from the reconciler for a new replica. Offered;
 /// repeated until there is no need for it.
 #[derive(Debug, Clone)]
 pub struct TakeCopy {
@@ -344,5 +346,5 @@ pub struct ReplicaStale {
     pub fence: ReplicaFence,
 }
 
-/// To the steward, from the transport: another node has said something about this one. Offered; the next look finds it too.
+/// To the reconciler, from the transport: another node has said something about this one. Offered; the next look finds it too.
 pub struct Called;

@@ -1,17 +1,15 @@
 //! The actors that serve every group of a node, and what outlives them.
 
-pub mod any_group;
 pub mod beats;
 pub mod callers;
 pub mod checked_change;
 pub mod cluster_memory;
-mod commit_figures;
+mod commit_metrics;
 pub mod copier;
-pub mod copy_desk;
+mod copy_sessions;
 pub mod creation;
 pub mod directory;
-pub mod elsewhere;
-pub mod fault_desk;
+pub mod fault_collector;
 pub mod fencing;
 pub mod founder;
 pub mod lent_log;
@@ -22,13 +20,18 @@ pub mod messages;
 pub mod next_tick;
 pub mod node_parts;
 pub mod readiness;
+pub mod reconciler;
 pub mod registry_client;
 pub mod registry_view;
+pub mod route_table;
+pub mod router;
 pub mod stall;
 pub mod state_flusher;
-pub mod steward;
 pub mod store_kind;
 pub mod supervisor;
 pub mod survey;
 pub mod tick;
 pub mod watchdog;
+
+#[doc(hidden)]
+pub use crate::deprecated::node::*;

@@ -20,8 +20,10 @@ use polyraft_core::time::Moment;
 use polyraft_core::wire::outbox::OutboxLimits;
 use tokio::sync::watch;
 
+#[doc(hidden)]
+pub use crate::deprecated::FaultDeskMailbox;
 use crate::group::applier::ApplierConfig;
-use crate::group::entry_figures::EntryFigures;
+use crate::group::entry_metrics::EntryMetrics;
 use crate::group::log_share::LogShare;
 use crate::group::messages::ApplyFailed;
 use crate::group::proposal_trace::TraceSink;
@@ -58,8 +60,8 @@ mailbox! {
 }
 
 mailbox! {
-    /// The mailbox of the fault desk.
-    FaultDeskMailbox: ApplyFailed, Down, GroupFailed, GroupRefused, ReplicaStale, StorageFailed
+    /// The mailbox of the fault collector.
+    FaultCollectorMailbox: ApplyFailed, Down, GroupFailed, GroupRefused, ReplicaStale, StorageFailed
 }
 
 /// Election timeouts after which a directory that nobody has heard of is lost, if its node has an empty one.
@@ -195,14 +197,14 @@ pub struct Slots {
     log: Arc<LogLender>,
     actors: RwLock<Option<NodeActors>>,
     supervisor: RwLock<Option<Address<dyn SupervisorMailbox>>>,
-    desk: OnceLock<Address<dyn FaultDeskMailbox>>,
+    collector: OnceLock<Address<dyn FaultCollectorMailbox>>,
     watchdog: RwLock<Option<(Addr<Watchdog>, Arc<ArbiterStalls>)>>,
     stopping: AtomicBool,
     storage_failed: OnceLock<String>,
     /// Once they were set.
     peers: RwLock<Option<Vec<PeerAddress>>>,
     batching: watch::Sender<Option<BatchConfig>>,
-    pub(crate) figures: Arc<EntryFigures>,
+    pub(crate) metrics: Arc<EntryMetrics>,
     pub(crate) registry_calls: RegistryCalls,
     registry_view: RegistryView,
     /// Whether the replicas that the node had at its start, or replaces, have voted.
@@ -357,11 +359,11 @@ impl NodeParts {
     }
 
     /// Where deaths and failures are reported; the same for all supervisors.
-    pub(crate) fn desk(
+    pub(crate) fn collector(
         &self,
-        start: impl FnOnce() -> Address<dyn FaultDeskMailbox>,
-    ) -> Address<dyn FaultDeskMailbox> {
-        self.slots.desk.get_or_init(start).clone()
+        start: impl FnOnce() -> Address<dyn FaultCollectorMailbox>,
+    ) -> Address<dyn FaultCollectorMailbox> {
+        self.slots.collector.get_or_init(start).clone()
     }
 
     /// How long the arbiters kept others waiting, since the watchdog's current life began; `None`

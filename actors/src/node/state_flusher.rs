@@ -26,7 +26,7 @@ use polyraft_core::log_tally::LogTally;
 use polyraft_core::ports::{StateFlush, StateStore, StorageError};
 use polyraft_core::time::Moment;
 
-use crate::node::copy_desk::CopyDesk;
+use crate::node::copy_sessions::CopySessions;
 use crate::node::messages::{
     EndCopy, Flush, Flushed, InstallCopy, OpenState, ReadCopy, ReceiveCopy, RemoveState,
     StorageFailed,
@@ -103,7 +103,7 @@ pub struct StateFlusher {
     clock: Arc<dyn Clock>,
     failed: Recipient<StorageFailed>,
     queue: VecDeque<Queued>,
-    copies: CopyDesk,
+    copies: CopySessions,
     aside: BTreeMap<GroupId, Aside>,
     /// Those of them that go on now, in turn.
     going: VecDeque<GroupId>,
@@ -132,7 +132,7 @@ impl StateFlusher {
             clock,
             failed,
             queue: VecDeque::new(),
-            copies: CopyDesk::default(),
+            copies: CopySessions::default(),
             aside: BTreeMap::new(),
             going: VecDeque::new(),
             waiting: Vec::new(),

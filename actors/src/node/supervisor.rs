@@ -32,15 +32,15 @@ use crate::link::peer_link::PeerLink;
 use crate::node::copier::Copier;
 use crate::node::creation::{AskedBy, CreateAndStart};
 use crate::node::directory::GroupCell;
-use crate::node::fault_desk::FaultDesk;
+use crate::node::fault_collector::FaultCollector;
 use crate::node::log_writer::{LogWriter, LogWriterPorts};
 use crate::node::messages::{
     CreateGroup, InstallGroup, LookAround, LookAtFounding, RegisterGroup, RegisterLink,
     RemoveGroup, StorageFailed,
 };
-use crate::node::node_parts::{FaultDeskMailbox, NodeActors, NodeParts};
+use crate::node::node_parts::{FaultCollectorMailbox, NodeActors, NodeParts};
+use crate::node::reconciler::Reconciler;
 use crate::node::state_flusher::StateFlusher;
-use crate::node::steward::Steward;
 use crate::node::tick::Tick;
 use crate::node::watchdog::{ArbiterStalls, PING_INTERVAL_DEFAULT, Watchdog};
 use crate::runtime::address::Address;
@@ -128,11 +128,11 @@ pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
     addr
 }
 
-/// The node's fault desk, started by the first supervisor.
-fn desk(parts: &Arc<NodeParts>) -> Address<dyn FaultDeskMailbox> {
-    parts.desk(|| {
+/// The node's fault collector, started by the first supervisor.
+fn collector(parts: &Arc<NodeParts>) -> Address<dyn FaultCollectorMailbox> {
+    parts.collector(|| {
         let for_actor = parts.clone();
-        let new = move |_: &mut _| FaultDesk::new(for_actor);
+        let new = move |_: &mut _| FaultCollector::new(for_actor);
         start(&*parts.spawner, Place::Supervisor, ActorKind::Supervisor, new).into()
     })
 }
@@ -141,7 +141,7 @@ impl Supervisor {
     fn guard(&mut self, actor: ActorKind) -> DownGuard {
         self.next_incarnation += 1;
         let incarnation = Incarnation::new(self.next_incarnation);
-        DownGuard::new(actor, None, incarnation, desk(&self.parts).recipient())
+        DownGuard::new(actor, None, incarnation, collector(&self.parts).recipient())
     }
 
     /// One look answers all who ask meanwhile: thousands of groups may be created or end together.
@@ -159,7 +159,7 @@ impl Supervisor {
         let Some(actors) = self.node_actors() else { return };
         self.look_at_links(&actors);
         self.look_at_copier();
-        self.look_at_steward();
+        self.look_at_reconciler();
         self.look_at_watchdog();
         let (now, changes) = (self.parts.clock.now(), self.parts.directory.changes());
         if !is_asked && self.seen.0 == changes && now.since(self.seen.1) < LOOK_AT_ALL {
@@ -302,8 +302,8 @@ impl Supervisor {
         let ports = LogWriterPorts {
             clock: parts.clock.clone(),
             progress: parts.log_progress.clone(),
-            failed: desk(&parts).recipient(),
-            refused: desk(&parts).recipient(),
+            failed: collector(&parts).recipient(),
+            refused: collector(&parts).recipient(),
         };
         let writer =
             start(&*self.parts.spawner, Place::LogWriter, ActorKind::LogWriter, move |_| {
@@ -314,7 +314,7 @@ impl Supervisor {
 
     fn start_flusher(&mut self) -> Addr<StateFlusher> {
         let guard = self.guard(ActorKind::StateFlusher);
-        let failed = desk(&self.parts).recipient::<StorageFailed>();
+        let failed = collector(&self.parts).recipient::<StorageFailed>();
         let parts = self.parts.clone();
         let place = Place::StateFlusher;
         start(&*self.parts.spawner, place, ActorKind::StateFlusher, move |_| {
@@ -380,16 +380,16 @@ impl Supervisor {
         self.parts.directory.set_copier(copier.into());
     }
 
-    fn look_at_steward(&mut self) {
-        let before = self.parts.directory.steward();
-        if before.as_ref().is_some_and(|steward| steward.connected()) {
+    fn look_at_reconciler(&mut self) {
+        let before = self.parts.directory.reconciler();
+        if before.as_ref().is_some_and(|reconciler| reconciler.connected()) {
             return;
         }
         restarted(ActorKind::Steward, before.is_some());
         let (parts, guard) = (self.parts.clone(), self.guard(ActorKind::Steward));
-        let new = move |_: &mut _| Steward::new(parts, guard);
-        let steward = start(&*self.parts.spawner, Place::Supervisor, ActorKind::Steward, new);
-        self.parts.directory.set_steward(steward.into());
+        let new = move |_: &mut _| Reconciler::new(parts, guard);
+        let reconciler = start(&*self.parts.spawner, Place::Supervisor, ActorKind::Steward, new);
+        self.parts.directory.set_reconciler(reconciler.into());
     }
 
     fn look_at_watchdog(&mut self) {
@@ -484,7 +484,7 @@ impl Supervisor {
                 tracing::info!(%group, %replica, "replica removed");
                 parts.forget_fence(group);
                 parts.directory.remove_group(group);
-                // An Err means that the steward has stopped waiting.
+                // An Err means that the reconciler has stopped waiting.
                 let _ = done.send(());
             })
         };
@@ -509,10 +509,10 @@ impl Supervisor {
         let incarnation = Incarnation::new(self.next_incarnation);
         self.rebuilding.insert(group, incarnation);
         cell.publish_health(Health::Restarting);
-        let desk = desk(&self.parts);
+        let collector = collector(&self.parts);
         let (copy, done) = copy.unzip();
         let parts = self.parts.clone();
-        let life = group_life::rebuild(parts, actors, cell, group, incarnation, desk, copy);
+        let life = group_life::rebuild(parts, actors, cell, group, incarnation, collector, copy);
         let rebuilt = async move {
             tokio::time::sleep(pause).await;
             life.await

@@ -1,7 +1,7 @@
 //! Survey: asks every connected node what it has, and the registry where that should be.
 //!
 //! ```text
-//! Survey ═link═→ each peer's Steward ─Inventory→ ┐
+//! Survey ═link═→ each peer's Reconciler ─Inventory→ ┐
 //! the registry: confirmed, or as it was last ────┴→ ClusterHealth
 //! ```
 //!

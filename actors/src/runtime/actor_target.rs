@@ -97,7 +97,7 @@ impl ActorTarget {
             Self::OfNode(ActorKind::Supervisor) => send!(parts.supervisor()),
             Self::OfNode(ActorKind::Watchdog) => send!(parts.watchdog().map(|(addr, _)| addr)),
             Self::OfNode(ActorKind::Copier) => send!(parts.directory.copier()),
-            Self::OfNode(ActorKind::Steward) => send!(parts.directory.steward()),
+            Self::OfNode(ActorKind::Steward) => send!(parts.directory.reconciler()),
             Self::OfNode(_) => Err(TargetError::NotRunning),
         }
     }

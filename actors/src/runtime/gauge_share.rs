@@ -6,7 +6,7 @@
 //! group 3 ─share 2─┘
 //! ```
 //!
-//! Promise: the gauge is the sum of the shares that live, whoever dies in between. Not here: figures of
+//! Promise: the gauge is the sum of the shares that live, whoever dies in between. Not here: metrics of
 //! which the largest counts; those are set by whoever sees all of them.
 
 use metrics::Gauge;

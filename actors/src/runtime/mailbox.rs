@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use actix::dev::SendError;
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
 
-use crate::runtime::{crowd, tally};
+use crate::runtime::{tally, yield_before_park};
 
 /// The kinds of actor of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -230,7 +230,7 @@ impl Turn {
 
 /// Records how many messages an actor took in one turn.
 pub(super) fn note_turn(actor: ActorKind, messages: u64) {
-    crowd::note_turn(messages);
+    yield_before_park::note_turn(messages);
     let most = &HIGH_WATER[actor as usize];
     // All threads share it, so it is written only when it grows.
     if messages > most.load(Relaxed) {

@@ -3,7 +3,6 @@
 pub mod actor_target;
 pub mod address;
 pub mod clock;
-mod crowd;
 pub mod entropy;
 pub mod gauge_share;
 pub mod guard;
@@ -13,3 +12,4 @@ pub mod spawner;
 pub mod tally;
 pub(crate) mod turn_end;
 pub mod workers;
+mod yield_before_park;

@@ -21,7 +21,7 @@ use polyraft_core::prefetch;
 use tokio::runtime::{Builder, Handle};
 
 use crate::runtime::mailbox::{ActorKind, capacity};
-use crate::runtime::{crowd, tally};
+use crate::runtime::{tally, yield_before_park};
 
 /// Names what an actor needs of the thread it runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -157,7 +157,10 @@ impl ArbiterSpawner {
     pub fn new(shards: usize) -> io::Result<Self> {
         assert!(shards > 0, "a node needs a shard");
         let runtime = |_| {
-            Builder::new_current_thread().on_thread_park(crowd::before_sleep).enable_all().build()
+            Builder::new_current_thread()
+                .on_thread_park(yield_before_park::before_sleep)
+                .enable_all()
+                .build()
         };
         let runtimes: Vec<_> = (0..shards).map(runtime).collect::<io::Result<_>>()?;
         let transport_runtime = runtimes[0].handle().clone();

@@ -194,7 +194,7 @@ pub fn with_causes(error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apply::apply_bench::ApplyFault;
+    use crate::apply::executor::ApplyFault;
     use crate::ports::StorageError;
     use crate::state_machine::StateError;
 

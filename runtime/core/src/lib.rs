@@ -2,11 +2,14 @@
 //!
 //! Inputs and the time go in, outputs come out. There is no clock, no randomness, no disk, no
 //! network and no thread here; the shells in `polyraft-actors` bring those, through [`ports`].
+//!
+//! This crate is internal: embed `polyraft`. Its paths stay, but its types may gain fields and variants.
 
 #![forbid(unsafe_code)]
 
 pub mod apply;
 pub mod copy;
+mod deprecated;
 pub mod entry;
 pub mod error;
 pub mod failpoint;

@@ -250,7 +250,7 @@ mod tests {
 
     use super::*;
     use crate::certificates::{AuthorityDir, Validity};
-    use crate::config_cluster::ClusterConfig;
+    use crate::config::cluster::ClusterConfig;
 
     const ONE: NodeId = NodeId::new(1);
 

@@ -27,8 +27,8 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use self::authority_dir::{List, certificate_of, list, list_text};
 use self::certificate_error::{malformed, no_authority};
 use self::key_files::{CERTIFICATE_MODE, KEY_MODE, pem_text, read_key, read_text, write_all_new};
-use crate::config_cluster::is_name;
-use crate::config_error::shown;
+use crate::config::cluster::is_name;
+use crate::config::error::shown;
 
 pub use self::authority_dir::AuthorityDir;
 pub use self::certificate_error::CertificateError;

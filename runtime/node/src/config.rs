@@ -2,13 +2,23 @@
 //!
 //! ```text
 //! TOML file ─┐
-//! POLYRAFT_… ┴→ config_file ─┐
+//! POLYRAFT_… ┴→ file ────────┐
 //! embedder's code ───────────┴→ NodeConfigBuilder ─build()→ NodeConfig | every error at once
 //! ```
 //!
 //! Promise: whoever holds a [`NodeConfig`] need not check it again. Times are durations, never
 //! ticks; sizes are bytes. Unknown keys are refused, in the file and in the environment (EM-5).
 //! Not here: what the embedder configures for itself; see [`NodeConfig::server_section`].
+
+pub(crate) mod batching;
+pub(crate) mod cluster;
+pub(crate) mod error;
+pub(crate) mod file;
+pub(crate) mod limits;
+pub(crate) mod print;
+pub(crate) mod section;
+pub(crate) mod table;
+pub(crate) mod variables;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,12 +33,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
-use crate::config_batching::BatchingConfig;
-use crate::config_cluster::{ClusterConfig, ClusterConfigBuilder};
-use crate::config_error::{ConfigErrors, Findings, NOT_SHOWN};
-use crate::config_limits::{LimitsConfig, StorageConfig, ThreadsConfig};
+use crate::config::batching::BatchingConfig;
+use crate::config::cluster::{ClusterConfig, ClusterConfigBuilder};
+use crate::config::error::{ConfigErrors, Findings, NOT_SHOWN};
+use crate::config::limits::{LimitsConfig, StorageConfig, ThreadsConfig};
 use crate::config_text::is_content;
-use crate::{config_file, config_print};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 const RELOAD_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -101,7 +110,7 @@ impl NodeConfig {
     /// The file cannot be read or parsed; else every unknown key, every malformed value and every
     /// broken rule, of the file and of the environment.
     pub fn from_toml_file(path: impl AsRef<Path>) -> Result<Self, ConfigErrors> {
-        config_file::load(path.as_ref(), std::env::vars_os())
+        file::load(path.as_ref(), std::env::vars_os())
     }
 
     /// The same with the file's `[server]` table as a type of the embedder's, so that all errors of a file
@@ -113,7 +122,7 @@ impl NodeConfig {
     pub fn from_toml_file_with_server<T: DeserializeOwned>(
         path: impl AsRef<Path>,
     ) -> Result<(Self, T), ConfigErrors> {
-        config_file::load_with_server(path.as_ref(), std::env::vars_os())
+        file::load_with_server(path.as_ref(), std::env::vars_os())
     }
 
     /// The `[server]` table as in [`Self::from_toml_file_with_server`], of a configuration that was read
@@ -122,13 +131,13 @@ impl NodeConfig {
     /// # Errors
     /// Every value that does not fit `T`, and every unknown key.
     pub fn server_section<T: DeserializeOwned>(&self) -> Result<T, ConfigErrors> {
-        config_file::read_server(&self.server, Findings::with_variables(self.variables.clone()))
+        file::read_server(&self.server, Findings::with_variables(self.variables.clone()))
     }
 
     /// The configuration in force as a TOML file that says the same: every key, defaults included, with
     /// `server` as its `[server]` table. A comment names the variable that set a key.
     pub fn to_toml<T: Serialize>(&self, server: &T) -> String {
-        config_print::print(self, &self.variables, server)
+        print::print(self, &self.variables, server)
     }
 
     /// What every node of the cluster says alike.
@@ -444,7 +453,7 @@ mod tests {
     use polyraft_core::ids::GroupId;
 
     use super::*;
-    use crate::config_cluster::GroupSpec;
+    use crate::config::cluster::GroupSpec;
 
     fn good() -> NodeConfigBuilder {
         let cluster = ClusterConfig::builder("demo").node(NodeId::new(1), "127.0.0.1:7400");

@@ -24,8 +24,9 @@ use std::time::Duration;
 
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error, Unexpected};
 
-use crate::config_error::ConfigErrors;
-use crate::{config_section, text_file};
+use crate::config::error::ConfigErrors;
+use crate::config::section;
+use crate::text_file;
 
 pub(crate) const DURATION: &str = "a duration such as \"150ms\"";
 pub(crate) const BYTES: &str =
@@ -41,7 +42,7 @@ pub(crate) const PATH: &str =
 /// # Errors
 /// The file cannot be read or is not TOML; else every value that does not fit `T`, and every unknown key.
 pub fn read_toml_file<T: DeserializeOwned>(path: impl AsRef<Path>) -> Result<T, ConfigErrors> {
-    config_section::read_file(path.as_ref())
+    section::read_file(path.as_ref())
 }
 
 /// Reads TOML text as [`read_toml_file`] does; `path` is for messages.
@@ -52,7 +53,7 @@ pub fn read_toml<T: DeserializeOwned>(
     text: &str,
     path: impl AsRef<Path>,
 ) -> Result<T, ConfigErrors> {
-    config_section::read_text(text, path.as_ref())
+    section::read_text(text, path.as_ref())
 }
 
 /// Reads the text of a file, in UTF-8 or UTF-16, with or without a byte-order mark.

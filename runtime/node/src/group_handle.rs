@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_actors::group::messages::{GetBatcherStats, TransferLeader};
-use polyraft_actors::node::any_group::AnyGroup;
 use polyraft_actors::node::directory::GroupCell;
+use polyraft_actors::node::router::GroupRouter;
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
 use polyraft_core::proposals::batch::Unit;
@@ -28,7 +28,7 @@ use polyraft_core::trace::TraceContext;
 use polyraft_core::wire::message::{AppliedUnit, Freshness};
 use tokio::sync::{broadcast, oneshot};
 
-use crate::call_figures::CallFigures;
+use crate::call_metrics::CallMetrics;
 
 /// A command that was committed and applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,16 +59,16 @@ pub struct AppliedBatch {
 /// One group of the cluster, for callers on one node.
 #[derive(Clone)]
 pub struct GroupHandle {
-    group: AnyGroup,
+    group: GroupRouter,
     deadline: Duration,
-    figures: Arc<CallFigures>,
+    metrics: Arc<CallMetrics>,
     trace: Option<TraceContext>,
     priority: Priority,
 }
 
 impl GroupHandle {
-    pub(crate) fn new(group: AnyGroup, deadline: Duration, figures: Arc<CallFigures>) -> Self {
-        Self { group, deadline, figures, trace: None, priority: Priority::Normal }
+    pub(crate) fn new(group: GroupRouter, deadline: Duration, metrics: Arc<CallMetrics>) -> Self {
+        Self { group, deadline, metrics, trace: None, priority: Priority::Normal }
     }
 
     pub(crate) fn cell(&self) -> Option<Arc<GroupCell>> {
@@ -260,7 +260,7 @@ impl GroupHandle {
     }
 
     async fn run(&self, unit: Unit) -> Result<AppliedUnit, ProposeError> {
-        let proposing = self.figures.propose();
+        let proposing = self.metrics.propose();
         let outcome = self.group.propose(unit, self.deadline, self.trace, self.priority).await;
         proposing.end(&outcome);
         outcome
@@ -270,7 +270,7 @@ impl GroupHandle {
         let (started, is_stale) =
             (std::time::Instant::now(), matches!(freshness, Freshness::AtLeast(_)));
         let outcome = self.group.read(query, freshness, self.deadline).await;
-        self.figures.read(is_stale, started, &outcome);
+        self.metrics.read(is_stale, started, &outcome);
         outcome
     }
 }

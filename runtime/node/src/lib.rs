@@ -55,23 +55,15 @@
 
 #![forbid(unsafe_code)]
 
-mod call_figures;
+mod call_metrics;
 mod certificate_files;
 pub mod certificates;
 pub mod chaos;
 mod config;
-mod config_batching;
-mod config_cluster;
-mod config_error;
-mod config_file;
-mod config_limits;
-mod config_print;
-mod config_section;
-mod config_table;
 pub mod config_text;
-mod config_variables;
-mod group_figures;
+mod deprecated;
 mod group_handle;
+mod group_metrics;
 mod health;
 mod joining;
 mod membership;
@@ -80,20 +72,22 @@ mod node_error;
 mod node_start;
 mod node_status;
 mod observer;
-mod process_figures;
+mod process_metrics;
 mod profile;
-#[doc(hidden)]
-pub mod seams;
 mod slices;
 mod space;
 mod surveyor;
+#[doc(hidden)]
+pub mod test_hooks;
 mod text_file;
 
+pub use config::batching::{BatchingConfig, BatchingPreset, UnknownPreset};
+pub use config::cluster::{ClusterConfig, ClusterConfigBuilder, GroupSpec};
+pub use config::error::{ConfigError, ConfigErrors};
+pub use config::limits::{LimitsConfig, StorageConfig, ThreadsConfig};
 pub use config::{NodeConfig, NodeConfigBuilder, TlsPaths};
-pub use config_batching::{BatchingConfig, BatchingPreset, UnknownPreset};
-pub use config_cluster::{ClusterConfig, ClusterConfigBuilder, GroupSpec};
-pub use config_error::{ConfigError, ConfigErrors};
-pub use config_limits::{LimitsConfig, StorageConfig, ThreadsConfig};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use group_handle::{Applied, AppliedBatch, GroupHandle};
 pub use node::Node;
 pub use node_error::{CreateGroupError, ReloadError, StartError};

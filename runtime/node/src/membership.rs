@@ -1,7 +1,7 @@
 //! Membership: the nodes and groups of a running cluster, changed by one call on any node.
 //!
 //! ```text
-//! add_node, move_group, … → registry: a wish, durable on a majority → stewards of all nodes carry it out
+//! add_node, move_group, … → registry: a wish, durable on a majority → reconcilers of all nodes carry it out
 //! ```
 //!
 //! A cluster has a registry from [`Node::found_registry`] or its first change on. Until then it is what its nodes' files
@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyraft_actors::node::reconciler;
 use polyraft_actors::node::registry_client;
-use polyraft_actors::node::steward;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::membership::registry::{
     Change, Command, NodeRecord, Placement, Refusal, Registry, RegistryError,
@@ -20,7 +20,7 @@ use polyraft_core::membership::registry::{
 use polyraft_core::status::CopyStatus;
 use tokio::task::JoinSet;
 
-use crate::config_cluster::GroupSpec;
+use crate::config::cluster::GroupSpec;
 use crate::group_handle::GroupHandle;
 use crate::node::Node;
 use crate::node_error::CreateGroupError;
@@ -264,7 +264,7 @@ impl Node {
     fn group_wish(&self, spec: &GroupSpec) -> Command {
         let placement = match spec.nodes() {
             [] => Placement::Everywhere,
-            nodes => steward::placement(self.parts(), nodes.iter().copied().collect()),
+            nodes => reconciler::placement(self.parts(), nodes.iter().copied().collect()),
         };
         Command::AddGroup { group: Some(spec.id()), name: spec.name().to_owned(), placement }
     }

@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use polyraft_actors::node::any_group::AnyGroup;
 use polyraft_actors::node::creation::{AskedBy, CreateAndStart};
 use polyraft_actors::node::directory::GroupCell;
 use polyraft_actors::node::messages::CreateGroup;
 use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_actors::node::router::GroupRouter;
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::membership::founding::{GroupWish, LeaveOutError, WaitsFor};
@@ -29,21 +29,21 @@ use polyraft_storage::table::lmdb::LmdbTable;
 use polyraft_transport::QuicTransport;
 use tokio::sync::{broadcast, oneshot};
 
-use crate::call_figures::CallFigures;
+use crate::call_metrics::CallMetrics;
 use crate::certificate_files::{self, CertificateFiles};
 use crate::chaos::Chaos;
 use crate::config::NodeConfig;
-use crate::config_batching::BatchingConfig;
-use crate::config_cluster::GroupSpec;
-use crate::config_error::ConfigErrors;
+use crate::config::batching::BatchingConfig;
+use crate::config::cluster::GroupSpec;
+use crate::config::error::ConfigErrors;
 use crate::group_handle::GroupHandle;
 use crate::joining;
 use crate::node_error::{CreateGroupError, ReloadError, StartError};
 use crate::node_start::{self, Started};
 use crate::node_status::{LogWriterStatus, NodeStatus};
 use crate::observer::Observer;
-use crate::seams::Seams;
 use crate::surveyor::{LastHealth, Surveyor};
+use crate::test_hooks::TestHooks;
 
 /// Replica ids of a group's first members count from here, in the order of their nodes: far from
 /// most node ids, so that the two are not taken for each other.
@@ -69,7 +69,7 @@ struct Inner {
     tables: [LmdbTable; 2],
     certificates: Arc<CertificateFiles>,
     chaos: Option<Chaos>,
-    figures: Arc<CallFigures>,
+    metrics: Arc<CallMetrics>,
     surveyed: LastHealth,
     creating: Mutex<()>,
     running: Mutex<Option<Running>>,
@@ -103,7 +103,7 @@ impl Node {
         config: NodeConfig,
         machine: impl Fn(&GroupSpec) -> Box<dyn StateMachine> + Send + Sync + 'static,
     ) -> Result<Self, StartError> {
-        Self::start_with_seams(config, machine, Seams::default()).await
+        Self::start_with_hooks(config, machine, TestHooks::default()).await
     }
 
     /// As [`Node::start`], with something between the node and its adapters, for measurements and
@@ -112,14 +112,14 @@ impl Node {
     /// # Errors
     /// See [`StartError`].
     #[doc(hidden)]
-    pub async fn start_with_seams(
+    pub async fn start_with_hooks(
         config: NodeConfig,
         machine: impl Fn(&GroupSpec) -> Box<dyn StateMachine> + Send + Sync + 'static,
-        seams: Seams,
+        hooks: TestHooks,
     ) -> Result<Self, StartError> {
         let (certificates, identity) = CertificateFiles::open(&config)?;
         let certificates = Arc::new(certificates);
-        let started = node_start::start(&config, identity, Box::new(machine), seams).await?;
+        let started = node_start::start(&config, identity, Box::new(machine), hooks).await?;
         let Started { parts, transport, tables, chaos, running, surveyed, wishes, seeker } =
             started;
         parts.set_peers(parts.listed.clone());
@@ -133,7 +133,7 @@ impl Node {
                 tables,
                 certificates,
                 chaos,
-                figures: CallFigures::new(),
+                metrics: CallMetrics::new(),
                 surveyed,
                 creating: Mutex::new(()),
                 running: Mutex::new(Some(running)),
@@ -187,7 +187,7 @@ impl Node {
     /// replica here are known. A group that another node has added is known within a second.
     pub fn group(&self, name: &str) -> Option<GroupHandle> {
         let parts = &self.inner.parts;
-        let group = AnyGroup::named(name, parts.directory.clone(), parts.clock.clone());
+        let group = GroupRouter::named(name, parts.directory.clone(), parts.clock.clone());
         group.filter(|group| group.id() != REGISTRY_GROUP).map(|group| self.handle_of(group))
     }
 
@@ -459,12 +459,12 @@ impl Node {
 
     pub(crate) fn handle(&self, id: GroupId, cell: Arc<GroupCell>) -> GroupHandle {
         let parts = &self.inner.parts;
-        self.handle_of(AnyGroup::here(id, cell, parts.directory.clone(), parts.clock.clone()))
+        self.handle_of(GroupRouter::here(id, cell, parts.directory.clone(), parts.clock.clone()))
     }
 
-    fn handle_of(&self, group: AnyGroup) -> GroupHandle {
+    fn handle_of(&self, group: GroupRouter) -> GroupHandle {
         let deadline = self.inner.config.limits().proposal_deadline;
-        GroupHandle::new(group, deadline, self.inner.figures.clone())
+        GroupHandle::new(group, deadline, self.inner.metrics.clone())
     }
 
     /// Checks a new group against those that exist, and takes its place in the directory.

@@ -48,12 +48,12 @@ use tokio::sync::oneshot;
 
 use crate::chaos::{Chaos, ChaosPorts};
 use crate::config::NodeConfig;
-use crate::config_cluster::{ClusterConfig, GroupSpec};
+use crate::config::cluster::{ClusterConfig, GroupSpec};
 use crate::node::Running;
 use crate::node_error::StartError;
 use crate::observer::{Observed, Observer};
-use crate::seams::{Seams, WrapLog};
 use crate::surveyor::{LastHealth, Surveyor};
+use crate::test_hooks::{TestHooks, WrapLog};
 
 /// Applied entries kept in memory for followers that lag, per group.
 const TAIL_BYTES_MAX: usize = 4 << 20;
@@ -95,7 +95,7 @@ struct Opened {
     founder: Arc<Founder>,
     records: Records,
     machine: Machine,
-    seams: Seams,
+    hooks: TestHooks,
 }
 
 /// What a data directory remembers beside its logs and states.
@@ -144,7 +144,7 @@ pub(crate) async fn start(
     config: &NodeConfig,
     identity: Identity,
     machine: Machine,
-    seams: Seams,
+    hooks: TestHooks,
 ) -> Result<Started, StartError> {
     metric_catalogue::describe();
     let disk_bytes = crate::space::disk_bytes(&config.data_dir().join("log"));
@@ -172,7 +172,7 @@ pub(crate) async fn start(
         .spawn(move || {
             run(
                 &node_config,
-                Opened { storage, quic, founder, records, machine, seams },
+                Opened { storage, quic, founder, records, machine, hooks },
                 ready,
                 stopped,
             )
@@ -276,7 +276,7 @@ fn run(
 
 /// Starts the threads, and the transport on one of them. Needs the current actix `System`.
 fn assemble(config: &NodeConfig, opened: Opened) -> Report {
-    let Opened { storage, quic, founder, records, machine, seams } = opened;
+    let Opened { storage, quic, founder, records, machine, hooks } = opened;
     let Records { register, cluster, fencing } = records;
     let DataIdentity { data, incarnation, .. } = storage.identity;
     let threads = config.threads();
@@ -293,8 +293,8 @@ fn assemble(config: &NodeConfig, opened: Opened) -> Report {
     failpoint::pass(Step::TransportStarted);
     let apply_threads = threads.apply_workers().max(APPLY_THREADS_MIN);
     let mut settings = settings(config);
-    (seams.settings)(&mut settings);
-    let wrap_log = wrap_log(seams.log, ports.clone());
+    (hooks.settings)(&mut settings);
+    let wrap_log = wrap_log(hooks.log, ports.clone());
     let parts = Arc::new(NodeParts {
         node: config.node_id(),
         data,

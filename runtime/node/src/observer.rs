@@ -5,7 +5,7 @@
 //! ```
 //!
 //! On a thread of its own: no proposal waits for it, and a disk that stands still stops nothing but the
-//! figures of the disk. A scrape reads what the last look left. Ends with its node.
+//! metrics of the disk. A scrape reads what the last look left. Ends with its node.
 //! Not here: what is recorded where it happens (actors, storage).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -28,8 +28,8 @@ use polyraft_transport::{QuicTransport, Refusal};
 use tokio::runtime::Handle;
 
 use crate::config::NodeConfig;
-use crate::group_figures::GroupGauges;
-use crate::process_figures::ProcessFigures;
+use crate::group_metrics::GroupGauges;
+use crate::process_metrics::ProcessMetrics;
 use crate::space::Defragmenter;
 
 /// Between two looks.
@@ -39,7 +39,7 @@ const SAVE_LOOKS: u64 = 5;
 /// Looks over which a mailbox's high-water mark is the highest: longer than scrapes are apart.
 const HIGH_WATER_LOOKS: usize = 30;
 
-/// What a node's figures are read from.
+/// What a node's metrics are read from.
 pub(crate) struct Observed {
     pub(crate) parts: Arc<NodeParts>,
     pub(crate) transport: Arc<QuicTransport>,
@@ -102,9 +102,9 @@ struct Looks {
     groups: GroupGauges,
     /// How often they had changed at the last look.
     changes: Option<u64>,
-    links: BTreeMap<NodeId, LinkFigures>,
+    links: BTreeMap<NodeId, LinkMetrics>,
     refusals: Vec<Grown>,
-    stores: [StoreFigures; 2],
+    stores: [StoreMetrics; 2],
     fenced: GaugeShare,
     diverged: GaugeShare,
     /// Of each kind of [`TURNING`].
@@ -126,7 +126,7 @@ impl Looks {
             groups: GroupGauges::new(),
             changes: None,
             links: BTreeMap::new(),
-            stores: [StoreKind::Log, StoreKind::State].map(StoreFigures::of),
+            stores: [StoreKind::Log, StoreKind::State].map(StoreMetrics::of),
             fenced: GaugeShare::new(metrics::gauge!("polyraft_node_fenced")),
             diverged: GaugeShare::new(metrics::gauge!("polyraft_replicas_diverged")),
             high_water: Default::default(),
@@ -172,7 +172,7 @@ impl Looks {
         self.look_at_links();
         self.look_at_mailboxes();
         self.look_at_runtime();
-        if let Some(process) = ProcessFigures::read() {
+        if let Some(process) = ProcessMetrics::read() {
             process.record();
         }
         let parts = &self.observed.parts;
@@ -182,8 +182,8 @@ impl Looks {
         let age = parts.log_progress.in_commit_for(parts.clock.now()).unwrap_or_default();
         metrics::gauge!("polyraft_log_commit_age_seconds").set(age);
         // Last: they may wait for a disk.
-        for (figures, table) in self.stores.iter_mut().zip(&self.observed.tables) {
-            figures.look(table, &self.observed.config);
+        for (metrics, table) in self.stores.iter_mut().zip(&self.observed.tables) {
+            metrics.look(table, &self.observed.config);
         }
         let [_, state] = &self.observed.tables;
         self.defragmenter.look(state);
@@ -198,8 +198,8 @@ impl Looks {
     fn look_at_links(&mut self) {
         let (parts, transport) = (&self.observed.parts, &self.observed.transport);
         for link in parts.transport.link_status() {
-            let figures = self.links.entry(link.peer).or_insert_with(|| LinkFigures::of(link.peer));
-            figures.record(&link);
+            let metrics = self.links.entry(link.peer).or_insert_with(|| LinkMetrics::of(link.peer));
+            metrics.record(&link);
         }
         for (grown, (_, count)) in self.refusals.iter_mut().zip(transport.handshake_failures()) {
             grown.to(count);
@@ -237,8 +237,8 @@ impl Looks {
     }
 }
 
-/// Where the figures of one link go.
-struct LinkFigures {
+/// Where the metrics of one link go.
+struct LinkMetrics {
     up: GaugeShare,
     peer: String,
     connects: Grown,
@@ -248,7 +248,7 @@ struct LinkFigures {
     received_frames: Grown,
 }
 
-impl LinkFigures {
+impl LinkMetrics {
     fn of(peer: NodeId) -> Self {
         let peer = peer.to_string();
         let label = || [("peer", peer.clone())];
@@ -283,8 +283,8 @@ impl LinkFigures {
     }
 }
 
-/// Where the figures of one store's files go.
-struct StoreFigures {
+/// Where the metrics of one store's files go.
+struct StoreMetrics {
     store: StoreKind,
     file_bytes: GaugeShare,
     used_bytes: GaugeShare,
@@ -293,7 +293,7 @@ struct StoreFigures {
     short: GaugeShare,
 }
 
-impl StoreFigures {
+impl StoreMetrics {
     fn of(store: StoreKind) -> Self {
         let label = || [("store", store.as_str())];
         let share = GaugeShare::new;

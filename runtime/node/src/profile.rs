@@ -24,7 +24,7 @@ use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::config_error::{ConfigErrors, Findings};
+use crate::config::error::{ConfigErrors, Findings};
 use crate::config_text::is_same_name;
 
 /// Shortest election timeout that is accepted.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::runtime::{Builder, Runtime};
 
 /// With this many calls in progress, the next one is worth waiting for.
-const CROWD_CALLS: usize = 8;
+const BUSY_CALLS: usize = 8;
 
 static CALLS: AtomicUsize = AtomicUsize::new(0);
 
@@ -53,7 +53,7 @@ pub fn start() -> io::Result<Runtime> {
 
 /// Where all cores are busy, a thread that sleeps is woken for every single answer. One that yields finds many.
 fn before_sleep() {
-    if CALLS.load(Relaxed) >= CROWD_CALLS {
+    if CALLS.load(Relaxed) >= BUSY_CALLS {
         std::thread::yield_now();
     }
 }

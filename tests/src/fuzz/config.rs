@@ -6,7 +6,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use polyraft::seams::config_from_text;
+use polyraft::test_hooks::config_from_text;
 
 /// The file, then for each variable its name and its value, separated by zero bytes.
 pub fn run(data: &[u8]) {

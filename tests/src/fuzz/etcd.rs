@@ -1,14 +1,14 @@
 //! etcd requests: bytes of a client, through validation, the log's encoding and the state machine.
 //!
 //! ```text
-//! request bytes ─prost→ validate → command → ApplyBench over a state in memory, on two replicas
+//! request bytes ─prost→ validate → command → Executor over a state in memory, on two replicas
 //! ```
 //!
 //! Properties: no request that passes validation fails or panics; two replicas answer alike, whatever
 //! restarts lie between, and end equal; commands that no validation has seen do not panic either.
 
 use bytes::Bytes;
-use polyraft_core::apply::apply_bench::ApplyBench;
+use polyraft_core::apply::executor::Executor;
 use polyraft_core::entry::{EntryKind, LogEntry};
 use polyraft_core::ids::{GroupId, Term};
 use polyraft_core::ports::StateStore;
@@ -107,7 +107,7 @@ fn decoded<M: Message + Default>(
 /// One keyspace on its state.
 struct Replica {
     store: TableStateStore<MemoryTable>,
-    bench: ApplyBench,
+    bench: Executor,
 }
 
 impl Replica {
@@ -148,9 +148,9 @@ impl Replica {
     }
 }
 
-fn open(store: &TableStateStore<MemoryTable>) -> ApplyBench {
+fn open(store: &TableStateStore<MemoryTable>) -> Executor {
     let state = store.open(GROUP).expect("a healthy disk");
-    let mut bench = ApplyBench::new(GROUP, Box::new(Keyspace::default()), state);
+    let mut bench = Executor::new(GROUP, Box::new(Keyspace::default()), state);
     bench.open().expect("a state that the machine wrote");
     bench
 }

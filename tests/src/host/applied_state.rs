@@ -1,13 +1,13 @@
-//! A host's state: the production apply bench and state store over a machine, on a disk that fails.
+//! A host's state: the production executor and state store over a machine, on a disk that fails.
 //!
 //! ```text
-//! entry ─→ ApplyBench<Chronicle> ─→ buffer ─freeze→ frozen ─flush→ MemoryTable ─open→ ApplyBench
+//! entry ─→ Executor<Chronicle> ─→ buffer ─freeze→ frozen ─flush→ MemoryTable ─open→ Executor
 //! ```
 //!
 //! Promise: opening it again finds a state that was flushed, or one whose flush failed, with its own
 //! applied index (AP-8); anything else panics, unless a bit was flipped.
 
-use polyraft_core::apply::apply_bench::{ApplyBench, ApplyFault};
+use polyraft_core::apply::executor::{ApplyFault, Executor};
 use polyraft_core::entry::LogEntry;
 use polyraft_core::ids::LogIndex;
 use polyraft_core::ports::{StateFlush, StateStore, StorageError};
@@ -24,7 +24,7 @@ use crate::invariants::mix;
 pub(super) struct AppliedState {
     disk: MemoryTable,
     store: TableStateStore<MemoryTable>,
-    bench: Option<ApplyBench>,
+    executor: Option<Executor>,
     frozen: Option<StateFlush>,
     durable: LogIndex,
     /// How far it is durable instead if the flush that failed was written.
@@ -40,7 +40,7 @@ impl AppliedState {
         Self {
             disk,
             store,
-            bench: None,
+            executor: None,
             frozen: None,
             durable: LogIndex::ZERO,
             uncertain: None,
@@ -70,32 +70,32 @@ impl AppliedState {
         self.store = TableStateStore::new(self.disk.clone());
         (self.frozen, self.is_failed) = (None, false);
         let state = self.store.open(GROUP).map_err(StateError::from)?;
-        let mut bench = ApplyBench::new(GROUP, Box::<Chronicle>::default(), state);
-        bench.open()?;
-        let applied = bench.applied();
+        let mut executor = Executor::new(GROUP, Box::<Chronicle>::default(), state);
+        executor.open()?;
+        let applied = executor.applied();
         let is_known = applied == self.durable || Some(applied) == self.uncertain;
         assert!(is_known, "state {applied} found where {} was durable", self.durable);
         (self.durable, self.uncertain) = (applied, None);
-        self.bench = Some(bench);
+        self.executor = Some(executor);
         Ok(applied)
     }
 
     /// Forgets what is not durable.
     pub fn close(&mut self) {
-        (self.bench, self.frozen) = (None, None);
+        (self.executor, self.frozen) = (None, None);
     }
 
     /// Applies the next entry.
     pub fn apply(&mut self, entry: &LogEntry) -> Result<(), ApplyFault> {
-        self.bench.as_mut().expect("it is open").apply(entry).map(|_| ())
+        self.executor.as_mut().expect("it is open").apply(entry).map(|_| ())
     }
 
     /// Freezes what was applied, unless an earlier part waits to be flushed.
     pub fn freeze(&mut self) {
-        if let Some(bench) = &mut self.bench
+        if let Some(executor) = &mut self.executor
             && self.frozen.is_none()
         {
-            self.frozen = bench.state().freeze();
+            self.frozen = executor.state().freeze();
         }
     }
 
@@ -116,7 +116,7 @@ impl AppliedState {
             }
         }
         self.frozen = None;
-        self.bench.as_mut().expect("it is open").state().flushed();
+        self.executor.as_mut().expect("it is open").state().flushed();
         let durable = if lose_index { self.durable } else { reached };
         (self.durable, self.uncertain) = (durable, lose_index.then_some(reached));
         Ok(true)
@@ -125,9 +125,9 @@ impl AppliedState {
     /// A hash over every row, the runtime's own included.
     pub fn hash(&mut self) -> Result<u64, StateError> {
         use std::ops::Bound::Unbounded;
-        let Some(bench) = &mut self.bench else { return Ok(0) };
+        let Some(executor) = &mut self.executor else { return Ok(0) };
         let mut hash = 0;
-        bench.state().scan(Unbounded, Unbounded, false, &mut |key, value| {
+        executor.state().scan(Unbounded, Unbounded, false, &mut |key, value| {
             let bytes = key.iter().chain(value.iter());
             hash = bytes.fold(mix(hash, value.len() as u64), |hash, byte| {
                 (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)

@@ -64,9 +64,9 @@ pub enum Sabotage {
     EpochRenewed,
     /// Takes a late beat of a peer's earlier life for one of the present life.
     LateBeatBelieved,
-    /// Lets a loyal follower enter any later term that it hears of.
+    /// Lets a sticky follower enter any later term that it hears of.
     AnyTermFollowed,
-    /// Lets a loyal follower stand for election when it is told to.
+    /// Lets a sticky follower stand for election when it is told to.
     StandsOnCommand,
     /// Lets a leader that hands over count on its followers meanwhile.
     HandOverUntold,

@@ -52,9 +52,9 @@ impl World {
         command.resize(command.len() + size, b'.');
         let command = Bytes::from(command);
         self.history.proposals.proposed(tag, command.clone());
-        let Seat { host, desk, clock, .. } = &mut self.seats[at];
+        let Seat { host, frontend, clock, .. } = &mut self.seats[at];
         self.history.note(format_args!("n{} #{tag} proposed", host.node()));
-        if desk.push(clock, Unit::single(command), wait, tag) {
+        if frontend.push(clock, Unit::single(command), wait, tag) {
             return Ok(());
         }
         self.never_proposed(vec![tag])
@@ -62,16 +62,16 @@ impl World {
 
     /// What the batcher's actor does: tells who waited too long, and submits what is due.
     pub fn serve(&mut self, at: usize) -> Result<(), Violation> {
-        let Seat { host, desk, clock, .. } = &mut self.seats[at];
+        let Seat { host, frontend, clock, .. } = &mut self.seats[at];
         if self.dice.per_mille(300) {
             // Not at once: the batcher is an actor of its own.
-            desk.leads = host.replica().is_some_and(|replica| replica.role() == Role::Leader);
+            frontend.leads = host.replica().is_some_and(|replica| replica.role() == Role::Leader);
         }
-        let expired = desk.expire(clock);
+        let expired = frontend.expire(clock);
         self.never_proposed(expired)?;
         loop {
-            let Seat { desk, clock, .. } = &mut self.seats[at];
-            let Some(cut) = desk.cut(clock) else { return Ok(()) };
+            let Seat { frontend, clock, .. } = &mut self.seats[at];
+            let Some(cut) = frontend.cut(clock) else { return Ok(()) };
             self.submit(at, cut)?;
         }
     }
@@ -80,14 +80,14 @@ impl World {
         self.next_batch += 1;
         let batch = self.next_batch;
         let clients: Vec<_> = cut.waiters.into_iter().map(|(tag, _)| tag).collect();
-        let Seat { host, desk, clock, .. } = &mut self.seats[at];
+        let Seat { host, frontend, clock, .. } = &mut self.seats[at];
         let status = host.replica().expect("it runs").status();
         let (node, index) = (host.node(), status.last.next());
         match host.propose(cut.batch, batch) {
             Ok(()) => {
                 self.history
                     .note(format_args!("n{node} batch {batch} {clients:?} submitted: {index}"));
-                desk.submitted(batch, clients.clone());
+                frontend.submitted(batch, clients.clone());
                 let places = &mut self.history.proposals;
                 clients.iter().for_each(|tag| places.appended(*tag, index, status.term));
                 if self.sabotage == Some(Sabotage::AnswerOnSubmit) {
@@ -98,13 +98,13 @@ impl World {
             Err(Refused { batch: data, why: Refusal::NotLeader, .. }) => {
                 self.history.note(format_args!("n{node} batch {batch} goes back in line"));
                 self.history.counts.requeued += 1;
-                desk.leads = false;
-                let refused = desk.requeue(clock, data, clients);
+                frontend.leads = false;
+                let refused = frontend.requeue(clock, data, clients);
                 self.never_proposed(refused)
             }
             Err(Refused { why, .. }) => {
                 self.history.note(format_args!("n{node} batch {batch} refused: {why:?}"));
-                desk.dropped(clock);
+                frontend.dropped(clock);
                 self.never_proposed(clients)
             }
         }
@@ -112,8 +112,8 @@ impl World {
 
     /// The batch has come to an end.
     pub fn decided(&mut self, at: usize, batch: u64, answer: Answer) -> Result<(), Violation> {
-        let Seat { desk, clock, .. } = &mut self.seats[at];
-        let clients = desk.decided(clock, batch);
+        let Seat { frontend, clock, .. } = &mut self.seats[at];
+        let clients = frontend.decided(clock, batch);
         if self.sabotage == Some(Sabotage::AnswerOnSubmit) {
             return Ok(());
         }
@@ -152,8 +152,8 @@ impl World {
         for tag in readers {
             self.history.reads.ended(tag)?;
         }
-        let (queued, undecided) = self.seats[at].desk.close()?;
-        self.seats[at].desk = super::desk::Desk::new(self.batching);
+        let (queued, undecided) = self.seats[at].frontend.close()?;
+        self.seats[at].frontend = super::frontend::Frontend::new(self.batching);
         self.never_proposed(queued)?;
         match self.sabotage {
             Some(Sabotage::AnswerOnSubmit) => Ok(()),

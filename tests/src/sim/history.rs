@@ -15,11 +15,11 @@ use crate::invariants::index_order::IndexOrder;
 use crate::invariants::leader_completeness::LeaderCompleteness;
 use crate::invariants::linearizable_reads::LinearizableReads;
 use crate::invariants::log_matching::LogMatching;
-use crate::invariants::loyalty::Loyalty;
 use crate::invariants::one_change::OneChange;
 use crate::invariants::one_vote::OneVote;
 use crate::invariants::state_agreement::StateAgreement;
 use crate::invariants::state_machine_safety::StateMachineSafety;
+use crate::invariants::stickiness::Stickiness;
 use crate::invariants::unbroken_support::UnbrokenSupport;
 use crate::invariants::{Violation, mix};
 
@@ -36,7 +36,7 @@ pub(super) struct History {
     pub indexes: IndexOrder,
     pub proposals: AcknowledgedOnce,
     pub reads: LinearizableReads,
-    pub loyalty: Loyalty,
+    pub stickiness: Stickiness,
     pub supports: UnbrokenSupport,
     pub counts: Counts,
     pub acknowledged: LogIndex,
@@ -136,6 +136,6 @@ impl History {
 
     pub fn stopped(&mut self, node: NodeId) {
         self.indexes.stopped(node);
-        self.loyalty.stopped(node);
+        self.stickiness.stopped(node);
     }
 }

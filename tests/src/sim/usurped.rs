@@ -55,11 +55,11 @@ impl World {
         self.read_for(at, BEFORE_TICKS)?;
         self.history.note(format_args!("n{} loses touch: {way:?}", at + 1));
         let keeps_some = matches!(way, Way::Forgotten | Way::Rebuilt);
-        let (loyal, lost) = others.split_at(usize::from(keeps_some) * self.seats.len() / 2);
+        let (sticky, lost) = others.split_at(usize::from(keeps_some) * self.seats.len() / 2);
         self.lose_touch(way, at, lost)?;
         for tick in 0..4 * patience {
             // By then the others have waited for it long enough.
-            for follower in loyal.iter().filter(|_| tick == patience) {
+            for follower in sticky.iter().filter(|_| tick == patience) {
                 if way == Way::Rebuilt {
                     self.rebuild(*follower)?;
                 } else {

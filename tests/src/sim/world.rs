@@ -26,7 +26,7 @@ use polyraft_storage::journal::JournalOptions;
 use super::beats::Beats;
 use super::clock::{Clock, TICK};
 use super::counts::Counts;
-use super::desk::{self, Desk};
+use super::frontend::{self, Frontend};
 use super::habits::{Habits, keeps_logs, replica_config};
 use super::history::History;
 use super::network::{Network, Parcel, Weather};
@@ -41,7 +41,7 @@ const STORM_TICKS: u64 = 400;
 /// One host with what surrounds it.
 pub(super) struct Seat {
     pub host: Host,
-    pub desk: Desk,
+    pub frontend: Frontend,
     pub clock: Clock,
     /// The disk stands still before this tick.
     pub stalled_until: u64,
@@ -62,10 +62,10 @@ pub(super) struct Seat {
 }
 
 impl Seat {
-    fn new(host: Host, mark: DataMark, beats: Beats, desk: Desk, clock: Clock) -> Self {
+    fn new(host: Host, mark: DataMark, beats: Beats, frontend: Frontend, clock: Clock) -> Self {
         Self {
             host,
-            desk,
+            frontend,
             clock,
             mark,
             beats,
@@ -133,7 +133,7 @@ impl World {
         let initial = Configuration::initial(nodes.iter().copied().map(member).collect());
         let weather = Weather::roll(&mut dice);
         let habits = Habits::roll(&mut dice, keeps_logs);
-        let batching = desk::config(dice.per_mille(800), dice.pick(&[0, 1, 4]));
+        let batching = frontend::config(dice.per_mille(800), dice.pick(&[0, 1, 4]));
         let seats = nodes.into_iter().map(|node| {
             let stands_first = config.stands_first && node.get() == 1;
             let config = ReplicaConfig { seed: dice.number(), stands_first, ..config.clone() };
@@ -143,7 +143,7 @@ impl World {
             }
             let mark = DataMark { data: dice.number(), incarnation: 1, boot: dice.number() };
             let beats = Beats::new(node, &mark, count, (election_ticks, Moment::START));
-            Seat::new(host, mark, beats, Desk::new(batching), Clock::new(dice.pick(&rates)))
+            Seat::new(host, mark, beats, Frontend::new(batching), Clock::new(dice.pick(&rates)))
         });
         let seats: Vec<_> = seats.collect();
         let known = seats.iter().flat_map(|one: &Seat| {
@@ -271,7 +271,7 @@ impl World {
         }
         self.tempt_if_leader_dropped(at)?;
         self.take(at)?;
-        self.check_loyalty(at)?;
+        self.check_stickiness(at)?;
         self.check_lease(at)?;
         self.check_rest(at)?;
         self.history.check_host(&mut self.seats[at].host)?;
@@ -388,14 +388,14 @@ impl World {
     }
 
     fn raised(&mut self, at: usize, event: &GroupEvent) -> Result<(), Violation> {
-        let Seat { host, desk, .. } = &mut self.seats[at];
+        let Seat { host, frontend, .. } = &mut self.seats[at];
         self.history.note(format_args!("n{} {event:?}", host.node()));
         match event {
             GroupEvent::BecameLeader { term } => {
                 self.history.elections.elected(host.id(), *term)?;
             }
             GroupEvent::BecameFollower { .. } if self.sabotage == Some(Sabotage::QueueDropped) => {
-                desk.lose_queue();
+                frontend.lose_queue();
             }
             GroupEvent::ConfChanged { configuration } => {
                 self.history.configured(host, configuration)?;

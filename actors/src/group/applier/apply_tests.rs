@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use polyraft_core::apply::apply_bench::{ApplyBench, ApplyFault, QueryError};
+use polyraft_core::apply::executor::{ApplyFault, Executor, QueryError};
 use polyraft_core::entry::{EntryKind, LogEntry};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::limits::STATE_KEY_RESERVED;
@@ -18,19 +18,19 @@ const GROUP: GroupId = GroupId::new(1);
 /// Holds the time that machines see.
 const TIME_KEY: &[u8] = &[STATE_KEY_RESERVED, b't'];
 
-fn bench() -> ApplyBench {
+fn bench() -> Executor {
     let state = Box::new(FakeState::empty(GROUP));
-    let mut bench = ApplyBench::new(GROUP, Box::new(Ledger::default()), state);
+    let mut bench = Executor::new(GROUP, Box::new(Ledger::default()), state);
     bench.open().expect("an empty state opens");
     bench
 }
 
 /// Another machine over what the bench had applied, as after a restart.
-fn restarted(mut bench: ApplyBench, machine: Box<dyn StateMachine>) -> ApplyBench {
+fn restarted(mut bench: Executor, machine: Box<dyn StateMachine>) -> Executor {
     let store = FakeStateStore::default();
     let flush = bench.state().freeze().expect("something was applied");
     store.flush(&[flush]).expect("a healthy store");
-    ApplyBench::new(GROUP, machine, store.open(GROUP).expect("a healthy store"))
+    Executor::new(GROUP, machine, store.open(GROUP).expect("a healthy store"))
 }
 
 fn accepted(responses: &[Response]) -> Vec<bool> {
@@ -46,7 +46,7 @@ fn entry(index: u64, kind: EntryKind, data: &'static [u8]) -> LogEntry {
     }
 }
 
-fn list(bench: &ApplyBench) -> Bytes {
+fn list(bench: &Executor) -> Bytes {
     bench.query(b"list").expect("the ledger lists")
 }
 
@@ -98,7 +98,7 @@ fn no_ops_and_conf_entries_only_advance_the_index() {
 fn time_never_falls_not_even_after_a_restart() {
     let mut bench = bench();
     let mut times = Vec::new();
-    let times_of = |bench: &mut ApplyBench, index: u64, time_ms: u64| {
+    let times_of = |bench: &mut Executor, index: u64, time_ms: u64| {
         let responses = bench.apply(&batch_entry(index, time_ms, &[unit(false, &["time"])]));
         responses.expect("applied")[0].body().clone()
     };
@@ -135,7 +135,7 @@ impl StateMachine for Prying {
 
 #[test]
 fn the_runtimes_keys_are_out_of_reach() {
-    let mut bench = ApplyBench::new(GROUP, Box::new(Prying), Box::new(FakeState::empty(GROUP)));
+    let mut bench = Executor::new(GROUP, Box::new(Prying), Box::new(FakeState::empty(GROUP)));
     bench.open().expect("an empty state opens");
     let responses = bench.apply(&batch_entry(1, 10, &[unit(false, &["pry"])]));
     assert_eq!(accepted(&responses.expect("applied")), [true]);
@@ -191,7 +191,7 @@ fn damage_is_no_machines_to_forgive() {
     let mut state = FakeState::empty(GROUP);
     state.put(b"good", Bytes::from_static(b"value")).expect("a map");
     state.damage(b"row");
-    let mut bench = ApplyBench::new(GROUP, Box::new(Forgiving), Box::new(state));
+    let mut bench = Executor::new(GROUP, Box::new(Forgiving), Box::new(state));
     bench.open().expect("it reads nothing of the machine's");
     for (index, met) in [&b"row"[..], b"all"].into_iter().enumerate() {
         let answer = bench.query(met);
@@ -216,7 +216,7 @@ fn damage_is_no_machines_to_forgive() {
 fn a_damaged_row_of_the_runtimes_faults_at_the_opening() {
     let mut state = FakeState::empty(GROUP);
     state.damage(TIME_KEY);
-    let mut bench = ApplyBench::new(GROUP, Box::new(Ledger::default()), Box::new(state));
+    let mut bench = Executor::new(GROUP, Box::new(Ledger::default()), Box::new(state));
     let opened = bench.open();
     assert!(matches!(opened, Err(ApplyFault::Damaged(_))), "{opened:?}");
 }
@@ -227,9 +227,9 @@ fn a_gap_is_never_applied() {
     let _ = bench().apply(&entry(2, EntryKind::Normal, b""));
 }
 
-fn bench_over(engine: &Engine) -> ApplyBench {
+fn bench_over(engine: &Engine) -> Executor {
     let machine = Box::new(EngineMachine::over(engine));
-    ApplyBench::new(GROUP, machine, Box::new(FakeState::empty(GROUP)))
+    Executor::new(GROUP, machine, Box::new(FakeState::empty(GROUP)))
 }
 
 fn add(index: u64, name: &str) -> LogEntry {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, mpsc as std_mpsc};
 
 use bytes::Bytes;
-use polyraft_core::apply::apply_bench::ApplyFault;
+use polyraft_core::apply::executor::ApplyFault;
 use polyraft_core::entry::{Configuration, LogEntry};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, ReplicaId, Term};
@@ -38,7 +38,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// An applier, and the far ends of everything it talks to.
 struct Rig {
     applier: Addr<Applier>,
-    desk: Arc<ApplyDesk>,
+    scheduler: Arc<ApplyScheduler>,
     cell: Arc<GroupCell>,
     clock: Arc<dyn Clock>,
     store: Arc<FakeStateStore>,
@@ -68,8 +68,8 @@ impl Rig {
         let (flusher, flushes) = Probe::start();
         let (down_to, downs) = Probe::start();
         let guard = DownGuard::new(ActorKind::Applier, Some(GROUP), LIFE, down_to);
-        let desk = ApplyDesk::new((GROUP, LIFE), &*state, config);
-        desk.progress.set_awaited(true, LogIndex::ZERO);
+        let scheduler = ApplyScheduler::new((GROUP, LIFE), &*state, config);
+        scheduler.progress.set_awaited(true, LogIndex::ZERO);
         let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(1) };
         let cell =
             Arc::new(GroupCell::new(initial_status(GROUP, &identity, Configuration::default())));
@@ -80,15 +80,16 @@ impl Rig {
             flusher,
             applied: applied_to,
             failed: failed_to,
-            figures: Arc::default(),
+            metrics: Arc::default(),
         };
-        let bench = ApplyBench::new(GROUP, machine, state);
-        let applier = Applier::create(|ctx| Applier::new(desk.clone(), bench, ports, guard, ctx));
-        Self { applier, desk, cell, clock, store, applied, failed, flushes, downs }
+        let executor = Executor::new(GROUP, machine, state);
+        let applier =
+            Applier::create(|ctx| Applier::new(scheduler.clone(), executor, ports, guard, ctx));
+        Self { applier, scheduler, cell, clock, store, applied, failed, flushes, downs }
     }
 
     async fn apply(&self, entries: Vec<CommittedEntry>) {
-        self.desk.hand_over(entries, Default::default());
+        self.scheduler.hand_over(entries, Default::default());
         tokio::task::yield_now().await;
     }
 
@@ -110,7 +111,7 @@ impl Rig {
         let at_least = LogIndex::new(at_least);
         let message =
             Query { query: Bytes::from_static(query.as_bytes()), at_least, reply: reply.into() };
-        self.desk.ask(message);
+        self.scheduler.ask(message);
         answer
     }
 
@@ -472,7 +473,7 @@ fn nothing_is_applied_or_flushed_after_the_applier_has_gone() {
         let mut rig = Rig::with(machine, config, Arc::new(workers), Arc::new(clock));
         rig.reached(0).await;
         let ((first, waiting), (second, late)) = (awaited(1, "add a"), awaited(2, "add b"));
-        rig.desk.hand_over(vec![first], Default::default()); // A worker is called, and comes too late.
+        rig.scheduler.hand_over(vec![first], Default::default()); // A worker is called, and comes too late.
         rig.applier.send(Kill { mode: KillMode::Stop }).await.expect("the applier runs");
         rig.downs.recv().await.expect("reported");
         rig.apply(vec![second]).await;
@@ -483,8 +484,8 @@ fn nothing_is_applied_or_flushed_after_the_applier_has_gone() {
     });
 }
 
-/// Closes its own desk in `apply`, as an applier does that ends meanwhile.
-struct Closing(Arc<OnceLock<Arc<ApplyDesk>>>);
+/// Closes its own scheduler in `apply`, as an applier does that ends meanwhile.
+struct Closing(Arc<OnceLock<Arc<ApplyScheduler>>>);
 
 impl StateMachine for Closing {
     fn apply(
@@ -503,22 +504,22 @@ impl StateMachine for Closing {
 }
 
 /// Goal: a rebuilt group reads its state behind all flushes of the earlier life, and does not wait for its machine.
-/// Method: the desk closes during an entry that fills the buffer.
+/// Method: the scheduler closes during an entry that fills the buffer.
 #[test]
 fn a_slice_that_outlives_its_applier_is_dropped_without_a_flush() {
     paused(async {
         let config = ApplierConfig { flush_bytes: 0, ..ApplierConfig::default() };
         let (workers, clock) = (LocalWorkers::current(), VirtualClock::start(0));
-        let desk = Arc::new(OnceLock::new());
-        let machine = Box::new(Closing(desk.clone()));
+        let scheduler = Arc::new(OnceLock::new());
+        let machine = Box::new(Closing(scheduler.clone()));
         let mut rig = Rig::with(machine, config, Arc::new(workers), Arc::new(clock));
-        desk.get_or_init(|| rig.desk.clone());
+        scheduler.get_or_init(|| rig.scheduler.clone());
         let (entry, outcome) = awaited(1, "add a");
         rig.apply(vec![entry]).await;
         assert!(outcome.await.expect("answered").is_ok());
         tokio::time::sleep(PATIENCE).await;
         assert!(rig.flushes.try_recv().is_err());
-        assert_eq!(Arc::strong_count(&desk), 1, "the machine was dropped");
+        assert_eq!(Arc::strong_count(&scheduler), 1, "the machine was dropped");
     });
 }
 
@@ -530,7 +531,7 @@ fn nothing_is_applied_while_the_applier_stands_still() {
         rig.applier.send(stall).await.expect("the applier runs");
         rig.apply(adds(1..=3)).await;
         tokio::time::sleep(PATIENCE).await;
-        assert_eq!(rig.desk.progress.applied(), LogIndex::ZERO);
+        assert_eq!(rig.scheduler.progress.applied(), LogIndex::ZERO);
         drop(handle);
         rig.reached(3).await;
     });
@@ -585,11 +586,11 @@ fn a_full_buffer_waits_for_the_flusher() {
 fn a_group_that_does_not_wait_is_woken_by_flushes_only() {
     paused(async {
         let (mut rig, last) = (Rig::start(), LogIndex::new(5));
-        rig.desk.progress.set_awaited(false, LogIndex::ZERO);
+        rig.scheduler.progress.set_awaited(false, LogIndex::ZERO);
         rig.reached(0).await;
         rig.apply(adds(1..=5)).await;
         tokio::time::sleep(PATIENCE).await;
-        assert_eq!((rig.desk.progress.applied(), rig.cell.status().applied), (last, last));
+        assert_eq!((rig.scheduler.progress.applied(), rig.cell.status().applied), (last, last));
         rig.applier.send(FlushTick).await.expect("the applier runs");
         let flush = rig.flushes.recv().await.expect("flushed");
         rig.carry_out(flush);

@@ -179,7 +179,7 @@ impl Rig {
         let clock = Arc::new(VirtualClock::start(0));
         let traces = Some(TraceOutlet { clock: clock.clone(), ..outlet });
         let (_, batching) = tokio::sync::watch::channel(None);
-        let figures = Arc::default();
+        let metrics = Arc::default();
         let ports = BatcherPorts {
             group: group.address(),
             hold: Probe::start().0,
@@ -189,7 +189,7 @@ impl Rig {
             traces,
             batching,
             compression: Default::default(),
-            figures,
+            metrics,
         };
         let (guard, inbox) = (guard(ActorKind::Batcher), own.address());
         let batcher = Batcher::new(GROUP, BatchConfig::default(), ports, own, 1, guard).start();

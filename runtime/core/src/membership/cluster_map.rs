@@ -1,7 +1,7 @@
 //! Cluster map: the nodes of a cluster that has a registry, as each of them remembers it.
 //!
 //! ```text
-//! Registry ─read by a steward→ ClusterMap ─→ durable ─next start→ whom to connect to, whom to ask
+//! Registry ─read by a reconciler→ ClusterMap ─→ durable ─next start→ whom to connect to, whom to ask
 //! ```
 //!
 //! Promise: a node that has a map never founds a registry, finds its cluster again though its file lists nodes that

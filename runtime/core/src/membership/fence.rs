@@ -3,7 +3,7 @@
 //! Stale data is found by meeting a peer that knows better. That peer may be away at the next start, so the finding is
 //! written down.
 //!
-//! Not here: how it is found ([`super::peer_data`], `raft/replica/staleness.rs`, [`crate::apply::apply_bench`]).
+//! Not here: how it is found ([`super::peer_data`], `raft/replica/staleness.rs`, [`crate::apply::executor`]).
 
 use std::collections::BTreeMap;
 use std::{fmt, io};

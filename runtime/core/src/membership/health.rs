@@ -16,10 +16,10 @@ use std::time::Duration;
 use crate::entry::Member;
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use crate::membership::cluster_version::WITH_CHECKS;
+use crate::membership::reconciler::LAG_MAX;
 use crate::membership::registry::{
     GroupRecord, NodeState, REGISTRY_GROUP, REGISTRY_NAME, Registry, ReplicaState,
 };
-use crate::membership::steward::LAG_MAX;
 use crate::status::{GroupStatus, Health, Role};
 
 /// What one node has.

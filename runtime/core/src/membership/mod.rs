@@ -8,6 +8,9 @@ pub mod founding;
 pub mod health;
 pub mod node_support;
 pub mod peer_data;
+pub mod reconciler;
 pub mod registry;
 pub mod risk;
-pub mod steward;
+
+#[doc(hidden)]
+pub use crate::deprecated::membership::*;

@@ -47,7 +47,7 @@ pub struct Beat {
     pub support: Option<(Epoch, Moment)>,
     /// Whether it wants support: it can lead.
     pub asks: bool,
-    /// How long its support lasts, and its replicas are loyal: its election timeout. Zero: it does not say.
+    /// How long its support lasts, and its replicas are sticky: its election timeout. Zero: it does not say.
     pub patience: Duration,
     /// Whether its disk has stood still for half of that time. If all disks stop at once, each node so learns of the others'
     /// before it acts on its own.

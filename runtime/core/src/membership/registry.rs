@@ -1,11 +1,11 @@
 //! Registry: which nodes and groups a cluster has, and which replicas it wishes for.
 //!
 //! ```text
-//! Command ─apply→ Registry ─→ records of nodes and groups ─read by→ every node's steward
+//! Command ─apply→ Registry ─→ records of nodes and groups ─read by→ every node's reconciler
 //!          (in the order of the registry group's log)
 //! ```
 //!
-//! The registry only wishes. Who votes in a group is decided by that group's own log, and the steward of its
+//! The registry only wishes. Who votes in a group is decided by that group's own log, and the reconciler of its
 //! leader makes it so; then it says [`Command::Settle`], and replicas that nobody wishes for are retired.
 //!
 //! Promise: a replica's id belongs to one node and one data directory, and is never given again. A replica

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A check is of one moment. What goes down after it is the concern of each group's leader, which takes no step that
-//! leaves fewer live voters than are asked for (`steward/lead.rs`).
+//! leaves fewer live voters than are asked for (`reconciler/lead.rs`).
 
 use std::collections::BTreeSet;
 use std::fmt;

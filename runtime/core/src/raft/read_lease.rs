@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Promise: while the lease holds there is no later leader, if clocks run within 10 % of true time. What else followers
-//! must do for it is in `replica/loyalty.rs`.
+//! must do for it is in `replica/stickiness.rs`.
 //! A lease ends with whatever may free a follower early: another configuration, a peer that has started anew. A leader
 //! that has begun to hand over has none for the rest of its term, since the order to stand may still be on its way.
 //! Source: Raft thesis §6.4.1.

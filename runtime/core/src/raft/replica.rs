@@ -237,7 +237,7 @@ impl<W, R> Replica<W, R> {
         if !message.entries.is_empty() && self.is_disk_behind(backlog_max) {
             return Err(StepError::DiskBacklogFull(self.config.group));
         }
-        if self.would_break_loyalty(sender, &message) || self.takes_back(sender, &message) {
+        if self.would_break_stickiness(sender, &message) || self.takes_back(sender, &message) {
             return Ok(());
         }
         self.meet(Member { replica: sender, node: from });
@@ -446,7 +446,7 @@ impl<W, R> Replica<W, R> {
     /// Stands for election now, if it has a vote that no leader counts on.
     pub fn campaign(&mut self) {
         let raft = &self.raft.raft;
-        let may_stand = self.may_vote() && !self.is_loyal();
+        let may_stand = self.may_vote() && !self.is_sticky();
         if may_stand && raft.promotable() && !corrections::would_win_unpersisted(raft) {
             let _ = self.raft.campaign();
         }
@@ -721,13 +721,13 @@ fn log_entry(entry: Entry) -> LogEntry {
 
 mod fitness;
 mod floor;
-mod loyalty;
 mod members;
 mod outgoing;
 mod patience;
 mod reads;
 mod rest;
 mod staleness;
+mod stickiness;
 mod time;
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ use super::kv::KvService;
 use super::lease::LeaseService;
 use super::parts::InParts;
 use super::received::Received;
-use super::request_figures::RequestFigures;
+use super::request_metrics::RequestMetrics;
 use super::room::{Room, in_pieces};
 use super::routes::RESPONSE_BYTES_MAX;
 use super::shares::blocking;
@@ -62,12 +62,12 @@ pub(crate) struct KvCalls {
     kv: KvService,
     leases: LeaseService,
     /// Unless somebody else counts.
-    figures: Option<Arc<RequestFigures>>,
+    metrics: Option<Arc<RequestMetrics>>,
 }
 
 impl KvCalls {
     pub fn new(keyspaces: Keyspaces) -> Arc<Self> {
-        Self::counted_in(keyspaces, Some(RequestFigures::new()))
+        Self::counted_in(keyspaces, Some(RequestMetrics::new()))
     }
 
     /// For routes, which count their requests themselves.
@@ -75,9 +75,9 @@ impl KvCalls {
         Self::counted_in(keyspaces, None)
     }
 
-    fn counted_in(keyspaces: Keyspaces, figures: Option<Arc<RequestFigures>>) -> Arc<Self> {
+    fn counted_in(keyspaces: Keyspaces, metrics: Option<Arc<RequestMetrics>>) -> Arc<Self> {
         let leases = LeaseService(keyspaces.clone());
-        Arc::new(Self { kv: KvService(keyspaces), leases, figures })
+        Arc::new(Self { kv: KvService(keyspaces), leases, metrics })
     }
 
     /// Begins to answer `request`, or gives it back.
@@ -112,7 +112,7 @@ impl KvCalls {
         Q: Message + Default + 'static,
         A: InParts,
     {
-        let counted = self.figures.clone().map(|figures| figures.begin(request.uri().path()));
+        let counted = self.metrics.clone().map(|metrics| metrics.begin(request.uri().path()));
         let (head, body) = request.into_parts();
         let (is_gzip, max) =
             (encoding_of(&head.headers) == b"gzip", self.kv.0.commons.bounds.frame_bytes_max());

@@ -46,7 +46,7 @@ mod queue;
 mod range_stream;
 mod reads;
 mod received;
-mod request_figures;
+mod request_metrics;
 mod room;
 mod routes;
 mod routing;
@@ -77,7 +77,7 @@ pub use lessor::Lessor;
 pub(crate) use limits::Bounds;
 pub use polyraft_api::etcd_words::{DEFAULT_KEYSPACE, KEYSPACE_METADATA};
 #[cfg(feature = "otlp")]
-pub(crate) use request_figures::code_of;
+pub(crate) use request_metrics::code_of;
 pub use routes::{client_routes, routes};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

@@ -26,7 +26,7 @@ use super::lease::LeaseService;
 use super::lock::LockService;
 use super::long_polls;
 use super::maintenance::MaintenanceService;
-use super::request_figures::{self, RequestFigures};
+use super::request_metrics::{self, RequestMetrics};
 use super::watch::WatchService;
 use crate::messages::etcdserverpb::auth_server::AuthServer;
 use crate::messages::etcdserverpb::cluster_server::ClusterServer;
@@ -66,7 +66,7 @@ pub fn routes(keyspaces: Keyspaces, otlp: Option<&Otlp>) -> Routes {
         .route_layer(map_response(long_polls::allow))
         .route_layer(from_fn_with_state(frame_bytes_max, grpc_gate::admit));
     let framed = from_fn_with_state(KvCalls::uncounted(keyspaces), frame_kv);
-    let counted = from_fn_with_state(RequestFigures::new(), request_figures::count);
+    let counted = from_fn_with_state(RequestMetrics::new(), request_metrics::count);
     let served = served.fallback(not_served).layer(framed).layer(counted);
     Routes::from(match otlp {
         Some(otlp) => otlp.around(served, node),

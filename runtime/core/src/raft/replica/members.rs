@@ -12,7 +12,7 @@ use raft::eraftpb::{Entry, EntryType};
 use super::Replica;
 use crate::ids::{LogIndex, ReplicaId, Term};
 use crate::membership::conf_change::ConfChange;
-use crate::membership::steward::Progress;
+use crate::membership::reconciler::Progress;
 use crate::ports::GroupAppend;
 use crate::raft::corrections;
 use crate::raft::output::Refusal;

@@ -189,7 +189,7 @@ impl<W, R> Replica<W, R> {
     /// A follower has no leader any more. The voters stand one after the other; groups begin with different ones.
     /// One that a leader may still count on waits as if it had heard it just now.
     pub(super) fn lose_leader(&mut self) {
-        if self.is_loyal() {
+        if self.is_sticky() {
             self.rest.rests = false;
             return;
         }

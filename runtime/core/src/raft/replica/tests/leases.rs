@@ -1,4 +1,4 @@
-//! Leases: a leader reads without asking while followers are loyal to it, and followers are.
+//! Leases: a leader reads without asking while followers are sticky to it, and followers are.
 
 use std::time::Duration;
 
@@ -79,13 +79,13 @@ fn follower() -> TestReplica {
 }
 
 #[test]
-fn a_loyal_follower_neither_stands_nor_follows_a_refusal_into_a_later_term() {
+fn a_sticky_follower_neither_stands_nor_follows_a_refusal_into_a_later_term() {
     let refusal = || RaftMessage { reject: true, ..message(RaftKind::RequestPreVoteResponse, 7) };
-    let mut loyal = follower();
-    loyal.set_tick(9);
-    loyal.campaign();
-    step(&mut loyal, 3, refusal());
-    assert_eq!((loyal.role(), loyal.status().term), (Role::Follower, Term::new(1)));
+    let mut sticky = follower();
+    sticky.set_tick(9);
+    sticky.campaign();
+    step(&mut sticky, 3, refusal());
+    assert_eq!((sticky.role(), sticky.status().term), (Role::Follower, Term::new(1)));
     let mut free = follower();
     free.set_tick(10);
     step(&mut free, 3, refusal());
@@ -114,7 +114,7 @@ fn a_replica_that_was_rebuilt_keeps_to_its_leader() {
     let mut again = replica(3);
     again.raft.raft.term = 1;
     again.resume(&before);
-    assert_eq!((again.leader(), again.is_loyal()), (Some(NodeId::new(2)), true));
+    assert_eq!((again.leader(), again.is_sticky()), (Some(NodeId::new(2)), true));
     let mut unsure = replica(3);
     unsure.resume(&before);
     assert!(!unsure.may_vote(), "it may have promised its vote in a term that it was not seen in");

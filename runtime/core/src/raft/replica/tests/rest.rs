@@ -175,7 +175,7 @@ fn a_busy_follower_stands_in_its_turn_once_its_leader_is_silent_and_away() {
     follower.set_near(&Arc::new(NearNodes { away, ..(*near(&[(3, 0)])).clone() }));
     follower.config.group = GroupId::new(2); // This replica is the first in turn.
     assert_eq!(stands(&mut follower, 9), [0; 0]);
-    assert_eq!(follower.status().leader, Some(NodeId::new(2)), "it is loyal for ten ticks");
+    assert_eq!(follower.status().leader, Some(NodeId::new(2)), "it is sticky for ten ticks");
     follower.on_tick();
     assert_eq!(follower.status().leader, None);
     assert_eq!(stands(&mut follower, 2).len(), 1);

@@ -1,0 +1,400 @@
+//! Executor: one group's machine and state, and what it takes to apply an entry to them.
+//!
+//! ```text
+//! entry → batch → units → StateMachine::apply → responses
+//!                   └ rejected → rollback
+//! ```
+//!
+//! This is the applier's work without its actor: it blocks, it is deterministic, and it moves to a
+//! worker and back as one value.
+//!
+//! Promise: entries are applied in index order, each once per state. Conf entries and no-ops advance
+//! the index and never reach the machine (AP-6). A fault leaves the applied index behind, and the
+//! executor must then be dropped: its buffer may hold half an entry. A damaged row that a machine meets
+//! ends what met it, whatever the machine makes of the error (ST-7): nothing is answered that may rest
+//! on it.
+//!
+//! The time that a machine sees never falls (AP-3): the last one is part of the state, under a key
+//! that the machine cannot reach, so that replicas, replays and restarts agree on it.
+
+use crate::apply::machine_state::MachineState;
+use crate::entry::{EntryKind, LogEntry};
+use crate::failpoint::{self, Step};
+use crate::ids::{GroupId, LogIndex};
+use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED};
+use crate::membership::fence::ReplicaFence;
+use crate::ports::{GroupState, StorageError};
+use crate::prefetch;
+use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
+use crate::state_machine::{ApplyContext, ApplyError, Response, StateError, StateMachine};
+use bytes::Bytes;
+
+/// Holds the last entry's time, in milliseconds, big-endian.
+const TIME_KEY: &[u8] = &[STATE_KEY_RESERVED, b't'];
+/// Exists from the first batch on that allows long keys. A later leader may not know yet that the cluster has them.
+const LONG_KEYS_KEY: &[u8] = &[STATE_KEY_RESERVED, b'k'];
+
+/// Why a group cannot apply any further.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ApplyFault {
+    /// The machine could not open its state.
+    #[error("the state machine cannot open its state")]
+    Open(#[source] ApplyError),
+    /// The entry's bytes are not a batch.
+    #[error("the entry is not a batch")]
+    Batch(#[from] BatchDecodeError),
+    /// The machine could not apply a command.
+    #[error("the state machine cannot apply a command")]
+    Machine(#[source] ApplyError),
+    /// The runtime's own part of the state could not be read or written.
+    #[error("the runtime's own state cannot be accessed")]
+    State(#[from] StateError),
+    /// The machine's own storage has less than the runtime was told: it was replaced or lost.
+    #[error("the machine's own storage ends at {durable}, but entries up to {applied} were in it")]
+    OwnStorageBehind {
+        /// What the storage has.
+        durable: LogIndex,
+        /// What it had when the applied index became durable.
+        applied: LogIndex,
+    },
+    /// The machine's own storage has entries that this replica never had: it is left over from another one.
+    #[error(
+        "the machine's own storage ends at {durable}, beyond this replica's log: it is another replica's"
+    )]
+    OwnStorageAhead {
+        /// What the storage has.
+        durable: LogIndex,
+        /// What the runtime has applied.
+        applied: LogIndex,
+    },
+    /// The machine's own storage says that it belongs to another group.
+    #[error("the machine's own storage belongs to group {group}")]
+    OwnStorageOfOther {
+        /// That group.
+        group: GroupId,
+    },
+    /// The machine's own storage could not be made durable.
+    #[error("the state machine cannot persist")]
+    Persist(#[source] ApplyError),
+    /// A row of the state is not what was written.
+    #[error("the state is damaged: {0}")]
+    Damaged(#[source] StorageError),
+}
+
+/// Why a query has no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum QueryError {
+    /// The machine refused it.
+    #[error("the state machine cannot answer")]
+    Machine(#[source] ApplyError),
+    /// It met a damaged row: the group must be faulted and the executor dropped.
+    #[error("the state is damaged: {0}")]
+    Damaged(#[source] StorageError),
+}
+
+/// One group's machine over its state.
+pub struct Executor {
+    group: GroupId,
+    machine: Box<dyn StateMachine>,
+    state: MachineState,
+    /// Whether somebody waits for the entry that is being applied.
+    is_awaited: bool,
+    time_ms: u64,
+    /// Whether the state has an earlier time. It is written for a flush, not with each entry.
+    is_time_new: bool,
+    /// What the machine's own storage has durable; `None` if it has none.
+    own_durable: Option<LogIndex>,
+    /// The end of the log when the replica was restored, and the replica's fence.
+    restored: Option<(LogIndex, Option<ReplicaFence>)>,
+}
+
+impl Executor {
+    /// Puts a machine on its state. [`Executor::open`] comes next, where blocking is allowed.
+    pub fn new(group: GroupId, machine: Box<dyn StateMachine>, state: Box<dyn GroupState>) -> Self {
+        Self {
+            group,
+            machine,
+            state: MachineState::new(state),
+            is_awaited: true,
+            time_ms: 0,
+            is_time_new: false,
+            own_durable: None,
+            restored: None,
+        }
+    }
+
+    /// Holds the machine's own storage to a log that ends at `last`: only durable entries are applied. `fence` is what
+    /// an earlier start has found.
+    #[must_use]
+    pub fn behind_log(self, last: LogIndex, fence: Option<ReplicaFence>) -> Self {
+        Self { restored: Some((last, fence)), ..self }
+    }
+
+    /// Lets the machine build what it keeps in memory, or open its own storage.
+    ///
+    /// # Errors
+    /// The group must be faulted.
+    pub fn open(&mut self) -> Result<(), ApplyFault> {
+        let opened = self.open_machine();
+        self.unless_damaged(opened)
+    }
+
+    fn open_machine(&mut self) -> Result<(), ApplyFault> {
+        let stored = self.state.noted(self.state.state.get(TIME_KEY))?;
+        self.time_ms =
+            stored.and_then(|v| Some(u64::from_be_bytes(v[..].try_into().ok()?))).unwrap_or(0);
+        if self.state.noted(self.state.state.get(LONG_KEYS_KEY))?.is_some() {
+            self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
+        }
+        self.machine.open(&self.state).map_err(ApplyFault::Open)?;
+        let applied = self.applied();
+        self.own_durable = self.machine.own_storage().map(|own| own.durable());
+        self.state.is_read_only = self.own_durable.is_some();
+        let owner = self.machine.own_storage().and_then(|own| own.group());
+        if let Some(group) = owner.filter(|owner| *owner != self.group) {
+            return Err(ApplyFault::OwnStorageOfOther { group });
+        }
+        let is_ahead = |durable| {
+            self.restored.is_some_and(|(last, fence)| {
+                durable > last || fence == Some(ReplicaFence::StorageAhead { applied, durable })
+            })
+        };
+        match self.own_durable {
+            Some(durable) if durable < applied => {
+                Err(ApplyFault::OwnStorageBehind { durable, applied })
+            }
+            Some(durable) if is_ahead(durable) => {
+                Err(ApplyFault::OwnStorageAhead { durable, applied })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Asks the processor for the machine and its state, without what they point to.
+    pub fn prefetch(&self) {
+        prefetch::value(&*self.machine);
+        prefetch::value(&*self.state.state);
+    }
+
+    /// Whether the machine keeps its state in storage of its own.
+    pub fn has_own_storage(&self) -> bool {
+        self.own_durable.is_some()
+    }
+
+    /// Whether the state may not be flushed yet: [`Executor::persist`] comes first, where blocking
+    /// is allowed.
+    pub fn must_persist(&self) -> bool {
+        self.own_durable.is_some_and(|durable| durable < self.applied())
+    }
+
+    /// Makes the machine's own storage durable, if it has one, up to the applied index.
+    ///
+    /// # Errors
+    /// The group must be faulted and this executor dropped.
+    pub fn persist(&mut self) -> Result<(), ApplyFault> {
+        let applied = self.applied();
+        if self.must_persist()
+            && let Some(own) = self.machine.own_storage()
+        {
+            own.persist(applied).map_err(ApplyFault::Persist)?;
+            self.own_durable = Some(applied);
+        }
+        Ok(())
+    }
+
+    /// The last applied index.
+    pub fn applied(&self) -> LogIndex {
+        self.state.state.applied().0
+    }
+
+    /// Bytes in the state's write buffer.
+    pub fn buffered_bytes(&self) -> usize {
+        self.state.state.buffered_bytes()
+    }
+
+    /// The group's state, for flushing.
+    pub fn state(&mut self) -> &mut dyn GroupState {
+        let state = &mut *self.state.state;
+        if std::mem::take(&mut self.is_time_new) {
+            let (index, term) = state.applied();
+            let time = Bytes::copy_from_slice(&self.time_ms.to_be_bytes());
+            state.put(TIME_KEY, time).expect("only sizes are refused, and these are small");
+            state.set_applied(index, term);
+        }
+        state
+    }
+
+    /// Applies one entry and returns one response per command, in order.
+    ///
+    /// # Errors
+    /// The group must be faulted and this executor dropped.
+    ///
+    /// # Panics
+    /// If `entry` is not the next one: applying it would corrupt the state.
+    pub fn apply(&mut self, entry: &LogEntry) -> Result<Vec<Response>, ApplyFault> {
+        self.apply_for(entry, true)
+    }
+
+    /// As [`Self::apply`]. Unless the entry `is_awaited`, the bodies of the responses may be empty.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn apply_for(
+        &mut self,
+        entry: &LogEntry,
+        is_awaited: bool,
+    ) -> Result<Vec<Response>, ApplyFault> {
+        self.is_awaited = is_awaited;
+        let (group, applied) = (self.group, self.applied());
+        assert!(
+            entry.index == applied.next(),
+            "{group}: entry {} after applied {applied}",
+            entry.index
+        );
+        failpoint::hit(Step::ApplyStart).map_err(StateError::from)?;
+        // Ends the unit of work before, so that no rollback reaches behind this entry.
+        self.begin();
+        let is_batch = entry.kind == EntryKind::Normal && !entry.data.is_empty();
+        let responses = if is_batch { self.apply_batch(entry) } else { Ok(Vec::new()) };
+        let responses = self.unless_damaged(responses)?;
+        self.state.state.set_applied(entry.index, entry.term);
+        Ok(responses)
+    }
+
+    /// Answers a query from the applied state.
+    ///
+    /// # Errors
+    /// The machine's own, or damage that it met.
+    pub fn query(&self, query: &[u8]) -> Result<Bytes, QueryError> {
+        let answer = self.machine.query(&self.state, query);
+        match self.state.damage.take() {
+            Some(damage) => Err(QueryError::Damaged(damage)),
+            None => answer.map_err(QueryError::Machine),
+        }
+    }
+
+    /// `result`, unless damage was met on the way to it.
+    fn unless_damaged<T>(&self, result: Result<T, ApplyFault>) -> Result<T, ApplyFault> {
+        self.state.damage.take().map_or(result, |damage| Err(ApplyFault::Damaged(damage)))
+    }
+
+    fn apply_batch(&mut self, entry: &LogEntry) -> Result<Vec<Response>, ApplyFault> {
+        let batch = CheckedBatch::new(entry.data.clone())?;
+        let commands = batch.parse()?;
+        let mut responses = Vec::with_capacity(commands.all.len());
+        self.advance_time(batch.time_ms);
+        if batch.has_long_keys && self.state.key_bytes_max < STATE_KEY_BYTES_MAX {
+            self.state.state.put(LONG_KEYS_KEY, Bytes::new())?;
+            self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
+        }
+        if self.own_durable.is_some_and(|durable| entry.index <= durable) {
+            // Answered in an earlier life.
+            return Ok(responses);
+        }
+        let mut context = ApplyContext {
+            group: self.group,
+            index: entry.index,
+            term: entry.term,
+            sub_index: 0,
+            time_ms: self.time_ms,
+        };
+        for (is_atomic, unit) in commands.units() {
+            context.sub_index = responses.len() as u32;
+            if is_atomic {
+                self.apply_together(&context, unit, &mut responses)?;
+            } else {
+                self.apply_each(&context, unit, &mut responses)?;
+            }
+        }
+        Ok(responses)
+    }
+
+    fn begin(&mut self) {
+        self.state.state.begin();
+        if let Some(own) = self.machine.own_storage() {
+            own.begin();
+        }
+    }
+
+    fn advance_time(&mut self, time_ms: u64) {
+        self.is_time_new |= time_ms > self.time_ms;
+        self.time_ms = self.time_ms.max(time_ms);
+    }
+
+    fn apply_each(
+        &mut self,
+        first: &ApplyContext,
+        unit: &[&[u8]],
+        responses: &mut Vec<Response>,
+    ) -> Result<(), ApplyFault> {
+        let mut context = *first;
+        for command in unit {
+            self.begin();
+            let (response, was_interrupted) = self.apply_command(&context, command)?;
+            if !response.is_accepted() {
+                self.undo(was_interrupted)?;
+            }
+            responses.push(response);
+            context.sub_index += 1;
+        }
+        Ok(())
+    }
+
+    /// All or nothing: the first rejection ends the unit and undoes it. It keeps its reason; the
+    /// unit's other commands are rejected with an empty body.
+    fn apply_together(
+        &mut self,
+        first: &ApplyContext,
+        unit: &[&[u8]],
+        responses: &mut Vec<Response>,
+    ) -> Result<(), ApplyFault> {
+        let (mut context, start) = (*first, responses.len());
+        self.begin();
+        for command in unit {
+            let (response, was_interrupted) = self.apply_command(&context, command)?;
+            if !response.is_accepted() {
+                let accepted = responses.len() - start;
+                responses.truncate(start);
+                responses.resize(start + unit.len(), Response::Rejected(Bytes::new()));
+                responses[start + accepted] = response;
+                return self.undo(was_interrupted || accepted > 0);
+            }
+            responses.push(response);
+            context.sub_index += 1;
+        }
+        Ok(())
+    }
+
+    /// The response, and whether it is a rejection that the machine has not made itself.
+    fn apply_command(
+        &mut self,
+        context: &ApplyContext,
+        command: &[u8],
+    ) -> Result<(Response, bool), ApplyFault> {
+        use StateError::{KeySize, ReservedKey, ValueSize};
+        let applied = match self.is_awaited {
+            true => self.machine.apply(&mut self.state, context, command),
+            false => self.machine.apply_unanswered(&mut self.state, context, command),
+        };
+        match applied {
+            Ok(response) => Ok((response, false)),
+            // Every replica meets these alike, so a fault would stop all of them for good.
+            Err(ApplyError::State(error @ (KeySize { .. } | ValueSize { .. } | ReservedKey))) => {
+                Ok((Response::Rejected(error.to_string().into()), true))
+            }
+            Err(error) => Err(ApplyFault::Machine(error)),
+        }
+    }
+
+    /// Rolls the unit of work back. `has_derived`: the machine's memory may hold what never happened.
+    fn undo(&mut self, has_derived: bool) -> Result<(), ApplyFault> {
+        self.state.state.rollback();
+        match self.machine.own_storage() {
+            Some(own) => own.rollback(),
+            None if has_derived => self.machine.open(&self.state).map_err(ApplyFault::Open)?,
+            None => {}
+        }
+        Ok(())
+    }
+}
