@@ -28,8 +28,6 @@ pub mod large_calls;
 pub mod ledger;
 pub mod load;
 pub mod member;
-pub mod nats_client;
-pub mod nats_process;
 pub mod node_process;
 pub mod outcome;
 pub mod plain_http;

@@ -34,13 +34,6 @@ pub enum Outcome {
     Acknowledged(i64),
 }
 
-/// One client's way to a system that is judged.
-pub trait Target: Send + 'static {
-    /// Puts one key, once, and learns what it can. Whatever was not acknowledged, the next put goes
-    /// elsewhere.
-    fn put(&mut self, key: &str, value: &str) -> impl Future<Output = Outcome> + Send;
-}
-
 /// What many clients share.
 pub struct Load {
     ledger: Mutex<LedgerWriter>,
@@ -120,7 +113,7 @@ impl Load {
     pub async fn client(
         self: Arc<Self>,
         number: usize,
-        mut target: impl Target,
+        mut target: Endpoints,
     ) -> Result<(), LedgerError> {
         let mut sequence = 0_u64;
         while !self.stopped.load(Ordering::Relaxed) {
@@ -149,7 +142,8 @@ impl Load {
     }
 }
 
-impl Target for Endpoints {
+impl Endpoints {
+    /// Puts one key, once. Unless it is acknowledged, the next put goes to another endpoint.
     async fn put(&mut self, key: &str, value: &str) -> Outcome {
         let sent = match self.client().await {
             Ok(client) => tokio::time::timeout(REQUEST_TIMEOUT, client.put(key, value, None)).await,
@@ -175,16 +169,8 @@ pub fn start(
     clients: usize,
     addresses: &[String],
 ) -> Vec<tokio::task::JoinHandle<Result<(), LedgerError>>> {
-    start_on(load, clients, |number| Endpoints::new(addresses, number))
-}
-
-/// As [`start`], on targets that `target` makes, one for each client.
-pub fn start_on<T: Target>(
-    load: &Arc<Load>,
-    clients: usize,
-    target: impl Fn(usize) -> T,
-) -> Vec<tokio::task::JoinHandle<Result<(), LedgerError>>> {
-    let spawn = |number| tokio::spawn(Arc::clone(load).client(number, target(number)));
+    let spawn =
+        |number| tokio::spawn(Arc::clone(load).client(number, Endpoints::new(addresses, number)));
     (0..clients).map(spawn).collect()
 }
 

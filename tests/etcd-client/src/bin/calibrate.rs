@@ -1,35 +1,29 @@
-//! Points the ledger, the kills and the power cuts at systems whose answer is known: etcd, which syncs
-//! what it acknowledges, and NATS JetStream as it is shipped, which does not. A judge that finds no loss
-//! in the second is blind; one that finds some in the first sees ghosts.
+//! Points the ledger, the kills and the power cuts at etcd, which syncs what it acknowledges. A checker that finds a
+//! violation there is wrong. That it finds real losses is shown by `power_cut --control eatmydata`.
 //!
 //! ```text
-//! calibrate --system etcd|nats [--cycles N] [--seed S] [--clients K] [--binary FILE] [--dir DIR]
+//! calibrate [--cycles N] [--seed S] [--clients K] [--binary FILE] [--dir DIR]
 //! three processes, a disk each → load → fault → serving again, progress → verify → next fault
 //! ```
 //!
-//! Faults in turn: the power of all disks, kill -9 of one process, of all, the power of one disk. The run
-//! succeeds if etcd shows no violation at all, or if NATS loses acknowledged messages when all disks lose
-//! power. NATS may also not serve again after a fault; that ends its run, and is told.
-//! Three replicas and default settings everywhere. Needs root, loop devices and `mkfs.ext4`.
+//! Faults in turn: the power of all disks, kill -9 of one process, of all, the power of one disk.
+//! Three replicas and default settings. Needs root, loop devices and `mkfs.ext4`.
 
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Instant;
 
-use polyraft_etcd_client_tests::arguments::{ArgumentError, Arguments};
+use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::dice::Dice;
 use polyraft_etcd_client_tests::disk::{DISK_BYTES, Disk, FileSystem};
 use polyraft_etcd_client_tests::etcd_process::EtcdCluster;
 use polyraft_etcd_client_tests::ledger;
 use polyraft_etcd_client_tests::load::{self, Load};
-use polyraft_etcd_client_tests::member::Member;
-use polyraft_etcd_client_tests::nats_process::{NatsCluster, Publisher};
 use polyraft_etcd_client_tests::node_process::wait_until_serving;
 use polyraft_etcd_client_tests::outcome;
-use polyraft_etcd_client_tests::verify::{Verdict, Violation, judge, verify};
+use polyraft_etcd_client_tests::verify::{Violation, verify};
 
 /// Puts acknowledged before each fault, at least.
 const PUTS_BEFORE: u64 = 200;
@@ -79,9 +73,9 @@ struct Tally {
     others: usize,
 }
 
-/// Whether the system did what is known of it.
+/// Whether no violation was found.
 async fn run() -> Result<bool, Box<dyn Error>> {
-    let known = ["system", "binary", "cycles", "seed", "clients", "dir"];
+    let known = ["binary", "cycles", "seed", "clients", "dir"];
     let arguments = Arguments::parse(std::env::args().skip(1), &known)?;
     if !rustix::process::geteuid().is_root() {
         return Err("needs root: it mounts file systems of its own".into());
@@ -96,17 +90,7 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     let (mut tallies, mut dice, began) = ([Tally::default(); 4], Dice::new(seed), Instant::now());
     for cycle in 0..cycles {
         let kind = (cycle % 4) as usize;
-        let fault = Fault::ALL[kind];
-        let struck = rig.cycle(fault, clients, &mut dice, &mut tallies[kind]).await;
-        match (struck, &rig.system) {
-            (Err(error), System::Nats(_)) if tallies[0].lost > 0 => {
-                let error = error.to_string();
-                let what = error.lines().next().unwrap_or_default();
-                println!("{}: not serving again: {what}", fault.describe());
-                break;
-            }
-            (struck, _) => struck?,
-        }
+        rig.cycle(Fault::ALL[kind], clients, &mut dice, &mut tallies[kind]).await?;
     }
     for (fault, tally) in Fault::ALL.iter().zip(&tallies) {
         println!(
@@ -120,98 +104,18 @@ async fn run() -> Result<bool, Box<dyn Error>> {
         );
     }
     let is_clean = tallies.iter().all(|tally| (tally.lost, tally.others) == (0, 0));
-    let [cut_all, ..] = tallies;
-    let (what, is_as_known) = match rig.system {
-        System::Etcd(_) => ("etcd, which must be clean", is_clean && cut_all.cycles > 0),
-        System::Nats(_) => ("NATS, which must lose when all disks lose power", cut_all.lost > 0),
-    };
     println!(
-        "calibrate: {what}: {}; seed {seed}, {cycles} cycles, {:.0} s",
-        if is_as_known { "as known" } else { "NOT as known" },
+        "calibrate: etcd, which must be clean: {}; seed {seed}, {cycles} cycles, {:.0} s",
+        if is_clean { "as known" } else { "NOT as known" },
         began.elapsed().as_secs_f64()
     );
-    Ok(is_as_known)
+    Ok(is_clean && cycles > 0)
 }
 
-/// What is judged.
-enum System {
-    Etcd(EtcdCluster),
-    Nats(NatsCluster),
-}
-
-impl System {
-    fn prepare(arguments: &Arguments, dir: &Path) -> Result<Self, Box<dyn Error>> {
-        let name: String = arguments.require("system")?;
-        let binary = |name: &str| -> Result<PathBuf, ArgumentError> {
-            arguments.get_or("binary", PathBuf::from(name))
-        };
-        match name.as_str() {
-            "etcd" => Ok(Self::Etcd(EtcdCluster::prepare(&binary("etcd")?, dir)?)),
-            "nats" => Ok(Self::Nats(NatsCluster::prepare(&binary("nats-server")?, dir)?)),
-            _ => Err(ArgumentError::Malformed { name: "system", value: name }.into()),
-        }
-    }
-
-    fn member(&mut self, at: usize) -> &mut Member {
-        match self {
-            Self::Etcd(etcd) => &mut etcd.members[at],
-            Self::Nats(nats) => &mut nats.members[at],
-        }
-    }
-
-    fn data_dir(&self, at: usize) -> &Path {
-        match self {
-            Self::Etcd(etcd) => etcd.data_dir(at),
-            Self::Nats(nats) => nats.data_dir(at),
-        }
-    }
-
-    /// Waits until every process serves, with all that it has to catch up.
-    async fn wait_until_serving(&mut self) -> Result<(), Box<dyn Error>> {
-        let served: Result<(), Box<dyn Error>> = match self {
-            Self::Etcd(etcd) => {
-                let mut served = Ok(());
-                for endpoint in etcd.endpoints() {
-                    served = served.and(wait_until_serving(endpoint).await);
-                }
-                served.map_err(Into::into)
-            }
-            Self::Nats(nats) => nats.wait_until_led().await.map_err(Into::into),
-        };
-        served.map_err(|error| {
-            let outputs = (0..3).map(|at| self.member(at).output());
-            format!("{error}\n{}", outputs.collect::<Vec<_>>().join("\n---\n")).into()
-        })
-    }
-
-    fn start_load(&self, load: &Arc<Load>, clients: usize) -> Running {
-        match self {
-            Self::Etcd(etcd) => load::start(load, clients, etcd.endpoints()),
-            Self::Nats(nats) => {
-                let target = |number| Publisher::new(nats.addresses(), number);
-                load::start_on(load, clients, target)
-            }
-        }
-    }
-
-    async fn verify(&self, ledger: &Path) -> Result<Verdict, Box<dyn Error>> {
-        let puts = ledger::read(ledger)?;
-        match self {
-            Self::Etcd(etcd) => Ok(verify(&puts, etcd.endpoints()).await?),
-            Self::Nats(nats) => {
-                let (revision, held) = nats.read_all().await?;
-                Ok(Verdict { revision, ..judge(&puts, &held) })
-            }
-        }
-    }
-}
-
-type Running = Vec<tokio::task::JoinHandle<Result<(), ledger::LedgerError>>>;
-
-/// A system on three disks.
+/// etcd on three disks.
 struct Rig {
     // Processes end before their disks are unmounted.
-    system: System,
+    etcd: EtcdCluster,
     disks: Vec<Disk>,
     ledger: PathBuf,
     /// Violations that an earlier cycle has been charged with.
@@ -220,24 +124,33 @@ struct Rig {
 
 impl Rig {
     fn prepare(arguments: &Arguments, dir: &Path) -> Result<Self, Box<dyn Error>> {
-        let system = System::prepare(arguments, dir)?;
+        let etcd = EtcdCluster::prepare(&arguments.get_or("binary", PathBuf::from("etcd"))?, dir)?;
         let disks = Disk::create_three(
             FileSystem::Ext4,
             dir,
-            |at| system.data_dir(at).to_owned(),
+            |at| etcd.data_dir(at).to_owned(),
             DISK_BYTES,
         )?;
-        Ok(Self { system, disks, ledger: dir.join("ledger"), known: BTreeSet::new() })
+        Ok(Self { etcd, disks, ledger: dir.join("ledger"), known: BTreeSet::new() })
     }
 
-    /// Starts the system, and makes durable what it was set up with: the judge is after messages.
+    /// Starts etcd, and makes durable what it was set up with: only puts are checked.
     async fn start(&mut self) -> Result<(), Box<dyn Error>> {
-        (0..3).try_for_each(|at| self.system.member(at).start())?;
-        if let System::Nats(nats) = &self.system {
-            nats.create_stream().await?;
-        }
-        self.system.wait_until_serving().await?;
+        (0..3).try_for_each(|at| self.etcd.members[at].start())?;
+        self.wait_until_serving().await?;
         Ok(self.disks.iter().try_for_each(Disk::sync)?)
+    }
+
+    /// Waits until every process serves, with all that it has to catch up.
+    async fn wait_until_serving(&mut self) -> Result<(), Box<dyn Error>> {
+        let mut served = Ok(());
+        for endpoint in self.etcd.endpoints() {
+            served = served.and(wait_until_serving(endpoint).await);
+        }
+        served.map_err(|error| {
+            let outputs = self.etcd.members.iter_mut().map(|member| member.output());
+            format!("{error}\n{}", outputs.collect::<Vec<_>>().join("\n---\n")).into()
+        })
     }
 
     /// A load with one fault in it, and a verification.
@@ -249,15 +162,15 @@ impl Rig {
         tally: &mut Tally,
     ) -> Result<(), Box<dyn Error>> {
         let load = Load::open(&self.ledger)?;
-        let running = self.system.start_load(&load, clients);
+        let running = load::start(&load, clients, self.etcd.endpoints());
         while load.acknowledged() < PUTS_BEFORE {
             load.wait_for_progress().await?;
         }
         self.strike(fault, dice)?;
-        self.system.wait_until_serving().await?;
+        self.wait_until_serving().await?;
         load.wait_for_progress().await?;
         load::finish(&load, running).await?;
-        let verdict = self.system.verify(&self.ledger).await?;
+        let verdict = verify(&ledger::read(&self.ledger)?, self.etcd.endpoints()).await?;
         let new = |violation: &&Violation| self.known.insert(violation.to_string());
         let new: Vec<_> = verdict.violations.iter().filter(new).collect();
         let lost = new.iter().filter(|new| matches!(new, Violation::Lost(_))).count();
@@ -282,13 +195,13 @@ impl Rig {
             self.disks[*at].cut()?;
         }
         for at in &victims {
-            self.system.member(*at).end()?;
+            self.etcd.members[*at].end()?;
         }
         for at in &victims {
             if fault.is_cut() {
                 self.disks[*at].restore()?;
             }
-            self.system.member(*at).start()?;
+            self.etcd.members[*at].start()?;
         }
         Ok(())
     }

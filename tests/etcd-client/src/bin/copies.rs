@@ -1,14 +1,14 @@
 //! A node that was away for long, or lost its disk, returns by copies from the others, while clients write.
 //!
 //! ```text
-//! copies --binary PATH/polyraft [--puts 1000000] [--mib 4096] [--times 20] [--late-per-mille 1] [--dir DIR]
+//! copies --binary PATH/polyraft [--puts 1000000] [--mib 4096] [--times 20] [--late-per-mille N] [--dir DIR]
 //! away:       node 3 killed → puts → node 3 starts; its peers no longer have the entries that it lacks
 //! lost:       a large keyspace → node 3 killed, its directory deleted → node 3 starts
 //! disturbed:  the same with 256 MiB, and a fault when a quarter has arrived
 //! ```
 //!
 //! Every put is in a ledger, and afterwards compared with what the cluster has. Puts to another keyspace show
-//! what the copy costs others.
+//! what the copy costs others. Late heartbeats are a benchmark, and are judged only with `--late-per-mille`.
 
 use std::error::Error;
 use std::fmt;
@@ -45,8 +45,6 @@ const PATIENCE: Duration = Duration::from_secs(600);
 const CUT: Duration = Duration::from_secs(1);
 /// Twice the interval of heartbeats, as metrics name it.
 const LATE_S: &str = "0.2";
-/// Late heartbeats in a thousand that the check allows, unless `--late-per-mille` says otherwise.
-const LATE_MAX: f64 = 1.0;
 /// For injecting faults.
 const TOKEN: &str = "copies-token-0123456789-0123456789";
 const TAKEN_BYTES: &str = "polyraft_copy_bytes_total{direction=\"taken\"}";
@@ -67,7 +65,7 @@ async fn run() -> Result<bool, Failure> {
     let binary = std::path::absolute(arguments.require::<PathBuf>("binary")?)?;
     let scratch = tempfile::tempdir()?;
     let dir = std::path::absolute(arguments.get_or("dir", scratch.path().to_path_buf())?)?;
-    let late_max = arguments.get_or("late-per-mille", LATE_MAX)?;
+    let late_max = arguments.get_or("late-per-mille", f64::INFINITY)?;
     let rig = async |name, tables| Rig::start(&binary, dir.join(name), tables, late_max).await;
     let mut is_good = true;
     match arguments.get_or("puts", 1_000_000)? {
