@@ -13,7 +13,9 @@ cp "$POLYRAFT" "$dir/target/release/polyraft"
 commands README.md '## Quick start' 1 >"$dir/start"
 commands README.md '## Quick start' 2 >"$dir/try"
 commands deploy/README.md '## A cluster on one machine' 1 >"$dir/three"
-grep -q 'polyraft dev' "$dir/start" && grep -q etcdctl "$dir/try" && grep -q etcdctl "$dir/three"
+grep -q 'polyraft dev' "$dir/start"
+grep -q etcdctl "$dir/try"
+grep -q etcdctl "$dir/three"
 cd "$dir"
 export PATH="$dir/target/release:$PATH" ETCDCTL_API=3
 served() {

@@ -26,24 +26,26 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// 4 MiB of memory. `None` without the right to mount.
-    fn tmpfs() -> Option<Self> {
+    /// 4 MiB of memory.
+    fn tmpfs() -> Self {
         Self::mount(&["-t", "tmpfs", "-o", "size=4m", "tmpfs"])
     }
 
-    /// btrfs over a sparse file, which is gone once it is unmounted. `None` without its tools, too.
-    fn btrfs() -> Option<Self> {
+    /// btrfs over a sparse file, which is gone once it is unmounted.
+    fn btrfs() -> Self {
         let image = tempfile::NamedTempFile::new().unwrap();
         image.as_file().set_len(BTRFS_BYTES).unwrap();
         let image = image.path().to_str().expect("a temporary path is text");
         let made = Command::new("mkfs.btrfs").args(["-q", "-f", image]).output();
-        made.is_ok_and(|made| made.status.success()).then(|| Self::mount(&["-o", "loop", image]))?
+        assert!(made.as_ref().is_ok_and(|made| made.status.success()), "mkfs.btrfs: {made:?}");
+        Self::mount(&["-o", "loop", image])
     }
 
-    fn mount(arguments: &[&str]) -> Option<Self> {
+    fn mount(arguments: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mounted = Command::new("mount").args(arguments).arg(dir.path()).output();
-        mounted.is_ok_and(|output| output.status.success()).then_some(Self { dir })
+        assert!(mounted.as_ref().is_ok_and(|it| it.status.success()), "mount: {mounted:?}");
+        Self { dir }
     }
 
     fn folder(&self, name: &str) -> PathBuf {
@@ -109,22 +111,18 @@ fn fill_and_recover(disk: &SmallDisk, path: &Path) {
 }
 
 #[test]
-fn a_full_disk_is_full_loses_nothing_and_recovers_when_space_is_freed() {
-    let Some(disk) = SmallDisk::tmpfs() else {
-        eprintln!("SKIPPED: a full disk needs root, to mount a small tmpfs");
-        return;
-    };
+#[ignore = "needs root"]
+fn as_root_a_full_disk_is_full_loses_nothing_and_recovers_when_space_is_freed() {
+    let disk = SmallDisk::tmpfs();
     fill_and_recover(&disk, &disk.folder("env"));
 }
 
 /// As above, where reserved blocks are written elsewhere: as a node makes its folder, and in one whose
 /// files were made before that.
 #[test]
-fn a_full_btrfs_is_full_and_recovers() {
-    let Some(disk) = SmallDisk::btrfs() else {
-        eprintln!("SKIPPED: btrfs needs root, a loop device and btrfs-progs");
-        return;
-    };
+#[ignore = "needs root, a loop device and btrfs-progs"]
+fn as_root_a_full_btrfs_is_full_and_recovers() {
+    let disk = SmallDisk::btrfs();
     fill_and_recover(&disk, &disk.folder("in-place"));
     let older = disk.folder("copy-on-write");
     File::create(older.join("data.mdb")).unwrap();
@@ -134,11 +132,9 @@ fn a_full_btrfs_is_full_and_recovers() {
 /// Goal: blocks for which there was no room can be written once there is. Method: a redo log on btrfs that
 /// writes elsewhere.
 #[test]
-fn a_redo_log_on_a_full_disk_is_written_when_there_is_room() {
-    let Some(disk) = SmallDisk::btrfs() else {
-        eprintln!("SKIPPED: btrfs needs root, a loop device and btrfs-progs");
-        return;
-    };
+#[ignore = "needs root, a loop device and btrfs-progs"]
+fn as_root_a_redo_log_on_a_full_btrfs_is_written_when_there_is_room() {
+    let disk = SmallDisk::btrfs();
     let path = disk.folder("log").join("redo");
     RedoFile::create(&path, 256).unwrap();
     let (file, _) = RedoFile::open(&path).unwrap();
@@ -153,11 +149,9 @@ fn a_redo_log_on_a_full_disk_is_written_when_there_is_room() {
 
 /// Goal: the log can go on when the state has taken all of the disk.
 #[test]
-fn a_store_keeps_the_room_that_it_has_claimed() {
-    let Some(disk) = SmallDisk::mount(&["-t", "tmpfs", "-o", "size=48m", "tmpfs"]) else {
-        eprintln!("SKIPPED: a full disk needs root, to mount a small tmpfs");
-        return;
-    };
+#[ignore = "needs root"]
+fn as_root_a_store_keeps_the_room_that_it_has_claimed() {
+    let disk = SmallDisk::mount(&["-t", "tmpfs", "-o", "size=48m", "tmpfs"]);
     let store = open(&disk.folder("env"));
     std::fs::write(disk.dir.path().join("state"), vec![7; 30 << 20]).unwrap();
     store.claim_room();
@@ -170,11 +164,9 @@ fn a_store_keeps_the_room_that_it_has_claimed() {
 /// Goal: deleting, and then defragmenting, gives a full disk room again. Method: a store that stops adding once it is short
 /// of space, on a disk whose last bytes somebody else takes.
 #[test]
-fn a_store_on_a_full_disk_is_emptied_and_returns_its_space() {
-    let Some(disk) = SmallDisk::mount(&["-t", "tmpfs", "-o", "size=48m", "tmpfs"]) else {
-        eprintln!("SKIPPED: a full disk needs root, to mount a small tmpfs");
-        return;
-    };
+#[ignore = "needs root"]
+fn as_root_a_store_on_a_full_disk_is_emptied_and_returns_its_space() {
+    let disk = SmallDisk::mount(&["-t", "tmpfs", "-o", "size=48m", "tmpfs"]);
     let store = open(&disk.folder("env"));
     let mut written = 0u64;
     while !store.is_short_of_space() {

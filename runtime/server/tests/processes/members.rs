@@ -286,11 +286,8 @@ async fn a_node_that_moves_is_found_at_its_new_address() {
 
 /// Goal: one name is enough for a new node, though the first of its addresses is dead. Method: a file of hosts of its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_with_several_members_leads_to_those_that_live() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: a mount over /etc/hosts needs root");
-        return;
-    }
+#[ignore = "needs root"]
+async fn as_root_a_name_with_several_members_leads_to_those_that_live() {
     let mut cluster = Cluster::new();
     let port = cluster.quic[0].port();
     cluster.quic[1] = SocketAddr::from(([127, 0, 0, 2], port));

@@ -133,10 +133,6 @@ async fn slips_of_the_hand_change_nothing_in_silence() {
 /// Goal: only a yes deletes. Method: `script` gives the command a terminal.
 #[test]
 fn a_terminal_is_asked_first() {
-    if Command::new("script").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: a terminal needs `script` of util-linux");
-        return;
-    }
     let mut cluster = Cluster::new();
     cluster.start(1, &[1]);
     cluster.with_keyspace("app", "1");

@@ -114,14 +114,11 @@ fn a_manager_that_cannot_be_told_ends_the_start() {
     assert!(!output.status.success() && text.contains("NOTIFY_SOCKET=\"vsock:2:1\""), "{text}");
 }
 
-/// Goal: a node has figures of its process under the unit's `ProcSubset=pid` and `ProtectProc=invisible`.
+/// Goal: a node has metrics of its process under the unit's `ProcSubset=pid` and `ProtectProc=invisible`.
 /// Method: it runs where `/proc` is mounted as systemd mounts it for them.
 #[test]
-fn the_units_view_of_proc_is_enough_for_the_figures_of_the_process() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: a mount of /proc needs root");
-        return;
-    }
+#[ignore = "needs root"]
+fn as_root_the_units_view_of_proc_is_enough_for_the_metrics_of_the_process() {
     let files = NodeFiles::new(1, "");
     let node = files.command();
     let mut command = Command::new("unshare");
