@@ -21,6 +21,9 @@ thread_local! {
 
 /// Lets other threads of this core go first, unless this thread has done so within the last 0.1 ms. Call it between the steps
 /// of work that takes milliseconds. Where all cores are busy, the work takes up to twice as long.
+///
+/// # Examples
+/// See [`yield_core_at`].
 pub fn yield_core() {
     let now = Instant::now();
     if DUE.get().is_none_or(|due| now >= due) {
@@ -35,6 +38,18 @@ fn next_due(yielded: Instant, resumed: Instant) -> Instant {
 
 /// [`yield_core`] for a loop over rows that may be short. `row` counts from 0; the first 64 never yield, and only every 16th
 /// reads the clock.
+///
+/// # Examples
+/// ```
+/// # use polyraft_storage::yielding::yield_core_at;
+/// # fn total(rows: &[Vec<u8>]) -> u64 {
+/// let mut checksum = 0;
+/// for (row, value) in (0..).zip(rows) {
+///     yield_core_at(row);
+///     checksum += value.iter().map(|byte| u64::from(*byte)).sum::<u64>();
+/// }
+/// # checksum }
+/// ```
 pub fn yield_core_at(row: u64) {
     if row >= LONG_ROWS && row.is_multiple_of(CLOCK_ROWS) {
         yield_core();

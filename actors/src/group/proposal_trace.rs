@@ -29,6 +29,22 @@ use crate::metric_catalogue::Stage;
 use crate::runtime::clock::Clock;
 
 /// Takes the stages of sampled proposals, on the node that led.
+///
+/// # Examples
+/// Install a sink with `NodeConfig::with_trace_sink`.
+///
+/// ```
+/// # use std::sync::mpsc::SyncSender;
+/// # use polyraft_actors::group::proposal_trace::{ProposalTrace, TraceSink};
+/// #[derive(Debug)]
+/// struct Exporter(SyncSender<ProposalTrace>); // Another thread receives and exports the traces.
+///
+/// impl TraceSink for Exporter {
+///     fn ended(&self, trace: &ProposalTrace) {
+///         let _ = self.0.try_send(trace.clone()); // A full queue drops the trace: never block here.
+///     }
+/// }
+/// ```
 pub trait TraceSink: Send + Sync + fmt::Debug + 'static {
     /// A proposal has ended, and its caller was answered. Called where answers are made: it must neither
     /// block nor panic.

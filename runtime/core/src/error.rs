@@ -9,6 +9,21 @@ use std::time::Duration;
 use crate::ids::{GroupId, NodeId, Term};
 
 /// Why a proposal has no result.
+///
+/// # Examples
+/// ```
+/// # use polyraft_core::error::ProposeError;
+/// # fn next_step(error: ProposeError) -> &'static str {
+/// match error {
+///     // Check this first: `is_retryable` is also true when the outcome is unknown.
+///     _ if error.may_have_committed() => "retry only if the command is idempotent",
+///     ProposeError::Overloaded { .. } => "back off, then retry",
+///     ProposeError::Faulted { .. } | ProposeError::Stopped { .. } => "retry on another node",
+///     _ if error.is_retryable() => "retry",
+///     _ => "fail: the proposal is empty or too large",
+/// }
+/// # }
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
@@ -122,6 +137,18 @@ impl ProposeError {
 }
 
 /// Why a read has no result. A read changes nothing: every variant but `Query` may be retried.
+///
+/// # Examples
+/// ```
+/// # use polyraft_core::error::ReadError;
+/// # fn next_step(error: ReadError) -> &'static str {
+/// match error {
+///     ReadError::Query { .. } => "fail: the state machine refused the query",
+///     ReadError::TimedOut { .. } | ReadError::Overloaded { .. } => "back off, then retry",
+///     _ => "retry on another node",
+/// }
+/// # }
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {

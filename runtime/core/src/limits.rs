@@ -1,6 +1,6 @@
 //! Limits that are part of the protocol, and the relations between them, checked when compiling.
 
-/// Largest command a caller may propose (BP-16).
+/// Largest command a caller may propose.
 pub const COMMAND_BYTES_MAX: usize = 4 << 20;
 /// Largest entry: a batch that holds one largest command, with its framing.
 pub const ENTRY_BYTES_MAX: usize = COMMAND_BYTES_MAX + (64 << 10);
@@ -8,16 +8,16 @@ pub const ENTRY_BYTES_MAX: usize = COMMAND_BYTES_MAX + (64 << 10);
 pub const BATCH_COMMANDS_MAX: usize = 65_536;
 /// Largest frame on a lane, without its length prefix.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
-/// A link stops adding messages to a frame beyond this size (TR-9).
+/// A link stops adding messages to a frame beyond this size.
 pub const FRAME_BYTES_TARGET: usize = 256 << 10;
 /// Entries of one append message.
 pub const APPEND_BYTES_MAX: usize = 1 << 20;
-/// Append messages in flight to one follower (RF-6).
+/// Append messages in flight to one follower.
 pub const APPEND_INFLIGHT_MAX: usize = 256;
-/// Entries under way to one follower, in bytes; the append that crosses it still goes (RF-6). More
+/// Entries under way to one follower, in bytes; the append that crosses it still goes. More
 /// than 80 ms of a gigabit link, and half of what an outbox holds for all groups of a peer.
 pub const APPEND_INFLIGHT_BYTES_MAX: usize = 32 << 20;
-/// Entries that a leader may hold uncommitted, in bytes (RF-6).
+/// Entries that a leader may hold uncommitted, in bytes.
 pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 /// Committed entries handed to the applier by one ready, in bytes.
 pub const COMMITTED_BYTES_PER_READY_MAX: usize = 4 << 20;

@@ -27,7 +27,7 @@ pub struct ApplyContext {
     /// Position of the command within the entry, from 0.
     pub sub_index: u32,
     /// Milliseconds since the Unix epoch as the proposer saw them, clamped so that it never falls
-    /// from one entry to the next. The only clock that `apply` may use (AP-3).
+    /// from one entry to the next. The only clock that `apply` may use.
     pub time_ms: u64,
 }
 
@@ -58,6 +58,27 @@ impl Response {
 ///
 /// A rejection is not an error: return [`Response::Rejected`]. An error faults this group on this
 /// node without advancing, and leaves every other group alone.
+///
+/// # Examples
+/// A command reserves a name, and a query returns the time of the reservation:
+///
+/// ```
+/// # use bytes::Bytes;
+/// # use polyraft_core::state_machine::{ApplyContext, ApplyError, Response, State, StateMachine};
+/// # struct Names;
+/// impl StateMachine for Names {
+///     fn apply(&mut self, state: &mut dyn State, at: &ApplyContext, name: &[u8]) -> Result<Response, ApplyError> {
+///         if state.get(name)?.is_some() {
+///             return Ok(Response::Rejected("taken".into())); // Not an `Err`, which would fault the group.
+///         }
+///         state.put(name, at.time_ms.to_string().into())?;
+///         Ok(Response::Accepted(Bytes::new()))
+///     }
+///     fn query(&self, state: &dyn State, name: &[u8]) -> Result<Bytes, ApplyError> {
+///         Ok(state.get(name)?.unwrap_or_default())
+///     }
+/// }
+/// ```
 pub trait StateMachine: Send + 'static {
     /// Called before anything else, with the state as it was last made durable, and again after
     /// accepted commands were rolled back with the rejected one of their atomic proposal: a machine
@@ -122,6 +143,26 @@ pub trait StateMachine: Send + 'static {
 
 /// A group's ordered key-value state. Keys have 1 to 1,960 bytes ([`State::key_bytes_max`])
 /// and do not start with byte 0, which is the runtime's; values are up to 16 MiB.
+///
+/// # Examples
+/// Remove and return the first value under the prefix `job/`. For `get` and `put`, see [`StateMachine`].
+///
+/// ```
+/// # use std::ops::Bound::{Excluded, Included};
+/// # use bytes::Bytes;
+/// # use polyraft_core::state_machine::{State, StateError};
+/// # fn pop(state: &mut dyn State) -> Result<Option<Bytes>, StateError> {
+/// let mut first = None;
+/// // `0` is the byte after `/`, so the range holds every key with the prefix.
+/// state.scan(Included(&b"job/"[..]), Excluded(&b"job0"[..]), false, &mut |key, value| {
+///     first = Some((key.to_vec(), value.clone()));
+///     false // Stop the scan.
+/// })?;
+/// let Some((key, job)) = first else { return Ok(None) };
+/// state.delete(&key)?;
+/// Ok(Some(job))
+/// # }
+/// ```
 pub trait State {
     /// The value of `key`.
     ///

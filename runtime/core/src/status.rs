@@ -78,7 +78,7 @@ pub struct GroupStatus {
     pub role: Role,
     /// Its term.
     pub term: Term,
-    /// The leader's node, if known: `None`, never 0 (RF-10).
+    /// The leader's node, if known: `None`, never 0.
     pub leader: Option<NodeId>,
     /// Entries up to here are compacted away.
     pub compacted: LogIndex,
@@ -139,7 +139,7 @@ pub fn initial_status(
     }
 }
 
-/// Something that happened to a group on this node; each is raised once per cause (EV-1).
+/// Something that happened to a group on this node; each is raised once per cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupEvent {

@@ -100,6 +100,21 @@ impl NodeCertificate {
 }
 
 /// Signs the certificates of one cluster's nodes.
+///
+/// # Examples
+/// ```
+/// # use polyraft::NodeId;
+/// # use polyraft::certificates::{CertificateAuthority, Validity};
+/// # async fn run(dir: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
+/// let authority = CertificateAuthority::create("shop", Validity::default())?;
+/// authority.save(dir)?; // Fails with `Exists` rather than overwrite an authority.
+/// for node in [1, 2, 3].map(NodeId::new) {
+///     authority.issue(node)?.save(dir)?;
+/// }
+/// // Later, for a new node:
+/// CertificateAuthority::load(dir)?.issue(NodeId::new(4))?.save(dir)?;
+/// # Ok(()) }
+/// ```
 pub struct CertificateAuthority {
     cluster: String,
     validity: Validity,

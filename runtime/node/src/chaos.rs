@@ -13,9 +13,9 @@
 //! (`polyraft_faults_injected_total`, `polyraft_faults_in_force`).
 //!
 //! Promise: a fault acts from the return of [`Chaos::inject`] until it is ended, and its effects are
-//! counted where they happen: a fault whose counters stand still did nothing (CH-4). Faults on the same
+//! counted where they happen: a fault whose counters stand still did nothing. Faults on the same
 //! port add up. A node that stops ends them all. What chance decides repeats from run to run, frame by
-//! frame (CH-7).
+//! frame.
 //!
 //! Not here: who may inject (the embedder decides; the server asks for a token), and when.
 //!
@@ -128,6 +128,23 @@ impl Chaos {
     ///
     /// # Errors
     /// See [`ChaosError`]; nothing was injected.
+    ///
+    /// # Examples
+    /// ```
+    /// # use std::time::Duration;
+    /// # use polyraft::chaos::{DiskFault, Fault, Store};
+    /// # async fn run(node: polyraft::Node, group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let chaos = node.chaos().ok_or("start the node with NodeConfig::with_chaos")?;
+    /// let mut slow = DiskFault::new(Store::Log);
+    /// slow.delay = Duration::from_millis(200);
+    /// let id = chaos.inject(Fault::Disk(slow))?;
+    /// group.propose("add apple").await?;
+    /// chaos.end(id)?;
+    /// for record in chaos.faults() {
+    ///     println!("{}: {:?}", record.fault.kind(), record.effects); // All zero: the fault had no effect.
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn inject(&self, fault: Fault) -> Result<FaultId, ChaosError> {
         fault.check()?;
         let mut records = self.records();
@@ -162,6 +179,9 @@ impl Chaos {
     ///
     /// # Errors
     /// [`ChaosError::UnknownFault`].
+    ///
+    /// # Examples
+    /// See [`Chaos::inject`].
     pub fn end(&self, id: FaultId) -> Result<bool, ChaosError> {
         let mut records = self.records();
         let record = records.get_mut(&id).ok_or(ChaosError::UnknownFault { id })?;
@@ -175,6 +195,9 @@ impl Chaos {
     }
 
     /// Every fault in force, and those that ended last, in the order of their injection.
+    ///
+    /// # Examples
+    /// See [`Chaos::inject`].
     pub fn faults(&self) -> Vec<FaultRecord> {
         self.records().values().map(Record::report).collect()
     }

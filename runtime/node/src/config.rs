@@ -80,6 +80,9 @@ pub struct TlsPaths {
 
 impl TlsPaths {
     /// The names that `polyraft certs` gives the files of `node` in `dir`, without revocation lists.
+    ///
+    /// # Examples
+    /// See [`NodeConfigBuilder`].
     pub fn in_dir(dir: &Path, node: NodeId) -> Self {
         Self {
             ca: dir.join("ca.pem"),
@@ -99,6 +102,9 @@ impl TlsPaths {
 
 impl NodeConfig {
     /// Starts from the defaults.
+    ///
+    /// # Examples
+    /// See [`NodeConfigBuilder`].
     pub fn builder() -> NodeConfigBuilder {
         NodeConfigBuilder::default()
     }
@@ -109,6 +115,17 @@ impl NodeConfig {
     /// # Errors
     /// The file cannot be read or parsed; else every unknown key, every malformed value and every
     /// broken rule, of the file and of the environment.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::NodeConfig;
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// match NodeConfig::from_toml_file("node.toml") {
+    ///     Ok(config) => println!("node {} listens on {}", config.node_id(), config.listen()),
+    ///     Err(errors) => errors.as_slice().iter().for_each(|error| eprintln!("{error}")),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn from_toml_file(path: impl AsRef<Path>) -> Result<Self, ConfigErrors> {
         file::load(path.as_ref(), std::env::vars_os())
     }
@@ -119,6 +136,20 @@ impl NodeConfig {
     ///
     /// # Errors
     /// As for [`Self::from_toml_file`], and every value that does not fit `T`.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::NodeConfig;
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// #[derive(serde::Deserialize, serde::Serialize)]
+    /// struct Server {
+    ///     http_port: u16,
+    /// }
+    ///
+    /// let (config, server) = NodeConfig::from_toml_file_with_server::<Server>("node.toml")?;
+    /// println!("{}", config.to_toml(&server)); // The effective configuration, with defaults.
+    /// # Ok(()) }
+    /// ```
     pub fn from_toml_file_with_server<T: DeserializeOwned>(
         path: impl AsRef<Path>,
     ) -> Result<(Self, T), ConfigErrors> {
@@ -130,12 +161,18 @@ impl NodeConfig {
     ///
     /// # Errors
     /// Every value that does not fit `T`, and every unknown key.
+    ///
+    /// # Examples
+    /// See [`NodeConfig::from_toml_file_with_server`].
     pub fn server_section<T: DeserializeOwned>(&self) -> Result<T, ConfigErrors> {
         file::read_server(&self.server, Findings::with_variables(self.variables.clone()))
     }
 
     /// The configuration in force as a TOML file that says the same: every key, defaults included, with
     /// `server` as its `[server]` table. A comment names the variable that set a key.
+    ///
+    /// # Examples
+    /// See [`NodeConfig::from_toml_file_with_server`].
     pub fn to_toml<T: Serialize>(&self, server: &T) -> String {
         print::print(self, &self.variables, server)
     }
@@ -212,6 +249,9 @@ impl NodeConfig {
     /// The same, for a node into which faults can be injected ([`crate::chaos`]): its clock, stores
     /// and transport are wrapped, which costs a little even without a fault. Said in code alone: no
     /// file and no variable of the environment enables it.
+    ///
+    /// # Examples
+    /// See [`Chaos::inject`](crate::chaos::Chaos::inject).
     #[must_use]
     pub fn with_chaos(mut self) -> Self {
         self.has_chaos = true;
@@ -220,6 +260,19 @@ impl NodeConfig {
 
     /// The same, for a node that tells `sink` of sampled proposals ([`crate::GroupHandle::with_trace`])
     /// whose batches it led, when they have ended. Default: nobody is told.
+    ///
+    /// # Examples
+    /// ```
+    /// # use std::sync::Arc;
+    /// # use polyraft::NodeConfig;
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[derive(Debug)] struct SlowStages;
+    /// # impl polyraft::TraceSink for SlowStages { fn ended(&self, _: &polyraft::ProposalTrace) {} }
+    /// // `SlowStages` implements `TraceSink`.
+    /// let sink = Arc::new(SlowStages);
+    /// let config = NodeConfig::from_toml_file("node.toml")?.with_trace_sink(sink);
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn with_trace_sink(mut self, sink: Arc<dyn TraceSink>) -> Self {
         self.trace_sink = Some(sink);
@@ -238,6 +291,24 @@ impl NodeConfig {
 }
 
 /// Collects a node's parts; nothing is checked before `build`.
+///
+/// # Examples
+/// The required settings:
+///
+/// ```
+/// # use std::path::Path;
+/// # use polyraft::{ClusterConfig, NodeConfig, NodeId, TlsPaths};
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// let id = NodeId::new(1);
+/// let config = NodeConfig::builder()
+///     .cluster(ClusterConfig::builder("shop").node(id, "node1.example.com:7400"))
+///     .node_id(id)
+///     .data_dir("/var/lib/shop")
+///     .listen("0.0.0.0:7400".parse()?)
+///     .tls(TlsPaths::in_dir(Path::new("/etc/shop"), id).with_crl("/etc/shop/crl.pem"))
+///     .build()?; // The error lists every broken rule.
+/// # Ok(()) }
+/// ```
 #[derive(Debug, Clone, Default)]
 pub struct NodeConfigBuilder {
     pub(crate) cluster: ClusterConfigBuilder,
@@ -318,6 +389,9 @@ impl NodeConfigBuilder {
     }
 
     /// Replaces the compression; by default there is none.
+    ///
+    /// # Examples
+    /// See [`NodeConfigBuilder::limits`].
     #[must_use]
     pub fn compression(mut self, compression: CompressionConfig) -> Self {
         self.compression = compression;
@@ -325,6 +399,9 @@ impl NodeConfigBuilder {
     }
 
     /// Replaces the batching.
+    ///
+    /// # Examples
+    /// See [`NodeConfigBuilder::limits`].
     #[must_use]
     pub fn batching(mut self, batching: BatchingConfig) -> Self {
         self.batching = batching;
@@ -332,6 +409,21 @@ impl NodeConfigBuilder {
     }
 
     /// Replaces the limits.
+    ///
+    /// # Examples
+    /// ```
+    /// # use std::time::Duration;
+    /// # use polyraft::{BatchingPreset, Codec, CompressionConfig, LimitsConfig, StorageConfig, ThreadsConfig};
+    /// # async fn run(builder: polyraft::NodeConfigBuilder) -> Result<(), Box<dyn std::error::Error>> {
+    /// let config = builder
+    ///     .limits(LimitsConfig { proposal_deadline: Duration::from_secs(2), ..LimitsConfig::default() })
+    ///     .storage(StorageConfig { state_map_bytes: 1 << 40, ..StorageConfig::default() })
+    ///     .threads(ThreadsConfig { shards: Some(4), ..ThreadsConfig::default() })
+    ///     .batching(BatchingPreset::Balanced.batching())
+    ///     .compression(CompressionConfig { codec: Codec::Lz4, ..CompressionConfig::default() })
+    ///     .build()?;
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn limits(mut self, limits: LimitsConfig) -> Self {
         self.limits = limits;
@@ -339,6 +431,9 @@ impl NodeConfigBuilder {
     }
 
     /// Replaces the sizes on disk.
+    ///
+    /// # Examples
+    /// See [`NodeConfigBuilder::limits`].
     #[must_use]
     pub fn storage(mut self, storage: StorageConfig) -> Self {
         self.storage = storage;
@@ -346,6 +441,9 @@ impl NodeConfigBuilder {
     }
 
     /// Replaces the threads.
+    ///
+    /// # Examples
+    /// See [`NodeConfigBuilder::limits`].
     #[must_use]
     pub fn threads(mut self, threads: ThreadsConfig) -> Self {
         self.threads = threads;

@@ -90,7 +90,7 @@ impl GroupHandle {
         self.group.cell().is_some()
     }
 
-    /// The replica as it last published itself. Never waits for the group (RT-7).
+    /// The replica as it last published itself. Never waits for the group.
     ///
     /// On a node without a replica: where the registry places the group, and the term, the leader and the last
     /// entry that answers to this node's calls have told of. The replica is [`ReplicaId::NONE`](crate::ReplicaId::NONE) then.
@@ -108,6 +108,24 @@ impl GroupHandle {
     /// that falls further behind hears `Lagged` with how many it missed, and goes on with the oldest
     /// that is kept. It slows down neither the group nor other receivers. Closed at once on a node without a
     /// replica.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::GroupEvent;
+    /// # use tokio::sync::broadcast::error::RecvError;
+    /// # async fn run(group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut events = group.subscribe();
+    /// loop {
+    ///     match events.recv().await {
+    ///         Ok(GroupEvent::LeaderChanged { leader, .. }) => println!("leader: {leader:?}"),
+    ///         Ok(_) => {}
+    ///         // Events were dropped: the status has the current leader.
+    ///         Err(RecvError::Lagged(_)) => println!("leader: {:?}", group.status().leader),
+    ///         Err(RecvError::Closed) => break,
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
         let cell = self.group.cell();
         cell.map_or_else(|| broadcast::channel(1).1, |cell| cell.subscribe())
@@ -116,6 +134,20 @@ impl GroupHandle {
     /// The same handle with another deadline for its calls; the default is the configured one. It
     /// counts from the call, and waiting for a group that is being rebuilt is part of it. [`Duration::MAX`] waits
     /// without end, but a proposal expires if a leader on another node has not proposed it within an hour.
+    ///
+    /// # Examples
+    /// ```
+    /// # use std::time::Duration;
+    /// # use polyraft::{Priority, ProposeError};
+    /// # async fn run(group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let bulk = group.with_priority(Priority::Low).with_deadline(Duration::from_secs(60));
+    /// match bulk.propose("import row 1").await {
+    ///     Ok(applied) => println!("{:?}", applied.response),
+    ///     Err(ProposeError::Expired { .. }) => println!("still queued after 60 s; safe to retry"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self { deadline, ..self.clone() }
@@ -124,6 +156,18 @@ impl GroupHandle {
     /// The same handle for calls that are part of a sampled trace: of each proposal, the node that leads
     /// tells its own sink ([`crate::NodeConfig::with_trace_sink`]) which stages it reached when. Reads
     /// tell nothing.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::TraceContext;
+    /// # async fn run(group: polyraft::GroupHandle, traceparent: &str) -> Result<(), Box<dyn std::error::Error>> {
+    /// let group = match TraceContext::from_traceparent(traceparent) {
+    ///     Some(trace) => group.with_trace(trace),
+    ///     None => group, // The header is malformed, or the request is not sampled.
+    /// };
+    /// group.propose("add apple").await?;
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn with_trace(&self, trace: TraceContext) -> Self {
         Self { trace: Some(trace), ..self.clone() }
@@ -132,6 +176,9 @@ impl GroupHandle {
     /// The same handle for proposals of another priority than [`Priority::Normal`]. Where several wait for the group, a
     /// higher one is proposed first; of 17 batches at least one is of each priority that waits. Two proposals
     /// of different priorities may change places. Reads have no priority.
+    ///
+    /// # Examples
+    /// See [`GroupHandle::with_deadline`].
     #[must_use]
     pub fn with_priority(&self, priority: Priority) -> Self {
         Self { priority, ..self.clone() }
@@ -150,6 +197,20 @@ impl GroupHandle {
     ///
     /// # Cancellation
     /// Dropping the future is safe. The command may still be proposed, commit and apply.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// match group.propose("withdraw 10").await {
+    ///     Ok(applied) if applied.response.is_accepted() => println!("applied at index {}", applied.index),
+    ///     Ok(applied) => println!("rejected by the state machine: {:?}", applied.response.body()),
+    ///     // A retry could withdraw twice, unless the state machine detects duplicates.
+    ///     Err(error) if error.may_have_committed() => println!("outcome unknown: {error}"),
+    ///     Err(error) if error.is_retryable() => println!("not committed, safe to retry: {error}"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Applied, ProposeError> {
         let unit = Unit { atomic: false, commands: vec![command.into()] };
         let AppliedUnit { index, term, first_sub_index, mut responses } = self.run(unit).await?;
@@ -157,8 +218,8 @@ impl GroupHandle {
         Ok(Applied { index, term, sub_index: first_sub_index, response })
     }
 
-    /// Proposes independent commands as one contiguous run of one entry: all are committed, or none
-    /// (BP-17). Each is accepted or rejected by the state machine on its own. One command to
+    /// Proposes independent commands as one contiguous run of one entry: all are committed, or none.
+    /// Each is accepted or rejected by the state machine on its own. One command to
     /// [`crate::limits::BATCH_COMMANDS_MAX`], together no larger than one entry.
     ///
     /// # Errors
@@ -166,12 +227,24 @@ impl GroupHandle {
     ///
     /// # Cancellation
     /// As for [`GroupHandle::propose`].
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let batch = group.propose_batch(vec!["add apple".into(), "add pear".into()]).await?;
+    /// for (position, response) in batch.responses.iter().enumerate() {
+    ///     if !response.is_accepted() {
+    ///         println!("command {position} was rejected: {:?}", response.body());
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn propose_batch(&self, commands: Vec<Bytes>) -> Result<AppliedBatch, ProposeError> {
         self.run(Unit { atomic: false, commands }).await.map(AppliedBatch::from)
     }
 
-    /// Proposes commands that take effect together: if the state machine rejects one, none does
-    /// (BP-4), and every response is a rejection; the one that caused it keeps its body. As many
+    /// Proposes commands that take effect together: if the state machine rejects one, none does,
+    /// and every response is a rejection; the one that caused it keeps its body. As many
     /// commands and bytes as in [`GroupHandle::propose_batch`].
     ///
     /// # Errors
@@ -179,6 +252,16 @@ impl GroupHandle {
     ///
     /// # Cancellation
     /// As for [`GroupHandle::propose`].
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let transfer = group.propose_atomic(vec!["debit alice 10".into(), "credit bob 10".into()]).await?;
+    /// if transfer.responses.iter().any(|response| !response.is_accepted()) {
+    ///     println!("neither account has changed: {:?}", transfer.responses);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn propose_atomic(&self, commands: Vec<Bytes>) -> Result<AppliedBatch, ProposeError> {
         self.run(Unit { atomic: true, commands }).await.map(AppliedBatch::from)
     }
@@ -193,6 +276,19 @@ impl GroupHandle {
     ///
     /// # Cancellation
     /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::ReadError;
+    /// # async fn run(group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// match group.read("balance").await {
+    ///     Ok(balance) => println!("current: {balance:?}"),
+    ///     // Without a quorum, this caller accepts an old value.
+    ///     Err(ReadError::TimedOut { .. }) => println!("possibly stale: {:?}", group.read_stale("balance").await?),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn read(&self, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
         self.answer(query.into(), Freshness::Latest).await
     }
@@ -205,6 +301,9 @@ impl GroupHandle {
     ///
     /// # Cancellation
     /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// See [`GroupHandle::read`].
     pub async fn read_stale(&self, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
         self.answer(query.into(), Freshness::AtLeast(LogIndex::ZERO)).await
     }
@@ -218,6 +317,25 @@ impl GroupHandle {
     ///
     /// # Cancellation
     /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// Watch a value:
+    ///
+    /// ```
+    /// # use polyraft::{LogIndex, ReadError};
+    /// # async fn run(group: polyraft::GroupHandle) -> Result<(), ReadError> {
+    /// let mut next = LogIndex::ZERO;
+    /// loop {
+    ///     let applied = group.status().applied; // Before the read, so that no change is missed.
+    ///     match group.read_behind(next, "balance").await {
+    ///         Ok(balance) => println!("{balance:?}"),
+    ///         Err(ReadError::TimedOut { .. }) => continue, // No new entry yet.
+    ///         Err(error) => return Err(error),
+    ///     }
+    ///     next = applied.next();
+    /// }
+    /// # }
+    /// ```
     pub async fn read_behind(
         &self,
         index: LogIndex,
@@ -235,6 +353,19 @@ impl GroupHandle {
     ///
     /// # Cancellation
     /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::ReadError;
+    /// # async fn run(group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// // The leader's state machine tracks client sessions in memory.
+    /// match group.read_of_leader("live sessions").await {
+    ///     Ok(sessions) => println!("{sessions:?}"),
+    ///     Err(ReadError::TimedOut { .. }) => println!("no leader answered; try again"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn read_of_leader(&self, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
         self.answer(query.into(), Freshness::OfLeader).await
     }
@@ -243,6 +374,17 @@ impl GroupHandle {
     /// the request was taken: false if this replica does not lead, if there is no voter on `to`, and if
     /// the group is down or busy. The outcome is a [`GroupEvent::LeaderChanged`].
     /// Source: Raft thesis §3.10.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::NodeId;
+    /// # async fn run(group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// let target = NodeId::new(2);
+    /// if !group.transfer_leader(target) {
+    ///     println!("transfer not started; the leader is {:?}", group.status().leader);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn transfer_leader(&self, to: NodeId) -> bool {
         let Some(cell) = self.group.cell() else { return false };
         let GroupStatus { role, configuration, .. } = cell.status();

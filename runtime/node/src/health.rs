@@ -20,6 +20,17 @@ impl Node {
     ///
     /// A node that starts becomes ready once the replicas that it had, or replaces, are there and vote. From then on it is
     /// ready while each replica that votes here is healthy and has a leader.
+    ///
+    /// # Examples
+    /// A readiness probe:
+    ///
+    /// ```
+    /// # fn readiness_probe(node: &polyraft::Node) -> (u16, String) {
+    /// let reasons = node.unready();
+    /// let http_status = if reasons.is_empty() { 200 } else { 503 };
+    /// (http_status, reasons.join("\n"))
+    /// # }
+    /// ```
     pub fn unready(&self) -> Vec<String> {
         readiness::unready(self.parts())
     }
@@ -42,6 +53,16 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let health = node.health().await;
+    /// for (id, group) in health.groups.iter().filter(|(_, group)| !group.has_quorum) {
+    ///     eprintln!("group {id} ({}) has no quorum", group.name);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn health(&self) -> ClusterHealth {
         survey::survey(self.parts()).await
     }
@@ -60,6 +81,17 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// match node.find_group("orders").await {
+    ///     Ok(Some(group)) => println!("{:?}", group.read("count").await?),
+    ///     Ok(None) => println!("no such group"),
+    ///     Err(error) => println!("the group may exist; try another node: {error}"),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn find_group(&self, name: &str) -> Result<Option<GroupHandle>, RegistryError> {
         if let Some(group) = self.group(name) {
             return Ok(Some(group));
@@ -82,6 +114,17 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::{Change, NodeId};
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let change = Change::RemoveNode { node: NodeId::new(3), is_dead: true };
+    /// for risk in node.risks_of(&change).await? {
+    ///     println!("dry run: {risk}");
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn risks_of(&self, change: &Change) -> Result<Vec<Risk>, RegistryError> {
         checked_change::risks_of(self.parts(), change).await
     }
@@ -94,6 +137,19 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe; the change may be made all the same.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::{Change, NodeId, RegistryError};
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// # fn operator_accepts(_: &[polyraft::Risk]) -> bool { false }
+    /// let change = Change::RemoveNode { node: NodeId::new(3), is_dead: true };
+    /// match node.change(change.clone()).await {
+    ///     Err(RegistryError::AtRisk(risks)) if operator_accepts(&risks) => node.force_change(change).await?,
+    ///     outcome => outcome?,
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn change(&self, change: Change) -> Result<(), RegistryError> {
         checked_change::make(self.parts(), change, false).await
     }
@@ -106,6 +162,9 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::change`].
+    ///
+    /// # Examples
+    /// See [`Node::change`].
     pub async fn force_change(&self, change: Change) -> Result<(), RegistryError> {
         checked_change::make(self.parts(), change, true).await
     }
@@ -118,6 +177,17 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::change`].
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::{NodeId, RegistryError, RegistryRefusal};
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// match node.cancel_removal(NodeId::new(3)).await {
+    ///     Err(RegistryError::Refused(RegistryRefusal::NothingToCancel)) => println!("no removal is under way"),
+    ///     outcome => outcome?,
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn cancel_removal(&self, node: NodeId) -> Result<(), RegistryError> {
         checked_change::tell_newest(self.parts(), Command::CancelRemoval { node }).await
     }
@@ -129,6 +199,9 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::change`].
+    ///
+    /// # Examples
+    /// Handle the result as in [`Node::cancel_removal`].
     pub async fn cancel_move(&self, group: GroupId) -> Result<(), RegistryError> {
         checked_change::tell_newest(self.parts(), Command::CancelMove { group }).await
     }

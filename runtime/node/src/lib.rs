@@ -94,6 +94,28 @@ pub use node_error::{CreateGroupError, ReloadError, StartError};
 pub use node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
 pub use polyraft_actors::group::proposal_trace::{ProposalTrace, StageSpan, TraceSink};
 pub use polyraft_actors::metric_catalogue::{self, Stage};
+/// Lets a state machine keep its data in its own storage engine.
+///
+/// Return `Some(self)` from `StateMachine::own_storage` to use it. The example `own_storage` is a complete program.
+///
+/// ```
+/// # use polyraft::{ApplyError, LogIndex, OwnStorage};
+/// # struct Counter { value: u64, at_begin: u64, durable: LogIndex }
+/// # fn replace_file_and_sync(_: LogIndex, _: u64) -> std::io::Result<()> { Ok(()) }
+/// impl OwnStorage for Counter {
+///     fn durable(&self) -> LogIndex { self.durable } // Loaded by `StateMachine::open`.
+///     fn begin(&mut self) { self.at_begin = self.value; }
+///     fn rollback(&mut self) { self.value = self.at_begin; }
+///     fn persist(&mut self, applied: LogIndex) -> Result<(), ApplyError> {
+///         replace_file_and_sync(applied, self.value) // One atomic write for the index and the data.
+///             .map_err(|error| ApplyError::OwnStorage { doing: "persist", source: error.into() })?;
+///         self.durable = applied;
+///         Ok(())
+///     }
+/// }
+/// ```
+///
+#[doc(inline)]
 pub use polyraft_core::apply::own_storage::OwnStorage;
 pub use polyraft_core::entry::{Configuration, Member};
 pub use polyraft_core::error::{ProposeError, ReadError, with_causes};

@@ -44,6 +44,17 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// if let Some(registry) = node.registry().await? {
+    ///     for group in registry.groups().values().filter(|group| !group.is_removed && !group.is_settled) {
+    ///         println!("{} is changing its voters to {:?}", group.name, group.wished_nodes());
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn registry(&self) -> Result<Option<Registry>, RegistryError> {
         registry_client::registry(self.parts()).await
     }
@@ -65,6 +76,17 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe; another call goes on.
+    ///
+    /// # Examples
+    /// ```
+    /// # use std::time::Duration;
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// while let Err(error) = node.found_registry().await {
+    ///     eprintln!("no registry yet: {error}");
+    ///     tokio::time::sleep(Duration::from_secs(1)).await;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn found_registry(&self) -> Result<(), RegistryError> {
         registry_client::found_early(self.parts()).await
     }
@@ -78,6 +100,18 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe; the change may be made all the same.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::{NodeId, RegistryError};
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// match node.add_node(NodeId::new(4), "node4.example.com:7400").await {
+    ///     Ok(()) => println!("start node 4 now"),
+    ///     Err(RegistryError::Unavailable(why)) => println!("outcome unknown, safe to repeat: {why}"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn add_node(
         &self,
         node: NodeId,
@@ -97,6 +131,21 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::add_node`].
+    ///
+    /// # Examples
+    /// ```
+    /// # use std::time::Duration;
+    /// # use polyraft::{NodeId, NodeState, Registry};
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let old = NodeId::new(3);
+    /// node.remove_node(old, false).await?; // Fails with `AtRisk` if it could cost data or a quorum.
+    /// let is_removed = |registry: Registry| registry.nodes().get(&old).is_some_and(|n| n.state == NodeState::Removed);
+    /// while !node.registry().await?.is_some_and(is_removed) {
+    ///     tokio::time::sleep(Duration::from_secs(1)).await;
+    /// }
+    /// println!("node {old} may be stopped");
+    /// # Ok(()) }
+    /// ```
     pub async fn remove_node(&self, node: NodeId, is_dead: bool) -> Result<(), RegistryError> {
         self.change(Change::RemoveNode { node, is_dead }).await
     }
@@ -108,6 +157,15 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::add_node`].
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// node.drain_node(node.id(), true).await?;
+    /// // Once other nodes lead its groups, do the maintenance. Afterwards:
+    /// node.drain_node(node.id(), false).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn drain_node(&self, node: NodeId, is_draining: bool) -> Result<(), RegistryError> {
         self.wish(Command::DrainNode { node, is_draining }).await.map(drop)
     }
@@ -122,6 +180,19 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::add_node`].
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::{NodeId, RegistryError, RegistryRefusal};
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// match node.add_group("orders", [1, 2, 3].map(NodeId::new)).await {
+    ///     Ok(id) => println!("added as group {id}"),
+    ///     Err(RegistryError::Refused(RegistryRefusal::NameTaken(id))) => println!("exists as group {id}"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// node.find_group("orders").await?.ok_or("removed meanwhile")?.propose("add apple").await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn add_group(
         &self,
         name: impl Into<String>,
@@ -145,6 +216,19 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe; some may be added all the same.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let names: Vec<String> = (0..100).map(|shard| format!("shard-{shard}")).collect();
+    /// let outcomes = node.add_groups(names.iter().map(|name| (name.as_str(), Vec::new()))).await;
+    /// for (name, outcome) in names.iter().zip(outcomes) {
+    ///     if let Err(error) = outcome {
+    ///         eprintln!("{name}: {error}"); // Each group succeeds or fails on its own.
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn add_groups<N: Into<String>>(
         &self,
         groups: impl IntoIterator<Item = (N, Vec<NodeId>)>,
@@ -161,6 +245,9 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::add_groups`].
+    ///
+    /// # Examples
+    /// Handle the results as in [`Node::add_groups`].
     pub async fn move_groups(
         &self,
         groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
@@ -175,6 +262,9 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::add_groups`].
+    ///
+    /// # Examples
+    /// Handle the results as in [`Node::add_groups`].
     pub async fn remove_groups(
         &self,
         groups: impl IntoIterator<Item = GroupId>,
@@ -226,6 +316,16 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::add_node`].
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::NodeId;
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let orders = node.find_group("orders").await?.ok_or("no such group")?;
+    /// node.move_group(orders.id(), [2, 3, 4].map(NodeId::new)).await?;
+    /// orders.propose("add apple").await?; // The handle stays valid during and after the move.
+    /// # Ok(()) }
+    /// ```
     pub async fn move_group(
         &self,
         group: GroupId,
@@ -244,6 +344,15 @@ impl Node {
     ///
     /// # Cancellation
     /// As for [`Node::add_node`].
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// if let Some(group) = node.find_group("orders-2019").await? {
+    ///     node.remove_group(group.id()).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn remove_group(&self, group: GroupId) -> Result<(), RegistryError> {
         self.wish(Command::RemoveGroup { group }).await.map(drop)
     }

@@ -85,7 +85,7 @@ pub(crate) struct Running {
 
 impl Node {
     /// Starts a node: opens its data directory, listens, starts the groups that are stored there,
-    /// and creates the configured ones that are not. Does not wait for leaders or peers (TR-10).
+    /// and creates the configured ones that are not. Does not wait for leaders or peers.
     ///
     /// A node with an empty directory founds no group for 2 s, in which members of an existing cluster of its name would
     /// call it. If it lists only itself, the start takes that long. With `cluster.join` it lasts until a member is found.
@@ -99,6 +99,19 @@ impl Node {
     ///
     /// # Cancellation
     /// Not safe: a node whose start is dropped may go on running until the process ends.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::{Node, NodeConfig, StateMachine, with_causes};
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// # fn machine_for(_: &str) -> Box<dyn StateMachine> { unimplemented!() }
+    /// let config = NodeConfig::from_toml_file("node.toml")?;
+    /// // The cause, such as a locked data directory, is in the error's sources.
+    /// let node = Node::start(config, |spec| machine_for(spec.name())).await.map_err(|error| with_causes(&error))?;
+    /// node.group("orders").ok_or("unknown group")?.propose("add apple").await?;
+    /// node.stop().await;
+    /// # Ok(()) }
+    /// ```
     pub async fn start(
         config: NodeConfig,
         machine: impl Fn(&GroupSpec) -> Box<dyn StateMachine> + Send + Sync + 'static,
@@ -185,6 +198,9 @@ impl Node {
 
     /// The group with this name. Before the cluster has a registry ([`Node::found_registry`]), only groups with a
     /// replica here are known. A group that another node has added is known within a second.
+    ///
+    /// # Examples
+    /// See [`Node::start`].
     pub fn group(&self, name: &str) -> Option<GroupHandle> {
         let parts = &self.inner.parts;
         let group = GroupRouter::named(name, parts.directory.clone(), parts.clock.clone());
@@ -206,6 +222,23 @@ impl Node {
 
     /// Follows the events of all groups with a replica here, from now on. Whoever falls 16,384 events behind is told
     /// how many it has missed.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::GroupEvent;
+    /// # use tokio::sync::broadcast::error::RecvError;
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut events = node.subscribe();
+    /// loop {
+    ///     match events.recv().await {
+    ///         Ok((group, GroupEvent::GroupFaulted { reason })) => eprintln!("group {group} faulted: {reason}"),
+    ///         Ok(_) => {}
+    ///         Err(RecvError::Lagged(missed)) => eprintln!("missed {missed} events; check Node::status"),
+    ///         Err(RecvError::Closed) => break,
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn subscribe(&self) -> broadcast::Receiver<(GroupId, GroupEvent)> {
         self.inner.parts.directory.subscribe()
     }
@@ -238,6 +271,21 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe; the group may be created all the same.
+    ///
+    /// # Examples
+    /// Run this on nodes 1, 2 and 3:
+    ///
+    /// ```
+    /// # use polyraft::{CreateGroupError, GroupId, GroupSpec, NodeId};
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let spec = GroupSpec::new(GroupId::new(7), "orders").on([1, 2, 3].map(NodeId::new));
+    /// let group = match node.create_group(spec.clone()).await {
+    ///     Err(CreateGroupError::Interrupted { .. }) => node.create_group(spec).await?, // Safe to repeat.
+    ///     created => created?,
+    /// };
+    /// group.propose("add apple").await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn create_group(&self, spec: GroupSpec) -> Result<GroupHandle, CreateGroupError> {
         if self.has_registry() && self.inner.parts.directory.group(spec.id()).is_none() {
             return self.wish_created(&spec).await;
@@ -304,6 +352,9 @@ impl Node {
     ///
     /// A node without groups creates none beside data, nor beside silence: two new nodes would elect a leader
     /// over an empty log while a third one has what was acknowledged.
+    ///
+    /// # Examples
+    /// See [`Node::found_without`].
     pub fn waits_for(&self) -> Vec<WaitsFor> {
         let founder = self.inner.parts.founder.as_ref();
         founder.map(|founder| founder.waits_for()).unwrap_or_default()
@@ -316,6 +367,20 @@ impl Node {
     ///
     /// # Errors
     /// See [`LeaveOutError`]; nothing has changed.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::{LeaveOutError, NodeId};
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let lost = NodeId::new(3); // An operator has confirmed that its data is gone.
+    /// if node.waits_for().iter().any(|waits| waits.node == lost) {
+    ///     match node.found_without([lost]) {
+    ///         Err(LeaveOutError::Answers { .. }) => println!("node {lost} is back and cannot be left out"),
+    ///         outcome => outcome?,
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn found_without(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -328,7 +393,20 @@ impl Node {
         Ok(())
     }
 
-    /// What the node says about itself. Never waits for an actor or a disk (RT-7).
+    /// What the node says about itself. Never waits for an actor or a disk.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let status = node.status();
+    /// for link in status.peers.iter().filter(|link| !link.connected) {
+    ///     println!("no link to node {}", link.peer);
+    /// }
+    /// for group in status.groups.iter().filter(|group| group.leader.is_none()) {
+    ///     println!("{} has no leader", group.name);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn status(&self) -> NodeStatus {
         let Inner { parts, transport, certificates, .. } = &*self.inner;
         let progress = &parts.log_progress;
@@ -385,6 +463,15 @@ impl Node {
     ///
     /// # Errors
     /// The files cannot be used; the old certificates stay in force.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// if let Err(error) = node.reload_certificates() {
+    ///     eprintln!("still using the old certificates: {}", polyraft::with_causes(&error));
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn reload_certificates(&self) -> Result<(), ReloadError> {
         self.inner.certificates.reload(&self.inner.transport)
     }
@@ -399,12 +486,26 @@ impl Node {
     ///
     /// # Errors
     /// Every rule that `batching` breaks; nothing has changed.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::BatchingPreset;
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let before = node.batching();
+    /// node.set_batching(BatchingPreset::HighThroughput.batching())?;
+    /// // Run a bulk load, then restore the settings.
+    /// node.set_batching(before)?;
+    /// # Ok(()) }
+    /// ```
     pub fn set_batching(&self, batching: BatchingConfig) -> Result<(), ConfigErrors> {
         self.inner.parts.set_batching(batching.checked()?.to_batcher());
         Ok(())
     }
 
     /// Injects faults into this node, if it was started for that ([`NodeConfig::with_chaos`]).
+    ///
+    /// # Examples
+    /// See [`Chaos::inject`].
     pub fn chaos(&self) -> Option<&Chaos> {
         self.inner.chaos.as_ref()
     }
@@ -421,6 +522,9 @@ impl Node {
     ///
     /// # Cancellation
     /// Not safe: the node may then be half stopped until `stop` is called again.
+    ///
+    /// # Examples
+    /// See [`Node::hand_over`].
     pub async fn stop(&self) {
         self.hand_over().await;
         let parts = &self.inner.parts;
@@ -486,6 +590,7 @@ impl Node {
             return Err(CreateGroupError::NameTaken { name, existing, asked: group });
         }
         let (groups, max) = (directory.groups_len(), self.inner.config.limits().groups_max);
+        // The limit and its warning are RT-9.
         if groups >= max {
             return Err(CreateGroupError::TooMany { group, groups, max });
         }
@@ -521,6 +626,18 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe; what was asked for may be done all the same.
+    ///
+    /// # Examples
+    /// A graceful shutdown:
+    ///
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn close_listeners() {}
+    /// node.hand_over().await; // The node still serves requests.
+    /// close_listeners().await; // Your server finishes its requests and accepts no more.
+    /// node.stop().await;
+    /// # Ok(()) }
+    /// ```
     pub async fn hand_over(&self) {
         let until = tokio::time::Instant::now() + HAND_OVER_MAX;
         let mut asked = BTreeSet::new();

@@ -42,7 +42,7 @@ pub const HEARTBEATS_PER_ELECTION_MIN: u32 = 3;
 /// them draw the same, and split the vote, about once in that many elections (TK-6).
 const ELECTION_TICKS_MIN: u32 = 48;
 
-/// A named set of timings (TK-9); the table is in the module's documentation.
+/// A named set of timings. [`Profile::timing`] returns its values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Profile {
     /// For laptops and debuggers.
@@ -105,7 +105,7 @@ impl FromStr for Profile {
     }
 }
 
-/// Timings as asked for, always as durations (TK-2). Must be equal on every node of a cluster.
+/// Timings as asked for, always as durations. Must be equal on every node of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimingConfig {
     /// Coarsest step of a node's clock of ticks. Finer costs processor time for every awake group;

@@ -25,11 +25,17 @@ pub struct Slice {
 
 impl Slice {
     /// Part of an answer, and the query that asks for the rest, if there is any.
+    ///
+    /// # Examples
+    /// See [`GroupHandle::read_slices`].
     pub fn new(answer: impl Into<Bytes>, next: Option<Bytes>) -> Self {
         Self { answer: answer.into(), next }
     }
 
     /// What [`StateMachine::query`](crate::StateMachine::query) returns.
+    ///
+    /// # Examples
+    /// See [`GroupHandle::read_slices`].
     pub fn encode(self) -> Bytes {
         let kind = [if self.next.is_some() { NOT_LAST } else { LAST }];
         let next = self.next.unwrap_or_default();
@@ -59,6 +65,9 @@ impl Slices {
     ///
     /// # Cancellation
     /// Dropping the future is safe, and loses no part.
+    ///
+    /// # Examples
+    /// See [`GroupHandle::read_slices`].
     pub async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
         let Some(query) = self.next.clone() else { return Ok(None) };
         let Some(Slice { answer, next }) = Slice::decode(self.group.read(query).await?) else {

@@ -35,6 +35,16 @@ impl Node {
     /// small disk the figure is a quarter of the disk, and in a small map a sixteenth. The node works on. A service should now
     /// refuse what adds data: once a store is full, the deletions that would make room wait too. At most a second old; never
     /// waits.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node, group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// if node.is_short_of_space() {
+    ///     return Err(format!("only deletions are accepted: {} bytes left", node.room_bytes()).into());
+    /// }
+    /// group.propose("add apple").await?;
+    /// # Ok(()) }
+    /// ```
     pub fn is_short_of_space(&self) -> bool {
         let [log, state] = self.tables();
         is_short(StoreKind::Log, log) || is_short(StoreKind::State, state)
@@ -58,6 +68,18 @@ impl Node {
     ///
     /// # Cancellation
     /// Dropping the future is safe; the work goes on.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::StorageError;
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// match node.defragment().await {
+    ///     Ok(()) => println!("{} bytes on disk", node.storage_bytes()),
+    ///     Err(StorageError::Full { .. }) => println!("no room for the copy; free some disk space first"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn defragment(&self) -> Result<(), StorageError> {
         let [_, state] = self.tables().clone();
         let done = tokio::task::spawn_blocking(move || defragment(&state)).await;

@@ -168,7 +168,7 @@ pub enum RefuseReason {
     Stopped,
 }
 
-/// What a batcher has done and what waits in it (BP-21). Counters only grow.
+/// What a batcher has done and what waits in it. Counters only grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BatcherStats {
     /// Units waiting.

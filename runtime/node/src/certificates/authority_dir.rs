@@ -40,6 +40,19 @@ use super::{
 const LIST_VALIDITY: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
 
 /// An authority's directory, as `polyraft certs` keeps it.
+///
+/// # Examples
+/// ```
+/// # use polyraft::NodeId;
+/// # use polyraft::certificates::{AuthorityDir, CertificateError, Validity};
+/// # async fn run(dir: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
+/// let authority = match AuthorityDir::init(dir, "shop", Validity::default()) {
+///     Err(CertificateError::Exists { .. }) => AuthorityDir::new(dir),
+///     created => created?,
+/// };
+/// let (certificate, key) = authority.issue(NodeId::new(1))?;
+/// # Ok(()) }
+/// ```
 #[derive(Debug, Clone)]
 pub struct AuthorityDir {
     dir: PathBuf,
@@ -101,6 +114,9 @@ impl AuthorityDir {
     ///
     /// # Errors
     /// It has none, or it cannot be made or written.
+    ///
+    /// # Examples
+    /// See [`AuthorityDir::revoke_node`].
     pub fn rotate(&self, node: NodeId) -> Result<(PathBuf, PathBuf), CertificateError> {
         let (certificate, key) = node_files(&self.dir, node);
         read_certificates(&certificate)?;
@@ -116,6 +132,20 @@ impl AuthorityDir {
     ///
     /// # Errors
     /// There are two already, or a file cannot be read or written.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::NodeId;
+    /// # use polyraft::certificates::Validity;
+    /// # async fn run(authority: polyraft::certificates::AuthorityDir) -> Result<(), Box<dyn std::error::Error>> {
+    /// authority.add_authority(Validity::default())?;
+    /// // Copy ca.pem and crl.pem to every node, and wait until all have reloaded them.
+    /// for node in [1, 2, 3].map(NodeId::new) {
+    ///     let (certificate, key) = authority.rotate(node)?; // Copy both files to the node.
+    /// }
+    /// authority.retire_authority()?; // Then copy ca.pem and crl.pem again.
+    /// # Ok(()) }
+    /// ```
     pub fn add_authority(&self, validity: Validity) -> Result<(), CertificateError> {
         let bundle = self.bundle()?;
         if bundle.len() > 1 {
@@ -137,6 +167,9 @@ impl AuthorityDir {
     /// # Errors
     /// There is but one; a node's certificate in the directory is still the old one's; or a file cannot
     /// be read or written.
+    ///
+    /// # Examples
+    /// See [`AuthorityDir::add_authority`].
     pub fn retire_authority(&self) -> Result<(), CertificateError> {
         let bundle = self.bundle()?;
         let bundle_path = self.dir.join(CA_CERTIFICATE_FILE);
@@ -172,6 +205,9 @@ impl AuthorityDir {
     /// # Errors
     /// It was signed by none of the authorities whose keys are here, or a file cannot be read or
     /// written.
+    ///
+    /// # Examples
+    /// See [`AuthorityDir::revoke_node`].
     pub fn revoke(&self, certificate: &Path) -> Result<bool, CertificateError> {
         let der = leaf_in(certificate)?;
         let (_, parsed) = X509Certificate::from_der(&der).map_err(malformed(certificate))?;
@@ -207,6 +243,19 @@ impl AuthorityDir {
     ///
     /// # Errors
     /// See [`AuthorityDir::revoke`].
+    ///
+    /// # Examples
+    /// Replace a leaked key:
+    ///
+    /// ```
+    /// # use polyraft::NodeId;
+    /// # async fn run(authority: polyraft::certificates::AuthorityDir) -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = NodeId::new(2);
+    /// authority.revoke_node(node)?; // Before the rotation, or it revokes the new certificate.
+    /// let (certificate, key) = authority.rotate(node)?;
+    /// // Copy both files to node 2, and crl.pem to every node.
+    /// # Ok(()) }
+    /// ```
     pub fn revoke_node(&self, node: NodeId) -> Result<bool, CertificateError> {
         self.revoke(&node_files(&self.dir, node).0)
     }

@@ -92,7 +92,7 @@ pub struct LinkFault {
     #[serde(default, with = "text::lane", skip_serializing_if = "Option::is_none")]
     pub lane: Option<Lane>,
     /// Every frame vanishes. Of all lanes, the peer is taken for dead after the time that the
-    /// transport would take to notice a silent one (TR-8).
+    /// transport would take to notice a silent one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut: bool,
     /// Every frame arrives so much later; at most [`FAULT_DURATION_MAX`].
@@ -140,10 +140,10 @@ pub struct DiskFault {
     /// Commits wait until the fault is ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stall: bool,
-    /// The next commit fails, and the store with it, for as long as the process lives (ST-12).
+    /// The next commit fails, and the store with it, for as long as the process lives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<DiskError>,
-    /// Commits find no room until the fault is ended (ST-5).
+    /// Commits find no room until the fault is ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
 }
@@ -169,7 +169,7 @@ pub enum DiskError {
 }
 
 /// Steps the wall clock. Ticks and deadlines run on the monotonic clock, which is left alone; the time
-/// that state machines see never falls (AP-3).
+/// that state machines see never falls.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClockFault {
@@ -208,6 +208,19 @@ impl Fault {
     ///
     /// # Errors
     /// See [`FaultError`]; the rules of [`Fault::check`] are not among them.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::chaos::{ChaosError, Fault};
+    /// # async fn run(chaos: polyraft::chaos::Chaos) -> Result<(), Box<dyn std::error::Error>> {
+    /// let fault = Fault::from_json(br#"{"kind":"link","peer":2,"direction":"both","delay":"50ms"}"#)?;
+    /// match chaos.inject(fault) {
+    ///     Ok(id) => println!("injected as fault {id}"),
+    ///     Err(ChaosError::Fault(rule)) => println!("invalid fault: {rule}"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn from_json(json: &[u8]) -> Result<Self, FaultError> {
         let whole = |source| FaultError::Malformed { field: "fault".to_owned(), source };
         let mut fields: serde_json::Map<_, _> = serde_json::from_slice(json).map_err(whole)?;

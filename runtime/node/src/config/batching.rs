@@ -26,7 +26,7 @@ const _: () = assert!(ENTRY_BYTES_MAX == (4 << 20) + (64 << 10), "the rule's tex
 /// Longest linger that is accepted: beyond it a deadline, not a batch, is what callers see.
 pub const LINGER_MAX: Duration = Duration::from_secs(1);
 
-/// A named set of batching parameters (BP-22).
+/// A named set of batching parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum BatchingPreset {
     /// For mixed load.
@@ -105,9 +105,9 @@ pub struct BatchingConfig {
     /// Most bytes in one batch, unless a single command is larger. 1 to [`ENTRY_BYTES_MAX`].
     /// Default 1 MiB.
     pub bytes_max: usize,
-    /// How long a batch may wait for company while another is in flight. An idle group never waits (BP-5). One
+    /// How long a batch may wait for company while another is in flight. An idle group never waits. One
     /// with more than 2,000 commands per second waits up to 8 times as long, 8 ms at most, and one with more than 8,000
-    /// also if nothing is in flight (BP-6). 0 to 1 s. Default 1 ms.
+    /// also if nothing is in flight. 0 to 1 s. Default 1 ms.
     pub linger: Duration,
     /// Batches proposed and not yet decided: more hides latency, fewer form larger batches. 1 to
     /// 256. Default 16.
@@ -147,6 +147,16 @@ impl BatchingConfig {
     ///
     /// # Errors
     /// Everything that is wrong with `lines`.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// match node.batching().changed_by("linger = '5ms'\ncommands_max = 500") {
+    ///     Ok(batching) => node.set_batching(batching)?,
+    ///     Err(errors) => eprintln!("batching is unchanged: {errors}"),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn changed_by(self, lines: &str) -> Result<Self, ConfigErrors> {
         file::change_batching(self, lines)
     }

@@ -30,6 +30,9 @@ pub struct ClusterConfig {
 impl ClusterConfig {
     /// Starts a cluster called `name`: 1 to 63 of `a-z`, `0-9` and `-`. It is part of every node's
     /// certificate, so that nodes of two clusters never talk.
+    ///
+    /// # Examples
+    /// See [`ClusterConfigBuilder`].
     pub fn builder(name: impl Into<String>) -> ClusterConfigBuilder {
         ClusterConfigBuilder { name: Some(name.into()), ..ClusterConfigBuilder::default() }
     }
@@ -96,6 +99,9 @@ impl GroupSpec {
     }
 
     /// Restricts it to `nodes`; none means every node of the cluster.
+    ///
+    /// # Examples
+    /// See [`ClusterConfigBuilder`].
     #[must_use]
     pub fn on(mut self, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         self.nodes = nodes.into_iter().collect();
@@ -119,6 +125,21 @@ impl GroupSpec {
 }
 
 /// Collects a cluster's parts; nothing is checked before `build`.
+///
+/// # Examples
+/// ```
+/// # use polyraft::{ClusterConfig, GroupId, GroupSpec, NodeConfig, NodeId, Profile};
+/// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// let cluster = ClusterConfig::builder("shop")
+///     .node(NodeId::new(1), "node1.example.com:7400")
+///     .node(NodeId::new(2), "node2.example.com:7400")
+///     .node(NodeId::new(3), "node3.example.com:7400")
+///     .profile(Profile::Wan)
+///     .group(GroupSpec::new(GroupId::new(1), "orders")) // On every node.
+///     .group(GroupSpec::new(GroupId::new(2), "cache").on([NodeId::new(1)]));
+/// let builder = NodeConfig::builder().cluster(cluster); // Its `build` checks the cluster too.
+/// # Ok(()) }
+/// ```
 #[derive(Debug, Clone, Default)]
 pub struct ClusterConfigBuilder {
     pub(crate) name: Option<String>,
@@ -140,6 +161,18 @@ impl ClusterConfigBuilder {
 
     /// Tells a new node where to look for members, beside those that it lists: at `address`, a `host:port`. The
     /// host may have the addresses of several. Such a node never begins a cluster of its own.
+    ///
+    /// # Examples
+    /// For node 4, after [`Node::add_node`](crate::Node::add_node) on a member:
+    ///
+    /// ```
+    /// # use polyraft::{ClusterConfig, NodeId};
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let cluster = ClusterConfig::builder("shop")
+    ///     .node(NodeId::new(4), "node4.example.com:7400")
+    ///     .join("members.example.com:7400");
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn join(mut self, address: impl Into<String>) -> Self {
         self.join.push(address.into());
@@ -154,6 +187,17 @@ impl ClusterConfigBuilder {
     }
 
     /// Replaces the profile's timing.
+    ///
+    /// # Examples
+    /// ```
+    /// # use std::time::Duration;
+    /// # use polyraft::{ClusterConfig, Profile, TimingConfig};
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let timing = TimingConfig { election_timeout: Duration::from_secs(2), ..Profile::Lan.timing() };
+    /// println!("{}", timing.effective()?); // Fails if a value is out of range.
+    /// let cluster = ClusterConfig::builder("shop").timing(timing);
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn timing(mut self, timing: TimingConfig) -> Self {
         self.timing = Some(timing);

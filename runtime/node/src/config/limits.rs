@@ -14,10 +14,10 @@ const MAP_BYTES_MIN: u64 = 48 << 20;
 /// Limits on work and retention, per node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LimitsConfig {
-    /// Groups on this node; one more is a typed error, and 80 % a warning (RT-9). From 1. Default
+    /// Groups on this node; one more is a typed error, and 80 % a warning. From 1. Default
     /// 20,000: twice what is tested, so that a move of groups between nodes has room.
     pub groups_max: usize,
-    /// Deadline of a proposal that brings none of its own; queueing counts (BP-10). 1 ms to 1 h.
+    /// Deadline of a proposal that brings none of its own; queueing counts. 1 ms to 1 h.
     /// Default 5 s: longer than one election on the default profile.
     pub proposal_deadline: Duration,
     /// Entries kept in a log once every replica has them and they are durably applied here. Entries
