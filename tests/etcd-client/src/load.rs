@@ -1,6 +1,5 @@
 //! Concurrent clients that put keys of their own, each once, and record every outcome.
 
-use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
