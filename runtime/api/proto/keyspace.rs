@@ -147,7 +147,7 @@ pub struct Query {
     pub access: i32,
     #[prost(
         oneof = "query::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub kind: ::core::option::Option<query::Kind>,
 }
@@ -189,6 +189,8 @@ pub mod query {
         MayRead(super::super::authpb::Permission),
         #[prost(message, tag = "16")]
         Dump(super::Dump),
+        #[prost(message, tag = "17")]
+        LeasedKeys(super::LeasedKeys),
     }
 }
 /// How far a query is that is answered in slices. It is empty at first, and then the `rest` of the answer before.
@@ -200,7 +202,8 @@ pub struct Slice {
     /// Of a range or a hash: the revision of the first slice.
     #[prost(int64, tag = "2")]
     pub revision: i64,
-    /// Of a range: the pairs that earlier slices have given, and whether the asker knows its count.
+    /// Of a range: the pairs that earlier slices have given, and whether the asker knows its count. Of leased keys: the leases
+    /// that are counted.
     #[prost(uint64, tag = "3")]
     pub found: u64,
     #[prost(bool, tag = "4")]
@@ -211,6 +214,14 @@ pub struct Slice {
     /// Of a range: it gives no pairs, but says in `bytes` what all of them would take.
     #[prost(bool, tag = "6")]
     pub measures: bool,
+}
+/// Asks for, and answers with, how many keys some leases have together, counted as in `Limits`. From cluster version 4 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeasedKeys {
+    #[prost(int64, repeated, tag = "1")]
+    pub leases: ::prost::alloc::vec::Vec<i64>,
+    #[prost(uint64, tag = "2")]
+    pub keys: u64,
 }
 /// The pairs that exist at a revision, some at a time, in key order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -327,7 +338,7 @@ pub struct Answer {
     pub bytes: u64,
     #[prost(
         oneof = "answer::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub kind: ::core::option::Option<answer::Kind>,
 }
@@ -382,6 +393,8 @@ pub mod answer {
         Credentials(super::Credentials),
         #[prost(message, tag = "23")]
         Dumped(super::Dumped),
+        #[prost(message, tag = "24")]
+        LeasedKeys(super::LeasedKeys),
     }
 }
 /// How a sweep, or a step of the end of a very large lease, left the keyspace.

@@ -590,11 +590,10 @@ impl Node {
             return Err(CreateGroupError::NameTaken { name, existing, asked: group });
         }
         let (groups, max) = (directory.groups_len(), self.inner.config.limits().groups_max);
-        // The limit and its warning are RT-9.
         if groups >= max {
             return Err(CreateGroupError::TooMany { group, groups, max });
         }
-        if (groups + 1) * 10 == max * 8 {
+        if groups + 1 == (max * 4).div_ceil(5) {
             tracing::warn!(groups = groups + 1, max, "80 % of the groups that this node may host");
         }
         let members = members(spec, self.inner.config.cluster().nodes());

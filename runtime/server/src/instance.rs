@@ -149,8 +149,6 @@ impl Instance {
         let quota = server.quota_per_keyspace.unwrap_or(0);
         let compactor = Compactor::new(server.auto_compaction, server.auto_compaction_by_keyspace);
         instance.until_stopped(compactor.run(node.clone(), lessor.clone()));
-        let leased = node.clone();
-        instance.until_stopped(async move { lessor.run(leased, quota).await });
         instance.watch_certificates();
         let scheme = if instance.client_tls.is_some() { "https" } else { "http" };
         let keyspaces =
@@ -161,6 +159,8 @@ impl Instance {
                 .with_operators(server.operators_keyspace, &access)
                 .by_user(server.keyspace_by_user)
                 .progress_every(server.watch_progress_interval);
+        let leased = keyspaces.clone();
+        instance.until_stopped(async move { lessor.run_for(&leased).await });
         for (keyspace, urls, listener, address) in endpoints {
             let only = keyspaces.only(keyspace, etcd::advertised(urls, &node, address, scheme));
             instance.serve_clients(listener, only, otlp, metrics.clone());

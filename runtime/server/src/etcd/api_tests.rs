@@ -26,6 +26,8 @@ use crate::messages::etcdserverpb::{Member, MemberListRequest, RangeRequest};
 use crate::server_config::EndpointConfig;
 
 const DEADLINE: Duration = Duration::from_secs(60);
+/// The smallest map for a state.
+pub(super) const SMALL_MAP_BYTES: u64 = 48 << 20;
 
 /// Node 1 of a cluster, and nobody else of it; or one of a pair.
 pub(super) struct Lone {
@@ -53,17 +55,26 @@ impl Lone {
     /// One node with the smallest map for its state.
     pub async fn small() -> Self {
         let cluster = cluster_of(&["127.0.0.1:1".to_owned()]);
-        let storage = StorageConfig { state_map_bytes: 48 << 20, ..StorageConfig::default() };
+        let storage =
+            StorageConfig { state_map_bytes: SMALL_MAP_BYTES, ..StorageConfig::default() };
         let config = NodeConfig::builder().cluster(cluster).storage(storage);
         Self::start_from(config, certified(1), 1, "127.0.0.1:0", ServerSettings::default()).await
     }
 
     /// Two nodes that reach each other.
     pub async fn pair() -> [Self; 2] {
+        Self::pair_with([StorageConfig::default().state_map_bytes; 2]).await
+    }
+
+    /// The same, with these maps for their states.
+    pub async fn pair_with(map_bytes: [u64; 2]) -> [Self; 2] {
         let (dir, addresses) = (certified(2), free_addresses());
         let start = |node: usize| {
-            let (cluster, settings) = (cluster_of(&addresses), ServerSettings::default());
-            Self::start_in(dir.clone(), node as u64, cluster, &addresses[node - 1], settings)
+            let storage =
+                StorageConfig { state_map_bytes: map_bytes[node - 1], ..StorageConfig::default() };
+            let config = NodeConfig::builder().cluster(cluster_of(&addresses)).storage(storage);
+            let (listen, settings) = (&addresses[node - 1], ServerSettings::default());
+            Self::start_from(config, dir.clone(), node as u64, listen, settings)
         };
         tokio::join!(start(1), start(2)).into()
     }

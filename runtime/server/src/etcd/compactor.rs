@@ -21,7 +21,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::Lessor;
-use super::limits::blank_command;
+use super::limits::limits_in;
 use super::spaces::space_of;
 use crate::auto_compaction::AutoCompaction;
 use crate::messages::etcdserverpb::CompactionRequest;
@@ -132,7 +132,7 @@ impl Compactor {
             if let Some(revision) = due.filter(|_| is_idle(&open.compacting))
                 && let Some(group) = led()
             {
-                let limits = blank_command(space_of(node), node.cluster_version(), 0).limits;
+                let limits = limits_in(space_of(node), node.cluster_version(), 0);
                 open.compacting =
                     Some(self.tasks.spawn(compact(group, revision, limits, self.turns.clone())));
             }

@@ -3,7 +3,7 @@
 //! A deletion writes two rows for each key, and splits the pages that they go to. Only a later compaction frees anything, and it
 //! frees whole pages only where the keys followed each other. A deletion that fills the disk would stop that compaction.
 //!
-//! Promise: the large deletions of a node take at most half of the room, by an estimate that is rather too high.
+//! Promise: the large deletions and the ends of large leases on a node take at most half of the room, by an estimate that is rather too high.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -18,12 +18,12 @@ use tonic::Status;
 use super::keyspaces::KeyspaceHandle;
 use super::limits::{Limit, WAIT_MAX};
 use super::reads::{Read, Source};
+use super::room::SMALL_BYTES;
 use super::shares::Turn;
 use crate::messages::etcdserverpb::request_op::Request;
 use crate::messages::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
 use crate::messages::keyspace::command::Kind as CommandKind;
-use crate::messages::keyspace::query::Kind as QueryKind;
-use crate::messages::keyspace::{Command, Slice, Space};
+use crate::messages::keyspace::{Limits, Slice, Space};
 
 /// What a deleted key takes of the disk at most: its rows, and a page that is split.
 const KEY_BYTES_MAX: u64 = 4_608;
@@ -43,6 +43,8 @@ const NEARLY_FULL_BYTES: u64 = 8 << 20;
 const GROWTH_BYTES_MAX: u64 = 2 << 20;
 /// Deletions of single keys may add only this part of the room: some 80 bytes of them split a page.
 const SCATTERED_PART: u64 = 100;
+/// Leases of a keyspace that end at once.
+const LEASES_MAX: usize = 8_192;
 /// Between two looks at a flush.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 /// About when another node has flushed a deletion, and this one knows its room again.
@@ -85,7 +87,7 @@ pub(super) fn is_nearly_full(space: Space) -> bool {
 }
 
 /// Refuses to delete keys that need not follow each other, if the disk is nearly full.
-pub(super) fn check_scattered(space: Space) -> Result<(), Status> {
+fn check_scattered(space: Space) -> Result<(), Status> {
     match is_nearly_full(space) {
         true => Err(Limit::Disk.refuse(format!(
             "polyraft: the disk has {} KiB left, too little to delete single keys or leases; delete a range or a prefix, \
@@ -120,14 +122,6 @@ pub(super) async fn check_short(
 /// Keys that a write may delete without being [admitted](admit).
 pub(super) fn unmeasured(space: Space) -> u64 {
     ALWAYS_KEYS.max(space.room_bytes / PARTS / KEY_BYTES_MAX)
-}
-
-/// Has each of `leases` commands delete so few keys of its lease that all take a quarter of the room at most.
-pub(super) fn fit_leases(command: &mut Command, space: Space, leases: usize) {
-    let keys = space.room_bytes / 4 / KEY_BYTES_MAX / leases.max(1) as u64;
-    if let Some(limits) = &mut command.limits {
-        limits.deleted_keys = limits.deleted_keys.min(keys.max(ALWAYS_KEYS / 4));
-    }
 }
 
 /// A large deletion's part of the room. It is given back once this is dropped and the deletion is in the state's file: only
@@ -205,27 +199,20 @@ pub(super) fn ranges_of(command: &CommandKind) -> Vec<Range> {
 /// Refuses the deletion of `ranges` if the keyspace's disk has no room for it.
 pub(super) async fn admit(keyspace: &KeyspaceHandle, ranges: &[Range]) -> Result<Admitted, Status> {
     let room = async || Ok::<_, Status>(keyspace.space(0).await?.room_bytes);
-    let (group, part) = (keyspace.group(), (room().await? / PARTS).max(1));
-    let keys = measured(keyspace, ranges, true).await;
+    let part = part_of(keyspace.space(0).await?);
+    let keys = measured(keyspace, ranges, true).await?;
     if (KEY_FACTOR + PAGE_FACTOR) * keys <= part {
         return Ok(Admitted(None));
     }
     let needed =
-        KEY_FACTOR * keys + measured(keyspace, ranges, false).await.min(PAGE_FACTOR * keys);
+        KEY_FACTOR * keys + measured(keyspace, ranges, false).await?.min(PAGE_FACTOR * keys);
     if needed <= part {
         return Ok(Admitted(None));
     }
-    let units = needed.div_ceil(part).min(UNITS.0 as u64) as u32;
-    let turn = timeout(WAIT_MAX, keyspace.commons().deletions.turn_of(group.id(), units));
-    let turn = turn.await.map_err(|_| {
-        Limit::Disk.refuse(format!(
-            "polyraft: large deletions take turns while the disk has little room, and this one has waited {WAIT_MAX:?}; \
-             try again"
-        ))
-    })??;
+    let admitted = in_turn(keyspace, needed.div_ceil(part)).await?;
     if needed > usable(room().await?) {
         // A compaction may just have made room.
-        settled(group).await;
+        settled(keyspace.group()).await;
     }
     match room().await? {
         room if needed > usable(room) => Err(Limit::Disk.refuse(format!(
@@ -234,8 +221,61 @@ pub(super) async fn admit(keyspace: &KeyspaceHandle, ranges: &[Range]) -> Result
             needed >> 10,
             usable(room) >> 10
         ))),
-        _ => Ok(Admitted(Some((turn, group.clone())))),
+        _ => Ok(admitted),
     }
+}
+
+/// Keeps as many of `leases` as may end now, at least the first, and returns the limits of their commands. All their keys take a
+/// quarter of the room at most; a lease that alone has more ends in steps.
+pub(super) async fn admit_leases(
+    keyspace: &KeyspaceHandle,
+    leases: &mut Vec<i64>,
+) -> Result<(Option<Limits>, Admitted), Status> {
+    let mut admitted = Admitted(None);
+    leases.truncate(LEASES_MAX);
+    loop {
+        let space = keyspace.space(0).await?;
+        check_scattered(space)?;
+        let (most, limits) =
+            (leased_keys_max(space), keyspace.commons().limits(space, SMALL_BYTES));
+        let limits = limits.map(|it| Limits { deleted_keys: it.deleted_keys.min(most), ..it });
+        if !keyspace.commons().has_proofs() {
+            return Ok((limits, admitted));
+        }
+        let keys = loop {
+            let keys = Read::new(keyspace, Source::Leader).leased_keys(leases, most).await?;
+            if keys <= most || leases.len() == 1 {
+                break keys.min(most);
+            }
+            leases.truncate(leases.len() / 2);
+        };
+        let parts = (keys * KEY_BYTES_MAX).div_ceil(part_of(space));
+        if parts <= 1 || admitted.0.is_some() {
+            return Ok((limits, admitted));
+        }
+        // Those before it take of the room, so it is counted again.
+        admitted = in_turn(keyspace, parts).await?;
+    }
+}
+
+fn leased_keys_max(space: Space) -> u64 {
+    (space.room_bytes / 4 / KEY_BYTES_MAX).max(ALWAYS_KEYS)
+}
+
+fn part_of(space: Space) -> u64 {
+    (space.room_bytes / PARTS).max(1)
+}
+
+/// Waits until so many parts of the room are free.
+async fn in_turn(keyspace: &KeyspaceHandle, parts: u64) -> Result<Admitted, Status> {
+    let (group, units) = (keyspace.group(), parts.min(UNITS.0 as u64) as u32);
+    let turn = keyspace.commons().deletions.turn_within(group.id(), (units, WAIT_MAX), || {
+        format!(
+            "polyraft: large deletions take turns while the disk has little room, and this one has waited {WAIT_MAX:?}; \
+             try again"
+        )
+    });
+    Ok(Admitted(Some((turn.await?, group.clone()))))
 }
 
 /// What a deletion may take of `room`. A compaction needs some, too.
@@ -243,20 +283,19 @@ fn usable(room: u64) -> u64 {
     room.saturating_sub(NEARLY_FULL_BYTES / 2) / 2
 }
 
-/// The size of an answer with all of `ranges`, as far as they can be read. The deletion itself reports what is wrong.
-async fn measured(keyspace: &KeyspaceHandle, ranges: &[Range], keys_only: bool) -> u64 {
-    let (mut read, mut bytes) = (Read::new(keyspace, Source::Local), 0);
+/// The size of an answer with all of `ranges`.
+async fn measured(
+    keyspace: &KeyspaceHandle,
+    ranges: &[Range],
+    keys_only: bool,
+) -> Result<u64, Status> {
+    let (mut read, mut bytes) = (Read::new(keyspace, Source::Latest), 0);
     for (key, end) in ranges.iter().cloned() {
         let range_end = end.unwrap_or(Bytes::from_static(&[0]));
-        let query =
-            QueryKind::Range(RangeRequest { key, range_end, keys_only, ..Default::default() });
-        let mut rest = Some(Slice { measures: true, ..Slice::default() });
-        while let Some(slice) = rest {
-            let Ok(part) = read.ask(query.clone(), slice).await else { return bytes };
-            (bytes, rest) = (bytes + part.bytes, part.rest);
-        }
+        let range = RangeRequest { key, range_end, keys_only, ..RangeRequest::default() };
+        bytes += read.measure(&range, Slice::default(), u64::MAX).await?;
     }
-    bytes
+    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -285,17 +324,5 @@ mod tests {
         let failure = [("b", "c"), ("w", "\0")].map(delete).into();
         let ranges = ranges_of(&CommandKind::Txn(TxnRequest { success, failure, compare: vec![] }));
         assert_eq!(ranges, [("a".into(), Some("d".into())), ("w".into(), None)]);
-    }
-
-    #[test]
-    fn leases_end_in_steps_that_fit_and_wait_on_a_full_disk() {
-        let keys = |mebibytes: u64, leases| {
-            let space = Space { room_bytes: mebibytes << 20, is_short: mebibytes < 64 };
-            let mut command = super::super::limits::blank_command(space, 4, 0);
-            fit_leases(&mut command, space, leases);
-            check_scattered(space).ok().and(command.limits).map(|limits| limits.deleted_keys)
-        };
-        assert_eq!([keys(100_000, 1), keys(900, 1)], [Some(1 << 20), Some(51_200)]);
-        assert_eq!([keys(36, 2), keys(36, 100), keys(7, 1)], [Some(1_024), Some(64), None]);
     }
 }

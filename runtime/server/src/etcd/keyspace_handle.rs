@@ -14,7 +14,9 @@ use super::room::{Room, SMALL_BYTES, Stop};
 use super::shares::{Turn, blocking};
 use super::{deletions, statuses};
 use crate::access::AccessRole;
-use crate::messages::etcdserverpb::{AuthStatusRequest, AuthStatusResponse, ResponseHeader};
+use crate::messages::etcdserverpb::{
+    AuthStatusRequest, AuthStatusResponse, LeaseRevokeRequest, ResponseHeader,
+};
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
@@ -120,10 +122,8 @@ impl KeyspaceHandle {
         let is_plain = self.quota == 0 && matches!(command, CommandKind::Put(_));
         let grows = is_grown_by(&command);
         // Before the future is made, which then keeps neither the request nor the connection's buffer.
-        let command = self.checked(command).map(|mut command| {
-            command.limits.take_if(|_| is_plain);
-            command.encode_to_vec()
-        });
+        let limits = self.commons.limits(Space::default(), SMALL_BYTES).filter(|_| !is_plain);
+        let command = self.checked(command).map(|it| Command { limits, ..it }.encode_to_vec());
         async move {
             let command = command?;
             if grows && self.space(command.len() as u64).await?.is_short {
@@ -135,12 +135,10 @@ impl KeyspaceHandle {
     }
 
     /// The same for the end of a lease, with as many of its keys as the disk surely has room for.
-    pub async fn revoke(&self, kind: CommandKind) -> Result<(AnswerKind, u64), Status> {
-        let (mut command, space) = (self.checked(kind)?, self.space(0).await?);
-        deletions::check_scattered(space)?;
-        command.limits = self.commons.command(space, SMALL_BYTES).limits;
-        deletions::fit_leases(&mut command, space, 1);
-        let (body, term) = self.applied(command.encode_to_vec()).await?;
+    pub async fn revoke(&self, request: LeaseRevokeRequest) -> Result<(AnswerKind, u64), Status> {
+        let command = self.checked(CommandKind::LeaseRevoke(request))?;
+        let (limits, _admitted) = deletions::admit_leases(self, &mut vec![request.id]).await?;
+        let (body, term) = self.applied(Command { limits, ..command }.encode_to_vec()).await?;
         Ok((accepted(decoded(body)?)?.kind, term))
     }
 
@@ -157,7 +155,7 @@ impl KeyspaceHandle {
         }
         let mut long = None;
         loop {
-            command.limits = self.commons.command(space, room.bytes()).limits;
+            command.limits = self.commons.limits(space, room.bytes());
             let (body, term) = if long.is_some() {
                 Box::pin(self.applied_in_turn(command.encode_to_vec())).await?
             } else {
@@ -187,13 +185,13 @@ impl KeyspaceHandle {
 
     /// Long writes enter the log one by one: other calls get in between, and one whose client has gone is never proposed.
     async fn applied_in_turn(&self, command: Vec<u8>) -> Result<(Bytes, u64), Status> {
-        let turn = tokio::time::timeout(WAIT_MAX, self.commons.long_writes.turn(self.group.id()));
-        let turn = turn.await.map_err(|_| {
-            Limit::Rows.refuse(format!(
+        let turn = self.commons.long_writes.turn_within(self.group.id(), (1, WAIT_MAX), || {
+            format!(
                 "polyraft: writes that look at more than {ROWS_WITHOUT_TURN} versions take turns, and this one has waited \
                  {WAIT_MAX:?}; read large ranges in requests of their own"
-            ))
-        })??;
+            )
+        });
+        let turn = turn.await?;
         // The turn lasts until the entry is applied, also if the client goes.
         let keyspace = Self { group: self.group.with_deadline(WAIT_MAX), ..self.clone() };
         let applied = tokio::spawn(async move {
@@ -203,7 +201,8 @@ impl KeyspaceHandle {
         applied.await.map_err(|_| Status::internal("polyraft: the request was interrupted"))?
     }
 
-    fn checked(&self, kind: CommandKind) -> Result<Command, Status> {
+    /// A command of the caller, still without limits.
+    pub fn checked(&self, kind: CommandKind) -> Result<Command, Status> {
         let Caller { token, proof, user: certified_user, .. } = self.caller.clone();
         if proof.as_ref().is_some_and(|proof| proof.digest.is_empty()) {
             return Err(statuses::of_refusal(Refusal::InvalidToken));
@@ -211,15 +210,8 @@ impl KeyspaceHandle {
         if kind.encoded_len() > self.commons.bounds.request_bytes_max {
             return Err(statuses::too_large());
         }
-        let (kind, quota) = (Some(kind), self.quota);
-        Ok(Command {
-            kind,
-            token,
-            proof,
-            certified_user,
-            quota,
-            ..self.commons.command(Space::default(), SMALL_BYTES)
-        })
+        let (kind, quota, is_version_4) = (Some(kind), self.quota, self.commons.has_proofs());
+        Ok(Command { kind, token, proof, certified_user, quota, limits: None, is_version_4 })
     }
 
     async fn applied(&self, command: Vec<u8>) -> Result<(Bytes, u64), Status> {
@@ -241,7 +233,8 @@ impl KeyspaceHandle {
         slice: Option<Slice>,
         source: Source,
     ) -> impl Future<Output = Result<Part, Status>> {
-        self.ask_with(Access::ByKind, query, slice, source)
+        let measures = slice.as_ref().is_some_and(|slice| slice.measures);
+        self.ask_with(if measures { Access::Open } else { Access::ByKind }, query, slice, source)
     }
 
     fn ask_with(

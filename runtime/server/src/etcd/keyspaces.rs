@@ -41,7 +41,7 @@ pub struct Keyspaces {
     routing: Routing,
     progress_interval: Duration,
     /// Size limit of each keyspace in bytes; 0 is no limit.
-    quota: u64,
+    pub(super) quota: u64,
     operators: Option<Operators>,
     feeds: Arc<Feeds>,
     stream_ends: Arc<StreamEnds>,
@@ -306,15 +306,7 @@ impl Keyspaces {
         if let Some(trace) = trace {
             group = group.with_trace(trace);
         }
-        let mut keyspace = KeyspaceHandle {
-            group,
-            commons: self.commons.clone(),
-            cluster_id: self.cluster_id,
-            member_id: self.node.id().get(),
-            requires_leader,
-            caller,
-            quota: if self.quota > 0 && self.has_leases_and_users() { self.quota } else { 0 },
-        };
+        let mut keyspace = self.handle(group, caller, requires_leader);
         if requires_leader && keyspace.is_leaderless() {
             return Err(statuses::no_leader());
         }
@@ -322,6 +314,23 @@ impl Keyspaces {
             Box::pin(keyspace.check_token()).await?;
         }
         Ok(keyspace)
+    }
+
+    /// A keyspace on behalf of this node itself.
+    pub(super) fn own(&self, group: GroupHandle) -> KeyspaceHandle {
+        self.handle(group, Caller::default(), false)
+    }
+
+    fn handle(&self, group: GroupHandle, caller: Caller, requires_leader: bool) -> KeyspaceHandle {
+        KeyspaceHandle {
+            group,
+            commons: self.commons.clone(),
+            cluster_id: self.cluster_id,
+            member_id: self.node.id().get(),
+            requires_leader,
+            caller,
+            quota: if self.quota > 0 && self.has_leases_and_users() { self.quota } else { 0 },
+        }
     }
 
     /// Asks the cluster for a keyspace that this node does not know. Clients give up on `NotFound`, and try another

@@ -52,9 +52,9 @@ impl Lease for LeaseService {
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
-        let (command, mut has_begun) = (CommandKind::LeaseRevoke(request.into_inner()), false);
+        let (request, mut has_begun) = (request.into_inner(), false);
         loop {
-            match keyspace.revoke(command.clone()).await {
+            match keyspace.revoke(request).await {
                 Ok((AnswerKind::LeaseRevoke(mut response), term)) => {
                     response.header = keyspace.header_in(response.header, term);
                     return Ok(Response::new(response));

@@ -9,19 +9,22 @@
 //! Promise: a keep-alive that has reached the leader in time counts, however long it waits there. Time in which the
 //! process stood still does not count.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use polyraft::{GroupHandle, Node, Role};
+use polyraft::{GroupHandle, GroupId, Node, Role};
 use prost::Message;
+use tokio::task::{JoinHandle, JoinSet};
+use tonic::Status;
 
-use super::deletions;
-use super::limits::blank_command;
+use super::keyspaces::{KeyspaceHandle, Keyspaces};
+use super::reads::Source;
 use super::spaces::space_of;
+use super::{deletions, statuses};
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
-use crate::messages::keyspace::{Command, Expire, Position, Query, Space};
+use crate::messages::keyspace::{Command, Expire, Position, Space};
 use crate::mvcc::{Keyspace, SpaceNow, TermNow, Vitals};
 
 /// Between two looks, as in etcd: a lease may live so much longer.
@@ -51,6 +54,14 @@ impl Lessor {
 
     /// Ends leases until it is dropped. `quota` is that of each keyspace in bytes; 0 is none.
     pub async fn run(&self, node: Node, quota: u64) {
+        self.run_for(&Keyspaces::new(node, BTreeMap::new()).with_quota(quota)).await;
+    }
+
+    /// The same, within the shares that the clients of `keyspaces` have.
+    pub(crate) async fn run_for(&self, keyspaces: &Keyspaces) {
+        let (node, quota) = (keyspaces.node(), keyspaces.quota);
+        // One at a time for each keyspace: it must know what the one before has left of the disk.
+        let mut expiring = HashMap::<GroupId, JoinHandle<()>>::new();
         let mut interval = tokio::time::interval(LOOK_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut seen, mut leased, mut looked) = (None, Vec::new(), Instant::now());
@@ -63,7 +74,7 @@ impl Lessor {
             let changes = node.changes();
             // No lease and no key comes or goes while nothing is committed.
             if seen.replace(changes) != Some(changes) {
-                leased = self.leased(&node);
+                leased = self.leased(node);
                 let beyond = |bytes| match quota {
                     0 => 0,
                     _ => self.which(|vitals| vitals.bytes() >= bytes).len(),
@@ -76,6 +87,7 @@ impl Lessor {
                 metrics::gauge!("polyraft_history_revisions").set(longest as f64);
             }
             let (mut led, mut overdue, space) = (0, Duration::ZERO, space_now());
+            expiring.retain(|_, task| !task.is_finished());
             let are_led = |leased: &&Leased| leased.group.status().role == Role::Leader;
             for Leased { group, vitals, .. } in leased.iter().filter(are_led) {
                 led += vitals.leases.count();
@@ -84,8 +96,15 @@ impl Lessor {
                 }
                 let (term, now) = (group.status().term.get(), Instant::now());
                 if vitals.leases.has_due(term, now) && !deletions::is_nearly_full(space) {
-                    let blank = (blank_command(space, node.cluster_version(), 0), space);
-                    tokio::spawn(expire(group.clone(), vitals.clone(), blank, (term, now)));
+                    expiring.entry(group.id()).or_insert_with(|| {
+                        let ended =
+                            expire(keyspaces.own(group.clone()), vitals.clone(), (term, now));
+                        tokio::spawn(async move {
+                            if let Err(status) = ended.await {
+                                tracing::debug!(%status, "leases are ended at the next look");
+                            }
+                        })
+                    });
                 }
                 overdue = overdue.max(vitals.leases.overdue(now));
             }
@@ -128,37 +147,31 @@ impl Leased {
     }
 }
 
-/// Proposes the end of what was due at `now`, unless it is kept alive by a request that waits. What gets lost is due again.
+/// Proposes the end of what was due at `now`, unless it is kept alive by a request that waits. What gets lost, or finds no room
+/// on the disk, is due again.
 async fn expire(
-    group: GroupHandle,
+    keyspace: KeyspaceHandle,
     vitals: Arc<Vitals>,
-    (mut blank, space): (Command, Space),
     (term, now): (u64, Instant),
-) {
+) -> Result<(), Status> {
+    let group = keyspace.group();
     // The leader answers these queries in order: when this one returns, so have all keep-alives from before.
-    let query = Query { kind: Some(QueryKind::Position(Position::default())), ..Query::default() };
-    if group.read_of_leader(query.encode_to_vec()).await.is_err()
-        || group.status().term.get() != term
-    {
-        return;
+    keyspace.ask(QueryKind::Position(Position::default()), None, Source::Leader).await?;
+    if group.status().term.get() != term {
+        return Ok(());
     }
-    let (mut due, mut at_once) = (vitals.leases.due(term, now), 1);
-    if space.is_short {
-        // The others are due again in a second, when these are on the disk.
-        due.truncate(EXPIRED_MAX);
-        at_once = due.len();
-    }
-    deletions::fit_leases(&mut blank, space, at_once);
+    let mut due = vitals.leases.due(term, now);
+    let (limits, _admitted) = deletions::admit_leases(&keyspace, &mut due).await?;
+    let mut entries = JoinSet::new();
     for some in due.chunks(EXPIRED_MAX) {
         let command = |lease: &i64| {
-            let expire = CommandKind::Expire(Expire { lease: *lease, term });
-            Command { kind: Some(expire), ..blank.clone() }.encode_to_vec().into()
+            let command = keyspace.checked(CommandKind::Expire(Expire { lease: *lease, term }))?;
+            Ok(Command { limits, ..command }.encode_to_vec().into())
         };
-        let (group, commands) = (group.clone(), some.iter().map(command).collect());
-        tokio::spawn(async move {
-            if let Err(error) = group.propose_batch(commands).await {
-                tracing::debug!(%error, "leases are ended at the next look");
-            }
-        });
+        let commands = some.iter().map(command).collect::<Result<_, Status>>()?;
+        let group = group.clone();
+        entries.spawn(async move { group.propose_batch(commands).await.map(drop) });
     }
+    let failure = entries.join_all().await.into_iter().find_map(Result::err);
+    failure.map_or(Ok(()), |error| Err(statuses::of_propose(&error)))
 }

@@ -14,7 +14,7 @@ use super::room::Memory;
 use super::shares::Shares;
 use super::spaces::Spaces;
 use super::token_uses::TokenUses;
-use crate::messages::keyspace::{Command, Limits, Space};
+use crate::messages::keyspace::{Limits, Space};
 use crate::request_threads::half_of_the_cores;
 
 /// A message that exceeds the largest request by more than this is refused unread, as in etcd.
@@ -57,13 +57,10 @@ impl Bounds {
     }
 }
 
-/// A command without a kind or a sender, with all that a cluster of this `version` understands.
-pub(super) fn blank_command(space: Space, version: u32, answer_bytes: u64) -> Command {
+/// Those of a command, if a cluster of this `version` understands them.
+pub(super) fn limits_in(space: Space, version: u32, answer_bytes: u64) -> Option<Limits> {
     let deleted_keys = if space.is_short { DELETED_KEYS_MAX_IF_SHORT } else { DELETED_KEYS_MAX };
-    let limits = Limits { answer_bytes, deleted_keys, rows: ROWS_MAX };
-    let (limits, is_version_4) =
-        ((version >= WITH_LIMITS).then_some(limits), version >= WITH_PROOFS);
-    Command { limits, is_version_4, ..Command::default() }
+    (version >= WITH_LIMITS).then_some(Limits { answer_bytes, deleted_keys, rows: ROWS_MAX })
 }
 
 /// A limit that refuses requests. In the order of [`REQUEST_LIMITS`].
@@ -161,9 +158,9 @@ impl Commons {
         self.version() >= WITH_PROOFS
     }
 
-    /// See [`blank_command`].
-    pub fn command(&self, space: Space, answer_bytes: u64) -> Command {
-        blank_command(space, self.version(), answer_bytes)
+    /// See [`limits_in`].
+    pub fn limits(&self, space: Space, answer_bytes: u64) -> Option<Limits> {
+        limits_in(space, self.version(), answer_bytes)
     }
 }
 

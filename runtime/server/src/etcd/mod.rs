@@ -18,6 +18,8 @@ mod auth;
 mod client_urls;
 mod cluster;
 mod compactor;
+#[cfg(test)]
+mod deletion_tests;
 mod deletions;
 mod election;
 mod etcd_metrics;

@@ -27,7 +27,7 @@ use crate::messages::etcdserverpb::{
 };
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
-use crate::messages::keyspace::{Position, Refusal, Slice};
+use crate::messages::keyspace::{LeasedKeys, Position, Refusal, Slice};
 use crate::mvcc::{PAIR_BYTES, Selection, holds_for, holds_for_none, is_filtered};
 use crate::request_threads::yield_to_others;
 
@@ -159,10 +159,7 @@ impl<'k> Read<'k> {
     /// The same, for a read that begins again if its revision is gone.
     async fn next(&mut self, query: QueryKind, slice: Slice) -> Result<Part, Stop> {
         let has_begun = self.has_begun;
-        self.ask(query, slice).await.map_err(|status| match status.code() {
-            Code::OutOfRange if has_begun => Stop::Torn,
-            _ => status.into(),
-        })
+        self.ask(query, slice).await.map_err(if has_begun { torn } else { Stop::from })
     }
 
     fn hold(&mut self, bytes: u64) -> Result<(), Stop> {
@@ -215,7 +212,9 @@ impl<'k> Read<'k> {
         let (mut pairs, mut runs) = (response.kvs.len(), Runs::new(take(&mut response.kvs)));
         while let Some(slice) = rest {
             if !is_measured && self.bytes > MEASURED_FROM_BYTES {
-                self.measure(request, slice.clone()).await?;
+                let left = self.room.bytes_max().saturating_sub(self.bytes);
+                let rest = self.measure(request, slice.clone(), left).await.map_err(torn)?;
+                self.room.grow_to(self.bytes + rest)?;
                 is_measured = true;
             }
             let part = self.next(QueryKind::Range(request.clone()), slice).await?;
@@ -224,7 +223,7 @@ impl<'k> Read<'k> {
             pairs += more.kvs.len();
             runs.push(more.kvs);
             (response.count, rest) = (response.count + more.count, part.rest);
-            let is_too_large = selection.is_ranked && self.room.is_too_large(self.bytes);
+            let is_too_large = selection.is_ranked && self.bytes > self.room.bytes_max();
             if is_too_large || selection.is_crowded(pairs) {
                 response.kvs = runs.joined().await;
                 response = sorted(request, response, move |request, all| {
@@ -242,15 +241,33 @@ impl<'k> Read<'k> {
         Ok(sorted(request, response, Selection::finish).await?)
     }
 
-    /// Refuses a range whose rest is too large, without reading a value of it.
-    async fn measure(&mut self, request: &RangeRequest, from: Slice) -> Result<(), Stop> {
-        let (mut bytes, mut rest) = (self.bytes, Some(Slice { measures: true, ..from }));
-        while let Some(slice) = rest {
-            let part = self.next(QueryKind::Range(request.clone()), slice).await?;
+    /// What a range would take in an answer from this slice on, until that is beyond `most`. It reads no value, and needs no
+    /// permission. From a slice without a revision on, each slice is of the newest.
+    pub async fn measure(
+        &mut self,
+        request: &RangeRequest,
+        from: Slice,
+        most: u64,
+    ) -> Result<u64, Status> {
+        let (mut bytes, revision, mut rest) = (0, from.revision, Some(from));
+        while let Some(slice) = rest.filter(|_| bytes <= most) {
+            let slice = Slice { measures: true, revision, ..slice };
+            let part = self.ask(QueryKind::Range(request.clone()), slice).await?;
             (bytes, rest) = (bytes + part.bytes, part.rest);
-            self.room.check(bytes)?;
         }
-        self.room.grow_to(bytes)
+        Ok(bytes)
+    }
+
+    /// The keys that the end of `leases` deletes, until they are more than `most`.
+    pub async fn leased_keys(&mut self, leases: &[i64], most: u64) -> Result<u64, Status> {
+        let query = QueryKind::LeasedKeys(LeasedKeys { leases: leases.to_vec(), keys: 0 });
+        let (mut keys, mut rest) = (0, Some(Slice::default()));
+        while let Some(slice) = rest.filter(|_| keys <= most) {
+            let part = self.ask(query.clone(), slice).await?;
+            let AnswerKind::LeasedKeys(counted) = part.kind else { return Err(mismatched()) };
+            (keys, rest) = (keys + counted.keys, part.rest);
+        }
+        Ok(keys)
     }
 
     async fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Stop> {
@@ -363,6 +380,11 @@ impl<'k> Read<'k> {
             (first, slice) = (Some(response), rest);
         }
     }
+}
+
+/// Why a read stops whose first slice was answered.
+fn torn(status: Status) -> Stop {
+    if status.code() == Code::OutOfRange { Stop::Torn } else { status.into() }
 }
 
 /// The revision that a range of a transaction reads. There any but 0 is checked, negative ones too.

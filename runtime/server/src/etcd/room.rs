@@ -130,14 +130,15 @@ impl Room {
         self.turn.is_some()
     }
 
-    pub fn is_too_large(&self, bytes: u64) -> bool {
-        bytes > self.memory.answer_bytes_max
+    /// Of the largest answer.
+    pub fn bytes_max(&self) -> u64 {
+        self.memory.answer_bytes_max
     }
 
     /// Refuses an answer that is too large for any room.
     pub fn check(&self, bytes: u64) -> Result<(), Status> {
-        let max = self.memory.answer_bytes_max;
-        match self.is_too_large(bytes) {
+        let max = self.bytes_max();
+        match bytes > max {
             true => Err(Limit::Answer.refuse(format!(
                 "polyraft: the answer has more than {max} bytes (server.answer_bytes_max); ask for fewer keys at once"
             ))),
@@ -184,14 +185,14 @@ impl Room {
         self.check(bytes)?;
         self.shrink_to(0);
         let bytes = bytes.saturating_mul(GROWTH).min(self.memory.answer_bytes_max);
-        let (turn, began) = (self.memory.shares.turn_of(self.keyspace, kib(bytes)), Instant::now());
-        let turn = tokio::time::timeout(WAIT_MAX.saturating_sub(self.waited), turn).await;
-        self.waited += began.elapsed();
-        let turn = turn.map_err(|_| {
-            Limit::Memory.refuse(format!(
+        let (wait, began) = (WAIT_MAX.saturating_sub(self.waited), Instant::now());
+        let turn = self.memory.shares.turn_within(self.keyspace, (kib(bytes), wait), || {
+            format!(
                 "polyraft: other large answers have held the memory for {WAIT_MAX:?} (server.answer_bytes_max)"
-            ))
-        })?;
+            )
+        });
+        let turn = turn.await;
+        self.waited += began.elapsed();
         (self.turn, self.bytes) = (Some(turn?), bytes);
         Ok(())
     }

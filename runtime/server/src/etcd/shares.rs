@@ -9,6 +9,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use polyraft::GroupId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -69,7 +70,7 @@ impl Shares {
     }
 
     /// The same for a turn of several units.
-    pub async fn turn_of(&self, keyspace: GroupId, units: u32) -> Result<Turn, Status> {
+    async fn turn_of(&self, keyspace: GroupId, units: u32) -> Result<Turn, Status> {
         let own = self.share_of(keyspace);
         // Every request that runs or waits holds one reference.
         if Arc::strong_count(&own) > self.admitted_max {
@@ -81,6 +82,17 @@ impl Shares {
         let open = "nobody closes it";
         let own = own.acquire_many_owned(units).await.expect(open);
         Ok(Turn([own, self.all.clone().acquire_many_owned(units).await.expect(open)]))
+    }
+
+    /// The same, but it waits only for so long, and is then refused with this message.
+    pub async fn turn_within(
+        &self,
+        keyspace: GroupId,
+        (units, wait): (u32, Duration),
+        refusal: impl FnOnce() -> String,
+    ) -> Result<Turn, Status> {
+        let turn = tokio::time::timeout(wait, self.turn_of(keyspace, units)).await;
+        turn.unwrap_or_else(|_| Err(self.limit.refuse(refusal())))
     }
 
     /// A turn, if so many units are free now.

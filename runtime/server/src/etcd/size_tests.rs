@@ -24,7 +24,7 @@ use crate::messages::etcdserverpb::request_op::Request;
 use crate::messages::etcdserverpb::watch_client::WatchClient;
 use crate::messages::etcdserverpb::*;
 
-const DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Writes 128 keys 50 times each: more versions than a compaction frees by itself. Returns the last revision.
 async fn overwrite(node: &Lone) -> i64 {
@@ -125,20 +125,20 @@ async fn snapshots_that_nobody_reads_are_bounded_and_end_with_their_clients() {
     node.instance.stop().await;
 }
 
-fn op(request: Request) -> RequestOp {
+pub(super) fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-fn under_k() -> RangeRequest {
+pub(super) fn under_k() -> RangeRequest {
     RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() }
 }
 
-fn delete_all(prev_kv: bool) -> DeleteRangeRequest {
+pub(super) fn delete_all(prev_kv: bool) -> DeleteRangeRequest {
     DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv }
 }
 
 /// A client of a node whose cluster has limits, and so many keys under `k`.
-async fn filled(node: &Lone, keys: usize, value_bytes: usize) -> KvClient<Channel> {
+pub(super) async fn filled(node: &Lone, keys: usize, value_bytes: usize) -> KvClient<Channel> {
     let (mut kv, until) =
         (serving(node).await.max_decoding_message_size(usize::MAX), Instant::now() + DEADLINE);
     let longest = PutRequest {
@@ -309,30 +309,6 @@ async fn the_keys_of_a_lease_are_charged_until_they_are_read() {
     let service = LeaseService(super::Keyspaces::new(node.instance.node().clone(), [].into()));
     let unread = service.lease_time_to_live(tonic::Request::new(request)).await.unwrap();
     assert!(unread.extensions().get::<Arc<Room>>().is_some());
-    node.instance.stop().await;
-}
-
-/// Method: the smallest map of a state, filled with values of which a page holds few.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_deletion_without_room_is_refused_and_goes_in_parts() {
-    let node = Lone::small().await;
-    let mut kv = filled(&node, 16_000, 1_000).await;
-    let group = node.instance.node().group("default").unwrap();
-    assert!(super::deletions::flushed(&group, DEADLINE).await);
-    let success = vec![op(Request::RequestDeleteRange(delete_all(false)))];
-    let in_txn = kv.txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap_err();
-    for refused in [kv.delete_range(delete_all(false)).await.unwrap_err(), in_txn] {
-        assert_eq!(refused.code(), Code::ResourceExhausted);
-        assert!(refused.message().contains("compact after each"), "{refused}");
-    }
-    for end in (2_000..=16_000).step_by(2_000) {
-        let part =
-            DeleteRangeRequest { range_end: format!("k{end:05}").into(), ..delete_all(false) };
-        let deleted = kv.delete_range(part).await.unwrap().into_inner();
-        assert_eq!(deleted.deleted, 2_000);
-        let revision = deleted.header.unwrap().revision;
-        kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
-    }
     node.instance.stop().await;
 }
 

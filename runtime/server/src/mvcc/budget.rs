@@ -98,6 +98,11 @@ impl Budget {
         self.deleted_keys.update(|keys| keys + 1 + (key.len() / KEY_BYTES) as u64);
     }
 
+    /// The keys that were [deleted](Self::delete), as its limit counts them.
+    pub fn deleted_keys(&self) -> u64 {
+        self.deleted_keys.get()
+    }
+
     /// Bytes of the answer.
     pub fn held(&self) -> u64 {
         self.bytes.get()

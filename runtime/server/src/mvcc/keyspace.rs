@@ -339,6 +339,7 @@ impl Keyspace {
                 with(self.feeds.history(reader, request, slice)?, AnswerKind::History)
             }
             QueryKind::Leases(_) => lease::list(reader, slice)?,
+            QueryKind::LeasedKeys(request) => lease::count_keys(reader, &request.leases, from)?,
             QueryKind::TimeToLive(request) => {
                 lease::time_to_live(reader, &self.vitals.leases, request, slice)?
             }

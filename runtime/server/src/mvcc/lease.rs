@@ -15,7 +15,7 @@ use crate::messages::etcdserverpb::{
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::messages::keyspace::answer::Kind as AnswerKind;
-use crate::messages::keyspace::{Refusal, Slice, Swept};
+use crate::messages::keyspace::{LeasedKeys, Refusal, Slice, Swept};
 
 /// Shortest lease in seconds, as in etcd: one that ends before a new leader is elected would be of no use.
 const SECONDS_MIN: i64 = 2;
@@ -168,6 +168,44 @@ pub(super) fn list(
     Ok((AnswerKind::Leases(LeaseLeasesResponse { header: header(reader.revision), leases }), rest))
 }
 
+/// Counts what the end of `leases` would delete, as far as one slice goes.
+pub(super) fn count_keys(
+    Reader { state, budget, .. }: &Reader<'_>,
+    leases: &[i64],
+    slice: &Slice,
+) -> Result<(AnswerKind, Option<Slice>), Refused> {
+    let mut rest = None;
+    for (found, lease) in (0..).zip(leases).skip(slice.found as usize) {
+        let (first, to) = rows::leased_bounds(*lease);
+        let from = if found == slice.found { first.max(slice.from.to_vec()) } else { first };
+        let mut goes_on = |row: &[u8]| {
+            budget.look();
+            rest = budget.is_spent().then(|| Slice {
+                from: row.to_vec().into(),
+                found,
+                ..Slice::default()
+            });
+            rest.is_none()
+        };
+        if goes_on(&from) {
+            state.scan_keys(
+                Bound::Included(&from),
+                Bound::Excluded(&to),
+                false,
+                &mut |row, _| {
+                    let is_counted = goes_on(row);
+                    is_counted.then(|| budget.delete(&rows::leased_key(row))).is_some()
+                },
+            )?;
+        }
+        if rest.is_some() {
+            break;
+        }
+    }
+    let counted = LeasedKeys { leases: Vec::new(), keys: budget.deleted_keys() };
+    Ok((AnswerKind::LeasedKeys(counted), rest))
+}
+
 /// How long a lease goes on. To be asked of the leader.
 pub(super) fn time_to_live(
     reader: &Reader<'_>,
@@ -199,6 +237,7 @@ pub(super) fn keep_alive(reader: &Reader<'_>, leases: &Leases, id: i64) -> Answe
 
 #[cfg(test)]
 mod tests {
+    use super::super::budget::SLICE_ROWS;
     use super::super::testing::{Store, put_request};
     use super::*;
     use crate::messages::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest, PutRequest};
@@ -271,6 +310,28 @@ mod tests {
             panic!("not a list")
         };
         assert_eq!(listed.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [1, -2]);
+    }
+
+    #[test]
+    fn the_keys_of_leases_are_counted_once_over_all_slices() {
+        let (mut store, many) = (Store::default(), SLICE_ROWS + 10);
+        for (lease, keys) in [(5, 3), (-1, many), (2, 4), (3, 100)] {
+            granted(&mut store, lease, 10).unwrap();
+            (0..keys).for_each(|key| {
+                put(&mut store, format!("{lease} {key}").as_bytes(), lease).unwrap()
+            });
+        }
+        put(&mut store, &[b'k'; 300], 2).unwrap();
+        let counts = |leases: Vec<i64>| {
+            let slices = store.slices(&QueryKind::LeasedKeys(LeasedKeys { leases, keys: 0 }));
+            let keys = slices.iter().map(|slice| match slice {
+                AnswerKind::LeasedKeys(counted) => counted.keys,
+                other => panic!("{other:?}"),
+            });
+            (keys.sum::<u64>(), slices.len())
+        };
+        assert_eq!(counts(vec![5, -1, 9, 2]), (3 + many + 4 + 3, 2));
+        assert_eq!(counts((10..).take(many as usize).chain([5]).collect()), (3, 2));
     }
 
     /// Goal: only the leader that has counted ends a lease. Method: an entry of another term than it names.

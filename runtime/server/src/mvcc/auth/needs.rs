@@ -81,7 +81,10 @@ pub(in crate::mvcc) fn of_query(
             needs.push(Need::Root)
         }
         QueryKind::Users(_) | QueryKind::Roles(_) => needs.push(Need::Root),
-        QueryKind::Position(_) | QueryKind::Events(_) | QueryKind::Credentials(_) => {}
+        QueryKind::Position(_)
+        | QueryKind::Events(_)
+        | QueryKind::Credentials(_)
+        | QueryKind::LeasedKeys(_) => {}
     }
     Ok(needs)
 }
