@@ -10,27 +10,12 @@
 //! Not here: anything about terms or quorums (`polyraft_core::raft::replica`).
 
 pub mod applier;
-mod apply_backlog;
-pub mod apply_progress;
-pub mod apply_scheduler;
-mod apply_slice;
 pub mod batcher;
 mod commit_linger;
 mod election_watch;
-pub(crate) mod entry_metrics;
-mod flush_progress;
-pub mod group_life;
-pub mod held_answers;
 mod intake;
 pub mod log_share;
-pub(crate) mod machine_lease;
 pub mod members;
-pub mod messages;
-pub mod proposal;
-pub mod proposal_trace;
-pub mod remote_reply;
-pub mod reply_slots;
-mod stage_clock;
 
 #[doc(hidden)]
 pub use crate::deprecated::group::*;
@@ -51,36 +36,39 @@ use polyraft_core::prefetch;
 use polyraft_core::proposals::pending::Undecided;
 use polyraft_core::raft::log_tail::Fetch;
 use polyraft_core::raft::output::{self, Committed, Output};
-use polyraft_core::raft::replica::{Patience, Replica};
+use polyraft_core::raft::replica::{Replica, WakeFilter};
 use polyraft_core::status::{GroupEvent, Role};
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::Envelope;
 
-use crate::group::apply_backlog::Queries;
-use crate::group::apply_scheduler::ApplyScheduler;
+use crate::apply::backlog::Queries;
+use crate::apply::scheduler::ApplyScheduler;
+use crate::directory::{Directory, GroupCell};
+use crate::disk::log_writer_progress::LogWriterProgress;
 use crate::group::commit_linger::CommitLinger;
 use crate::group::election_watch::ElectionWatch;
-use crate::group::entry_metrics::EntryMetrics;
 use crate::group::log_share::LogShare;
-use crate::group::messages::{
+use crate::link::outgoing;
+use crate::messages::disk::{Append, Appends};
+use crate::messages::group::{
     Applied, Campaign, GroupMail, LeaderChanged, LeaderDenied, LogWriterReplaced, PeerUnreachable,
     Query, SubmitRefused, TransferLeader,
 };
-use crate::group::proposal::{BatchWaiters, CommittedEntry};
-use crate::group::remote_reply::ReadReplyTo;
-use crate::group::stage_clock::StageClock;
-use crate::link::outgoing;
+use crate::messages::snapshot::FetchSnapshot;
+use crate::messages::store_kind::{StoreKind, note_damage};
+use crate::messages::supervisor::{GroupFailed, ReplicaStale};
+use crate::messages::tick::TickGroup;
 use crate::metric_catalogue::Stage;
-use crate::node::directory::{Directory, GroupCell};
-use crate::node::log_writer_progress::LogWriterProgress;
-use crate::node::messages::{Append, Appends, GroupFailed, ReplicaStale, TakeCopy, TickGroup};
-use crate::node::next_tick::NextTick;
-use crate::node::store_kind::{StoreKind, note_damage};
+use crate::proposals::entry_metrics::EntryMetrics;
+use crate::proposals::proposal::{BatchWaiters, CommittedEntry};
+use crate::proposals::remote_reply::ReadReplyTo;
+use crate::proposals::stage_clock::StageClock;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::inbox::{OwnInbox, TakesTurns};
 use crate::runtime::mailbox::{ActorKind, deliver_fact, messages, offer};
+use crate::runtime::next_tick::NextTick;
 use crate::runtime::turn_end::at_turn_end;
 use crate::runtime::workers::Workers;
 
@@ -96,7 +84,7 @@ struct Fetched {
 /// To itself: the followers should know by now that everything up to here is committed.
 struct AnnounceCommit(LogIndex);
 
-/// Who a group's outputs go to, in one life.
+/// Where a group's outputs go, in one incarnation.
 pub struct GroupPorts {
     /// The journal.
     pub log: Arc<Recipient<Appends>>,
@@ -111,8 +99,8 @@ pub struct GroupPorts {
     /// The ticks that the replica needs.
     pub next_tick: Arc<NextTick>,
     /// The state machine.
-    pub desk: Arc<ApplyScheduler>,
-    /// Links to peers, and the copier.
+    pub desk: Arc<ApplyScheduler<GroupCell>>,
+    /// Links to peers, and the snapshot transfer.
     pub directory: Arc<Directory>,
     /// How much of the log is kept.
     pub log_share: LogShare,
@@ -156,8 +144,8 @@ pub struct Group {
     read_deadline: Duration,
     /// Of the log writer, when something was fed last.
     commits_seen: u64,
-    /// The version of who is near that the replica knows.
-    near_seen: u64,
+    /// The version of the set of live nodes that the replica knows.
+    live_seen: u64,
     inbox: OwnInbox<GroupMail>,
     /// Whether the replica was fed since its output was taken.
     dirty: bool,
@@ -190,7 +178,7 @@ impl Group {
             ports,
             read_deadline,
             commits_seen: 0,
-            near_seen: 0,
+            live_seen: 0,
             inbox,
             dirty: true,
             announcing: None,
@@ -210,14 +198,14 @@ impl Group {
         &mut self.replica
     }
 
-    /// Tells the replica how late it is, who is near, and how disk and machine do. Returns the time.
+    /// Tells the replica how late it is, which nodes are live, and how disk and machine do. Returns the time.
     fn observe(&mut self) -> Moment {
         // The time first: a peer whose restart is noticed only now had not voted by then.
         let now = self.ports.clock.now();
         self.replica.set_now(now);
         self.replica.set_tick(self.ports.next_tick.now());
-        if let Some(near) = self.ports.directory.beats.news(&mut self.near_seen) {
-            self.replica.set_near(&near);
+        if let Some(live) = self.ports.directory.beats.news(&mut self.live_seen) {
+            self.replica.set_live_nodes(&live);
         }
         let commits = self.ports.log_progress.durable_commits();
         if std::mem::replace(&mut self.commits_seen, commits) != commits {
@@ -267,8 +255,8 @@ impl Group {
                 false => self.read_timed_out(),
             });
         }
-        if output.needs_copy && self.ports.cell.is_copyable() {
-            self.take_copy(status.leader);
+        if output.needs_copy && self.ports.cell.supports_snapshots() {
+            self.fetch_snapshot(status.leader);
         }
         self.elections.observe(now, &status, &output.events).record();
         self.reads_waiting.set(self.replica.reads_waiting() as u64);
@@ -277,7 +265,7 @@ impl Group {
         self.raise(output.events);
         // After the commit index was published: a worker may publish the entries as applied at once.
         if !entries.is_empty() || !queries.is_empty() {
-            self.ports.desk.hand_over(entries, queries);
+            self.ports.desk.enqueue(entries, queries);
         }
         self.ports.next_tick.set(self.replica.due());
         self.announce_later(ctx);
@@ -297,20 +285,20 @@ impl Group {
         queries
     }
 
-    /// Bounds the log by its share of the node's. A group whose state cannot be copied has nothing but its log for new
+    /// Bounds the log by its share of the node's. A group without snapshots has nothing but its log for new
     /// members.
     fn share_log(&mut self) {
-        if self.ports.cell.is_copyable() {
+        if self.ports.cell.supports_snapshots() {
             let (share, groups) = (self.ports.log_share, self.ports.directory.groups_len());
             self.replica.keep_for_members(share.of_one_group(groups));
             self.replica.keep_for_catch_up(share.catch_up_of_one_group(groups));
         }
     }
 
-    fn take_copy(&self, leader: Option<NodeId>) {
-        if let (Some(copier), Some(from)) = (self.ports.directory.copier(), leader) {
-            let take = TakeCopy { group: self.id, from, create: None };
-            let _ = offer(&copier, ActorKind::Copier, take);
+    fn fetch_snapshot(&self, leader: Option<NodeId>) {
+        if let (Some(transfer), Some(from)) = (self.ports.directory.snapshot_transfer(), leader) {
+            let take = FetchSnapshot { group: self.id, from, create: None };
+            let _ = offer(&transfer, ActorKind::Copier, take);
         }
     }
 
@@ -444,7 +432,7 @@ impl TakesTurns for Group {
         &self.inbox
     }
 
-    fn turn(&mut self, ctx: &mut Context<Self>) -> Option<Patience> {
+    fn turn(&mut self, ctx: &mut Context<Self>) -> Option<WakeFilter> {
         self.inbox.prefetch();
         prefetch::shared(&self.ports.next_tick);
         prefetch::shared(&self.ports.cell);
@@ -458,7 +446,7 @@ impl TakesTurns for Group {
             let (is_awaited, applied) = (self.replica.awaits_apply(), self.replica.applied());
             self.dirty = self.ports.desk.progress.set_awaited(is_awaited, applied);
         }
-        Some(self.replica.patience())
+        Some(self.replica.wake_filter())
     }
 }
 

@@ -666,8 +666,9 @@ mod tests {
     fn the_table_names_exactly_what_the_code_records() {
         let mut found = BTreeMap::new();
         let actors = Path::new(env!("CARGO_MANIFEST_DIR"));
-        for folder in ["src", "../runtime/node/src", "../runtime/server/src"] {
-            recorded_below(&actors.join(folder), &mut found);
+        recorded_below(&actors.join("src"), &mut found);
+        for name in ["node", "service", "etcd", "server"] {
+            recorded_below(&actors.join(format!("../runtime/{name}/src")), &mut found);
         }
         let table: BTreeMap<_, _> = METRICS.iter().map(|m| (m.name.to_owned(), m.kind)).collect();
         assert_eq!(found, table);

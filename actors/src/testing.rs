@@ -8,18 +8,16 @@ use std::sync::{Arc, Mutex};
 
 use actix::prelude::*;
 use bytes::Bytes;
-use polyraft_core::apply::own_storage::OwnStorage;
-use polyraft_core::copy::Cut;
-use polyraft_core::copy::chunk::Chunk;
 use polyraft_core::entry::{EntryKind, LogEntry};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, Term};
-use polyraft_core::ports::{
-    BufferedKey, GroupState, StateCopies, StateFlush, StateStore, StorageError,
-};
-use polyraft_core::proposals::batch::{self, Unit};
-use polyraft_core::state_machine::{
+use polyraft_core::ports::own_storage::OwnStorage;
+use polyraft_core::ports::state_machine::{
     ApplyContext, ApplyError, Response, State, StateError, StateMachine,
 };
+use polyraft_core::ports::{
+    BufferedKey, Chunk, Cut, GroupState, StateFlush, StateSnapshots, StateStore, StorageError,
+};
+use polyraft_core::proposals::batch::{self, Unit};
 use tokio::sync::mpsc;
 
 use crate::runtime::guard::DownGuard;
@@ -133,12 +131,12 @@ impl StateStore for FakeStateStore {
         Ok(false)
     }
 
-    fn copies(&self) -> &dyn StateCopies {
+    fn copies(&self) -> &dyn StateSnapshots {
         self
     }
 }
 
-impl StateCopies for FakeStateStore {
+impl StateSnapshots for FakeStateStore {
     fn rows_after(
         &self,
         group: GroupId,

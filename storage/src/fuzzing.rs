@@ -5,9 +5,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use crate::data_dir::{cluster_file, identity, peer_register};
 use crate::redo::frame;
 use crate::redo::frame::Block;
-use crate::{cluster_file, identity, peer_register};
 
 /// A redo log's frame in whole blocks.
 pub fn redo_frame(place: (u64, u64), key: &[u8], value: &[u8]) -> Vec<u8> {

@@ -40,7 +40,7 @@ use crate::field_reader::Malformed;
 use crate::journal::index::{GroupIndex, JournalIndex, LogShape, Place, Span};
 use crate::journal::meta::decode_meta;
 use crate::journal::record::{RawEntry, decode_block, decode_frames, encode_record, entries_at};
-use crate::table::{TableId, TableRead, TableStore, WriteSize};
+use crate::table::{TableId, TableRead, TableStore, WriteSize, is_full};
 
 /// Tables of the log's store, in the order of these ids.
 pub const LOG_TABLES: [&str; 4] = ["journal", "cold", "meta", "redo"];
@@ -371,11 +371,6 @@ impl EntryCollector {
         self.entries.push(entry);
         Ok(true)
     }
-}
-
-/// Whether an error means that nothing was written.
-pub(crate) fn is_full(error: &StorageError) -> bool {
-    matches!(error, StorageError::Full { .. })
 }
 
 pub(crate) fn cold_key(group: GroupId, index: u64) -> [u8; 16] {

@@ -1,12 +1,7 @@
 //! polyraft's production storage: the journal, the state store and the data directory's identity.
 //!
 //! ```text
-//! DIR/lock, identity      one process, one node        identity
-//! DIR/starts              its last starts              starts_file
-//! DIR/fenced              what is out of service       fence_file
-//! DIR/peers/              which data peers showed      peer_register
-//! DIR/founding            before the first group       founding_file
-//! DIR/cluster             where the nodes are          cluster_file
+//! DIR/*       text        identity, peers, fences      data_dir
 //! DIR/log/    LMDB, redo  every group's log            journal, redo
 //! DIR/state/  LMDB        every group's state          state_store
 //! ```
@@ -20,20 +15,14 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod cluster_file;
-pub mod fence_file;
+pub mod data_dir;
+mod deprecated;
 mod field_reader;
-pub mod founding_file;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod identity;
 pub mod journal;
-pub mod open_files;
-pub mod peer_register;
 pub mod redo;
-mod set_aside;
-mod starts_file;
 pub mod state;
 pub mod table;
 pub mod yielding;
@@ -44,13 +33,16 @@ use std::sync::Arc;
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::StorageError;
 
-use crate::identity::{DataIdentity, IdentityError};
+use crate::data_dir::identity::{DataIdentity, IdentityError};
 use crate::journal::{JOURNAL, Journal, JournalOptions, LOG_TABLES, REDO};
 use crate::redo::memory_file::MemoryFile;
 use crate::redo::{Redo, RedoTables};
 use crate::state::state_store::{STATE_TABLES, TableStateStore};
 use crate::table::lmdb::{LmdbOptions, LmdbTable};
 use crate::table::memory::MemoryTable;
+
+#[doc(hidden)]
+pub use crate::deprecated::*;
 
 /// The tables under the journal.
 pub type LogTable = Redo<LmdbTable>;

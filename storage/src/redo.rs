@@ -27,11 +27,12 @@ use bytes::Bytes;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ports::StorageError;
 
-use crate::journal::is_full;
 pub use crate::redo::file::{BlockFile, RedoFile};
 pub use crate::redo::frame::{BLOCK_BYTES, Block};
 use crate::redo::frame::{blocks_of, encode, recover};
-use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
+use crate::table::{
+    TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range, is_full,
+};
 
 /// A row that takes more than this share of the file is written through: it is worth a transaction.
 const WRITE_THROUGH_SHARE: usize = 2;

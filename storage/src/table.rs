@@ -13,6 +13,7 @@
 mod full_disk_tests;
 pub mod lmdb;
 pub mod memory;
+pub mod open_files;
 
 use std::ops::Bound;
 
@@ -136,6 +137,11 @@ pub trait TableStore: Clone + Send + Sync + 'static {
         size.add(key, value);
         self.write(size, &mut |write| write.append(table, key, value))
     }
+}
+
+/// Whether an error means that nothing was written.
+pub(crate) fn is_full(error: &StorageError) -> bool {
+    matches!(error, StorageError::Full { .. })
 }
 
 /// Whether no key can lie within the bounds. Ordered maps panic on some of these.

@@ -2,9 +2,9 @@
 
 use polyraft::GroupId;
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_actors::runtime::actor_target::{ActorTarget, Disturbance, IsGone};
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance, IsGone};
 
 /// Every kind of actor.
 pub const KINDS: [ActorKind; 11] = [
@@ -49,7 +49,7 @@ pub fn is_whole(parts: &NodeParts) -> bool {
         cells.iter().all(|(_, cell)| cell.addrs().is_some_and(|addrs| addrs.are_all_alive()));
     let actors = parts.actors().is_some_and(|actors| actors.are_all_alive());
     let links = parts.directory.links().iter().all(|(_, link)| link.connected());
-    let copier = parts.directory.copier().is_some_and(|copier| copier.connected());
+    let copier = parts.directory.snapshot_transfer().is_some_and(|copier| copier.connected());
     let reconciler = parts.directory.reconciler().is_some_and(|reconciler| reconciler.connected());
     let watchdog = parts.watchdog().is_some_and(|(watchdog, _)| watchdog.connected());
     groups

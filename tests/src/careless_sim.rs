@@ -23,11 +23,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyraft_actors::control::{readiness, registry_client, survey};
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_actors::node::{readiness, registry_client, survey};
+use polyraft_core::cluster::fence::{Fences, NodeFence};
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
-use polyraft_core::membership::fence::{Fences, NodeFence};
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::wire::message::Freshness;
@@ -109,7 +109,7 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>, is_traced: bool) -> Result<Cou
 
 /// Founds the registry as the binary does: at the start if its file lists other nodes, else at the first change.
 async fn found_registry(parts: Arc<NodeParts>) {
-    while !parts.is_stopping() && registry_client::found_early(&parts).await.is_err() {
+    while !parts.is_stopping() && registry_client::bootstrap_early(&parts).await.is_err() {
         sleep(PATIENCE).await;
     }
 }
@@ -254,7 +254,7 @@ impl World {
                 self.beside.insert(node);
             }
             // The binary listens before it serves.
-            sleep(polyraft_core::membership::founding::LISTEN).await;
+            sleep(polyraft_core::cluster::bootstrap::LISTEN).await;
         }
     }
 
@@ -421,7 +421,7 @@ impl World {
             }
         }
         let is_short =
-            |group: &&polyraft_core::membership::health::GroupHealth| group.live != group.asked;
+            |group: &&polyraft_core::cluster::health::GroupHealth| group.live != group.asked;
         let short = health.groups.values().find(is_short).map(|group| format!("{group:?}"));
         short.or_else(|| self.beside.first().map(|node| format!("node {node} serves apart")))
     }

@@ -17,12 +17,10 @@ mod life;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use polyraft_core::copy::Cut;
-use polyraft_core::copy::chunk::Chunk;
-use polyraft_core::copy::donor::Donor;
 use polyraft_core::entry::{Configuration, EntryKind, LogEntry, Member};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
-use polyraft_core::ports::{GroupAppend, GroupIdentity, LogStore, RestoredLog};
+use polyraft_core::ports::{Chunk, Cut, GroupAppend, GroupIdentity, LogStore, RestoredLog};
+use polyraft_core::snapshot::sender::SnapshotSender;
 use polyraft_core::split_mix;
 use polyraft_storage::MemoryDisks;
 
@@ -371,7 +369,7 @@ impl World {
         let Some(agreed) = agreed else {
             if life.taken.is_none() {
                 life.begin_copy(leader);
-                self.life(leader).expect("it leads").given.insert(node, Donor::default());
+                self.life(leader).expect("it leads").given.insert(node, SnapshotSender::default());
                 self.note("copy begun", || format!("n{node} lacks what n{leader} has compacted"));
             }
             return Ok(());

@@ -12,10 +12,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use polyraft_core::ids::{GroupId, NodeId};
-use polyraft_core::membership::founding::{
-    Agreement, Contact, Founders, Founding, FoundingStatus, Step,
+use polyraft_core::cluster::bootstrap::{
+    Agreement, Bootstrap, BootstrapNodes, BootstrapStatus, Step,
 };
+use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ports::Contact;
 
 use crate::sim::Dice;
 
@@ -122,18 +123,18 @@ struct Disk {
     agreement: Agreement,
     replica: Option<Replica>,
     /// The directories that peers are held to.
-    known: Founders,
+    known: BootstrapNodes,
 }
 
 /// A process.
 struct Life {
-    founding: Founding,
-    heard: BTreeMap<NodeId, FoundingStatus>,
+    founding: Bootstrap,
+    heard: BTreeMap<NodeId, BootstrapStatus>,
     /// A step that is being made durable.
     saving: Option<Step>,
     /// Connected peers, each with the number of the connection.
     up: BTreeMap<NodeId, u64>,
-    told: BTreeMap<NodeId, FoundingStatus>,
+    told: BTreeMap<NodeId, BootstrapStatus>,
 }
 
 struct Seat {
@@ -150,7 +151,7 @@ struct World {
     files: [BTreeSet<NodeId>; 2],
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// Words under way: sender, receiver, connection.
-    words: VecDeque<(NodeId, NodeId, u64, FoundingStatus)>,
+    words: VecDeque<(NodeId, NodeId, u64, BootstrapStatus)>,
     acknowledged: BTreeSet<u64>,
     next: u64,
     wipes_left: u64,
@@ -216,7 +217,7 @@ impl World {
     fn exist(&mut self) {
         let members = self.files[0].clone();
         let write = self.number();
-        let founders: Founders =
+        let founders: BootstrapNodes =
             members.iter().map(|node| (*node, self.seats[node].disk.data)).collect();
         let absent = (members.len() > 2 && self.dice.per_mille(300)).then(|| NodeId::new(3));
         // Nobody else could take the place of another one that is lost.
@@ -332,8 +333,8 @@ impl World {
         let seat = self.seat(node);
         let Disk { data, agreement, .. } = seat.disk.clone();
         let file = seat.file.clone();
-        let mut founding = Founding::new(node, data, file.iter().copied(), agreement);
-        founding.wish(GROUP, file.clone());
+        let mut founding = Bootstrap::new(node, data, file.iter().copied(), agreement);
+        founding.desire_group(GROUP, file.clone());
         let (heard, up, told) = Default::default();
         seat.life = Some(Life { founding, heard, saving: None, up, told });
         self.note(|| format!("n{node} starts with {file:?}, data {data}"));
@@ -474,7 +475,7 @@ impl World {
     }
 
     /// What the node believes to have heard, if its shell is broken.
-    fn pretend(&self, life: &Life, file: &BTreeSet<NodeId>) -> Founding {
+    fn pretend(&self, life: &Life, file: &BTreeSet<NodeId>) -> Bootstrap {
         let mut founding = life.founding.clone();
         let answered = file.iter().filter(|node| life.heard.contains_key(node)).count() + 1;
         let is_majority = answered * 2 > file.len() && self.is(Sabotage::BirthByMajority);
@@ -483,13 +484,13 @@ impl World {
                 if self.is(Sabotage::DataIgnored) {
                     let agreement = founding.agreement().clone();
                     let stored = BTreeMap::new();
-                    founding.heard(*node, FoundingStatus { agreement, stored, ..said.clone() });
+                    founding.heard(*node, BootstrapStatus { agreement, stored, ..said.clone() });
                 }
             } else if is_majority || self.is(Sabotage::SilenceIsConsent) {
                 let data = u64::MAX - node.get();
                 let listed = file.clone();
                 let agreement = founding.agreement().clone();
-                let said = FoundingStatus { data, listed, agreement, ..Default::default() };
+                let said = BootstrapStatus { data, listed, agreement, ..Default::default() };
                 founding.heard(*node, said);
             }
         }

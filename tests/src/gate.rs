@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use actix::{Arbiter, ArbiterHandle};
 use polyraft_actors::runtime::mailbox::ActorKind;
-use polyraft_actors::runtime::spawner::{Life, Place, Spawner, WrapLife};
+use polyraft_actors::runtime::spawner::{ActorFuture, Place, Spawner, WrapActor};
 use polyraft_actors::runtime::workers::{Job, Workers};
 use tokio::time::Sleep;
 
@@ -79,7 +79,7 @@ impl Gate {
     }
 
     /// Puts the gate around a life.
-    pub fn guard(self: &Arc<Self>, kind: ActorKind, life: Life) -> Life {
+    pub fn guard(self: &Arc<Self>, kind: ActorKind, life: ActorFuture) -> ActorFuture {
         Box::pin(Gated { gate: self.clone(), kind, id: None, late: None, life: Some(life) })
     }
 }
@@ -91,7 +91,7 @@ struct Gated {
     id: Option<u64>,
     /// Runs from being woken to being let through.
     late: Option<Pin<Box<Sleep>>>,
-    life: Option<Life>,
+    life: Option<ActorFuture>,
 }
 
 impl Gated {
@@ -169,7 +169,7 @@ impl Spawner for GatedSpawner {
         vec![("simulation", self.arbiter.clone())]
     }
 
-    fn wrap(&self) -> Option<Arc<WrapLife>> {
+    fn wrap(&self) -> Option<Arc<WrapActor>> {
         let gate = self.gate.clone();
         Some(Arc::new(move |kind, life| gate.guard(kind, life)))
     }
@@ -200,7 +200,7 @@ impl Workers for GatedWorkers {
     fn run(&self, job: Job) {
         let (gate, takes) = (self.gate.clone(), self.takes);
         self.arbiter.spawn_fn(move || {
-            let life: Life = Box::pin(async move {
+            let life: ActorFuture = Box::pin(async move {
                 if !takes.is_zero() {
                     tokio::time::sleep(takes).await;
                 }

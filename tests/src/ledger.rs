@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use polyraft_core::error::ProposeError;
-use polyraft_core::state_machine::{ApplyContext, ApplyError, Response, State, StateMachine};
+use polyraft_core::ports::state_machine::{
+    ApplyContext, ApplyError, Response, State, StateMachine,
+};
 
 /// Prefix of the rows.
 const ROW: u8 = b'n';

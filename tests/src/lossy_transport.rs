@@ -17,9 +17,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft_actors::runtime::entropy::{Entropy, SeededEntropy};
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::founding::Contact;
-use polyraft_core::ports::{Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents};
-use polyraft_core::wire::beat_wire;
+use polyraft_core::ports::{
+    Contact, Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents,
+};
+use polyraft_core::wire::heartbeat_wire;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::Instant;
 
@@ -170,7 +171,7 @@ impl<T: Transport> Transport for LossyTransport<T> {
     fn try_send(&self, peer: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         (self.observe)(peer, lane, &frame);
         let weather = *lock(&self.weather);
-        let is_lost = weather.loses_beats && beat_wire::is_beat_frame(&frame);
+        let is_lost = weather.loses_beats && heartbeat_wire::is_heartbeat_frame(&frame);
         if is_lost || self.happens(weather.loss_per_mille) {
             return Ok(());
         }

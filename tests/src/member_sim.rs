@@ -21,19 +21,19 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyraft_actors::control::registry_client;
+use polyraft_actors::directory::GroupCell;
 use polyraft_actors::group::log_share::LogShare;
-use polyraft_actors::node::directory::GroupCell;
-use polyraft_actors::node::messages::RemoveGroup;
-use polyraft_actors::node::registry_client;
-use polyraft_actors::runtime::actor_target::{ActorTarget, Disturbance};
+use polyraft_actors::messages::supervisor::RemoveGroup;
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::ActorKind;
-use polyraft_core::entry::Configuration;
-use polyraft_core::ids::{GroupId, NodeId};
-use polyraft_core::membership::registry::{
+use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance};
+use polyraft_core::cluster::registry::{
     Command, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Registry, RegistryError,
     ReplicaState,
 };
+use polyraft_core::entry::Configuration;
+use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::raft::compaction::Retention;
 use polyraft_core::status::Health;
 use tokio::sync::oneshot;

@@ -4,11 +4,9 @@ use std::sync::Arc;
 
 use polyraft_actors::link::link_events::LinkEvents;
 use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_core::cluster::peer_data::{ForeignData, Hello, PeerRegister, Replacement, Seen};
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::peer_data::{
-    Caller, ForeignData, Hello, PeerRegister, Replacement, Seen,
-};
-use polyraft_core::ports::TransportEvents;
+use polyraft_core::ports::{Caller, TransportEvents};
 
 use crate::memory_records::Records;
 

@@ -17,32 +17,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft_actors::cluster::bootstrap::Bootstrapper;
+use polyraft_actors::cluster::cluster_memory::ClusterMemory;
+use polyraft_actors::directory::creation::{AskedBy, CreateAndStart};
+use polyraft_actors::directory::router::GroupRouter;
+use polyraft_actors::directory::{Directory, GroupCell};
+use polyraft_actors::disk::log_writer::LogWriterConfig;
+use polyraft_actors::disk::state_flusher::StateFlusherConfig;
 use polyraft_actors::group::applier::ApplierConfig;
 use polyraft_actors::group::log_share::LogShare;
-use polyraft_actors::group::messages::{Propose, Query, Read};
-use polyraft_actors::group::proposal::UnitReply;
 use polyraft_actors::link::link_events::LinkEvents;
-use polyraft_actors::node::cluster_memory::ClusterMemory;
-use polyraft_actors::node::creation::{AskedBy, CreateAndStart};
-use polyraft_actors::node::directory::{Directory, GroupCell};
+use polyraft_actors::messages::disk::CreateGroup;
+use polyraft_actors::messages::group::{Propose, Query, Read};
 use polyraft_actors::node::fencing::Fencing;
-use polyraft_actors::node::founder::Founder;
-use polyraft_actors::node::log_writer::LogWriterConfig;
-use polyraft_actors::node::messages::CreateGroup;
 use polyraft_actors::node::node_parts::{MakeMachine, NodeParts, NodeSettings, OpenLog, Slots};
-use polyraft_actors::node::router::GroupRouter;
-use polyraft_actors::node::state_flusher::StateFlusherConfig;
-use polyraft_actors::node::supervisor::start_supervisor;
+use polyraft_actors::proposals::proposal::UnitReply;
 use polyraft_actors::runtime::clock::{Clock, SystemClock, VirtualClock};
 use polyraft_actors::runtime::entropy::{Entropy, SeededEntropy};
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::spawner::{ArbiterSpawner, Spawner};
 use polyraft_actors::runtime::workers::{ThreadWorkers, Workers};
+use polyraft_actors::supervisor::start_supervisor;
+use polyraft_core::cluster::bootstrap::Bootstrap;
+use polyraft_core::cluster::peer_data::{DataMark, Hello, Start};
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
-use polyraft_core::membership::founding::Founding;
-use polyraft_core::membership::peer_data::{DataMark, Hello, Start};
 use polyraft_core::ports::{
     GroupAppend, GroupIdentity, LogStore, PeerAddress, StateStore, StorageError,
 };
@@ -56,7 +56,7 @@ use polyraft_core::status::{GroupStatus, Role, initial_status};
 use polyraft_core::wire::message::AppliedUnit;
 use polyraft_core::wire::outbox::OutboxLimits;
 use polyraft_storage::Storage;
-use polyraft_storage::identity::DataIdentity;
+use polyraft_storage::data_dir::identity::DataIdentity;
 use polyraft_storage::journal::{Journal, JournalOptions};
 use polyraft_storage::table::memory::MemoryTable;
 use polyraft_transport::{MemoryNetwork, MemoryTransport};
@@ -435,7 +435,7 @@ impl MemoryNode {
             Threads::Own => Arc::new(SystemClock::start()),
         };
         let events = LinkEvents::new(id, directory.clone(), shared_clock.clone());
-        let events = Arc::new(events.with_founder(founder.clone()));
+        let events = Arc::new(events.with_bootstrapper(founder.clone()));
         let transport = transport(id, network, options, events.clone(), entropy.next_u64());
         let gate = Arc::<Gate>::default();
         let (spawner, workers) = threads(options, &gate);
@@ -695,13 +695,13 @@ fn founder(
     options: &MemoryOptions,
     remains: &NodeRemains,
     storage: &Storage<MemoryTable, MemoryTable>,
-) -> Option<Arc<Founder>> {
+) -> Option<Arc<Bootstrapper>> {
     let record = remains.records.lock().founding.clone();
-    let founding = Founding::new(id, remains.data, listed.iter().copied(), record.agreement);
+    let founding = Bootstrap::new(id, remains.data, listed.iter().copied(), record.agreement);
     let has_groups = !storage.journal.groups().is_empty();
     options
         .founds_by_consent
-        .then(|| Arc::new(Founder::new(founding, has_groups, remains.records.clone())))
+        .then(|| Arc::new(Bootstrapper::new(founding, has_groups, remains.records.clone())))
 }
 
 fn threads(options: &MemoryOptions, gate: &Arc<Gate>) -> (Arc<dyn Spawner>, Arc<dyn Workers>) {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use polyraft_core::ids::NodeId;
-use polyraft_core::membership::cluster_map::{ClusterMap, ClusterMapStore};
-use polyraft_core::membership::fence::{FenceStore, Fences};
-use polyraft_core::membership::founding::{FoundingRecord, FoundingStore};
-use polyraft_core::membership::peer_data::{
+use polyraft_core::cluster::bootstrap::{BootstrapRecord, BootstrapStore};
+use polyraft_core::cluster::cluster_map::{ClusterMap, ClusterMapStore};
+use polyraft_core::cluster::fence::{FenceStore, Fences};
+use polyraft_core::cluster::peer_data::{
     DataMark, ForeignData, Hello, PeerRegister, Replacement, Seen, Starts,
 };
+use polyraft_core::ids::NodeId;
 
 /// The small files of one data directory.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub(crate) struct Records(Mutex<Kept>);
 /// What they say.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Kept {
-    pub founding: FoundingRecord,
+    pub founding: BootstrapRecord,
     pub map: ClusterMap,
     pub fences: Fences,
     pub starts: Starts,
@@ -90,15 +90,15 @@ impl ClusterMapStore for Records {
     }
 }
 
-impl FoundingStore for Records {
-    fn save(&self, record: &FoundingRecord) -> io::Result<()> {
+impl BootstrapStore for Records {
+    fn save(&self, record: &BootstrapRecord) -> io::Result<()> {
         self.lock().founding = record.clone();
         Ok(())
     }
 
-    fn found(&self, record: &FoundingRecord) -> io::Result<()> {
+    fn found(&self, record: &BootstrapRecord) -> io::Result<()> {
         self.lock().has_founded = true;
-        FoundingStore::save(self, record)
+        BootstrapStore::save(self, record)
     }
 
     /// The cluster connects nobody who is not.

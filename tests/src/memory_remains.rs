@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use polyraft_core::membership::fence::NodeFence;
+use polyraft_core::cluster::fence::NodeFence;
 use polyraft_storage::MemoryDisks;
 
 use crate::memory_records::{Kept, Records};

@@ -17,16 +17,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use polyraft_core::entry::Member;
-use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
-use polyraft_core::membership::reconciler::{self, LocalNode, LocalReplica, Step};
-use polyraft_core::membership::registry::machine::RegistryMachine;
-use polyraft_core::membership::registry::{
+use polyraft_core::cluster::reconciler::{self, LocalNode, LocalReplica, Step};
+use polyraft_core::cluster::registry::machine::RegistryMachine;
+use polyraft_core::cluster::registry::{
     Command, FIRST_REPLICA, GroupRecord, NodeRecord, NodeState, Placement, REGISTRY_GROUP,
     Registry, ReplicaRecord, ReplicaState, StoredGroup, codec,
 };
+use polyraft_core::entry::Member;
+use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
+use polyraft_core::ports::state_machine::{ApplyContext, StateMachine};
 use polyraft_core::ports::{GroupState, StateStore};
-use polyraft_core::state_machine::{ApplyContext, StateMachine};
 use polyraft_storage::state::state_store::{STATE_TABLES, TableStateStore};
 use polyraft_storage::table::memory::MemoryTable;
 
@@ -396,7 +396,7 @@ impl World {
             |group: &GroupId| life.as_ref().is_some_and(|life| life.leads.contains_key(group));
         let local = |(group, replica): (&GroupId, &Replica)| {
             let configuration = replica.configuration.clone();
-            let is_open = reconciler::has_open_wish(registry, node, *group, &configuration);
+            let is_open = reconciler::has_pending_change(registry, node, *group, &configuration);
             let led = (is_open && leads(group)).then(|| self.progress(node, *group));
             let local = LocalReplica { replica: replica.id, configuration, led, is_damaged: false };
             (*group, local)

@@ -18,7 +18,7 @@ use polyraft_core::entry::{CompactionPoint, LogEntry};
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::{
     CommitStats, GroupAppend, GroupIdentity, GroupState, LogReader, LogStats, LogStore,
-    RestoredLog, StateCopies, StateFlush, StateStore, StorageError,
+    RestoredLog, StateFlush, StateSnapshots, StateStore, StorageError,
 };
 
 use crate::ledger::block_for;
@@ -220,7 +220,7 @@ impl StateStore for FaultyState {
         self.inner.remove(group)
     }
 
-    fn copies(&self) -> &dyn StateCopies {
+    fn copies(&self) -> &dyn StateSnapshots {
         self.inner.copies()
     }
 }

@@ -12,10 +12,10 @@ use polyraft::limits::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX, STATE_KEY_BYTES_MA
 use polyraft::{
     ApplyContext, ApplyError, GroupId, LogIndex, NodeId, ReadError, Response, State, StateMachine,
 };
-use polyraft_actors::node::registry_client;
-use polyraft_actors::node::stall::Stall;
+use polyraft_actors::control::registry_client;
+use polyraft_actors::runtime::stall::Stall;
+use polyraft_core::cluster::registry::{Accepted, Command, Placement};
 use polyraft_core::error::ProposeError;
-use polyraft_core::membership::registry::{Accepted, Command, Placement};
 use polyraft_core::ports::Lane;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::{GroupId, LimitsConfig, Node, NodeId, StorageConfig};
-use polyraft_core::membership::registry::REGISTRY_GROUP;
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_server::recorder::install_metrics;
 use polyraft_storage::state::state_store::{APPLIED, STATE, STATE_2};
 use polyraft_storage::table::{TableRead, TableStore};

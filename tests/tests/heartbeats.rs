@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft::{GroupEvent, GroupId, NodeId, Profile, Role};
 use polyraft_core::wire;
-use polyraft_core::wire::beat_wire;
+use polyraft_core::wire::heartbeat_wire;
 use polyraft_core::wire::message::{Body, RaftKind};
 use polyraft_tests::ledger::{Ledger, command};
 use polyraft_tests::lossy_transport::NetworkWeather;
@@ -41,7 +41,7 @@ struct Beats(Arc<Mutex<Sent>>);
 impl Beats {
     /// Those of nodes, for all groups together.
     fn watch(&self, options: MemoryOptions) -> MemoryOptions {
-        self.watch_frames(options, |_, frame| beat_wire::is_beat_frame(frame))
+        self.watch_frames(options, |_, frame| heartbeat_wire::is_heartbeat_frame(frame))
     }
 
     /// Heartbeats of groups, which nobody sends who rests.

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use polyraft::{GroupId, NodeId};
-use polyraft_actors::node::{checked_change, registry_client};
-use polyraft_core::membership::registry::{
+use polyraft_actors::control::{checked_change, registry_client};
+use polyraft_core::cluster::registry::{
     Accepted, Command, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Registry, RegistryError,
 };
 use polyraft_core::ports::{GroupIdentity, LogStore};
@@ -214,7 +214,7 @@ fn a_disk_that_is_lost_before_there_is_a_registry_is_replaced() {
                 assert!(Instant::now() < until, "node {lost} does not return");
                 load.write(cluster.node(lost % 3 + 1)).await;
                 for node in &cluster.nodes {
-                    let _not_yet = registry_client::found_early(&node.parts).await;
+                    let _not_yet = registry_client::bootstrap_early(&node.parts).await;
                 }
                 for other in (1..=3).filter(|other| *other != lost) {
                     cluster.reconnect(NodeId::new(lost), NodeId::new(other));
@@ -326,7 +326,7 @@ async fn told_apart(cluster: &mut MemoryCluster) -> Vec<u64> {
     while !cluster.nodes.iter().any(is_apart) {
         assert!(Instant::now() < until, "nobody tells of the two groups");
         for node in &cluster.nodes {
-            let _not_yet = registry_client::found_early(&node.parts).await;
+            let _not_yet = registry_client::bootstrap_early(&node.parts).await;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

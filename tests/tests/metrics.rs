@@ -22,8 +22,8 @@ use polyraft::{
     State, StateMachine, StorageConfig, TlsPaths,
 };
 use polyraft_actors::group::log_share::LogShare;
+use polyraft_actors::messages::snapshot::FetchSnapshot;
 use polyraft_actors::metric_catalogue::{HANDSHAKE_FAILURE_REASONS, METRICS, MetricKind};
-use polyraft_actors::node::messages::TakeCopy;
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::{ActorKind, capacity};
 use polyraft_actors::runtime::spawner::Place;
@@ -555,10 +555,10 @@ async fn return_by_a_copy(scraper: &mut Scraper) {
     let absent = cluster.node(1).add_node(NodeId::new(9), "127.0.0.1:1").await;
     absent.expect("all nodes answer");
     scraper.expect("a node that does not join", &OF_AN_ABSENT_NODE).await;
-    let copier = cluster.node(1).parts().directory.copier().expect("it runs");
+    let copier = cluster.node(1).parts().directory.snapshot_transfer().expect("it runs");
     let take = || {
         let (group, from) = (GroupId::new(1), NodeId::new(3));
-        copier.try_send(TakeCopy { group, from, create: None }).expect("an empty mailbox");
+        copier.try_send(FetchSnapshot { group, from, create: None }).expect("an empty mailbox");
     };
     scraper.expect_of("a refusal", take, &["polyraft_copies_given_up_total"]).await;
 }

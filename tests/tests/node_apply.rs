@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyraft::{Applied, GroupHandle, GroupId, Health, NodeId, ProposeError, ReadError};
-use polyraft_actors::group::messages::Submit;
-use polyraft_actors::group::proposal::{BatchWaiters, UnitReply, UnitWaiter};
+use polyraft_actors::messages::group::Submit;
+use polyraft_actors::proposals::proposal::{BatchWaiters, UnitReply, UnitWaiter};
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::time::Moment;

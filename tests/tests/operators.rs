@@ -9,10 +9,9 @@ use polyraft::{
     RegistryRefusal, Risk,
 };
 use polyraft_actors::link::link_events::LinkEvents;
-use polyraft_core::membership::fence::NodeFence;
-use polyraft_core::membership::founding::LISTEN;
-use polyraft_core::membership::peer_data::Caller;
-use polyraft_core::ports::TransportEvents;
+use polyraft_core::cluster::bootstrap::LISTEN;
+use polyraft_core::cluster::fence::NodeFence;
+use polyraft_core::ports::{Caller, TransportEvents};
 use polyraft_tests::careless_sim::{self, Sabotage};
 use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, insist, wait_for, wait_until};
 use polyraft_tests::machines::{Ledger, add, count_of, number};

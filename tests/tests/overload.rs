@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{GroupId, NodeId};
-use polyraft_actors::group::messages::{Propose, TransferLeader};
-use polyraft_actors::group::proposal::UnitReply;
-use polyraft_actors::node::directory::GroupCell;
-use polyraft_actors::runtime::actor_target::{ActorTarget, Disturbance};
+use polyraft_actors::directory::GroupCell;
+use polyraft_actors::messages::group::{Propose, TransferLeader};
+use polyraft_actors::proposals::proposal::UnitReply;
 use polyraft_actors::runtime::guard::{Kill, KillMode};
+use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance};
 use polyraft_core::error::ProposeError;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::batch_config::BatchConfig;

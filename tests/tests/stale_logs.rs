@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::entry::Configuration;
 use polyraft_core::ids::{LogIndex, NodeId, Term};
-use polyraft_core::membership::fence::ReplicaFence;
 use polyraft_core::raft::compaction::Retention;
 use polyraft_core::raft::output::StepError;
 use polyraft_core::raft::replica::ReplicaConfig;

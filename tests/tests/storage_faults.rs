@@ -14,7 +14,7 @@ use polyraft::{
 };
 use polyraft_core::wire::decode_frame;
 use polyraft_core::wire::message::{Body, Envelope};
-use polyraft_storage::identity::IdentityError;
+use polyraft_storage::data_dir::identity::IdentityError;
 use polyraft_storage::journal::JOURNAL;
 use polyraft_storage::state::state_store::{APPLIED, STATE};
 use polyraft_storage::table::memory::{FailedCommit, MemoryTable};

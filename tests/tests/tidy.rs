@@ -7,6 +7,8 @@
 mod checks;
 #[path = "tidy/documents.rs"]
 mod documents;
+#[path = "tidy/rings.rs"]
+mod rings;
 #[path = "tidy/source.rs"]
 mod source;
 
@@ -34,6 +36,11 @@ fn assert_clean(findings: &[Finding]) {
 #[test]
 fn dependencies_point_one_way() {
     assert_clean(&checks::dependencies(tree()));
+}
+
+#[test]
+fn top_level_modules_form_no_ring() {
+    assert_clean(&rings::rings(tree()));
 }
 
 #[test]
@@ -145,6 +152,65 @@ mod bad_samples {
     fn allowed_and_development_edges_are_not_found() {
         let text = "[dependencies]\nraft.workspace = true\n[dev-dependencies]\ntokio = \"1\"";
         assert!(checks::dependencies(&rust("runtime/core/Cargo.toml", text)).is_empty());
+    }
+
+    /// The rings of a crate in `folder` in which `a` imports `b`, and which has these files too.
+    fn rings_with(folder: &str, more: &[(&str, &str)]) -> Vec<String> {
+        let root = "mod a; mod b; mod c; mod deprecated; pub use a::{A as Exported};";
+        let sources = [("lib.rs", root), ("a.rs", "use crate::b::B;")];
+        let sources = sources.iter().chain(more);
+        let mut files = rust(&format!("{folder}/Cargo.toml"), "");
+        files
+            .extend(sources.map(|(at, text)| SourceFile::new(&format!("{folder}/src/{at}"), text)));
+        rings::rings(&checks::tell_tests_apart(files)).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn a_ring_is_found_however_it_is_written() {
+        for file in [
+            ("b.rs", "use crate::a::A;"),
+            ("b.rs", "use crate::{c::{C, D}, a::{self, A}};"),
+            ("b.rs", "use super::a::*;"),
+            ("b.rs", "use crate::Exported;"),
+            ("b.rs", "fn f() { crate::c::g::<crate::a::A>(); }"),
+            ("b.rs", "mod inner { fn f() {} }\nuse super::a;"),
+            ("b/mod.rs", "pub(crate) use super::{a, c};"),
+            ("b/inner.rs", "use super::super::a::A;"),
+        ] {
+            for folder in ["actors", "storage", "transport", "runtime/new"] {
+                let found = rings_with(folder, &[file]);
+                assert!(
+                    found.len() == 1 && found[0].contains("a -> b -> a"),
+                    "{file:?}: {found:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_long_ring_is_named_with_an_import_for_each_edge() {
+        let files = [("b.rs", "use crate::c::C;"), ("c.rs", "use crate::{\n    a::A,\n};")];
+        let expected = [
+            "storage:0: a ring: a -> b -> c -> a",
+            "storage/src/a.rs:1: b::B",
+            "storage/src/b.rs:1: c::C",
+            "storage/src/c.rs:2: a::A",
+        ];
+        assert_eq!(rings_with("storage", &files), [expected.join("\n    ")]);
+    }
+
+    #[test]
+    fn tests_comments_aliases_and_inner_modules_make_no_ring() {
+        for files in [
+            &[("b.rs", "/// See [`crate::a`].\nconst B: &str = \"crate::a\";")][..],
+            &[("b.rs", "#[cfg(test)]\nmod tests { use crate::a::A; }")],
+            &[("b.rs", "#[cfg(test)]\nmod tests;"), ("b/tests.rs", "use crate::a::A;")],
+            &[("b.rs", "use crate::deprecated::*;"), ("deprecated.rs", "use crate::a::A;")],
+            &[("b.rs", "mod inner { use super::a; }"), ("b/other.rs", "use super::a;")],
+            &[("b.rs", "use crate::c::{a, C};\nuse other::a;")],
+        ] {
+            assert_eq!(rings_with("storage", files), [""; 0], "{files:?}");
+        }
     }
 
     #[test]

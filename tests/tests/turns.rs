@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::GroupId;
-use polyraft_actors::link::messages::SendEnvelopes;
-use polyraft_actors::node::directory::GroupCell;
+use polyraft_actors::directory::GroupCell;
+use polyraft_actors::messages::link::SendEnvelopes;
 use polyraft_actors::runtime::tally::{self, Tally};
 use polyraft_tests::ledger::command;
 use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, propose, simulate};

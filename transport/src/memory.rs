@@ -55,21 +55,21 @@ struct State {
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// Ascending pairs that are kept apart.
     parted: BTreeSet<(NodeId, NodeId)>,
-    lives: u64,
+    incarnations: u64,
     /// Ascending pairs that have a task.
     pairs: BTreeSet<(NodeId, NodeId)>,
 }
 
 struct Node {
     /// Tells a node from the one of the same id before it.
-    life: u64,
+    incarnation: u64,
     events: Arc<dyn TransportEvents>,
     peers: BTreeMap<NodeId, Link>,
 }
 
 struct Link {
     /// Tells a link from the one to the same peer before it.
-    life: u64,
+    incarnation: u64,
     address: String,
     lanes: Option<Arc<Lanes>>,
     traffic: Arc<Traffic>,
@@ -77,9 +77,9 @@ struct Link {
 }
 
 impl Link {
-    fn new(life: u64) -> Self {
+    fn new(incarnation: u64) -> Self {
         let (address, lanes, traffic, connects) = Default::default();
-        Self { life, address, lanes, traffic, connects }
+        Self { incarnation, address, lanes, traffic, connects }
     }
 }
 
@@ -106,12 +106,15 @@ impl MemoryNetwork {
         events: Arc<dyn TransportEvents>,
         handle: Handle,
     ) -> MemoryTransport {
-        let life = self.shared.change(|state| {
-            state.lives += 1;
-            state.nodes.insert(node, Node { life: state.lives, events, peers: BTreeMap::new() });
-            state.lives
+        let incarnation = self.shared.change(|state| {
+            state.incarnations += 1;
+            state.nodes.insert(
+                node,
+                Node { incarnation: state.incarnations, events, peers: BTreeMap::new() },
+            );
+            state.incarnations
         });
-        MemoryTransport { shared: self.shared.clone(), node, life, handle }
+        MemoryTransport { shared: self.shared.clone(), node, incarnation, handle }
     }
 
     /// Loses every frame from `from` to `to`, silently; the link stays up.
@@ -139,7 +142,7 @@ impl MemoryNetwork {
 pub struct MemoryTransport {
     shared: Arc<Shared>,
     node: NodeId,
-    life: u64,
+    incarnation: u64,
     handle: Handle,
 }
 
@@ -149,7 +152,7 @@ impl Transport for MemoryTransport {
             return Err(SendError::TooLarge);
         }
         let mut state = self.shared.lock();
-        let node = state.node(self.node, self.life).ok_or(SendError::Disconnected)?;
+        let node = state.node(self.node, self.incarnation).ok_or(SendError::Disconnected)?;
         let link = node.peers.get(&peer).ok_or(SendError::UnknownPeer)?;
         let lanes = link.lanes.as_ref().ok_or(SendError::Disconnected)?;
         if lanes[lane as usize].push(frame) { Ok(()) } else { Err(SendError::Full) }
@@ -157,14 +160,15 @@ impl Transport for MemoryTransport {
 
     fn set_peers(&self, peers: &[PeerAddress]) {
         let missing = self.shared.change(|state| {
-            let State { nodes, lives, .. } = state;
-            let node = nodes.get_mut(&self.node).filter(|node| node.life == self.life);
+            let State { nodes, incarnations, .. } = state;
+            let node =
+                nodes.get_mut(&self.node).filter(|node| node.incarnation == self.incarnation);
             let Some(node) = node else { return Vec::new() };
             node.peers.retain(|id, _| peers.iter().any(|peer| peer.node == *id));
             let others = || peers.iter().filter(|peer| peer.node != self.node);
             for peer in others() {
-                *lives += 1;
-                let link = node.peers.entry(peer.node).or_insert_with(|| Link::new(*lives));
+                *incarnations += 1;
+                let link = node.peers.entry(peer.node).or_insert_with(|| Link::new(*incarnations));
                 link.address.clone_from(&peer.address);
             }
             others()
@@ -180,7 +184,7 @@ impl Transport for MemoryTransport {
 
     fn link_status(&self) -> Vec<LinkStatus> {
         let mut state = self.shared.lock();
-        let Some(node) = state.node(self.node, self.life) else { return Vec::new() };
+        let Some(node) = state.node(self.node, self.incarnation) else { return Vec::new() };
         let status = |(id, link): (&NodeId, &Link)| LinkStatus {
             peer: *id,
             address: link.address.clone(),
@@ -198,7 +202,7 @@ impl Transport for MemoryTransport {
 
     fn shutdown(&self) {
         self.shared.change(|state| {
-            if state.node(self.node, self.life).is_some() {
+            if state.node(self.node, self.incarnation).is_some() {
                 state.nodes.remove(&self.node);
             }
         });
@@ -221,8 +225,8 @@ struct Pair {
 #[derive(Clone)]
 struct End {
     node: NodeId,
-    life: u64,
-    link_life: u64,
+    incarnation: u64,
+    link_incarnation: u64,
     events: Arc<dyn TransportEvents>,
     traffic: Arc<Traffic>,
 }
@@ -236,8 +240,9 @@ async fn keep_pair(shared: Weak<Shared>, (a, b): (NodeId, NodeId), topology: Arc
         changed.as_mut().enable();
         let Some(network) = shared.upgrade() else { return };
         let wanted = network.lock().ends(a, b);
-        let lives = |ends: &[End; 2]| ends.each_ref().map(|end| (end.life, end.link_life));
-        if pair.as_ref().map(|pair| lives(&pair.ends)) != wanted.as_ref().map(lives) {
+        let incarnations =
+            |ends: &[End; 2]| ends.each_ref().map(|end| (end.incarnation, end.link_incarnation));
+        if pair.as_ref().map(|pair| incarnations(&pair.ends)) != wanted.as_ref().map(incarnations) {
             if let Some(old) = pair.take() {
                 disconnect(&network, old);
             }
@@ -255,7 +260,7 @@ fn connect(network: &Arc<Shared>, ends: [End; 2]) -> Option<Pair> {
         let lanes: Arc<Lanes> = Arc::new(std::array::from_fn(|_| Arc::default()));
         {
             let mut state = network.lock();
-            let link = state.node(from.node, from.life)?.peers.get_mut(&to.node)?;
+            let link = state.node(from.node, from.incarnation)?.peers.get_mut(&to.node)?;
             link.lanes = Some(lanes.clone());
             link.connects += 1;
         }
@@ -276,11 +281,11 @@ fn disconnect(network: &Shared, pair: Pair) {
         let (end, other) = (&pair.ends[end], &pair.ends[other]);
         let mut state = network.lock();
         if let Some(link) =
-            state.node(end.node, end.life).and_then(|node| node.peers.get_mut(&other.node))
+            state.node(end.node, end.incarnation).and_then(|node| node.peers.get_mut(&other.node))
         {
             link.lanes = None;
         }
-        let peer = state.node(other.node, other.life);
+        let peer = state.node(other.node, other.incarnation);
         let is_removed = peer.is_some_and(|peer| !peer.peers.contains_key(&end.node));
         drop(state);
         end.events.on_disconnected(other.node);
@@ -342,8 +347,8 @@ impl Shared {
 }
 
 impl State {
-    fn node(&mut self, id: NodeId, life: u64) -> Option<&mut Node> {
-        self.nodes.get_mut(&id).filter(|node| node.life == life)
+    fn node(&mut self, id: NodeId, incarnation: u64) -> Option<&mut Node> {
+        self.nodes.get_mut(&id).filter(|node| node.incarnation == incarnation)
     }
 
     /// Both ends, if the two nodes may be connected.
@@ -356,8 +361,8 @@ impl State {
             let link = node.peers.get(&peer)?;
             Some(End {
                 node: id,
-                life: node.life,
-                link_life: link.life,
+                incarnation: node.incarnation,
+                link_incarnation: link.incarnation,
                 events: node.events.clone(),
                 traffic: link.traffic.clone(),
             })

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_core::membership::founding::Contact;
+use polyraft_core::ports::Contact;
 use polyraft_core::ports::{Lane, Transport};
 use polyraft_transport::{
     ClusterName, Identity, QuicConfig, QuicTransport, Refusal, StartError, WireVersion,
@@ -30,8 +30,8 @@ struct Scene {
     healthy: QuicNode,
 }
 
-/// A healthy link stays up on a machine that is too busy for beats, too.
-const PATIENT: Duration = Duration::from_secs(10);
+/// A healthy link stays up on a machine that is too busy for keepalives, too.
+const LONG_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Scene {
     fn new() -> Self {
@@ -40,10 +40,11 @@ impl Scene {
             config(1, "127.0.0.1:0", authority.identity(1))
                 .frame_timeout(Duration::from_millis(500))
                 .handshake_timeout(Duration::from_millis(900))
-                .idle_timeout(PATIENT)
+                .idle_timeout(LONG_IDLE_TIMEOUT)
         };
         let target = QuicNode::with_config(settings(), runtime.handle());
-        let patient = config(2, "127.0.0.1:0", authority.identity(2)).idle_timeout(PATIENT);
+        let patient =
+            config(2, "127.0.0.1:0", authority.identity(2)).idle_timeout(LONG_IDLE_TIMEOUT);
         let healthy = QuicNode::with_config(patient, runtime.handle());
         join((1, &target), (2, &healthy));
         // Nobody listens at node 3's address: it has to dial.
@@ -168,7 +169,7 @@ impl Script {
     fn new(bytes: &[u8]) -> Self {
         let preamble = |lane| vec![1, lane, 0, 0, 0, 0, 0, 0, 0, 9];
         let mut preambles: Vec<_> = (0..=3).map(preamble).collect();
-        // Its data, the number of its life, and its round of certificates.
+        // Its data, its incarnation, and its round of certificates.
         preambles[0].extend([0; 24]);
         Self { preambles, bytes: bytes.to_vec(), pause: Duration::ZERO, finish: false }
     }
@@ -355,7 +356,7 @@ fn the_highest_common_wire_version_is_spoken() {
     assert!(!new.connected(3) && new.connected(1));
 }
 
-/// Goal: a node knows whom it can ask before it founds groups, and why it cannot ask the others. Method: a peer
+/// Goal: a node knows whom it can ask before it bootstraps groups, and why it cannot ask the others. Method: a peer
 /// of wire version 1, one of this version, and one that does not list the node.
 #[test]
 fn a_peer_that_cannot_be_asked_is_known_by_its_reason() {

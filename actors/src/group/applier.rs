@@ -1,4 +1,4 @@
-//! Applier: the actor that keeps one group's state machine, and its [scheduler](super::apply_scheduler).
+//! Applier: the actor that keeps one group's state machine, and its [scheduler](crate::apply::scheduler).
 //!
 //! ```text
 //! held answers, flush intervals, Flushed ─→ Applier ─→ scheduler ←─ Group, stale reads, workers
@@ -7,65 +7,35 @@
 //! The machine never runs on this actor's thread: slices, bounded in bytes and time, run on workers. So a slow machine
 //! delays neither its siblings nor its own group's heartbeats (AP-10, AP-12, TK-3).
 //!
-//! Promise: no slice begins while this actor stands still, or after it is gone. A panic of the machine is a panic of
+//! Promise: no slice begins while this actor is stalled, or after it is gone. A panic of the machine is a panic of
 //! this actor, and the supervisor rebuilds the group from what is durable.
 
-use std::any::Any;
 use std::panic::resume_unwind;
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix::prelude::*;
 use polyraft_core::apply::executor::Executor;
 
-use crate::group::apply_scheduler::{ApplyPorts, ApplyScheduler};
-use crate::group::entry_metrics::EntryMetrics;
-use crate::group::held_answers::HOLD_SWEEP;
-use crate::group::messages::{Applied, ApplyFailed, FlushTick, FlusherReplaced, HoldAnswers};
-use crate::node::directory::GroupCell;
-use crate::node::messages::{Flush, Flushed};
-use crate::node::stall::Stall;
+pub use crate::apply::config::ApplierConfig;
+use crate::apply::scheduler::{ApplyPorts, ApplyScheduler, Panicked};
+use crate::directory::GroupCell;
+use crate::messages::disk::{Flush, Flushed};
+use crate::messages::group::{Applied, ApplyFailed, FlushTick, FlusherReplaced, HoldAnswers};
+use crate::proposals::entry_metrics::EntryMetrics;
+use crate::proposals::held_answers::HOLD_SWEEP;
 use crate::runtime::clock::Clock;
 use crate::runtime::guard::{DownGuard, Kill};
 use crate::runtime::mailbox::messages;
+use crate::runtime::stall::Stall;
 use crate::runtime::workers::Workers;
 
-messages!(Panicked, Resume, SweepHeld);
-
-/// Fact from a worker: a slice has panicked. At most one per life.
-pub(super) struct Panicked(pub Box<dyn Any + Send>);
+messages!(Resume, SweepHeld);
 
 /// To itself: a stall is over.
 struct Resume;
 
 /// To itself, while answers wait: some may have waited long enough. One at a time.
 struct SweepHeld;
-
-/// The bounds of an applier.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ApplierConfig {
-    /// Charged bytes of one slice, never less than one entry.
-    pub slice_bytes_max: usize,
-    /// After this long a slice ends with its current entry, so that queries get their turn.
-    pub slice_duration_max: Duration,
-    /// Bytes in the write buffer that start a flush. At twice as many, with a flush outstanding,
-    /// applying waits.
-    pub flush_bytes: usize,
-    /// Queries that may wait for their index, and as many answers to forwarded proposals; an answer
-    /// beyond that does not wait.
-    pub queries_max: usize,
-}
-
-impl Default for ApplierConfig {
-    fn default() -> Self {
-        Self {
-            slice_bytes_max: 1 << 20,
-            slice_duration_max: Duration::from_millis(5),
-            flush_bytes: 4 << 20,
-            queries_max: 65_536,
-        }
-    }
-}
 
 /// Whom an applier works with.
 pub struct ApplierPorts {
@@ -86,22 +56,34 @@ pub struct ApplierPorts {
 
 /// The actor.
 pub struct Applier {
-    scheduler: Arc<ApplyScheduler>,
+    scheduler: Arc<ApplyScheduler<GroupCell>>,
     sweeping: bool,
     _guard: DownGuard,
 }
 
 impl Applier {
-    /// An applier for one life of a group. It opens `scheduler`, which was made for the state of `executor`.
+    /// An applier for one incarnation of a group. It opens `scheduler`, which was made for the state of `executor`.
     pub fn new(
-        scheduler: Arc<ApplyScheduler>,
+        scheduler: Arc<ApplyScheduler<GroupCell>>,
         executor: Executor,
         ports: ApplierPorts,
         guard: DownGuard,
         ctx: &Context<Self>,
     ) -> Self {
         let (flushed, panicked) = (ctx.address().recipient(), ctx.address().recipient());
-        scheduler.open(Box::new(executor), ApplyPorts { ports, flushed, panicked });
+        let ApplierPorts { workers, clock, flusher, cell, applied, failed, metrics } = ports;
+        let ports = ApplyPorts {
+            workers,
+            clock,
+            flusher,
+            cell,
+            applied,
+            failed,
+            metrics,
+            flushed,
+            panicked,
+        };
+        scheduler.open(Box::new(executor), ports);
         Self { scheduler, sweeping: false, _guard: guard }
     }
 

@@ -17,31 +17,33 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use polyraft_core::cluster::cluster_version::{WITH_LONG_KEYS, WITH_REGISTRY};
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, NodeId, Term};
-use polyraft_core::membership::cluster_version::{WITH_LONG_KEYS, WITH_REGISTRY};
 use polyraft_core::prefetch;
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::compression::CompressionConfig;
 use polyraft_core::proposals::priority::Priority;
-use polyraft_core::proposals::propose_batcher::{ProposeBatcher, RefuseReason, Refused};
+use polyraft_core::proposals::propose_batcher::{ProposeBatcher, Refused};
 use polyraft_core::raft::output::Refusal;
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::{Body, Envelope, Forward};
 use tokio::sync::watch;
 
-use crate::group::entry_metrics::EntryMetrics;
-use crate::group::held_answers::HeldAnswer;
-use crate::group::messages::{
+use crate::directory::{Directory, GroupCell};
+use crate::link::outgoing;
+use crate::messages::group::{
     BatchDecided, BatcherMail, CommitLearned, ForwardOutcome, Forwarded, ForwardsLost,
     GetBatcherStats, GroupMail, HoldAnswers, LeaderChanged, Propose, Submit, SubmitRefused,
 };
-use crate::group::proposal::{BatchCredit, BatchWaiters, Creditor, UnitReply, UnitWaiter};
-use crate::group::proposal_trace::{TraceOutlet, TracedUnit};
-use crate::group::remote_reply::{Asked, RemoteReply};
-use crate::link::outgoing;
-use crate::node::directory::{Directory, GroupCell};
+use crate::proposals::entry_metrics::EntryMetrics;
+use crate::proposals::held_answers::HeldAnswer;
+use crate::proposals::proposal::{
+    BatchCredit, BatchWaiters, Creditor, UnitReply, UnitWaiter, refusal,
+};
+use crate::proposals::proposal_trace::{TraceOutlet, TracedUnit};
+use crate::proposals::remote_reply::{Asked, RemoteReply};
 use crate::runtime::address::Mailbox;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
@@ -52,14 +54,14 @@ use crate::runtime::mailbox::deliver_fact;
 /// Units forwarded and unanswered, beyond which the rest waits in the queue.
 const FORWARDS_MAX: usize = 16_384;
 /// Pause after a node, this one included, said that it does not lead, before units are sent to it
-/// again: a leader that hands over refuses proposals until that has succeeded or failed.
+/// again: a leader refuses proposals until its leadership transfer has succeeded or failed.
 const REFORWARD_PAUSE: Duration = Duration::from_millis(10);
 /// How often forwarded units are held against their deadlines: a link may lose them silently.
 const FORWARD_SWEEP: Duration = Duration::from_millis(100);
 
 const VALID: &str = "the node checks its batching";
 
-/// Who a batcher sends to, in one life of its group.
+/// Where a batcher sends to, in one incarnation of its group.
 pub struct BatcherPorts {
     /// The group.
     pub group: Arc<Inbox<GroupMail>>,
@@ -131,7 +133,7 @@ pub struct Batcher {
 }
 
 impl Batcher {
-    /// A batcher for one life of a group. `first_request` must not repeat ids of an earlier life.
+    /// A batcher for one incarnation of a group. `first_request` must not repeat ids of an earlier incarnation.
     pub fn new(
         group: GroupId,
         batching: BatchConfig,
@@ -210,7 +212,7 @@ impl Batcher {
             let reply = UnitReply::Remote(RemoteReply::new(Asked {
                 port: self.ports.directory.clone(),
                 group: self.group,
-                replica: self.ports.cell.look(|status| status.replica),
+                replica: self.ports.cell.with_status(|status| status.replica),
                 by: (peer, from),
                 request_id,
             }));
@@ -247,7 +249,7 @@ impl Batcher {
         {
             self.batcher.reconfigure(batching).expect(VALID);
         }
-        self.hand_over_held();
+        self.send_held();
         for waiter in self.batcher.expire(now) {
             let (group, deadline) = (self.group, waiter.deadline);
             waiter.reply.send(Err(ProposeError::Expired { group, deadline }));
@@ -313,8 +315,10 @@ impl Batcher {
         unit: Unit,
         waiter: Waiter,
     ) -> Option<Envelope> {
-        let (from, to) =
-            self.ports.cell.look(|s| Some((s.replica, s.configuration.replica_on(peer)?)))?;
+        let (from, to) = self
+            .ports
+            .cell
+            .with_status(|s| Some((s.replica, s.configuration.replica_on(peer)?)))?;
         let request_id = self.next_request;
         self.next_request += 1;
         let timeout = waiter.expires.since(now);
@@ -327,7 +331,7 @@ impl Batcher {
 
     /// The applier answers once it has applied them. That the leader has done so proves that they are
     /// committed, which this replica would otherwise learn with the next append or heartbeat.
-    fn hand_over_held(&mut self) {
+    fn send_held(&mut self) {
         if let Some((index, term)) = self.held.iter().map(HeldAnswer::at).max() {
             deliver_fact(&self.ports.hold, HoldAnswers(std::mem::take(&mut self.held)));
             deliver_fact(&*self.ports.group, CommitLearned { index, term });
@@ -392,18 +396,6 @@ impl Batcher {
     fn not_leader(&self) -> ProposeError {
         let LeaderChanged { term, leader, .. } = self.leader;
         ProposeError::NotLeader { group: self.group, term, leader }
-    }
-}
-
-/// The caller's error for a unit that was not queued.
-pub(crate) fn refusal(group: GroupId, reason: RefuseReason, deadline: Duration) -> ProposeError {
-    let max = polyraft_core::limits::BATCH_COMMANDS_MAX;
-    match reason {
-        RefuseReason::Length { commands } => ProposeError::BatchLength { group, commands, max },
-        RefuseReason::TooLarge { bytes, max } => ProposeError::TooLarge { group, bytes, max },
-        RefuseReason::Expired => ProposeError::Expired { group, deadline },
-        RefuseReason::Stopped => ProposeError::Stopped { group },
-        _ => ProposeError::Overloaded { group, what: "the propose queue" },
     }
 }
 
@@ -477,7 +469,7 @@ impl Handler<SubmitRefused> for Batcher {
             Refusal::ApplyBacklogFull => "the apply backlog",
             Refusal::UncommittedFull | Refusal::ChangePending => "the uncommitted log",
             Refusal::NotLeader => {
-                // A leader that hands over; who it is otherwise has been told already.
+                // The leader is transferring leadership. In any other case the batcher already knows the new leader.
                 if self.leader.leads {
                     self.hold_until = self.now().after(REFORWARD_PAUSE);
                 }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! It decides nothing and keeps no more than since when. Several inputs are observed at once: a replica
-//! that stood and won in between has started an election that took no time.
+//! that campaigned and won in between has started an election that took no time.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use polyraft_core::ids::Term;
 use polyraft_core::status::{GroupEvent, GroupStatus, Role};
 use polyraft_core::time::Moment;
 
-/// Since when the replica stands, and knows no leader.
+/// Since when the replica campaigns, and knows no leader.
 #[derive(Debug)]
 pub(crate) struct ElectionWatch {
-    standing_since: Option<Moment>,
+    campaigning_since: Option<Moment>,
     leaderless_since: Option<Moment>,
     term: Term,
 }
 
-/// What one look has seen.
+/// The result of one observation.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// It has begun to stand.
+    /// It has begun to campaign.
     started: bool,
-    /// It has won, so long after it began to stand.
+    /// It has won, after a campaign of this length.
     won_after: Option<Duration>,
     /// It knows a leader again, after so long.
     leaderless_for: Option<Duration>,
@@ -35,12 +35,12 @@ pub(crate) struct Seen {
 }
 
 impl ElectionWatch {
-    /// A watch over a replica whose life begins `now` in `term`, without a leader.
+    /// A watch over a replica whose incarnation begins `now` in `term`, without a leader.
     pub(crate) fn new(now: Moment, term: Term) -> Self {
-        Self { standing_since: None, leaderless_since: Some(now), term }
+        Self { campaigning_since: None, leaderless_since: Some(now), term }
     }
 
-    /// Looks at what the replica says of itself now, and at what happened since the last look.
+    /// Observes the replica's status, and the events since the last call.
     pub(crate) fn observe(
         &mut self,
         now: Moment,
@@ -48,20 +48,20 @@ impl ElectionWatch {
         events: &[GroupEvent],
     ) -> Seen {
         let won = events.iter().any(|event| matches!(event, GroupEvent::BecameLeader { .. }));
-        let stands = matches!(status.role, Role::PreCandidate | Role::Candidate);
+        let campaigns = matches!(status.role, Role::PreCandidate | Role::Candidate);
         let mut seen = Seen {
-            started: (won || stands) && self.standing_since.is_none(),
+            started: (won || campaigns) && self.campaigning_since.is_none(),
             term_changed: status.term > self.term,
             ..Seen::default()
         };
         self.term = status.term;
         if seen.started {
-            self.standing_since = Some(now);
+            self.campaigning_since = Some(now);
         }
         if won {
-            seen.won_after = self.standing_since.take().map(|since| now.since(since));
-        } else if !stands {
-            self.standing_since = None;
+            seen.won_after = self.campaigning_since.take().map(|since| now.since(since));
+        } else if !campaigns {
+            self.campaigning_since = None;
         }
         match status.leader {
             None => drop(self.leaderless_since.get_or_insert(now)),
@@ -120,10 +120,10 @@ mod tests {
     }
 
     #[test]
-    fn an_election_lasts_from_standing_to_leading() {
+    fn an_election_lasts_from_campaigning_to_leading() {
         let mut watch = ElectionWatch::new(at(0), Term::new(1));
-        let stands = watch.observe(at(100), &status(Role::PreCandidate, 1, None), &[]);
-        assert_eq!(stands, Seen { started: true, ..Seen::default() });
+        let campaigns = watch.observe(at(100), &status(Role::PreCandidate, 1, None), &[]);
+        assert_eq!(campaigns, Seen { started: true, ..Seen::default() });
         let goes_on = watch.observe(at(120), &status(Role::Candidate, 2, None), &[]);
         assert_eq!(goes_on, Seen { term_changed: true, ..Seen::default() });
         let leads = watch.observe(at(150), &status(Role::Leader, 2, Some(1)), &won(2));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn one_who_wins_between_two_looks_has_stood() {
+    fn a_win_between_two_observations_counts_as_a_campaign() {
         let mut watch = ElectionWatch::new(at(0), Term::default());
         let seen = watch.observe(at(10), &status(Role::Leader, 1, Some(1)), &won(1));
         let expected =

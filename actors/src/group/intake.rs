@@ -6,12 +6,13 @@ use polyraft_core::raft::output::{Refused, StepError};
 use polyraft_core::status::Role;
 use polyraft_core::time::Moment;
 
-use crate::group::messages::{
+use crate::group::{Group, ReadWaiter, SPENT};
+use crate::messages::disk::AppendPersisted;
+use crate::messages::group::{
     CommitLearned, ConfirmIndex, GroupMail, PeerMessage, Read, Submit, SubmitRefused,
 };
-use crate::group::{Group, ReadWaiter, SPENT};
+use crate::messages::supervisor::ReplicaStale;
 use crate::metric_catalogue::Stage;
-use crate::node::messages::{AppendPersisted, ReplicaStale};
 use crate::runtime::mailbox::deliver_fact;
 
 /// Reads that may wait for a leader's confirmation, one queue for all of a group's callers here.

@@ -1,12 +1,12 @@
 //! Members: what a reconciler asks of a group that is led here.
 //!
-//! Not here: what it wants ([`polyraft_core::membership::steward`]), and whether that is possible now
+//! Not here: what it wants ([`polyraft_core::cluster::reconciler`]), and whether that is possible now
 //! ([`polyraft_core::raft::replica`]).
 
 use actix::prelude::*;
 
 use crate::group::Group;
-use crate::group::messages::{ChangeMembers, GetProgress};
+use crate::messages::group::{ChangeMembers, GetProgress};
 
 impl Handler<GetProgress> for Group {
     type Result = ();

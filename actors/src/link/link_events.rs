@@ -11,7 +11,7 @@
 //!
 //! Promise: order within (peer, group, lane) is kept. A group whose inbox is full loses messages,
 //! as a network may, and Raft repeats them; a proposal that finds its batcher full, or its group
-//! between two lives, is answered at once: nobody waits for what nobody has.
+//! between two incarnations, is answered at once: nobody waits for what nobody has.
 //! Not here: who the sender is (`polyraft-transport` has authenticated it), and whether a message is
 //! acceptable (`polyraft_core::raft::validate`).
 
@@ -22,27 +22,27 @@ use bytes::Bytes;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::log_tally::LogTally;
-use polyraft_core::membership::peer_data::Caller;
-use polyraft_core::ports::{Lane, PeerAddress, TransportEvents};
+use polyraft_core::ports::{Caller, Lane, PeerAddress, TransportEvents};
 use polyraft_core::wire;
-use polyraft_core::wire::beat_wire::{self, BeatFrame};
-use polyraft_core::wire::copy_wire::{self, CopyFrame};
-use polyraft_core::wire::founding_wire;
+use polyraft_core::wire::bootstrap_wire;
+use polyraft_core::wire::heartbeat_wire::{self, HeartbeatFrame};
 use polyraft_core::wire::long_wire::{self, LongReceiver};
 use polyraft_core::wire::message::{Body, Envelope, Forward, ForwardReply, Freshness, Query};
 use polyraft_core::wire::registry_wire::{self, RegistryFrame};
+use polyraft_core::wire::snapshot_wire::{self, SnapshotFrame};
 
-use crate::group::messages::{self, ForwardOutcome, Forwarded, PeerMessage, Read};
-use crate::group::proposal_trace::TracedUnit;
-use crate::group::remote_reply::{Asked, ReadReplyTo, RemoteReader};
-use crate::link::messages::{Connection, Writable};
-use crate::node::directory::{Directory, GroupAddrs, GroupCell};
-use crate::node::founder::Founder;
-use crate::node::messages::{Called, CopyArrived, RegistryArrived};
+use crate::cluster::bootstrap::Bootstrapper;
+use crate::directory::{Directory, GroupAddrs, GroupCell};
+use crate::messages::group::{ForwardOutcome, Forwarded, PeerMessage, Read};
+use crate::messages::link::{Connection, Writable};
+use crate::messages::reconciler::{Called, RegistryArrived};
+use crate::messages::snapshot::SnapshotArrived;
+use crate::proposals::proposal_trace::TracedUnit;
+use crate::proposals::remote_reply::{Asked, ReadReplyTo, RemoteReader};
 use crate::runtime::clock::Clock;
 use crate::runtime::mailbox::{ActorKind, Offer, deliver_fact, offer};
 
-/// A group on this node, with its actors unless it is between two lives.
+/// A group on this node, with its actors unless it is between two incarnations.
 type Found = (Option<Arc<GroupAddrs>>, Arc<GroupCell>);
 
 /// Receives what the transport has for this node.
@@ -51,7 +51,7 @@ pub struct LinkEvents {
     directory: Arc<Directory>,
     clock: Arc<dyn Clock>,
     refused: LogTally,
-    founder: Option<Arc<Founder>>,
+    bootstrapper: Option<Arc<Bootstrapper>>,
     long: Mutex<BTreeMap<NodeId, LongReceiver>>,
 }
 
@@ -63,38 +63,38 @@ impl LinkEvents {
             directory,
             clock,
             refused: LogTally::default(),
-            founder: None,
+            bootstrapper: None,
             long: Mutex::default(),
         }
     }
 
-    /// The same, with someone to tell how peers stand before groups are founded.
+    /// The same, with a bootstrapper that gets the peers' bootstrap status.
     #[must_use]
-    pub fn with_founder(self, founder: Option<Arc<Founder>>) -> Self {
-        Self { founder, ..self }
+    pub fn with_bootstrapper(self, bootstrapper: Option<Arc<Bootstrapper>>) -> Self {
+        Self { bootstrapper, ..self }
     }
 
     fn receive(&self, from: NodeId, frame: Bytes) {
-        if founding_wire::is_founding_frame(&frame) {
-            return match (founding_wire::decode(frame), &self.founder) {
-                (Ok(status), Some(founder)) => founder.heard(from, status),
+        if bootstrap_wire::is_bootstrap_frame(&frame) {
+            return match (bootstrap_wire::decode(frame), &self.bootstrapper) {
+                (Ok(status), Some(bootstrapper)) => bootstrapper.heard(from, status),
                 (Ok(_), None) => {}
                 (Err(error), _) => self.refuse(from, &error),
             };
         }
-        if beat_wire::is_beat_frame(&frame) {
-            return match BeatFrame::decode(frame) {
-                Ok(beat) => {
+        if heartbeat_wire::is_heartbeat_frame(&frame) {
+            return match HeartbeatFrame::decode(frame) {
+                Ok(heartbeat) => {
                     let now = self.clock.now();
-                    self.directory.beats.heard(&self.directory, from, beat, now);
+                    self.directory.beats.heard(&self.directory, from, heartbeat, now);
                 }
                 Err(error) => self.refuse(from, &error),
             };
         }
-        if copy_wire::is_copy_frame(&frame) {
-            return match (CopyFrame::decode(frame), self.directory.copier()) {
-                (Ok(frame), Some(copier)) => {
-                    let _ = offer(&copier, ActorKind::Copier, CopyArrived { from, frame });
+        if snapshot_wire::is_snapshot_frame(&frame) {
+            return match (SnapshotFrame::decode(frame), self.directory.snapshot_transfer()) {
+                (Ok(frame), Some(transfer)) => {
+                    let _ = offer(&transfer, ActorKind::Copier, SnapshotArrived { from, frame });
                 }
                 (Ok(_), None) => {}
                 (Err(error), _) => self.refuse(from, &error),
@@ -171,8 +171,8 @@ impl LinkEvents {
     }
 
     fn reconnected(&self, peer: NodeId) {
-        if let Some(founder) = &self.founder {
-            founder.reconnected(peer);
+        if let Some(bootstrapper) = &self.bootstrapper {
+            bootstrapper.reconnected(peer);
         }
     }
 
@@ -263,7 +263,7 @@ impl LinkEvents {
                 let _ = offer(&*addrs.group_inbox, ActorKind::Group, read);
             }
             Freshness::AtLeast(at_least) => {
-                addrs.desk.ask(messages::Query { query, at_least, reply });
+                addrs.desk.ask(crate::messages::group::Query { query, at_least, reply });
             }
         }
     }
@@ -311,7 +311,11 @@ impl TransportEvents for LinkEvents {
         let is_removed = self.directory.elsewhere.has_removed(caller.node);
         if caller.has_groups && !is_removed {
             let member = PeerAddress { node: caller.node, address: caller.address.clone() };
-            if !self.founder.as_ref().is_some_and(|founder| founder.met_member(member)) {
+            if !self
+                .bootstrapper
+                .as_ref()
+                .is_some_and(|bootstrapper| bootstrapper.met_member(member))
+            {
                 self.directory.callers.called(&caller);
             }
             self.wake_reconciler();
@@ -342,7 +346,7 @@ mod tests {
     const GROUP: GroupId = GroupId::new(1);
     const PEER: NodeId = NodeId::new(2);
 
-    /// The answer of a node whose group is between two lives.
+    /// The answer of a node whose group is between two incarnations.
     fn answer_while_restarting(body: Body) -> Option<Envelope> {
         let directory = Arc::new(Directory::default());
         let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
@@ -358,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_for_a_group_between_two_lives_is_refused_at_once() {
+    fn a_proposal_for_a_restarting_group_is_refused_at_once() {
         let units = vec![unit(false, &["a"]), unit(false, &["b"])];
         let timeout = Duration::from_secs(1);
         let forward =

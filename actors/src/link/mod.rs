@@ -1,6 +1,8 @@
 //! Messages from and to peers.
 
 pub mod link_events;
-pub mod messages;
 pub(crate) mod outgoing;
 pub mod peer_link;
+
+#[doc(hidden)]
+pub use crate::deprecated::link::*;

@@ -14,8 +14,8 @@ use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::wire::message::{Body, Envelope};
 
-use crate::group::messages::{ForwardOutcome, PeerUnreachable};
-use crate::node::directory::Directory;
+use crate::directory::Directory;
+use crate::messages::group::{ForwardOutcome, PeerUnreachable};
 use crate::runtime::mailbox::{ActorKind, deliver_fact, offer};
 use crate::runtime::turn_end::at_turn_end;
 
@@ -24,10 +24,10 @@ pub(crate) fn send(
     directory: &Arc<Directory>,
     envelopes: impl IntoIterator<Item = Envelope, IntoIter: ExactSizeIterator>,
 ) {
-    at_turn_end(directory, envelopes, hand_over);
+    at_turn_end(directory, envelopes, send_to_links);
 }
 
-fn hand_over(directory: &Directory, envelopes: Vec<Envelope>) {
+fn send_to_links(directory: &Directory, envelopes: Vec<Envelope>) {
     let mut by_peer = BTreeMap::<NodeId, Vec<Envelope>>::new();
     for envelope in envelopes {
         by_peer.entry(envelope.to_node).or_default().push(envelope);

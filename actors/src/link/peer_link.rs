@@ -25,11 +25,11 @@ use polyraft_core::wire::long_wire::{self, LongSender, SHORT_BYTES_MAX};
 use polyraft_core::wire::message::Envelope;
 use polyraft_core::wire::outbox::{Outbox, OutboxLimits};
 
-use crate::group::messages::{ForwardsLost, PeerUnreachable};
-use crate::link::messages::{Connection, SendEnvelopes, Writable};
+use crate::directory::Directory;
 use crate::link::outgoing::{refuse_forward, report_unreachable};
-use crate::node::directory::Directory;
-use crate::node::messages::HeartbeatInterval;
+use crate::messages::group::{ForwardsLost, PeerUnreachable};
+use crate::messages::link::{Connection, SendEnvelopes, Writable};
+use crate::messages::tick::HeartbeatInterval;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::{ActorKind, Turn, messages, offer};
@@ -224,7 +224,7 @@ impl Handler<Connection> for PeerLink {
         for (_, cell) in self.directory.groups() {
             let Some(addrs) = cell.addrs() else { continue };
             // Only a leader knows what others have.
-            if cell.look(|status| status.role == Role::Leader) {
+            if cell.with_status(|status| status.role == Role::Leader) {
                 let _ = offer(&addrs.group, ActorKind::Group, PeerUnreachable { node });
             }
             let _ = offer(&addrs.batcher, ActorKind::Batcher, ForwardsLost { peer });

@@ -1,13 +1,13 @@
 //! Fencing: takes a node or a replica with stale data out of service, and keeps it there across restarts.
 //!
 //! Promise: a fence holds in this process at once, and is written down until that succeeds.
-//! Not here: the kinds of fences ([`polyraft_core::membership::fence`]).
+//! Not here: the kinds of fences ([`polyraft_core::cluster::fence`]).
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use polyraft_core::cluster::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
 use polyraft_core::ids::{GroupId, ReplicaId};
-use polyraft_core::membership::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
 
 use crate::node::node_parts::NodeParts;
 
@@ -89,7 +89,7 @@ impl NodeParts {
     /// Writes down why this node's replica of `group` is out of service.
     pub(crate) fn note_fence(&self, group: GroupId, fence: ReplicaFence) {
         let Some(cell) = self.directory.group(group) else { return };
-        let replica = cell.look(|status| status.replica);
+        let replica = cell.with_status(|status| status.replica);
         self.fencing.known().fences.replicas.insert(group, (replica, fence));
         self.save_fences();
     }

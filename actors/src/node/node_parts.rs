@@ -6,57 +6,57 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use actix::Addr;
+use polyraft_core::cluster::cluster_version;
+use polyraft_core::cluster::peer_data::{PeerRegister, Replacement};
 use polyraft_core::ids::{GroupId, NodeId};
-use polyraft_core::membership::cluster_version;
-use polyraft_core::membership::founding::Contact;
-use polyraft_core::membership::peer_data::{PeerRegister, Replacement};
-use polyraft_core::ports::{LogReader, LogStore, PeerAddress, StateStore, StorageError, Transport};
+use polyraft_core::ports::state_machine::StateMachine;
+use polyraft_core::ports::{
+    Contact, LogReader, LogStore, PeerAddress, StateStore, StorageError, Transport,
+};
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::compression::CompressionConfig;
 use polyraft_core::raft::compaction::Retention;
-use polyraft_core::state_machine::StateMachine;
 use polyraft_core::status::{CopyStatus, GroupEvent, Health};
 use polyraft_core::time::Moment;
 use polyraft_core::wire::outbox::OutboxLimits;
 use tokio::sync::watch;
 
+use crate::apply::config::ApplierConfig;
+use crate::cluster::bootstrap::{BootstrapPorts, Bootstrapper};
+use crate::cluster::cluster_memory::ClusterMemory;
+use crate::cluster::handle::ClusterHandle;
+use crate::cluster::registry_view::RegistryView;
 #[doc(hidden)]
 pub use crate::deprecated::FaultDeskMailbox;
-use crate::group::applier::ApplierConfig;
-use crate::group::entry_metrics::EntryMetrics;
+use crate::directory::Directory;
+use crate::directory::creation::CreateAndStart;
+use crate::disk::handle::DiskHandle;
+use crate::disk::log_writer::{LogWriter, LogWriterConfig};
+use crate::disk::log_writer_progress::LogWriterProgress;
+use crate::disk::state_flusher::{StateFlusher, StateFlusherConfig};
 use crate::group::log_share::LogShare;
-use crate::group::messages::ApplyFailed;
-use crate::group::proposal_trace::TraceSink;
-use crate::node::cluster_memory::ClusterMemory;
-use crate::node::creation::CreateAndStart;
-use crate::node::directory::Directory;
-use crate::node::fencing::Fencing;
-use crate::node::founder::Founder;
-use crate::node::lent_log::LogLender;
-use crate::node::log_writer::{LogWriter, LogWriterConfig};
-use crate::node::log_writer_progress::LogWriterProgress;
-use crate::node::lost_data::LostData;
-use crate::node::messages::{
-    Appends, GroupFailed, GroupRefused, InstallGroup, LookAround, RemoveGroup, ReplicaStale,
-    StorageFailed,
+use crate::messages::disk::Appends;
+use crate::messages::group::ApplyFailed;
+use crate::messages::supervisor::{
+    GroupFailed, GroupRefused, InstallGroup, RemoveGroup, ReplicaStale, StorageFailed, Supervise,
 };
-use crate::node::next_tick::Ticks;
-use crate::node::registry_client::RegistryCalls;
-use crate::node::registry_view::RegistryView;
-use crate::node::stall::Stall;
-use crate::node::state_flusher::{StateFlusher, StateFlusherConfig};
-use crate::node::tick::Tick;
-use crate::node::watchdog::{ArbiterStalls, Watchdog};
+use crate::node::fencing::Fencing;
+use crate::proposals::entry_metrics::EntryMetrics;
+use crate::proposals::proposal_trace::TraceSink;
 use crate::runtime::address::{Address, mailbox};
 use crate::runtime::clock::Clock;
 use crate::runtime::entropy::Entropy;
 use crate::runtime::guard::{Down, Kill};
+use crate::runtime::next_tick::Ticks;
 use crate::runtime::spawner::Spawner;
+use crate::runtime::stall::Stall;
 use crate::runtime::workers::Workers;
+use crate::timer::tick::Tick;
+use crate::timer::watchdog::{ArbiterStalls, Watchdog};
 
 mailbox! {
     /// The mailbox of the supervisor.
-    SupervisorMailbox: CreateAndStart, Down, InstallGroup, Kill, LookAround, RemoveGroup, Stall
+    SupervisorMailbox: CreateAndStart, Down, InstallGroup, Kill, Supervise, RemoveGroup, Stall
 }
 
 mailbox! {
@@ -113,11 +113,11 @@ pub struct NodeSettings {
     pub log_writer: LogWriterConfig,
     /// The state flusher's batches.
     pub state_flusher: StateFlusherConfig,
-    /// How often applied state is made durable, and how often the supervisor looks around.
+    /// How often applied state is made durable, and how often the supervisor checks its actors.
     pub flush_interval: Duration,
 }
 
-/// The actors that serve the whole node, in their current lives.
+/// The actors that serve the whole node, in their current incarnations.
 #[derive(Clone)]
 pub struct NodeActors {
     /// Owns the journal.
@@ -180,7 +180,7 @@ pub struct NodeParts {
     /// Where sampled proposals are told of, if anywhere.
     pub traces: Option<Arc<dyn TraceSink>>,
     /// Decides when the first groups may be created; without it they are created as they are asked for.
-    pub founder: Option<Arc<Founder>>,
+    pub founder: Option<Arc<Bootstrapper>>,
     /// Remembers which data each peer has.
     pub register: Arc<dyn PeerRegister>,
     /// Which nodes the cluster has, if it has a registry.
@@ -194,35 +194,24 @@ pub struct NodeParts {
 /// What is set while the node runs.
 #[derive(Default)]
 pub struct Slots {
-    log: Arc<LogLender>,
+    pub(crate) disk: DiskHandle,
+    pub(crate) cluster: ClusterHandle,
     actors: RwLock<Option<NodeActors>>,
     supervisor: RwLock<Option<Address<dyn SupervisorMailbox>>>,
     collector: OnceLock<Address<dyn FaultCollectorMailbox>>,
     watchdog: RwLock<Option<(Addr<Watchdog>, Arc<ArbiterStalls>)>>,
     stopping: AtomicBool,
-    storage_failed: OnceLock<String>,
-    /// Once they were set.
-    peers: RwLock<Option<Vec<PeerAddress>>>,
     batching: watch::Sender<Option<BatchConfig>>,
     pub(crate) metrics: Arc<EntryMetrics>,
-    pub(crate) registry_calls: RegistryCalls,
-    registry_view: RegistryView,
-    /// Whether the replicas that the node had at its start, or replaces, have voted.
-    pub(crate) has_arrived: AtomicBool,
-    /// Whether a flush waits for room.
-    pub(crate) is_state_full: Arc<AtomicBool>,
-    lost_data: LostData,
-    /// Groups that were founded here apart from the cluster's.
-    apart: Mutex<BTreeSet<GroupId>>,
-    /// As the copier said last.
-    copies: Mutex<Vec<CopyStatus>>,
+    /// As the snapshot transfer published them last.
+    snapshots: Mutex<Vec<CopyStatus>>,
     pub(crate) ticks: Arc<Ticks>,
 }
 
 impl NodeParts {
     /// The nodes that this one has links to, ascending.
     pub fn peers(&self) -> Vec<NodeId> {
-        let peers = self.slots.peers.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.slots.cluster.peers.read().unwrap_or_else(PoisonError::into_inner);
         let peers = peers.as_ref().unwrap_or(&self.listed).iter().map(|peer| peer.node);
         peers.filter(|peer| *peer != self.node).collect()
     }
@@ -231,10 +220,22 @@ impl NodeParts {
     pub fn set_peers(&self, mut peers: Vec<PeerAddress>) {
         peers.retain(|peer| peer.node != self.node);
         peers.sort_by_key(|peer| peer.node);
-        let mut current = self.slots.peers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.slots.cluster.peers.write().unwrap_or_else(PoisonError::into_inner);
         if current.as_ref() != Some(&peers) {
             self.transport.set_peers(&peers);
             *current = Some(peers);
+        }
+    }
+
+    /// What the bootstrapper needs for one step.
+    pub(crate) fn bootstrap_ports(&self) -> BootstrapPorts<'_> {
+        BootstrapPorts {
+            peers: self.peers(),
+            directory: &self.directory,
+            cluster: &self.cluster,
+            transport: &self.transport,
+            workers: &*self.workers,
+            clock: &self.clock,
         }
     }
 
@@ -266,12 +267,15 @@ impl NodeParts {
 
     /// Those whose data is lost, as far as anybody can tell.
     pub(crate) fn lost_data(&self) -> Vec<Replacement> {
-        self.slots.lost_data.look(&self.new_disks(), self.election_timeout() * LOST_AFTER_ELECTIONS)
+        self.slots
+            .cluster
+            .lost_data
+            .update(&self.new_disks(), self.election_timeout() * LOST_AFTER_ELECTIONS)
     }
 
     /// The registry as this node has read it last.
     pub fn registry_view(&self) -> &RegistryView {
-        &self.slots.registry_view
+        &self.slots.cluster.registry_view
     }
 
     /// Whether the cluster goes on without this node.
@@ -291,8 +295,8 @@ impl NodeParts {
         self.peers().into_iter().map(of).fold(cluster_version::NEWEST, u32::min)
     }
 
-    /// Whether this node has looked in vain for its cluster ever since its start. The nodes that it remembers may all have
-    /// been replaced while it was down, so that only its file can name a member.
+    /// Whether this node has searched in vain for its cluster ever since its start. The nodes that it remembers may all
+    /// have been replaced while it was down, so that only its file can name a member.
     pub(crate) fn is_stranded(&self) -> bool {
         let is_away = |node: &NodeId| self.transport.contact(*node) != Contact::Connected;
         self.clock.now().since_start() > self.election_timeout() * LOST_AFTER_ELECTIONS
@@ -302,25 +306,25 @@ impl NodeParts {
 
     /// The groups of this node that the cluster leaves alone, for it has others of the same ids or names.
     pub fn apart(&self) -> BTreeSet<GroupId> {
-        self.slots.apart.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.slots.cluster.apart.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Adds to [`Self::apart`].
     pub(crate) fn note_apart(&self, groups: Vec<GroupId>) {
-        let mut apart = self.slots.apart.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut apart = self.slots.cluster.apart.lock().unwrap_or_else(PoisonError::into_inner);
         for group in groups.into_iter().filter(|group| apart.insert(*group)) {
             tracing::error!(%group, "the cluster has another group of this id or name, and leaves this one alone");
         }
     }
 
-    /// The copies of groups' state that this node takes from others, at most some 100 ms old.
-    pub fn copies(&self) -> Vec<CopyStatus> {
-        self.slots.copies.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// The snapshots that this node is receiving, at most some 100 ms old.
+    pub fn incoming_snapshots(&self) -> Vec<CopyStatus> {
+        self.slots.snapshots.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces [`Self::copies`].
-    pub(crate) fn note_copies(&self, copies: Vec<CopyStatus>) {
-        *self.slots.copies.lock().unwrap_or_else(PoisonError::into_inner) = copies;
+    /// Replaces [`Self::incoming_snapshots`].
+    pub(crate) fn note_incoming_snapshots(&self, snapshots: Vec<CopyStatus>) {
+        *self.slots.snapshots.lock().unwrap_or_else(PoisonError::into_inner) = snapshots;
     }
 
     /// Whether this node's groups can lead, as far as that is the node's doing.
@@ -346,10 +350,10 @@ impl NodeParts {
     /// # Errors
     /// It had to be opened, and could not be.
     pub(crate) fn lend_log(&self) -> Result<Box<dyn LogStore>, StorageError> {
-        self.slots.log.lend(&*self.open_log)
+        self.slots.disk.log.lend(&*self.open_log)
     }
 
-    /// The supervisor's current life; `None` before the start.
+    /// The supervisor's current incarnation; `None` before the start.
     pub fn supervisor(&self) -> Option<Address<dyn SupervisorMailbox>> {
         self.slots.supervisor.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -366,13 +370,13 @@ impl NodeParts {
         self.slots.collector.get_or_init(start).clone()
     }
 
-    /// How long the arbiters kept others waiting, since the watchdog's current life began; `None`
+    /// How long the arbiters kept others waiting, since the watchdog's current incarnation began; `None`
     /// where nothing is watched.
     pub fn stalls(&self) -> Option<Arc<ArbiterStalls>> {
         self.watchdog().map(|(_, stalls)| stalls)
     }
 
-    /// The watchdog's current life; `None` where nothing is watched.
+    /// The watchdog's current incarnation; `None` where nothing is watched.
     pub fn watchdog(&self) -> Option<(Addr<Watchdog>, Arc<ArbiterStalls>)> {
         self.slots.watchdog.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -394,7 +398,7 @@ impl NodeParts {
 
     /// Why the stores failed, if one did.
     pub fn storage_failure(&self) -> Option<&str> {
-        self.slots.storage_failed.get().map(String::as_str)
+        self.slots.disk.failure.get().map(String::as_str)
     }
 
     /// Takes one group out of service on this node; everything else goes on. If its data is damaged, its peers may
@@ -414,7 +418,7 @@ impl NodeParts {
     /// Takes every group out of service: a leader that can no longer persist would keep the others
     /// from electing one that can, and its callers waiting.
     pub fn storage_failed(&self, reason: String) {
-        if self.slots.storage_failed.set(reason.clone()).is_ok() {
+        if self.slots.disk.failure.set(reason.clone()).is_ok() {
             for (group, _) in self.directory.groups() {
                 self.quarantine(group, reason.clone(), false);
             }

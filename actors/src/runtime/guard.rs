@@ -1,13 +1,13 @@
 //! Guard: an actor that goes away, for whatever reason, is reported.
 //!
 //! ```text
-//! actor ─owns→ DownGuard ─drop→ Down → Supervisor → new life from a factory
+//! actor ─owns→ DownGuard ─drop→ Down → Supervisor → new incarnation from a factory
 //! ```
 //!
-//! Promise: one [`Down`] per life, also when a handler panics: actix drops the actor while the panic
+//! Promise: one [`Down`] per incarnation, also when a handler panics: actix drops the actor while the panic
 //! unwinds, and so the guard. Not here: what to do about it (`supervisor`).
 //!
-//! A life that ends by panic leaves its arbiter and its siblings alone. `stopped()` must never
+//! An incarnation that ends by panic leaves its arbiter and its siblings alone. `stopped()` must never
 //! panic: actix calls it during that unwinding.
 
 use actix::prelude::*;
@@ -17,7 +17,7 @@ use crate::runtime::mailbox::{ActorKind, deliver_fact, messages};
 
 messages!(Down, Kill);
 
-/// Fact from a [`DownGuard`] to the supervisor: an actor is gone. One per life, so the mailbox
+/// Fact from a [`DownGuard`] to the supervisor: an actor is gone. One per incarnation, so the mailbox
 /// cannot fill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Down {
@@ -25,7 +25,7 @@ pub struct Down {
     pub actor: ActorKind,
     /// Whose, if it belongs to one group.
     pub group: Option<GroupId>,
-    /// Which of its lives ended.
+    /// Which of its incarnations ended.
     pub incarnation: Incarnation,
     /// Whether by a panic, and not by a stop.
     pub panicked: bool,
@@ -39,7 +39,7 @@ pub struct DownGuard {
 }
 
 impl DownGuard {
-    /// A guard for one life of one actor.
+    /// A guard for one incarnation of one actor.
     pub fn new(
         actor: ActorKind,
         group: Option<GroupId>,
@@ -49,7 +49,7 @@ impl DownGuard {
         Self { down: Down { actor, group, incarnation, panicked: false }, to }
     }
 
-    /// The life that is guarded.
+    /// The incarnation that is guarded.
     pub fn incarnation(&self) -> Incarnation {
         self.down.incarnation
     }
@@ -81,7 +81,7 @@ pub enum KillMode {
     Stop,
 }
 
-/// Command from chaos and tests to any actor: end this life. Offered; a full mailbox drops it.
+/// Command from chaos and tests to any actor: end this incarnation. Offered; a full mailbox drops it.
 #[derive(Debug, Clone, Copy)]
 pub struct Kill {
     /// How.
@@ -101,14 +101,14 @@ impl Kill {
     }
 }
 
-/// Implements `Handler<Kill>` by [`Kill::obey`] and `Handler<Stall>` by [`crate::node::stall::Stall::obey`],
-/// for actors that die and stand still like any other.
+/// Implements `Handler<Kill>` by [`Kill::obey`] and `Handler<Stall>` by [`crate::runtime::stall::Stall::obey`],
+/// for actors that die and stall like any other.
 macro_rules! killable {
     ($actor:ty) => {
-        impl actix::Handler<$crate::node::stall::Stall> for $actor {
+        impl actix::Handler<$crate::runtime::stall::Stall> for $actor {
             type Result = ();
 
-            fn handle(&mut self, stall: $crate::node::stall::Stall, ctx: &mut Self::Context) {
+            fn handle(&mut self, stall: $crate::runtime::stall::Stall, ctx: &mut Self::Context) {
                 stall.obey(self, ctx);
             }
         }
@@ -139,7 +139,7 @@ mod tests {
 
     killable!(Mortal);
 
-    fn end_of_life(mode: KillMode) -> Down {
+    fn down_after(mode: KillMode) -> Down {
         System::new().block_on(async move {
             let (probe, mut downs) = Probe::<Down>::start();
             let group = Some(GroupId::new(3));
@@ -158,8 +158,8 @@ mod tests {
             incarnation: Incarnation::new(5),
             panicked: true,
         };
-        assert_eq!(end_of_life(KillMode::Panic), expected);
-        assert_eq!(end_of_life(KillMode::Stop), Down { panicked: false, ..expected });
+        assert_eq!(down_after(KillMode::Panic), expected);
+        assert_eq!(down_after(KillMode::Stop), Down { panicked: false, ..expected });
     }
 
     #[test]

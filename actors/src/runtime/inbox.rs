@@ -9,7 +9,7 @@
 //! if the actor needs it now. Rare messages stay in the mailbox, which is emptied before each turn.
 //!
 //! Promise: mail is taken in order. A message that can wait is taken with the next one that cannot, or when the actor
-//! runs for another reason. An actor that stands still takes nothing; one that is gone drops what it has not taken.
+//! runs for another reason. A stalled actor takes nothing; one that is gone drops what it has not taken.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -35,7 +35,7 @@ pub trait Mail: Send + 'static {
     type Patience: Default + Send;
 
     /// Whether the actor can sleep on.
-    fn can_wait(&self, patience: &Self::Patience) -> bool;
+    fn can_wait(&self, wake_filter: &Self::Patience) -> bool;
 }
 
 /// The end where messages go in.
@@ -43,7 +43,7 @@ pub struct Inbox<M: Mail>(Mutex<State<M>>);
 
 struct State<M: Mail> {
     mail: Vec<M>,
-    patience: M::Patience,
+    wake_filter: M::Patience,
     /// Set while the actor sleeps.
     waker: Option<Waker>,
     is_closed: bool,
@@ -71,7 +71,7 @@ impl<M: Mail> Inbox<M> {
             return Err(SendError::Full(message));
         }
         let mail = message.into();
-        let waker = if mail.can_wait(&state.patience) { None } else { state.waker.take() };
+        let waker = if mail.can_wait(&state.wake_filter) { None } else { state.waker.take() };
         state.mail.push(mail);
         drop(state);
         if let Some(waker) = waker {
@@ -114,8 +114,8 @@ pub struct OwnInbox<M: Mail> {
 
 impl<M: Mail> Default for OwnInbox<M> {
     fn default() -> Self {
-        let patience = M::Patience::default();
-        let state = State { mail: Vec::new(), patience, waker: None, is_closed: false };
+        let wake_filter = M::Patience::default();
+        let state = State { mail: Vec::new(), wake_filter, waker: None, is_closed: false };
         Self { inbox: Arc::new(Inbox(Mutex::new(state))), spare: Cell::default() }
     }
 }
@@ -157,15 +157,15 @@ impl<M: Mail> OwnInbox<M> {
 
     /// Ends a turn. If mail has come meanwhile, the next turn is behind all else that is ready on this thread, so that a
     /// flooded actor does not hold it (RT-3).
-    fn sleep(&self, patience: Option<M::Patience>, waker: &Waker) {
+    fn sleep(&self, wake_filter: Option<M::Patience>, waker: &Waker) {
         let mut state = self.inbox.state();
         if state.mail.capacity() == 0 {
             state.mail = self.spare.take();
         }
-        if let Some(patience) = patience {
-            state.patience = patience;
+        if let Some(wake_filter) = wake_filter {
+            state.wake_filter = wake_filter;
         }
-        if state.mail.iter().all(|mail| mail.can_wait(&state.patience)) {
+        if state.mail.iter().all(|mail| mail.can_wait(&state.wake_filter)) {
             state.waker.get_or_insert_with(|| waker.clone());
             return;
         }
@@ -214,8 +214,8 @@ impl<A: TakesTurns> ActorFuture<A> for Turns {
         ctx: &mut Context<A>,
         task: &mut task::Context<'_>,
     ) -> Poll<()> {
-        let patience = actor.turn(ctx);
-        actor.inbox().sleep(patience, task.waker());
+        let wake_filter = actor.turn(ctx);
+        actor.inbox().sleep(wake_filter, task.waker());
         Poll::Pending
     }
 }
@@ -247,12 +247,12 @@ mod tests {
     use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
     use super::*;
-    use crate::node::stall::Stall;
     use crate::runtime::guard::{Kill, KillMode, killable};
     use crate::runtime::mailbox::{deliver_fact, messages};
+    use crate::runtime::stall::Stall;
     use crate::testing::paused;
 
-    /// Can wait if it is less than the patience.
+    /// Can wait if it is less than the wake filter.
     struct Number(u32);
 
     messages!(Number);
@@ -261,8 +261,8 @@ mod tests {
         const ACTOR: ActorKind = ActorKind::Applier;
         type Patience = u32;
 
-        fn can_wait(&self, patience: &u32) -> bool {
-            self.0 < *patience
+        fn can_wait(&self, wake_filter: &u32) -> bool {
+            self.0 < *wake_filter
         }
     }
 
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn mail_that_came_during_a_turn_is_judged_by_the_new_patience() {
+    fn mail_that_came_during_a_turn_is_judged_by_the_new_wake_filter() {
         let own = OwnInbox::<Number>::default();
         own.sleep(Some(5), Waker::noop());
         deliver_fact(&*own.address(), Number(3));

@@ -37,9 +37,9 @@ pub enum ActorKind {
     Supervisor,
     /// Measures stalls of the arbiters.
     Watchdog,
-    /// Moves copies of groups' state between nodes.
+    /// Moves snapshots of groups' state between nodes.
     Copier,
-    /// Makes true on this node what the registry wishes.
+    /// Brings this node to the registry's desired state.
     Steward,
 }
 

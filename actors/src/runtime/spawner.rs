@@ -20,6 +20,8 @@ use polyraft_core::ids::GroupId;
 use polyraft_core::prefetch;
 use tokio::runtime::{Builder, Handle};
 
+#[doc(hidden)]
+pub use crate::deprecated::spawner::*;
 use crate::runtime::mailbox::{ActorKind, capacity};
 use crate::runtime::{tally, yield_before_park};
 
@@ -57,9 +59,9 @@ impl Place {
 }
 
 /// An actor with its mailbox, as its arbiter runs it.
-pub type Life = Pin<Box<dyn Future<Output = ()>>>;
-/// Puts something around the life of an actor of this kind.
-pub type WrapLife = dyn Fn(ActorKind, Life) -> Life + Send + Sync;
+pub type ActorFuture = Pin<Box<dyn Future<Output = ()>>>;
+/// Wraps the future of an actor of this kind.
+pub type WrapActor = dyn Fn(ActorKind, ActorFuture) -> ActorFuture + Send + Sync;
 
 /// Finds the arbiter for a place.
 pub trait Spawner: Send + Sync + 'static {
@@ -69,9 +71,9 @@ pub trait Spawner: Send + Sync + 'static {
     /// The arbiters that must never block, each with its label, for the watchdog.
     fn watched(&self) -> Vec<(&'static str, ArbiterHandle)>;
 
-    /// What is put around every life, on its own thread: how a simulation delays, pauses and drops
+    /// What is put around every actor's future, on its own thread: how a simulation delays, pauses and drops
     /// actors. Nothing, unless overridden.
-    fn wrap(&self) -> Option<Arc<WrapLife>> {
+    fn wrap(&self) -> Option<Arc<WrapActor>> {
         None
     }
 
@@ -107,14 +109,14 @@ impl<A: Actor<Context = Context<A>>> Prepared<A> {
             let mut ctx = Context::with_receiver(receiver);
             let actor = factory(&mut ctx);
             let mut running = ctx.into_future(actor);
-            let life = std::future::poll_fn(move |task| {
+            let future = std::future::poll_fn(move |task| {
                 prefetch::value(&running);
                 tally::count_turn(kind.as_str());
                 Pin::new(&mut running).poll(task)
             });
             match wrap {
-                Some(wrap) => actix::spawn(wrap(kind, Box::pin(life))),
-                None => actix::spawn(life),
+                Some(wrap) => actix::spawn(wrap(kind, Box::pin(future))),
+                None => actix::spawn(future),
             };
         });
         if !started {

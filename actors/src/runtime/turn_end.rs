@@ -175,7 +175,7 @@ mod tests {
     }
 
     /// Goal: the turn of a lone sender ends at once, unless two senders have met shortly before.
-    /// Method: a task that was spawned after the turn began looks whether the turn has ended.
+    /// Method: a task that was spawned after the turn began checks whether the turn has ended.
     #[test]
     fn a_turn_waits_only_for_a_while_after_two_senders_have_met() {
         let got = Arc::<Got>::default();

@@ -9,7 +9,7 @@
 //! groups. All threads but the first are started when they are needed, up to the limit.
 //!
 //! Most jobs take less time than it takes to wake a thread. So one thread is woken for the first job
-//! and goes on with those that follow, while another looks out for jobs that wait too long. It joins
+//! and goes on with those that follow, while another watches for jobs that wait too long. It joins
 //! while fewer threads work than there are cores; threads whose jobs take long do not count.
 //!
 //! Promise: every job runs, once; [`LocalWorkers`] runs them on the current thread, in order.
@@ -60,7 +60,7 @@ struct Pool {
     cores: usize,
 }
 
-/// While jobs wait, somebody works; and somebody looks out, unless every thread works.
+/// While jobs wait, one thread works, and another watches, unless every thread works.
 #[derive(Default)]
 struct Queue {
     /// Each with when it came.
@@ -77,8 +77,8 @@ struct Queue {
     /// Counts how often all who worked were given up, because none had taken a job for [`BLOCKED_AFTER`].
     given_up: u64,
     taken_at: Option<Instant>,
-    /// Whether a thread looks out or was called to.
-    looked_out: bool,
+    /// Whether a thread watches or was called to.
+    is_watched: bool,
     stopped: bool,
 }
 
@@ -88,17 +88,17 @@ enum Duty {
     /// To run jobs until none waits.
     Work,
     /// To work too as soon as a job has waited for [`JOB_WAIT_MAX`].
-    LookOut,
+    Watch,
 }
 
 impl Queue {
     /// The duty of a thread that nobody has called. Jobs may wait for which no thread was idle when they came.
     fn missing_duty(&mut self) -> Option<Duty> {
-        if self.jobs.is_empty() || self.looked_out {
+        if self.jobs.is_empty() || self.is_watched {
             return None;
         }
-        self.looked_out = true;
-        Some(Duty::LookOut)
+        self.is_watched = true;
+        Some(Duty::Watch)
     }
 }
 
@@ -152,13 +152,13 @@ impl Pool {
         }
     }
 
-    /// The life of a thread.
+    /// The loop of a thread.
     fn serve(self: &Arc<Self>) {
         let (own, mut queue) = (thread::current(), self.lock());
         while !queue.stopped {
             queue = match queue.calls.pop_front().or_else(|| queue.missing_duty()) {
                 Some(Duty::Work) => self.work(queue),
-                Some(Duty::LookOut) => self.look_out(queue),
+                Some(Duty::Watch) => self.watch(queue),
                 None => {
                     queue.idle.push(own.clone());
                     unlock(queue);
@@ -187,16 +187,13 @@ impl Pool {
         queue
     }
 
-    fn look_out<'a>(
-        self: &'a Arc<Self>,
-        mut queue: MutexGuard<'a, Queue>,
-    ) -> MutexGuard<'a, Queue> {
+    fn watch<'a>(self: &'a Arc<Self>, mut queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
         let mut pause = JOB_WAIT_MAX;
         loop {
             let waited = self.stopping.wait_timeout(queue, pause);
             queue = waited.expect("no job runs while the queue is locked").0;
             let Some((came, _)) = queue.jobs.front() else {
-                queue.looked_out = false;
+                queue.is_watched = false;
                 return queue;
             };
             pause = JOB_WAIT_MAX.saturating_sub(came.elapsed());
@@ -212,7 +209,7 @@ impl Pool {
             }
             pause = BLOCKED_AFTER;
         }
-        queue.looked_out = queue.jobs.len() > 1 && self.call(&mut queue, Duty::LookOut);
+        queue.is_watched = queue.jobs.len() > 1 && self.call(&mut queue, Duty::Watch);
         self.work(queue)
     }
 }
@@ -238,8 +235,8 @@ impl Workers for ThreadWorkers {
             queue.jobs.push_back((now, job));
             if queue.working == 0 && !queue.calls.contains(&Duty::Work) {
                 self.pool.call(&mut queue, Duty::Work);
-            } else if !queue.looked_out {
-                queue.looked_out = self.pool.call(&mut queue, Duty::LookOut);
+            } else if !queue.is_watched {
+                queue.is_watched = self.pool.call(&mut queue, Duty::Watch);
             }
         }
         unlock(queue);

@@ -223,7 +223,7 @@ mod tests {
     use super::*;
     use crate::apply::executor::ApplyFault;
     use crate::ports::StorageError;
-    use crate::state_machine::StateError;
+    use crate::ports::state_machine::StateError;
 
     const GROUP: GroupId = GroupId::new(4);
     const DEADLINE: Duration = Duration::from_millis(1_500);

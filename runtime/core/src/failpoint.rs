@@ -13,12 +13,12 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::ports::StorageError;
-use crate::state_machine::StateError;
+use crate::ports::state_machine::StateError;
 
-/// Declares the steps, in the order of a proposal's life, with what each is called in tests.
+/// Declares the steps, in the order of a proposal's stages, with what each is called in tests.
 macro_rules! steps {
     ($($(#[$doc:meta])* $step:ident = $name:literal,)*) => {
-        /// A step of persistence or of handing over.
+        /// A step that persists something, or passes it on.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Step {
             $($(#[$doc])* $step,)*
@@ -187,11 +187,6 @@ mod tests {
     fn every_step_has_a_name_of_its_own() {
         let names: BTreeSet<_> = Step::ALL.iter().map(|step| step.as_str()).collect();
         assert_eq!(names.len(), Step::ALL.len());
-    }
-
-    #[test]
-    fn without_a_handler_no_step_fails() {
-        assert!(Step::ALL.iter().all(|step| hit(*step).is_ok()));
     }
 
     #[test]

@@ -59,7 +59,7 @@ id! {
     LogIndex
 }
 id! {
-    /// Names one batch of proposals between its submission and its outcome, unique in one replica's life.
+    /// Names one batch of proposals between its submission and its outcome, unique in one replica's incarnation.
     ProposalId
 }
 id! {
@@ -67,7 +67,7 @@ id! {
     ReadyNumber
 }
 id! {
-    /// Counts a group actor's lives, so that facts meant for an earlier life are ignored.
+    /// Counts a group actor's incarnations, so that facts meant for an earlier incarnation are ignored.
     Incarnation
 }
 

@@ -104,7 +104,7 @@ impl GroupStatus {
     }
 }
 
-/// A copy of a group's state that a node takes from another one.
+/// A snapshot of a group's state that a node takes from another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyStatus {
     /// The group.
@@ -148,7 +148,7 @@ pub enum GroupEvent {
         /// The term it leads.
         term: Term,
     },
-    /// This replica stopped leading or standing.
+    /// This replica stopped leading or campaigning.
     BecameFollower {
         /// The term it follows in.
         term: Term,
@@ -169,13 +169,13 @@ pub enum GroupEvent {
     ActorRestarted {
         /// The kind of the actor that died first, as in the mailbox table.
         actor: &'static str,
-        /// Lives so far, this one included.
+        /// Incarnations so far, this one included.
         lives: u64,
     },
-    /// A copy of the leader's state took the place of this replica's, whose log could not be brought up to
+    /// A snapshot of the leader's state took the place of this replica's, whose log could not be brought up to
     /// date any more, or created the replica.
     CopyInstalled {
-        /// The last entry whose effects the copy holds.
+        /// The last entry whose effects the snapshot holds.
         applied: LogIndex,
     },
     /// The group was taken out of service on this node.

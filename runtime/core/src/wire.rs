@@ -14,14 +14,15 @@
 //!
 //! Not here: TLS, streams and length prefixes (the transport).
 
-pub mod beat_wire;
-pub mod copy_wire;
-pub mod founding_wire;
+pub mod bootstrap_wire;
+mod chunk_wire;
+pub mod heartbeat_wire;
 pub mod long_wire;
 pub mod message;
 pub mod outbox;
 mod query_wire;
 pub mod registry_wire;
+pub mod snapshot_wire;
 
 use std::num::{NonZeroU64, NonZeroU128};
 use std::time::Duration;
@@ -33,20 +34,17 @@ use crate::entry::{EntryKind, LogEntry};
 use crate::error::ProposeError;
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use crate::limits::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX, ENTRY_BYTES_MAX, FRAME_BYTES_MAX};
+use crate::ports::state_machine::Response;
 use crate::proposals::batch::Unit;
 use crate::proposals::priority::Priority;
-use crate::state_machine::Response;
+use crate::proto;
 use crate::trace::TraceContext;
 use crate::wire::message::{
     AppliedUnit, Body, Envelope, Forward, ForwardReply, RaftKind, RaftMessage,
 };
 
-/// The generated types. Private: everything outside sees the domain types. `Frame` is written and read envelope by
-/// envelope, and never built.
-#[allow(missing_docs, dead_code, clippy::all)]
-pub(crate) mod proto {
-    include!("../proto/polyraft.peer.rs");
-}
+#[doc(hidden)]
+pub use crate::deprecated::wire::*;
 
 /// Field number of `Frame.envelopes`.
 const FRAME_ENVELOPES_TAG: u32 = 1;

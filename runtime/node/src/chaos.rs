@@ -13,7 +13,7 @@
 //! (`polyraft_faults_injected_total`, `polyraft_faults_in_force`).
 //!
 //! Promise: a fault acts from the return of [`Chaos::inject`] until it is ended, and its effects are
-//! counted where they happen: a fault whose counters stand still did nothing. Faults on the same
+//! counted where they happen: a fault whose counters do not move did nothing. Faults on the same
 //! port add up. A node that stops ends them all. What chance decides repeats from run to run, frame by
 //! frame.
 //!
@@ -54,12 +54,12 @@ pub use fault::{
     FaultError, KillActor, LinkFault, StallActor, Store,
 };
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_actors::node::stall::{Stall, StallOver};
-pub use polyraft_actors::runtime::actor_target::TargetError;
-use polyraft_actors::runtime::actor_target::{ActorTarget, Disturbance, IsGone};
 use polyraft_actors::runtime::guard::Kill;
 pub use polyraft_actors::runtime::guard::KillMode;
 pub use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_actors::runtime::stall::{Stall, StallOver};
+pub use polyraft_actors::supervisor::actor_target::TargetError;
+use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance, IsGone};
 use polyraft_core::ids::NodeId;
 pub use polyraft_core::ports::Lane;
 pub(crate) use ports::ChaosPorts;

@@ -16,8 +16,11 @@ pub(crate) mod error;
 pub(crate) mod file;
 pub(crate) mod limits;
 pub(crate) mod print;
+pub(crate) mod profile;
 pub(crate) mod section;
 pub(crate) mod table;
+pub mod text;
+mod text_file;
 pub(crate) mod variables;
 
 use std::collections::BTreeMap;
@@ -26,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_actors::group::proposal_trace::TraceSink;
+use polyraft_actors::proposals::proposal_trace::TraceSink;
 use polyraft_core::ids::NodeId;
 use polyraft_core::proposals::compression::CompressionConfig;
 use serde::Serialize;
@@ -37,7 +40,7 @@ use crate::config::batching::BatchingConfig;
 use crate::config::cluster::{ClusterConfig, ClusterConfigBuilder};
 use crate::config::error::{ConfigErrors, Findings, NOT_SHOWN};
 use crate::config::limits::{LimitsConfig, StorageConfig, ThreadsConfig};
-use crate::config_text::is_content;
+use crate::config::text::is_content;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 const RELOAD_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -183,7 +186,7 @@ impl NodeConfig {
     }
 
     /// Whether the configuration names no other node: it lists only this one, and has no `join`. With an empty data
-    /// directory such a node founds a new cluster, unless members of an existing one call it within two seconds.
+    /// directory such a node bootstraps a new cluster, unless members of an existing one call it within two seconds.
     pub fn would_bootstrap(&self) -> bool {
         self.cluster.nodes().len() == 1 && self.cluster.join().is_empty()
     }
@@ -208,8 +211,8 @@ impl NodeConfig {
         &self.tls
     }
 
-    /// Between two looks at the files of [`NodeConfig::tls`]. What has changed is used once two looks
-    /// agree on it. 100 ms to 1 h. Default 5 s: a look reads a few kilobytes.
+    /// Between two polls of the files of [`NodeConfig::tls`]. What has changed is used once two polls
+    /// agree on it. 100 ms to 1 h. Default 5 s: a poll reads a few kilobytes.
     pub fn tls_reload_interval(&self) -> Duration {
         self.tls_reload_interval
     }
@@ -380,7 +383,7 @@ impl NodeConfigBuilder {
         self
     }
 
-    /// Replaces the time between two looks at the certificate files; see
+    /// Replaces the time between two polls of the certificate files; see
     /// [`NodeConfig::tls_reload_interval`].
     #[must_use]
     pub fn tls_reload_interval(mut self, interval: Duration) -> Self {

@@ -10,25 +10,28 @@
 //! without a replica has the leader's node answer. Calls need a tokio runtime with time enabled, any one; the node
 //! itself runs on threads of its own.
 
+mod durability;
+pub(crate) mod slices;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_actors::group::messages::{GetBatcherStats, TransferLeader};
-use polyraft_actors::node::directory::GroupCell;
-use polyraft_actors::node::router::GroupRouter;
+use polyraft_actors::directory::GroupCell;
+use polyraft_actors::directory::router::GroupRouter;
+use polyraft_actors::messages::group::{GetBatcherStats, TransferLeader};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
+use polyraft_core::ports::state_machine::Response;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::proposals::propose_batcher::BatcherStats;
-use polyraft_core::state_machine::Response;
 use polyraft_core::status::{GroupEvent, GroupStatus, Role};
 use polyraft_core::trace::TraceContext;
 use polyraft_core::wire::message::{AppliedUnit, Freshness};
 use tokio::sync::{broadcast, oneshot};
 
-use crate::call_metrics::CallMetrics;
+use crate::metrics::calls::CallMetrics;
 
 /// A command that was committed and applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -370,7 +373,7 @@ impl GroupHandle {
         self.answer(query.into(), Freshness::OfLeader).await
     }
 
-    /// Asks this node's replica, which leads, to hand leadership to the voter on `to`. Returns whether
+    /// Asks this node's replica, which leads, to transfer leadership to the voter on `to`. Returns whether
     /// the request was taken: false if this replica does not lead, if there is no voter on `to`, and if
     /// the group is down or busy. The outcome is a [`GroupEvent::LeaderChanged`].
     /// Source: Raft thesis §3.10.

@@ -50,50 +50,54 @@
 //! that has time enabled. Blocking in [`StateMachine::apply`] delays its own group only.
 //!
 //! Log lines go to the process's `tracing` subscriber on the thread where they arise. One that blocks while its
-//! reader stands still, or panics because it cannot write, does so in the middle of the node: give
+//! reader is stalled, or panics because it cannot write, does so in the middle of the node: give
 //! `tracing-subscriber` a writer that does neither, and turn its `log_internal_errors` off.
 
 #![forbid(unsafe_code)]
 
-mod call_metrics;
-mod certificate_files;
-pub mod certificates;
 pub mod chaos;
 mod config;
-pub mod config_text;
 mod deprecated;
 mod group_handle;
-mod group_metrics;
-mod health;
-mod joining;
-mod membership;
+mod metrics;
 mod node;
 mod node_error;
-mod node_start;
 mod node_status;
-mod observer;
-mod process_metrics;
-mod profile;
-mod slices;
 mod space;
-mod surveyor;
 #[doc(hidden)]
 pub mod test_hooks;
-mod text_file;
+mod tls;
 
 pub use config::batching::{BatchingConfig, BatchingPreset, UnknownPreset};
 pub use config::cluster::{ClusterConfig, ClusterConfigBuilder, GroupSpec};
 pub use config::error::{ConfigError, ConfigErrors};
 pub use config::limits::{LimitsConfig, StorageConfig, ThreadsConfig};
+pub use config::profile::{EffectiveTiming, Profile, TimingConfig, UnknownProfile};
+#[doc(inline)]
+pub use config::text as config_text;
 pub use config::{NodeConfig, NodeConfigBuilder, TlsPaths};
 #[doc(hidden)]
 pub use deprecated::*;
+pub use group_handle::slices::{Slice, Slices};
 pub use group_handle::{Applied, AppliedBatch, GroupHandle};
 pub use node::Node;
 pub use node_error::{CreateGroupError, ReloadError, StartError};
 pub use node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
-pub use polyraft_actors::group::proposal_trace::{ProposalTrace, StageSpan, TraceSink};
 pub use polyraft_actors::metric_catalogue::{self, Stage};
+pub use polyraft_actors::proposals::proposal_trace::{ProposalTrace, StageSpan, TraceSink};
+pub use polyraft_core::cluster::bootstrap::{LeaveOutError, WaitReason, WaitsFor};
+pub use polyraft_core::cluster::health::{ClusterHealth, GroupHealth, NodeHealth};
+pub use polyraft_core::cluster::registry::{
+    Change, GroupRecord, NodeRecord, NodeState, Placement, REGISTRY_GROUP,
+    Refusal as RegistryRefusal, Registry, RegistryError, ReplicaRecord, ReplicaState,
+};
+pub use polyraft_core::cluster::risk::{Loss, Risk};
+pub use polyraft_core::entry::{Configuration, Member};
+pub use polyraft_core::error::{ProposeError, ReadError, with_causes};
+#[doc(hidden)]
+pub use polyraft_core::failpoint;
+pub use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
+pub use polyraft_core::limits;
 /// Lets a state machine keep its data in its own storage engine.
 ///
 /// Return `Some(self)` from `StateMachine::own_storage` to use it. The example `own_storage` is a complete program.
@@ -116,40 +120,27 @@ pub use polyraft_actors::metric_catalogue::{self, Stage};
 /// ```
 ///
 #[doc(inline)]
-pub use polyraft_core::apply::own_storage::OwnStorage;
-pub use polyraft_core::entry::{Configuration, Member};
-pub use polyraft_core::error::{ProposeError, ReadError, with_causes};
-#[doc(hidden)]
-pub use polyraft_core::failpoint;
-pub use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
-pub use polyraft_core::limits;
-pub use polyraft_core::membership::founding::{LeaveOutError, WaitReason, WaitsFor};
-pub use polyraft_core::membership::health::{ClusterHealth, GroupHealth, NodeHealth};
-pub use polyraft_core::membership::registry::{
-    Change, GroupRecord, NodeRecord, NodeState, Placement, REGISTRY_GROUP,
-    Refusal as RegistryRefusal, Registry, RegistryError, ReplicaRecord, ReplicaState,
+pub use polyraft_core::ports::own_storage::OwnStorage;
+pub use polyraft_core::ports::state_machine::{
+    ApplyContext, ApplyError, Response, State, StateError, StateMachine,
 };
-pub use polyraft_core::membership::risk::{Loss, Risk};
 pub use polyraft_core::ports::{
     CertificateFacts, LinkCertificates, LinkStatus, LinkTraffic, PeerAddress, StorageError,
 };
 pub use polyraft_core::proposals::compression::{Codec, CompressionConfig};
 pub use polyraft_core::proposals::priority::Priority;
 pub use polyraft_core::proposals::propose_batcher::{BatcherStats, FlushReason};
-pub use polyraft_core::state_machine::{
-    ApplyContext, ApplyError, Response, State, StateError, StateMachine,
-};
 pub use polyraft_core::status::{CopyStatus, GroupEvent, GroupStatus, Health, Role};
 pub use polyraft_core::trace::TraceContext;
 pub use polyraft_storage::OpenError;
-pub use polyraft_storage::identity::IdentityError as DataIdentityError;
+pub use polyraft_storage::data_dir::identity::IdentityError as DataIdentityError;
 pub use polyraft_storage::yielding::{yield_core, yield_core_at};
 pub use polyraft_transport::{
     ConfigError as TransportConfigError, IdentityError, IdentityPart, NodeUri, NodeUriError,
     Refusal, StartError as TransportStartError,
 };
-pub use profile::{EffectiveTiming, Profile, TimingConfig, UnknownProfile};
-pub use slices::{Slice, Slices};
+#[doc(inline)]
+pub use tls::certificates;
 
 /// The examples of both READMEs compile too.
 #[cfg(doctest)]

@@ -3,47 +3,53 @@
 //! ```text
 //! Node::start ─→ storage, transport, actix System (own thread) → Supervisor → every actor
 //! Node::group ─→ GroupHandle
-//! Node::stop ──→ hand leadership over, end every actor, join every thread
+//! Node::stop ──→ transfer leadership, end every actor, join every thread
 //! ```
 //!
-//! Not here: choosing and opening the adapters, LMDB for storage and QUIC for the transport (`node_start`).
+//! Not here: choosing and opening the adapters, LMDB for storage and QUIC for the transport (`start`).
+
+mod health;
+mod joining;
+mod membership;
+mod start;
+mod storage;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use polyraft_actors::node::creation::{AskedBy, CreateAndStart};
-use polyraft_actors::node::directory::GroupCell;
-use polyraft_actors::node::messages::CreateGroup;
+use polyraft_actors::directory::GroupCell;
+use polyraft_actors::directory::creation::{AskedBy, CreateAndStart};
+use polyraft_actors::directory::router::GroupRouter;
+use polyraft_actors::messages::disk::CreateGroup;
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_actors::node::router::GroupRouter;
+use polyraft_core::cluster::bootstrap::{DesiredGroup, LeaveOutError, WaitsFor};
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
-use polyraft_core::membership::founding::{GroupWish, LeaveOutError, WaitsFor};
-use polyraft_core::membership::registry::REGISTRY_GROUP;
+use polyraft_core::ports::state_machine::StateMachine;
 use polyraft_core::ports::{GroupAppend, GroupIdentity, LinkStatus, PeerAddress};
-use polyraft_core::state_machine::StateMachine;
 use polyraft_core::status::{GroupEvent, Role, initial_status};
 use polyraft_storage::table::lmdb::LmdbTable;
 use polyraft_transport::QuicTransport;
 use tokio::sync::{broadcast, oneshot};
 
-use crate::call_metrics::CallMetrics;
-use crate::certificate_files::{self, CertificateFiles};
 use crate::chaos::Chaos;
 use crate::config::NodeConfig;
 use crate::config::batching::BatchingConfig;
 use crate::config::cluster::GroupSpec;
 use crate::config::error::ConfigErrors;
 use crate::group_handle::GroupHandle;
-use crate::joining;
+use crate::metrics::calls::CallMetrics;
+use crate::metrics::observer::Observer;
+use crate::metrics::surveyor::{LastHealth, Surveyor};
+use crate::node::start::Started;
 use crate::node_error::{CreateGroupError, ReloadError, StartError};
-use crate::node_start::{self, Started};
 use crate::node_status::{LogWriterStatus, NodeStatus};
-use crate::observer::Observer;
-use crate::surveyor::{LastHealth, Surveyor};
 use crate::test_hooks::TestHooks;
+use crate::tls::certificate_files;
+use crate::tls::certificate_files::CertificateFiles;
 
 /// Replica ids of a group's first members count from here, in the order of their nodes: far from
 /// most node ids, so that the two are not taken for each other.
@@ -51,9 +57,9 @@ const FIRST_REPLICA_ID: u64 = 101;
 /// Longest name of a group, in bytes.
 const GROUP_NAME_BYTES_MAX: usize = 255;
 /// Longest that a stopping node waits for other nodes to take its leaderships over.
-const HAND_OVER_MAX: Duration = Duration::from_secs(2);
-/// How long a stopping node gives them between two looks.
-const HAND_OVER_PAUSE: Duration = Duration::from_millis(50);
+const TRANSFER_MAX: Duration = Duration::from_secs(2);
+/// Between two checks whether they have.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(50);
 
 /// A running node. A cheap clone. [`Node::stop`] ends it in good order; dropping the last clone ends
 /// it abruptly, as a crash would: nothing acknowledged is lost, and callers get `Unknown`.
@@ -87,8 +93,9 @@ impl Node {
     /// Starts a node: opens its data directory, listens, starts the groups that are stored there,
     /// and creates the configured ones that are not. Does not wait for leaders or peers.
     ///
-    /// A node with an empty directory founds no group for 2 s, in which members of an existing cluster of its name would
-    /// call it. If it lists only itself, the start takes that long. With `cluster.join` it lasts until a member is found.
+    /// A node with an empty directory bootstraps no group for 2 s, in which members of an existing cluster of its name
+    /// would call it. If it lists only itself, the start takes that long. With `cluster.join` it lasts until a member
+    /// is found.
     ///
     /// `machine` makes the state machine of a group; it is called again whenever one is rebuilt, on
     /// a thread of the node's that it should not block. The spec it is given names the group, not
@@ -132,8 +139,8 @@ impl Node {
     ) -> Result<Self, StartError> {
         let (certificates, identity) = CertificateFiles::open(&config)?;
         let certificates = Arc::new(certificates);
-        let started = node_start::start(&config, identity, Box::new(machine), hooks).await?;
-        let Started { parts, transport, tables, chaos, running, surveyed, wishes, seeker } =
+        let started = start::start(&config, identity, Box::new(machine), hooks).await?;
+        let Started { parts, transport, tables, chaos, running, surveyed, requested, seeker } =
             started;
         parts.set_peers(parts.listed.clone());
         let (files, link) = (Arc::downgrade(&certificates), Arc::downgrade(&transport));
@@ -152,12 +159,12 @@ impl Node {
                 running: Mutex::new(Some(running)),
             }),
         };
-        if let Some((quic, founder)) = seeker.as_ref().zip(node.parts().founder.as_ref())
+        if let Some((quic, bootstrapper)) = seeker.as_ref().zip(node.parts().founder.as_ref())
             && let Err(error) = joining::look_for_cluster(
                 node.config(),
                 quic,
                 node.parts(),
-                founder,
+                bootstrapper,
                 &node.inner.transport,
             )
             .await
@@ -168,15 +175,18 @@ impl Node {
         joining::wait_for_cluster(node.parts()).await;
         for spec in node.inner.config.cluster().groups().to_vec() {
             if node.has_registry() {
-                node.wish_configured(&spec);
+                node.register_configured(&spec);
             } else if spec.nodes().contains(&node.id()) {
                 node.ask_for(&spec, AskedBy::Configuration).await?;
             }
         }
         // A registry knows of them, and may have removed them.
-        wishes.into_iter().filter(|_| !node.has_registry()).for_each(|wish| node.ask_again(wish));
-        if let Some(founder) = &node.inner.parts.founder {
-            founder.begin();
+        requested
+            .into_iter()
+            .filter(|_| !node.has_registry())
+            .for_each(|request| node.ask_again(request));
+        if let Some(bootstrapper) = &node.inner.parts.founder {
+            bootstrapper.begin();
         }
         Ok(node)
     }
@@ -244,7 +254,7 @@ impl Node {
     }
 
     /// Grows whenever a group with a replica here has another status, has come or has gone: while it stays the same,
-    /// there is nothing new to look at.
+    /// nothing has changed.
     pub fn changes(&self) -> u64 {
         self.inner.parts.directory.changes()
     }
@@ -288,7 +298,7 @@ impl Node {
     /// ```
     pub async fn create_group(&self, spec: GroupSpec) -> Result<GroupHandle, CreateGroupError> {
         if self.has_registry() && self.inner.parts.directory.group(spec.id()).is_none() {
-            return self.wish_created(&spec).await;
+            return self.register_created(&spec).await;
         }
         self.ask_for(&spec, AskedBy::Program).await
     }
@@ -317,8 +327,8 @@ impl Node {
     }
 
     /// Asks again for a group that waited when the node stopped. Nobody waits for the answer.
-    fn ask_again(&self, wish: GroupWish) {
-        let GroupWish { group, name, members } = wish;
+    fn ask_again(&self, request: DesiredGroup) {
+        let DesiredGroup { group, name, members } = request;
         let directory = &self.inner.parts.directory;
         if directory.group(group).is_some() || directory.group_named(&name).is_some() {
             return;
@@ -342,8 +352,8 @@ impl Node {
         self.inner.parts.is_removed()
     }
 
-    /// The groups of this node that the cluster leaves alone, ascending: they were founded apart from it, and it has
-    /// others of the same ids or names. A person decides which data is kept.
+    /// The groups of this node that the cluster leaves alone, ascending: they were bootstrapped apart from it, and it
+    /// has others of the same ids or names. A person decides which data is kept.
     pub fn founded_apart(&self) -> Vec<GroupId> {
         self.inner.parts.apart().into_iter().collect()
     }
@@ -356,11 +366,11 @@ impl Node {
     /// # Examples
     /// See [`Node::found_without`].
     pub fn waits_for(&self) -> Vec<WaitsFor> {
-        let founder = self.inner.parts.founder.as_ref();
-        founder.map(|founder| founder.waits_for()).unwrap_or_default()
+        let bootstrapper = self.inner.parts.founder.as_ref();
+        bootstrapper.map(|bootstrapper| bootstrapper.waits_for()).unwrap_or_default()
     }
 
-    /// Founds the groups that wait without `nodes`, which will never answer. They get no replicas of these
+    /// Bootstraps the groups that wait without `nodes`, which will never answer. They get no replicas of these
     /// groups. Needed at one node only: it tells the others.
     ///
     /// **What only those nodes have is lost from view.** This is for nodes whose data is gone.
@@ -386,8 +396,8 @@ impl Node {
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> Result<(), LeaveOutError> {
         let (parts, nodes) = (&self.inner.parts, nodes.into_iter().collect::<BTreeSet<_>>());
-        let founder = parts.founder.as_ref().ok_or(LeaveOutError::Founded)?;
-        founder.leave_out(&nodes, &|node| parts.transport.contact(node))?;
+        let bootstrapper = parts.founder.as_ref().ok_or(LeaveOutError::Founded)?;
+        bootstrapper.leave_out(&nodes, &|node| parts.transport.contact(node))?;
         let nodes: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
         tracing::warn!(without = nodes.join(","), "told to found groups without nodes");
         Ok(())
@@ -450,7 +460,7 @@ impl Node {
     }
 
     /// How long the slowest of the node's threads that must never block has not answered: a few
-    /// dozen milliseconds at rest. It grows without bound while a thread, the timer's included,
+    /// dozen milliseconds on an idle node. It grows without bound while a thread, the timer's included,
     /// hangs; a slow disk or a lost quorum does not move it. What a process supervisor wants to know.
     pub fn silent_for(&self) -> Duration {
         let parts = &self.inner.parts;
@@ -516,7 +526,7 @@ impl Node {
         &self.inner.parts
     }
 
-    /// Stops the node: hands its leaderships over while peers can take them, lets what is in flight
+    /// Stops the node: transfers its leaderships while peers can take them, lets what is in flight
     /// finish, ends every actor and joins every thread. Afterwards a node may start on the same data
     /// directory and address, whatever handles of this one are left. Idempotent.
     ///
@@ -590,6 +600,7 @@ impl Node {
             return Err(CreateGroupError::NameTaken { name, existing, asked: group });
         }
         let (groups, max) = (directory.groups_len(), self.inner.config.limits().groups_max);
+        // The limit and its warning are RT-9.
         if groups >= max {
             return Err(CreateGroupError::TooMany { group, groups, max });
         }
@@ -638,7 +649,7 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub async fn hand_over(&self) {
-        let until = tokio::time::Instant::now() + HAND_OVER_MAX;
+        let until = tokio::time::Instant::now() + TRANSFER_MAX;
         let mut asked = BTreeSet::new();
         while tokio::time::Instant::now() < until {
             let mut led = self.all_groups();
@@ -650,19 +661,19 @@ impl Node {
                 waits |= if asked.contains(&group.id()) {
                     !heirs.is_empty()
                 } else {
-                    hand_over_group(group, &heirs, at) && asked.insert(group.id())
+                    transfer_leadership_of(group, &heirs, at) && asked.insert(group.id())
                 };
             }
             if !waits {
                 return;
             }
-            tokio::time::sleep(HAND_OVER_PAUSE).await;
+            tokio::time::sleep(TRANSFER_PAUSE).await;
         }
     }
 }
 
 /// Asks one of the connected members, another one for each `at`; false if there is none.
-fn hand_over_group(group: &GroupHandle, connected: &[NodeId], at: usize) -> bool {
+fn transfer_leadership_of(group: &GroupHandle, connected: &[NodeId], at: usize) -> bool {
     let members = group.status().configuration.members.clone();
     let is_member = |node: &&NodeId| members.iter().any(|member| member.node == **node);
     let heirs: Vec<&NodeId> = connected.iter().filter(is_member).collect();

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use polyraft_core::cluster::registry::RegistryError;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, NodeId};
-use polyraft_core::membership::registry::RegistryError;
 use polyraft_core::ports::StorageError;
 use polyraft_storage::OpenError;
 use polyraft_transport::{IdentityError, IdentityPart};

@@ -59,7 +59,7 @@ impl CertificateStatus {
 /// How the log writer is doing.
 #[derive(Debug, Clone, Copy)]
 pub struct LogWriterStatus {
-    /// Commits since its first life.
+    /// Commits of all its incarnations.
     pub commits: u64,
     /// How long the last commit took.
     pub last_commit: Duration,

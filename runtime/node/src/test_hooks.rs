@@ -14,11 +14,10 @@ use std::sync::Arc;
 use polyraft_actors::node::node_parts::NodeSettings;
 use polyraft_core::ports::LogStore;
 
-use crate::config::NodeConfig;
 use crate::config::error::ConfigErrors;
-use crate::config::file;
+use crate::config::{NodeConfig, file};
 
-/// Puts a store around the journal; called for each life of the log writer.
+/// Puts a store around the journal; called for each incarnation of the log writer.
 pub type WrapLog = dyn Fn(Box<dyn LogStore>) -> Box<dyn LogStore> + Send + Sync;
 /// Changes what the configuration says.
 pub type ChangeSettings = dyn Fn(&mut NodeSettings) + Send + Sync;

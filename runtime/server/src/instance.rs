@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! start: bind both listeners → start the runtime → serve
-//! stop:  hand leaderships over → refuse → drain → stop the runtime
+//! stop:  transfer leaderships → refuse → drain → stop the runtime
 //! ```
 //!
 //! Promise: a port that is taken is found before the runtime starts. Every step of a stop has a bound, 20 s
@@ -16,26 +16,26 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::{BuildError, PrometheusHandle};
 use polyraft::{ConfigErrors, GroupSpec, Node, NodeConfig, NodeId, StartError, StateMachine};
+use polyraft_etcd::{self as etcd, Compactor, Keyspaces, Lessor};
+use polyraft_service::access::{Access, AccessError};
+use polyraft_service::admin::Admin;
+use polyraft_service::admin::event_log::EventLog;
+use polyraft_service::admin::event_watch;
+use polyraft_service::admin::summary::SummarySource;
+use polyraft_service::listener::client_tls::{ClientTls, ClientTlsError};
+use polyraft_service::listener::{self, Listener, Shortcut};
+use polyraft_service::otlp::Otlp;
+use polyraft_service::process::descriptors;
+use polyraft_service::process::recorder;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::access::{Access, AccessError};
 use crate::access_token::AccessToken;
-use crate::admin::Admin;
-use crate::client_tls::{ClientTls, ClientTlsError};
-use crate::descriptors;
-use crate::etcd::{self, Compactor, Keyspaces, Lessor};
-use crate::event_log::EventLog;
-use crate::event_watch;
-use crate::listener::{self, Listener, Shortcut};
-use crate::otlp::Otlp;
-pub use crate::recorder::install_metrics;
 pub use crate::server_config::{ServerConfig, ServerSettings};
-use crate::summary::SummarySource;
 
-/// Between two attempts to found the cluster's registry.
-const FOUND_AGAIN: Duration = Duration::from_millis(500);
+/// Between two attempts to bootstrap the cluster's registry.
+const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest that the runtime is given to stop: a disk may stand still.
 const NODE_STOP_MAX: Duration = Duration::from_secs(10);
 
@@ -75,6 +75,15 @@ pub enum InstanceError {
     /// The runtime did not start.
     #[error("the node did not start")]
     Start(#[from] StartError),
+}
+
+/// Installs the process's metrics recorder, and keeps its buffers small though nobody may scrape.
+/// Once per process, within a tokio runtime, before the first node starts.
+///
+/// # Errors
+/// There is one already.
+pub fn install_metrics() -> Result<PrometheusHandle, InstanceError> {
+    Ok(recorder::install()?)
 }
 
 /// A node that serves.
@@ -145,7 +154,7 @@ impl Instance {
             stopping,
             services: JoinSet::new(),
         };
-        instance.found_registry();
+        instance.bootstrap_registry();
         let quota = server.quota_per_keyspace.unwrap_or(0);
         let compactor = Compactor::new(server.auto_compaction, server.auto_compaction_by_keyspace);
         instance.until_stopped(compactor.run(node.clone(), lessor.clone()));
@@ -203,11 +212,11 @@ impl Instance {
     }
 
     /// TLS of the client ports, if there is any.
-    pub(crate) fn client_tls(&self) -> Option<Arc<ClientTls>> {
+    pub fn client_tls(&self) -> Option<Arc<ClientTls>> {
         self.client_tls.clone()
     }
 
-    /// Hands leaderships over while requests are still answered; then as [`Self::stop_with_peers`].
+    /// Transfers leaderships while requests are still answered; then as [`Self::stop_with_peers`].
     pub async fn stop(self) {
         self.node.hand_over().await;
         self.stop_with_peers().await;
@@ -249,9 +258,9 @@ impl Instance {
         });
     }
 
-    /// Founds the cluster's registry, so that a node which loses its data returns by itself. A node that is
+    /// Bootstraps the cluster's registry, so that a node which loses its data returns by itself. A node that is
     /// alone has nobody to get it from.
-    fn found_registry(&mut self) {
+    fn bootstrap_registry(&mut self) {
         let node = self.node.clone();
         if node.config().cluster().nodes().len() < 2 {
             return;
@@ -259,7 +268,7 @@ impl Instance {
         self.until_stopped(async move {
             while let Err(error) = node.found_registry().await {
                 tracing::debug!(%error, "the registry is not founded yet");
-                tokio::time::sleep(FOUND_AGAIN).await;
+                tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
             }
         });
     }

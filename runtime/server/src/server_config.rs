@@ -2,18 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use polyraft::config_text;
+use polyraft_etcd::{Bounds, PROGRESS_INTERVAL};
+use polyraft_service::access::AdminAccessConfig;
+use polyraft_service::listener::client_tls::ClientTlsConfig;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::access::AdminAccessConfig;
-use crate::access_token::printable;
 use crate::auto_compaction::AutoCompaction;
-use crate::client_tls::ClientTlsConfig;
-use crate::etcd::{Bounds, PROGRESS_INTERVAL};
 
 /// Shortest interval of progress notifications to watchers.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -151,8 +149,12 @@ impl Default for ServerSettings {
 
 impl ServerSettings {
     pub(crate) fn bounds(&self) -> Bounds {
-        let Self { answer_bytes_max, request_bytes_max, txn_ops_max, token_lifetime, .. } = *self;
-        Bounds { answer_bytes_max, request_bytes_max, txn_ops_max, token_lifetime }
+        let mut bounds = Bounds::DEFAULT;
+        bounds.answer_bytes_max = self.answer_bytes_max;
+        bounds.request_bytes_max = self.request_bytes_max;
+        bounds.txn_ops_max = self.txn_ops_max;
+        bounds.token_lifetime = self.token_lifetime;
+        bounds
     }
 
     /// The keyspaces that only their endpoints serve; `None` without `isolate_keyspaces`.
@@ -271,15 +273,6 @@ fn client_urls<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, St
         Some(key) => Err(D::Error::custom(format!("{key:?} is not a node id"))),
         None => Ok(urls),
     }
-}
-
-/// The name of a token's file. A token in its place is refused, and the message does not show it.
-pub(crate) fn token_file<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>, D::Error> {
-    let path: PathBuf = config_text::path(from)?;
-    if printable(&path) != path {
-        return Err(D::Error::custom("expected the path of a file that holds the token"));
-    }
-    Ok(Some(path))
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ impl Notifier {
     /// As the process's environment says.
     ///
     /// # Errors
-    /// See [`NotifyError`]; better now than at the end of the manager's patience.
+    /// See [`NotifyError`]; better now than when the manager times out.
     pub fn from_env() -> Result<Self, NotifyError> {
         Self::from_vars(|name| std::env::var_os(name))
     }
@@ -103,7 +103,7 @@ impl Notifier {
             interval.tick().await;
             let silent_for = instance.node().silent_for();
             let status = status(instance.node(), instance.groups_expected());
-            self.send(&beat(self.watchdog, silent_for, &status));
+            self.send(&heartbeat(self.watchdog, silent_for, &status));
         }
     }
 
@@ -121,9 +121,9 @@ impl Notifier {
 }
 
 /// One message of a node whose slowest thread last answered so long ago.
-fn beat(watchdog: Option<Duration>, silent_for: Duration, status: &str) -> String {
-    let patience = watchdog.unwrap_or(Duration::MAX) / 2;
-    if silent_for >= patience {
+fn heartbeat(watchdog: Option<Duration>, silent_for: Duration, status: &str) -> String {
+    let timeout = watchdog.unwrap_or(Duration::MAX) / 2;
+    if silent_for >= timeout {
         tracing::error!(?silent_for, "a thread does not answer: the watchdog is not fed");
         return format!("STATUS=a thread has not answered for {} ms", silent_for.as_millis());
     }
@@ -215,9 +215,9 @@ mod tests {
     fn a_watchdog_is_fed_only_while_the_threads_answer() {
         let watchdog = Some(Duration::from_secs(10));
         let just = Duration::from_millis(4_999);
-        assert_eq!(beat(watchdog, just, "ready"), "WATCHDOG=1\nSTATUS=ready");
-        let silent = beat(watchdog, Duration::from_secs(5), "ready");
+        assert_eq!(heartbeat(watchdog, just, "ready"), "WATCHDOG=1\nSTATUS=ready");
+        let silent = heartbeat(watchdog, Duration::from_secs(5), "ready");
         assert_eq!(silent, "STATUS=a thread has not answered for 5000 ms");
-        assert_eq!(beat(None, Duration::from_secs(60), "ready"), "STATUS=ready");
+        assert_eq!(heartbeat(None, Duration::from_secs(60), "ready"), "STATUS=ready");
     }
 }

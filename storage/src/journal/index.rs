@@ -231,7 +231,7 @@ impl GroupIndex {
         if let Some(hard_state) = block.hard_state {
             self.hard_state = hard_state;
         }
-        // After a copy was installed, each start tells its configuration again, until the state is flushed.
+        // After a snapshot was installed, each start tells its configuration again, until the state is flushed.
         if let Some(configuration) = &block.configuration
             && configuration.index >= self.configuration.index
         {

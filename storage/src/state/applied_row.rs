@@ -6,11 +6,11 @@ use polyraft_core::ids::{GroupId, LogIndex, Term};
 use crate::field_reader::{FieldReader, Malformed};
 use crate::journal::record::{decode_configuration, encode_configuration};
 
-/// The version of groups that never had a copy, and the one of others.
+/// The version of groups that never had a snapshot, and the one of others.
 const PLAIN: u8 = 1;
 const PLACED: u8 = 2;
 
-/// Which of the two tables holds a group's state: a copy is received in the other one.
+/// Which of the two tables holds a group's state: a snapshot is received in the other one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Side {
     #[default]
@@ -31,7 +31,7 @@ impl Side {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Placement {
     pub side: Side,
-    /// Whether the other side may have rows: part of a copy, or the state that one replaced.
+    /// Whether the other side may have rows: part of a snapshot, or the state that one replaced.
     pub has_leftovers: bool,
 }
 
@@ -42,7 +42,7 @@ pub(crate) enum AppliedRow {
         index: LogIndex,
         term: Term,
         placement: Placement,
-        /// From the installation of a copy until the next flush: the copy's configuration.
+        /// From the installation of a snapshot until the next flush: the snapshot's configuration.
         installed: Option<Configuration>,
         /// Whether some of the state is still in the parts of its last flush.
         has_parts: bool,

@@ -1,8 +1,8 @@
 //! The state of every group's state machine.
 
 mod applied_row;
-mod copies;
 mod parts;
+mod snapshots;
 pub mod state_store;
 #[cfg(test)]
 mod tests;

@@ -16,9 +16,9 @@ use polyraft_core::ports::{StateFlush, StorageError};
 
 use crate::field_reader::{FieldReader, Malformed};
 use crate::state::applied_row::AppliedRow;
-use crate::state::copies::applied_row;
+use crate::state::snapshots::applied_row;
 use crate::state::state_store::{
-    APPLIED, FullKey, TableStateStore, checked_value, put_value, table_of, value_crc,
+    APPLIED, FullKey, TableStateStore, checked_value, put_value, size_of_all, table_of, value_crc,
 };
 use crate::state::write_buffer::WriteBuffer;
 use crate::table::{TableRead, TableStore, TableWrite, WriteSize};
@@ -131,7 +131,8 @@ impl<T: TableStore> TableStateStore<T> {
     }
 
     fn flush_whole(&self, flush: &StateFlush) -> Result<bool, StorageError> {
-        self.flush_at_once(std::slice::from_ref(flush)).map(|_| false)
+        let flushes = std::slice::from_ref(flush);
+        self.flush_at_once(flushes, size_of_all(flushes)).map(|_| false)
     }
 
     /// The first part or the last one, of one flush or of all.

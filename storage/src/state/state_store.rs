@@ -18,14 +18,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use polyraft_core::copy::Cut;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::limits::{STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX};
+use polyraft_core::ports::Cut;
+use polyraft_core::ports::state_machine::{State, StateError};
 use polyraft_core::ports::{
-    BufferedKey, GroupState, StateCopies, StateFlush, StateStore, StorageError,
+    BufferedKey, GroupState, StateFlush, StateSnapshots, StateStore, StorageError,
 };
-use polyraft_core::state_machine::{State, StateError};
 use smallvec::SmallVec;
 
 use crate::field_reader::Malformed;
@@ -41,7 +41,7 @@ pub const STATE_TABLES: [&str; 3] = ["state", "applied", "state-2"];
 pub const STATE: TableId = TableId(0);
 /// group (u64 big-endian) → applied index and term, and which table has the group's state. Under longer keys, the parts of a large flush.
 pub const APPLIED: TableId = TableId(1);
-/// As [`STATE`]: a group's state moves between the two when a copy is installed.
+/// As [`STATE`]: a group's state moves between the two when a snapshot is installed.
 pub const STATE_2: TableId = TableId(2);
 
 pub(super) const PREFIX_BYTES: usize = 8;
@@ -122,7 +122,7 @@ impl<T: TableStore> TableStateStore<T> {
             return Err(StorageError::Poisoned);
         }
         let result = self.table.write(size, body);
-        if result.as_ref().is_err_and(|error| !crate::journal::is_full(error)) {
+        if result.as_ref().is_err_and(|error| !crate::table::is_full(error)) {
             self.is_poisoned.store(true, Ordering::Release);
         }
         result
@@ -170,11 +170,12 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
 
     fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError> {
         let rows = flushes.iter().map(|flush| flush.writes.len()).sum::<usize>();
-        if rows > parts::SHORT_PART.rows && !self.table.has_room_to_spare(size_of_all(flushes)) {
+        let size = size_of_all(flushes);
+        if rows > parts::SHORT_PART.rows && !self.table.has_room_to_spare(size) {
             // The caller goes on in parts, which reuse each other's pages. A larger file would keep its room from the log.
             return Err(StorageError::Full { what: "the disk, for a large transaction".into() });
         }
-        self.flush_at_once(flushes)
+        self.flush_at_once(flushes, size)
     }
 
     fn flush_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
@@ -211,16 +212,20 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
         Ok(false)
     }
 
-    fn copies(&self) -> &dyn StateCopies {
+    fn copies(&self) -> &dyn StateSnapshots {
         self
     }
 }
 
 impl<T: TableStore> TableStateStore<T> {
     /// [`StateStore::flush`], however short of space the disk is.
-    pub(super) fn flush_at_once(&self, flushes: &[StateFlush]) -> Result<usize, StorageError> {
+    pub(super) fn flush_at_once(
+        &self,
+        flushes: &[StateFlush],
+        size: WriteSize,
+    ) -> Result<usize, StorageError> {
         let (mut value, mut damaged) = (Vec::new(), 0);
-        self.write(size_of_all(flushes), &mut |write| {
+        self.write(size, &mut |write| {
             failpoint::hit(Step::FlushStart)?;
             damaged = 0;
             for flush in flushes {
@@ -264,7 +269,7 @@ impl<T: TableStore> TableStateStore<T> {
     }
 }
 
-fn size_of_all(flushes: &[StateFlush]) -> WriteSize {
+pub(super) fn size_of_all(flushes: &[StateFlush]) -> WriteSize {
     let mut size = WriteSize::default();
     for flush in flushes {
         size.operations += flush.writes.len() as u64 + 1;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::limits::{STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX};
+use polyraft_core::ports::state_machine::StateError;
 use polyraft_core::ports::{GroupState, StateStore, StorageError};
-use polyraft_core::state_machine::StateError;
 use proptest::prelude::*;
 
 use crate::state::state_store::{APPLIED, STATE, STATE_TABLES, TableStateStore};
@@ -239,7 +239,7 @@ fn a_flush_tells_of_the_damaged_row_that_it_writes_anew() {
     assert_eq!(store.open(group(1)).unwrap().applied().0, LogIndex::new(3));
 }
 
-/// One step of a random life of a state. Keys are one byte of eight, so that they meet often.
+/// One step of a random history of a state. Keys are one byte of eight, so that they meet often.
 #[derive(Debug, Clone)]
 enum Step {
     Put(u8, u8),

@@ -156,7 +156,7 @@ fn as_root_a_store_keeps_the_room_that_it_has_claimed() {
     std::fs::write(disk.dir.path().join("state"), vec![7; 30 << 20]).unwrap();
     store.claim_room();
     disk.fill();
-    store.look_at_space();
+    store.check_space();
     assert!(!store.is_nearly_full());
     (0..32).for_each(|key| put(&store, key).unwrap());
 }

@@ -32,12 +32,13 @@ use heed::types::Bytes as Raw;
 use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, MdbError, PutFlags};
 use heed::{RoTxn, RwTxn, WithoutTls};
 use polyraft_core::ports::StorageError;
-use rustix::fs::{FallocateFlags, IFlags, MemfdFlags};
+use rustix::fs::{FallocateFlags, MemfdFlags};
 use rustix::io::Errno;
 
 use self::defragment::Rewrite;
 use self::space::AHEAD_BYTES;
-use crate::identity::DirectoryLock;
+use crate::data_dir::identity::DirectoryLock;
+use crate::data_dir::overwrite_in_place;
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
 
 type Rows = Database<'static, Raw, Raw>;
@@ -514,15 +515,6 @@ impl TableWrite for LmdbWrite<'_> {
         self.note(table, key);
         let result = self.tables[table.0].delete(&mut self.txn, key).map(|_| ());
         self.checked(result)
-    }
-}
-
-/// Has a file system that never overwrites (btrfs) do so in a new directory: what was reserved there
-/// can then be written on a full disk. Rows have checksums of their own. Others refuse, and need it not.
-pub(crate) fn overwrite_in_place(directory: &Path) {
-    let Ok(directory) = File::open(directory) else { return };
-    if let Ok(flags) = rustix::fs::ioctl_getflags(&directory) {
-        let _ = rustix::fs::ioctl_setflags(&directory, flags | IFlags::NOCOW);
     }
 }
 

@@ -10,6 +10,8 @@ use crate::single_server::System;
 const STALL_MAX: Duration = Duration::from_millis(100);
 /// How much another keyspace's p99 may grow.
 const P99_FACTOR_MAX: u32 = 2;
+/// What the sizing guide gives a node with one keyspace that asks for large answers: 40 MiB and three of the largest.
+const MEMORY_KIB_MAX: f64 = (40.0 + 3.0 * 256.0) * 1024.0;
 const REFUSAL_MAX: Duration = Duration::from_secs(2);
 
 /// The first two lines of the table.
@@ -69,7 +71,7 @@ impl Row {
         let etcd = etcd.filter(|row| !matches!(row.outcome, Outcome::Died(_)));
         let etcd_stall = etcd.and_then(|row| row.findings.same.longest());
         let stall_max = STALL_MAX.max(etcd_stall.unwrap_or_default());
-        let Findings { same, other, lease_survived, .. } = &self.findings;
+        let Findings { same, other, lease_survived, memory_kib } = &self.findings;
         let p99s = other.p99().zip(self.p99_at_rest);
         let rules = [
             ("failed", matches!(self.outcome, Outcome::Failed(_))),
@@ -79,6 +81,7 @@ impl Row {
             ),
             ("stall", same.longest().is_none_or(|longest| longest > stall_max)),
             ("p99", p99s.is_none_or(|(p99, at_rest)| p99 > at_rest * P99_FACTOR_MAX)),
+            ("memory", *memory_kib > MEMORY_KIB_MAX),
             ("lease", *lease_survived != Some(true)),
         ];
         rules.into_iter().filter_map(|(name, is_missed)| is_missed.then_some(name)).collect()

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use polyraft_actors::node::{checked_change, readiness, registry_client, survey};
-use polyraft_core::ids::{GroupId, NodeId};
-use polyraft_core::membership::founding::LISTEN;
-use polyraft_core::membership::registry::{
+use polyraft_actors::control::{checked_change, readiness, registry_client, survey};
+use polyraft_core::cluster::bootstrap::LISTEN;
+use polyraft_core::cluster::registry::{
     Change, Command, NodeRecord, NodeState, Placement, RegistryError,
 };
+use polyraft_core::ids::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::{CALM, NODES_MAX, Sabotage, World};

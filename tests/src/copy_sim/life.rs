@@ -5,14 +5,12 @@ use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyraft_core::copy::Cut;
-use polyraft_core::copy::chunk::Chunk;
-use polyraft_core::copy::donor::Donor;
 use polyraft_core::entry::{CompactionPoint, EntryKind, HardState, LogEntry};
 use polyraft_core::ids::{LogIndex, NodeId, Term};
 use polyraft_core::ports::{
-    GroupAppend, GroupState, LogStore, RestoredLog, StateFlush, StateStore,
+    Chunk, Cut, GroupAppend, GroupState, LogStore, RestoredLog, StateFlush, StateStore,
 };
+use polyraft_core::snapshot::sender::SnapshotSender;
 use polyraft_storage::MemoryDisks;
 use polyraft_storage::journal::{Journal, JournalOptions};
 use polyraft_storage::state::state_store::TableStateStore;
@@ -44,7 +42,7 @@ pub(super) struct Life {
     pub leads: Option<Term>,
     pub matched: BTreeMap<NodeId, LogIndex>,
     /// Copies that others take from here.
-    pub given: BTreeMap<NodeId, Donor>,
+    pub given: BTreeMap<NodeId, SnapshotSender>,
     pub taken: Option<Taken>,
 }
 

@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use polyraft_core::copy::chunk::Chunk;
+use polyraft_core::cluster::bootstrap::BootstrapStatus;
+use polyraft_core::cluster::cluster_map::{ClusterMap, MappedNode};
+use polyraft_core::cluster::registry::{Command, Placement, codec};
 use polyraft_core::ids::{GroupId, NodeId};
-use polyraft_core::membership::cluster_map::{ClusterMap, MappedNode};
-use polyraft_core::membership::founding::FoundingStatus;
-use polyraft_core::membership::registry::{Command, Placement, codec};
-use polyraft_core::wire::copy_wire::{CopyBody, CopyFrame};
-use polyraft_core::wire::founding_wire;
+use polyraft_core::ports::Chunk;
+use polyraft_core::wire::bootstrap_wire;
 use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
+use polyraft_core::wire::snapshot_wire::{SnapshotBody, SnapshotFrame};
 
 pub fn run(data: &[u8]) {
     let data = Bytes::copy_from_slice(data);
-    check(&data, |bytes| CopyFrame::decode(bytes).ok(), CopyFrame::encode);
+    check(&data, |bytes| SnapshotFrame::decode(bytes).ok(), SnapshotFrame::encode);
     check(&data, |bytes| RegistryFrame::decode(bytes).ok(), RegistryFrame::encode);
     check(
         &data,
-        |bytes| founding_wire::decode(bytes).ok(),
-        |status| founding_wire::encode(&status),
+        |bytes| bootstrap_wire::decode(bytes).ok(),
+        |status| bootstrap_wire::encode(&status),
     );
     check(&data, |bytes| codec::decode_registry(&bytes).ok(), |all| codec::encode_registry(&all));
     check(&data, |bytes| codec::decode_command(&bytes).ok(), |one| codec::encode_command(&one));
@@ -47,16 +47,16 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let placement = Placement::Nodes([node].into());
     let add = Command::AddGroup { group: None, name: "a".into(), placement };
     let frame = |body| RegistryFrame { request: 3, body }.encode();
-    let copy = |body| CopyFrame { group: GroupId::new(1), copy: 5, chunk: 0, offset: 0, body };
-    let part = CopyBody::Part { chunk_bytes: 3, data: Bytes::from_static(b"abc") };
+    let copy = |body| SnapshotFrame { group: GroupId::new(1), copy: 5, chunk: 0, offset: 0, body };
+    let part = SnapshotBody::Part { chunk_bytes: 3, data: Bytes::from_static(b"abc") };
     let seeds = [
         frame(RegistryBody::Find { since: 1 }),
         frame(RegistryBody::Map(map)),
         frame(RegistryBody::Command(Command::AddNode { node, address })),
         frame(RegistryBody::Consent([node].into())),
-        copy(CopyBody::Ask).encode(),
+        copy(SnapshotBody::Ask).encode(),
         copy(part).encode(),
-        founding_wire::encode(&FoundingStatus::default()),
+        bootstrap_wire::encode(&BootstrapStatus::default()),
         codec::encode_command(&add),
     ];
     seeds.iter().map(|seed| seed.to_vec()).collect()

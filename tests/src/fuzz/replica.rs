@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft_core::cluster::conf_change::{ConfChange, ConfChangeKind, ConfTransition};
 use polyraft_core::entry::{Configuration, EntryKind, LogEntry};
 use polyraft_core::ids::{LogIndex, NodeId, ReplicaId, Term};
-use polyraft_core::membership::conf_change::{ConfChange, ConfChangeKind, ConfTransition};
 use polyraft_core::raft::compaction::Retention;
 use polyraft_core::raft::replica::ReplicaConfig;
 use polyraft_core::wire::message::{Body, Envelope, RaftKind, RaftMessage};

@@ -7,15 +7,15 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use polyraft_core::cluster::conf_change::{
+    ConfChange, ConfChangeKind, ConfChangeStep, ConfTransition,
+};
 use polyraft_core::entry::{EntryKind, LogEntry, Member};
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
-use polyraft_core::membership::conf_change::{
-    ConfChange, ConfChangeKind, ConfChangeStep, ConfTransition,
-};
+use polyraft_core::ports::state_machine::Response;
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::priority::Priority;
-use polyraft_core::state_machine::Response;
 use polyraft_core::trace::TraceContext;
 use polyraft_core::wire::message::{
     AppliedUnit, Body, Envelope, Forward, ForwardReply, RaftKind, RaftMessage,

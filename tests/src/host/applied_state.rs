@@ -10,8 +10,8 @@
 use polyraft_core::apply::executor::{ApplyFault, Executor};
 use polyraft_core::entry::LogEntry;
 use polyraft_core::ids::LogIndex;
+use polyraft_core::ports::state_machine::StateError;
 use polyraft_core::ports::{StateFlush, StateStore, StorageError};
-use polyraft_core::state_machine::StateError;
 use polyraft_storage::state::state_store::{APPLIED, STATE, TableStateStore};
 use polyraft_storage::table::memory::MemoryTable;
 

@@ -4,7 +4,9 @@
 //! written, so that buffers, the durable base and rollback all take part in what the state becomes.
 
 use bytes::Bytes;
-use polyraft_core::state_machine::{ApplyContext, ApplyError, Response, State, StateMachine};
+use polyraft_core::ports::state_machine::{
+    ApplyContext, ApplyError, Response, State, StateMachine,
+};
 
 use crate::invariants::mix;
 

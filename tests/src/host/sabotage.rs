@@ -1,8 +1,8 @@
 //! Deliberately broken shells: the negative controls of the simulator (CH-6).
 
 use bytes::Bytes;
+use polyraft_core::cluster::conf_change::{ConfChange, ConfChangeKind};
 use polyraft_core::entry::{Configuration, EntryKind, LogEntry, Member};
-use polyraft_core::membership::conf_change::{ConfChange, ConfChangeKind};
 use polyraft_core::ports::GroupAppend;
 use polyraft_core::proposals::batch;
 use polyraft_core::raft::output::Committed;

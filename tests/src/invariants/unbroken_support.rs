@@ -1,12 +1,12 @@
 //! An epoch of support between two nodes is unbroken, and no node counts on an epoch or a life of a peer that is over.
 //!
-//! Source: [`polyraft_core::membership::node_support`].
+//! Source: [`polyraft_core::cluster::node_support`].
 
 use std::collections::BTreeMap;
 
+use polyraft_core::cluster::node_support::{Epoch, NodeHeartbeat, NodeIncarnation};
+use polyraft_core::cluster::peer_data::DataMark;
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::node_support::{Beat, Epoch, Life};
-use polyraft_core::membership::peer_data::DataMark;
 
 use super::Violation;
 
@@ -15,7 +15,7 @@ use super::Violation;
 pub struct UnbrokenSupport {
     given: BTreeMap<(u64, NodeId), Given>,
     /// By node and peer: the peer's data, and the latest life of it.
-    heard: BTreeMap<(NodeId, NodeId), (u64, Life)>,
+    heard: BTreeMap<(NodeId, NodeId), (u64, NodeIncarnation)>,
 }
 
 /// What the node with one data directory gives one peer.
@@ -74,7 +74,7 @@ impl UnbrokenSupport {
     pub fn counts(
         &mut self,
         (node, peer): (NodeId, NodeId),
-        beat: &Beat,
+        beat: &NodeHeartbeat,
         epoch: Option<Epoch>,
     ) -> Result<(), Violation> {
         let (data, life) = self.heard.entry((node, peer)).or_default();

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use polyraft_core::entry::Configuration;
-use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
-use polyraft_core::membership::registry::{
+use polyraft_core::cluster::registry::{
     FIRST_REPLICA, GroupRecord, REGISTRY_GROUP, Registry, ReplicaState, codec,
 };
+use polyraft_core::entry::Configuration;
+use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::status::{GroupStatus, Health, Role};
 
 use crate::memory_node::{MemoryCluster, MemoryNode};

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
-use polyraft_core::copy::Cut;
-use polyraft_core::copy::chunk::Chunk;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
-use polyraft_core::ports::{GroupState, StateCopies, StateFlush, StateStore, StorageError};
+use polyraft_core::ports::{
+    Chunk, Cut, GroupState, StateFlush, StateSnapshots, StateStore, StorageError,
+};
 
 use super::judge::Deletions;
 use crate::memory_node::WrapStores;
@@ -94,12 +94,12 @@ impl StateStore for PiecewiseState {
         self.inner.remove(group)
     }
 
-    fn copies(&self) -> &dyn StateCopies {
+    fn copies(&self) -> &dyn StateSnapshots {
         self
     }
 }
 
-impl StateCopies for PiecewiseState {
+impl StateSnapshots for PiecewiseState {
     fn rows_after(
         &self,
         group: GroupId,

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_actors::group::messages::TransferLeader;
+use polyraft_actors::messages::group::TransferLeader;
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_core::ids::{GroupId, NodeId};
@@ -213,7 +213,7 @@ impl Adversary {
     fn operate(&mut self) {
         let has_given_up = |node: &&MemoryNode| {
             let groups = node.parts.directory.groups();
-            let faulted = |(_, cell): &(_, Arc<polyraft_actors::node::directory::GroupCell>)| {
+            let faulted = |(_, cell): &(_, Arc<polyraft_actors::directory::GroupCell>)| {
                 matches!(cell.status().health, Health::Faulted(_))
             };
             node.parts.storage_failure().is_some() || groups.iter().any(faulted)

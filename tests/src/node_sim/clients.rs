@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_actors::group::messages::{Propose, Query, Read};
-use polyraft_actors::group::proposal::UnitReply;
-use polyraft_actors::node::directory::GroupAddrs;
+use polyraft_actors::directory::GroupAddrs;
+use polyraft_actors::messages::group::{Propose, Query, Read};
 use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_actors::proposals::proposal::UnitReply;
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId};
 use polyraft_core::proposals::batch::Unit;

@@ -13,7 +13,7 @@ use polyraft_core::entry::CompactionPoint;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId};
 use polyraft_core::ports::{
     CommitStats, GroupAppend, GroupIdentity, GroupState, LogReader, LogStore, RestoredLog,
-    StateCopies, StateFlush, StateStore, StorageError,
+    StateFlush, StateSnapshots, StateStore, StorageError,
 };
 use tokio::time::Instant;
 
@@ -158,7 +158,7 @@ impl StateStore for LateIndex {
         self.inner.remove(group)
     }
 
-    fn copies(&self) -> &dyn StateCopies {
+    fn copies(&self) -> &dyn StateSnapshots {
         self.inner.copies()
     }
 }

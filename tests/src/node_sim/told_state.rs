@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyraft_core::copy::Cut;
-use polyraft_core::copy::chunk::Chunk;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
-use polyraft_core::ports::{GroupState, StateCopies, StateFlush, StateStore, StorageError};
+use polyraft_core::ports::{
+    Chunk, Cut, GroupState, StateFlush, StateSnapshots, StateStore, StorageError,
+};
 
 use super::judge::SharedJudge;
 
@@ -33,12 +33,12 @@ impl StateStore for ToldState {
         self.inner.remove(group)
     }
 
-    fn copies(&self) -> &dyn StateCopies {
+    fn copies(&self) -> &dyn StateSnapshots {
         self
     }
 }
 
-impl StateCopies for ToldState {
+impl StateSnapshots for ToldState {
     fn rows_after(
         &self,
         group: GroupId,

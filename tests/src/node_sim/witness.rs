@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use polyraft_core::ids::{GroupId, NodeId};
-use polyraft_core::state_machine::{ApplyContext, ApplyError, Response, State, StateMachine};
+use polyraft_core::ports::state_machine::{
+    ApplyContext, ApplyError, Response, State, StateMachine,
+};
 
 use super::judge::SharedJudge;
 use crate::invariants::mix;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use polyraft_core::cluster::conf_change::{ConfChange, ConfChangeKind};
+use polyraft_core::cluster::reconciler::Progress;
+use polyraft_core::cluster::registry::{GroupRecord, ReplicaState};
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
-use polyraft_core::membership::conf_change::{ConfChange, ConfChangeKind};
-use polyraft_core::membership::reconciler::Progress;
-use polyraft_core::membership::registry::{GroupRecord, ReplicaState};
 
 use super::{Sabotage, World};
 

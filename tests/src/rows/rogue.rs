@@ -15,8 +15,8 @@ use polyraft::{GroupId, NodeId, ReplicaId};
 use polyraft_core::ports::{Lane, PeerAddress, SendError, Transport, TransportEvents};
 use polyraft_core::wire;
 use polyraft_core::wire::message::{Body, Envelope};
-use polyraft_storage::identity::claim;
-use polyraft_storage::peer_register::FilePeerRegister;
+use polyraft_storage::data_dir::identity::claim;
+use polyraft_storage::data_dir::peer_register::FilePeerRegister;
 use polyraft_transport::{ClusterName, Identity, Mtu, QuicConfig, QuicTransport};
 use tokio::runtime::Runtime;
 

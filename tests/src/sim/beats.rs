@@ -5,13 +5,13 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyraft_core::cluster::cluster_version;
+use polyraft_core::cluster::node_support::{LiveNodes, NodeHeartbeat, NodeSupport};
+use polyraft_core::cluster::peer_data::DataMark;
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::cluster_version;
-use polyraft_core::membership::node_support::{Beat, NearNodes, NodeSupport};
-use polyraft_core::membership::peer_data::DataMark;
 use polyraft_core::status::Role;
 use polyraft_core::time::Moment;
-use polyraft_core::wire::beat_wire::{BeatFrame, Lead};
+use polyraft_core::wire::heartbeat_wire::{HeartbeatFrame, Lead};
 
 use super::clock::TICK;
 use super::network::Parcel;
@@ -22,9 +22,9 @@ use crate::invariants::Violation;
 /// One node's part in them.
 pub(super) struct Beats {
     support: NodeSupport,
-    pub near: Arc<NearNodes>,
+    pub near: Arc<LiveNodes>,
     /// The last beat of each peer.
-    last: BTreeMap<NodeId, Beat>,
+    last: BTreeMap<NodeId, NodeHeartbeat>,
     denied: BTreeMap<NodeId, Vec<Lead>>,
 }
 
@@ -37,7 +37,7 @@ impl Beats {
         Self { support, near: Arc::default(), last: BTreeMap::new(), denied: BTreeMap::new() }
     }
 
-    fn heard(&mut self, from: NodeId, frame: &BeatFrame, host: &Host) {
+    fn heard(&mut self, from: NodeId, frame: &HeartbeatFrame, host: &Host) {
         let leads = |(_, term): &Lead| {
             let status = host.replica().map(|replica| replica.status());
             status.is_some_and(|status| status.role == Role::Leader && status.term == *term)
@@ -47,30 +47,30 @@ impl Beats {
     }
 
     /// A late beat of an earlier life, as if it were the next one of the present life.
-    fn renewed(&mut self, from: NodeId, beat: &Beat) -> Beat {
+    fn renewed(&mut self, from: NodeId, beat: &NodeHeartbeat) -> NodeHeartbeat {
         let last = self.last.entry(from).or_insert(*beat);
         if last.data != beat.data || (beat.life, beat.sent) > (last.life, last.sent) {
             *last = *beat;
         } else if beat.life < last.life {
             let sent = last.sent.after(Duration::from_nanos(1));
-            *last = Beat { life: last.life, sent, ..*beat };
+            *last = NodeHeartbeat { life: last.life, sent, ..*beat };
             return *last;
         }
         *beat
     }
 
-    fn beat(&mut self, to: NodeId, host: &Host, now: Moment) -> BeatFrame {
+    fn beat(&mut self, to: NodeId, host: &Host, now: Moment) -> HeartbeatFrame {
         let status = host.replica().map(|replica| replica.status());
         let follows = status.filter(|s| s.role == Role::Follower && s.leader == Some(to));
         let asked = follows.map(|status| (GROUP, status.term)).into_iter().collect();
         let denied = take(self.denied.entry(to).or_default());
-        let beat = self.support.beat(to, now, true);
-        BeatFrame { beat, asked, denied, version: cluster_version::NEWEST, sequence: 0 }
+        let beat = self.support.heartbeat(to, now, true);
+        HeartbeatFrame { beat, asked, denied, version: cluster_version::NEWEST, sequence: 0 }
     }
 
     /// Who is near now.
-    fn look(&mut self, now: Moment, sabotage: Option<Sabotage>) -> Arc<NearNodes> {
-        let mut near = self.support.near(now);
+    fn look(&mut self, now: Moment, sabotage: Option<Sabotage>) -> Arc<LiveNodes> {
+        let mut near = self.support.live_nodes(now);
         near.is_new &= sabotage != Some(Sabotage::VotesAtOnce);
         if sabotage == Some(Sabotage::RestartsUnseen) {
             near.restarts = 0;
@@ -91,18 +91,19 @@ impl World {
         &mut self,
         at: usize,
         from: NodeId,
-        frame: &BeatFrame,
+        frame: &HeartbeatFrame,
     ) -> Result<(), Violation> {
         let seat = &mut self.seats[at];
         let (node, now) = (seat.host.node(), seat.clock.now());
         let beat = match self.sabotage {
             Some(Sabotage::LateBeatBelieved) => seat.beats.renewed(from, &frame.beat),
-            Some(Sabotage::SupportFromArrival) => {
-                Beat { support: frame.beat.support.map(|(epoch, _)| (epoch, now)), ..frame.beat }
-            }
+            Some(Sabotage::SupportFromArrival) => NodeHeartbeat {
+                support: frame.beat.support.map(|(epoch, _)| (epoch, now)),
+                ..frame.beat
+            },
             _ => frame.beat,
         };
-        seat.beats.support.on_beat(from, &beat, now);
+        seat.beats.support.on_heartbeat(from, &beat, now);
         let counted = seat.beats.support.is_supported_by(from, now);
         self.history.supports.counts((node, from), &frame.beat, counted)?;
         seat.beats.heard(from, frame, &seat.host);
@@ -148,11 +149,11 @@ impl World {
             self.history.supports.gives(seat.mark.data, peer, epoch)?;
         }
         if let Some(replica) = seat.host.replica_mut() {
-            let rested = replica.rests();
+            let rested = replica.is_quiesced();
             if !(rested && self.sabotage == Some(Sabotage::RestsOnEndedEpoch)) {
-                replica.set_near(&near);
+                replica.set_live_nodes(&near);
             }
-            self.history.counts.woken += usize::from(rested && !replica.rests());
+            self.history.counts.woken += usize::from(rested && !replica.is_quiesced());
         }
         // Beats under way outlive their connection here. A new directory may so get one that was meant for the lost one.
         let (node, is_judged) = (seat.host.node(), self.has_leases && seat.replicas == 1);

@@ -1,10 +1,10 @@
 //! Misfortune: crashes, disks, clocks, links, and changes of membership at bad moments.
 
-use polyraft_core::entry::Member;
-use polyraft_core::ids::NodeId;
-use polyraft_core::membership::conf_change::{
+use polyraft_core::cluster::conf_change::{
     ConfChange, ConfChangeKind, ConfChangeStep, ConfTransition,
 };
+use polyraft_core::entry::Member;
+use polyraft_core::ids::NodeId;
 use polyraft_storage::journal::JournalOptions;
 use polyraft_storage::redo::memory_file::{BLOCK_SECTORS, TornWrite};
 use polyraft_storage::table::memory::FailedCommit;

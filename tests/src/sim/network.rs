@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft_core::ids::NodeId;
-use polyraft_core::wire::beat_wire::BeatFrame;
+use polyraft_core::wire::heartbeat_wire::HeartbeatFrame;
 use polyraft_core::wire::message::{Body, Envelope, RaftKind};
 
 use super::Dice;
@@ -25,7 +25,7 @@ pub(super) enum Parcel {
     /// Of a group.
     Envelope(Envelope),
     /// To a node.
-    Beat(NodeId, Box<BeatFrame>),
+    Beat(NodeId, Box<HeartbeatFrame>),
 }
 
 impl Parcel {

@@ -9,12 +9,12 @@
 //! Only where logs are kept whole: there are no snapshots to bring a new replica up with.
 //! Source: Ongaro's thesis §11.7.2; requirements RF-10 and ST-9.
 
-use polyraft_core::entry::Member;
-use polyraft_core::ids::ReplicaId;
-use polyraft_core::membership::conf_change::{
+use polyraft_core::cluster::conf_change::{
     ConfChange, ConfChangeKind, ConfChangeStep, ConfTransition,
 };
-use polyraft_core::membership::peer_data::DataMark;
+use polyraft_core::cluster::peer_data::DataMark;
+use polyraft_core::entry::Member;
+use polyraft_core::ids::ReplicaId;
 use polyraft_storage::journal::JournalOptions;
 
 use super::world::World;

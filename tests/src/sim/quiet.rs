@@ -62,7 +62,7 @@ impl World {
     /// A leader that rests has told every member that it counts on that all its entries are committed.
     pub fn check_rest(&self, at: usize) -> Result<(), Violation> {
         let Some(replica) = self.seats[at].host.replica() else { return Ok(()) };
-        let rests = replica.role() == Role::Leader && replica.rests() || self.rests_early(at);
+        let rests = replica.role() == Role::Leader && replica.is_quiesced() || self.rests_early(at);
         if !rests {
             return Ok(());
         }

@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use polyraft_core::cluster::peer_data::DataMark;
 use polyraft_core::entry::Configuration;
 use polyraft_core::ids::{LogIndex, NodeId};
-use polyraft_core::membership::peer_data::DataMark;
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::pending::Undecided;
 use polyraft_core::raft::read_lease::read_lease;
@@ -301,7 +301,7 @@ impl World {
             self.sabotage == Some(Sabotage::HeartbeatsBehindApply) && host.committed_waiting() > 0;
         let replica = host.replica_mut().expect("it runs");
         let leads = replica.role() == Role::Leader;
-        if self.sabotage == Some(Sabotage::RestCountsAsSilence) && leads && replica.rests() {
+        if self.sabotage == Some(Sabotage::RestCountsAsSilence) && leads && replica.is_quiesced() {
             *ticks_untold += u64::from(clock.tick());
         } else if clock.tick() && !(waits_for_applier && leads) {
             // Ticks that change nothing are left out, as the runtime does.

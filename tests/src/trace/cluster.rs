@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use polyraft_core::entry::{Configuration, LogEntry};
-use polyraft_core::ids::{LogIndex, NodeId, ReplicaId, Term};
-use polyraft_core::membership::conf_change::{
+use polyraft_core::cluster::conf_change::{
     ConfChange, ConfChangeKind, ConfChangeStep, ConfTransition,
 };
+use polyraft_core::entry::{Configuration, LogEntry};
+use polyraft_core::ids::{LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::raft::compaction::Retention;
 use polyraft_core::raft::replica::{Replica, ReplicaConfig};
 use polyraft_core::wire::message::{Body, Envelope, RaftKind, RaftMessage};

@@ -1,8 +1,8 @@
 //! What happened, in the pipeline's words: proposed, submitted, persisted, committed, applied.
 
+use polyraft_core::cluster::conf_change::{ConfChange, ConfChangeKind};
 use polyraft_core::entry::{Configuration, EntryKind, LogEntry};
 use polyraft_core::ids::{NodeId, ReplicaId};
-use polyraft_core::membership::conf_change::{ConfChange, ConfChangeKind};
 use polyraft_core::raft::output::Append;
 use polyraft_core::status::{GroupEvent, GroupStatus};
 use polyraft_core::wire::message::{Body, Envelope, RaftKind, RaftMessage};
@@ -46,7 +46,7 @@ fn change(entry: &LogEntry) -> String {
     if change.steps.is_empty() {
         return "leave joint".into();
     }
-    let step = |step: &polyraft_core::membership::conf_change::ConfChangeStep| {
+    let step = |step: &polyraft_core::cluster::conf_change::ConfChangeStep| {
         let kind = match step.kind {
             ConfChangeKind::AddVoter => "add-voter",
             ConfChangeKind::AddLearner => "add-learner",

@@ -40,12 +40,14 @@ pub enum Tree {
     Node,
     Api,
     Chaos,
+    Service,
+    Etcd,
     Server,
     Tests,
 }
 
 impl Tree {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Core,
         Self::Actors,
         Self::Storage,
@@ -53,6 +55,8 @@ impl Tree {
         Self::Node,
         Self::Api,
         Self::Chaos,
+        Self::Service,
+        Self::Etcd,
         Self::Server,
         Self::Tests,
     ];
@@ -66,6 +70,8 @@ impl Tree {
             Self::Node => "runtime/node/",
             Self::Api => "runtime/api/",
             Self::Chaos => "runtime/chaos/",
+            Self::Service => "runtime/service/",
+            Self::Etcd => "runtime/etcd/",
             Self::Server => "runtime/server/",
             Self::Tests => "tests/",
         }
@@ -81,6 +87,8 @@ impl Tree {
                 "polyraft",
                 "polyraft-storage",
                 "polyraft-transport",
+                "polyraft-service",
+                "polyraft-etcd",
                 "polyraft-server",
             ],
             Self::Storage => &[
@@ -90,6 +98,8 @@ impl Tree {
                 "polyraft",
                 "polyraft-actors",
                 "polyraft-transport",
+                "polyraft-service",
+                "polyraft-etcd",
                 "polyraft-server",
             ],
             Self::Transport => &[
@@ -99,10 +109,33 @@ impl Tree {
                 "polyraft",
                 "polyraft-actors",
                 "polyraft-storage",
+                "polyraft-service",
+                "polyraft-etcd",
                 "polyraft-server",
             ],
-            Self::Node => &["axum*", "tonic*", "hyper*", "clap*", "anyhow", "polyraft-server"],
-            Self::Api | Self::Chaos | Self::Server => &[
+            Self::Node => &[
+                "axum*",
+                "tonic*",
+                "hyper*",
+                "clap*",
+                "anyhow",
+                "polyraft-service",
+                "polyraft-etcd",
+                "polyraft-server",
+            ],
+            Self::Service => &[
+                "raft",
+                "heed*",
+                "quinn*",
+                "actix*",
+                "polyraft-core",
+                "polyraft-actors",
+                "polyraft-storage",
+                "polyraft-transport",
+                "polyraft-etcd",
+                "polyraft-server",
+            ],
+            Self::Api | Self::Chaos | Self::Etcd | Self::Server => &[
                 "raft",
                 "heed*",
                 "quinn*",

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::peer_data::Caller;
+use polyraft_core::ports::Caller;
 use quinn::{Connection, Incoming};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;

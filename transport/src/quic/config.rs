@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use polyraft_core::cluster::peer_data::PeerRegister;
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::peer_data::PeerRegister;
 use polyraft_core::ports::Lane;
 use quinn::{
     AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
@@ -31,8 +31,8 @@ const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 /// What is assumed before the first answer. A dial that gets none then repeats its first packet every 1.2 s at least, so
 /// that a node which has just started hears it; with QUIC's default there are pauses of 2 s.
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
-/// Beats per idle timeout: that many may be lost before a healthy link is given up.
-const BEATS_PER_IDLE_TIMEOUT: u32 = 6;
+/// Keepalives per idle timeout: that many may be lost before a healthy link is given up.
+const KEEPALIVES_PER_IDLE_TIMEOUT: u32 = 6;
 
 const IDLE_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(600);
@@ -102,7 +102,7 @@ impl QuicConfig {
         }
     }
 
-    /// The data that this node shows its peers, with the number of its life, and where theirs is
+    /// The data that this node shows its peers, with its incarnation, and where theirs is
     /// remembered. Without it, as by default, peers are not held to their data (ST-9).
     #[must_use]
     pub fn data(mut self, data: u64, incarnation: u64, register: Arc<dyn PeerRegister>) -> Self {
@@ -167,9 +167,9 @@ impl QuicConfig {
         Ok(())
     }
 
-    /// Time between proofs of life on an idle link.
-    pub(super) fn beat_interval(&self) -> Duration {
-        self.idle_timeout / BEATS_PER_IDLE_TIMEOUT
+    /// Time between keepalives on an idle link.
+    pub(super) fn keepalive_interval(&self) -> Duration {
+        self.idle_timeout / KEEPALIVES_PER_IDLE_TIMEOUT
     }
 
     pub(super) fn transport(&self) -> Arc<TransportConfig> {
@@ -189,7 +189,7 @@ impl QuicConfig {
             .stream_receive_window(VarInt::from_u32(LANE_WINDOW_BYTES))
             .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
             .send_window(u64::from(CONNECTION_WINDOW_BYTES))
-            .keep_alive_interval(Some(self.beat_interval()))
+            .keep_alive_interval(Some(self.keepalive_interval()))
             .max_idle_timeout(Some(idle))
             .initial_rtt(INITIAL_ROUND_TRIP)
             .mtu_discovery_config(Some(mtu))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::founding::Contact;
+use polyraft_core::ports::Contact;
 use quinn::{ClientConfig, ConnectError, ConnectionError, TransportErrorCode};
 use tokio::net::lookup_host;
 use tokio::time::timeout;

@@ -3,15 +3,15 @@
 //! ```text
 //! each side: open 4 unidirectional streams, each starting | version u8 | stream u8 | boot u64 BE |
 //!              the first goes on with the hello
-//!            accept 4, one of each kind, all of one boot: beats and a lane each
+//!            accept 4, one of each kind, all of one boot: keepalives and a lane each
 //! ```
 //!
 //! A dialler learns only here that its own certificate was accepted: with TLS 1.3 its handshake is
 //! complete before the other side has judged it.
 
+use polyraft_core::cluster::cluster_version::WITH_CHECKS;
+use polyraft_core::cluster::peer_data::{ForeignData, Hello, Replacement};
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::cluster_version::WITH_CHECKS;
-use polyraft_core::membership::peer_data::{ForeignData, Hello, Replacement};
 use polyraft_core::ports::Lane;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, ReadExactError, RecvStream, SendStream, WriteError};
@@ -22,7 +22,7 @@ use super::wire_version::{STARTS, WireVersion};
 use super::{Shared, hello};
 
 pub(crate) const PREAMBLE_BYTES: usize = 10;
-/// Streams each side opens: beats first, then a stream per lane in the lanes' order.
+/// Streams each side opens: keepalives first, then a stream per lane in the lanes' order.
 pub(super) const STREAMS: usize = 1 + Lane::ALL.len();
 
 /// A connection that is ready to take a peer's place.
@@ -32,9 +32,9 @@ pub(super) struct Candidate {
     /// What the peer says of its data, and of this node's.
     pub(super) hello: Hello,
     pub(super) version: WireVersion,
-    /// Beats first, then by lane.
+    /// Keepalives first, then by lane.
     pub(super) sends: Vec<SendStream>,
-    /// Beats first, then by lane.
+    /// Keepalives first, then by lane.
     pub(super) receives: Vec<RecvStream>,
 }
 
@@ -174,7 +174,7 @@ pub(super) enum EstablishError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Preamble {
     version: WireVersion,
-    /// 0 for beats, then the lanes.
+    /// 0 for keepalives, then the lanes.
     stream: u8,
     boot: u64,
 }

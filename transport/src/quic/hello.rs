@@ -6,7 +6,7 @@
 //! from version 4 on: | the peer's data, incarnation, boot, sequence | n | n × (incarnation, boot, sequence) |
 //! ```
 
-use polyraft_core::membership::peer_data::{DataMark, Hello, STARTS_MAX, Seen, Start, Starts};
+use polyraft_core::cluster::peer_data::{DataMark, Hello, STARTS_MAX, Seen, Start, Starts};
 
 use super::wire_version::{EMPTINESS, STARTS, WireVersion};
 

@@ -13,7 +13,6 @@
 
 mod accept;
 mod backoff;
-mod beats;
 mod certificate_facts;
 mod close;
 mod config;
@@ -22,6 +21,7 @@ mod establish;
 mod hello;
 mod identity;
 mod identity_error;
+mod keepalives;
 mod lanes;
 mod liveness;
 mod peer_task;
@@ -42,10 +42,10 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft_core::cluster::peer_data::{DataMark, Hello, PeerRegister};
 use polyraft_core::ids::NodeId;
 use polyraft_core::limits::FRAME_BYTES_MAX;
-use polyraft_core::membership::founding::Contact;
-use polyraft_core::membership::peer_data::{DataMark, Hello, PeerRegister};
+use polyraft_core::ports::Contact;
 use polyraft_core::ports::{Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents};
 use quinn::{Endpoint, ServerConfig, TokioRuntime, TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -82,7 +82,7 @@ pub struct QuicTransport {
 /// What the tasks of one endpoint share.
 struct Shared {
     node: NodeId,
-    /// What every peer is told: the boot tells this process from its earlier lives.
+    /// What every peer is told: the boot tells this process from its earlier incarnations.
     own: Hello,
     events: Arc<dyn TransportEvents>,
     register: Option<Arc<dyn PeerRegister>>,
@@ -96,7 +96,7 @@ struct Shared {
     stopping: AtomicBool,
     has_strays: Arc<AtomicBool>,
     idle_timeout: Duration,
-    beat_interval: Duration,
+    keepalive_interval: Duration,
     handshake_timeout: Duration,
     frame_timeout: Duration,
 }
@@ -167,7 +167,7 @@ impl QuicTransport {
         config.identity.check(&config.cluster, config.node)?;
         let (transport, mut endpoint_config) = (config.transport(), config.endpoint());
         let has_strays = strays::watch(&mut endpoint_config);
-        let beat_interval = config.beat_interval();
+        let keepalive_interval = config.keepalive_interval();
         let (data, incarnation, register) = match config.data.take() {
             Some(own) => (own.data, own.incarnation, Some(own.register)),
             None => (0, 0, None),
@@ -198,7 +198,7 @@ impl QuicTransport {
             stopping: AtomicBool::new(false),
             has_strays,
             idle_timeout: config.idle_timeout,
-            beat_interval,
+            keepalive_interval,
             handshake_timeout: config.handshake_timeout,
             frame_timeout: config.frame_timeout,
         });
@@ -222,10 +222,10 @@ impl QuicTransport {
         self.shared.refusals.counts()
     }
 
-    /// When `peer` was last heard on the connection in use. Beats come six per idle timeout.
+    /// When `peer` was last heard on the connection in use. Keepalives come six per idle timeout.
     pub fn last_heard(&self, peer: NodeId) -> Option<std::time::Instant> {
         let live = self.shared.peers.get(peer)?.live.borrow().clone()?;
-        Some(live.beats.heard_at().into_std())
+        Some(live.keepalives.heard_at().into_std())
     }
 
     /// The wire version spoken with `peer` on the connection in use.

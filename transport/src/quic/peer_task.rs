@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::founding::Contact;
+use polyraft_core::ports::Contact;
 use polyraft_core::ports::{Lane, TransportEvents};
 use quinn::{ConnectionError, RecvStream, SendStream};
 use tokio::sync::{mpsc, watch};
@@ -236,7 +236,8 @@ impl PeerTask {
             return CloseCode::Violation.close(&candidate.connection, fault.refusal().label());
         }
         let verdict = self.current.as_ref().map_or(Verdict::Replace, |current| {
-            let silent = current.live.beats.heard_at().elapsed() > 2 * self.shared.beat_interval;
+            let silent =
+                current.live.keepalives.heard_at().elapsed() > 2 * self.shared.keepalive_interval;
             let dead = silent || current.live.connection.close_reason().is_some();
             let lower = self.shared.node.min(self.link.peer);
             tie_break::judge(candidate.origin, current.origin, lower, dead)
@@ -289,7 +290,7 @@ impl PeerTask {
         }
     }
 
-    /// Starts the tasks that move a connection's beats and frames.
+    /// Starts the tasks that move a connection's keepalives and frames.
     fn open_lanes(
         &self,
         live: &Arc<Live>,
@@ -299,10 +300,10 @@ impl PeerTask {
         let mut lanes = JoinSet::new();
         let mut streams = sends.into_iter().zip(receives);
         let (send, receive) = streams.next().expect("a candidate has every stream");
-        let (beats, every) = (live.clone(), self.shared.beat_interval);
-        lanes.spawn(async move { beats.beats.write(send, every).await });
-        let beats = live.clone();
-        lanes.spawn(async move { beats.beats.read(receive).await });
+        let (keepalives, every) = (live.clone(), self.shared.keepalive_interval);
+        lanes.spawn(async move { keepalives.keepalives.write(send, every).await });
+        let keepalives = live.clone();
+        lanes.spawn(async move { keepalives.keepalives.read(receive).await });
         for ((lane, queue), (send, receive)) in Lane::ALL.into_iter().zip(&live.queues).zip(streams)
         {
             let task = LaneTask {
@@ -432,7 +433,7 @@ impl LivenessWatch {
     async fn unheard(&mut self, live: &Live) {
         loop {
             self.tick.tick().await;
-            if self.liveness.is_unheard(Instant::now(), live.beats.sample()) {
+            if self.liveness.is_unheard(Instant::now(), live.keepalives.sample()) {
                 return;
             }
         }

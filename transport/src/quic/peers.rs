@@ -11,16 +11,16 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::founding::Contact;
+use polyraft_core::ports::Contact;
 use polyraft_core::ports::{CertificateFacts, Lane, LinkCertificates, LinkStatus};
 use quinn::Connection;
 use tokio::sync::{mpsc, watch};
 
-use super::beats::Beats;
 use super::certificate_facts::facts;
 use super::establish::Candidate;
+use super::keepalives::Keepalives;
 use super::tls::peer_chain;
-use super::wire_version::{FOUNDING, WireVersion};
+use super::wire_version::{BOOTSTRAP, WireVersion};
 use crate::lane_queue::LaneQueue;
 use crate::traffic::Traffic;
 
@@ -95,7 +95,7 @@ pub(super) struct Live {
     pub(super) connection: Connection,
     pub(super) version: WireVersion,
     pub(super) queues: [Arc<LaneQueue>; Lane::ALL.len()],
-    pub(super) beats: Beats,
+    pub(super) keepalives: Keepalives,
     /// This node's round of certificates that it was made in.
     pub(super) round: u64,
     /// What the peer's certificate says.
@@ -107,7 +107,7 @@ impl Live {
         let queues = std::array::from_fn(|_| Arc::default());
         // It was judged already: whoever is here has one that can be read.
         let peer = peer_chain(&connection).and_then(|chain| facts(chain.first()?).ok());
-        Self { connection, version, queues, beats: Beats::new(), round, peer }
+        Self { connection, version, queues, keepalives: Keepalives::new(), round, peer }
     }
 
     fn certificates(&self, own_round: u64) -> Option<LinkCertificates> {
@@ -168,7 +168,7 @@ impl Link {
 
     pub(super) fn contact(&self) -> Contact {
         match &*self.live.borrow() {
-            Some(live) if live.version >= FOUNDING => Contact::Connected,
+            Some(live) if live.version >= BOOTSTRAP => Contact::Connected,
             Some(_) => Contact::Older,
             None => *self.refusal.lock().unwrap_or_else(PoisonError::into_inner),
         }

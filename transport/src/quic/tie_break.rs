@@ -49,7 +49,7 @@ pub(super) enum Verdict {
 }
 
 /// Judges `new` against `current`, between this node and a peer of which the lower is `lower`.
-/// `dead`: `current` was lost, or nothing was heard on it for longer than beats are apart.
+/// `dead`: `current` was lost, or nothing was heard on it for longer than keepalives are apart.
 pub(super) fn judge(new: Origin, current: Origin, lower: NodeId, dead: bool) -> Verdict {
     if dead || new.peer_boot != current.peer_boot {
         return Verdict::Replace;
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_peer_wins_over_its_former_life() {
+    fn a_restarted_peer_wins_over_its_former_incarnation() {
         for (old, new) in [(LOW, HIGH), (HIGH, LOW), (LOW, LOW), (HIGH, HIGH)] {
             let old = Origin { peer_boot: 1, ..origin(old, [7, 7]) };
             let new = Origin { peer_boot: 2, ..origin(new, [7, 0]) };

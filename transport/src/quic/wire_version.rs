@@ -7,7 +7,7 @@ use std::fmt;
 pub struct WireVersion(u8);
 
 /// What this build speaks, newest first.
-pub const SUPPORTED_WIRE_VERSIONS: &[WireVersion] = &[STARTS, EMPTINESS, FOUNDING, WireVersion(1)];
+pub const SUPPORTED_WIRE_VERSIONS: &[WireVersion] = &[STARTS, EMPTINESS, BOOTSTRAP, WireVersion(1)];
 
 /// From this version on, a node shows the starts of its data directory, and what it knows of the peer's.
 pub(super) const STARTS: WireVersion = WireVersion(4);
@@ -15,8 +15,8 @@ pub(super) const STARTS: WireVersion = WireVersion(4);
 /// From this version on, a node says in its preamble whether its data directory has groups.
 pub(super) const EMPTINESS: WireVersion = WireVersion(3);
 
-/// From this version on, nodes tell each other how they stand before groups are founded.
-pub(super) const FOUNDING: WireVersion = WireVersion(2);
+/// From this version on, nodes tell each other their status before groups are bootstrapped.
+pub(super) const BOOTSTRAP: WireVersion = WireVersion(2);
 
 const ALPN_PREFIX: &str = "polyraft/";
 

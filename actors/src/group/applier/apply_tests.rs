@@ -1,4 +1,4 @@
-//! The bench with a small ledger: what reaches the machine, and what a rejection leaves behind.
+//! The executor with a small ledger: what reaches the machine, and what a rejection leaves behind.
 
 use std::ops::Bound;
 
@@ -7,10 +7,10 @@ use polyraft_core::apply::executor::{ApplyFault, Executor, QueryError};
 use polyraft_core::entry::{EntryKind, LogEntry};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::limits::STATE_KEY_RESERVED;
-use polyraft_core::ports::{StateStore, StorageError};
-use polyraft_core::state_machine::{
+use polyraft_core::ports::state_machine::{
     ApplyContext, ApplyError, Response, State, StateError, StateMachine,
 };
+use polyraft_core::ports::{StateStore, StorageError};
 
 use crate::testing::{Engine, EngineMachine, FakeState, FakeStateStore, Ledger, batch_entry, unit};
 
@@ -64,7 +64,7 @@ fn one_rejection_among_a_hundred_leaves_ninety_nine() {
     assert_eq!(bench.applied(), LogIndex::new(1));
 }
 
-/// Goal: BP-4. Method: an atomic unit whose last command collides, between two that stand.
+/// Goal: BP-4. Method: an atomic unit whose last command collides, between two that succeed.
 #[test]
 fn an_atomic_unit_is_undone_as_one() {
     let mut bench = bench();

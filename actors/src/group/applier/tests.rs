@@ -2,16 +2,19 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, mpsc as std_mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_core::apply::executor::ApplyFault;
 use polyraft_core::entry::{Configuration, LogEntry};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, ReplicaId, Term};
+use polyraft_core::ports::state_machine::{
+    ApplyContext, ApplyError, Response, State, StateMachine,
+};
 use polyraft_core::ports::{GroupIdentity, StateFlush, StateStore};
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::split_mix;
-use polyraft_core::state_machine::{ApplyContext, ApplyError, Response, State, StateMachine};
 use polyraft_core::status::initial_status;
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::AppliedUnit;
@@ -19,9 +22,9 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::group::held_answers::HeldAnswer;
-use crate::group::messages::Query;
-use crate::group::proposal::{BatchWaiters, CommittedEntry, UnitReply, UnitWaiter};
+use crate::messages::group::Query;
+use crate::proposals::held_answers::HeldAnswer;
+use crate::proposals::proposal::{BatchWaiters, CommittedEntry, UnitReply, UnitWaiter};
 use crate::runtime::clock::{SystemClock, VirtualClock};
 use crate::runtime::guard::{Down, KillMode};
 use crate::runtime::mailbox::{ActorKind, deliver_fact};
@@ -31,14 +34,14 @@ use crate::testing::{
 };
 
 const GROUP: GroupId = GroupId::new(1);
-const LIFE: Incarnation = Incarnation::new(3);
+const INCARNATION: Incarnation = Incarnation::new(3);
 /// How long a caller is ready to wait.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// An applier, and the far ends of everything it talks to.
 struct Rig {
     applier: Addr<Applier>,
-    scheduler: Arc<ApplyScheduler>,
+    scheduler: Arc<ApplyScheduler<GroupCell>>,
     cell: Arc<GroupCell>,
     clock: Arc<dyn Clock>,
     store: Arc<FakeStateStore>,
@@ -67,8 +70,8 @@ impl Rig {
         let (failed_to, failed) = Probe::start();
         let (flusher, flushes) = Probe::start();
         let (down_to, downs) = Probe::start();
-        let guard = DownGuard::new(ActorKind::Applier, Some(GROUP), LIFE, down_to);
-        let scheduler = ApplyScheduler::new((GROUP, LIFE), &*state, config);
+        let guard = DownGuard::new(ActorKind::Applier, Some(GROUP), INCARNATION, down_to);
+        let scheduler = ApplyScheduler::new((GROUP, INCARNATION), &*state, config);
         scheduler.progress.set_awaited(true, LogIndex::ZERO);
         let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(1) };
         let cell =
@@ -89,7 +92,7 @@ impl Rig {
     }
 
     async fn apply(&self, entries: Vec<CommittedEntry>) {
-        self.scheduler.hand_over(entries, Default::default());
+        self.scheduler.enqueue(entries, Default::default());
         tokio::task::yield_now().await;
     }
 
@@ -116,13 +119,13 @@ impl Rig {
     }
 
     /// Says that another node's leader has applied the entry `index`, whose caller is ready to wait for
-    /// `patience`.
-    async fn hold(&self, index: u64, patience: Duration) -> Outcome {
+    /// `hold_max`.
+    async fn hold(&self, index: u64, hold_max: Duration) -> Outcome {
         let (reply, outcome) = oneshot::channel();
         let (index, term) = (LogIndex::new(index), Term::new(1));
         let unit = AppliedUnit { index, term, first_sub_index: 0, responses: Vec::new() };
         let (now, reply) = (self.clock.now(), UnitReply::Local(reply));
-        let answer = HeldAnswer::new(reply, unit, now, now.after(patience));
+        let answer = HeldAnswer::new(reply, unit, now, now.after(hold_max));
         self.applier.send(HoldAnswers(vec![answer])).await.expect("the applier runs");
         outcome
     }
@@ -173,7 +176,7 @@ fn waiters_are_answered_with_their_position() {
         let applied = rig.reached(2).await;
         let expected = Applied {
             group: GROUP,
-            incarnation: LIFE,
+            incarnation: INCARNATION,
             index: LogIndex::new(2),
             durable: LogIndex::ZERO,
             backlog_entries: 0,
@@ -352,8 +355,8 @@ fn an_answer_from_elsewhere_waits_for_its_index() {
         let mut rig = Rig::start();
         rig.apply(adds(1..=2)).await;
         rig.reached(2).await;
-        assert!(rig.hold(2, PATIENCE).await.try_recv().is_ok(), "it is applied here");
-        let (mut third, mut fourth) = (rig.hold(3, PATIENCE).await, rig.hold(4, PATIENCE).await);
+        assert!(rig.hold(2, WAIT_MAX).await.try_recv().is_ok(), "it is applied here");
+        let (mut third, mut fourth) = (rig.hold(3, WAIT_MAX).await, rig.hold(4, WAIT_MAX).await);
         rig.apply(adds(3..=3)).await;
         rig.reached(3).await;
         assert_eq!(third.try_recv().expect("answered").expect("applied").index, LogIndex::new(3));
@@ -370,20 +373,20 @@ fn an_answer_from_elsewhere_is_ok_whatever_becomes_of_this_replica() {
     paused(async {
         let rig = Rig::start();
         let began = rig.clock.now();
-        assert!(rig.hold(9, PATIENCE).await.await.expect("answered").is_ok());
+        assert!(rig.hold(9, WAIT_MAX).await.await.expect("answered").is_ok());
         let took = rig.clock.now().since(began);
         assert!(
-            (PATIENCE / 2..PATIENCE).contains(&took),
+            (WAIT_MAX / 2..WAIT_MAX).contains(&took),
             "half of the time is for waiting: {took:?}"
         );
 
-        let behind = rig.hold(9, PATIENCE).await;
+        let behind = rig.hold(9, WAIT_MAX).await;
         rig.apply(vec![awaited(1, "eio").0]).await;
         assert!(behind.await.expect("answered").is_ok());
-        assert!(rig.hold(9, PATIENCE).await.try_recv().is_ok(), "the replica is faulted");
+        assert!(rig.hold(9, WAIT_MAX).await.try_recv().is_ok(), "the replica is faulted");
 
         let ended = Rig::start();
-        let behind = ended.hold(9, PATIENCE).await;
+        let behind = ended.hold(9, WAIT_MAX).await;
         ended.applier.send(Kill { mode: KillMode::Stop }).await.expect("the applier runs");
         assert!(behind.await.expect("answered").is_ok());
 
@@ -391,8 +394,8 @@ fn an_answer_from_elsewhere_is_ok_whatever_becomes_of_this_replica() {
         let (workers, clock) = (LocalWorkers::current(), VirtualClock::start(0));
         let machine = Box::new(Ledger::default());
         let full = Rig::with(machine, config, Arc::new(workers), Arc::new(clock));
-        let mut first = full.hold(9, PATIENCE).await;
-        assert!(full.hold(9, PATIENCE).await.try_recv().is_ok(), "one may wait");
+        let mut first = full.hold(9, WAIT_MAX).await;
+        assert!(full.hold(9, WAIT_MAX).await.try_recv().is_ok(), "one may wait");
         assert!(first.try_recv().is_err());
     });
 }
@@ -427,7 +430,7 @@ fn a_fault_stops_applying_and_is_reported_once() {
         rig.apply(vec![good, bad, behind]).await;
         assert!(applied.await.expect("answered").is_ok());
         let failed = rig.failed.recv().await.expect("reported");
-        assert_eq!((failed.index, failed.incarnation), (LogIndex::new(2), LIFE));
+        assert_eq!((failed.index, failed.incarnation), (LogIndex::new(2), INCARNATION));
         assert!(matches!(failed.reason, ApplyFault::Machine(ApplyError::State(_))));
         for outcome in [faulted, unknown] {
             let outcome = outcome.await.expect("answered");
@@ -446,7 +449,7 @@ fn a_fault_stops_applying_and_is_reported_once() {
 }
 
 #[test]
-fn a_panic_of_the_machine_ends_this_life() {
+fn a_panic_of_the_machine_ends_this_incarnation() {
     paused(async {
         let mut rig = Rig::start();
         let (entry, outcome) = awaited(1, "panic");
@@ -455,7 +458,7 @@ fn a_panic_of_the_machine_ends_this_life() {
         let expected = Down {
             actor: ActorKind::Applier,
             group: Some(GROUP),
-            incarnation: LIFE,
+            incarnation: INCARNATION,
             panicked: true,
         };
         assert_eq!(down, expected);
@@ -473,11 +476,11 @@ fn nothing_is_applied_or_flushed_after_the_applier_has_gone() {
         let mut rig = Rig::with(machine, config, Arc::new(workers), Arc::new(clock));
         rig.reached(0).await;
         let ((first, waiting), (second, late)) = (awaited(1, "add a"), awaited(2, "add b"));
-        rig.scheduler.hand_over(vec![first], Default::default()); // A worker is called, and comes too late.
+        rig.scheduler.enqueue(vec![first], Default::default()); // A worker is called, and comes too late.
         rig.applier.send(Kill { mode: KillMode::Stop }).await.expect("the applier runs");
         rig.downs.recv().await.expect("reported");
         rig.apply(vec![second]).await;
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(WAIT_MAX).await;
         assert!(waiting.await.is_err(), "a dropped waiter means unknown");
         assert_eq!(late.await.expect("answered"), Err(ProposeError::Unknown { group: GROUP }));
         assert!(rig.flushes.try_recv().is_err());
@@ -485,7 +488,7 @@ fn nothing_is_applied_or_flushed_after_the_applier_has_gone() {
 }
 
 /// Closes its own scheduler in `apply`, as an applier does that ends meanwhile.
-struct Closing(Arc<OnceLock<Arc<ApplyScheduler>>>);
+struct Closing(Arc<OnceLock<Arc<ApplyScheduler<GroupCell>>>>);
 
 impl StateMachine for Closing {
     fn apply(
@@ -503,8 +506,8 @@ impl StateMachine for Closing {
     }
 }
 
-/// Goal: a rebuilt group reads its state behind all flushes of the earlier life, and does not wait for its machine.
-/// Method: the scheduler closes during an entry that fills the buffer.
+/// Goal: a rebuilt group reads its state behind all flushes of the earlier incarnation, and does not wait for its
+/// machine. Method: the scheduler closes during an entry that fills the buffer.
 #[test]
 fn a_slice_that_outlives_its_applier_is_dropped_without_a_flush() {
     paused(async {
@@ -517,20 +520,20 @@ fn a_slice_that_outlives_its_applier_is_dropped_without_a_flush() {
         let (entry, outcome) = awaited(1, "add a");
         rig.apply(vec![entry]).await;
         assert!(outcome.await.expect("answered").is_ok());
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(WAIT_MAX).await;
         assert!(rig.flushes.try_recv().is_err());
         assert_eq!(Arc::strong_count(&scheduler), 1, "the machine was dropped");
     });
 }
 
 #[test]
-fn nothing_is_applied_while_the_applier_stands_still() {
+fn nothing_is_applied_while_the_applier_is_stalled() {
     paused(async {
         let mut rig = Rig::start();
         let (stall, handle, ..) = Stall::new(Duration::MAX);
         rig.applier.send(stall).await.expect("the applier runs");
         rig.apply(adds(1..=3)).await;
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(WAIT_MAX).await;
         assert_eq!(rig.scheduler.progress.applied(), LogIndex::ZERO);
         drop(handle);
         rig.reached(3).await;
@@ -589,7 +592,7 @@ fn a_group_that_does_not_wait_is_woken_by_flushes_only() {
         rig.scheduler.progress.set_awaited(false, LogIndex::ZERO);
         rig.reached(0).await;
         rig.apply(adds(1..=5)).await;
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(WAIT_MAX).await;
         assert_eq!((rig.scheduler.progress.applied(), rig.cell.status().applied), (last, last));
         rig.applier.send(FlushTick).await.expect("the applier runs");
         let flush = rig.flushes.recv().await.expect("flushed");
@@ -626,9 +629,9 @@ fn a_buffer_that_fills_fast_is_flushed_every_fifth_interval_and_when_it_stops() 
         let mut flushed = Vec::new();
         for interval in 1..=15 {
             rig.apply(adds(interval..=interval.min(12))).await;
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(WAIT_MAX).await;
             rig.applier.send(FlushTick).await.expect("the applier runs");
-            if let Ok(Some(flush)) = tokio::time::timeout(PATIENCE, rig.flushes.recv()).await {
+            if let Ok(Some(flush)) = tokio::time::timeout(WAIT_MAX, rig.flushes.recv()).await {
                 flushed.push(interval);
                 rig.carry_out(flush);
             }

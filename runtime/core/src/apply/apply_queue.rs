@@ -5,7 +5,7 @@
 //!                 └─ conf entry: waits until everything before it is applied
 //! ```
 //!
-//! Promise: entries are handed over in index order without a gap; a conf entry is a barrier on both
+//! Promise: entries are released in index order without a gap; a conf entry is a barrier on both
 //! sides (AP-7); bytes in flight are capped, and the backlog is what pushes back on proposals (AP-2).
 
 use std::collections::VecDeque;
@@ -34,7 +34,7 @@ pub struct ApplyQueue {
 pub enum Next {
     /// Hand it to the applier.
     Hand(Entry),
-    /// Let it change the configuration; it is handed over by a later call.
+    /// Let it change the configuration; a later call releases it.
     Configure(Entry),
 }
 
@@ -101,7 +101,7 @@ impl ApplyQueue {
         }
     }
 
-    /// Whether entries wait to be handed over.
+    /// Whether entries wait to be released for applying.
     pub fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_shrinks_with_what_is_applied_and_not_with_what_is_handed_over() {
+    fn a_backlog_shrinks_with_what_is_applied_and_not_with_what_is_released() {
         let mut queue = ApplyQueue::new(LogIndex::ZERO, usize::MAX);
         queue.push(vec![normal(1), normal(2), normal(3)]);
         assert!(queue.take_next().is_some() && queue.take_next().is_some());

@@ -18,15 +18,15 @@
 //! that the machine cannot reach, so that replicas, replays and restarts agree on it.
 
 use crate::apply::machine_state::MachineState;
+use crate::cluster::fence::ReplicaFence;
 use crate::entry::{EntryKind, LogEntry};
 use crate::failpoint::{self, Step};
 use crate::ids::{GroupId, LogIndex};
 use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED};
-use crate::membership::fence::ReplicaFence;
+use crate::ports::state_machine::{ApplyContext, ApplyError, Response, StateError, StateMachine};
 use crate::ports::{GroupState, StorageError};
 use crate::prefetch;
 use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
-use crate::state_machine::{ApplyContext, ApplyError, Response, StateError, StateMachine};
 use bytes::Bytes;
 
 /// Holds the last entry's time, in milliseconds, big-endian.
@@ -289,7 +289,7 @@ impl Executor {
             self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
         }
         if self.own_durable.is_some_and(|durable| entry.index <= durable) {
-            // Answered in an earlier life.
+            // Answered in an earlier incarnation.
             return Ok(responses);
         }
         let mut context = ApplyContext {

@@ -6,8 +6,8 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use crate::limits::{STATE_KEY_BYTES_MAX_BEFORE_3, STATE_KEY_RESERVED};
+use crate::ports::state_machine::{State, StateError};
 use crate::ports::{GroupState, StorageError};
-use crate::state_machine::{State, StateError};
 
 pub(super) struct MachineState {
     pub state: Box<dyn GroupState>,

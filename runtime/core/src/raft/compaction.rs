@@ -8,7 +8,7 @@
 //! Before it, it keeps a tail for replicas that will lag, of at most `keep_entries` entries, and only
 //! while the log as a whole has at most `keep_bytes` (RF-9), or its share if that is less. The floor is what every replica
 //! has durably, as its leader says with every append and heartbeat. What a replica lacks is kept up to a
-//! limit: beyond it the oldest entries go, and the replica will need a copy of the state.
+//! limit: beyond it the oldest entries go, and the replica will need a snapshot of the state.
 //!
 //! Bytes are known for the entries that this incarnation has appended or restored into memory. They are marked a sixteenth
 //! of the cap apart, or half of the share, so a log may be cut that much, plus one entry, too far. Older entries count as
@@ -98,7 +98,7 @@ impl Compaction {
     }
 
     /// The log was replaced from `first` on and ends at `last` now; `end_bytes` were charged for all
-    /// that this life has seen of it, compacted entries included, replaced ones not.
+    /// that this incarnation has seen of it, compacted entries included, replaced ones not.
     pub fn log_changed(&mut self, first: LogIndex, last: LogIndex, end_bytes: u64) {
         while self.marks.back().is_some_and(|&(at, _)| at >= first) {
             self.marks.pop_back();

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `raft.rs:1068` | counts ticks one by one, and draws election timeouts from randomness of its own | [`tell_elapsed`], [`was_reset`] |
 //! | `raft.rs:1214` | panics if a sole voter wins before its log is durable | [`would_win_unpersisted`] |
-//! | `raft.rs:1333` | refuses votes for as long as it knows a leader, even one that stands again | [`forget_leader`] |
+//! | `raft.rs:1333` | refuses votes for as long as it knows a leader, even one that campaigns again | [`forget_leader`] |
 //! | `raft.rs:352` | starts without a leader, so a rebuilt follower would vote during its leader's lease | `Replica::resume` in `replica/stickiness.rs` sets `leader_id` |
 //! | `raft.rs:1100` | looks once per election timeout who has answered, so that two may pass | [`step_down`] |
 //! | `raft.rs:2674` | goes on leading without a vote, and panics at its next commit | [`step_down`] |
@@ -17,7 +17,7 @@
 //! | `tracker/inflights.rs:51` | bounds what is under way in messages, not in bytes | [`allow_in_flight`] |
 //! | `raw_node.rs:548` | remembers every ready until all before it are durable | [`take_without_ready`] |
 //!
-//! Calls of its own that send what is due, or give up a hand-over, are no corrections: as raft-rs is never ticked, they
+//! Calls of its own that send what is due, or abort a leadership transfer, are no corrections: as raft-rs is never ticked, they
 //! are made elsewhere, where the time has come.
 //!
 //! What it says wrongly is corrected where messages are translated ([`super::raft_bridge`]), what would make it
@@ -39,8 +39,8 @@ pub(crate) fn tell_elapsed(raft: &mut Raft, ticks: usize) {
     raft.election_elapsed = ticks.max(1);
 }
 
-/// Whether raft-rs has begun to count anew since this was asked last: it heard of a leader, gave its vote, stood, or
-/// began to hand over.
+/// Whether raft-rs has begun to count anew since this was asked last: it heard of a leader, gave its vote, campaigned, or
+/// began to transfer leadership.
 pub(crate) fn was_reset(raft: &mut Raft) -> bool {
     std::mem::replace(&mut raft.election_elapsed, 1) == 0
 }
@@ -120,7 +120,7 @@ pub(crate) fn allow_in_flight(progress: &mut Progress, messages: usize) {
     progress.ins.set_cap(messages.clamp(1, APPEND_INFLIGHT_MAX));
 }
 
-/// Messages and read indexes, if nothing else is ready: while a disk stands still, or is full, a ready for each
+/// Messages and read indexes, if nothing else is ready: while a disk is stalled, or is full, a ready for each
 /// of them would be remembered for long.
 pub(crate) fn take_without_ready(
     node: &mut RawNode<LogTail>,

@@ -1,7 +1,7 @@
 //! Disk stall: how long appends have waited for the disk without any of them becoming durable.
 //!
 //! Promise: time counts only while something waits, and starts anew with every append of the node that
-//! becomes durable: a disk that is busy is not one that stands still. Not here: what a leader does about
+//! becomes durable: a busy disk is not a stalled one. Not here: what a leader does about
 //! it (`Replica::successor_if_unfit`).
 
 /// Since when there is no progress.
@@ -26,13 +26,10 @@ impl DiskStall {
         self.since.map_or(0, |since| tick.saturating_sub(since))
     }
 
-    /// The first tick after `tick` at which half of `patience` has passed, or all of it.
-    pub fn due(&self, tick: u64, patience: u64) -> Option<u64> {
+    /// The first tick after `tick` at which half of `timeout` has passed, or all of it.
+    pub fn due(&self, tick: u64, timeout: u64) -> Option<u64> {
         let since = self.since?;
-        [patience.div_ceil(2), patience]
-            .into_iter()
-            .map(|wait| since + wait)
-            .find(|due| *due > tick)
+        [timeout.div_ceil(2), timeout].into_iter().map(|wait| since + wait).find(|due| *due > tick)
     }
 }
 
@@ -60,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_looked_at_when_half_and_all_of_the_patience_have_passed() {
+    fn it_is_looked_at_when_half_and_all_of_the_timeout_have_passed() {
         let mut stall = DiskStall::default();
         assert_eq!(stall.due(0, 5), None);
         stall.waits(10);

@@ -17,15 +17,15 @@ pub struct ElectionTimer {
 /// A campaign that does not wait for an election timeout, because there is no leader to wait for.
 /// Repeated after waits that double up to an election timeout, until there is one.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct EarlyStand {
-    /// The tick to stand at.
+pub(crate) struct EarlyCampaign {
+    /// The tick to campaign at.
     pub due: u64,
     /// From then to the next time, in ticks.
     pub wait: u64,
 }
 
 impl ElectionTimer {
-    /// A timer for one replica; `seed` must differ between replicas and between their lives.
+    /// A timer for one replica; `seed` must differ between replicas and between their incarnations.
     pub fn new(base_ticks: u64, seed: u64) -> Self {
         assert!(base_ticks >= 2, "an election timeout of {base_ticks} ticks cannot be random");
         let mut timer = Self { base_ticks, state: seed, epoch: (0, 0), current: 0 };
@@ -104,7 +104,7 @@ mod tests {
         ElectionTimer::new(1, 9);
     }
 
-    /// Goal: neighbours rarely stand together (TK-6). Method: first timeouts of consecutive seeds.
+    /// Goal: neighbours rarely campaign together (TK-6). Method: first timeouts of consecutive seeds.
     #[test]
     fn close_seeds_have_distant_timeouts() {
         let first = |seed| ElectionTimer::new(1_000, seed).timeout(0, 0);

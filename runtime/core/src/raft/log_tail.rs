@@ -303,7 +303,7 @@ impl Storage for LogTail {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // A follower that the log cannot bring up to date fetches a copy by itself.
+        // A follower that the log cannot bring up to date fetches a snapshot by itself.
         Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }
 }

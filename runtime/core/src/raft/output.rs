@@ -33,7 +33,7 @@ pub struct Output<W, R> {
     pub reads_failed: Vec<R>,
     /// Rounds that were started to confirm reads.
     pub read_rounds: u64,
-    /// The log cannot bring this replica up to date: it needs a copy of the state. Said again with each
+    /// The log cannot bring this replica up to date: it needs a snapshot of the state. Said again with each
     /// message of the leader, until that has changed.
     pub needs_copy: bool,
     /// What happened, for subscribers and the batcher.
@@ -104,7 +104,7 @@ pub struct Refused<W> {
 /// Why a proposal was not appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// This replica does not lead, or is handing leadership over.
+    /// This replica does not lead, or is transferring leadership.
     NotLeader,
     /// Too many bytes are uncommitted.
     UncommittedFull,
@@ -132,7 +132,7 @@ pub enum StepError {
     DiskBacklogFull(GroupId),
     /// It shows that this replica's data is stale: the replica must leave service.
     #[error("the replica is stale: {0}")]
-    Stale(crate::membership::fence::ReplicaFence),
+    Stale(crate::cluster::fence::ReplicaFence),
     /// raft-rs refused it.
     #[error("raft refused it")]
     Raft(#[source] raft::Error),

@@ -2,7 +2,7 @@
 //!
 //! Promise: a leader that hears no quorum knows it after one election timeout. raft-rs looks once per
 //! election timeout at who answered since it last looked, which takes up to two of them; meanwhile a leader
-//! that is heard but hears nobody keeps everyone else from standing. Not here: stepping down (`replica/fitness.rs`).
+//! that is heard but hears nobody keeps everyone else from campaigning. Not here: stepping down (`replica/fitness.rs`).
 
 use std::collections::BTreeMap;
 
@@ -45,24 +45,24 @@ impl QuorumContact {
     }
 
     /// The latest tick up to which every peer of `own` has been sent an append; `None` if one of them has not, or did
-    /// not answer within `patience` ticks.
+    /// not answer within `timeout` ticks.
     pub fn all_sent(
         &self,
         progress: &ProgressTracker,
         own: u64,
         tick: u64,
-        patience: u64,
+        timeout: u64,
     ) -> Option<u64> {
         let peers = progress.iter().map(|(peer, _)| *peer).filter(|peer| *peer != own);
         let sent = peers.map(|peer| {
-            self.sent.get(&peer).copied().filter(|_| self.was_heard(peer, tick, patience))
+            self.sent.get(&peer).copied().filter(|_| self.was_heard(peer, tick, timeout))
         });
         sent.collect::<Option<Vec<_>>>()?.into_iter().min()
     }
 
-    /// Whether `peer` was heard within `patience` ticks.
-    pub fn was_heard(&self, peer: u64, tick: u64, patience: u64) -> bool {
-        self.heard.get(&peer).is_some_and(|heard| tick.saturating_sub(*heard) <= patience)
+    /// Whether `peer` was heard within `timeout` ticks.
+    pub fn was_heard(&self, peer: u64, tick: u64, timeout: u64) -> bool {
+        self.heard.get(&peer).is_some_and(|heard| tick.saturating_sub(*heard) <= timeout)
     }
 
     /// The membership has changed: who is new counts from now.
@@ -72,14 +72,14 @@ impl QuorumContact {
         }
     }
 
-    /// Whether `own` and those heard within `patience` ticks are no quorum of `progress`.
-    pub fn is_lost(&self, progress: &ProgressTracker, own: u64, tick: u64, patience: u64) -> bool {
-        let is_near = |peer: u64| {
+    /// Whether `own` and those heard within `timeout` ticks are no quorum of `progress`.
+    pub fn is_lost(&self, progress: &ProgressTracker, own: u64, tick: u64, timeout: u64) -> bool {
+        let is_live = |peer: u64| {
             let heard = self.heard.get(&peer).copied().unwrap_or(self.since);
-            peer == own || tick.saturating_sub(heard) <= patience
+            peer == own || tick.saturating_sub(heard) <= timeout
         };
         let peers = || progress.iter().map(|(peer, _)| *peer);
-        !peers().all(is_near)
-            && !progress.has_quorum(&peers().filter(|peer| is_near(*peer)).collect())
+        !peers().all(is_live)
+            && !progress.has_quorum(&peers().filter(|peer| is_live(*peer)).collect())
     }
 }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Promise: bytes of a peer never reach rust-protobuf (RUSTSEC-2024-0437); structs are filled field
-//! by field, and the data of conf-change entries is parsed by [`crate::membership::conf_change`].
+//! by field, and the data of conf-change entries is parsed by [`crate::cluster::conf_change`].
 //!
 //! Two habits of raft-rs are corrected on the way out:
 //! - With `batch_append`, everything that is sent to a follower between two readies is merged into
@@ -25,10 +25,10 @@ use raft::eraftpb;
 use raft::eraftpb::MessageType;
 use raft::{Config, ReadOnlyOption};
 
+use crate::cluster::conf_change::{ConfChange, ConfChangeKind, ConfLists, ConfTransition};
 use crate::entry::{Configuration, EntryKind, HardState, LogEntry};
 use crate::ids::{LogIndex, ReplicaId, Term};
 use crate::limits::{self, APPEND_BYTES_MAX};
-use crate::membership::conf_change::{ConfChange, ConfChangeKind, ConfLists, ConfTransition};
 use crate::raft::replica::ReplicaConfig;
 use crate::wire::message::{RaftKind, RaftMessage};
 

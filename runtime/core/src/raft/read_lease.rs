@@ -8,7 +8,7 @@
 //! Promise: while the lease holds there is no later leader, if clocks run within 10 % of true time. What else followers
 //! must do for it is in `replica/stickiness.rs`.
 //! A lease ends with whatever may free a follower early: another configuration, a peer that has started anew. A leader
-//! that has begun to hand over has none for the rest of its term, since the order to stand may still be on its way.
+//! that has begun to transfer leadership has none for the rest of its term, since the order to campaign may still be on its way.
 //! Source: Raft thesis §6.4.1.
 
 use std::time::Duration;
@@ -34,8 +34,8 @@ pub(crate) struct ReadLease {
     held: (u64, Moment),
     /// When a round was last asked to renew it.
     renewed: Moment,
-    /// The latest term in which a hand-over was begun.
-    handed_over: u64,
+    /// The latest term in which a leadership transfer was begun.
+    transfer_term: u64,
 }
 
 impl ReadLease {
@@ -66,14 +66,14 @@ impl ReadLease {
         self.held.1 = Moment::START;
     }
 
-    /// The leader of `term` hands over.
-    pub fn hand_over(&mut self, term: u64) {
-        self.handed_over = self.handed_over.max(term);
+    /// The leader of `term` transfers leadership.
+    pub fn begin_transfer(&mut self, term: u64) {
+        self.transfer_term = self.transfer_term.max(term);
     }
 
     /// Whether nobody but the leader of `term` leads at `now`.
     pub fn holds(&self, term: u64, now: Moment) -> bool {
-        self.held.0 == term && now < self.held.1 && self.handed_over < term
+        self.held.0 == term && now < self.held.1 && self.transfer_term < term
     }
 
     /// Whether it is time to ask a quorum again, so that a lease that holds goes on. Says so once per quarter of it.
@@ -135,10 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn who_hands_over_has_none_until_the_next_term() {
+    fn who_transfers_leadership_has_none_until_the_next_term() {
         let mut lease = lease();
         confirm(&mut lease, 3, 100);
-        lease.hand_over(3);
+        lease.begin_transfer(3);
         confirm(&mut lease, 3, 200);
         assert!(!lease.holds(3, at(201)));
         confirm(&mut lease, 4, 300);

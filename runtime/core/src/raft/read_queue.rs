@@ -20,7 +20,7 @@ use crate::time::Moment;
 #[derive(Debug)]
 pub struct ReadQueue<R> {
     replica: ReplicaId,
-    life: u64,
+    incarnation: u64,
     last_context: u64,
     retry_ticks: u64,
     expire_ticks: u64,
@@ -46,11 +46,11 @@ struct Round {
 const ROUNDS_MAX: usize = 2;
 
 impl<R> ReadQueue<R> {
-    /// A queue for `replica` in the life that `life` (a random number) names.
-    pub fn new(replica: ReplicaId, life: u64, retry_ticks: u64, expire_ticks: u64) -> Self {
+    /// A queue for `replica` in the `incarnation` that a random number names.
+    pub fn new(replica: ReplicaId, incarnation: u64, retry_ticks: u64, expire_ticks: u64) -> Self {
         Self {
             replica,
-            life,
+            incarnation,
             last_context: 0,
             retry_ticks,
             expire_ticks,
@@ -152,7 +152,10 @@ impl<R> ReadQueue<R> {
     }
 
     fn encode(&self, context: u64) -> Vec<u8> {
-        [self.replica.get(), self.life, context].iter().flat_map(|n| n.to_be_bytes()).collect()
+        [self.replica.get(), self.incarnation, context]
+            .iter()
+            .flat_map(|n| n.to_be_bytes())
+            .collect()
     }
 }
 
@@ -281,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_names_replica_life_and_round() {
+    fn a_context_names_replica_incarnation_and_round() {
         let mut queue = ReadQueue::new(ReplicaId::new(3), 99, 3, 10);
         queue.push(0, "a");
         let context = queue.start_round(0, Moment::START).expect("a reader waits");
@@ -290,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn another_life_confirms_nothing() {
+    fn another_incarnation_confirms_nothing() {
         let mut queue = queue();
         queue.push(0, "a");
         let own = queue.start_round(0, Moment::START).expect("a reader waits");

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Promise: nothing that depends on durability leaves before `on_persisted` covers it; entries are
-//! handed over in order, once; every waiter comes back exactly once.
+//! released in order, once; every waiter comes back exactly once.
 //! Invariants, asserted: `compacted ≤ durable applied ≤ applied ≤ commit ≤ last`, `persisted ≤ last`.
 //! Not here: clocks (ticks come in, `replica/time.rs`), randomness (a seed comes in), I/O (ports).
 //! Source: raft-rs `RawNode`, async ready; Raft thesis §10.2.1.
@@ -32,7 +32,7 @@ use crate::raft::append_window::AppendWindows;
 use crate::raft::compaction::{Compaction, Retention};
 use crate::raft::corrections;
 use crate::raft::disk_stall::DiskStall;
-use crate::raft::election_timer::{EarlyStand, ElectionTimer};
+use crate::raft::election_timer::{EarlyCampaign, ElectionTimer};
 use crate::raft::log_tail::{self, Fetch, LogTail};
 use crate::raft::output::{Append, Committed, Output, Refusal, Refused, StepError};
 use crate::raft::quorum_contact::QuorumContact;
@@ -40,13 +40,15 @@ use crate::raft::raft_bridge;
 use crate::raft::raft_log;
 use crate::raft::read_lease::ReadLease;
 use crate::raft::read_queue::ReadQueue;
-use crate::raft::replica::rest::RestSign;
+use crate::raft::replica::quiescence::QuiescenceSign;
 use crate::raft::validate::{InvalidMessage, ReplicaView, validate};
 use crate::status::{GroupEvent, GroupStatus, Health, Role};
 use crate::time::Moment;
 use crate::wire::message::{Body, Envelope, RaftKind, RaftMessage};
 
-pub use patience::Patience;
+#[doc(hidden)]
+pub use crate::deprecated::replica::*;
+pub use wake_filter::WakeFilter;
 
 /// What a replica must be told that its log does not say.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +59,7 @@ pub struct ReplicaConfig {
     pub election_ticks: u64,
     /// A leader sends heartbeats every so many ticks; less than `election_ticks`.
     pub heartbeat_ticks: u64,
-    /// Random, and different in every life: seeds election timeouts and read contexts.
+    /// Random, and different in every incarnation: seeds election timeouts and read contexts.
     pub seed: u64,
     /// Entries kept in memory once applied, for members that lack them, in bytes.
     pub tail_bytes_max: usize,
@@ -74,7 +76,7 @@ pub struct ReplicaConfig {
     /// [`read_lease`](crate::raft::read_lease::read_lease). Zero if clocks are not to be trusted: then a quorum is asked
     /// for each.
     pub read_lease: Duration,
-    /// Whether this replica stands early when it starts. One of a group's members should, so that a
+    /// Whether this replica campaigns early when it starts. One of a group's members should, so that a
     /// new group does not wait for an election timeout. Whoever voted for itself last does so too,
     /// and after a restart takes back what it led; the one picked here leaves it the turn. Pre-vote
     /// keeps both from disturbing a leader.
@@ -95,17 +97,17 @@ pub struct Replica<W, R> {
     windows: AppendWindows,
     compaction: Compaction,
     timer: ElectionTimer,
-    early_stand: Option<EarlyStand>,
+    early_campaign: Option<EarlyCampaign>,
     stall: DiskStall,
     contact: QuorumContact,
     /// Questions for a read index that this leader was asked by others.
     asked: u64,
     tick: u64,
     now: Moment,
-    /// Until this tick an earlier life may have promised its vote.
+    /// Until this tick an earlier incarnation may have promised its vote.
     owes_until: u64,
     waits: time::Waits,
-    rest: rest::Rest,
+    quiescence: quiescence::Quiescence,
     held: VecDeque<outgoing::Held>,
     appended: ReadyNumber,
     persisted: ReadyNumber,
@@ -169,7 +171,7 @@ impl<W, R> Replica<W, R> {
             windows: AppendWindows::new(config.append_in_flight_bytes_max),
             compaction,
             timer: ElectionTimer::new(config.election_ticks, config.seed),
-            early_stand: None,
+            early_campaign: None,
             stall: DiskStall::default(),
             contact: QuorumContact::default(),
             asked: 0,
@@ -177,7 +179,7 @@ impl<W, R> Replica<W, R> {
             now: Moment::START,
             owes_until: 0,
             waits: time::Waits::default(),
-            rest: rest::Rest::default(),
+            quiescence: quiescence::Quiescence::default(),
             held: VecDeque::new(),
             appended: ReadyNumber::default(),
             persisted: ReadyNumber::default(),
@@ -195,7 +197,8 @@ impl<W, R> Replica<W, R> {
         };
         let voted = replica.saved_hard_state.vote;
         if voted == Some(id) || replica.config.stands_first {
-            replica.stand_early(if voted.is_none_or(|candidate| candidate == id) { 1 } else { 3 });
+            let turn = if voted.is_none_or(|candidate| candidate == id) { 1 } else { 3 };
+            replica.campaign_early(turn);
         }
         replica.heed_resets();
         Ok(replica)
@@ -251,7 +254,7 @@ impl<W, R> Replica<W, R> {
         self.forget_ended_leader(sender, &message);
         self.heed_shorter_log(&message);
         self.tell_elapsed();
-        let sign = RestSign::of(&message);
+        let sign = QuiescenceSign::of(&message);
         let is_read = message.kind == RaftKind::ReadIndex && self.holds_lease();
         corrections::trust_leader(&mut self.raft.raft, is_read);
         let known = message.unanswered.then_some(message.index);
@@ -266,14 +269,14 @@ impl<W, R> Replica<W, R> {
             self.renew_lease();
         }
         if is_refused_vote {
-            self.stand_again_in_turn();
+            self.campaign_again_in_turn();
         }
         if term == self.raft.raft.term && sender.get() == self.raft.raft.leader_id {
             self.compaction.raise_floor(floor);
             self.notice_gap(floor);
         }
         self.heed_resets();
-        self.heed_rest(sender, &sign);
+        self.note_quiescence(sender, &sign);
         match stepped {
             Ok(()) | Err(raft::Error::StepPeerNotFound) => Ok(()),
             Err(error) => Err(StepError::Raft(error)),
@@ -281,22 +284,22 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Whether more than so many bytes of entries wait for the disk. A leader sends on to whoever answers
-    /// its heartbeats, which a follower does while its disk stands still.
+    /// its heartbeats, which a follower does while its disk is stalled.
     fn is_disk_behind(&self, bytes_max: usize) -> bool {
         let (tail, persisted) = (self.raft.store(), self.raft.raft.raft_log.persisted);
         let waiting = || tail.entries_after(LogIndex::new(persisted)).map(log_tail::charged_bytes);
         tail.bytes() > bytes_max && waiting().sum::<usize>() > bytes_max
     }
 
-    /// A leader never stands in its own term. One that stands for a later term has restarted or
+    /// A leader never campaigns in its own term. One that campaigns for a later term has restarted or
     /// stepped down, so that nobody needs to be kept from disturbing it, nor to wait for it. Should
-    /// its log have become too short to win, the other voters stand one after the other.
+    /// its log have become too short to win, the other voters campaign one after the other.
     fn forget_ended_leader(&mut self, sender: ReplicaId, message: &RaftMessage) {
-        let stands = matches!(message.kind, RaftKind::RequestPreVote | RaftKind::RequestVote);
+        let campaigns = matches!(message.kind, RaftKind::RequestPreVote | RaftKind::RequestVote);
         let raft = &mut self.raft.raft;
-        if stands && raft.leader_id == sender.get() && message.term.get() > raft.term {
+        if campaigns && raft.leader_id == sender.get() && message.term.get() > raft.term {
             corrections::forget_leader(raft);
-            self.stand_early(1 + self.turn());
+            self.campaign_early(1 + self.turn());
         }
     }
 
@@ -443,11 +446,11 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// Stands for election now, if it has a vote that no leader counts on.
+    /// Campaigns now, if it has a vote that no leader counts on.
     pub fn campaign(&mut self) {
         let raft = &self.raft.raft;
-        let may_stand = self.may_vote() && !self.is_sticky();
-        if may_stand && raft.promotable() && !corrections::would_win_unpersisted(raft) {
+        let may_campaign = self.may_vote() && !self.is_sticky();
+        if may_campaign && raft.promotable() && !corrections::would_win_unpersisted(raft) {
             let _ = self.raft.campaign();
         }
         self.heed_resets();
@@ -491,7 +494,7 @@ impl<W, R> Replica<W, R> {
     pub fn take_output(&mut self) -> Output<W, R> {
         loop {
             self.start_reads();
-            self.hand_over_committed();
+            self.release_committed();
             self.windows.fill(&mut self.raft.raft);
             if self.pass_on() {
                 continue;
@@ -653,18 +656,18 @@ impl<W, R> Replica<W, R> {
 
     /// The applier passes a conf entry only when the configuration is durable: state and log are
     /// made durable apart, and a restart replays no change that the state has already passed.
-    fn hand_over_committed(&mut self) {
+    fn release_committed(&mut self) {
         while self.configured <= self.persisted
             && let Some(next) = self.applying.take_next()
         {
             match next {
                 Next::Configure(entry) => self.configure(&entry),
-                Next::Hand(entry) => self.hand_over(entry),
+                Next::Hand(entry) => self.begin_transfer(entry),
             }
         }
     }
 
-    fn hand_over(&mut self, entry: Entry) {
+    fn begin_transfer(&mut self, entry: Entry) {
         let (index, term) = (LogIndex::new(entry.index), Term::new(entry.term));
         let undecided = &mut self.output.undecided;
         let waiter = self.pending.committed(index, term, |waiter| {
@@ -681,7 +684,7 @@ impl<W, R> Replica<W, R> {
             return;
         }
         let (role, term, leader) = now;
-        // Several inputs are observed at once: it may have gone on to stand, or even to lead again.
+        // Several inputs are observed at once: it may have gone on to campaign, or even to lead again.
         let has_resigned = was.0 == Role::Leader && (role != Role::Leader || was.1 != term);
         if has_resigned {
             let commit = LogIndex::new(self.raft.raft.raft_log.committed);
@@ -723,12 +726,12 @@ mod fitness;
 mod floor;
 mod members;
 mod outgoing;
-mod patience;
+mod quiescence;
 mod reads;
-mod rest;
 mod staleness;
 mod stickiness;
 mod time;
+mod wake_filter;
 
 #[cfg(test)]
 mod tests;

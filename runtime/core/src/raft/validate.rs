@@ -38,9 +38,9 @@
 //!
 //! Not here: shape and sizes ([`crate::wire`]).
 
+use crate::cluster::conf_change::ConfChange;
 use crate::entry::{Configuration, EntryKind};
 use crate::ids::{LogIndex, NodeId, ReplicaId, Term};
-use crate::membership::conf_change::ConfChange;
 use crate::wire::message::{RaftKind, RaftMessage};
 use crate::wire::{CONTEXT_BYTES_MAX, QUESTION_BYTES_MAX};
 
@@ -98,7 +98,7 @@ pub enum InvalidMessage {
         /// What it sent.
         kind: RaftKind,
     },
-    /// The sender is of a group that was founded apart from this one under the same id.
+    /// The sender is of a group that was bootstrapped apart from this one under the same id.
     #[error("replica {from} is of another group with the same id")]
     OtherGroup {
         /// The sender.
@@ -151,7 +151,7 @@ pub enum InvalidMessage {
         index: LogIndex,
         /// What is wrong with it.
         #[source]
-        source: crate::membership::conf_change::ConfChangeError,
+        source: crate::cluster::conf_change::ConfChangeError,
     },
     /// A heartbeat commits what this replica does not have. If the leader is right, this replica
     /// has lost acknowledged entries.
@@ -262,7 +262,7 @@ fn check_addresses(
 }
 
 /// Whether a member that this replica has not heard of yet may send it, or a leader that a change
-/// left without a vote and that hands over.
+/// left without a vote and that transfers leadership.
 fn may_precede_membership(kind: RaftKind) -> bool {
     use RaftKind::{Append, Heartbeat, RequestPreVote, RequestVote, TimeoutNow};
     matches!(kind, Append | Heartbeat | RequestVote | RequestPreVote | TimeoutNow)

@@ -13,7 +13,7 @@ use prost::Message as _;
 
 use super::{envelope_from_proto, envelope_to_proto, proto};
 use crate::ids::NodeId;
-use crate::state_machine::Response;
+use crate::ports::state_machine::Response;
 use crate::wire::WireError;
 use crate::wire::message::{Body, Envelope};
 

@@ -15,9 +15,9 @@ use crate::entry::LogEntry;
 use crate::error::{ProposeError, ReadError};
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use crate::ports::Lane;
+use crate::ports::state_machine::Response;
 use crate::proposals::batch::Unit;
 use crate::proposals::priority::Priority;
-use crate::state_machine::Response;
 use crate::trace::TraceContext;
 
 /// One message of one group, from a replica to another.
@@ -87,7 +87,7 @@ pub enum RaftKind {
 pub struct RaftMessage {
     /// What it asks or answers.
     pub kind: RaftKind,
-    /// The sender's term; the one it stands for in a pre-vote; 0 in a `ReadIndex` only.
+    /// The sender's term; the one it campaigns for in a pre-vote; 0 in a `ReadIndex` only.
     pub term: Term,
     /// The term of the entry at `index`, or at `reject_hint` in a rejection.
     pub log_term: Term,

@@ -1,9 +1,9 @@
-//! The registry on the wire: for nodes without a replica of it, and for those that are about to found it.
+//! The registry on the wire: for nodes without a replica of it, and for those that are about to bootstrap it.
 //!
 //! ```text
 //! node that does not know where the registry is ─Find→ any peer ─Map→
 //! node without a replica ─Read, Command→ node with a replica ─State, Outcome→
-//! founder ─Consent→ every node of its file ─Consented→
+//! bootstrapping node ─Consent→ every node of its file ─Consented→
 //! any node ─Survey→ every connected peer ─Inventory→
 //! ```
 //!
@@ -14,16 +14,16 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::entry::Member;
-use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
-use crate::membership::cluster_map::{ClusterMap, MappedNode};
-use crate::membership::cluster_version::WITH_REGISTRY;
-use crate::membership::health::{HeldReplica, Inventory};
-use crate::membership::registry::codec::{
+use crate::cluster::cluster_map::{ClusterMap, MappedNode};
+use crate::cluster::cluster_version::WITH_REGISTRY;
+use crate::cluster::health::{HeldReplica, Inventory};
+use crate::cluster::registry::codec::{
     self, CodecError, accepted_from_proto, accepted_to_proto, proto, refusal_from_proto,
     refusal_to_proto,
 };
-use crate::membership::registry::{Accepted, Command, RegistryError};
+use crate::cluster::registry::{Accepted, Command, RegistryError};
+use crate::entry::Member;
+use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 
 /// The first byte of every such frame: field 4, a message.
 const FIRST_BYTE: u8 = 4 << 3 | 2;
@@ -58,7 +58,7 @@ pub enum RegistryBody {
     Command(Command),
     /// What became of it.
     Outcome(Result<Accepted, RegistryError>),
-    /// The sender is about to found the registry of a cluster of these nodes.
+    /// The sender is about to bootstrap the registry of a cluster of these nodes.
     Consent(BTreeSet<NodeId>),
     /// What speaks against it, if anything.
     Consented(Option<String>),
@@ -218,7 +218,7 @@ fn outcome_from_proto(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::registry::Refusal;
+    use crate::cluster::registry::Refusal;
     use crate::wire::decode_frame;
 
     #[test]

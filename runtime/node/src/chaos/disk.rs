@@ -1,4 +1,4 @@
-//! Disk faults: commits of the log and of the state that are slow, stand still, fail or find no room.
+//! Disk faults: commits of the log and of the state that are slow, stall, fail or find no room.
 //!
 //! ```text
 //! log writer ───commit→ FaultyLog ──(delay, stall, eio, full)→ journal
@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqC
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use polyraft_actors::node::store_kind::StoreKind;
+use polyraft_actors::messages::store_kind::StoreKind;
 use polyraft_core::entry::CompactionPoint;
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::{
     CommitStats, GroupAppend, GroupIdentity, GroupState, LogReader, LogStats, LogStore,
-    RestoredLog, StateCopies, StateFlush, StateStore, StorageError,
+    RestoredLog, StateFlush, StateSnapshots, StateStore, StorageError,
 };
 
 use super::fault::{DiskError, DiskFault, Store};
@@ -206,7 +206,7 @@ impl StateStore for FaultyState {
         self.inner.remove(group)
     }
 
-    fn copies(&self) -> &dyn StateCopies {
+    fn copies(&self) -> &dyn StateSnapshots {
         self.inner.copies()
     }
 }

@@ -9,16 +9,16 @@
 
 use std::time::Duration;
 
-use polyraft_actors::runtime::actor_target::ActorTarget;
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_actors::supervisor::actor_target::ActorTarget;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::Lane;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::fault_text as text;
-use crate::config_text;
+use crate::config::text as config_text;
 
 /// Longest delay, jitter or stall.
 pub const FAULT_DURATION_MAX: Duration = Duration::from_secs(3_600);
@@ -30,7 +30,7 @@ pub const CLOCK_STEP_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Fault {
-    /// Ends one actor's life, once.
+    /// Ends one actor, once.
     KillActor(KillActor),
     /// Lets one actor handle nothing for a while.
     StallActor(StallActor),
@@ -42,7 +42,7 @@ pub enum Fault {
     Clock(ClockFault),
 }
 
-/// Ends one actor's life; its node rebuilds it.
+/// Ends one actor; its node rebuilds it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KillActor {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::de::{Deserializer, Error};
 use serde::{Deserialize, Serializer};
 
-use crate::config_text::{is_same_name, parse_duration};
+use crate::config::text::{is_same_name, parse_duration};
 
 /// Reads and writes a type by its names.
 macro_rules! named {

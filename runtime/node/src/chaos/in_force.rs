@@ -1,4 +1,4 @@
-//! In force: the faults of one port, read for every frame, commit or look at the clock.
+//! In force: the faults of one port, read for every frame, commit or clock reading.
 
 use std::sync::{Arc, PoisonError, RwLock};
 

@@ -77,8 +77,8 @@ impl ActiveLink {
         goes && self.fault.peer == peer && self.fault.lane.is_none_or(|only| only == lane)
     }
 
-    /// Whether it silences a peer altogether, one way at least: beats that are not answered end a
-    /// connection as surely as beats that do not arrive.
+    /// Whether it silences a peer altogether, one way at least: heartbeats that are not answered end a
+    /// connection as surely as heartbeats that do not arrive.
     pub(super) fn silences(&self, peer: NodeId) -> bool {
         self.fault.cut && self.fault.lane.is_none() && self.fault.peer == peer
     }

@@ -8,7 +8,7 @@
 //! Promise: order within a lane is kept but by faults that reorder; what waits is bounded, and the rest
 //! vanishes; once no fault concerns a lane, what waits on it goes on at once. A peer that is cut off
 //! altogether is reported as gone after as long as the transport takes to notice a silent one, and as back
-//! when the cut ends (TR-8): QUIC's own beats pass below this port, so the peer's side sees only that
+//! when the cut ends (TR-8): QUIC's own heartbeats pass below this port, so the peer's side sees only that
 //! frames vanish, unless the same is injected there.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_core::ids::NodeId;
-use polyraft_core::membership::founding::Contact;
-use polyraft_core::membership::peer_data::Caller;
-use polyraft_core::ports::{Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents};
+use polyraft_core::ports::{
+    Caller, Contact, Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents,
+};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

@@ -51,7 +51,7 @@ impl ChaosPorts {
         self.links.around_transport(inner, events, self.runtime.clone())
     }
 
-    /// A life of the journal.
+    /// The journal, each time that it is opened.
     pub(crate) fn log(&self, inner: Box<dyn LogStore>) -> Box<dyn LogStore> {
         Box::new(FaultyLog { inner, faults: self.disks.clone() })
     }

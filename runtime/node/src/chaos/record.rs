@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use polyraft_actors::node::stall::{StallHandle, StallMeter};
-use polyraft_actors::runtime::actor_target::IsGone;
+use polyraft_actors::runtime::stall::{StallHandle, StallMeter};
+use polyraft_actors::supervisor::actor_target::IsGone;
 use serde::{Deserialize, Serialize};
 
 use super::clock::ActiveClock;

@@ -18,8 +18,8 @@ use polyraft_core::limits::{BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
 use polyraft_core::proposals::batch_config::BatchConfig;
 
 use crate::config::error::{ConfigErrors, Findings};
+use crate::config::text::is_same_name;
 use crate::config::{file, print};
-use crate::config_text::is_same_name;
 
 const _: () = assert!(ENTRY_BYTES_MAX == (4 << 20) + (64 << 10), "the rule's text says so");
 

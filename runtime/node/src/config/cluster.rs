@@ -9,7 +9,7 @@ use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::PeerAddress;
 
 use crate::config::error::{ConfigErrors, Findings};
-use crate::profile::{EffectiveTiming, Profile, TimingConfig};
+use crate::config::profile::{EffectiveTiming, Profile, TimingConfig};
 
 /// Longest cluster or group name, in bytes.
 pub const NAME_BYTES_MAX: usize = 63;

@@ -14,8 +14,8 @@ use std::path::PathBuf;
 use toml::Value;
 
 use crate::config::section::Refusal;
+use crate::config::text::{is_content, plain};
 use crate::config::variables::variable_for;
-use crate::config_text::{is_content, plain};
 
 /// One thing that is wrong: the key, the value that was given and the rule it breaks.
 #[derive(Debug, thiserror::Error)]

@@ -19,11 +19,9 @@ use crate::config::batching::{BatchingConfig, BatchingPreset};
 use crate::config::cluster::{ClusterConfigBuilder, GroupSpec};
 use crate::config::error::{ConfigError, ConfigErrors, Findings};
 use crate::config::limits::{LimitsConfig, StorageConfig, ThreadsConfig};
+use crate::config::profile::{Profile, TimingConfig};
 use crate::config::table::ConfigTable;
-use crate::config::{NodeConfig, NodeConfigBuilder};
-use crate::config::{section, variables};
-use crate::profile::{Profile, TimingConfig};
-use crate::text_file;
+use crate::config::{NodeConfig, NodeConfigBuilder, section, text_file, variables};
 
 const BATCHING: &str = "batching";
 /// The table that belongs to the embedder.

@@ -25,9 +25,9 @@ use toml::{Table, Value};
 use crate::config::error::{
     A_TABLE, ConfigError, ConfigErrors, Findings, NOT_SHOWN, is_within, render,
 };
+use crate::config::text::{is_same_name, parse_bool, parse_whole};
+use crate::config::text_file;
 use crate::config::variables::read_value;
-use crate::config_text::{is_same_name, parse_bool, parse_whole};
-use crate::text_file;
 
 /// Reads a whole file as a `T`.
 pub(crate) fn read_file<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigErrors> {

@@ -12,11 +12,11 @@ use toml::{Table, Value};
 
 use crate::config::batching::BatchingPreset;
 use crate::config::error::{ConfigError, Findings, render};
+use crate::config::profile::Profile;
 use crate::config::section::join;
-use crate::config_text::{
+use crate::config::text::{
     self, parse_bool, parse_bytes, parse_duration, parse_listen_address, parse_path, parse_whole,
 };
-use crate::profile::Profile;
 
 /// A table that remembers which of its keys were asked for.
 pub(crate) struct ConfigTable<'v> {
@@ -169,23 +169,23 @@ macro_rules! from_value {
 struct ByteSize(u64);
 
 from_value!(String, "a string", |v| Some(text(v)?.into_owned()));
-from_value!(PathBuf, config_text::PATH, |v| parse_path(&text(v)?));
+from_value!(PathBuf, text::PATH, |v| parse_path(&text(v)?));
 from_value!(bool, "true or false", |v: &Value| v.as_bool().or_else(|| parse_bool(v.as_str()?)));
 from_value!(u64, "a whole number, 0 or more", |v| parse_whole(&text(v)?));
 from_value!(usize, "a whole number, 0 or more", |v| parse_whole(&text(v)?));
 from_value!(NodeId, "a node id", |v| u64::from_value(v).map(NodeId::new));
 from_value!(GroupId, "a group id", |v| u64::from_value(v).map(GroupId::new));
-from_value!(Duration, config_text::DURATION, |v| parse_duration(&text(v)?));
-from_value!(SocketAddr, config_text::LISTEN, |v| parse_listen_address(&text(v)?));
+from_value!(Duration, text::DURATION, |v| parse_duration(&text(v)?));
+from_value!(SocketAddr, text::LISTEN, |v| parse_listen_address(&text(v)?));
 from_value!(Profile, "dev, lan, low_latency or wan", |v| text(v)?.parse().ok());
 from_value!(BatchingPreset, "default, low_latency, balanced or high_throughput", |v| {
     text(v)?.parse().ok()
 });
 from_value!(Codec, "none, lz4 or zstd", |v| {
     let name = text(v)?;
-    Codec::ALL.iter().copied().find(|codec| config_text::is_same_name(codec.as_str(), &name))
+    Codec::ALL.iter().copied().find(|codec| text::is_same_name(codec.as_str(), &name))
 });
-from_value!(ByteSize, config_text::BYTES, |v| parse_bytes(&text(v)?).map(ByteSize));
+from_value!(ByteSize, text::BYTES, |v| parse_bytes(&text(v)?).map(ByteSize));
 from_value!(Vec<NodeId>, "a list of node ids", |v: &Value| {
     v.as_array()?.iter().map(NodeId::from_value).collect()
 });

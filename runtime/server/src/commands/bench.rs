@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use polyraft::certificates::CertificateError;
 use polyraft::{ConfigErrors, Priority, ProposeError, ReadError, StartError};
+use polyraft_service::process::output::say;
 
 use super::bench_compare;
 use super::bench_load::{CallError, Callers, Load};
@@ -23,7 +24,6 @@ use super::bench_report::{BenchRow, Cost, Measured};
 use super::bench_scenario::Scenario;
 use super::bench_target::Target;
 use crate::instance::{InstanceError, install_metrics};
-use crate::output::say;
 
 /// Load before the measured part, so that connections, batches and pages are warm.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -80,7 +80,7 @@ pub struct BenchArgs {
     pub(super) rounds: u64,
 }
 
-/// Why a benchmark has no figures.
+/// Why a benchmark has no results.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BenchError {
@@ -183,7 +183,7 @@ pub enum BenchError {
 pub(super) async fn run(args: BenchArgs) -> Result<(), BenchError> {
     let scenarios = chosen(&args)?;
     if args.against.is_none() {
-        // Every server has a recorder; without one the figures would leave its cost out.
+        // Every server has a recorder; without one the results would leave its cost out.
         install_metrics()?;
     }
     for (bytes, args) in each_size(&args) {
@@ -192,7 +192,7 @@ pub(super) async fn run(args: BenchArgs) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// The sizes of commands, each with its own directory for the figures if there are several.
+/// The sizes of commands, each with its own directory for the results if there are several.
 fn each_size(args: &BenchArgs) -> impl Iterator<Item = (u64, BenchArgs)> {
     args.command_bytes.iter().map(|bytes| {
         let mut args = args.clone();
@@ -256,7 +256,7 @@ fn chosen(args: &BenchArgs) -> Result<Vec<Scenario>, BenchError> {
     args.scenarios.iter().map(named).collect()
 }
 
-/// Runs one scenario on a cluster of its own, and prints and keeps its figures.
+/// Runs one scenario on a cluster of its own, and prints and keeps its results.
 async fn run_one(
     args: &BenchArgs,
     scenario: &Scenario,
@@ -396,7 +396,7 @@ mod tests {
     }
 
     /// Goal: the whole path works. Method: one small scenario in a directory of its own, whose
-    /// figures must be in the files and whose data must be gone.
+    /// results must be in the files and whose data must be gone.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_scenario_runs_and_cleans_up() {
         let (data, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -1,5 +1,5 @@
 //! The cluster under a benchmark: three nodes of this process, over mTLS and a syncing disk, with a
-//! state machine that does nothing, so that the figures are the runtime's.
+//! state machine that does nothing, so that the results are the runtime's.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -21,7 +21,7 @@ const NODES: u64 = 3;
 const CLUSTER: &str = "bench";
 /// How long the groups may take to have leaders.
 const FORMATION_MAX: Duration = Duration::from_secs(30);
-/// Between two looks at them.
+/// Between two polls of them.
 const FORMATION_POLL: Duration = Duration::from_millis(20);
 
 /// Takes every command and keeps nothing.

@@ -13,15 +13,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use polyraft_service::process::output::say;
 use serde::Deserialize;
 
 use super::bench::{BenchArgs, BenchError, io};
 use super::bench_scenario::Scenario;
-use crate::output::say;
 
 /// What one run wrote, as far as every version writes it.
 #[derive(Debug, Clone, Copy, Deserialize)]
-struct Figures {
+struct Measurement {
     ops_per_second: f64,
     p50_us: f64,
     p99_us: f64,
@@ -83,7 +83,7 @@ fn run_once(
     bytes: u64,
     side: &Side,
     round: u64,
-) -> Result<Figures, BenchError> {
+) -> Result<Measurement, BenchError> {
     let Side { name, binary, endpoints } = side;
     let scratch = tempfile::tempdir().map_err(io(&std::env::temp_dir()))?;
     let out = args.out.as_deref().unwrap_or(scratch.path()).join(format!("{name}-{round}"));
@@ -128,15 +128,15 @@ fn arguments(args: &BenchArgs, scenario: &Scenario, bytes: u64) -> Vec<OsString>
     list
 }
 
-fn medians(runs: &[Figures]) -> Figures {
-    let median = |figure: fn(&Figures) -> Option<f64>| {
-        let mut values: Vec<f64> = runs.iter().filter_map(figure).collect();
+fn medians(runs: &[Measurement]) -> Measurement {
+    let median = |metric: fn(&Measurement) -> Option<f64>| {
+        let mut values: Vec<f64> = runs.iter().filter_map(metric).collect();
         values.sort_by(f64::total_cmp);
         let middle = values.len() / 2;
         Some((values.get(middle)? + values[(values.len() - 1) / 2]) / 2.0)
     };
-    let known = |figure| median(figure).expect("there was a run");
-    Figures {
+    let known = |metric| median(metric).expect("there was a run");
+    Measurement {
         ops_per_second: known(|run| Some(run.ops_per_second)),
         p50_us: known(|run| Some(run.p50_us)),
         p99_us: known(|run| Some(run.p99_us)),
@@ -151,15 +151,15 @@ fn header() -> String {
     )
 }
 
-fn line(scenario: &str, side: &str, run: &Figures) -> String {
-    let Figures { ops_per_second, p50_us, p99_us, cpu_us_per_op } = run;
+fn line(scenario: &str, side: &str, run: &Measurement) -> String {
+    let Measurement { ops_per_second, p50_us, p99_us, cpu_us_per_op } = run;
     let (p50, p99) = (p50_us / 1e3, p99_us / 1e3);
     let processor = cpu_us_per_op.map_or_else(|| "-".to_owned(), |micros| format!("{micros:.1}µs"));
     format!("{scenario:<17} {side:<6} {ops_per_second:>9.0} {p50:>8.2} {p99:>8.2} {processor:>9}")
 }
 
-/// This binary's figures as multiples of the other's.
-fn ratios(this: &Figures, other: &Figures) -> String {
+/// This binary's results as multiples of the other's.
+fn ratios(this: &Measurement, other: &Measurement) -> String {
     let processor = this.cpu_us_per_op.zip(other.cpu_us_per_op);
     let processor = processor.map_or_else(|| "-".to_owned(), |(a, b)| format!("{:.2}x", a / b));
     format!(
@@ -212,7 +212,7 @@ mod tests {
         );
     }
 
-    /// Goal: figures come from the binary that ran, and a failure names it. Method: scripts in place of binaries.
+    /// Goal: results come from the binary that ran, and a failure names it. Method: scripts in place of binaries.
     #[test]
     fn a_run_is_read_or_told() {
         let dir = tempfile::tempdir().unwrap();
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn medians_lie_in_the_middle() {
-        let run = |ops_per_second: f64| Figures {
+        let run = |ops_per_second: f64| Measurement {
             ops_per_second,
             p50_us: 2.0,
             p99_us: 4.0,

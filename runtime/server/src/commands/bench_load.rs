@@ -4,7 +4,7 @@
 //! caller: propose or read → answer → [record if measuring] → propose …      until stopped
 //! ```
 //!
-//! A closed loop: a slow answer delays the caller's next call, so the figures are of a service at
+//! A closed loop: a slow answer delays the caller's next call, so the results are of a service at
 //! saturation with a known number of calls in flight, not of one at a fixed rate.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

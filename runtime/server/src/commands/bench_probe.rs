@@ -1,4 +1,4 @@
-//! The costs that a benchmark's figures are read against: one sync, and the processor's time.
+//! The costs that a benchmark's results are read against: one sync, and the processor's time.
 
 use std::fs::{self, File};
 use std::io;

@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::bench_cluster::Progress;
 use super::bench_scenario::Scenario;
 
-/// One scenario's figures.
+/// One scenario's results.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct BenchRow {
     pub scenario: String,
@@ -64,7 +64,7 @@ pub(super) struct Cost {
 }
 
 impl BenchRow {
-    /// The figures of one run.
+    /// The results of one run.
     pub fn new(
         scenario: &Scenario,
         command_bytes: usize,
@@ -147,7 +147,7 @@ impl BenchRow {
         for latency in [self.p50_us, self.p99_us, self.p999_us, self.max_us].map(ms) {
             write!(line, " {latency:>8.2}").expect("a string takes everything");
         }
-        let known = |figure: Option<String>| figure.unwrap_or_else(|| "-".to_owned());
+        let known = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
         let processor = known(self.cpu_us_per_op.map(|micros| format!("{micros:.1}µs")));
         let entries = known(self.entries_per_op.map(|entries| format!("{entries:.3}")));
         let commits = known(self.commits.map(|commits| commits.to_string()));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_count_commands_and_latencies_count_calls() {
+    fn results_count_commands_and_latencies_count_calls() {
         let dir = tempfile::tempdir().unwrap();
         let row = row(dir.path());
         assert_eq!((row.ops, row.ops_per_second, row.commits), (400, 200.0, Some(20)));

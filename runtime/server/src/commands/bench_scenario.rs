@@ -8,7 +8,7 @@ use polyraft::{BatchingConfig, BatchingPreset};
 pub(super) struct Scenario {
     /// How it is asked for, and what its files are called.
     pub name: String,
-    /// Which question its figures answer.
+    /// Which question its results answer.
     pub question: &'static str,
     /// Groups, each with a replica on every node.
     pub groups: u64,

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use polyraft::NodeId;
 use polyraft::certificates::{AuthorityDir, Validity};
+use polyraft_service::process::output::say;
 
 use super::CommandError;
-use crate::output::say;
 
 /// Arguments of `polyraft certs`.
 #[derive(Debug, Args)]

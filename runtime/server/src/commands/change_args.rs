@@ -4,6 +4,8 @@ use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 
 use clap::Args;
+use polyraft_service::cluster::change_request::{ChangeOptions, ChangeRequest};
+use polyraft_service::cluster::cluster_view::ClusterView;
 use serde::Serialize;
 
 use super::CommandError;
@@ -12,8 +14,6 @@ use super::change_error::ChangeError;
 use super::wait::{Progress, WaitArgs, end_progress};
 use crate::access_token::AccessToken;
 use crate::admin_client::{self, AdminError, Authorized};
-use crate::change_request::{ChangeOptions, ChangeRequest};
-use crate::cluster_view::ClusterView;
 
 /// Whom to tell, what allows it, and how long it may take.
 #[derive(Debug, Args)]
@@ -55,8 +55,11 @@ pub(super) struct RiskArgs {
 
 impl RiskArgs {
     pub(super) fn options(&self) -> ChangeOptions {
-        let Self { accept_data_loss, accept_fewer_replicas, cancel } = *self;
-        ChangeOptions { accept_data_loss, accept_fewer_replicas, cancel, dry_run: false }
+        let mut options = ChangeOptions::default();
+        options.accept_data_loss = self.accept_data_loss;
+        options.accept_fewer_replicas = self.accept_fewer_replicas;
+        options.cancel = self.cancel;
+        options
     }
 }
 
@@ -102,10 +105,10 @@ impl ChangeArgs {
         &mut self,
         path: &str,
         change: &impl Serialize,
-        options: ChangeOptions,
+        mut options: ChangeOptions,
         confirm: &ConfirmArgs,
     ) -> Result<Option<ClusterView>, CommandError> {
-        let options = ChangeOptions { dry_run: confirm.dry_run, ..options };
+        options.dry_run = confirm.dry_run;
         let before = self.view().await?;
         let can_check = before.health.is_some();
         if !can_check && !options.is_plain() {
@@ -122,7 +125,8 @@ impl ChangeArgs {
             return print(&self.look(self.post(path, &request)).await?).map(|()| None);
         }
         if !options.cancel && is_terminal() && !confirm.yes {
-            let tried = ChangeRequest::new(change, ChangeOptions { dry_run: true, ..options });
+            let mut tried = ChangeRequest::new(change, options);
+            tried.options.dry_run = true;
             let effect = match can_check {
                 true => self.look(self.post(path, &tried)).await?,
                 false => String::new(),

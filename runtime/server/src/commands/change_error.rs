@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::keyspace_name::NameError;
+use polyraft_service::cluster::keyspace_name::NameError;
 
 /// Why a node may take long to answer.
 const SLOW: &str = "a node takes 5 s over a change with risks, and longer without a quorum: see \

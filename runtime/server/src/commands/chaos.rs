@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use polyraft_service::process::output::say;
 
 use super::CommandError;
 use super::admin_args::without_scheme;
@@ -24,7 +25,6 @@ use crate::chaos::page::page;
 use crate::chaos::run::{Attachment, ChaosError, ChaosPlan, run as run_plan};
 use crate::chaos::scenario::{Scenario, ScenarioError};
 use crate::chaos::workload::Counts;
-use crate::output::say;
 
 /// Between two updates of the progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);

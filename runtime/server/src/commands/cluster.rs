@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use clap::{Args, Subcommand};
+use polyraft_service::cluster::cluster_report::{ClusterChange, ClusterRemoval};
 
 use super::admin_args::{AdminArgs, TOKEN_ARGUMENT, VIEW_PATH, host_port};
 use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs, is_terminal};
@@ -13,7 +14,6 @@ use super::cluster_check::{self, CheckArgs};
 use super::{CommandError, cluster_tables, drain_goal, goals};
 use crate::access_token::AccessToken;
 use crate::admin_client::{self, Authorized};
-use crate::cluster_report::{ClusterChange, ClusterRemoval};
 
 /// Arguments of `polyraft cluster`.
 #[derive(Debug, Args)]

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::CommandError;
 use super::admin_args::{ANSWER_MAX, TOKEN_ARGUMENT, duration, host_port, print};
-use super::wait::{LOOK_INTERVAL, end_progress, progress};
+use super::wait::{POLL_INTERVAL, end_progress, progress};
 use crate::access_token::AccessToken;
 use crate::admin_client::{self, AdminError};
 
@@ -74,7 +74,7 @@ async fn insist(
             progress(&now);
             told = now;
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

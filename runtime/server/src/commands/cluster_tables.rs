@@ -1,9 +1,10 @@
 //! What `polyraft cluster status` and `polyraft keyspace list` print: a table, then what needs attention.
 
+use polyraft_service::cluster::cluster_report::KeyspaceReport;
+use polyraft_service::cluster::cluster_view::{ClusterView, GroupView, HealthView};
+use polyraft_service::cluster::wording;
+
 use super::admin_args::Table;
-use crate::cluster_report::KeyspaceReport;
-use crate::cluster_view::{ClusterView, GroupView, HealthView};
-use crate::wording;
 
 /// In a cell that a node cannot fill.
 const UNKNOWN: &str = "-";
@@ -217,7 +218,8 @@ cluster version 2
 
     #[test]
     fn the_records_of_an_older_node_are_shown_as_they_are() {
-        let mut view = ClusterView { health: None, ..ClusterView::of_three() };
+        let mut view = ClusterView::of_three();
+        view.health = None;
         view.report.keyspaces[0].name = "x ".into();
         assert!(nodes(&view).ends_with("member         2        0      0  -         -\n"));
         assert!(keyspaces(&view).contains("\"x \"          7  1,2,3  settled  -"));

@@ -13,21 +13,21 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use polyraft::{ClusterConfig, GroupId, GroupSpec, NodeConfig, NodeId, Profile, TlsPaths};
+use polyraft_etcd::DEFAULT_KEYSPACE;
+use polyraft_service::otlp::Otlp;
+use polyraft_service::process::output::{complain, say};
 
 use super::CommandError;
 use super::chaos_args::ChaosArgs;
 use super::dev_data::{DEV_CLUSTER, DevData, DevShape};
 use super::signals::StopSignals;
 use crate::access_token::AccessToken;
-use crate::etcd::DEFAULT_KEYSPACE;
 use crate::instance::{Instance, InstanceError, ServerSettings, install_metrics};
-use crate::otlp::Otlp;
-use crate::output::{complain, say};
 use crate::report::{GroupReport, NodeReport};
 
 /// Ports between one node and the next.
 const PORTS_PER_NODE: u32 = 100;
-/// Between two looks at the nodes while the cluster forms.
+/// Between two polls of the nodes while the cluster forms.
 const FORMATION_POLL: Duration = Duration::from_millis(25);
 
 /// Arguments of `polyraft dev`.

@@ -1,9 +1,10 @@
 //! The goal of a drain: whether a node can give up its leaderships, and how far that is.
 
+use polyraft_service::cluster::cluster_view::{ClusterView, GroupView};
+use polyraft_service::cluster::wording;
+
 use super::goals::unconfirmed;
 use super::wait::Progress::{self, Blocked, Done, Failed, Working};
-use crate::cluster_view::{ClusterView, GroupView};
-use crate::wording;
 
 /// Why a drain of `node` cannot end unless a person changes something else. Only a current view can tell.
 pub(super) fn obstacle(view: &ClusterView, node: u64) -> Option<String> {

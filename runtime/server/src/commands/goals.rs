@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use polyraft_service::cluster::cluster_report::KeyspaceReport;
+use polyraft_service::cluster::cluster_view::{ClusterView, GroupView, HealthView, NodeView};
+use polyraft_service::cluster::wording;
+
 use super::wait::Progress::{self, Blocked, Done, Failed, Working};
-use crate::cluster_report::KeyspaceReport;
-use crate::cluster_view::{ClusterView, GroupView, HealthView, NodeView};
-use crate::wording;
 
 /// A node has left. `is_dead`: its data was given up.
 pub(super) fn node_removed(view: &ClusterView, node: u64, is_dead: bool) -> Progress {

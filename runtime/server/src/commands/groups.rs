@@ -1,11 +1,11 @@
 //! `polyraft groups`: the groups of a node that matter first, as a table or as JSON.
 
 use clap::Args;
+use polyraft_service::admin::group_costs::{BY_COST, CostlyGroups};
+use polyraft_service::admin::group_ranking::{RankedGroups, TOP_DEFAULT, TOP_MAX};
 
 use super::CommandError;
 use super::admin_args::{AdminArgs, Table};
-use crate::group_costs::{BY_COST, CostlyGroups};
-use crate::group_ranking::{RankedGroups, TOP_DEFAULT, TOP_MAX};
 
 /// Arguments of `polyraft groups`.
 #[derive(Debug, Args)]
@@ -76,10 +76,10 @@ fn table(ranked: &RankedGroups) -> String {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use polyraft_service::admin::group_ranking::{RankBy, RankedGroup};
 
     use super::*;
     use crate::commands::Cli;
-    use crate::group_ranking::{RankBy, RankedGroup};
     use crate::report::GroupReport;
 
     #[test]

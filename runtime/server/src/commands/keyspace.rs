@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
+use polyraft_service::cluster::change_request::ChangeOptions;
+use polyraft_service::cluster::cluster_report::{ClusterChange, ClusterRemoval};
+use polyraft_service::cluster::keyspace_name;
+use polyraft_service::cluster::wording;
 
 use super::admin_args::{AdminArgs, VIEW_PATH, print};
 use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs, tell};
@@ -10,9 +14,6 @@ use super::change_error::ChangeError;
 use super::placed_names::PlacedNames;
 use super::wait::{end_progress, progress};
 use super::{CommandError, cluster_tables, goals};
-use crate::change_request::ChangeOptions;
-use crate::cluster_report::{ClusterChange, ClusterRemoval};
-use crate::{keyspace_name, wording};
 
 /// Keyspaces of one request, which is answered within seconds.
 const CREATED_AT_ONCE: usize = 250;

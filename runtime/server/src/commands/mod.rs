@@ -156,7 +156,7 @@ pub enum CommandError {
     Notify(#[from] crate::systemd::NotifyError),
     /// Traces cannot be exported as the environment asks.
     #[error(transparent)]
-    Otlp(#[from] crate::otlp::OtlpError),
+    Otlp(#[from] polyraft_service::otlp::OtlpError),
     /// What was asked for cannot be written.
     #[error("cannot write the output")]
     Output(#[source] std::io::Error),

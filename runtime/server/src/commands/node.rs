@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use clap::Args;
 use polyraft::{NodeConfig, ReloadError, config_text, with_causes};
+use polyraft_service::access::{Access, AdminAccessConfig};
+use polyraft_service::listener::client_tls::ClientTls;
+use polyraft_service::otlp::Otlp;
+use polyraft_service::process::output::{complain, say};
 
 use super::CommandError;
 use super::chaos_args::ChaosArgs;
 use super::signals::{ReloadSignals, StopSignals};
-use crate::access::{Access, AdminAccessConfig};
 use crate::access_token::AccessToken;
-use crate::client_tls::ClientTls;
 use crate::config_review::{Finding, Severity, review};
 use crate::instance::{Instance, InstanceError, ServerSettings, install_metrics};
-use crate::otlp::Otlp;
-use crate::output::{complain, say};
 use crate::server_config::ConsistentSettings;
 use crate::systemd::Notifier;
 

@@ -1,11 +1,11 @@
 //! Ctrl-C and SIGTERM: the first asks to stop, the second forces it. SIGHUP: read certificates and tokens again.
 
+use polyraft_service::access::Access;
+use polyraft_service::process::output;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::CommandError;
-use crate::access::Access;
 use crate::instance::Instance;
-use crate::output;
 
 /// Exit code of a forced stop: 128 and SIGINT's number, as shells count.
 const FORCED: i32 = 130;

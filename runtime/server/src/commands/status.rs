@@ -4,12 +4,12 @@ use std::fmt::Write;
 
 use clap::Args;
 use polyraft::REGISTRY_GROUP;
+use polyraft_service::admin::status_report::StatusReport;
+use polyraft_service::cluster::wording;
 
 use super::CommandError;
 use super::admin_args::{AdminArgs, Table};
 use crate::report::PeerReport;
-use crate::status_report::StatusReport;
-use crate::wording;
 
 /// Arguments of `polyraft status`.
 #[derive(Debug, Args)]
@@ -22,7 +22,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<(), CommandError> {
     args.admin.show("/status", table).await
 }
 
-fn table(StatusReport { report, fenced, unready }: &StatusReport) -> String {
+fn table(StatusReport { report, fenced, unready, .. }: &StatusReport) -> String {
     let mut text = format!(
         "node {} of cluster {:?}, {} groups, {} KiB on disk\n",
         report.node,
@@ -138,7 +138,10 @@ default   follower     3    none       9        8  healthy
         let removed = NodeReport { is_removed: true, ..report.clone() };
         assert!(table(&removed).contains("\n  the cluster has removed this node: stop it\n"));
         let (fenced, unready) = (Some("an older copy".into()), vec!["a: no leader".into()]);
-        let told = super::table(&StatusReport { report: report.clone(), fenced, unready });
+        let mut status: StatusReport =
+            serde_json::from_value(serde_json::to_value(&report).unwrap()).unwrap();
+        (status.fenced, status.unready) = (fenced, unready);
+        let told = super::table(&status);
         assert!(
             told.contains("\n  fenced, and serves nothing any more: an older copy\n"),
             "{told}"

@@ -19,8 +19,8 @@ use super::admin_args::interval;
 use super::change_args::tell;
 use super::change_error::ChangeError;
 
-/// Between two looks how far a change is.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// Between two checks of how far a change is.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest wait without `--timeout`.
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 /// The same while one thing blocks the change: time for an election, or for a node to restart.
@@ -86,7 +86,7 @@ impl WaitArgs {
                 (last, changed) = (Some(now), Instant::now());
             }
             let is_stuck = self.timeout.is_none() && is_blocked && changed.elapsed() >= BLOCKED_MAX;
-            if is_stuck || self.within(tokio::time::sleep(LOOK_INTERVAL)).await.is_err() {
+            if is_stuck || self.within(tokio::time::sleep(POLL_INTERVAL)).await.is_err() {
                 break;
             }
         }

@@ -89,3 +89,24 @@ async fn put(port: u16) {
         tokio::time::sleep(POLL).await;
     }
 }
+
+/// Goal: the filter `polyraft_server=debug` covers the crates that the server is made of. Method: read their log calls.
+#[test]
+fn every_log_call_of_a_service_names_its_target() {
+    let runtime = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let (mut paths, mut calls) = (vec![runtime.join("service/src"), runtime.join("etcd/src")], 0);
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let text = std::fs::read_to_string(&path).unwrap();
+        for level in ["error", "warn", "info", "debug", "trace"] {
+            for call in text.split(&format!("tracing::{level}!(")).skip(1) {
+                assert!(call.trim_start().starts_with("target: "), "{}", path.display());
+                calls += 1;
+            }
+        }
+    }
+    assert!(calls > 0, "no log call was found");
+}

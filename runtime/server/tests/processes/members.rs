@@ -30,9 +30,9 @@ const CHANGED_MAX: Duration = Duration::from_secs(240);
 /// Longer than a cluster waits for data that may be lost.
 const REFUSED_FOR: Duration = Duration::from_secs(15);
 /// How long a client waits before it tries again.
-const PATIENCE: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a writer waits: longer than a busy machine takes for an election, so that only refusals make it try again.
-const WRITER_PATIENCE: Duration = Duration::from_secs(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Writes key after key, each until it is acknowledged.
 struct Writer {
@@ -55,7 +55,7 @@ impl Writer {
                 let began = Instant::now();
                 let number = count.load(Ordering::Relaxed);
                 let mut tries = 1;
-                while let Err(why) = endpoints[at].put(put(id, number), WRITER_PATIENCE).await {
+                while let Err(why) = endpoints[at].put(put(id, number), WRITE_TIMEOUT).await {
                     assert!(began.elapsed() < DEADLINE, "nobody takes write {number}: {why}");
                     println!("write {number} of node {id}, try {tries}: {}", why.message());
                     (at, tries) = ((at + 1) % endpoints.len(), tries + 1);
@@ -261,7 +261,7 @@ async fn a_node_with_an_empty_disk_returns_and_one_with_an_old_disk_does_not() {
     let until = Instant::now() + REFUSED_FOR;
     while Instant::now() < until {
         let range = RangeRequest { key: key(written.by, 0).into(), ..RangeRequest::default() };
-        assert!(endpoint.range(range, PATIENCE).await.is_err(), "peers take the old data");
+        assert!(endpoint.range(range, READ_TIMEOUT).await.is_err(), "peers take the old data");
         tokio::time::sleep(POLL).await;
     }
     cluster.kill(3);

@@ -106,7 +106,7 @@ impl LmdbTable {
             )]
             std::thread::sleep((began.elapsed() / 2).clamp(PAUSE_MIN, 100 * PAUSE_MIN));
         }
-        self.look_at_space();
+        self.check_space();
         Ok(())
     }
 

@@ -71,7 +71,7 @@ impl Opened {
 }
 
 impl LmdbTable {
-    /// Whether little room was left on its disk or in its map at the last [look](Self::look_at_space), or when the file
+    /// Whether little room was left on its disk or in its map at the last [check](Self::check_space), or when the file
     /// last grew. Never blocks.
     pub fn is_short_of_space(&self) -> bool {
         self.inner.is_short_of_space.load(Relaxed)
@@ -82,14 +82,14 @@ impl LmdbTable {
         self.inner.is_nearly_full.load(Relaxed)
     }
 
-    /// Bytes by which its data could grow then; [`u64::MAX`] before the first look or write. Never blocks.
+    /// Bytes by which its data could grow then; [`u64::MAX`] before the first check or write. Never blocks.
     pub fn room_bytes(&self) -> u64 {
         self.inner.room_bytes.load(Relaxed)
     }
 
     /// Finds out whether the store is short of space. On a disk that is nearly full it gives back what one large transaction
     /// has reserved. May block.
-    pub fn look_at_space(&self) {
+    pub fn check_space(&self) {
         let Ok((disk, kept)) = self.enter().map(|it| (it.disk(), it.extent() + it.ahead())) else {
             return;
         };

@@ -4,9 +4,9 @@ use raft::storage::MemStorage;
 use raft::{Config, RawNode};
 
 use super::*;
+use crate::cluster::conf_change::ConfChangeStep;
 use crate::entry::Member;
 use crate::ids::NodeId;
-use crate::membership::conf_change::ConfChangeStep;
 
 fn entry(index: u64, bytes: usize) -> LogEntry {
     let data = Bytes::from(vec![1; bytes]);

@@ -1,12 +1,12 @@
-//! Fitness to lead: when a leader goes, before others have to notice, and when a candidate stands again.
+//! Fitness to lead: when a leader goes, before others have to notice, and when a candidate campaigns again.
 //!
 //! ```text
-//! on_tick ─┬ hears no quorum ─────────────────────→ steps down, stands: its pre-vote tells who still hears it
-//!          ├ its disk stands still, others' do not ┐
-//!          └ no longer a voter ────────────────────┴→ hands over to the voter that answers and has the most
+//! on_tick ─┬ hears no quorum ─────────────────────→ steps down, campaigns: its pre-vote tells who still hears it
+//!          ├ its disk is stalled, others' are not ─┐
+//!          └ no longer a voter ────────────────────┴→ transfers leadership to the voter that answers and has the most
 //! ```
 //!
-//! Promise: a leader hands over only if the others can elect without it; until then it goes on serving
+//! Promise: a leader transfers leadership only if the others can elect without it; until then it goes on serving
 //! reads.
 
 use raft::StateRole;
@@ -15,22 +15,22 @@ use raft::eraftpb::Entry;
 use super::Replica;
 use crate::ids::ReplicaId;
 use crate::raft::corrections;
-use crate::raft::election_timer::EarlyStand;
+use crate::raft::election_timer::EarlyCampaign;
 
 impl<W, R> Replica<W, R> {
     /// A leader that hears no quorum for an election timeout steps down. Others may still hear it, and
-    /// wait for it: it stands, so that its pre-vote tells them (see `forget_ended_leader`).
+    /// wait for it: it campaigns, so that its pre-vote tells them (see `forget_ended_leader`).
     pub(super) fn step_down_if_cut_off(&mut self) {
-        let (tick, patience) = (self.waits.judged, self.config.election_ticks);
+        let (tick, timeout) = (self.waits.judged, self.config.election_ticks);
         let raft = &mut self.raft.raft;
         if raft.state != StateRole::Leader {
             return;
         }
         self.contact.leads(raft.term, tick);
-        if self.contact.is_lost(raft.prs(), raft.id, tick, patience) {
+        if self.contact.is_lost(raft.prs(), raft.id, tick, timeout) {
             corrections::step_down(raft);
             let wait = 2 * self.config.heartbeat_ticks;
-            self.early_stand = Some(EarlyStand { due: tick + 1, wait });
+            self.early_campaign = Some(EarlyCampaign { due: tick + 1, wait });
         }
     }
 
@@ -45,7 +45,7 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// A leader whose disk stands still for an election timeout applies nothing (RL-6), and one that a
+    /// A leader whose disk is stalled for an election timeout applies nothing (RL-6), and one that a
     /// change left without a vote does not step down in raft-rs.
     pub(super) fn successor_if_unfit(&mut self) -> Option<ReplicaId> {
         let is_stalled = self.stall.lasts(self.waits.judged) >= self.config.election_ticks
@@ -61,10 +61,10 @@ impl<W, R> Replica<W, R> {
     /// The other voter that answers and has the most.
     pub(super) fn successor(&self) -> Option<ReplicaId> {
         let progress = self.raft.raft.prs();
-        let (tick, patience) = (self.waits.judged, self.config.election_ticks);
+        let (tick, timeout) = (self.waits.judged, self.config.election_ticks);
         let fitness = |id: &&ReplicaId| {
-            let is_near = self.contact.was_heard(id.get(), tick, patience);
-            progress.get(id.get()).map(|progress| (is_near, progress.matched))
+            let is_live = self.contact.was_heard(id.get(), tick, timeout);
+            progress.get(id.get()).map(|progress| (is_live, progress.matched))
         };
         let others = self.configuration.voters.iter().filter(|voter| **voter != self.id);
         others.max_by_key(fitness).copied()
@@ -79,11 +79,11 @@ impl<W, R> Replica<W, R> {
         raft.prs().has_quorum(&ahead.map(|(id, _)| *id).filter(|id| *id != raft.id).collect())
     }
 
-    /// After its pre-vote a candidate is refused because another stands too. Where the votes were split,
-    /// nobody waits for a further election timeout: they stand again, one after the other.
-    pub(super) fn stand_again_in_turn(&mut self) {
-        if self.raft.raft.leader_id == 0 && self.early_stand.is_none() {
-            self.stand_early(1 + self.turn());
+    /// After its pre-vote a candidate is refused because another campaigns too. Where the votes were split,
+    /// nobody waits for a further election timeout: they campaign again, one after the other.
+    pub(super) fn campaign_again_in_turn(&mut self) {
+        if self.raft.raft.leader_id == 0 && self.early_campaign.is_none() {
+            self.campaign_early(1 + self.turn());
         }
     }
 
@@ -95,7 +95,7 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// The node's disk has made something durable, of whatever group: it does not stand still.
+    /// The node's disk has made something durable, of whatever group: it is not stalled.
     pub fn on_disk_progress(&mut self) {
         self.stall.progress(self.tick, self.persisted < self.appended);
     }

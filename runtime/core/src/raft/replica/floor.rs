@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! leader:  max(what everyone has, where its own log begins) ─with every message→ followers cut there too
-//! follower: not committed up to the floor for an election timeout → needs a copy of the state
+//! follower: not committed up to the floor for an election timeout → needs a snapshot of the state
 //! leader:  the follower's answers say what it has since → its log goes on behind that
 //! ```
 //!
@@ -16,7 +16,7 @@ use crate::ports::GroupAppend;
 
 impl<W, R> Replica<W, R> {
     /// What another member lacks is kept while the log has at most so many charged bytes, 32 per entry
-    /// included. Beyond that the oldest entries go, and the member will need a copy of the state.
+    /// included. Beyond that the oldest entries go, and the member will need a snapshot of the state.
     pub fn keep_for_members(&mut self, bytes: u64) {
         self.compaction.keep_for_members(bytes);
     }

@@ -1,7 +1,7 @@
-//! Members: how a group's membership changes, and how its members stand.
+//! Members: how a group's membership changes, and its members' progress.
 //!
 //! A change is proposed by the leader and takes effect on each replica when its entry is applied.
-//! Not here: which change is wanted ([`crate::membership::steward`]).
+//! Not here: which change is wanted ([`crate::cluster::reconciler`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::Replica;
+use crate::cluster::conf_change::ConfChange;
+use crate::cluster::reconciler::Progress;
 use crate::ids::{LogIndex, ReplicaId, Term};
-use crate::membership::conf_change::ConfChange;
-use crate::membership::reconciler::Progress;
 use crate::ports::GroupAppend;
 use crate::raft::corrections;
 use crate::raft::output::Refusal;
@@ -39,8 +39,8 @@ impl<W, R> Replica<W, R> {
         Ok(LogIndex::new(self.raft.raft.raft_log.last_index()))
     }
 
-    /// Whether a replica is of a group that was founded apart from this one under the same id. Its entries would go
-    /// into this log unnoticed. While this group is as it was founded, with this replica as its only voter and no
+    /// Whether a replica is of a group that was bootstrapped apart from this one under the same id. Its entries would go
+    /// into this log unnoticed. While this group is as it was bootstrapped, with this replica as its only voter and no
     /// change in the log, nobody else can have become a member.
     pub(super) fn is_of_other_group(&self, replica: ReplicaId) -> bool {
         let (configuration, log) = (&self.configuration, self.raft.store());
@@ -96,8 +96,8 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// A leader that a change has removed goes on in raft-rs until it has handed over. But it panics when further
-    /// entries become durable or committed: with such entries it hands over at once, and goes.
+    /// A leader that a change has removed goes on in raft-rs until it has transferred leadership. But it panics when further
+    /// entries become durable or committed: with such entries it transfers leadership at once, and goes.
     fn step_down_if_removed(&mut self) {
         let raft = &self.raft.raft;
         let (log, leads) = (&raft.raft_log, raft.state == StateRole::Leader);
@@ -109,17 +109,17 @@ impl<W, R> Replica<W, R> {
         corrections::step_down(&mut self.raft.raft);
     }
 
-    /// How each member stands, this leader included; nothing if it does not lead. Who has none of the log yet
-    /// is not active: its node may not have the replica. Of a group at rest nodes answer for their members.
+    /// The progress of each member, this leader included; nothing if it does not lead. Who has none of the log yet
+    /// is not active: its node may not have the replica. In a quiesced group, nodes answer for their members.
     pub fn progress(&self) -> BTreeMap<ReplicaId, Progress> {
         let raft = &self.raft.raft;
         if raft.state != StateRole::Leader {
             return BTreeMap::new();
         }
-        let (last, patience) = (raft.raft_log.last_index(), self.config.election_ticks);
+        let (last, timeout) = (raft.raft_log.last_index(), self.config.election_ticks);
         let progress = raft.prs().iter().map(|(id, progress)| {
-            let is_heard = self.contact.was_heard(*id, self.tick, patience)
-                || self.rests() && self.is_near(*id);
+            let is_heard = self.contact.was_heard(*id, self.tick, timeout)
+                || self.is_quiesced() && self.is_live(*id);
             let is_active = *id == self.id.get() || is_heard && progress.matched > 0;
             let lag = last - progress.matched.min(last);
             (ReplicaId::new(*id), Progress { is_active, lag })

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Promise: nothing that depends on durability leaves before `on_persisted` covers it, and what waits is
-//! bounded however long the disk stands still: messages that come with nothing else need no ready.
+//! bounded however long the disk is stalled: messages that come with nothing else need no ready.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, ProgressState, StateRole};
@@ -60,7 +60,7 @@ impl<W, R> Replica<W, R> {
     /// Sends what need not wait for the log, and returns the rest. A leader sends before its own sync, but
     /// not before its vote for itself is durable: a sole voter leads at once, and after a crash it would
     /// lead the same term with another log. Of a follower whose term is durable questions for a read index
-    /// go, and answers to heartbeats while its disk stands still: they say nothing of the log.
+    /// go, and answers to heartbeats while its disk is stalled: they say nothing of the log.
     pub(super) fn send_what_may_go(&mut self, mut messages: Vec<Message>) -> Vec<Message> {
         if self.promised > self.persisted {
             return messages;
@@ -113,7 +113,7 @@ impl<W, R> Replica<W, R> {
             return self.raft.report_unreachable(to.get());
         };
         let (group, from) = (self.config.group, self.id);
-        let rests = leads && self.rests();
+        let rests = leads && self.is_quiesced();
         let envelopes = messages.into_iter().map(|mut message| {
             message.rests = rests && message.kind == RaftKind::Heartbeat;
             message.unanswered = unanswered;

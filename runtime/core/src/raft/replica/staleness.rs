@@ -6,15 +6,15 @@
 //! ```
 //!
 //! Neither happens in Raft unless a disk went back in time. raft-rs panics at the first, and acknowledges the second
-//! without a look.
+//! without a check.
 //!
 //! Promise: such a message is never stepped. One message takes no replica out of service: a leader has to repeat it.
 
 use raft::{Progress, StateRole};
 
 use super::Replica;
+use crate::cluster::fence::ReplicaFence;
 use crate::ids::{LogIndex, ReplicaId, Term};
-use crate::membership::fence::ReplicaFence;
 use crate::raft::output::StepError;
 use crate::raft::validate::InvalidMessage;
 use crate::wire::message::{RaftKind, RaftMessage};

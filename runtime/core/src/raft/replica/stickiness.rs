@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! a leader's message → sticky for an election timeout: no vote for others, no campaign, no later term but a leader's
-//! a replica that starts → an earlier life may owe that: no vote and no campaign until nobody counts on it
+//! a replica that starts → an earlier incarnation may owe that: no vote and no campaign until nobody counts on it
 //! ```
 //!
-//! Stickiness ends at once if the leader itself stands for election or hands over.
+//! Stickiness ends at once if the leader itself campaigns or transfers leadership.
 //! See [`crate::raft::read_lease`] for what it is good for.
 
 use raft::StateRole;
@@ -26,16 +26,16 @@ impl<W, R> Replica<W, R> {
             && heard < self.config.election_ticks
     }
 
-    /// Whether what an earlier life owes is over: its node's peers know of this life, or it has waited long enough.
+    /// Whether what an earlier incarnation owes is over: its node's peers know of this incarnation, or it has waited long enough.
     pub(super) fn may_vote(&self) -> bool {
-        !self.rest.is_node_new() && self.tick >= self.owes_until
+        !self.quiescence.is_node_new() && self.tick >= self.owes_until
     }
 
     /// Whether a message would make a sticky follower, or one that may owe stickiness, help another candidate.
     pub(super) fn would_break_stickiness(&self, sender: ReplicaId, message: &RaftMessage) -> bool {
         let is_later = message.term.get() > self.raft.raft.term;
         match message.kind {
-            // raft-rs protects a leader that it knows of; that one may itself stand again.
+            // raft-rs protects a leader that it knows of; that one may itself campaign again.
             RaftKind::RequestVote | RaftKind::RequestPreVote => {
                 !self.may_vote() && sender.get() != self.raft.raft.leader_id
             }
@@ -52,9 +52,9 @@ impl<W, R> Replica<W, R> {
         match leader.filter(|_| is_same_term) {
             Some(leader) if leader != self.id => {
                 self.raft.raft.leader_id = leader.get();
-                self.early_stand = None;
+                self.early_campaign = None;
             }
-            Some(_) if before.role == Role::Leader => self.stand_early(0),
+            Some(_) if before.role == Role::Leader => self.campaign_early(0),
             _ => self.owes_until = self.tick + self.config.election_ticks,
         }
     }

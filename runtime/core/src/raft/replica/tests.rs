@@ -4,9 +4,9 @@
 //! the order of its fields. The peers are written by hand.
 
 use super::*;
+use crate::cluster::conf_change::{ConfChange, ConfChangeKind, ConfChangeStep};
 use crate::entry::{CompactionPoint, EntryKind};
 use crate::limits;
-use crate::membership::conf_change::{ConfChange, ConfChangeKind, ConfChangeStep};
 use crate::ports::GroupIdentity;
 use crate::wire::message::{RaftKind, RaftMessage};
 
@@ -358,13 +358,13 @@ mod contacts;
 mod events;
 mod leases;
 mod logs;
-mod patience;
+mod quiescence;
 mod reads;
 mod recoveries;
-mod rest;
 mod roles;
 mod staleness;
 mod timers;
+mod wake_filter;
 mod windows;
 
 #[test]
@@ -597,9 +597,9 @@ fn an_entry_that_took_a_waiters_place_does_not_answer_it() {
     assert_eq!(out, ["send 301 AppendResponse 2 [] 2", "apply 2 -", "a Superseded"]);
 }
 
-/// EV-1: a leader that hears nobody steps down, and stands one tick later. Who looks only then hears of both.
+/// EV-1: a leader that hears nobody steps down, and campaigns one tick later. An observer that reads only then gets both events.
 #[test]
-fn a_leader_that_stands_again_before_anybody_looks_has_stepped_down() {
+fn a_leader_that_campaigns_again_before_anybody_looks_has_stepped_down() {
     let mut watched = leader();
     let mut ticks = 0;
     while watched.role() == Role::Leader {
@@ -617,7 +617,7 @@ fn a_leader_that_stands_again_before_anybody_looks_has_stepped_down() {
 }
 
 #[test]
-fn a_leader_that_hands_over_takes_no_proposals() {
+fn a_leader_that_transfers_leadership_takes_no_proposals() {
     let mut leader = leader();
     leader.transfer_leader(NodeId::new(2));
     let refused = leader.propose(Bytes::from_static(b"batch"), "a").expect_err("handing over");
@@ -625,7 +625,7 @@ fn a_leader_that_hands_over_takes_no_proposals() {
 }
 
 #[test]
-fn a_follower_hands_nothing_over() {
+fn a_follower_transfers_nothing() {
     let mut replica = replica(3);
     replica.transfer_leader(NodeId::new(2));
     assert_eq!(take(&mut replica), [""; 0]);
@@ -639,7 +639,7 @@ fn a_transfer_to_a_node_without_a_replica_changes_nothing() {
 }
 
 #[test]
-fn a_caught_up_successor_is_told_to_stand_at_once() {
+fn a_caught_up_successor_is_told_to_campaign_at_once() {
     let mut leader = leader();
     leader.transfer_leader(NodeId::new(2));
     assert_eq!(take(&mut leader), ["send 201 TimeoutNow 0 [] 0"]);

@@ -1,9 +1,9 @@
 //! Time: what a replica does when nobody speaks, and when it has to be asked next.
 //!
 //! ```text
-//! message ─elapsed→ raft-rs ─began anew?→ Waits      a leader was heard, a vote given, a hand-over begun
-//! on_tick ─→ a leader: heartbeats, gives a hand-over up, steps down
-//!            another:  stands;   both: reads are asked again, a disk that stands still is noticed
+//! message ─elapsed→ raft-rs ─began anew?→ Waits      a leader was heard, a vote given, a leadership transfer begun
+//! on_tick ─→ a leader: heartbeats, aborts a transfer, steps down
+//!            another:  campaigns;   both: reads are asked again, a disk that is stalled is noticed
 //! ```
 //!
 //! raft-rs is never ticked: it counts one by one, and would need every tick of every group.
@@ -17,7 +17,7 @@ use raft::StateRole;
 
 use super::Replica;
 use crate::raft::corrections;
-use crate::raft::election_timer::EarlyStand;
+use crate::raft::election_timer::EarlyCampaign;
 use crate::time::Moment;
 use crate::wire::message::{RaftKind, RaftMessage};
 
@@ -26,7 +26,7 @@ use crate::wire::message::{RaftKind, RaftMessage};
 pub(super) struct Waits {
     /// The tick that was judged last.
     pub(super) judged: u64,
-    /// Last heard of a leader, stood, or gave a vote. Of a leader: began to hand over.
+    /// Last heard of a leader, campaigned, or gave a vote. Of a leader: began to transfer leadership.
     pub(super) quiet_since: u64,
     /// A leader's last heartbeats.
     pinged: u64,
@@ -82,16 +82,16 @@ impl<W, R> Replica<W, R> {
         }
         self.probe_others_disks();
         self.wake_if_unsettled();
-        if self.rests() {
+        if self.is_quiesced() {
             return;
         }
         self.step_down_if_cut_off();
         let successor = self.successor_if_unfit();
         match self.raft.raft.state {
             StateRole::Leader => self.keep_leading(),
-            _ => self.stand_if_silent(),
+            _ => self.campaign_if_silent(),
         }
-        self.stand_if_due();
+        self.campaign_if_due();
         self.resign(successor);
         self.heed_resets();
     }
@@ -109,10 +109,10 @@ impl<W, R> Replica<W, R> {
 
     /// The next tick that changes anything, unless something is fed before.
     pub fn due(&mut self) -> u64 {
-        let (raft, waits, patience) = (&self.raft.raft, &self.waits, self.config.election_ticks);
-        let lapse = waits.quiet_since + patience;
+        let (raft, waits, timeout) = (&self.raft.raft, &self.waits, self.config.election_ticks);
+        let lapse = waits.quiet_since + timeout;
         let role = match raft.state {
-            _ if self.rests() => u64::MAX,
+            _ if self.is_quiesced() => u64::MAX,
             StateRole::Leader => waits.pinged + self.config.heartbeat_ticks,
             // From then on it no longer protects its leader from candidates.
             _ if raft.leader_id != 0 && (waits.judged < lapse || self.is_leader_away()) => lapse,
@@ -121,8 +121,8 @@ impl<W, R> Replica<W, R> {
             }
             _ => u64::MAX,
         };
-        let early = self.early_stand.map(|stand| stand.due);
-        let others = [early, self.reads.due(), self.stall.due(waits.judged, patience)];
+        let early = self.early_campaign.map(|campaign| campaign.due);
+        let others = [early, self.reads.due(), self.stall.due(waits.judged, timeout)];
         others.into_iter().flatten().fold(role, u64::min)
     }
 
@@ -132,34 +132,34 @@ impl<W, R> Replica<W, R> {
         // Followers that get entries, and answer, need no heartbeat.
         let served = self.contact.all_sent(raft.prs(), raft.id, waits.judged, 2 * interval);
         waits.pinged = waits.pinged.max(served.unwrap_or(0));
-        let handed_over_for = waits.judged.saturating_sub(waits.quiet_since);
-        if raft.lead_transferee.is_some() && handed_over_for >= self.config.election_ticks {
+        let transferring_for = waits.judged.saturating_sub(waits.quiet_since);
+        if raft.lead_transferee.is_some() && transferring_for >= self.config.election_ticks {
             raft.abort_leader_transfer();
         }
         if waits.judged.saturating_sub(waits.pinged) >= interval {
             waits.pinged = waits.judged;
-            self.rest_if_settled();
+            self.quiesce_if_settled();
             self.raft.raft.ping();
         }
     }
 
-    fn stand_if_silent(&mut self) {
+    fn campaign_if_silent(&mut self) {
         let silent_for = self.waits.judged.saturating_sub(self.waits.quiet_since);
         if silent_for >= self.config.election_ticks && self.is_leader_away() {
             return self.lose_leader(); // Turns are quicker than random timeouts.
         }
-        let may_stand = self.may_vote();
+        let may_campaign = self.may_vote();
         let (raft, waits) = (&self.raft.raft, &mut self.waits);
         let timeout = waits.grown(self.timer.timeout(raft.term, raft.state as u8));
-        if may_stand
+        if may_campaign
             && raft.promotable()
             && waits.judged.saturating_sub(waits.quiet_since) >= timeout
         {
             waits.quiet_since = waits.judged;
             let _ = self.raft.campaign();
             // It does not while a change of members waits to be applied.
-            let stands = self.raft.raft.state != StateRole::Follower;
-            self.waits.in_vain += u32::from(stands && self.rest.is_told_of_peers());
+            let campaigns = self.raft.raft.state != StateRole::Follower;
+            self.waits.in_vain += u32::from(campaigns && self.quiescence.is_told_of_peers());
             self.timer.draw();
         }
     }
@@ -169,7 +169,7 @@ impl<W, R> Replica<W, R> {
     pub(super) fn tell_elapsed(&mut self) {
         let quiet_for = match self.raft.raft.state {
             StateRole::Leader => 0,
-            _ if self.rests() => 0,
+            _ if self.is_quiesced() => 0,
             _ => self.waits.judged.saturating_sub(self.waits.quiet_since),
         };
         let ticks = usize::try_from(quiet_for).unwrap_or(usize::MAX);
@@ -186,9 +186,9 @@ impl<W, R> Replica<W, R> {
             }
             if raft.lead_transferee.is_none() {
                 self.waits.pinged = self.tick; // It may just have been elected.
-                self.rest.rests = false;
+                self.quiescence.is_quiesced = false;
             } else {
-                self.lease.hand_over(raft.term);
+                self.lease.begin_transfer(raft.term);
             }
         }
         self.wake_if_unsettled();
@@ -203,26 +203,26 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// This replica's place among the voters, so that those who stand for one reason do so one by one.
+    /// This replica's place among the voters, so that replicas that campaign for one reason do so one by one.
     pub(super) fn turn(&self) -> u64 {
         self.configuration.voters.iter().position(|voter| *voter == self.id).unwrap_or(0) as u64
     }
 
-    /// Plans to stand after twice `turn` heartbeat intervals, unless there is a leader by then.
-    pub(super) fn stand_early(&mut self, turn: u64) {
+    /// Plans to campaign after twice `turn` heartbeat intervals, unless there is a leader by then.
+    pub(super) fn campaign_early(&mut self, turn: u64) {
         let wait = 2 * self.config.heartbeat_ticks;
-        self.early_stand = Some(EarlyStand { due: self.tick + turn * wait, wait });
+        self.early_campaign = Some(EarlyCampaign { due: self.tick + turn * wait, wait });
     }
 
-    fn stand_if_due(&mut self) {
+    fn campaign_if_due(&mut self) {
         if self.raft.raft.leader_id != 0 {
-            self.early_stand = None;
+            self.early_campaign = None;
         }
-        let Some(EarlyStand { due, wait }) = self.early_stand else { return };
+        let Some(EarlyCampaign { due, wait }) = self.early_campaign else { return };
         if self.waits.judged >= due && self.may_vote() {
             let wait = 2 * wait; // An election that takes longer than the wait is not cut short for ever.
-            let next = EarlyStand { due: due + wait, wait };
-            self.early_stand = (wait < self.config.election_ticks).then_some(next);
+            let next = EarlyCampaign { due: due + wait, wait };
+            self.early_campaign = (wait < self.config.election_ticks).then_some(next);
             self.campaign();
         }
     }

@@ -11,8 +11,8 @@ use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
 
 use super::*;
+use crate::cluster::conf_change::{ConfChangeKind, ConfChangeStep};
 use crate::entry::{LogEntry, Member};
-use crate::membership::conf_change::{ConfChangeKind, ConfChangeStep};
 use crate::raft::raft_bridge::{
     conf_change_to_raft, conf_state_to_raft, configuration_after, entry_from_raft, entry_to_raft,
     message_to_raft,
@@ -100,7 +100,7 @@ impl Bench {
         }
     }
 
-    /// A replica that wins without anyone's vote must not stand with a volatile log.
+    /// A replica that wins without anyone's vote must not campaign with a volatile log.
     fn settle_if_alone(&mut self) {
         if self.configuration.voters.len() == 1 {
             self.settle();
@@ -301,7 +301,7 @@ fn nobody_speaks_in_this_replicas_name() {
 }
 
 #[test]
-fn a_stranger_may_lead_stand_and_hand_over() {
+fn a_stranger_may_lead_campaign_and_transfer_leadership() {
     use RaftKind::{Append, Heartbeat, RequestPreVote, RequestVote};
     let heard = KINDS.into_iter().filter(|kind| {
         let (from, kind) = (replica(9), *kind);
@@ -719,7 +719,7 @@ fn who_is_refused_with_a_cause_says_it() {
     let home = NodeId::new(20);
     let wrong = InvalidMessage::WrongNode { from: replica(2), home, sender: NodeId::new(30) };
     assert_eq!(wrong.to_string(), "replica 2 lives on node 20, the message came from node 30");
-    let source = crate::membership::conf_change::ConfChangeError::ZeroId;
+    let source = crate::cluster::conf_change::ConfChangeError::ZeroId;
     let conf = InvalidMessage::ConfChange { index: LogIndex::new(3), source };
     let cause = std::error::Error::source(&conf).map(ToString::to_string);
     assert_eq!(conf.to_string(), "entry 3 holds no usable conf change");

@@ -1,7 +1,8 @@
 //! Each goal against views in which it is reached, blocked and overridden.
 
+use polyraft_service::cluster::cluster_view::testing::APP;
+
 use super::*;
-use crate::cluster_view::testing::APP;
 use crate::commands::drain_goal::{obstacle, progress as node_drained};
 
 #[track_caller]
@@ -43,7 +44,8 @@ fn every_keyspace_without_a_quorum_is_named_with_advice_that_can_work() {
     place(&mut view, &[1, 2], &[2, 3]);
     view.stop(3);
     for id in 100..130 {
-        let group = GroupView { name: format!("k{id}"), ..view.app().clone() };
+        let mut group = view.app().clone();
+        group.name = format!("k{id}");
         view.health_mut().keyspaces.insert(id, group);
     }
     let moved = |view: &ClusterView| keyspace_moved(view, "app", Some(APP), &[1, 2]);
@@ -133,7 +135,9 @@ fn a_keyspace_is_created_once_it_serves_whatever_had_its_name() {
     let mut view = ClusterView::of_three();
     let older = KeyspaceReport { group: 1, is_settled: false, ..view.report.keyspaces[0].clone() };
     view.report.keyspaces.insert(0, older);
-    assert_is(keyspaces_served(&ClusterView { health: None, ..view.clone() }, &names), Done, "");
+    let mut without_health = view.clone();
+    without_health.health = None;
+    assert_is(keyspaces_served(&without_health, &names), Done, "");
     view.health_mut().deleting.insert(1, [3].into());
     assert_is(keyspaces_served(&view, &names), Done, "");
     view.app().leader = None;

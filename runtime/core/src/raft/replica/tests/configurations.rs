@@ -89,7 +89,7 @@ fn a_removed_follower_is_sent_nothing_more() {
 }
 
 #[test]
-fn a_leader_that_hands_over_changes_no_members() {
+fn a_leader_that_transfers_leadership_changes_no_members() {
     let mut leader = leader();
     leader.transfer_leader(NodeId::new(2));
     let learner = change(ConfChangeKind::AddLearner, 4);
@@ -103,7 +103,7 @@ fn a_backlog_refuses_changes_too() {
     assert_eq!(leader.propose_members(&learner), Err(Refusal::ApplyBacklogFull));
 }
 
-/// A leader of three whose change, entry 2, is in force and durable, and handed over.
+/// A leader of three whose change, entry 2, is in force and durable, and released for applying.
 fn changed(change: &ConfChange) -> TestReplica {
     let mut leader = leader();
     assert_eq!(leader.propose_members(change), Ok(LogIndex::new(2)));
@@ -127,7 +127,7 @@ fn a_change_that_is_applied_makes_room_for_the_next() {
 
 #[test]
 fn a_joint_configuration_is_left_at_once_when_it_is_applied() {
-    let transition = crate::membership::conf_change::ConfTransition::Implicit;
+    let transition = crate::cluster::conf_change::ConfTransition::Implicit;
     let mut leader = changed(&ConfChange { transition, ..change(ConfChangeKind::AddLearner, 4) });
     leader.on_applied(LogIndex::new(2), LogIndex::ZERO);
     let out = take(&mut leader);
@@ -137,7 +137,7 @@ fn a_joint_configuration_is_left_at_once_when_it_is_applied() {
 
 #[test]
 fn an_explicit_joint_configuration_stays() {
-    let transition = crate::membership::conf_change::ConfTransition::Explicit;
+    let transition = crate::cluster::conf_change::ConfTransition::Explicit;
     let mut leader = changed(&ConfChange { transition, ..change(ConfChangeKind::AddLearner, 4) });
     leader.on_applied(LogIndex::new(2), LogIndex::ZERO);
     assert_eq!(take(&mut leader), [""; 0]);

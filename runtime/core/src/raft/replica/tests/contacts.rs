@@ -1,9 +1,9 @@
-//! When a leader goes by itself: it hears no quorum, or its disk stands still while others' do not.
+//! When a leader goes by itself: it hears no quorum, or its disk is stalled while others' are not.
 
 use super::*;
 
 /// Ticks without a quorum after which a leader goes: `election_ticks` of the configuration.
-const PATIENCE: u64 = 10;
+const TIMEOUT: u64 = 10;
 
 /// Replica 101, which leads in term 1 with what it has made durable, in this configuration.
 fn leads(nodes: u64, edit: impl FnOnce(&mut Configuration)) -> TestReplica {
@@ -37,12 +37,12 @@ fn hears(leader: &mut TestReplica, nodes: &[u64]) {
 /// more. (Of a leader that nobody ever answered raft-rs's own look, once per election timeout, comes first.)
 fn leads_until(leader: &mut TestReplica, nodes: &[u64]) -> Option<u64> {
     let others: Vec<_> = leader.configuration.members.iter().map(|m| m.node.get()).collect();
-    for _ in 0..PATIENCE / 2 {
+    for _ in 0..TIMEOUT / 2 {
         leader.on_tick();
         hears(leader, &others[1..]);
         take(leader);
     }
-    (1..=5 * PATIENCE).find(|_| {
+    (1..=5 * TIMEOUT).find(|_| {
         leader.on_tick();
         if leader.role() == Role::Leader {
             hears(leader, nodes);
@@ -60,8 +60,8 @@ fn a_majority_that_answers_keeps_its_leader() {
 
 #[test]
 fn a_minority_that_answers_does_not() {
-    assert_eq!(leads_until(&mut leads(5, |_| {}), &[4]), Some(PATIENCE + 1));
-    assert_eq!(leads_until(&mut leads(2, |_| {}), &[]), Some(PATIENCE + 1));
+    assert_eq!(leads_until(&mut leads(5, |_| {}), &[4]), Some(TIMEOUT + 1));
+    assert_eq!(leads_until(&mut leads(2, |_| {}), &[]), Some(TIMEOUT + 1));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_sole_voter_needs_to_hear_nobody() {
     assert_eq!(leads_until(&mut leads(1, |_| {}), &[]), None);
 }
 
-/// Goal: patience counts from the last answer. Method: one answer, then silence.
+/// Goal: the timeout counts from the last answer. Method: one answer, then silence.
 #[test]
 fn silence_counts_from_the_last_answer() {
     let mut leader = leads(3, |_| {});
@@ -78,12 +78,12 @@ fn silence_counts_from_the_last_answer() {
         take(&mut leader);
     }
     hears(&mut leader, &[2]);
-    let goes = (1..=3 * PATIENCE).find(|_| {
+    let goes = (1..=3 * TIMEOUT).find(|_| {
         leader.on_tick();
         take(&mut leader);
         leader.role() != Role::Leader
     });
-    assert_eq!(goes, Some(PATIENCE + 1));
+    assert_eq!(goes, Some(TIMEOUT + 1));
 }
 
 /// Two that answer in turn, each too rarely to be half of a majority all the time, are one at any time.
@@ -105,7 +105,7 @@ fn a_learner_that_answers_keeps_no_leader() {
     let one_learns = |configuration: &mut Configuration| {
         configuration.learners = configuration.voters.split_off(3);
     };
-    assert_eq!(leads_until(&mut leads(4, one_learns), &[4]), Some(PATIENCE + 1));
+    assert_eq!(leads_until(&mut leads(4, one_learns), &[4]), Some(TIMEOUT + 1));
     assert_eq!(leads_until(&mut leads(4, one_learns), &[2]), None);
 }
 
@@ -116,8 +116,8 @@ fn in_a_joint_configuration_both_halves_must_answer() {
         configuration.voters = [1, 2, 3].map(id).to_vec();
         configuration.voters_outgoing = [1, 4, 5].map(id).to_vec();
     };
-    assert_eq!(leads_until(&mut leads(5, joint), &[2, 3]), Some(PATIENCE + 1));
-    assert_eq!(leads_until(&mut leads(5, joint), &[4, 5]), Some(PATIENCE + 1));
+    assert_eq!(leads_until(&mut leads(5, joint), &[2, 3]), Some(TIMEOUT + 1));
+    assert_eq!(leads_until(&mut leads(5, joint), &[4, 5]), Some(TIMEOUT + 1));
     assert_eq!(leads_until(&mut leads(5, joint), &[3, 4]), None);
 }
 
@@ -125,7 +125,7 @@ fn in_a_joint_configuration_both_halves_must_answer() {
 fn every_kind_of_answer_is_one() {
     for reject in [false, true] {
         let mut leader = leads(3, |_| {});
-        for tick in 0..3 * PATIENCE {
+        for tick in 0..3 * TIMEOUT {
             leader.on_tick();
             let mut answer = RaftMessage { reject, ..message(RaftKind::AppendResponse, 1) };
             answer.index = LogIndex::new(u64::from(!reject));
@@ -137,7 +137,7 @@ fn every_kind_of_answer_is_one() {
 }
 
 #[test]
-fn who_steps_down_stands_at_the_next_tick() {
+fn who_steps_down_campaigns_at_the_next_tick() {
     let mut leader = leads(3, |_| {});
     leads_until(&mut leader, &[]);
     assert_eq!(leader.role(), Role::Follower);
@@ -148,7 +148,7 @@ fn who_steps_down_stands_at_the_next_tick() {
 }
 
 #[test]
-fn who_leads_again_has_the_patience_of_a_new_leader() {
+fn who_leads_again_has_the_timeout_of_a_new_leader() {
     let mut leader = leads(3, |_| {});
     leads_until(&mut leader, &[]);
     leader.campaign();
@@ -180,10 +180,10 @@ fn acknowledged(leader: &mut TestReplica, index: u64, nodes: &[u64]) {
     take(leader);
 }
 
-/// The tick at which it tells another to stand, and whom, if everybody answers.
-fn hands_over(leader: &mut TestReplica, nodes: u64) -> Option<(u64, String)> {
+/// The tick at which it tells another to campaign, and whom, if everybody answers.
+fn transfers_leadership(leader: &mut TestReplica, nodes: u64) -> Option<(u64, String)> {
     let others: Vec<_> = (2..=nodes).collect();
-    (1..=3 * PATIENCE).find_map(|tick| {
+    (1..=3 * TIMEOUT).find_map(|tick| {
         leader.on_tick();
         hears(leader, &others);
         let told = take(leader).into_iter().find(|line| line.contains("TimeoutNow"));
@@ -192,16 +192,17 @@ fn hands_over(leader: &mut TestReplica, nodes: u64) -> Option<(u64, String)> {
 }
 
 #[test]
-fn a_leader_whose_disk_stands_still_hands_over_after_an_election_timeout() {
-    let told = hands_over(&mut stalled(3, &[2, 3]), 3);
-    assert!(told.as_ref().is_some_and(|(tick, _)| *tick == PATIENCE), "{told:?}");
+fn a_leader_whose_disk_stalls_transfers_leadership_after_an_election_timeout() {
+    let told = transfers_leadership(&mut stalled(3, &[2, 3]), 3);
+    assert!(told.as_ref().is_some_and(|(tick, _)| *tick == TIMEOUT), "{told:?}");
 }
 
 #[test]
-fn it_hands_over_to_one_that_has_the_proposal() {
+fn it_transfers_leadership_to_one_that_has_the_proposal() {
     for ahead in [2, 3] {
         let mut leader = stalled(5, &[ahead, 4, 5]);
-        let (_, told) = hands_over(&mut leader, 5).expect("a majority goes on without it");
+        let (_, told) =
+            transfers_leadership(&mut leader, 5).expect("a majority goes on without it");
         let behind = if ahead == 2 { "send 301" } else { "send 201" };
         assert!(!told.starts_with(behind), "{told}: it has less than the others");
     }
@@ -209,9 +210,13 @@ fn it_hands_over_to_one_that_has_the_proposal() {
 
 #[test]
 fn a_leader_stays_where_too_few_could_go_on_without_it() {
-    assert_eq!(hands_over(&mut stalled(3, &[2]), 3), None, "two of three must be ahead of it");
-    assert_eq!(hands_over(&mut stalled(5, &[2, 3]), 5), None, "three of five");
-    assert_eq!(hands_over(&mut stalled(3, &[]), 3), None, "every disk stands still");
+    assert_eq!(
+        transfers_leadership(&mut stalled(3, &[2]), 3),
+        None,
+        "two of three must be ahead of it"
+    );
+    assert_eq!(transfers_leadership(&mut stalled(5, &[2, 3]), 5), None, "three of five");
+    assert_eq!(transfers_leadership(&mut stalled(3, &[]), 3), None, "every disk stands still");
 }
 
 #[test]
@@ -219,15 +224,15 @@ fn a_leader_that_waits_for_nothing_stays() {
     let mut leader = leads(3, |_| {});
     acknowledged(&mut leader, 1, &[2, 3]);
     leader.on_persisted(leader.appended);
-    assert_eq!(hands_over(&mut leader, 3), None);
+    assert_eq!(transfers_leadership(&mut leader, 3), None);
 }
 
-/// A disk that is busy with other groups' appends does not stand still.
+/// A disk that is busy with other groups' appends is not stalled.
 #[test]
 fn a_disk_that_makes_anything_durable_keeps_its_leader() {
     let mut leader = stalled(3, &[2, 3]);
     for _ in 0..5 {
-        for _ in 0..PATIENCE - 1 {
+        for _ in 0..TIMEOUT - 1 {
             leader.on_tick();
             hears(&mut leader, &[2, 3]);
             let told = take(&mut leader);
@@ -235,13 +240,13 @@ fn a_disk_that_makes_anything_durable_keeps_its_leader() {
         }
         leader.on_disk_progress();
     }
-    assert_eq!(hands_over(&mut leader, 3).map(|(tick, _)| tick), Some(PATIENCE));
+    assert_eq!(transfers_leadership(&mut leader, 3).map(|(tick, _)| tick), Some(TIMEOUT));
 }
 
 #[test]
-fn a_follower_whose_disk_stands_still_hands_nothing_over() {
+fn a_follower_whose_disk_stalls_releases_nothing() {
     let mut follower = replica(3);
-    for _ in 0..3 * PATIENCE {
+    for _ in 0..3 * TIMEOUT {
         follower.on_tick();
         step(&mut follower, 2, message(RaftKind::Heartbeat, 1));
         let told = take(&mut follower);

@@ -200,7 +200,7 @@ fn a_change_is_told_when_it_is_in_force_and_not_when_it_is_proposed() {
 fn a_joint_change_is_told_when_it_begins_and_when_it_ends() {
     let mut leader = leader();
     let leaves = ConfChangeStep { kind: ConfChangeKind::Remove, replica: ReplicaId::new(301) };
-    let transition = crate::membership::conf_change::ConfTransition::Implicit;
+    let transition = crate::cluster::conf_change::ConfTransition::Implicit;
     let change = ConfChange { transition, steps: vec![leaves], ..ConfChange::default() };
     assert_eq!(leader.propose_members(&change), Ok(LogIndex::new(2)));
     take(&mut leader);

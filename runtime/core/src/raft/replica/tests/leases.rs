@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use super::quiescence::live;
 use super::reads::heartbeat_answer;
-use super::rest::near;
-use super::timers::stands;
+use super::timers::campaigns;
 use super::*;
-use crate::membership::node_support::NearNodes;
+use crate::cluster::node_support::LiveNodes;
 use crate::time::Moment;
 
 const LEASE: Duration = Duration::from_millis(800);
@@ -28,7 +28,7 @@ fn read_with_quorum(leader: &mut TestReplica, ms: u64) {
 fn leader_with_lease() -> TestReplica {
     let mut leader = leader();
     leader.lease = ReadLease::new(LEASE);
-    leader.set_near(&near(&[(2, 0), (3, 0)]));
+    leader.set_live_nodes(&live(&[(2, 0), (3, 0)]));
     read_with_quorum(&mut leader, 1_000);
     leader
 }
@@ -54,8 +54,8 @@ fn a_lease_ends_with_what_may_free_a_follower() {
     let asks = |leader: &mut TestReplica| !read_at(leader, 1_001).contains(&"read b 1".into());
     assert!(!asks(&mut leader_with_lease()));
     let mut leader = leader_with_lease();
-    let again = NearNodes { restarts: 1, ..(*near(&[(2, 0), (3, 0)])).clone() };
-    leader.set_near(&Arc::new(again));
+    let again = LiveNodes { restarts: 1, ..(*live(&[(2, 0), (3, 0)])).clone() };
+    leader.set_live_nodes(&Arc::new(again));
     assert!(asks(&mut leader), "a peer has started anew");
     let mut leader = leader_with_lease();
     leader.transfer_leader(NodeId::new(2));
@@ -65,7 +65,7 @@ fn a_lease_ends_with_what_may_free_a_follower() {
 #[test]
 fn nobody_counts_on_a_member_that_knows_nothing_of_leases() {
     let mut leader = leader_with_lease();
-    leader.set_near(&Arc::default());
+    leader.set_live_nodes(&Arc::default());
     read_with_quorum(&mut leader, 2_000);
     assert!(!read_at(&mut leader, 2_001).contains(&"read b 1".into()));
 }
@@ -79,7 +79,7 @@ fn follower() -> TestReplica {
 }
 
 #[test]
-fn a_sticky_follower_neither_stands_nor_follows_a_refusal_into_a_later_term() {
+fn a_sticky_follower_neither_campaigns_nor_follows_a_refusal_into_a_later_term() {
     let refusal = || RaftMessage { reject: true, ..message(RaftKind::RequestPreVoteResponse, 7) };
     let mut sticky = follower();
     sticky.set_tick(9);
@@ -94,7 +94,7 @@ fn a_sticky_follower_neither_stands_nor_follows_a_refusal_into_a_later_term() {
     assert_eq!(free.role(), Role::PreCandidate);
 }
 
-/// Goal: nobody counts on what an earlier life of the node promised when this one votes.
+/// Goal: nobody counts on what an earlier incarnation of the node promised when this one votes.
 #[test]
 fn a_node_that_has_just_started_does_not_vote() {
     let votes = |replica: &mut TestReplica| {
@@ -102,9 +102,9 @@ fn a_node_that_has_just_started_does_not_vote() {
         take(replica).len()
     };
     let mut replica = replica(3);
-    replica.set_near(&Arc::new(NearNodes { is_new: true, ..NearNodes::default() }));
-    assert_eq!((votes(&mut replica), stands(&mut replica, 40)), (0, vec![]));
-    replica.set_near(&Arc::default());
+    replica.set_live_nodes(&Arc::new(LiveNodes { is_new: true, ..LiveNodes::default() }));
+    assert_eq!((votes(&mut replica), campaigns(&mut replica, 40)), (0, vec![]));
+    replica.set_live_nodes(&Arc::default());
     assert_eq!(votes(&mut replica), 1);
 }
 

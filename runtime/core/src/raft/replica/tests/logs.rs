@@ -224,7 +224,7 @@ fn restored_bytes_count_towards_the_cap() {
 }
 
 #[test]
-fn what_the_state_has_applied_is_not_handed_over_again() {
+fn what_the_state_has_applied_is_not_released_again() {
     let mut disk = restored(3, &[(1, 1), (2, 1)]);
     disk.entries.remove(0);
     disk.hard_state.commit = LogIndex::new(2);

@@ -98,7 +98,7 @@ fn sent_contexts(leader: &mut TestReplica) -> Vec<Bytes> {
 }
 
 #[test]
-fn rounds_while_a_disk_stands_still_leave_nothing_behind() {
+fn rounds_while_a_disk_stalls_leave_nothing_behind() {
     let mut leader = leader();
     propose(&mut leader, "a");
     take(&mut leader);
@@ -134,7 +134,7 @@ fn an_answer_without_a_context_confirms_nothing() {
 }
 
 #[test]
-fn a_round_of_an_earlier_life_confirms_nothing() {
+fn a_round_of_an_earlier_incarnation_confirms_nothing() {
     let mut leader = leader();
     leader.read("r");
     take(&mut leader);

@@ -1,6 +1,6 @@
 //! What a replica does when a leader ends, and when its own log writer does.
 
-use super::timers::stands;
+use super::timers::campaigns;
 use super::*;
 
 /// A follower of replica 201 in term 1, with election timeouts that do not interfere.
@@ -39,7 +39,7 @@ fn what_a_leader_asked_before_it_led_does_not_end_it() {
         step(&mut replica, 2, request(kind, 1));
         take(&mut replica);
         assert_eq!(replica.leader(), Some(NodeId::new(2)), "{kind:?}");
-        assert!(replica.early_stand.is_none());
+        assert!(replica.early_campaign.is_none());
     }
 }
 
@@ -59,24 +59,24 @@ fn nothing_else_that_a_leader_says_ends_it() {
     step(&mut replica, 2, message(RaftKind::Heartbeat, 2));
     take(&mut replica);
     assert_eq!(replica.leader(), Some(NodeId::new(2)));
-    assert!(replica.early_stand.is_none());
+    assert!(replica.early_campaign.is_none());
 }
 
 #[test]
-fn the_first_voter_stands_after_two_heartbeats_unless_the_leader_is_back() {
+fn the_first_voter_campaigns_after_two_heartbeats_unless_the_leader_is_back() {
     let mut replica = follower();
     step(&mut replica, 2, request(RaftKind::RequestPreVote, 2));
     take(&mut replica);
-    assert_eq!(stands(&mut replica, 5), [4]);
+    assert_eq!(campaigns(&mut replica, 5), [4]);
     let mut replica = follower();
     step(&mut replica, 2, request(RaftKind::RequestPreVote, 2));
     step(&mut replica, 2, message(RaftKind::Heartbeat, 2));
     take(&mut replica);
-    assert_eq!(stands(&mut replica, 50), [0; 0]);
+    assert_eq!(campaigns(&mut replica, 50), [0; 0]);
 }
 
 #[test]
-fn the_third_voter_stands_after_the_others() {
+fn the_third_voter_campaigns_after_the_others() {
     let mut disk = restored(3, &[]);
     disk.configuration.voters.rotate_left(1);
     let config = ReplicaConfig { election_ticks: 100, ..config() };
@@ -86,20 +86,20 @@ fn the_third_voter_stands_after_the_others() {
     replica.on_persisted(ReadyNumber::new(1));
     step(&mut replica, 2, request(RaftKind::RequestPreVote, 2));
     take(&mut replica);
-    assert_eq!(stands(&mut replica, 13), [12]);
+    assert_eq!(campaigns(&mut replica, 13), [12]);
 }
 
-/// The first 50 ticks of a life that begins with a vote in term 3.
+/// The first 50 ticks of an incarnation that begins with a vote in term 3.
 fn restarted(vote: Option<u64>, stands_first: bool) -> Vec<u64> {
     let mut disk = restored(3, &[(1, 3)]);
     disk.hard_state.vote = vote.map(ReplicaId::new);
     let config = ReplicaConfig { election_ticks: 100, stands_first, ..config() };
     let mut replica = Replica::new(config, disk, LogIndex::ZERO).expect("a valid configuration");
-    stands(&mut replica, 50)
+    campaigns(&mut replica, 50)
 }
 
 #[test]
-fn who_voted_for_itself_stands_early_after_a_restart() {
+fn who_voted_for_itself_campaigns_early_after_a_restart() {
     assert_eq!(restarted(Some(101), false), [4, 12, 28]);
 }
 
@@ -110,7 +110,7 @@ fn who_voted_for_another_leaves_it_the_turn() {
 }
 
 #[test]
-fn without_a_vote_the_one_that_was_picked_stands_early() {
+fn without_a_vote_the_one_that_was_picked_campaigns_early() {
     assert_eq!(restarted(None, true), [4, 12, 28]);
     assert_eq!(restarted(None, false), [0; 0]);
 }

@@ -32,7 +32,7 @@ fn a_new_leaders_first_entry_leaves_before_its_sync() {
 }
 
 #[test]
-fn a_leader_hands_over_only_what_it_has_itself_made_durable() {
+fn a_leader_releases_only_what_it_has_itself_made_durable() {
     let mut leader = leader();
     propose(&mut leader, "a");
     take(&mut leader);
@@ -111,7 +111,7 @@ fn a_candidate_that_follows_says_so() {
 }
 
 #[test]
-fn a_leader_with_a_vote_does_not_hand_over_by_itself() {
+fn a_leader_with_a_vote_does_not_transfer_leadership_by_itself() {
     let mut leader = leader();
     leader.on_tick();
     assert!(!take(&mut leader).iter().any(|line| line.contains("TimeoutNow")));
@@ -134,7 +134,7 @@ fn removed_leader() -> TestReplica {
 }
 
 #[test]
-fn a_leader_without_a_vote_hands_over_to_whoever_has_the_most() {
+fn a_leader_without_a_vote_transfers_leadership_to_whoever_has_the_most() {
     let mut leader = removed_leader();
     leader.on_tick();
     let told = take(&mut leader).into_iter().filter(|line| line.contains("TimeoutNow"));
@@ -143,7 +143,7 @@ fn a_leader_without_a_vote_hands_over_to_whoever_has_the_most() {
 }
 
 #[test]
-fn a_leader_without_a_vote_hands_over_to_one_at_a_time() {
+fn a_leader_without_a_vote_transfers_leadership_to_one_at_a_time() {
     let mut leader = removed_leader();
     leader.on_tick();
     take(&mut leader);
@@ -161,7 +161,7 @@ fn a_leader_without_a_vote_takes_no_proposals() {
 fn a_leader_of_the_outgoing_half_stays() {
     let mut leader = leader();
     let step = ConfChangeStep { kind: ConfChangeKind::Remove, replica: leader.id };
-    let transition = crate::membership::conf_change::ConfTransition::Explicit;
+    let transition = crate::cluster::conf_change::ConfTransition::Explicit;
     let change = ConfChange { transition, steps: vec![step], ..ConfChange::default() };
     assert_eq!(leader.propose_members(&change), Ok(LogIndex::new(2)));
     take(&mut leader);
@@ -224,9 +224,9 @@ fn a_stranger_may_lead() {
     assert_eq!(replica.leader(), Some(NodeId::new(9)));
 }
 
-/// Goal: two groups that were founded under the same id do not become one.
+/// Goal: two groups that were bootstrapped under the same id do not become one.
 #[test]
-fn whoever_was_founded_alone_takes_no_leader() {
+fn whoever_was_bootstrapped_alone_takes_no_leader() {
     let mut replica = replica(1);
     let (node, envelope) = from_peer(9, append(1, (0, 0), vec![entry(1, 1)], 0));
     let refused = replica.on_message(node, envelope).expect_err("it is of another group");
@@ -244,7 +244,7 @@ fn a_leader_hears_late_votes_while_its_log_is_not_durable() {
 }
 
 #[test]
-fn a_follower_refuses_to_stand_while_its_log_is_not_durable() {
+fn a_follower_refuses_to_campaign_while_its_log_is_not_durable() {
     let mut replica = replica(3);
     step(&mut replica, 2, append(1, (0, 0), vec![entry(1, 1)], 0));
     take(&mut replica);

@@ -1,7 +1,7 @@
 //! Goal: a replica whose log went back in time, or another way, leaves service; one message alone makes none do so.
 
 use super::*;
-use crate::membership::fence::ReplicaFence;
+use crate::cluster::fence::ReplicaFence;
 
 /// Gives a message of node 2 once a tick, until the replica finds itself stale. Returns why, and after how many ticks.
 fn repeat(replica: &mut TestReplica, said: &RaftMessage) -> Option<(ReplicaFence, u64)> {

@@ -1,8 +1,8 @@
-//! When a replica stands for election, asks again and steps down: all by ticks.
+//! When a replica campaigns, asks again and steps down: all by ticks.
 
-use super::rest::near;
+use super::quiescence::live;
 use super::*;
-use crate::membership::node_support::NearNodes;
+use crate::cluster::node_support::LiveNodes;
 
 /// Long enough that no two timeouts of a run are equal by chance.
 const LONG: u64 = 1_000;
@@ -14,7 +14,7 @@ fn with(edit: impl FnOnce(&mut ReplicaConfig), nodes: u64) -> TestReplica {
 }
 
 /// The ticks, up to `until`, at which the replica asks for pre-votes.
-pub(super) fn stands(replica: &mut TestReplica, until: u64) -> Vec<u64> {
+pub(super) fn campaigns(replica: &mut TestReplica, until: u64) -> Vec<u64> {
     let mut at = Vec::new();
     for tick in 1..=until {
         replica.on_tick();
@@ -29,29 +29,29 @@ pub(super) fn stands(replica: &mut TestReplica, until: u64) -> Vec<u64> {
 fn the_first_election_timeout_follows_from_the_seed() {
     let mut replica = with(|config| config.election_ticks = LONG, 3);
     let expected = ElectionTimer::new(LONG, 1).timeout(0, StateRole::Follower as u8);
-    assert_eq!(stands(&mut replica, 2 * LONG).first(), Some(&expected));
+    assert_eq!(campaigns(&mut replica, 2 * LONG).first(), Some(&expected));
 }
 
 #[test]
 fn each_attempt_waits_for_another_time() {
     let mut replica = with(|config| config.election_ticks = LONG, 3);
-    let at = stands(&mut replica, 6 * LONG);
+    let at = campaigns(&mut replica, 6 * LONG);
     let waits: Vec<_> = at.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert!(waits.len() >= 2, "{at:?}");
     assert!(waits.iter().all(|wait| (LONG + 1..2 * LONG).contains(wait)), "{waits:?}");
     assert_ne!(waits[0], waits[1]);
 }
 
-/// Beats come from these nodes, as they did before from all.
-fn near_now(nodes: &[(u64, u64)]) -> Arc<NearNodes> {
-    Arc::new(NearNodes { restarts: 2, ..(*near(nodes)).clone() })
+/// Node heartbeats come from these nodes, as they did before from all.
+fn live_now(nodes: &[(u64, u64)]) -> Arc<LiveNodes> {
+    Arc::new(LiveNodes { restarts: 2, ..(*live(nodes)).clone() })
 }
 
-/// One of three that has lost its leader on node 2, and has stood in vain for long.
+/// One of three that has lost its leader on node 2, and has campaigned in vain for long.
 fn in_vain() -> TestReplica {
     let mut replica = with(|config| config.election_ticks = LONG, 3);
-    replica.set_near(&near_now(&[(3, 0)]));
-    let at = stands(&mut replica, 40 * LONG);
+    replica.set_live_nodes(&live_now(&[(3, 0)]));
+    let at = campaigns(&mut replica, 40 * LONG);
     let waits = at.windows(2).map(|pair| (pair[1] - pair[0]) / LONG);
     let waits: Vec<_> = waits.zip([1, 2, 4, 8, 8]).collect();
     assert!(waits.len() >= 4, "{at:?}");
@@ -60,85 +60,85 @@ fn in_vain() -> TestReplica {
 }
 
 /// Goal: a node that has lost sight of the leaders of thousands of groups, while the others see them, does not ask for
-/// votes at the same pace for ever. It stands soon if that may help.
+/// votes at the same pace for ever. It campaigns soon if that may help.
 #[test]
-fn a_replica_that_stands_in_vain_does_so_ever_more_rarely_until_something_changes() {
+fn a_replica_that_campaigns_in_vain_does_so_ever_more_rarely_until_something_changes() {
     let mut led = in_vain();
     step(&mut led, 2, message(RaftKind::Heartbeat, 1));
     take(&mut led);
     led.on_persisted(led.appended);
-    assert!(!stands(&mut led, 2 * LONG).is_empty(), "it has heard of a leader");
-    let mut near = in_vain();
-    near.set_near(&near_now(&[(2, 0), (3, 0)]));
-    assert!(!stands(&mut near, 2 * LONG).is_empty(), "node 2 is back");
+    assert!(!campaigns(&mut led, 2 * LONG).is_empty(), "it has heard of a leader");
+    let mut live = in_vain();
+    live.set_live_nodes(&live_now(&[(2, 0), (3, 0)]));
+    assert!(!campaigns(&mut live, 2 * LONG).is_empty(), "node 2 is back");
     let mut ahead = with(|config| config.election_ticks = LONG, 3);
     step(&mut ahead, 2, append(1, (0, 0), vec![entry(1, 1)], 0));
     take(&mut ahead);
     ahead.on_persisted(ReadyNumber::new(1));
-    ahead.set_near(&near_now(&[(3, 0)]));
-    stands(&mut ahead, 40 * LONG);
+    ahead.set_live_nodes(&live_now(&[(3, 0)]));
+    campaigns(&mut ahead, 40 * LONG);
     step(&mut ahead, 3, message(RaftKind::RequestPreVote, 2));
     take(&mut ahead);
     assert!(
-        !stands(&mut ahead, 2 * LONG).is_empty(),
+        !campaigns(&mut ahead, 2 * LONG).is_empty(),
         "node 3 has lost the leader too, and cannot win"
     );
 }
 
 #[test]
-fn replicas_with_the_same_seed_stand_at_the_same_ticks() {
+fn replicas_with_the_same_seed_campaign_at_the_same_ticks() {
     let run = |seed| {
         let edit = |config: &mut ReplicaConfig| (config.election_ticks, config.seed) = (LONG, seed);
-        stands(&mut with(edit, 3), 6 * LONG)
+        campaigns(&mut with(edit, 3), 6 * LONG)
     };
     assert_eq!(run(5), run(5));
     assert_ne!(run(5), run(6));
 }
 
 #[test]
-fn a_leader_that_is_heard_puts_off_standing() {
+fn a_leader_that_is_heard_puts_off_campaigning() {
     let mut replica = replica(3);
     for _ in 0..10 {
-        assert_eq!(stands(&mut replica, 9), [0; 0]);
+        assert_eq!(campaigns(&mut replica, 9), [0; 0]);
         step(&mut replica, 2, message(RaftKind::Heartbeat, 1));
         replica.take_output();
     }
 }
 
-/// Who stands first, with timeouts that do not interfere.
+/// A replica that campaigns first, with timeouts that do not interfere.
 fn first() -> TestReplica {
     with(|config| (config.election_ticks, config.stands_first) = (40, true), 3)
 }
 
 #[test]
-fn who_stands_first_waits_two_heartbeat_intervals_and_then_twice_as_long() {
-    assert_eq!(stands(&mut first(), 40), [4, 12, 28]);
+fn who_campaigns_first_waits_two_heartbeat_intervals_and_then_twice_as_long() {
+    assert_eq!(campaigns(&mut first(), 40), [4, 12, 28]);
 }
 
 #[test]
-fn who_stands_first_does_so_no_more_once_the_wait_is_an_election_timeout() {
+fn who_campaigns_first_does_so_no_more_once_the_wait_is_an_election_timeout() {
     let edit =
         |config: &mut ReplicaConfig| (config.election_ticks, config.stands_first) = (8, true);
     let mut replica = with(edit, 3);
-    assert_eq!(stands(&mut replica, 4), [4]);
-    assert!(replica.early_stand.is_none(), "8 ticks are an election timeout");
+    assert_eq!(campaigns(&mut replica, 4), [4]);
+    assert!(replica.early_campaign.is_none(), "8 ticks are an election timeout");
 }
 
 #[test]
-fn who_has_heard_of_a_leader_does_not_stand_first() {
+fn who_has_heard_of_a_leader_does_not_campaign_first() {
     let mut replica = first();
     replica.on_tick();
     step(&mut replica, 2, message(RaftKind::Heartbeat, 1));
     replica.take_output();
     replica.on_persisted(ReadyNumber::new(1));
-    assert_eq!(stands(&mut replica, 38), [0; 0]);
+    assert_eq!(campaigns(&mut replica, 38), [0; 0]);
     assert_eq!(replica.role(), Role::Follower);
-    assert!(replica.early_stand.is_none());
+    assert!(replica.early_campaign.is_none());
 }
 
 #[test]
-fn the_others_do_not_stand_first() {
-    assert_eq!(stands(&mut with(|config| config.election_ticks = 40, 3), 40), [0; 0]);
+fn the_others_do_not_campaign_first() {
+    assert_eq!(campaigns(&mut with(|config| config.election_ticks = 40, 3), 40), [0; 0]);
 }
 
 /// A sole voter that the others have left, with an entry of an earlier leader that is not durable.
@@ -162,7 +162,7 @@ fn a_sole_voter_does_not_win_while_its_log_is_not_durable() {
 }
 
 #[test]
-fn a_sole_voter_is_not_made_to_stand_while_its_log_is_not_durable() {
+fn a_sole_voter_is_not_made_to_campaign_while_its_log_is_not_durable() {
     let mut replica = undurable();
     replica.set_tick(10);
     replica.campaign();
@@ -173,23 +173,23 @@ fn a_sole_voter_is_not_made_to_stand_while_its_log_is_not_durable() {
 }
 
 #[test]
-fn a_voter_among_others_stands_at_once_and_asks_when_its_log_is_durable() {
+fn a_voter_among_others_campaigns_at_once_and_asks_when_its_log_is_durable() {
     let mut replica = replica(3);
     step(&mut replica, 2, append(1, (0, 0), vec![entry(1, 1)], 0));
     take(&mut replica);
-    assert_eq!(stands(&mut replica, 20), [0; 0]);
+    assert_eq!(campaigns(&mut replica, 20), [0; 0]);
     assert_eq!(replica.role(), Role::PreCandidate);
     replica.on_persisted(ReadyNumber::new(1));
     assert!(take(&mut replica).contains(&"send 301 RequestPreVote 1 [] 0".to_owned()));
 }
 
 #[test]
-fn a_learner_does_not_stand() {
+fn a_learner_does_not_campaign() {
     let mut disk = restored(3, &[]);
     disk.configuration.learners = vec![disk.configuration.voters.remove(0)];
     let mut replica = TestReplica::new(config(), disk, LogIndex::ZERO).expect("valid");
     replica.campaign();
-    assert_eq!(stands(&mut replica, 40), [0; 0]);
+    assert_eq!(campaigns(&mut replica, 40), [0; 0]);
     assert_eq!(replica.role(), Role::Follower);
 }
 

@@ -1,0 +1,167 @@
+//! Apply backlog: the committed entries that wait for a state machine, and the queries that wait for them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use polyraft_core::error::ReadError;
+use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::prefetch;
+use polyraft_core::time::Moment;
+
+use crate::messages::group::Query;
+use crate::proposals::proposal::{BatchWaiters, CommittedEntry};
+
+/// Longest that a query waits for its index, but for a flush interval or two.
+const QUERY_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Queries in the order in which they are answered.
+#[derive(Default)]
+pub(crate) struct Queries {
+    /// For the leader alone. They carry what must not wait behind bulk work, such as the keep-alives of leases.
+    pub urgent: Vec<Query>,
+    pub others: Vec<Query>,
+}
+
+impl Queries {
+    pub fn is_empty(&self) -> bool {
+        self.urgent.is_empty() && self.others.is_empty()
+    }
+
+    pub fn into_all(self) -> impl Iterator<Item = Query> {
+        self.urgent.into_iter().chain(self.others)
+    }
+}
+
+/// Of one incarnation of a group.
+pub(super) struct Backlog {
+    group: GroupId,
+    entries: VecDeque<CommittedEntry>,
+    bytes: usize,
+    /// The last entry that was added.
+    last: LogIndex,
+    /// By the index that they wait for, each with when [`Self::end_old_queries`] first saw it.
+    queries: BTreeMap<LogIndex, Vec<(Option<Moment>, Query)>>,
+    queries_len: usize,
+    /// The urgent queries, and those others for which a slice had no time. Their entries are all here.
+    first: Queries,
+}
+
+impl Backlog {
+    /// For the entries after `applied`.
+    pub fn new(group: GroupId, applied: LogIndex) -> Self {
+        let (entries, queries, first) = Default::default();
+        Self { group, entries, bytes: 0, last: applied, queries, queries_len: 0, first }
+    }
+
+    /// Asks the processor for the first entry and its waiters.
+    pub fn prefetch(&self) {
+        if let Some(CommittedEntry { entry, waiters }) = self.entries.front() {
+            prefetch::read(&entry.data);
+            waiters.iter().for_each(BatchWaiters::prefetch);
+        }
+    }
+
+    pub fn entries_len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Charged bytes of the entries.
+    pub fn entry_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Without the urgent ones.
+    pub fn queries_len(&self) -> usize {
+        self.queries_len + self.first.others.len()
+    }
+
+    pub fn urgent_len(&self) -> usize {
+        self.first.urgent.len()
+    }
+
+    /// # Panics
+    /// If they do not follow those before.
+    pub fn add_entries(&mut self, entries: Vec<CommittedEntry>) {
+        for CommittedEntry { entry, .. } in &entries {
+            let (group, last, index) = (self.group, self.last, entry.index);
+            assert!(index == last.next(), "{group}: entry {index} committed after {last}");
+            self.last = index;
+            self.bytes += entry.charged_bytes();
+        }
+        match self.entries.is_empty() {
+            true => self.entries = entries.into(),
+            false => self.entries.extend(entries),
+        }
+    }
+
+    pub fn add_query(&mut self, query: Query) {
+        self.queries_len += 1;
+        self.queries.entry(query.at_least).or_default().push((None, query));
+    }
+
+    pub fn add_urgent(&mut self, query: Query) {
+        self.first.urgent.push(query);
+    }
+
+    /// Whether a query can be answered once `index` is applied.
+    pub fn has_query_within(&self, index: LogIndex) -> bool {
+        let Queries { urgent, others } = &self.first;
+        self.queries.first_key_value().is_some_and(|(at_least, _)| *at_least <= index)
+            || urgent.iter().chain(others).any(|query| query.at_least <= index)
+    }
+
+    /// The first entries, up to `bytes_max` charged bytes; at least one, if there is any.
+    pub fn take_entries(&mut self, bytes_max: usize) -> VecDeque<CommittedEntry> {
+        let (mut bytes, mut len) = (0, 0);
+        for waiting in &self.entries {
+            let more = bytes + waiting.entry.charged_bytes();
+            if more > bytes_max && len > 0 {
+                break;
+            }
+            (bytes, len) = (more, len + 1);
+        }
+        self.bytes -= bytes;
+        let rest = self.entries.split_off(len);
+        std::mem::replace(&mut self.entries, rest)
+    }
+
+    /// The queries that can be answered once `index` is applied.
+    pub fn take_queries(&mut self, index: LogIndex) -> Queries {
+        let mut ready = std::mem::take(&mut self.first);
+        while let Some(first) = self.queries.first_entry().filter(|first| *first.key() <= index) {
+            self.queries_len -= first.get().len();
+            ready.others.extend(first.remove().into_iter().map(|(_, query)| query));
+        }
+        ready
+    }
+
+    /// Takes back what a slice had no time for.
+    pub fn put_back(&mut self, entries: VecDeque<CommittedEntry>, mut queries: Queries) {
+        for left in entries.into_iter().rev() {
+            self.bytes += left.entry.charged_bytes();
+            self.entries.push_front(left);
+        }
+        queries.urgent.append(&mut self.first.urgent);
+        self.first = queries;
+    }
+
+    /// Ends queries that have waited for long: a caller that still wants an answer asks again.
+    pub fn end_old_queries(&mut self, now: Moment) {
+        let (group, deadline) = (self.group, QUERY_WAIT_MAX);
+        let is_old = |(since, _): &mut (Option<Moment>, Query)| {
+            now.since(*since.get_or_insert(now)) >= deadline
+        };
+        self.queries.retain(|_, waiting| {
+            for (_, query) in waiting.extract_if(.., is_old) {
+                self.queries_len -= 1;
+                query.reply.send(Err(ReadError::TimedOut { group, deadline }));
+            }
+            !waiting.is_empty()
+        });
+    }
+
+    /// Takes everything.
+    pub fn clear(&mut self) -> (VecDeque<CommittedEntry>, Queries) {
+        (self.take_entries(usize::MAX), self.take_queries(LogIndex::new(u64::MAX)))
+    }
+}

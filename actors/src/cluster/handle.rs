@@ -1,0 +1,26 @@
+//! Cluster handle: what a running node has learnt of its cluster, and keeps in memory only.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, RwLock};
+
+use polyraft_core::ids::GroupId;
+use polyraft_core::ports::PeerAddress;
+
+use crate::cluster::lost_data::LostData;
+use crate::cluster::registry_calls::RegistryCalls;
+use crate::cluster::registry_view::RegistryView;
+
+/// Shared by the actors of one node.
+#[derive(Default)]
+pub(crate) struct ClusterHandle {
+    /// The nodes that this one has links to, once they were set.
+    pub peers: RwLock<Option<Vec<PeerAddress>>>,
+    pub registry_calls: RegistryCalls,
+    pub registry_view: RegistryView,
+    /// Whether the replicas that the node had at its start, or replaces, have voted.
+    pub has_arrived: AtomicBool,
+    pub lost_data: LostData,
+    /// Groups that were bootstrapped here apart from the cluster's.
+    pub apart: Mutex<BTreeSet<GroupId>>,
+}

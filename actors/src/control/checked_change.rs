@@ -1,0 +1,131 @@
+//! Checked changes: removals and moves that are held against the cluster's health first, and taken back.
+//!
+//! ```text
+//! Change → the registry, raised to the newest version if it can be → survey → risks? ─none, or forced→ the registry
+//! ```
+//!
+//! Not here: what counts as a risk ([`polyraft_core::cluster::risk`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::registry::{
+    Change, Command, NodeState, Refusal, Registry, RegistryError,
+};
+use polyraft_core::cluster::risk::Risk;
+use tokio::time::{Instant, sleep};
+
+use crate::control::{registry_client, survey};
+use crate::node::node_parts::NodeParts;
+
+/// How long risks may take to pass: a node that was just started has to join, one that was killed to be missed.
+const RISKS_PASS: Duration = Duration::from_secs(5);
+/// Between two checks meanwhile.
+const CHECK_AGAIN: Duration = Duration::from_millis(250);
+
+/// What speaks against a change now.
+///
+/// # Errors
+/// The registry would refuse it, or does not answer.
+pub async fn risks_of(parts: &Arc<NodeParts>, change: &Change) -> Result<Vec<Risk>, RegistryError> {
+    Ok(check(parts, change, false, false).await?.0)
+}
+
+/// Makes a change, unless something speaks against it and it is not forced.
+///
+/// # Errors
+/// See [`RegistryError`].
+///
+/// # Cancellation
+/// Dropping the future is safe. The change may be made all the same.
+pub async fn make(
+    parts: &Arc<NodeParts>,
+    change: Change,
+    is_forced: bool,
+) -> Result<(), RegistryError> {
+    match check(parts, &change, is_forced, !is_forced).await? {
+        (risks, _) if !risks.is_empty() && !is_forced => Err(RegistryError::AtRisk(risks)),
+        (_, Some(command)) => registry_client::insist(parts, command).await.map(drop),
+        (_, None) => Ok(()),
+    }
+}
+
+/// The risks of a change, and its command unless the registry has it already. If it `may_wait`, risks get [`RISKS_PASS`]
+/// to pass.
+async fn check(
+    parts: &Arc<NodeParts>,
+    change: &Change,
+    is_forced: bool,
+    may_wait: bool,
+) -> Result<(Vec<Risk>, Option<Command>), RegistryError> {
+    let until = Instant::now() + RISKS_PASS;
+    loop {
+        let registry = current(parts).await?;
+        if is_made(&registry, change) && (!is_forced || is_over(&registry, change)) {
+            return Ok((Vec::new(), None));
+        }
+        let health = survey::survey(parts).await;
+        let risks = health.risks_of(&registry, change);
+        let may_pass = match &risks {
+            Ok(risks) => may_wait && !risks.is_empty(),
+            Err(refusal) => matches!(refusal, Refusal::NotRegistered(_)),
+        };
+        if !may_pass || Instant::now() + CHECK_AGAIN > until {
+            return Ok((risks?, Some(health.command(&registry, change.clone(), is_forced))));
+        }
+        sleep(CHECK_AGAIN).await;
+    }
+}
+
+/// Tells the registry a command that needs a later cluster version, which is raised first.
+///
+/// # Errors
+/// See [`RegistryError`]: a member that keeps the version from being raised is named.
+///
+/// # Cancellation
+/// As for [`make`].
+pub async fn tell_newest(parts: &Arc<NodeParts>, command: Command) -> Result<(), RegistryError> {
+    let registry = current(parts).await?;
+    if registry.version() < command.version() {
+        registry_client::insist(parts, registry.raise(NEWEST, survey::upgraded(parts))?).await?;
+    }
+    registry_client::insist(parts, command).await.map(drop)
+}
+
+/// The registry as a quorum confirms it: bootstrapped if there is none, and of the newest version if every member
+/// supports it.
+async fn current(parts: &Arc<NodeParts>) -> Result<Registry, RegistryError> {
+    if let Some(registry) = registry_client::registry(parts).await? {
+        let raise = registry.raise(NEWEST, survey::upgraded(parts)).ok();
+        let Some(raise) = raise.filter(|_| registry.version() < NEWEST) else {
+            return Ok(registry);
+        };
+        registry_client::insist(parts, raise).await?;
+    } else {
+        // Any command bootstraps it; this one changes nothing.
+        let nothing = Command::DrainNode { node: parts.node, is_draining: false };
+        registry_client::insist(parts, nothing).await?;
+    }
+    let until = Instant::now() + RISKS_PASS;
+    loop {
+        match registry_client::registry(parts).await? {
+            Some(registry) => return Ok(registry),
+            None if Instant::now() < until => sleep(CHECK_AGAIN).await,
+            None => return Err(RegistryError::Unavailable("it is being founded".into())),
+        }
+    }
+}
+
+/// Whether the registry has this removal already.
+fn is_made(registry: &Registry, change: &Change) -> bool {
+    let Change::RemoveNode { node, is_dead } = change else { return false };
+    let record = registry.nodes().get(node);
+    record.is_some_and(|record| !record.is_member() && (!is_dead || record.data == 0))
+}
+
+/// Whether it is carried out, too.
+fn is_over(registry: &Registry, change: &Change) -> bool {
+    let Change::RemoveNode { node, .. } = change else { return false };
+    registry.nodes().get(node).is_some_and(|record| record.state == NodeState::Removed)
+}

@@ -1,0 +1,144 @@
+//! Readiness: whether a node serves, and whether the cluster can count on it.
+//!
+//! ```text
+//! start → knows its cluster → the replicas that it had, or replaces, vote → arrived
+//! arrived, and every replica that votes here is healthy and has a leader → ready
+//! ```
+//!
+//! An operator goes on to the next node when this one is ready. So a node is not ready before its votes count.
+//!
+//! Promise: a replica that is moved here, or away, does not make a node unready.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use polyraft_core::cluster::registry::{
+    GroupRecord, Placement, REGISTRY_GROUP, Registry, ReplicaState,
+};
+use polyraft_core::ids::{GroupId, Term};
+use polyraft_core::ports::Contact;
+use polyraft_core::status::{GroupStatus, Health};
+
+use crate::control::registry_client;
+use crate::node::node_parts::NodeParts;
+
+/// Why the node is not ready, one line each; empty if it is.
+pub fn unready(parts: &NodeParts) -> Vec<String> {
+    if let Some(fence) = parts.fencing.of_node() {
+        return vec![fence.to_string()];
+    }
+    if parts.is_removed() {
+        return vec!["the cluster has removed this node".to_owned()];
+    }
+    let waits = parts.founder.iter().flat_map(|bootstrapper| bootstrapper.waits_for());
+    let mut reasons: Vec<_> = waits.map(|why| format!("no group is founded: {why}")).collect();
+    if reasons.is_empty() {
+        let arrival = arrive(parts);
+        let is_new_ignored = arrival.is_empty() && parts.cluster.map().has_registry();
+        for (_, cell) in parts.directory.groups().into_iter().filter(|(_, cell)| !cell.has_left()) {
+            reasons.extend(cell.with_status(|status| trouble(status, is_new_ignored)));
+        }
+        reasons.extend(refusal(parts).filter(|_| !reasons.is_empty() || !arrival.is_empty()));
+        reasons.extend(arrival);
+    }
+    let stores = [
+        ("log", parts.log_progress.is_full()),
+        ("state", parts.slots.disk.is_state_full.load(SeqCst)),
+    ];
+    let full = stores.into_iter().filter(|(_, is_full)| *is_full);
+    reasons.extend(full.map(|(store, _)| format!("the disk or the map of the {store} is full")));
+    reasons.extend(parts.storage_failure().map(str::to_owned));
+    reasons
+}
+
+/// Why a node with groups has no links, if its peers know it by another data directory.
+fn refusal(parts: &NodeParts) -> Option<String> {
+    let contacts: Vec<Contact> =
+        parts.peers().into_iter().map(|peer| parts.transport.contact(peer)).collect();
+    let is_refused =
+        contacts.contains(&Contact::Foreign) && !contacts.contains(&Contact::Connected);
+    (is_refused && registry_client::has_bootstrapped(parts)).then(|| {
+        "its peers know this node by another data directory: bring that back, or empty this one"
+            .to_owned()
+    })
+}
+
+fn title(group: GroupId, name: &str) -> &str {
+    if group == REGISTRY_GROUP { "the registry" } else { name }
+}
+
+/// Why clients cannot count on a replica. A group in term 0 was just created.
+fn trouble(status: &GroupStatus, is_new_ignored: bool) -> Option<String> {
+    let (name, configuration) = (title(status.group, &status.name), &status.configuration);
+    let is_coming = !configuration.members.is_empty()
+        && (!configuration.is_voter(status.replica)
+            || is_new_ignored && status.term == Term::default());
+    match &status.health {
+        Health::Faulted(reason) => Some(format!("{name}: faulted: {reason}")),
+        // It is being deleted.
+        Health::Stopped if is_new_ignored => None,
+        _ if is_coming => None,
+        Health::Healthy => status.leader.is_none().then(|| format!("{name}: no leader")),
+        health => Some(format!("{name}: {}", health.as_str())),
+    }
+}
+
+/// What the node still lacks since its start. Once that is nothing, it stays so.
+pub(crate) fn arrive(parts: &NodeParts) -> Vec<String> {
+    if parts.slots.cluster.has_arrived.load(SeqCst) {
+        return Vec::new();
+    }
+    let lacks = if !registry_client::knows_cluster(parts) {
+        vec![
+            "this node has an empty data directory, and has not joined or founded a cluster yet"
+                .into(),
+        ]
+    } else if registry_client::is_in_reach(parts) {
+        let registry = parts.registry_view().confirmed();
+        let unread = || vec!["the registry has not answered since this node started".into()];
+        registry.map_or_else(unread, |registry| missing(parts, &registry))
+    } else {
+        Vec::new()
+    };
+    // A node without groups may still find a cluster that has some for it.
+    let is_final = lacks.is_empty() && registry_client::has_bootstrapped(parts);
+    parts.slots.cluster.has_arrived.fetch_or(is_final, SeqCst);
+    lacks
+}
+
+fn missing(parts: &NodeParts, registry: &Registry) -> Vec<String> {
+    if registry.nodes().get(&parts.node).is_none_or(|own| own.data != parts.data) {
+        return vec!["the cluster has not taken this data directory in yet".to_owned()];
+    }
+    let kept = registry.groups().iter().filter(|(_, record)| !record.is_removed);
+    let awaited = kept.filter(|(group, record)| is_awaited(parts, registry, **group, record));
+    let line = |(group, record): (&GroupId, &GroupRecord)| {
+        format!("{}: this node's replica does not vote yet", title(*group, &record.name))
+    };
+    awaited.map(line).collect()
+}
+
+/// Whether a replica that this node had, replaces, or gets as any node does, has yet to vote.
+fn is_awaited(
+    parts: &NodeParts,
+    registry: &Registry,
+    group: GroupId,
+    record: &GroupRecord,
+) -> bool {
+    let here = || record.replicas.iter().filter(|(_, replica)| replica.node == parts.node);
+    let Some((replica, _)) = here().find(|(_, r)| r.state == ReplicaState::Wished) else {
+        return false;
+    };
+    let is_replacement = here().count() > 1;
+    if !(record.is_settled || is_replacement || record.placement == Placement::Everywhere) {
+        return false;
+    }
+    let status = parts.directory.group(group).filter(|cell| cell.is_stored()).map(|c| c.status());
+    let Some(status) = status.filter(|status| status.replica == *replica) else { return true };
+    // A group takes voters in two at a time, and the other one's node may never start.
+    let waits_for_others =
+        !is_replacement && record.wished().len() < registry.nodes_of(record).len();
+    let votes = status.configuration.voters.contains(replica)
+        && status.configuration.voters_outgoing.is_empty();
+    // Of a replica that is out of service, its health says more.
+    !(votes || waits_for_others && status.leader.is_some() || status.health.is_out())
+}

@@ -1,0 +1,116 @@
+//! Survey: asks every connected node what it has, and the registry where that should be.
+//!
+//! ```text
+//! Survey ═link═→ each peer's Reconciler ─Inventory→ ┐
+//! the registry: confirmed, or as it was last ────┴→ ClusterHealth
+//! ```
+//!
+//! Promise: it ends within [`SURVEY_MAX`], with or without a quorum.
+//! Not here: what follows from the answers ([`polyraft_core::cluster::health`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_CHECKS};
+use polyraft_core::cluster::health::{ClusterHealth, HeldReplica, Inventory, Survey};
+use polyraft_core::cluster::registry::codec;
+use polyraft_core::ids::NodeId;
+use polyraft_core::ports::Contact;
+use polyraft_core::wire::registry_wire::RegistryBody;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::control::registry_client;
+use crate::node::node_parts::NodeParts;
+
+/// Longest that a survey takes.
+pub const SURVEY_MAX: Duration = Duration::from_millis(2_500);
+/// Longest wait for a peer, and for a quorum of the registry.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// The cluster as this node sees it now.
+///
+/// # Cancellation
+/// Dropping the future is safe.
+pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
+    let (versions, mut asked) = (versions(parts), JoinSet::new());
+    let can_answer = versions.iter().filter(|(_, version)| **version >= Some(WITH_CHECKS));
+    for peer in can_answer.map(|(peer, _)| *peer).filter(|peer| *peer != parts.node) {
+        let parts = parts.clone();
+        asked.spawn(async move {
+            match registry_client::call(&parts, peer, RegistryBody::Survey, ANSWER_MAX).await {
+                Some(RegistryBody::Inventory(inventory)) => Some((peer, inventory)),
+                _ => None,
+            }
+        });
+    }
+    let is_confirmed = registry_client::is_in_reach(parts) && refresh(parts).await;
+    let own = (parts.node, inventory(parts));
+    let groups = parts.directory.groups().into_iter();
+    let names = groups.map(|(group, cell)| (group, cell.with_status(|status| status.name.clone())));
+    let mapped = parts.cluster.map();
+    let known = mapped.nodes.keys().copied().chain(parts.peers()).chain([parts.node]);
+    ClusterHealth::from(Survey {
+        node: parts.node,
+        has_joined: registry_client::knows_cluster(parts) && parts.fencing.of_node().is_none(),
+        registry: parts.registry_view().newest(),
+        is_confirmed,
+        age: parts.registry_view().age(),
+        known: known.collect(),
+        versions,
+        new_disks: parts.new_disks().iter().map(|lost| lost.peer).collect(),
+        names: names.collect(),
+        inventories: asked.join_all().await.into_iter().flatten().chain([own]).collect(),
+    })
+}
+
+/// Brings this node's view of the registry up to date. Returns whether a quorum has confirmed it.
+async fn refresh(parts: &NodeParts) -> bool {
+    let view = parts.registry_view();
+    let known = view.newest().unwrap_or_default();
+    let read = timeout(ANSWER_MAX, registry_client::read(parts, known.revision())).await;
+    let (bytes, is_confirmed) = match read {
+        Ok(Ok(bytes)) => (Some(bytes), true),
+        _ => {
+            let own = timeout(SURVEY_MAX - ANSWER_MAX, registry_client::read_stale(parts)).await;
+            (own.ok().flatten(), false)
+        }
+    };
+    let registry = match bytes.filter(|bytes| !bytes.is_empty()) {
+        Some(bytes) => codec::decode_registry(&bytes).ok().map(Arc::new),
+        None => Some(known),
+    };
+    let Some(registry) = registry.filter(|registry| registry.revision() > 0) else { return false };
+    view.learn(&registry, is_confirmed);
+    is_confirmed
+}
+
+/// This node and the connected ones, each with the cluster version that it supports, once it has said.
+pub(crate) fn versions(parts: &NodeParts) -> BTreeMap<NodeId, Option<u32>> {
+    let announced = parts.directory.beats.versions();
+    let peers = parts.peers().into_iter().filter_map(|peer| match parts.transport.contact(peer) {
+        Contact::Connected => Some((peer, announced.get(&peer).copied())),
+        Contact::Older => Some((peer, Some(0))),
+        _ => None,
+    });
+    peers.chain([(parts.node, Some(NEWEST))]).collect()
+}
+
+/// The nodes that support this build's cluster version, as far as this node can tell now.
+pub(crate) fn upgraded(parts: &NodeParts) -> BTreeSet<NodeId> {
+    let versions = versions(parts).into_iter();
+    versions.filter(|(_, version)| *version >= Some(NEWEST)).map(|(node, _)| node).collect()
+}
+
+/// What this node has.
+pub(crate) fn inventory(parts: &NodeParts) -> Inventory {
+    let stored = parts.directory.groups().into_iter().filter(|(_, cell)| cell.is_stored());
+    let held =
+        stored.map(|(group, cell)| (group, cell.with_status(|status| HeldReplica::from(status))));
+    Inventory {
+        connected: versions(parts).into_keys().filter(|node| *node != parts.node).collect(),
+        would_bootstrap: parts.would_bootstrap,
+        replicas: held.collect(),
+    }
+}

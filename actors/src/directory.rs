@@ -1,0 +1,679 @@
+//! Directory: where each group's and each link's actors are now, for everyone who sends to them.
+//!
+//! ```text
+//! GroupHandle, PeerLink, Tick ─look up→ GroupCell → addresses of the current incarnation
+//! Group ─publish→ GroupCell → status, events (read without any mailbox, RT-7)
+//!                    └→ Directory: events of all groups, and whether anything has changed
+//! ```
+//!
+//! A cell lives as long as its group is on this node; the addresses in it are replaced at each
+//! restart and absent in between. The lock is held for a copy, never while waiting.
+
+pub mod callers;
+pub mod creation;
+pub mod heartbeats;
+pub mod route_table;
+pub mod router;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+
+use polyraft_core::cluster::registry::{GroupRecord, Registry, ReplicaState};
+use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
+use polyraft_core::prefetch;
+use polyraft_core::status::{GroupEvent, GroupStatus, Health};
+use polyraft_core::wire::message::Envelope;
+use tokio::sync::{broadcast, watch};
+
+use crate::apply::machine_lease::MachineLease;
+use crate::apply::progress::ApplyProgress;
+use crate::apply::scheduler::{ApplyScheduler, ApplyStatus};
+use crate::directory::callers::Callers;
+use crate::directory::heartbeats::NodeHeartbeats;
+use crate::directory::route_table::RouteTable;
+use crate::messages::group::{
+    ApplierMailbox, BatcherMail, BatcherMailbox, GroupMail, GroupMailbox,
+};
+use crate::messages::link::{LinkMailbox, SendEnvelopes};
+use crate::messages::reconciler::ReconcilerMailbox;
+use crate::messages::snapshot::SnapshotTransferMailbox;
+use crate::proposals::remote_reply::ReplyPort;
+use crate::runtime::address::{Address, Mailbox};
+use crate::runtime::guard::{Kill, KillMode};
+use crate::runtime::inbox::Inbox;
+use crate::runtime::mailbox::{ActorKind, deliver_fact, offer_or_keep};
+use crate::runtime::next_tick::NextTick;
+
+/// Events that a slow subscriber may fall behind before it is told that it lagged (EV-2).
+const EVENTS_BUFFERED: usize = 256;
+/// The same for those who follow all groups of a node.
+const NODE_EVENTS_BUFFERED: usize = 16_384;
+
+/// The actors of one incarnation of a group.
+pub struct GroupAddrs {
+    /// Owns the replica.
+    pub group: Address<dyn GroupMailbox>,
+    /// Its inbox.
+    pub group_inbox: Arc<Inbox<GroupMail>>,
+    /// Cuts its batches.
+    pub batcher: Address<dyn BatcherMailbox>,
+    /// Its inbox.
+    pub batcher_inbox: Arc<Inbox<BatcherMail>>,
+    /// Applies its entries.
+    pub applier: Address<dyn ApplierMailbox>,
+    /// The ticks that the replica needs.
+    pub(crate) next_tick: Arc<NextTick>,
+    /// What waits for its state machine.
+    pub desk: Arc<ApplyScheduler<GroupCell>>,
+    /// Its machine, which may outlive its applier.
+    pub(crate) machine: MachineLease,
+}
+
+impl GroupAddrs {
+    /// Whether all three run.
+    pub fn are_all_alive(&self) -> bool {
+        self.group.connected() && self.batcher.connected() && self.applier.connected()
+    }
+
+    /// Whether one of them runs, or left a machine behind that a later incarnation must wait for.
+    pub(crate) fn is_any_alive(&self) -> bool {
+        let actors = self.group.connected() || self.batcher.connected() || self.applier.connected();
+        actors || self.machine.is_out()
+    }
+
+    /// Tells them to end.
+    fn end(&self) {
+        let stop = Kill { mode: KillMode::Stop };
+        deliver_fact(&self.group, stop);
+        deliver_fact(&self.batcher, stop);
+        deliver_fact(&self.applier, stop);
+    }
+}
+
+/// What concerns all groups of a node together.
+#[derive(Debug)]
+struct News {
+    /// Counts what has changed in any of them.
+    changes: AtomicU64,
+    events: broadcast::Sender<(GroupId, GroupEvent)>,
+}
+
+impl Default for News {
+    fn default() -> Self {
+        Self { changes: AtomicU64::new(0), events: broadcast::Sender::new(NODE_EVENTS_BUFFERED) }
+    }
+}
+
+impl News {
+    fn changed(&self) {
+        self.changes.fetch_add(1, Ordering::AcqRel);
+    }
+}
+
+/// What the rest of the node knows of one group, whichever incarnation it is in.
+pub struct GroupCell {
+    is_stored: AtomicBool,
+    is_claimed: AtomicBool,
+    has_own_storage: AtomicBool,
+    has_left: AtomicBool,
+    is_retired: AtomicBool,
+    is_damaged: AtomicBool,
+    addrs: RwLock<Option<Arc<GroupAddrs>>>,
+    /// Actors of earlier incarnations that were told to end.
+    retired: RwLock<Vec<Arc<GroupAddrs>>>,
+    incarnations: AtomicU64,
+    /// Nanoseconds that its machine has taken, in all incarnations.
+    busy: AtomicU64,
+    /// Which incarnation ended last, and which of its actors was the first to go.
+    first_down: RwLock<Option<(Incarnation, ActorKind)>>,
+    status: RwLock<GroupStatus>,
+    /// A copy of it, once somebody follows it.
+    followed: OnceLock<watch::Sender<GroupStatus>>,
+    /// Once somebody follows them: most groups have nobody who does.
+    events: OnceLock<broadcast::Sender<GroupEvent>>,
+    group: GroupId,
+    news: Arc<News>,
+}
+
+impl GroupCell {
+    /// A cell for a group that has not started.
+    pub fn new(status: GroupStatus) -> Self {
+        Self::with_news(status, Arc::default())
+    }
+
+    fn with_news(status: GroupStatus, news: Arc<News>) -> Self {
+        Self {
+            group: status.group,
+            news,
+            is_stored: AtomicBool::new(false),
+            is_claimed: AtomicBool::new(false),
+            has_own_storage: AtomicBool::new(false),
+            has_left: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
+            is_damaged: AtomicBool::new(false),
+            addrs: RwLock::new(None),
+            retired: RwLock::default(),
+            incarnations: AtomicU64::new(0),
+            busy: AtomicU64::new(0),
+            first_down: RwLock::default(),
+            status: RwLock::new(status),
+            followed: OnceLock::new(),
+            events: OnceLock::new(),
+        }
+    }
+
+    /// From now on the group exists on disk: the supervisor keeps it running.
+    pub fn mark_stored(&self) {
+        self.is_stored.store(true, Ordering::Release);
+        self.news.changed();
+    }
+
+    /// Whether the group exists on disk; a group that is being created does not yet.
+    pub fn is_stored(&self) -> bool {
+        self.is_stored.load(Ordering::Acquire)
+    }
+
+    /// Lets one caller create the group on disk: a replica that is created twice would forget its vote. If it
+    /// fails, the cell goes.
+    pub(crate) fn claim(&self) -> bool {
+        !self.is_claimed.swap(true, Ordering::AcqRel) && !self.is_stored()
+    }
+
+    /// The group's state machine has storage of its own, which supports no snapshots.
+    pub(crate) fn mark_own_storage(&self) {
+        self.has_own_storage.store(true, Ordering::Release);
+    }
+
+    /// Whether other nodes can fetch a snapshot of the group's state.
+    pub fn supports_snapshots(&self) -> bool {
+        !self.has_own_storage.load(Ordering::Acquire)
+    }
+
+    /// Whether this node's replica is no member of the group any more: callers are served by others.
+    pub fn has_left(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire) || self.has_left.load(Ordering::Acquire)
+    }
+
+    /// The registry says that it has left for good. The replica itself may not have heard of it.
+    fn note_retired(&self, record: &GroupRecord) {
+        let replica = record.replicas.get(&self.with_status(|status| status.replica));
+        if replica.is_some_and(|replica| replica.state == ReplicaState::Retired) {
+            self.is_retired.store(true, Ordering::Release);
+        }
+    }
+
+    /// The group's data on this node is damaged; its peers may replace it.
+    pub(crate) fn note_damaged(&self) {
+        self.is_damaged.store(true, Ordering::Release);
+        self.news.changed();
+    }
+
+    /// Whether it was found to be damaged.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Acquire)
+    }
+
+    /// The actors of the current incarnation; `None` while the group is down.
+    pub fn addrs(&self) -> Option<Arc<GroupAddrs>> {
+        self.addrs.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the actors: by those of another incarnation, or by none.
+    pub fn set_addrs(&self, addrs: Option<GroupAddrs>) {
+        self.incarnations.fetch_add(u64::from(addrs.is_some()), Ordering::Relaxed);
+        *self.addrs.write().unwrap_or_else(PoisonError::into_inner) = addrs.map(Arc::new);
+        self.news.changed();
+    }
+
+    /// Reads the status as last published, without cloning it.
+    pub(crate) fn with_status<T>(&self, at: impl FnOnce(&GroupStatus) -> T) -> T {
+        at(&self.status.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The status as last published.
+    pub fn status(&self) -> GroupStatus {
+        self.with_status(GroupStatus::clone)
+    }
+
+    /// How long the group's machine has worked on this node, for commands and queries.
+    pub fn busy_time(&self) -> Duration {
+        Duration::from_nanos(self.busy.load(Ordering::Relaxed))
+    }
+
+    /// Follows the status.
+    pub fn watch(&self) -> watch::Receiver<GroupStatus> {
+        self.with_status(|status| {
+            self.followed.get_or_init(|| watch::Sender::new(status.clone())).subscribe()
+        })
+    }
+
+    /// Follows the events, from now on.
+    pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
+        self.events.get_or_init(|| broadcast::Sender::new(EVENTS_BUFFERED)).subscribe()
+    }
+
+    /// Ends the current incarnation, if any, and waits for nobody.
+    pub(crate) fn retire(&self) {
+        let Some(addrs) = self.addrs() else { return };
+        self.set_addrs(None);
+        addrs.end();
+        self.retired.write().unwrap_or_else(PoisonError::into_inner).push(addrs);
+    }
+
+    /// Whether no actor of an earlier incarnation is left: until then it may still write.
+    pub(crate) fn are_retired_gone(&self) -> bool {
+        let mut retired = self.retired.write().unwrap_or_else(PoisonError::into_inner);
+        retired.retain(|addrs| addrs.is_any_alive());
+        retired.is_empty()
+    }
+
+    /// Whether the group was taken out of service here, for good.
+    pub(crate) fn is_out(&self) -> bool {
+        self.with_status(|status| status.health.is_out())
+    }
+
+    /// An actor of one of the incarnations is gone. The others of its incarnation are then told to end: only the
+    /// first is the cause.
+    pub(crate) fn note_down(&self, incarnation: Incarnation, actor: ActorKind) {
+        let mut first = self.first_down.write().unwrap_or_else(PoisonError::into_inner);
+        if first.is_none_or(|(noted, _)| noted != incarnation) {
+            *first = Some((incarnation, actor));
+        }
+    }
+
+    /// Whether the group had an incarnation here before.
+    pub(crate) fn has_run(&self) -> bool {
+        self.incarnations.load(Ordering::Relaxed) > 0
+    }
+
+    /// The event for an incarnation that is not the first one (EV-1). Incarnations are counted here, where
+    /// they outlive every supervisor, and whether the group got anywhere in between or not.
+    pub(crate) fn restarted(&self) -> Option<GroupEvent> {
+        let lives = self.incarnations.load(Ordering::Relaxed);
+        let first = *self.first_down.read().unwrap_or_else(PoisonError::into_inner);
+        let actor = first.map_or(ActorKind::Group, |(_, actor)| actor).as_str();
+        (lives > 1).then_some(GroupEvent::ActorRestarted { actor, lives })
+    }
+
+    /// Publishes a status, if it changed. An incarnation that is ending cannot undo that its group is out of
+    /// service.
+    ///
+    /// A worker may have published a later applied index meanwhile: that of `progress` counts.
+    pub(crate) fn publish(&self, mut status: GroupStatus, progress: &ApplyProgress) {
+        // It may be taken in again before it was deleted.
+        self.has_left.store(status.has_left(), Ordering::Release);
+        self.change(|published| {
+            status.applied = status.applied.max(progress.applied());
+            std::mem::replace(published, status) != *published
+        });
+    }
+
+    /// Changes the status, unless the group is out of service.
+    fn change(&self, change: impl FnOnce(&mut GroupStatus) -> bool) {
+        self.write(|published| !published.health.is_out() && change(published));
+    }
+
+    /// `change` returns whether the status differs from before.
+    fn write(&self, change: impl FnOnce(&mut GroupStatus) -> bool) {
+        let mut published = self.status.write().unwrap_or_else(PoisonError::into_inner);
+        if change(&mut published) {
+            self.news.changed();
+            if let Some(followed) = self.followed.get() {
+                followed.send_replace(published.clone());
+            }
+        }
+    }
+
+    /// Publishes the health alone.
+    pub fn publish_health(&self, health: Health) {
+        self.write(|published| {
+            published.health = health;
+            true
+        });
+    }
+
+    /// Ends the group's actors for good: calls from now on fail as stopped.
+    pub fn stop(&self) {
+        self.publish_health(Health::Stopped);
+        self.retire();
+    }
+
+    /// Raises an event; nobody need listen.
+    pub fn raise(&self, event: GroupEvent) {
+        if let Some(events) = self.events.get() {
+            let _ = events.send(event.clone());
+        }
+        let _ = self.news.events.send((self.group, event));
+    }
+}
+
+impl ApplyStatus for GroupCell {
+    fn publish_applied(&self, applied: LogIndex) {
+        self.change(|published| std::mem::replace(&mut published.applied, applied) != applied);
+    }
+
+    fn add_busy_time(&self, time: Duration) {
+        self.busy.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
+    }
+}
+
+/// Groups by id, and their ids by name.
+#[derive(Default)]
+struct Groups {
+    cells: BTreeMap<GroupId, Arc<GroupCell>>,
+    names: BTreeMap<Arc<str>, GroupId>,
+}
+
+/// Every group and link of a node.
+#[derive(Default)]
+pub struct Directory {
+    /// The groups of the whole cluster, for callers here.
+    pub elsewhere: RouteTable,
+    /// The nodes that are live.
+    pub beats: NodeHeartbeats,
+    /// What nodes without a link have said about this one.
+    pub callers: Callers,
+    groups: RwLock<Groups>,
+    news: Arc<News>,
+    links: RwLock<BTreeMap<NodeId, Address<dyn LinkMailbox>>>,
+    snapshot_transfer: RwLock<Option<Address<dyn SnapshotTransferMailbox>>>,
+    reconciler: RwLock<Option<Address<dyn ReconcilerMailbox>>>,
+}
+
+impl Directory {
+    /// An empty one. See [`RouteTable::new`].
+    pub fn new(first_call: u64) -> Self {
+        Self { elsewhere: RouteTable::new(first_call), ..Self::default() }
+    }
+
+    /// Grows whenever a group on this node has published something else, has come or has gone.
+    pub fn changes(&self) -> u64 {
+        self.news.changes.load(Ordering::Acquire)
+    }
+
+    /// Follows the events of all groups on this node, from now on.
+    pub fn subscribe(&self) -> broadcast::Receiver<(GroupId, GroupEvent)> {
+        self.news.events.subscribe()
+    }
+
+    /// Takes over where the registry places groups, on this node and elsewhere.
+    pub(crate) fn learn(&self, registry: &Registry) {
+        self.elsewhere.learn(registry);
+        for (group, cell) in self.groups() {
+            if let Some(record) = registry.groups().get(&group) {
+                cell.note_retired(record);
+            }
+        }
+    }
+
+    /// The cell of a group on this node.
+    pub fn group(&self, group: GroupId) -> Option<Arc<GroupCell>> {
+        self.groups.read().unwrap_or_else(PoisonError::into_inner).cells.get(&group).cloned()
+    }
+
+    /// Prefetches the cells, addresses and inboxes of many groups, one level of pointers at a time.
+    pub(crate) fn prefetch(&self, groups: impl Iterator<Item = GroupId>) {
+        let known = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let cells: Vec<_> = groups.filter_map(|group| known.cells.get(&group)).collect();
+        cells.iter().for_each(|cell| prefetch::shared(cell));
+        let steps: [fn(&Arc<GroupAddrs>); 3] = [
+            prefetch::shared,
+            |addrs| prefetch::shared(&addrs.group_inbox),
+            |addrs| addrs.group_inbox.prefetch(),
+        ];
+        for step in steps {
+            for cell in &cells {
+                cell.addrs.read().unwrap_or_else(PoisonError::into_inner).iter().for_each(step);
+            }
+        }
+    }
+
+    /// The group with this name, and its cell. Its cost does not grow with the groups: the server
+    /// asks for every request.
+    pub fn group_named(&self, name: &str) -> Option<(GroupId, Arc<GroupCell>)> {
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let id = *groups.names.get(name)?;
+        Some((id, groups.cells.get(&id)?.clone()))
+    }
+
+    /// Every group on this node, ascending.
+    pub fn groups(&self) -> Vec<(GroupId, Arc<GroupCell>)> {
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        groups.cells.iter().map(|(id, cell)| (*id, cell.clone())).collect()
+    }
+
+    /// At most `len` groups behind `group`, ascending.
+    pub(crate) fn groups_after(
+        &self,
+        group: GroupId,
+        len: usize,
+    ) -> Vec<(GroupId, Arc<GroupCell>)> {
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
+        let behind = groups.cells.range((Bound::Excluded(group), Bound::Unbounded));
+        behind.take(len).map(|(id, cell)| (*id, cell.clone())).collect()
+    }
+
+    /// Adds a group, unless it is there; returns its cell, and whether it is new. A replica that never came to be
+    /// makes room for the next one: the registry may have retired it.
+    pub fn insert_group(&self, group: GroupId, status: GroupStatus) -> (Arc<GroupCell>, bool) {
+        let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
+        let is_there = |cell: &&Arc<GroupCell>| {
+            let is_made = cell.is_stored() || cell.is_claimed.load(Ordering::Acquire);
+            is_made || cell.status().replica == status.replica
+        };
+        if let Some(cell) = groups.cells.get(&group).filter(is_there) {
+            return (cell.clone(), false);
+        }
+        groups.names.insert(status.name.clone(), group);
+        let cell = Arc::new(GroupCell::with_news(status, self.news.clone()));
+        self.news.changed();
+        groups.cells.insert(group, cell.clone());
+        (cell, true)
+    }
+
+    /// Takes back a group whose creation failed.
+    pub fn remove_group(&self, group: GroupId) {
+        let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
+        groups.cells.remove(&group);
+        groups.names.retain(|_, id| *id != group);
+        self.news.changed();
+    }
+
+    /// The node's snapshot transfer; `None` before its start.
+    pub fn snapshot_transfer(&self) -> Option<Address<dyn SnapshotTransferMailbox>> {
+        self.snapshot_transfer.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_snapshot_transfer(
+        &self,
+        snapshot_transfer: Address<dyn SnapshotTransferMailbox>,
+    ) {
+        *self.snapshot_transfer.write().unwrap_or_else(PoisonError::into_inner) =
+            Some(snapshot_transfer);
+    }
+
+    /// The node's reconciler; `None` before its start.
+    pub fn reconciler(&self) -> Option<Address<dyn ReconcilerMailbox>> {
+        self.reconciler.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_reconciler(&self, reconciler: Address<dyn ReconcilerMailbox>) {
+        *self.reconciler.write().unwrap_or_else(PoisonError::into_inner) = Some(reconciler);
+    }
+
+    /// How many groups there are.
+    pub fn groups_len(&self) -> usize {
+        self.groups.read().unwrap_or_else(PoisonError::into_inner).cells.len()
+    }
+
+    /// The link to a peer.
+    pub fn link(&self, peer: NodeId) -> Option<Address<dyn LinkMailbox>> {
+        self.links.read().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned()
+    }
+
+    /// Offers messages to the link to a peer. They come back if it has not taken them.
+    pub(crate) fn send(&self, peer: NodeId, envelopes: Vec<Envelope>) -> Result<(), Vec<Envelope>> {
+        let Some(link) = self.link(peer) else { return Err(envelopes) };
+        offer_or_keep(&link, ActorKind::PeerLink, SendEnvelopes { envelopes })
+            .map_err(|refused| refused.into_inner().envelopes)
+    }
+
+    /// Every link, ascending by peer.
+    pub fn links(&self) -> Vec<(NodeId, Address<dyn LinkMailbox>)> {
+        let links = self.links.read().unwrap_or_else(PoisonError::into_inner);
+        links.iter().map(|(peer, link)| (*peer, link.clone())).collect()
+    }
+
+    /// Takes out the link to a node that is no peer any more.
+    pub(crate) fn remove_link(&self, peer: NodeId) -> Option<Address<dyn LinkMailbox>> {
+        self.links.write().unwrap_or_else(PoisonError::into_inner).remove(&peer)
+    }
+
+    /// Sets the link to a peer: the first one, or a new incarnation.
+    pub fn set_link(&self, peer: NodeId, link: Address<dyn LinkMailbox>) {
+        self.links.write().unwrap_or_else(PoisonError::into_inner).insert(peer, link);
+    }
+}
+
+impl ReplyPort for Directory {
+    fn answer(&self, peer: NodeId, envelopes: Vec<Envelope>) {
+        let _ = self.send(peer, envelopes); // The caller has a deadline.
+    }
+
+    fn leader(&self, group: GroupId) -> (Term, Option<NodeId>) {
+        self.group(group)
+            .map_or_else(Default::default, |cell| cell.with_status(|s| (s.term, s.leader)))
+    }
+
+    fn has_long_messages(&self) -> bool {
+        self.beats.has_long_messages()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use polyraft_core::entry::{Configuration, Member};
+    use polyraft_core::ids::ReplicaId;
+    use polyraft_core::ports::GroupIdentity;
+    use polyraft_core::status::initial_status;
+    use tokio::sync::broadcast::error::TryRecvError;
+
+    use super::*;
+
+    /// Goal: a faulted group stays faulted. Method: its last incarnation publishes itself once more.
+    #[test]
+    fn a_dying_incarnation_cannot_undo_a_fault() {
+        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
+        let status = initial_status(GroupId::new(1), &identity, Configuration::default());
+        let cell = GroupCell::new(status.clone());
+        cell.publish(
+            GroupStatus { health: Health::Healthy, ..status.clone() },
+            &ApplyProgress::default(),
+        );
+        assert_eq!(cell.status().health, Health::Healthy);
+        cell.publish_health(Health::Faulted("a reason".into()));
+        cell.publish(GroupStatus { health: Health::Healthy, ..status }, &ApplyProgress::default());
+        assert_eq!(cell.status().health, Health::Faulted("a reason".into()));
+    }
+
+    /// Goal: the published applied index never falls. Method: a worker is faster than the group's turn.
+    #[test]
+    fn a_status_does_not_undo_what_a_worker_has_published() {
+        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
+        let status = initial_status(GroupId::new(1), &identity, Configuration::default());
+        let (cell, progress) = (GroupCell::new(status.clone()), ApplyProgress::default());
+        progress.reach(LogIndex::new(7));
+        cell.publish_applied(LogIndex::new(7));
+        cell.publish(status, &progress);
+        assert_eq!(cell.status().applied, LogIndex::new(7));
+    }
+
+    /// Goal: a restart names the actor that died first. Method: the deaths of one incarnation, in the
+    /// order in which they are reported, and one of the next.
+    #[test]
+    fn a_restart_names_the_actor_that_died_first() {
+        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
+        let cell =
+            GroupCell::new(initial_status(GroupId::new(1), &identity, Configuration::default()));
+        let restarted = |lives: u64| {
+            cell.incarnations.store(lives, Ordering::Relaxed);
+            cell.restarted()
+        };
+        assert_eq!(restarted(1), None, "a first life is no restart");
+        for actor in [ActorKind::Applier, ActorKind::Group, ActorKind::Batcher] {
+            cell.note_down(Incarnation::new(7), actor);
+        }
+        assert_eq!(restarted(2), Some(GroupEvent::ActorRestarted { actor: "applier", lives: 2 }));
+        cell.note_down(Incarnation::new(8), ActorKind::Batcher);
+        assert_eq!(restarted(3), Some(GroupEvent::ActorRestarted { actor: "batcher", lives: 3 }));
+    }
+
+    fn event(term: u64) -> GroupEvent {
+        GroupEvent::BecameLeader { term: Term::new(term) }
+    }
+
+    /// Goal: EV-2. Method: more events than are kept, to one who reads them and one who does not.
+    #[test]
+    fn a_subscriber_that_falls_behind_is_told_how_far_and_holds_nobody_up() {
+        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
+        let cell =
+            GroupCell::new(initial_status(GroupId::new(1), &identity, Configuration::default()));
+        let (mut prompt, mut late) = (cell.subscribe(), cell.subscribe());
+        let (events, kept) = (1_000, EVENTS_BUFFERED as u64);
+        for term in 1..=events {
+            cell.raise(event(term));
+            assert_eq!(prompt.try_recv(), Ok(event(term)), "who keeps up misses nothing");
+        }
+        assert_eq!(late.try_recv(), Err(TryRecvError::Lagged(events - kept)));
+        for term in events - kept + 1..=events {
+            assert_eq!(late.try_recv(), Ok(event(term)), "what is kept comes in order");
+        }
+        assert_eq!(late.try_recv(), Err(TryRecvError::Empty));
+        cell.raise(event(events + 1));
+        assert_eq!(late.try_recv(), Ok(event(events + 1)), "and then it is like the others");
+    }
+
+    fn insert(directory: &Directory, id: u64, name: &str) -> bool {
+        let identity = GroupIdentity { name: name.to_owned(), replica: ReplicaId::new(101) };
+        let group = GroupId::new(id);
+        let status = initial_status(group, &identity, Configuration::default());
+        directory.insert_group(group, status).1
+    }
+
+    #[test]
+    fn groups_are_found_by_name_until_they_are_removed() {
+        let directory = Directory::default();
+        assert!(insert(&directory, 1, "a") && insert(&directory, 2, "b"));
+        assert!(!insert(&directory, 1, "a"));
+        let named = |name| directory.group_named(name).map(|(id, _)| id);
+        assert_eq!((named("a"), named("b")), (Some(GroupId::new(1)), Some(GroupId::new(2))));
+        directory.remove_group(GroupId::new(1));
+        assert_eq!((named("a"), named("b")), (None, Some(GroupId::new(2))));
+        assert!(insert(&directory, 3, "a"));
+        assert_eq!(named("a"), Some(GroupId::new(3)));
+    }
+
+    /// Goal: callers are served by a replica that is a member again, or that took another one's place.
+    #[test]
+    fn a_replica_has_left_only_while_it_is_no_member() {
+        let (directory, group) = (Directory::default(), GroupId::new(1));
+        let status = |replica, members: &[u64]| {
+            let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(replica) };
+            let member = |id: &u64| Member { replica: ReplicaId::new(*id), node: NodeId::new(*id) };
+            let configuration = Configuration::initial(members.iter().map(member).collect());
+            initial_status(group, &identity, configuration)
+        };
+        let (cell, _) = directory.insert_group(group, status(3, &[1, 2]));
+        for (members, has_left) in [(&[1, 2][..], true), (&[1, 2, 3], false), (&[1, 2], true)] {
+            cell.publish(status(3, members), &ApplyProgress::default());
+            assert_eq!(cell.has_left(), has_left, "{members:?}");
+        }
+        let (next, is_new) = directory.insert_group(group, status(4, &[1, 2, 4]));
+        assert!(is_new && !next.has_left(), "replica 3 never came to be");
+        next.mark_stored();
+        assert!(!directory.insert_group(group, status(5, &[5])).1);
+    }
+}

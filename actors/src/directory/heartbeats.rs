@@ -1,0 +1,257 @@
+//! Node heartbeats: what this node and each peer exchange every heartbeat interval, for all groups together.
+//!
+//! ```text
+//! Tick ─heartbeat→ Transport ═ peer ═→ LinkEvents ─heard→ NodeHeartbeats
+//! Tick ─pulse→ live nodes → groups, which quiesce while their nodes are live
+//! ```
+//!
+//! Node heartbeats pass no group, disk or mailbox, so that a busy node answers them too.
+//!
+//! A quiesced group would not notice that its leader's replica is gone while the node runs. So each heartbeat asks
+//! about some of the groups that the peer is believed to lead, and the next one back denies those that it does not.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+
+use metrics::Histogram;
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_LONG_KEYS};
+use polyraft_core::cluster::node_support::{LiveNodes, NodeSupport};
+use polyraft_core::cluster::peer_data::PeerRegister;
+use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ports::{Lane, Transport};
+use polyraft_core::status::Role;
+use polyraft_core::time::Moment;
+use polyraft_core::wire::heartbeat_wire::{HeartbeatFrame, Lead};
+
+use crate::directory::Directory;
+use crate::messages::group::LeaderDenied;
+use crate::runtime::mailbox::{ActorKind, offer};
+
+/// Groups that one heartbeat asks about, and that are scanned for it: 10,000 take seconds, and fit datagrams.
+const ASKED_MAX: usize = 100;
+const SCANNED_MAX: usize = 400;
+
+/// Tracks which nodes are live. None is live before the exchange begins, or on a node without peers.
+#[derive(Default)]
+pub struct NodeHeartbeats {
+    table: Mutex<Option<Table>>,
+    live: RwLock<Arc<LiveNodes>>,
+    /// Grows with each change of `live`.
+    version: AtomicU64,
+    /// The cluster version, as of the last heartbeat.
+    cluster_version: AtomicU32,
+}
+
+/// What one round of heartbeats says, and where it goes.
+pub(crate) struct Round<'a> {
+    /// The nodes that this one has links to.
+    pub peers: Vec<NodeId>,
+    /// Every node that may count on an earlier incarnation of this one.
+    pub acquaintances: BTreeSet<NodeId>,
+    /// Whether this node's groups can lead.
+    pub can_lead: bool,
+    /// How far this node's journal is.
+    pub sequence: u64,
+    pub directory: &'a Directory,
+    pub register: &'a dyn PeerRegister,
+    pub transport: &'a dyn Transport,
+}
+
+struct Table {
+    support: NodeSupport,
+    peers: BTreeMap<NodeId, Peer>,
+}
+
+/// What is kept for one peer.
+struct Peer {
+    /// The last group that was scanned for a question.
+    scanned_to: GroupId,
+    /// To be told with the next heartbeat.
+    denied: Vec<Lead>,
+    /// What its last heartbeat said: the cluster version that it supports, and how far which start of its journal is.
+    said: Option<(u32, (u64, u64), u64)>,
+    sent: Interval,
+    heard: Interval,
+}
+
+/// The time between two heartbeats.
+struct Interval {
+    last: Option<Moment>,
+    histogram: Histogram,
+}
+
+impl Interval {
+    fn ends(&mut self, now: Moment) {
+        if let Some(before) = self.last.replace(now).filter(|before| *before < now) {
+            self.histogram.record(now.since(before));
+        }
+    }
+}
+
+impl Peer {
+    fn of(peer: NodeId) -> Self {
+        let label = || [("peer", peer.to_string())];
+        let interval = |histogram| Interval { last: None, histogram };
+        Self {
+            scanned_to: GroupId::new(0),
+            denied: Vec::new(),
+            said: None,
+            sent: interval(metrics::histogram!(
+                "polyraft_heartbeat_sent_interval_seconds",
+                &label()
+            )),
+            heard: interval(metrics::histogram!("polyraft_heartbeat_interval_seconds", &label())),
+        }
+    }
+}
+
+impl NodeHeartbeats {
+    /// Starts the exchange of heartbeats. A peer is live for an election timeout after its last one. Without effect
+    /// once it has begun.
+    pub(crate) fn begin(&self, now: Moment, support: impl FnOnce() -> NodeSupport) {
+        let mut table = self.table();
+        if table.is_none() {
+            let mut support = support();
+            self.publish(support.live_nodes(now));
+            *table = Some(Table { support, peers: BTreeMap::new() });
+        }
+    }
+
+    /// Which nodes are live, if that has changed since `version`, which is then brought up to date.
+    pub fn news(&self, version: &mut u64) -> Option<Arc<LiveNodes>> {
+        let current = self.version.load(SeqCst);
+        (std::mem::replace(version, current) != current)
+            .then(|| self.live.read().unwrap_or_else(PoisonError::into_inner).clone())
+    }
+
+    /// Whether this node has supported `peer`, and does no longer.
+    pub(crate) fn is_away(&self, peer: NodeId) -> bool {
+        self.live.read().unwrap_or_else(PoisonError::into_inner).away.contains(&peer)
+    }
+
+    /// The cluster version as of the last heartbeat, for frequent callers.
+    pub(crate) fn cluster_version(&self) -> u32 {
+        self.cluster_version.load(SeqCst)
+    }
+
+    /// Whether every peer takes messages in pieces.
+    pub(crate) fn has_long_messages(&self) -> bool {
+        self.cluster_version() >= WITH_LONG_KEYS
+    }
+
+    /// Replaces [`Self::cluster_version`].
+    pub(crate) fn set_cluster_version(&self, version: u32) {
+        self.cluster_version.store(version, SeqCst);
+    }
+
+    /// The cluster version that each peer has announced last, since this node started.
+    pub(crate) fn versions(&self) -> BTreeMap<NodeId, u32> {
+        let table = self.table();
+        let peers = table.iter().flat_map(|table| &table.peers);
+        peers.filter_map(|(node, peer)| Some((*node, peer.said?.0))).collect()
+    }
+
+    fn table(&self) -> MutexGuard<'_, Option<Table>> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Publishes which nodes are live, and then sends the heartbeats of `round`. Groups must know of a peer's restart
+    /// before a heartbeat tells the peer so, since it votes from then on. Returns whether the live nodes have changed.
+    pub(crate) fn pulse(&self, now: Moment, stall: Duration, round: Option<Round<'_>>) -> bool {
+        let mut table = self.table();
+        let Some(table) = table.as_mut() else { return false };
+        table.support.set_stall(stall);
+        let has_changed = self.publish(table.support.live_nodes(now));
+        if let Some(round) = round {
+            table.send(round, now);
+        }
+        has_changed
+    }
+
+    fn publish(&self, live: LiveNodes) -> bool {
+        let mut published = self.live.write().unwrap_or_else(PoisonError::into_inner);
+        let has_changed = live != **published;
+        if has_changed {
+            *published = Arc::new(live);
+            self.version.fetch_add(1, SeqCst);
+        }
+        has_changed
+    }
+
+    /// A heartbeat has arrived.
+    pub(crate) fn heard(
+        &self,
+        directory: &Directory,
+        from: NodeId,
+        frame: HeartbeatFrame,
+        now: Moment,
+    ) {
+        let mut table = self.table();
+        let Some(Table { support, peers }) = table.as_mut() else { return };
+        let Some(peer) = peers.get_mut(&from) else { return };
+        support.on_heartbeat(from, &frame.beat, now);
+        peer.heard.ends(now);
+        peer.said = Some((frame.version, (frame.beat.data, frame.beat.life), frame.sequence));
+        let leads = |(group, term): &Lead| {
+            directory.group(*group).is_some_and(|cell| {
+                cell.with_status(|s| {
+                    s.role == Role::Leader && s.term == *term && !s.health.is_out()
+                })
+            })
+        };
+        let asked = frame.asked.into_iter().take(ASKED_MAX);
+        peer.denied = asked.filter(|lead| !leads(lead)).collect();
+        drop(table);
+        for (group, term) in frame.denied {
+            if let Some(addrs) = directory.group(group).and_then(|cell| cell.addrs()) {
+                let _ = offer(&addrs.group, ActorKind::Group, LeaderDenied { term });
+            }
+        }
+    }
+}
+
+impl Table {
+    fn send(&mut self, round: Round<'_>, now: Moment) {
+        let Round { peers, acquaintances, can_lead, sequence, directory, register, transport } =
+            round;
+        let Self { support, peers: known } = self;
+        support.set_peers(acquaintances);
+        known.retain(|peer, _| peers.contains(peer));
+        for peer in peers {
+            let known = known.entry(peer).or_insert_with(|| Peer::of(peer));
+            let asked = known.questions(directory, peer);
+            let beat = support.heartbeat(peer, now, can_lead);
+            if let Some((_, start, sequence)) = known.said {
+                register.note_sequence(peer, start, sequence);
+            }
+            let denied = take(&mut known.denied);
+            let frame = HeartbeatFrame { beat, asked, denied, version: NEWEST, sequence };
+            if transport.try_send(peer, Lane::Control, frame.encode()).is_ok() {
+                known.sent.ends(now);
+            }
+        }
+    }
+}
+
+impl Peer {
+    /// The next groups that follow a leader on `peer`.
+    fn questions(&mut self, directory: &Directory, peer: NodeId) -> Vec<Lead> {
+        let cells = directory.groups_after(self.scanned_to, SCANNED_MAX);
+        let mut asked = Vec::new();
+        self.scanned_to = GroupId::new(0); // Unless there are more.
+        for (at, (group, cell)) in cells.iter().enumerate() {
+            asked.extend(cell.with_status(|status| {
+                let follows = status.role == Role::Follower && status.leader == Some(peer);
+                follows.then_some((*group, status.term))
+            }));
+            if asked.len() == ASKED_MAX || at + 1 == SCANNED_MAX {
+                self.scanned_to = *group;
+                break;
+            }
+        }
+        asked
+    }
+}

@@ -1,0 +1,428 @@
+//! Route table: the groups of the cluster, for callers on a node that has no replica of them.
+//!
+//! ```text
+//! Reconciler ─learn→ names and places ─group_named→ GroupRouter ─call→ a node that has a replica
+//! LinkEvents ─connected, answered→ the calls that wait
+//! ```
+//!
+//! Promise: a call ends as soon as its answer cannot arrive any more. Only connected nodes are asked.
+//! Not here: what a caller does with an answer (`router`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use polyraft_core::cluster::registry::{
+    GroupRecord, NodeRecord, NodeState, REGISTRY_GROUP, Registry, ReplicaState,
+};
+use polyraft_core::entry::{Configuration, Member};
+use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
+use polyraft_core::ports::GroupIdentity;
+use polyraft_core::status::{GroupStatus, Health, initial_status};
+use polyraft_core::wire::message::{Body, Envelope};
+use tokio::sync::mpsc;
+
+/// Calls of one node that may wait for answers.
+const CALLS_MAX: usize = 16_384;
+
+/// A group as the registry places it, and what its answers have told.
+pub struct RemoteGroup {
+    /// Without what answers have told.
+    status: GroupStatus,
+    /// Of the registry's record.
+    generation: u64,
+    told: Mutex<Told>,
+}
+
+/// What answers have told of a group.
+#[derive(Debug, Clone, Copy, Default)]
+struct Told {
+    term: Term,
+    leader: Option<NodeId>,
+    /// The last entry that a caller here was told of.
+    applied: LogIndex,
+    /// The last node that could not help: while nobody leads, the next one is asked.
+    passed: Option<NodeId>,
+}
+
+impl RemoteGroup {
+    fn new(id: GroupId, name: &str, generation: u64, members: Vec<Member>, told: Told) -> Self {
+        let identity = GroupIdentity { name: name.to_owned(), replica: ReplicaId::NONE };
+        let status = initial_status(id, &identity, Configuration::initial(members));
+        let status = GroupStatus { health: Health::Healthy, ..status };
+        Self { status, generation, told: Mutex::new(told) }
+    }
+
+    fn of(id: GroupId, record: &GroupRecord, told: Told) -> Self {
+        // Those that leave serve until the others vote. On one node, the later replica stands for both.
+        let kept = record.replicas.iter().filter(|(_, r)| r.state != ReplicaState::Retired);
+        let on: BTreeMap<NodeId, ReplicaId> = kept.map(|(replica, r)| (r.node, *replica)).collect();
+        let members = on.into_iter().map(|(node, replica)| Member { replica, node });
+        Self::new(id, &record.name, record.generation, members.collect(), told)
+    }
+
+    /// A group of which this node has a replica too, which was last seen so.
+    pub(crate) fn beside(status: GroupStatus) -> Self {
+        let GroupStatus { term, leader, applied, .. } = status;
+        let told = Told { term, leader, applied, passed: None };
+        Self { status, generation: 0, told: Mutex::new(told) }
+    }
+
+    fn told(&self) -> MutexGuard<'_, Told> {
+        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The group's id.
+    pub fn id(&self) -> GroupId {
+        self.status.group
+    }
+
+    /// What this node knows of the group: where it is, and what answers have told.
+    pub fn status(&self) -> GroupStatus {
+        let Told { term, leader, applied, .. } = *self.told();
+        GroupStatus { term, leader, last: applied, commit: applied, applied, ..self.status.clone() }
+    }
+
+    /// The last entry that a caller here was told of.
+    pub(crate) fn applied(&self) -> LogIndex {
+        self.told().applied
+    }
+
+    /// Whom to ask: the leader, or one node after the other.
+    fn candidate(&self, is_connected: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
+        let Told { leader, passed, .. } = *self.told();
+        if let Some(leader) = leader.filter(&is_connected) {
+            return Some(leader);
+        }
+        let nodes = self.status.configuration.members.iter().map(|member| member.node);
+        let connected: BTreeSet<NodeId> = nodes.filter(is_connected).collect();
+        let next = connected.iter().find(|node| Some(**node) > passed);
+        next.or(connected.first()).copied()
+    }
+
+    /// A node has told who leads, or that it knows nobody.
+    pub(crate) fn told_leader(&self, by: NodeId, term: Term, leader: Option<NodeId>) {
+        let mut told = self.told();
+        if term >= told.term && (leader.is_some() || told.leader == Some(by)) {
+            (told.term, told.leader) = (term, leader);
+        }
+        if leader.is_none() {
+            told.passed = Some(by);
+        }
+    }
+
+    /// A node does not serve the group.
+    pub(crate) fn refused(&self, by: NodeId) {
+        let mut told = self.told();
+        told.leader = told.leader.filter(|leader| *leader != by);
+        told.passed = Some(by);
+    }
+
+    /// A caller learnt that this entry is applied.
+    pub(crate) fn reached(&self, applied: LogIndex) {
+        let mut told = self.told();
+        told.applied = told.applied.max(applied);
+    }
+}
+
+/// The cluster's groups and the calls for them.
+#[derive(Default)]
+pub struct RouteTable {
+    table: RwLock<Table>,
+    calls: Mutex<Calls>,
+}
+
+#[derive(Default)]
+struct Table {
+    groups: BTreeMap<GroupId, Arc<RemoteGroup>>,
+    names: BTreeMap<Arc<str>, GroupId>,
+    /// The cluster's nodes, as the registry has them.
+    nodes: BTreeMap<NodeId, NodeRecord>,
+    open_changes: usize,
+    revision: u64,
+    is_closed: bool,
+}
+
+impl Table {
+    fn insert(&mut self, group: Arc<RemoteGroup>) {
+        self.names.insert(group.status.name.clone(), group.id());
+        self.groups.insert(group.id(), group);
+    }
+}
+
+#[derive(Default)]
+struct Calls {
+    next: u64,
+    connected: BTreeSet<NodeId>,
+    /// Peers that have dropped this node, and have not connected since.
+    removed_by: BTreeSet<NodeId>,
+    waiting: BTreeMap<u64, Waiting>,
+}
+
+struct Waiting {
+    at: NodeId,
+    group: GroupId,
+    answers: mpsc::UnboundedSender<Body>,
+}
+
+/// A call that waits for its answers.
+pub(crate) struct Call<'e> {
+    elsewhere: &'e RouteTable,
+    /// The request's id.
+    pub(crate) id: u64,
+    /// The node that is asked.
+    pub(crate) at: NodeId,
+    /// Ends when no answer can arrive any more.
+    pub(crate) answers: mpsc::UnboundedReceiver<Body>,
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        self.elsewhere.calls().waiting.remove(&self.id);
+    }
+}
+
+impl RouteTable {
+    /// Knows no group yet. Calls count from `first_call`, which must not repeat those of an earlier process.
+    pub fn new(first_call: u64) -> Self {
+        let calls = Calls { next: first_call, ..Calls::default() };
+        Self { table: RwLock::default(), calls: Mutex::new(calls) }
+    }
+
+    fn calls(&self) -> MutexGuard<'_, Calls> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A group of the cluster, wherever its replicas are.
+    pub fn group(&self, group: GroupId) -> Option<Arc<RemoteGroup>> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner).groups.get(&group).cloned()
+    }
+
+    /// The same by its name.
+    pub fn group_named(&self, name: &str) -> Option<Arc<RemoteGroup>> {
+        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        table.groups.get(table.names.get(name)?).cloned()
+    }
+
+    /// Nodes and groups that are not yet as they were asked to be, as far as this node knows.
+    pub fn open_changes(&self) -> usize {
+        self.table.read().unwrap_or_else(PoisonError::into_inner).open_changes
+    }
+
+    /// The cluster's nodes, as the registry had them when this one read it last; none without a registry.
+    pub fn nodes(&self) -> BTreeMap<NodeId, NodeRecord> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner).nodes.clone()
+    }
+
+    /// Whether the registry has removed a node, as far as this one knows.
+    pub(crate) fn has_removed(&self, node: NodeId) -> bool {
+        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        table.nodes.get(&node).is_some_and(|record| record.state == NodeState::Removed)
+    }
+
+    /// The revision of the registry that the names and places are from.
+    pub fn revision(&self) -> u64 {
+        self.table.read().unwrap_or_else(PoisonError::into_inner).revision
+    }
+
+    /// Takes over where the registry places groups. Those that were added since it was read stay.
+    pub(crate) fn learn(&self, registry: &Registry) {
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        if table.is_closed {
+            return;
+        }
+        let mut known = std::mem::take(&mut *table);
+        table.nodes = registry.nodes().clone();
+        (table.open_changes, table.revision) = (registry.open_changes(), registry.revision());
+        let placed = registry.groups().iter().filter(|(id, _)| **id != REGISTRY_GROUP);
+        for (id, record) in placed.filter(|(_, record)| !record.is_removed) {
+            let group = known.groups.remove(id);
+            let group = match group.filter(|group| group.generation == record.generation) {
+                Some(group) => group,
+                earlier => {
+                    let told = earlier.map_or_else(Told::default, |group| *group.told());
+                    Arc::new(RemoteGroup::of(*id, record, told))
+                }
+            };
+            table.insert(group);
+        }
+        for group in known.groups.into_values() {
+            if group.generation > registry.revision() {
+                table.insert(group);
+            }
+        }
+    }
+
+    /// Knows a group that the registry has added with `generation`, and whose replicas are to be on `nodes`.
+    pub fn add(&self, group: GroupId, name: &str, generation: u64, nodes: &BTreeSet<NodeId>) {
+        let members = nodes.iter().map(|node| Member { replica: ReplicaId::NONE, node: *node });
+        let added = RemoteGroup::new(group, name, generation, members.collect(), Told::default());
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        if !table.is_closed && !table.groups.contains_key(&group) {
+            table.insert(Arc::new(added));
+        }
+    }
+
+    /// The node is stopping: from now on it knows no group of others.
+    pub fn close(&self) {
+        let table = Table { is_closed: true, ..Table::default() };
+        *self.table.write().unwrap_or_else(PoisonError::into_inner) = table;
+    }
+
+    /// Begins a call at a node that has a replica of the group, as far as is known; `None` if there is no
+    /// connection to any, or too many calls wait.
+    pub(crate) fn call(&self, group: &RemoteGroup) -> Option<Call<'_>> {
+        let mut calls = self.calls();
+        let at = group.candidate(|node| calls.connected.contains(node))?;
+        if calls.waiting.len() >= CALLS_MAX {
+            return None;
+        }
+        let (sender, answers) = mpsc::unbounded_channel();
+        let id = calls.next;
+        calls.next += 1;
+        calls.waiting.insert(id, Waiting { at, group: group.id(), answers: sender });
+        Some(Call { elsewhere: self, id, at, answers })
+    }
+
+    /// A connection is up, or gone, and answers with it.
+    pub(crate) fn connected(&self, peer: NodeId, is_up: bool) {
+        let mut calls = self.calls();
+        if is_up {
+            calls.connected.insert(peer);
+            calls.removed_by.remove(&peer);
+        } else {
+            calls.connected.remove(&peer);
+            calls.waiting.retain(|_, waiting| waiting.at != peer);
+        }
+    }
+
+    /// A peer has dropped this node. Its connection has ended before.
+    pub(crate) fn removed(&self, by: NodeId) {
+        self.calls().removed_by.insert(by);
+    }
+
+    /// Whether the cluster goes on without this node: peers have said so, and no more are connected than those. Nodes that
+    /// were removed together stay connected.
+    pub fn is_removed(&self) -> bool {
+        let calls = self.calls();
+        !calls.removed_by.is_empty() && calls.removed_by.len() >= calls.connected.len()
+    }
+
+    /// An answer from a peer. One that says that the group is not there is for all calls about it.
+    pub(crate) fn answered(&self, from: NodeId, Envelope { group, body, .. }: Envelope) {
+        let calls = self.calls();
+        let request = match &body {
+            Body::ForwardReply(reply) => reply.request_id,
+            Body::QueryReply(reply) => reply.request_id,
+            _ => {
+                let waiting = calls.waiting.values();
+                for call in waiting.filter(|call| (call.at, call.group) == (from, group)) {
+                    // An Err means that the caller has stopped waiting.
+                    let _ = call.answers.send(body.clone());
+                }
+                return;
+            }
+        };
+        if let Some(call) = calls.waiting.get(&request).filter(|call| call.at == from) {
+            // As above.
+            let _ = call.answers.send(body);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use polyraft_core::wire::message::ForwardReply;
+
+    use super::*;
+
+    const GROUP: GroupId = GroupId::new(7);
+
+    fn node(id: u64) -> NodeId {
+        NodeId::new(id)
+    }
+
+    /// A group on nodes 1 to 3, all connected.
+    fn placed() -> (RouteTable, Arc<RemoteGroup>) {
+        let elsewhere = RouteTable::new(100);
+        elsewhere.add(GROUP, "g", 5, &[1, 2, 3].map(node).into());
+        (1..=3).for_each(|id| elsewhere.connected(node(id), true));
+        let group = elsewhere.group_named("g").expect("it was added");
+        (elsewhere, group)
+    }
+
+    fn envelope(body: Body) -> Envelope {
+        let (from, to) = (ReplicaId::new(9), ReplicaId::NONE);
+        Envelope { group: GROUP, from, to, to_node: node(4), body }
+    }
+
+    #[test]
+    fn the_leader_is_asked_and_without_one_each_node_in_turn() {
+        let (elsewhere, group) = placed();
+        let asked = || elsewhere.call(&group).expect("all are connected").at;
+        assert_eq!(asked(), node(1));
+        group.refused(node(1));
+        assert_eq!(asked(), node(2));
+        group.told_leader(node(2), Term::new(4), Some(node(3)));
+        assert_eq!(asked(), node(3));
+        group.told_leader(node(1), Term::new(3), Some(node(1)));
+        assert_eq!(asked(), node(3), "an older term says nothing");
+        group.told_leader(node(3), Term::new(5), None);
+        assert_eq!(asked(), node(1), "it leads no more");
+    }
+
+    #[test]
+    fn a_call_ends_with_its_connection() {
+        let (elsewhere, group) = placed();
+        let mut call = elsewhere.call(&group).expect("all are connected");
+        elsewhere.connected(node(2), false);
+        assert_eq!(call.answers.try_recv(), Err(mpsc::error::TryRecvError::Empty));
+        elsewhere.connected(node(1), false);
+        assert_eq!(call.answers.try_recv(), Err(mpsc::error::TryRecvError::Disconnected));
+        drop(call);
+        assert_eq!(elsewhere.call(&group).expect("node 3 is connected").at, node(3));
+        elsewhere.connected(node(3), false);
+        assert!(elsewhere.call(&group).is_none());
+    }
+
+    #[test]
+    fn a_node_is_removed_once_most_peers_have_said_so() {
+        let (elsewhere, _) = placed();
+        elsewhere.connected(node(1), false);
+        elsewhere.removed(node(1));
+        assert!(!elsewhere.is_removed(), "two others may not know yet, or know better");
+        elsewhere.connected(node(2), false);
+        elsewhere.removed(node(2));
+        assert!(elsewhere.is_removed(), "node 3 was removed, too");
+        [1, 2].into_iter().for_each(|peer| elsewhere.connected(node(peer), true));
+        [1, 2, 3].into_iter().for_each(|peer| elsewhere.connected(node(peer), false));
+        assert!(!elsewhere.is_removed(), "it was a peer again, and is cut off");
+    }
+
+    #[test]
+    fn answers_reach_the_call_that_they_are_for() {
+        let (elsewhere, group) = placed();
+        let mut calls: Vec<_> = (0..2).map(|_| elsewhere.call(&group).expect("room")).collect();
+        let reply = |request_id| {
+            envelope(Body::ForwardReply(ForwardReply { request_id, results: Vec::new() }))
+        };
+        elsewhere.answered(node(2), reply(calls[0].id));
+        assert!(calls[0].answers.try_recv().is_err(), "node 2 was not asked");
+        elsewhere.answered(node(1), reply(calls[1].id));
+        assert!(calls[0].answers.try_recv().is_err());
+        assert_eq!(calls[1].answers.try_recv(), Ok(reply(calls[1].id).body));
+        elsewhere.answered(node(1), envelope(Body::UnknownGroup));
+        for call in &mut calls {
+            assert_eq!(call.answers.try_recv(), Ok(Body::UnknownGroup));
+        }
+    }
+
+    #[test]
+    fn a_group_that_was_just_added_outlives_an_older_view_of_the_registry() {
+        let (elsewhere, _) = placed();
+        elsewhere.learn(&Registry::default());
+        assert!(elsewhere.group(GROUP).is_some());
+        elsewhere.close();
+        elsewhere.add(GROUP, "g", 5, &BTreeSet::new());
+        assert!(elsewhere.group(GROUP).is_none() && elsewhere.group_named("g").is_none());
+    }
+}

@@ -1,0 +1,17 @@
+//! Disk handle: the state of a node's stores that outlives the log writer and the state flusher.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+
+use crate::disk::lent_log::LogLender;
+
+/// Shared by the actors of one node.
+#[derive(Default)]
+pub(crate) struct DiskHandle {
+    /// Keeps the open journal between two log writers.
+    pub log: Arc<LogLender>,
+    /// Whether a flush waits for room.
+    pub is_state_full: Arc<AtomicBool>,
+    /// Why a store failed, once one has.
+    pub failure: OnceLock<String>,
+}

@@ -1,0 +1,110 @@
+//! Snapshot sessions: the state flusher's part in snapshots, done between two flushes.
+//!
+//! ```text
+//! SnapshotTransfer ─ReadSnapshot→    rows of a group, for a peer ─→ the next chunk
+//! SnapshotTransfer ─ReceiveSnapshot→ a chunk from a peer         ─→ durable beside the state
+//! ```
+//!
+//! The flusher's thread is the only one that writes state. What it reads between two flushes is of one moment,
+//! and no read transaction has to stay open from one chunk to the next: LMDB could reuse no page meanwhile.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use polyraft_core::ids::GroupId;
+use polyraft_core::ports::{Chunk, StateFlush, StateSnapshots, StorageError};
+use polyraft_core::snapshot::sender::SnapshotSender;
+use polyraft_core::time::Moment;
+
+use crate::messages::snapshot::{ReadChunk, SnapshotId};
+
+/// A snapshot that is not asked for within this time is forgotten.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+struct Given {
+    group: GroupId,
+    sender: SnapshotSender,
+    asked: Moment,
+}
+
+/// The snapshots under way.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotSessions {
+    given: BTreeMap<SnapshotId, Given>,
+    /// Groups that receive a snapshot, its number, and since when no more has come: what lies beside their state is
+    /// wanted.
+    taken: BTreeMap<GroupId, (u64, Moment)>,
+}
+
+impl SnapshotSessions {
+    /// A flush is durable: what it changed is sent again.
+    pub fn flushed(&mut self, flushes: &[StateFlush]) {
+        for given in self.given.values_mut() {
+            for flush in flushes.iter().filter(|flush| flush.group == given.group) {
+                given.sender.flushed(flush.writes.keys());
+            }
+        }
+    }
+
+    pub fn read(
+        &mut self,
+        copy: SnapshotId,
+        group: GroupId,
+        is_first: bool,
+        now: Moment,
+        store: &dyn StateSnapshots,
+    ) -> ReadChunk {
+        self.given.retain(|_, given| now.since(given.asked) < IDLE_MAX);
+        if is_first {
+            self.given.insert(copy, Given { group, sender: SnapshotSender::default(), asked: now });
+        }
+        let given = self.given.get_mut(&copy).filter(|given| given.group == group);
+        let given = given.ok_or(StorageError::UnknownGroup { group })?;
+        given.asked = now;
+        let read = given.sender.next(group, store);
+        if !matches!(read, Ok((_, None))) {
+            self.given.remove(&copy);
+        }
+        read
+    }
+
+    /// Whether all that has come of this snapshot lies beside the group's state. What an earlier flusher received may
+    /// have been cleaned up.
+    pub fn has_taken(&self, group: GroupId, copy: u64) -> bool {
+        self.taken.get(&group).is_some_and(|(taken, _)| *taken == copy)
+    }
+
+    /// Keeps a chunk, or clears a piece of what was left before the first. Returns whether to go on clearing.
+    pub fn receive(
+        &mut self,
+        (group, copy): (GroupId, u64),
+        chunk: Option<&Chunk>,
+        now: Moment,
+        store: &dyn StateSnapshots,
+    ) -> Result<bool, StorageError> {
+        self.taken.insert(group, (copy, now));
+        match chunk {
+            Some(chunk) => store.receive(group, chunk).map(|()| false),
+            None => store.clear(group),
+        }
+    }
+
+    /// The group's state was replaced, or its incoming snapshot given up: its outgoing snapshots begin anew, and what
+    /// lies beside it may go.
+    pub fn ended(&mut self, group: GroupId) {
+        self.taken.remove(&group);
+        self.given.retain(|_, given| given.group != group);
+    }
+
+    /// Deletes a piece of what nobody wants any more. Returns whether there may be more.
+    pub fn clean_up(
+        &mut self,
+        now: Moment,
+        store: &dyn StateSnapshots,
+    ) -> Result<bool, StorageError> {
+        self.taken.retain(|_, (_, since)| now.since(*since) < IDLE_MAX);
+        let unwanted = store.leftovers().into_iter().find(|group| !self.taken.contains_key(group));
+        unwanted.map_or(Ok(false), |group| store.clear(group).map(|_| true))
+    }
+}

@@ -1,0 +1,35 @@
+//! Messages to the actor of a link.
+
+use polyraft_core::ports::Lane;
+use polyraft_core::wire::message::Envelope;
+
+use crate::messages::tick::HeartbeatInterval;
+use crate::runtime::address::mailbox;
+use crate::runtime::guard::Kill;
+use crate::runtime::mailbox::messages;
+use crate::runtime::stall::Stall;
+
+messages!(SendEnvelopes, Writable, Connection);
+
+mailbox! {
+    /// The mailbox of a link.
+    LinkMailbox: Connection, HeartbeatInterval, Kill, SendEnvelopes, Stall, Writable
+}
+
+/// Command from groups and batchers: send these to the peer. Offered; if the mailbox is full, forwards
+/// return to their batchers, and the groups of other envelopes get `PeerUnreachable`.
+#[derive(Debug)]
+pub struct SendEnvelopes {
+    /// The messages, in order.
+    pub envelopes: Vec<Envelope>,
+}
+
+/// Fact from the transport: a full lane has room again.
+#[derive(Debug)]
+pub struct Writable(pub(crate) Lane);
+
+/// Fact from the transport: the connection is up, or gone.
+#[derive(Debug)]
+pub struct Connection {
+    pub(crate) up: bool,
+}

@@ -1,0 +1,29 @@
+//! Messages to the reconciler.
+
+use polyraft_core::ids::NodeId;
+use polyraft_core::wire::registry_wire::RegistryFrame;
+
+use crate::runtime::address::mailbox;
+use crate::runtime::guard::Kill;
+use crate::runtime::mailbox::messages;
+use crate::runtime::stall::Stall;
+
+messages!(RegistryArrived, Called);
+
+mailbox! {
+    /// The mailbox of the reconciler.
+    ReconcilerMailbox: Called, Kill, RegistryArrived, Stall
+}
+
+/// Fact from a link: a message about the registry. Offered; what is lost is asked for again.
+#[derive(Debug)]
+pub struct RegistryArrived {
+    /// The authenticated sender.
+    pub from: NodeId,
+    /// The message.
+    pub frame: RegistryFrame,
+}
+
+/// To the reconciler, from the transport: another node has said something about this one. Offered; the next pass finds
+/// it too.
+pub struct Called;

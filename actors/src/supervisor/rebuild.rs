@@ -1,0 +1,383 @@
+//! Rebuild: starts one group's three actors from storage.
+//!
+//! ```text
+//! end the old ones → OpenState (behind their flushes) → Restore (behind their appends)
+//!     → Replica → Applier, Group, Batcher → registered, published
+//! ```
+//!
+//! Promise: nothing of an earlier incarnation can change the state or the log after a new incarnation has read
+//! them: both reads queue behind whatever the earlier one left with the flusher and the log writer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyraft_core::apply::executor::Executor;
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
+use polyraft_core::cluster::registry::machine::RegistryMachine;
+use polyraft_core::entry::CompactionPoint;
+use polyraft_core::failpoint::{self, Step};
+use polyraft_core::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
+use polyraft_core::ports::{
+    Cut, GroupAppend, GroupIdentity, GroupState, RestoredLog, StorageError,
+};
+use polyraft_core::raft::replica::{Replica, ReplicaConfig};
+use polyraft_core::status::GroupStatus;
+use tokio::sync::oneshot;
+
+use crate::apply::machine_lease::MachineLease;
+use crate::apply::scheduler::ApplyScheduler;
+use crate::directory::{GroupAddrs, GroupCell};
+use crate::group::applier::{Applier, ApplierPorts};
+use crate::group::batcher::{Batcher, BatcherPorts};
+use crate::group::{Group, GroupPorts, GroupReplica};
+use crate::messages::disk::{CreateGroup, OpenState, RemoveState, Restore};
+use crate::messages::group::{BatcherMail, GroupMail};
+use crate::messages::snapshot::InstallSnapshot;
+use crate::messages::tick::RegisterGroup;
+use crate::node::node_parts::{FaultCollectorMailbox, NodeActors, NodeParts};
+use crate::proposals::proposal_trace::TraceOutlet;
+use crate::runtime::address::Address;
+use crate::runtime::guard::DownGuard;
+use crate::runtime::inbox::OwnInbox;
+use crate::runtime::mailbox::{ActorKind, deliver_fact};
+use crate::runtime::next_tick::NextTick;
+use crate::runtime::spawner::{Place, Prepared, prepare};
+
+/// How often a rebuild checks whether the earlier incarnation's actors are gone.
+const GONE_POLL: Duration = Duration::from_millis(1);
+
+/// Why a group has no new incarnation.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RebuildError {
+    /// The log writer, the flusher or the supervisor died meanwhile: try again.
+    #[error("interrupted by the death of another actor")]
+    Interrupted,
+    /// What is on disk cannot be used.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// What is on disk contradicts itself.
+    #[error("the log and the state do not fit together: {0}")]
+    Inconsistent(String),
+}
+
+impl RebuildError {
+    /// Whether the group's data is damaged.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Interrupted => false,
+            Self::Storage(error) => error.is_damage(),
+            Self::Inconsistent(_) => true,
+        }
+    }
+}
+
+/// A snapshot that was received, to be installed between two incarnations.
+#[derive(Debug, Clone)]
+pub(crate) struct Installation {
+    /// Its number.
+    pub copy: u64,
+    pub cut: Cut,
+    /// Set if the snapshot creates the replica.
+    pub create: Option<GroupIdentity>,
+}
+
+/// Ends the group's earlier incarnation, if any, and starts the next one: from a snapshot if there is one that is
+/// ahead, whose last entry is then returned.
+pub(crate) async fn rebuild(
+    parts: Arc<NodeParts>,
+    actors: NodeActors,
+    cell: Arc<GroupCell>,
+    group: GroupId,
+    incarnation: Incarnation,
+    collector: Address<dyn FaultCollectorMailbox>,
+    snapshot: Option<Installation>,
+) -> Result<Option<LogIndex>, RebuildError> {
+    cell.retire();
+    // Also those that an earlier supervisor ended and did not live to see gone.
+    while !cell.are_retired_gone() {
+        tokio::time::sleep(GONE_POLL).await;
+    }
+    let create = snapshot.as_ref().and_then(|snapshot| snapshot.create.clone());
+    let mut installed = None;
+    if let Some(Installation { copy, cut, .. }) = snapshot
+        && cut.applied > cell.status().commit
+    {
+        installed = Some(cut.applied);
+        install(&actors, group, copy, cut).await?;
+    }
+    let state = open_state(&actors, group).await?;
+    if let Some(cut) = state.cut() {
+        begin_log_at(&actors, group, cut, create).await?;
+        cell.mark_stored();
+    }
+    failpoint::hit(Step::GroupRestore).map_err(StorageError::from)?;
+    let restored = restore(&actors, group, &*state).await?;
+    failpoint::pass(Step::GroupRestored);
+    let mut replica = replica(&parts, group, restored, &*state)?;
+    if cell.has_run() {
+        replica.resume(&cell.status());
+    }
+    // Those that die after this will find the new incarnation in its cell, and be replaced there.
+    if !actors.are_all_alive() {
+        return Err(RebuildError::Interrupted);
+    }
+    let start = GroupStart { parts, actors, cell, group, incarnation, collector };
+    start.start_actors(replica, state);
+    Ok(installed)
+}
+
+/// Deletes all that a group stored, once its actors are gone: its log last, by which the next start would still know
+/// of it.
+pub(crate) async fn remove(
+    actors: &NodeActors,
+    cell: &GroupCell,
+    group: GroupId,
+    replica: ReplicaId,
+) -> Result<(), RebuildError> {
+    while !cell.are_retired_gone() {
+        tokio::time::sleep(GONE_POLL).await;
+    }
+    let (reply, removed) = oneshot::channel();
+    deliver_fact(&actors.flusher, RemoveState { group, reply });
+    removed.await.map_err(|_| RebuildError::Interrupted)??;
+    let (reply, written) = oneshot::channel();
+    let append = GroupAppend::removal(group, replica);
+    deliver_fact(&actors.log_writer, CreateGroup { append, reply });
+    Ok(written.await.map_err(|_| RebuildError::Interrupted)??)
+}
+
+async fn install(
+    actors: &NodeActors,
+    group: GroupId,
+    copy: u64,
+    cut: Cut,
+) -> Result<(), RebuildError> {
+    let (reply, installed) = oneshot::channel();
+    deliver_fact(&actors.flusher, InstallSnapshot { group, copy, cut, reply });
+    Ok(installed.await.map_err(|_| RebuildError::Interrupted)??)
+}
+
+/// The log of a group whose state came from a snapshot begins behind its cut, unless it reaches further. To say
+/// so twice is harmless.
+async fn begin_log_at(
+    actors: &NodeActors,
+    group: GroupId,
+    cut: Cut,
+    create: Option<GroupIdentity>,
+) -> Result<(), RebuildError> {
+    let (reply, written) = oneshot::channel();
+    let append = GroupAppend {
+        create,
+        configuration: Some(cut.configuration),
+        compact: Some(CompactionPoint { index: cut.applied, term: cut.term }),
+        ..GroupAppend::empty(group)
+    };
+    deliver_fact(&actors.log_writer, CreateGroup { append, reply });
+    Ok(written.await.map_err(|_| RebuildError::Interrupted)??)
+}
+
+async fn open_state(
+    actors: &NodeActors,
+    group: GroupId,
+) -> Result<Box<dyn GroupState>, RebuildError> {
+    let (reply, opened) = oneshot::channel();
+    deliver_fact(&actors.flusher, OpenState { group, reply });
+    Ok(opened.await.map_err(|_| RebuildError::Interrupted)??)
+}
+
+async fn restore(
+    actors: &NodeActors,
+    group: GroupId,
+    state: &dyn GroupState,
+) -> Result<RestoredLog, RebuildError> {
+    let (reply, restored) = oneshot::channel();
+    let applied = state.durable_applied();
+    deliver_fact(&actors.log_writer, Restore { group, applied, reply });
+    Ok(restored.await.map_err(|_| RebuildError::Interrupted)??)
+}
+
+fn replica(
+    parts: &NodeParts,
+    group: GroupId,
+    restored: RestoredLog,
+    state: &dyn GroupState,
+) -> Result<GroupReplica, RebuildError> {
+    let applied = state.durable_applied();
+    if applied < restored.compacted.index || applied > restored.last {
+        let (from, to) = (restored.compacted.index, restored.last);
+        let what = format!("applied {applied} is not within the log ({from}, {to}]");
+        return Err(RebuildError::Inconsistent(what));
+    }
+    let settings = &parts.settings;
+    let config = ReplicaConfig {
+        group,
+        election_ticks: settings.election_ticks,
+        heartbeat_ticks: settings.heartbeat_ticks,
+        seed: parts.entropy.next_u64(),
+        tail_bytes_max: settings.tail_bytes_max,
+        apply_in_flight_bytes_max: settings.apply_in_flight_bytes_max,
+        apply_backlog_bytes_max: settings.apply_backlog_bytes_max,
+        append_in_flight_bytes_max: settings.append_in_flight_bytes_max,
+        retention: settings.retention,
+        read_lease: settings.read_lease,
+        stands_first: campaigns_first(&restored, group),
+    };
+    Replica::new(config, restored, applied)
+        .map_err(|error| RebuildError::Inconsistent(error.to_string()))
+}
+
+/// Spreads first leaders over the members: the group's id picks one.
+fn campaigns_first(restored: &RestoredLog, group: GroupId) -> bool {
+    let voters = &restored.configuration.voters;
+    let len = voters.len().max(1) as u64;
+    voters.get((group.get() % len) as usize) == Some(&restored.identity.replica)
+}
+
+/// What the three actors of one incarnation share.
+struct GroupStart {
+    parts: Arc<NodeParts>,
+    actors: NodeActors,
+    cell: Arc<GroupCell>,
+    group: GroupId,
+    incarnation: Incarnation,
+    collector: Address<dyn FaultCollectorMailbox>,
+}
+
+impl GroupStart {
+    /// The three know each other, so their addresses are made before any of them starts.
+    fn start_actors(self, replica: GroupReplica, state: Box<dyn GroupState>) {
+        let group = prepare::<Group>(ActorKind::Group);
+        let batcher = prepare::<Batcher>(ActorKind::Batcher);
+        let applier = prepare::<Applier>(ActorKind::Applier);
+        let (group_inbox, batcher_inbox) = (OwnInbox::default(), OwnInbox::default());
+        let identity = (self.group, self.incarnation);
+        let addrs = GroupAddrs {
+            group_inbox: group_inbox.address(),
+            batcher_inbox: batcher_inbox.address(),
+            group: group.addr.clone().into(),
+            batcher: batcher.addr.clone().into(),
+            applier: applier.addr.clone().into(),
+            next_tick: Arc::new(NextTick::new(self.group, self.parts.slots.ticks.clone())),
+            desk: ApplyScheduler::new(identity, &*state, self.parts.settings.applier),
+            machine: MachineLease::default(),
+        };
+        self.start_applier(applier, &addrs, state, &replica.status());
+        self.start_batcher(batcher, batcher_inbox, &addrs);
+        self.start_group(group, group_inbox, &addrs, replica);
+        let to = addrs.group.recipient();
+        let next = addrs.next_tick.clone();
+        let register = RegisterGroup { group: self.group, to, next };
+        deliver_fact(&self.actors.tick, register);
+        self.cell.set_addrs(Some(addrs));
+    }
+
+    fn guard(&self, actor: ActorKind) -> DownGuard {
+        let down = self.collector.recipient();
+        DownGuard::new(actor, Some(self.group), self.incarnation, down)
+    }
+
+    fn start_applier(
+        &self,
+        prepared: Prepared<Applier>,
+        addrs: &GroupAddrs,
+        state: Box<dyn GroupState>,
+        restored: &GroupStatus,
+    ) {
+        let (last, fence) =
+            (restored.last, self.parts.fencing.of_replica(self.group, restored.replica));
+        let (parts, group, guard) =
+            (self.parts.clone(), self.group, self.guard(ActorKind::Applier));
+        let (name, lease) = (self.cell.status().name, addrs.machine.clone());
+        let ports = ApplierPorts {
+            workers: parts.workers.clone(),
+            clock: parts.clock.clone(),
+            flusher: self.actors.flusher.clone().recipient(),
+            cell: self.cell.clone(),
+            applied: addrs.group.recipient(),
+            failed: self.collector.recipient(),
+            metrics: parts.slots.metrics.clone(),
+        };
+        let scheduler = addrs.desk.clone();
+        prepared.start(&*self.parts.spawner, Place::Shard(group), move |ctx| {
+            let machine = match group {
+                REGISTRY_GROUP => Box::new(RegistryMachine::default()),
+                _ => (parts.machine)(group, &name),
+            };
+            let executor = Executor::new(group, lease.lend(machine), state).behind_log(last, fence);
+            Applier::new(scheduler, executor, ports, guard, ctx)
+        });
+    }
+
+    fn start_batcher(
+        &self,
+        prepared: Prepared<Batcher>,
+        inbox: OwnInbox<BatcherMail>,
+        addrs: &GroupAddrs,
+    ) {
+        let (parts, group, guard) =
+            (self.parts.clone(), self.group, self.guard(ActorKind::Batcher));
+        let ports = BatcherPorts {
+            group: addrs.group_inbox.clone(),
+            hold: addrs.applier.recipient(),
+            directory: parts.directory.clone(),
+            cell: self.cell.clone(),
+            clock: parts.clock.clone(),
+            traces: self.traces(),
+            batching: parts.new_batching(),
+            compression: parts.settings.compression,
+            metrics: parts.slots.metrics.clone(),
+        };
+        prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {
+            let first_request = parts.entropy.next_u64() >> 1;
+            Batcher::new(group, parts.batching(), ports, inbox, first_request, guard)
+        });
+    }
+
+    fn traces(&self) -> Option<TraceOutlet> {
+        let parts = &self.parts;
+        parts.traces.clone().map(|sink| TraceOutlet {
+            sink,
+            clock: parts.clock.clone(),
+            node: parts.node,
+            group: self.group,
+        })
+    }
+
+    fn start_group(
+        &self,
+        prepared: Prepared<Group>,
+        inbox: OwnInbox<GroupMail>,
+        addrs: &GroupAddrs,
+        replica: GroupReplica,
+    ) {
+        let (parts, group, guard) = (self.parts.clone(), self.group, self.guard(ActorKind::Group));
+        let ports = GroupPorts {
+            log: self.actors.appends.clone(),
+            reader: self.actors.reader.clone(),
+            workers: parts.workers.clone(),
+            clock: parts.clock.clone(),
+            log_progress: parts.log_progress.clone(),
+            next_tick: addrs.next_tick.clone(),
+            desk: addrs.desk.clone(),
+            directory: parts.directory.clone(),
+            log_share: parts.settings.log_share,
+            cell: self.cell.clone(),
+            leader_changed: addrs.batcher.recipient(),
+            refused: addrs.batcher.recipient(),
+            failed: self.collector.recipient(),
+            stale: Some(self.collector.recipient()),
+            metrics: parts.slots.metrics.clone(),
+        };
+        prepared.start(&*self.parts.spawner, Place::Shard(group), move |_| {
+            Group::new(
+                (parts.node, group),
+                replica,
+                ports,
+                inbox,
+                parts.settings.read_deadline,
+                guard,
+            )
+        });
+    }
+}

@@ -1,0 +1,28 @@
+//! Cluster version: which commands and formats every node of a cluster understands.
+//!
+//! ```text
+//! node heartbeats announce what each node supports ─all members→ RaiseVersion → registry → every node's map and data directory
+//! ```
+//!
+//! An older node faults on a command that it does not know, and drops unknown fields. So each new command, and each
+//! change of what `apply` does, takes the next version and waits until the cluster has it.
+//!
+//! | version | adds |
+//! |---|---|
+//! | 0 | release 0.1.0, whose nodes announce nothing |
+//! | 1 | the registry, compressed batches, etcd's leases and users |
+//! | 2 | the history of starts, surveys, checked changes that can be forced and cancelled |
+//! | 3 | long keys, long messages, the limits in etcd's commands |
+//! | 4 | etcd's tokens stay out of the log, large values have head rows, very large leases end in steps |
+//!
+//! Promise: the registry's version never falls. From version 2 on, nodes of an earlier one neither start on a member's
+//! data directory nor connect.
+
+/// The version that brought the registry and compressed batches.
+pub const WITH_REGISTRY: u32 = 1;
+/// The version that brought the history of starts, surveys and checked changes.
+pub const WITH_CHECKS: u32 = 2;
+/// The version that brought long keys and long messages.
+pub const WITH_LONG_KEYS: u32 = 3;
+/// The newest version that this build supports.
+pub const NEWEST: u32 = 4;

@@ -1,0 +1,292 @@
+//! Health: which nodes run, and which groups lack replicas or a quorum, from what the nodes say that they have.
+//!
+//! ```text
+//! Inventory of each node that answers ─┐
+//! Registry, however old, if any ───────┴→ ClusterHealth ─→ status, alerts, checks (`risk`)
+//! ```
+//!
+//! The registry says where replicas should be; only their nodes know whether they serve. So this needs no quorum.
+//!
+//! Promise: a voter counts as live only if its own node says so, or runs a version that cannot be asked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::cluster_version::WITH_CHECKS;
+use crate::cluster::reconciler::LAG_MAX;
+use crate::cluster::registry::{
+    GroupRecord, NodeState, REGISTRY_GROUP, REGISTRY_NAME, Registry, ReplicaState,
+};
+use crate::entry::Member;
+use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
+use crate::status::{GroupStatus, Health, Role};
+
+/// What one node has.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Inventory {
+    /// The peers that it is connected to.
+    pub connected: BTreeSet<NodeId>,
+    /// Whether its configuration names no other node.
+    pub would_bootstrap: bool,
+    /// Its replicas.
+    pub replicas: BTreeMap<GroupId, HeldReplica>,
+}
+
+/// One replica, as its node sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldReplica {
+    /// Its id.
+    pub replica: ReplicaId,
+    /// Whether it is in service.
+    pub serves: bool,
+    /// The term in which it leads, if it does.
+    pub leads_in: Option<Term>,
+    /// The last entry that it knows to be committed.
+    pub commit: LogIndex,
+    /// The index of the configuration in force there.
+    pub configuration: LogIndex,
+    /// The voters of that configuration.
+    pub voters: Vec<Member>,
+    /// Those before, while it is a joint one.
+    pub voters_outgoing: Vec<Member>,
+}
+
+impl From<&GroupStatus> for HeldReplica {
+    fn from(status: &GroupStatus) -> Self {
+        let configuration = &status.configuration;
+        let among = |ids: &[ReplicaId]| {
+            configuration.members.iter().copied().filter(|m| ids.contains(&m.replica)).collect()
+        };
+        let serves = status.health == Health::Healthy;
+        Self {
+            replica: status.replica,
+            serves,
+            leads_in: (serves && status.role == Role::Leader).then_some(status.term),
+            commit: status.commit,
+            configuration: configuration.index,
+            voters: among(&configuration.voters),
+            voters_outgoing: among(&configuration.voters_outgoing),
+        }
+    }
+}
+
+/// What a node has gathered about its cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Survey {
+    /// The node that has asked.
+    pub node: NodeId,
+    /// Whether it belongs to a cluster: a node with an empty directory may know nothing yet, and a fenced one knows the past.
+    pub has_joined: bool,
+    /// The newest registry that it has.
+    pub registry: Option<Arc<Registry>>,
+    /// Whether a quorum has confirmed that just now.
+    pub is_confirmed: bool,
+    /// Since a quorum confirmed it last.
+    pub age: Option<Duration>,
+    /// The nodes that it knows of without the registry, itself included.
+    pub known: BTreeSet<NodeId>,
+    /// The connected ones, each with the cluster version that it has announced, if it has.
+    pub versions: BTreeMap<NodeId, Option<u32>>,
+    /// Peers that it refuses because they came with an empty directory.
+    pub new_disks: BTreeSet<NodeId>,
+    /// What the nodes have answered, itself included.
+    pub inventories: BTreeMap<NodeId, Inventory>,
+    /// The names of its own groups.
+    pub names: BTreeMap<GroupId, Arc<str>>,
+}
+
+/// A cluster as one of its nodes sees it at one moment.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ClusterHealth {
+    /// The newest registry that the node has, confirmed or not; `None` if it has none.
+    pub registry: Option<Arc<Registry>>,
+    /// Whether a quorum confirmed that registry during this survey.
+    pub is_confirmed: bool,
+    /// Since a quorum confirmed it last; `None` if none has since the node started.
+    pub age: Option<Duration>,
+    /// Every node that has not been removed.
+    pub nodes: BTreeMap<NodeId, NodeHealth>,
+    /// Every group that has not been removed, the registry's own included.
+    pub groups: BTreeMap<GroupId, GroupHealth>,
+    /// The node that has asked, if it does not know its cluster yet.
+    pub(super) outsider: Option<NodeId>,
+}
+
+/// One node.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct NodeHealth {
+    /// Whether it is connected to the node that has asked, or to one that has answered.
+    pub is_up: bool,
+    /// The newest cluster version that it supports, if it is connected and has said.
+    pub version: Option<u32>,
+    /// Groups that it leads, without the registry.
+    pub leads: usize,
+    /// Whether its configuration has no `join` and lists no other node although the cluster has some. With an empty
+    /// directory, and out of their reach, it would found a second cluster.
+    pub would_bootstrap: bool,
+    /// Whether it came back with an empty directory and has not been taken back. That waits for as long as one of its
+    /// groups has no quorum without it.
+    pub has_new_disk: bool,
+    /// Whether it has answered this survey, or cannot be asked. A link outlasts a killed node by seconds.
+    pub has_answered: bool,
+}
+
+/// One group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupHealth {
+    /// Its name; its id in digits if the node does not know the name.
+    pub name: String,
+    /// The node that leads it, if one of those that have answered does.
+    pub leader: Option<NodeId>,
+    /// The nodes that it is to be on.
+    pub asked: BTreeSet<NodeId>,
+    /// The nodes whose replicas vote.
+    pub voters: BTreeSet<NodeId>,
+    /// Those of them that serve and have caught up.
+    pub live: BTreeSet<NodeId>,
+    /// Whether most voters serve.
+    pub has_quorum: bool,
+    /// Each set of replicas of which a majority is needed now, with whether each is live.
+    pub(super) quorums: Vec<Vec<(NodeId, bool)>>,
+    /// The same of the replicas that an open change makes the voters, which it may do at any moment.
+    pub(super) next_quorum: Vec<(NodeId, bool)>,
+}
+
+impl GroupHealth {
+    /// Whether it has fewer live voters than it is to have.
+    pub fn lacks_replicas(&self) -> bool {
+        self.live.len() < self.asked.len()
+    }
+}
+
+impl From<Survey> for ClusterHealth {
+    fn from(survey: Survey) -> Self {
+        let mut groups = BTreeMap::new();
+        match &survey.registry {
+            Some(registry) if registry.unregistered().is_none() => {
+                let kept = registry.groups().iter().filter(|(_, record)| !record.is_removed);
+                groups.extend(kept.map(|(id, record)| (*id, survey.group(*id, Some(record)))));
+            }
+            _ => {
+                let held = survey.inventories.values().flat_map(|node| node.replicas.keys());
+                let held: BTreeSet<GroupId> = held.copied().collect();
+                groups.extend(held.into_iter().map(|id| (id, survey.group(id, None))));
+            }
+        }
+        let mut nodes = survey.nodes();
+        let led = groups.iter().filter(|(id, _)| **id != REGISTRY_GROUP);
+        for leader in led.filter_map(|(_, group)| group.leader) {
+            nodes.entry(leader).and_modify(|node| node.leads += 1);
+        }
+        let Survey { registry, is_confirmed, age, node, has_joined, .. } = survey;
+        Self { registry, is_confirmed, age, nodes, groups, outsider: (!has_joined).then_some(node) }
+    }
+}
+
+impl Survey {
+    fn nodes(&self) -> BTreeMap<NodeId, NodeHealth> {
+        let ids: BTreeSet<NodeId> = match &self.registry {
+            Some(registry) => {
+                let kept = registry.nodes().iter().filter(|(_, n)| n.state != NodeState::Removed);
+                kept.map(|(id, _)| *id).collect()
+            }
+            None => self.known.clone(),
+        };
+        let health = |node: NodeId| {
+            let is_seen = self.inventories.values().any(|other| other.connected.contains(&node));
+            // A node with a new disk is connected to other such nodes, and to those that are new.
+            let has_new_disk = self.new_disks.contains(&node);
+            let is_alone = self.inventories.get(&node).is_some_and(|own| own.would_bootstrap);
+            NodeHealth {
+                is_up: node == self.node || is_seen && !has_new_disk,
+                version: self.versions.get(&node).copied().flatten(),
+                leads: 0,
+                would_bootstrap: is_alone && ids.len() > 1,
+                has_new_disk,
+                has_answered: self.inventories.contains_key(&node) || self.is_older(node),
+            }
+        };
+        ids.iter().map(|node| (*node, health(*node))).collect()
+    }
+
+    /// Whether a node is connected, and runs a version that cannot be asked.
+    fn is_older(&self, node: NodeId) -> bool {
+        self.versions.get(&node).is_some_and(|version| version.is_some_and(|v| v < WITH_CHECKS))
+    }
+
+    /// The replicas of a group that nodes have reported, but for those that the registry has given up or never known.
+    fn held(&self, group: GroupId, record: Option<&GroupRecord>) -> BTreeMap<NodeId, &HeldReplica> {
+        let is_given_up = |node: NodeId, held: &HeldReplica| {
+            record.is_some_and(|record| match record.replicas.get(&held.replica) {
+                Some(known) => known.node != node || known.state == ReplicaState::Retired,
+                // An old registry does not know the latest replicas.
+                None => self.is_confirmed,
+            })
+        };
+        let all = self.inventories.iter();
+        let held =
+            all.filter_map(|(node, inventory)| Some((*node, inventory.replicas.get(&group)?)));
+        held.filter(|(node, held)| !is_given_up(*node, held)).collect()
+    }
+
+    fn group(&self, group: GroupId, record: Option<&GroupRecord>) -> GroupHealth {
+        let held = self.held(group, record);
+        let told = held.values().filter(|held| !held.voters.is_empty());
+        let newest = told.max_by_key(|held| held.configuration);
+        let desired = members(record, |state| state == ReplicaState::Wished);
+        let sets = match newest {
+            Some(newest) => vec![newest.voters.clone(), newest.voters_outgoing.clone()],
+            None => vec![members(record, |state| state != ReplicaState::Retired)],
+        };
+        let commit = held.values().map(|held| held.commit.get()).max().unwrap_or(0);
+        let serving = |member: &Member| {
+            held.get(&member.node).filter(|held| held.serves && held.replica == member.replica)
+        };
+        // A voter that has yet to learn the newest configuration counts on the voters before it.
+        let is_current = |held: &&HeldReplica| {
+            newest.is_some_and(|newest| newest.configuration == held.configuration)
+                && held.commit.get().saturating_add(LAG_MAX) >= commit
+        };
+        let is_live = |m: &Member| serving(m).is_some_and(is_current) || self.is_older(m.node);
+        let judged = |set: &Vec<Member>| set.iter().map(|m| (m.node, is_live(m))).collect();
+        let is_most = |set: &Vec<Member>| {
+            let serve = set.iter().filter(|m| serving(m).is_some() || self.is_older(m.node));
+            serve.count() * 2 > set.len()
+        };
+        let sets = || sets.iter().filter(|set| !set.is_empty());
+        let voters: BTreeSet<NodeId> = sets().flatten().map(|member| member.node).collect();
+        let leaders = held.iter().filter_map(|(node, held)| Some((held.leads_in?, *node)));
+        let asked = self.registry.as_ref().zip(record).map(|(all, record)| all.nodes_of(record));
+        let is_changing = record.is_some_and(|record| !record.is_settled);
+        GroupHealth {
+            name: self.name(group, record),
+            leader: leaders.max().map(|(_, node)| node),
+            asked: asked.unwrap_or_else(|| voters.clone()),
+            live: sets().flatten().filter(|m| is_live(m)).map(|member| member.node).collect(),
+            has_quorum: !voters.is_empty() && sets().all(is_most),
+            voters,
+            quorums: sets().map(judged).collect(),
+            next_quorum: if is_changing { judged(&desired) } else { Vec::new() },
+        }
+    }
+
+    fn name(&self, group: GroupId, record: Option<&GroupRecord>) -> String {
+        match (record, self.names.get(&group)) {
+            (Some(record), _) => record.name.clone(),
+            _ if group == REGISTRY_GROUP => REGISTRY_NAME.to_owned(),
+            (None, Some(name)) => name.to_string(),
+            (None, None) => group.to_string(),
+        }
+    }
+}
+
+/// The replicas of a record that are in one of these states.
+fn members(record: Option<&GroupRecord>, is_in: impl Fn(ReplicaState) -> bool) -> Vec<Member> {
+    let replicas = record.into_iter().flat_map(|record| &record.replicas);
+    let replicas = replicas.filter(|(_, replica)| is_in(replica.state));
+    replicas.map(|(id, replica)| Member { replica: *id, node: replica.node }).collect()
+}

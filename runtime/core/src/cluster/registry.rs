@@ -1,0 +1,660 @@
+//! Registry: which nodes and groups a cluster has, and which replicas it should have.
+//!
+//! ```text
+//! Command ─apply→ Registry ─→ records of nodes and groups ─read by→ every node's reconciler
+//!          (in the order of the registry group's log)
+//! ```
+//!
+//! The registry holds only the desired state. Who votes in a group is decided by that group's own log, and the reconciler of its
+//! leader makes it so; then it says [`Command::Settle`], and replicas that are no longer desired are retired.
+//!
+//! Promise: a replica's id belongs to one node and one data directory, and is never given again. A replica
+//! that is retired stays retired, until its node has deleted it or its directory is void.
+//! Not here: what a node does about it ([`crate::cluster::reconciler`]); bytes ([`codec`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::cluster::cluster_version::{WITH_CHECKS, WITH_REGISTRY};
+use crate::cluster::risk::{self, Risk};
+use crate::entry::Member;
+use crate::ids::{GroupId, NodeId, ReplicaId};
+
+pub mod codec;
+pub mod machine;
+
+/// The registry's own group.
+pub const REGISTRY_GROUP: GroupId = GroupId::new(u64::MAX);
+/// Its name. Names that start like this are refused for all others.
+pub const REGISTRY_NAME: &str = "__meta";
+/// The replica that the registry is bootstrapped with. Configured groups number their members from 101.
+pub const FIRST_REPLICA: ReplicaId = ReplicaId::new(1_001);
+/// The first group that the registry numbers itself: far from what people write in files.
+pub const FIRST_GROUP: GroupId = GroupId::new(1 << 32);
+/// Most replicas that one group may have.
+pub const REPLICAS_MAX: usize = 7;
+/// Longest address of a node, in bytes.
+pub const ADDRESS_BYTES_MAX: usize = 261;
+/// Longest name of a group, in bytes.
+pub const NAME_BYTES_MAX: usize = 255;
+
+/// The nodes that a group is to have replicas on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Placement {
+    /// Every node, but at most [`REPLICAS_MAX`].
+    Everywhere,
+    /// These.
+    Nodes(BTreeSet<NodeId>),
+}
+
+/// How far a node belongs to the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum NodeState {
+    /// It does.
+    #[default]
+    Member,
+    /// It keeps its replicas, and leads nothing if others can.
+    Draining,
+    /// Its replicas go elsewhere.
+    Leaving,
+    /// It has none left, and its id never returns.
+    Removed,
+}
+
+/// One node.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct NodeRecord {
+    /// Where its peers reach it.
+    pub address: String,
+    /// The number of its data directory; 0 before it has shown one, or if that is void.
+    pub data: u64,
+    /// Whether it belongs to the cluster.
+    pub state: NodeState,
+    /// Whether the registry knows the groups that it stored before.
+    pub has_registered: bool,
+    /// The revision that changed this record last.
+    pub generation: u64,
+}
+
+impl NodeRecord {
+    /// Whether it has yet to join and say what it stores, or to leave.
+    pub fn is_changing(&self) -> bool {
+        let has_joined = self.data != 0 && self.has_registered;
+        self.state == NodeState::Leaving || self.is_member() && !has_joined
+    }
+
+    /// Whether replicas that it has may stay.
+    pub fn is_member(&self) -> bool {
+        matches!(self.state, NodeState::Member | NodeState::Draining)
+    }
+}
+
+/// The desired state of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplicaState {
+    /// It is to vote.
+    Wished,
+    /// It is to leave its group's configuration.
+    Leaving,
+    /// It has left, or is damaged, for good: its node deletes it.
+    Retired,
+}
+
+/// One replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplicaRecord {
+    /// Its node.
+    pub node: NodeId,
+    /// The data directory that it belongs to. In any other it is lost.
+    pub data: u64,
+    /// Its desired state.
+    pub state: ReplicaState,
+    /// The node that offers it a snapshot of the group's state, once the group has taken it in.
+    pub donor: Option<NodeId>,
+}
+
+/// One group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GroupRecord {
+    /// Its name.
+    pub name: String,
+    /// Where it is to be.
+    pub placement: Placement,
+    /// The members that create it, each once. Empty for a group that existed before the registry.
+    pub first: Vec<Member>,
+    /// Its replicas, until they are deleted.
+    pub replicas: BTreeMap<ReplicaId, ReplicaRecord>,
+    /// Whether all of it is to be deleted.
+    pub is_removed: bool,
+    /// Whether its voters are the desired ones, as its leader said last.
+    pub is_settled: bool,
+    /// The revision that changed this record last.
+    pub generation: u64,
+}
+
+impl GroupRecord {
+    /// The replicas that are to vote.
+    pub fn wished(&self) -> BTreeSet<ReplicaId> {
+        let desired = self.replicas.iter().filter(|(_, r)| r.state == ReplicaState::Wished);
+        desired.map(|(id, _)| *id).collect()
+    }
+
+    /// The nodes that they are on.
+    pub fn wished_nodes(&self) -> BTreeSet<NodeId> {
+        let desired = self.replicas.values().filter(|r| r.state == ReplicaState::Wished);
+        desired.map(|replica| replica.node).collect()
+    }
+}
+
+/// A group as a node stored it before the cluster had a registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredGroup {
+    /// The group.
+    pub group: GroupId,
+    /// Its name.
+    pub name: String,
+    /// Its members.
+    pub members: Vec<Member>,
+    /// Whether it is meant for every node.
+    pub is_everywhere: bool,
+}
+
+/// A change that can cost data or a quorum, and is checked first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// A node leaves for good; its replicas go to other nodes.
+    RemoveNode {
+        /// The node.
+        node: NodeId,
+        /// Whether it will never answer: its data is given up at once.
+        is_dead: bool,
+    },
+    /// A group goes to other nodes.
+    MoveGroup {
+        /// The group.
+        group: GroupId,
+        /// Where.
+        placement: Placement,
+    },
+}
+
+/// The last change of a group, until it is carried out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct OpenChange {
+    /// Where the group was to be before.
+    pub(crate) before: Placement,
+    /// The node whose removal caused it; `None` for a move.
+    pub(crate) removal: Option<NodeId>,
+    /// Whether it may leave the group with fewer live voters than are asked for.
+    pub(crate) is_forced: bool,
+}
+
+/// A change of the registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Command {
+    /// The first one: the nodes that agreed to the bootstrapping node, with their addresses and data directories.
+    Found {
+        /// The node that has the registry's first replica.
+        founder: NodeId,
+        /// All nodes, the bootstrapping node included.
+        nodes: BTreeMap<NodeId, String>,
+    },
+    /// A node may join, or lives at another address.
+    AddNode {
+        /// The node.
+        node: NodeId,
+        /// Where it is reached.
+        address: String,
+    },
+    /// A node has shown its data directory.
+    JoinNode {
+        /// The node.
+        node: NodeId,
+        /// Its directory's number.
+        data: u64,
+        /// The directory that is known to be lost, or 0.
+        replaces: u64,
+    },
+    /// A node is to lead nothing, or may lead again.
+    DrainNode {
+        /// The node.
+        node: NodeId,
+        /// Which of the two.
+        is_draining: bool,
+    },
+    /// A node is to leave for good.
+    RemoveNode {
+        /// The node.
+        node: NodeId,
+        /// Whether it will never answer: its directory is void at once.
+        is_dead: bool,
+    },
+    /// The groups that a node has stored.
+    RegisterGroups {
+        /// The node.
+        node: NodeId,
+        /// Its groups.
+        groups: Vec<StoredGroup>,
+    },
+    /// A new group.
+    AddGroup {
+        /// Its id, if a file or a program has picked one. Asked for again under the same name, it stays as it
+        /// is.
+        group: Option<GroupId>,
+        /// Its name.
+        name: String,
+        /// Where it is to be.
+        placement: Placement,
+    },
+    /// A group is to be elsewhere.
+    MoveGroup {
+        /// The group.
+        group: GroupId,
+        /// Where.
+        placement: Placement,
+    },
+    /// A group is to be deleted.
+    RemoveGroup {
+        /// The group.
+        group: GroupId,
+    },
+    /// A group's leader has taken a replica in, which may fetch a snapshot.
+    OfferCopy {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+        /// The node that has a snapshot for it.
+        donor: NodeId,
+    },
+    /// The voters of a group are the desired ones, said its leader.
+    Settle {
+        /// The group.
+        group: GroupId,
+        /// The record that it compared with.
+        generation: u64,
+    },
+    /// A node has deleted a retired replica.
+    ReplicaGone {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// A replica's data is damaged, and its group goes on without it: another one takes its place.
+    ReplaceReplica {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// The cluster has a later [version](super::cluster_version) from now on.
+    RaiseVersion {
+        /// That version.
+        version: u32,
+        /// The nodes that have announced it.
+        nodes: BTreeSet<NodeId>,
+    },
+    /// A change, with what its check has found. Needs cluster version 2.
+    Checked {
+        /// The change.
+        change: Change,
+        /// The nodes that ran: they take over the replicas of a node that leaves.
+        running: BTreeSet<NodeId>,
+        /// Whether it may leave groups with fewer live voters than are asked for.
+        is_forced: bool,
+    },
+    /// A node that is leaving stays. Needs cluster version 2.
+    CancelRemoval {
+        /// The node.
+        node: NodeId,
+    },
+    /// A group that is moving stays where it was. Needs cluster version 2.
+    CancelMove {
+        /// The group.
+        group: GroupId,
+    },
+}
+
+impl Command {
+    /// The cluster version that every replica of the registry must support.
+    pub fn version(&self) -> u32 {
+        match self {
+            Self::Checked { .. } | Self::CancelRemoval { .. } | Self::CancelMove { .. } => {
+                WITH_CHECKS
+            }
+            _ => WITH_REGISTRY,
+        }
+    }
+}
+
+/// What an accepted command says.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Accepted {
+    /// The group that was added.
+    pub group: Option<GroupId>,
+    /// Stored groups that contradict the registry, which leaves them alone.
+    pub conflicts: Vec<GroupId>,
+    /// The registry's, with the change.
+    pub revision: u64,
+}
+
+/// Why a command changed nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// There is a registry already.
+    #[error("the cluster has a registry")]
+    Founded,
+    /// There is none yet.
+    #[error("the cluster has no registry yet")]
+    NotFounded,
+    /// A node has not said which groups it stores.
+    #[error("node {0} has not said yet which groups it stores")]
+    NotRegistered(NodeId),
+    /// There is no such node.
+    #[error("node {0} is not part of the cluster")]
+    UnknownNode(NodeId),
+    /// The node was removed, or is leaving; its id does not return.
+    #[error("node {0} was removed; its id is not used again")]
+    RemovedNode(NodeId),
+    /// The node is known by another data directory.
+    #[error("node {0} is known by another data directory")]
+    OtherData(NodeId),
+    /// There is no such group.
+    #[error("there is no group {0}")]
+    UnknownGroup(GroupId),
+    /// Another group has the name.
+    #[error("group {0} has this name")]
+    NameTaken(GroupId),
+    /// The id has another name.
+    #[error("group {0} has another name")]
+    IdTaken(GroupId),
+    /// The group was removed; its id does not return.
+    #[error("group {0} was removed; its id is not used again")]
+    RemovedGroup(GroupId),
+    /// The name is empty, too long or reserved.
+    #[error("a group's name has 1 to {NAME_BYTES_MAX} bytes and does not start with __")]
+    BadName,
+    /// A node cannot be reached there.
+    #[error("a node's address is host:port, with at most {ADDRESS_BYTES_MAX} bytes and no space")]
+    BadAddress,
+    /// A group would be left without a node.
+    #[error("{} would be on no node", group_title(*.0))]
+    NoNodes(GroupId),
+    /// Too many nodes for one group.
+    #[error("a group has replicas on at most {REPLICAS_MAX} nodes")]
+    TooManyNodes,
+    /// The registry's own group cannot be moved or removed.
+    #[error("the registry's own group stays where it is")]
+    ReservedGroup,
+    /// The registry has changed since; look again.
+    #[error("the registry has changed since")]
+    Outdated,
+    /// Another node of the cluster is reached there.
+    #[error("node {0} has this address")]
+    AddressTaken(NodeId),
+    /// The change needs a cluster version that a member has not announced.
+    #[error(
+        "node {0} is down or runs an earlier version; this needs all nodes upgraded and running once"
+    )]
+    OlderNode(NodeId),
+    /// The command needs a later cluster version.
+    #[error("the cluster's version is too low for this")]
+    OlderCluster,
+    /// No such change is under way, or it is past the point where it can be taken back.
+    #[error("there is nothing to cancel: the change is complete, final, or was never made")]
+    NothingToCancel,
+    /// The cluster cannot get a registry while its nodes' configurations differ.
+    #[error("the configuration of node {0} lists other nodes; all must list the same")]
+    FilesDiffer(NodeId),
+    /// A removed group of this name could still serve: most of its replicas are not deleted.
+    #[error(
+        "node {0} has not deleted its replica of an earlier group of this name, and could take writes for it: \
+         start the node, remove it as dead, or choose another name"
+    )]
+    BeingDeleted(NodeId),
+    /// The command names node 0 or group 0.
+    #[error("0 is no id: those of nodes and groups begin at 1")]
+    ZeroId,
+}
+
+/// How messages call a group.
+pub(crate) fn group_title(group: GroupId) -> String {
+    if group == REGISTRY_GROUP { "the registry".to_owned() } else { format!("group {group}") }
+}
+
+/// Why a change did not become part of the registry, as far as is known.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RegistryError {
+    /// The registry refuses it; nothing has changed.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The registry did not answer. The change may still be carried out; to repeat it is safe.
+    #[error("the registry does not answer: {0}")]
+    Unavailable(String),
+    /// The change could cost data, a quorum or replicas; nothing has changed.
+    #[error("{}", risk::summary(.0))]
+    AtRisk(Vec<Risk>),
+}
+
+/// The cluster as the registry knows it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Registry {
+    /// Counts accepted commands.
+    pub(crate) revision: u64,
+    pub(crate) next_group: GroupId,
+    pub(crate) next_replica: ReplicaId,
+    pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
+    pub(crate) groups: BTreeMap<GroupId, GroupRecord>,
+    /// Groups with ids from files that were removed: a file does not bring them back.
+    pub(crate) forgotten: BTreeSet<GroupId>,
+    /// 0 until it is raised for the first time.
+    pub(crate) raised_to: u32,
+    pub(crate) changes: BTreeMap<GroupId, OpenChange>,
+}
+
+impl Registry {
+    /// Grows with every accepted command; 0 before the registry was bootstrapped.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The cluster version: which commands every member understands. 0 before the registry was bootstrapped.
+    pub fn version(&self) -> u32 {
+        if self.revision == 0 { 0 } else { self.raised_to.max(WITH_REGISTRY) }
+    }
+
+    /// The nodes that must support a cluster version before it counts. Those that have yet to join are refused if they
+    /// do not.
+    pub(crate) fn version_holders(&self) -> impl Iterator<Item = NodeId> {
+        let counts = |node: &NodeRecord| node.data != 0 || !node.has_registered;
+        self.nodes.iter().filter(move |(_, node)| counts(node)).map(|(id, _)| *id)
+    }
+
+    /// The command that raises the cluster version, given the nodes that have announced `version`.
+    ///
+    /// # Errors
+    /// A member has not.
+    pub fn raise(&self, version: u32, nodes: BTreeSet<NodeId>) -> Result<Command, Refusal> {
+        match self.version_holders().find(|node| !nodes.contains(node)) {
+            Some(node) => Err(Refusal::OlderNode(node)),
+            None => Ok(Command::RaiseVersion { version, nodes }),
+        }
+    }
+
+    /// Whether a group's open change was forced.
+    pub(crate) fn is_forced(&self, group: GroupId) -> bool {
+        self.changes.get(&group).is_some_and(|change| change.is_forced)
+    }
+
+    /// Every node that was ever part of the cluster.
+    pub fn nodes(&self) -> &BTreeMap<NodeId, NodeRecord> {
+        &self.nodes
+    }
+
+    /// Every group, the registry's own included, and those that are being deleted.
+    pub fn groups(&self) -> &BTreeMap<GroupId, GroupRecord> {
+        &self.groups
+    }
+
+    /// The group with this name, unless it is being deleted.
+    pub fn group_named(&self, name: &str) -> Option<GroupId> {
+        let named = self.groups.iter().find(|(_, g)| g.name == name && !g.is_removed);
+        named.map(|(id, _)| *id)
+    }
+
+    /// A node of a removed group of this name, while its remaining replicas could be a quorum.
+    fn still_serves(&self, name: &str) -> Option<NodeId> {
+        let removed = self.groups.values().filter(|g| g.is_removed && g.name == name);
+        let mut most = removed.filter(|g| g.replicas.len() * 2 > self.nodes_of(g).len());
+        most.next()?.replicas.values().next().map(|replica| replica.node)
+    }
+
+    /// Nodes and groups that are not yet as they were asked to be.
+    pub fn open_changes(&self) -> usize {
+        let groups = self.groups.values().filter(|group| group.is_removed || !group.is_settled);
+        self.nodes.values().filter(|node| node.is_changing()).count() + groups.count()
+    }
+
+    /// Whether a group was removed for good.
+    pub fn is_forgotten(&self, group: GroupId) -> bool {
+        match self.groups.get(&group) {
+            Some(record) => record.is_removed,
+            None => self.has_numbered_group(group) || self.forgotten.contains(&group),
+        }
+    }
+
+    /// Whether the registry has given out this id itself.
+    pub(crate) fn has_numbered_group(&self, group: GroupId) -> bool {
+        (FIRST_GROUP..self.next_group).contains(&group)
+    }
+
+    /// Whether the registry has given out this id itself.
+    pub fn has_numbered(&self, replica: ReplicaId) -> bool {
+        (FIRST_REPLICA..self.next_replica).contains(&replica)
+    }
+
+    /// A node whose stored groups are not known yet. Until there is none, no reconciler acts on the desired state.
+    pub fn unregistered(&self) -> Option<NodeId> {
+        let waits = |node: &NodeRecord| !node.has_registered && node.state != NodeState::Removed;
+        self.nodes.iter().find(|(_, node)| waits(node)).map(|(id, _)| *id)
+    }
+
+    /// The nodes that a group is to have replicas on, whether they have joined or not.
+    pub fn nodes_of(&self, group: &GroupRecord) -> BTreeSet<NodeId> {
+        let is_member = |node: &NodeId| self.nodes.get(node).is_some_and(NodeRecord::is_member);
+        let named = match &group.placement {
+            Placement::Nodes(nodes) => return nodes.iter().copied().filter(is_member).collect(),
+            Placement::Everywhere => {
+                group.replicas.values().filter(|r| r.state == ReplicaState::Wished).map(|r| r.node)
+            }
+        };
+        let mut nodes: BTreeSet<NodeId> = named.filter(is_member).collect();
+        let mut others: Vec<_> = self.nodes.iter().collect();
+        // Nodes that have started come first.
+        others.sort_by_key(|(_, record)| self.raised_to >= WITH_CHECKS && record.data == 0);
+        for (node, record) in others {
+            if nodes.len() < REPLICAS_MAX && record.state == NodeState::Member {
+                nodes.insert(*node);
+            }
+        }
+        if nodes.is_empty() {
+            // All are being drained: better there than nowhere.
+            let members = self.nodes.keys().copied().filter(is_member);
+            nodes.extend(members.take(REPLICAS_MAX));
+        }
+        nodes
+    }
+
+    /// Carries a command out.
+    ///
+    /// # Errors
+    /// It is refused, and nothing has changed.
+    pub fn apply(&mut self, command: Command) -> Result<Accepted, Refusal> {
+        let is_bootstrap = matches!(command, Command::Found { .. });
+        match (self.revision, is_bootstrap) {
+            (0, false) => return Err(Refusal::NotFounded),
+            (0, true) | (_, false) => {}
+            (_, true) => return Err(Refusal::Founded),
+        }
+        if !is_bootstrap && command.version() > self.version() {
+            return Err(Refusal::OlderCluster);
+        }
+        let accepted = self.carry_out(command)?;
+        self.revision += 1;
+        Ok(Accepted { revision: self.revision, ..accepted })
+    }
+
+    fn carry_out(&mut self, command: Command) -> Result<Accepted, Refusal> {
+        match command {
+            Command::Found { founder, nodes } => self.found(founder, nodes)?,
+            Command::AddNode { node, address } => self.add_node(node, address)?,
+            Command::JoinNode { node, data, replaces } => self.join_node(node, data, replaces)?,
+            Command::DrainNode { node, is_draining } => self.drain_node(node, is_draining)?,
+            Command::RemoveNode { node, is_dead } => self.remove_node(node, is_dead, None)?,
+            Command::RegisterGroups { node, groups } => {
+                let conflicts = self.register_groups(node, groups)?;
+                return Ok(Accepted { conflicts, ..Accepted::default() });
+            }
+            Command::AddGroup { group, name, placement } => {
+                let group = Some(self.add_group(group, name, placement)?);
+                return Ok(Accepted { group, ..Accepted::default() });
+            }
+            Command::MoveGroup { group, placement } => self.move_group(group, placement, false)?,
+            Command::RemoveGroup { group } => self.remove_group(group)?,
+            Command::OfferCopy { group, replica, donor } => {
+                self.offer_snapshot(group, replica, donor)?;
+            }
+            Command::Settle { group, generation } => self.settle(group, generation)?,
+            Command::ReplicaGone { group, replica } => self.replica_gone(group, replica)?,
+            Command::ReplaceReplica { group, replica } => self.replace_replica(group, replica)?,
+            Command::RaiseVersion { version, nodes } => {
+                self.raise(version, nodes)?;
+                self.raised_to = self.raised_to.max(version);
+            }
+            Command::Checked { change, running, is_forced } => match change {
+                Change::RemoveNode { node, is_dead } => {
+                    self.remove_node(node, is_dead, Some((&running, is_forced)))?;
+                }
+                Change::MoveGroup { group, placement } => {
+                    self.move_group(group, placement, is_forced)?;
+                }
+            },
+            Command::CancelRemoval { node } => self.cancel_removal(node)?,
+            Command::CancelMove { group } => self.cancel_move(group)?,
+        }
+        Ok(Accepted::default())
+    }
+
+    fn found(&mut self, founder: NodeId, nodes: BTreeMap<NodeId, String>) -> Result<(), Refusal> {
+        if !nodes.contains_key(&founder) {
+            return Err(Refusal::UnknownNode(founder));
+        }
+        (self.next_group, self.next_replica) = (FIRST_GROUP, FIRST_REPLICA.next());
+        let generation = self.revision + 1;
+        let record = |address| NodeRecord { address, generation, ..NodeRecord::default() };
+        self.nodes = nodes.into_iter().map(|(node, address)| (node, record(address))).collect();
+        let state = ReplicaState::Wished;
+        let replica = ReplicaRecord { node: founder, data: 0, state, donor: None };
+        let registry = GroupRecord {
+            name: REGISTRY_NAME.to_owned(),
+            placement: Placement::Everywhere,
+            first: Vec::new(),
+            replicas: [(FIRST_REPLICA, replica)].into(),
+            is_removed: false,
+            is_settled: true,
+            generation,
+        };
+        self.groups.insert(REGISTRY_GROUP, registry);
+        Ok(())
+    }
+}
+
+mod changes;
+mod groups;
+mod nodes;
+
+#[cfg(test)]
+mod tests;

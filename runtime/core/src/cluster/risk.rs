@@ -1,0 +1,210 @@
+//! Risks: what a cluster would lose by a change, or if nodes were stopped or wiped now.
+//!
+//! ```text
+//! ClusterHealth + nodes ──────────────────────────────→ groups that would have no quorum without them
+//! ClusterHealth + Change ─on a copy of the registry→ groups whose next nodes do not all run
+//! ```
+//!
+//! A check is of one moment. What goes down after it is the concern of each group's leader, which takes no step that
+//! leaves fewer live voters than are asked for (`reconciler/lead.rs`).
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::cluster::cluster_version::WITH_CHECKS;
+use crate::cluster::health::{ClusterHealth, GroupHealth};
+use crate::cluster::registry::{Change, Command, REGISTRY_GROUP, Refusal, Registry};
+use crate::ids::{GroupId, NodeId};
+
+/// Risks that one message names.
+const NAMED_MAX: usize = 10;
+
+/// Something that speaks against a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Risk {
+    /// A node that was called dead is connected.
+    NodeRuns {
+        /// The node.
+        node: NodeId,
+    },
+    /// The node that was asked has not joined its cluster, or is fenced, and cannot judge it.
+    NotJoined {
+        /// The node.
+        node: NodeId,
+    },
+    /// A group would lose something.
+    Group {
+        /// The group.
+        group: GroupId,
+        /// Its name.
+        name: String,
+        /// What it would lose.
+        loss: Loss,
+        /// Other nodes that it would need, and whose replicas are not live.
+        down: BTreeSet<NodeId>,
+    },
+}
+
+/// What a group would lose, the worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Loss {
+    /// Its only voters.
+    Data,
+    /// Its majority: it would not serve.
+    Quorum,
+    /// Live voters: it would have fewer than are asked for.
+    Redundancy,
+}
+
+impl fmt::Display for Risk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (group, name, loss, down) = match self {
+            Self::NodeRuns { node } => {
+                return write!(f, "node {node} is not dead: it is connected");
+            }
+            Self::NotJoined { node } => {
+                return write!(f, "node {node} has not joined its cluster, and cannot judge it");
+            }
+            Self::Group { group, name, loss, down } => (*group, name, loss, down),
+        };
+        match group {
+            REGISTRY_GROUP => f.write_str("the registry")?,
+            _ => write!(f, "{name:?}")?,
+        }
+        f.write_str(match loss {
+            Loss::Data => " would lose its only copy",
+            Loss::Quorum => " would have no quorum",
+            Loss::Redundancy => " would have fewer live voters than it should",
+        })?;
+        let nodes: Vec<String> = down.iter().map(NodeId::to_string).collect();
+        match nodes.len() {
+            0 => Ok(()),
+            1 => write!(f, " (node {} is down or has not caught up)", nodes[0]),
+            _ => write!(f, " (nodes {} are down or have not caught up)", nodes.join(",")),
+        }
+    }
+}
+
+/// The first risks in one line, and how many more there are.
+pub(super) fn summary(risks: &[Risk]) -> String {
+    let mut named: Vec<String> = risks.iter().take(NAMED_MAX).map(Risk::to_string).collect();
+    if risks.len() > NAMED_MAX {
+        named.push(format!("and {} more", risks.len() - NAMED_MAX));
+    }
+    named.join("; ")
+}
+
+impl ClusterHealth {
+    /// What speaks against stopping or wiping `nodes` now: the groups that have replicas there and no live majority
+    /// elsewhere, the worst first. Empty if it is safe. Where the cluster has a registry, trust that only if
+    /// [`Self::is_confirmed`]: a node that is cut off may not know the newest replicas.
+    pub fn risks_without(&self, nodes: &BTreeSet<NodeId>) -> Vec<Risk> {
+        // A node that has not joined has nothing to lose itself.
+        let outsider = self.outsider.filter(|own| nodes.iter().any(|node| node != own));
+        let is_any_up = nodes.iter().any(|node| self.nodes.get(node).is_some_and(|n| n.is_up));
+        let risks = self.group_risks(|_, group| group.loss_without(nodes, is_any_up));
+        outsider.map(|node| Risk::NotJoined { node }).into_iter().chain(risks).collect()
+    }
+
+    /// The command for a change, in the terms of `registry`'s version.
+    pub fn command(&self, registry: &Registry, change: Change, is_forced: bool) -> Command {
+        match change {
+            change if registry.version() >= WITH_CHECKS => {
+                Command::Checked { change, running: self.running(registry), is_forced }
+            }
+            Change::RemoveNode { node, is_dead } => Command::RemoveNode { node, is_dead },
+            Change::MoveGroup { group, placement } => Command::MoveGroup { group, placement },
+        }
+    }
+
+    /// What speaks against a change of `registry` now, the worst first. Empty if it is safe.
+    ///
+    /// # Errors
+    /// The registry would refuse it.
+    pub fn risks_of(&self, registry: &Registry, change: &Change) -> Result<Vec<Risk>, Refusal> {
+        let mut after = registry.clone();
+        after.apply(self.command(registry, change.clone(), false))?;
+        if let Change::RemoveNode { node, is_dead: true } = *change {
+            let runs = self.nodes.get(&node).is_some_and(|node| node.is_up);
+            let lost = self.risks_without(&[node].into());
+            return Ok(runs.then_some(Risk::NodeRuns { node }).into_iter().chain(lost).collect());
+        }
+        let running = self.running(registry);
+        Ok(self.group_risks(|id, group| {
+            let next = after.nodes_of(after.groups().get(&id)?);
+            let is_affected = match change {
+                Change::RemoveNode { node, .. } => group.voters.contains(node),
+                Change::MoveGroup { group, .. } => *group == id,
+            };
+            let has_started = |node: &NodeId| after.nodes()[node].data != 0;
+            group.loss_on(&next, &running, has_started).filter(|_| is_affected)
+        }))
+    }
+
+    /// The nodes that are up and have joined.
+    fn running(&self, registry: &Registry) -> BTreeSet<NodeId> {
+        let has_joined = |node: &NodeId| registry.nodes().get(node).is_some_and(|n| n.data != 0);
+        let up = self.nodes.iter().filter(|(_, node)| node.is_up && node.has_answered);
+        let up = up.map(|(id, _)| *id);
+        up.filter(has_joined).collect()
+    }
+
+    fn group_risks(
+        &self,
+        loss: impl Fn(GroupId, &GroupHealth) -> Option<(Loss, BTreeSet<NodeId>)>,
+    ) -> Vec<Risk> {
+        let losses = self.groups.iter().filter_map(|(id, group)| Some((loss(*id, group)?, id)));
+        let mut losses: Vec<_> = losses.collect();
+        losses.sort_by_key(|((loss, _), _)| *loss);
+        let risk = |((loss, down), id): (_, &GroupId)| Risk::Group {
+            group: *id,
+            name: self.groups[id].name.clone(),
+            loss,
+            down,
+        };
+        losses.into_iter().map(risk).collect()
+    }
+}
+
+impl GroupHealth {
+    /// An open change can make voters of `nodes` only if one is up.
+    fn loss_without(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+        is_any_up: bool,
+    ) -> Option<(Loss, BTreeSet<NodeId>)> {
+        let is_short = |set: &&Vec<(NodeId, bool)>| {
+            let left = set.iter().filter(|(node, is_live)| *is_live && !nodes.contains(node));
+            set.iter().any(|(node, _)| nodes.contains(node)) && left.count() * 2 <= set.len()
+        };
+        let short =
+            self.quorums.iter().chain(is_any_up.then_some(&self.next_quorum)).find(is_short)?;
+        let down = short.iter().filter(|(node, is_live)| !is_live && !nodes.contains(node));
+        let loss = if self.voters.is_subset(nodes) { Loss::Data } else { Loss::Quorum };
+        Some((loss, down.map(|(node, _)| *node).collect()))
+    }
+
+    /// What the group would lose on the nodes `next`. Those that have never started get no vote.
+    fn loss_on(
+        &self,
+        next: &BTreeSet<NodeId>,
+        running: &BTreeSet<NodeId>,
+        has_started: impl Fn(&NodeId) -> bool,
+    ) -> Option<(Loss, BTreeSet<NodeId>)> {
+        let down: BTreeSet<NodeId> = next.difference(running).copied().collect();
+        let up = next.len() - down.len();
+        if !self.has_quorum {
+            return Some((Loss::Quorum, self.voters.difference(&self.live).copied().collect()));
+        }
+        if up * 2 <= next.iter().filter(|node| has_started(node)).count() {
+            return Some((Loss::Quorum, down));
+        }
+        let is_short = !down.is_empty() && up < self.live.len() || !down.is_subset(&self.asked);
+        is_short.then_some((Loss::Redundancy, down))
+    }
+}
+
+#[cfg(test)]
+mod tests;

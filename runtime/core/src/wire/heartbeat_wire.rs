@@ -1,0 +1,172 @@
+//! Node heartbeats on the wire: what two nodes tell each other each heartbeat interval, whatever groups they share.
+//!
+//! ```text
+//! NodeSupport ─NodeHeartbeat─┐
+//! quiesced groups ─asked─────┼→ a frame of its own ═control lane═ is_heartbeat_frame → decode
+//! asked, not led ─denied─────┘
+//! ```
+//!
+//! A node that knows nothing of node heartbeats skips such a frame as an unknown field, and is never live.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::cluster::cluster_version::WITH_REGISTRY;
+use crate::cluster::node_support::{Epoch, NodeHeartbeat};
+use crate::ids::{GroupId, Term};
+use crate::time::Moment;
+use crate::wire::{WireError, nonzero, proto, term};
+
+/// The first byte of every such frame: field 5, a message.
+const FIRST_BYTE: u8 = 5 << 3 | 2;
+
+/// A group, and the term in which it is led.
+pub type Lead = (GroupId, Term);
+
+/// What one node tells another.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeartbeatFrame {
+    /// The support between the two nodes.
+    pub beat: NodeHeartbeat,
+    /// What the receiver leads, as the sender believes: quiesced groups would not notice otherwise.
+    pub asked: Vec<Lead>,
+    /// What the sender does not lead, although the receiver believed so.
+    pub denied: Vec<Lead>,
+    /// The newest [cluster version](crate::cluster::cluster_version) that the sender supports.
+    pub version: u32,
+    /// The last durable record of its journal; 0 if it does not say.
+    pub sequence: u64,
+}
+
+/// Whether a frame holds a node heartbeat.
+pub fn is_heartbeat_frame(frame: &[u8]) -> bool {
+    frame.first() == Some(&FIRST_BYTE)
+}
+
+impl HeartbeatFrame {
+    /// The frame's bytes.
+    pub fn encode(&self) -> Bytes {
+        let NodeHeartbeat { data, life, sent, heard, support, asks, patience, is_stalled } =
+            self.beat;
+        let heard = heard.map(|(life, sent)| proto::HeardBeat { life, sent: nanos(sent) });
+        let support = support.map(|(Epoch { life, number }, by)| proto::Support {
+            life,
+            number,
+            renewed_by: nanos(by),
+        });
+        let (asked, denied) = (leads(&self.asked), leads(&self.denied));
+        let (sent, patience) = (nanos(sent), patience.as_nanos() as u64);
+        let beat = proto::Beat {
+            data,
+            life,
+            sent,
+            heard,
+            support,
+            asks,
+            asked,
+            denied,
+            patience,
+            is_stalled,
+            decompresses: self.version >= WITH_REGISTRY,
+            version: self.version,
+            sequence: self.sequence,
+        };
+        proto::BeatFrame { beat: Some(beat) }.encode_to_vec().into()
+    }
+
+    /// Reads a frame.
+    ///
+    /// # Errors
+    /// It is not what a correct peer sends.
+    pub fn decode(frame: Bytes) -> Result<Self, WireError> {
+        let beat = proto::BeatFrame::decode(frame)?.beat;
+        let raw = beat.ok_or(WireError::Missing { field: "beat" })?;
+        let heard = raw.heard.map(|heard| (heard.life, moment(heard.sent)));
+        let support = raw.support.map(|support| {
+            let epoch = Epoch { life: support.life, number: support.number };
+            (epoch, moment(support.renewed_by))
+        });
+        let (data, life, sent, asks) = (raw.data, raw.life, moment(raw.sent), raw.asks);
+        let (patience, is_stalled) = (Duration::from_nanos(raw.patience), raw.is_stalled);
+        let beat = NodeHeartbeat { data, life, sent, heard, support, asks, patience, is_stalled };
+        let (asked, denied) = (leads_from_proto(raw.asked)?, leads_from_proto(raw.denied)?);
+        let version = raw.version.max(if raw.decompresses { WITH_REGISTRY } else { 0 });
+        Ok(Self { beat, asked, denied, version, sequence: raw.sequence })
+    }
+}
+
+fn nanos(moment: Moment) -> u64 {
+    moment.since_start().as_nanos() as u64
+}
+
+fn moment(nanos: u64) -> Moment {
+    Moment::new(Duration::from_nanos(nanos))
+}
+
+fn leads(leads: &[Lead]) -> Vec<proto::Lead> {
+    leads.iter().map(|(group, term)| proto::Lead { group: group.get(), term: term.get() }).collect()
+}
+
+fn leads_from_proto(leads: Vec<proto::Lead>) -> Result<Vec<Lead>, WireError> {
+    let lead = |raw: proto::Lead| {
+        Ok((GroupId::new(nonzero("group", raw.group)?), term("term", raw.term)?))
+    };
+    leads.into_iter().map(lead).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::decode_frame;
+
+    fn frame() -> HeartbeatFrame {
+        let at = |ms| Moment::new(Duration::from_millis(ms));
+        let lead = |group, term| (GroupId::new(group), Term::new(term));
+        let support = Some((Epoch { life: 3, number: 0 }, at(70)));
+        let (sent, heard) = (at(90), Some((2, at(80))));
+        let (asks, patience, is_stalled) = (true, Duration::from_secs(1), true);
+        let beat =
+            NodeHeartbeat { data: 9, life: 3, sent, heard, support, asks, patience, is_stalled };
+        HeartbeatFrame {
+            beat,
+            asked: vec![lead(1, 5), lead(2, 6)],
+            denied: vec![lead(7, 1)],
+            version: 2,
+            sequence: 8,
+        }
+    }
+
+    #[test]
+    fn a_node_heartbeat_arrives_as_it_left() {
+        let silent = NodeHeartbeat { heard: None, support: None, asks: false, ..frame().beat };
+        let silent =
+            HeartbeatFrame { beat: silent, asked: vec![], denied: vec![], version: 0, sequence: 0 };
+        for frame in [frame(), silent] {
+            let bytes = frame.encode();
+            assert!(is_heartbeat_frame(&bytes));
+            assert_eq!(HeartbeatFrame::decode(bytes), Ok(frame));
+        }
+    }
+
+    #[test]
+    fn a_node_that_only_says_that_it_decompresses_supports_version_1() {
+        let beat = Some(proto::Beat { decompresses: true, ..proto::Beat::default() });
+        let frame = HeartbeatFrame::decode(proto::BeatFrame { beat }.encode_to_vec().into());
+        assert_eq!(frame.map(|frame| frame.version), Ok(1));
+    }
+
+    #[test]
+    fn a_node_that_does_not_know_node_heartbeats_skips_them() {
+        let envelopes = decode_frame(frame().encode(), crate::ids::NodeId::new(1));
+        assert_eq!(envelopes.map(|envelopes| envelopes.len()), Ok(0));
+    }
+
+    #[test]
+    fn a_group_without_a_number_is_refused() {
+        let asked = vec![(GroupId::new(0), Term::new(1))];
+        let refused = HeartbeatFrame::decode(HeartbeatFrame { asked, ..frame() }.encode());
+        assert_eq!(refused, Err(WireError::ZeroId { field: "group" }));
+    }
+}

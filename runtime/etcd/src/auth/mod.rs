@@ -1,0 +1,7 @@
+//! Passwords, tokens and permissions.
+//!
+//! Not here: users and roles, which are replicated state (`mvcc::auth`), and the Auth service (`grpc::auth`).
+
+pub(crate) mod permissions;
+pub(crate) mod token_uses;
+pub(crate) mod tokens;

@@ -1,0 +1,7 @@
+//! What a node measures: its calls, groups, process and cluster. `metric_catalogue` lists the series.
+
+pub(crate) mod calls;
+mod groups;
+pub(crate) mod observer;
+mod process;
+pub(crate) mod surveyor;

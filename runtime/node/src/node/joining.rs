@@ -1,0 +1,97 @@
+//! Joining: how a node finds out at its start whether its cluster exists already, and still counts on it.
+//!
+//! ```text
+//! cluster.join ─→ members that answer there ─┐
+//! members that dial this node ───────────────┴→ the bootstrapper: it joins them, and bootstraps nothing
+//! ```
+
+use std::time::Duration;
+
+use polyraft_actors::cluster::bootstrap::Bootstrapper;
+use polyraft_actors::control::registry_client;
+use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_core::cluster::bootstrap::LISTEN;
+use polyraft_core::status::GroupStatus;
+use polyraft_transport::{QuicConfig, QuicTransport};
+use tokio::time::{Instant, sleep};
+
+use crate::config::NodeConfig;
+use crate::node_error::StartError;
+
+/// How long a new node looks for members.
+const SEARCH_MAX: Duration = Duration::from_secs(60);
+/// Between two searches.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Between two checks whether a member has called.
+const CALLED_POLL: Duration = Duration::from_millis(10);
+
+/// Returns once a new node has met a member, or may bootstrap a cluster. A node that lists others has to ask those
+/// anyway, and listens meanwhile.
+///
+/// # Errors
+/// Nobody answers or calls: a node that is to join begins no cluster of its own.
+pub(crate) async fn look_for_cluster(
+    config: &NodeConfig,
+    quic: &QuicConfig,
+    parts: &NodeParts,
+    bootstrapper: &Bootstrapper,
+    transport: &QuicTransport,
+) -> Result<(), StartError> {
+    // The peers of a process that was killed dial only when their connections have timed out.
+    let may_call = || {
+        let is_soon = |timeout| parts.clock.now().since_start() < 2 * timeout + LISTEN;
+        bootstrapper.members().is_empty()
+            && !registry_client::knows_cluster(parts)
+            && transport.stray_timeout().is_some_and(is_soon)
+    };
+    while config.would_bootstrap() && (bootstrapper.is_listening(parts.clock.now()) || may_call()) {
+        sleep(CALLED_POLL).await;
+    }
+    let addresses = config.cluster().join();
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    tracing::info!(at = addresses.join(", "), "looking for members of the cluster");
+    let until = Instant::now() + SEARCH_MAX;
+    loop {
+        let (mut is_found, mut failure) = (false, None);
+        for address in addresses {
+            match quic.members_at(address).await {
+                Ok(found) => {
+                    is_found |= !found.is_empty();
+                    found.into_iter().for_each(|member| _ = bootstrapper.met_member(member));
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+        // A member that calls may have taken it in already.
+        if is_found || !bootstrapper.members().is_empty() || parts.cluster.map().has_registry() {
+            return Ok(());
+        }
+        if Instant::now() >= until {
+            return Err(StartError::NoMember { addresses: addresses.join(", "), source: failure });
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Returns once a node that could serve a group alone has heard from its cluster, which may have removed it or know a later
+/// state of its data. After [`LISTEN`] it serves all the same: the others may be down.
+pub(crate) async fn wait_for_cluster(parts: &NodeParts) {
+    let has_heard = || {
+        let is_out = parts.is_removed() || parts.fencing.of_node().is_some();
+        is_out || parts.registry_view().confirmed().is_some()
+    };
+    let may_serve_alone = |status: &GroupStatus| {
+        let is_unread = status.configuration.members.is_empty() && !status.health.is_out();
+        is_unread || status.configuration.voters == [status.replica]
+    };
+    let until = Instant::now() + LISTEN;
+    while parts.cluster.map().nodes.len() > 1
+        && !has_heard()
+        && Instant::now() < until
+        && parts.directory.groups().iter().any(|(_, cell)| may_serve_alone(&cell.status()))
+    {
+        sleep(CALLED_POLL).await;
+    }
+}

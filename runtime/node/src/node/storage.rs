@@ -1,0 +1,66 @@
+//! Storage: a node's free space, and its defragmentation on request.
+
+use polyraft_actors::messages::store_kind::StoreKind;
+use polyraft_core::ports::StorageError;
+
+use crate::node::Node;
+use crate::space::{defragment, is_short};
+
+impl Node {
+    /// Whether the state has less than 64 MiB of room, on its disk or in its map, or the log less than a quarter of that. On a
+    /// small disk the limit is a quarter of the disk, and in a small map a sixteenth. The node works on. A service should now
+    /// refuse what adds data: once a store is full, the deletions that would make room wait too. At most a second old; never
+    /// waits.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node, group: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// if node.is_short_of_space() {
+    ///     return Err(format!("only deletions are accepted: {} bytes left", node.room_bytes()).into());
+    /// }
+    /// group.propose("add apple").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn is_short_of_space(&self) -> bool {
+        let [log, state] = self.tables();
+        is_short(StoreKind::Log, log) || is_short(StoreKind::State, state)
+    }
+
+    /// Bytes by which the state of all groups can still grow: free pages in its file, and what its disk and its map have left.
+    /// What was applied within the last seconds may not be counted yet: see [`durable`](crate::GroupHandle::durable). Never waits.
+    pub fn room_bytes(&self) -> u64 {
+        self.tables()[1].room_bytes()
+    }
+
+    /// Returns the free space in the state's file to the file system, while all groups go on. It copies the state of all
+    /// of them, and needs room for that. Less than 16 MiB, or an eighth of what is in use, is left where it is. What was
+    /// applied within the last seconds may not be in the file yet: see [`durable`](crate::GroupHandle::durable).
+    ///
+    /// A node does this by itself when more than half of the file, and more than 256 MiB, has been free for a minute.
+    ///
+    /// # Errors
+    /// [`StorageError::Full`] if there is no room for the copy; [`StorageError::Io`] if it fails, or the node stops.
+    /// Nothing is lost.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe; the work goes on.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::StorageError;
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// match node.defragment().await {
+    ///     Ok(()) => println!("{} bytes on disk", node.storage_bytes()),
+    ///     Err(StorageError::Full { .. }) => println!("no room for the copy; free some disk space first"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn defragment(&self) -> Result<(), StorageError> {
+        let [_, state] = self.tables().clone();
+        let done = tokio::task::spawn_blocking(move || defragment(&state)).await;
+        done.unwrap_or_else(|error| {
+            Err(StorageError::Io { doing: "defragmenting", source: error.into() })
+        })
+    }
+}

@@ -1,0 +1,4 @@
+//! TLS between nodes: making certificates, and a running node's files of them.
+
+pub(crate) mod certificate_files;
+pub mod certificates;

@@ -1,0 +1,225 @@
+//! The admin HTTP interface, for probes, Prometheus and `polyraft status`.
+//!
+//! | path | role | answers |
+//! |---|---|---|
+//! | `/livez` | none | 200 while requests are served and every thread that must never block answers, else 503; never asks a group (OB-6) |
+//! | `/readyz` | none | 200 if the stores work and every local group is healthy and has a leader, else 503 and why |
+//! | `/` | none | the status page: see [`crate::admin::page`] |
+//! | `/summary`, `/events` | read | what it shows |
+//! | `/metrics` | read | Prometheus text |
+//! | `/status` | read | the node, its links, its groups and why it is not ready, as JSON |
+//! | `/groups?top=20&by=hottest` | read | the first groups, at most 1000, by `hottest`, `lag`, `term` or `name`, or after a second by `cost`: see [`crate::admin::group_ranking`]; 400 and why if it is asked otherwise |
+//! | `POST /certificates/reload` | operate | 200 once the configured files are in force, 409 and why if they cannot be |
+//! | `/batching`, `POST /batching` | read, operate | when batches are cut, as in `[batching]`; 400 and everything that is wrong with what was sent |
+//! | `/cluster`, `POST /cluster/changes`, `POST /cluster/removals` | read, operate, destroy | nodes and keyspaces of the running cluster: see `cluster_routes` |
+//! | `/cluster/check?without=3,4` | read | 200 if these nodes may be stopped now, 503 and the groups at risk if not: see `cluster_check` |
+//! | `POST /cluster/found?without=3,4` | destroy | 200 once the node founds its first groups without these nodes, 409 and why if it cannot |
+//! | `/chaos/…` | destroy | fault injection, if it is enabled: see [`crate::admin::chaos_routes`] |
+//!
+//! Roles, their tokens and the audit log are told by [`crate::access`].
+//!
+//! Promise: nothing that only looks waits for a group, a disk or a peer (RT-7, OB-2), except below `/cluster`, which
+//! asks the other nodes for some seconds at most.
+
+pub mod chaos_routes;
+mod cluster_check;
+mod cluster_routes;
+pub mod event_log;
+pub mod event_watch;
+pub mod group_costs;
+pub mod group_ranking;
+mod group_rates;
+mod health_summary;
+pub mod latency;
+pub mod page;
+pub mod status_report;
+pub mod summary;
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::time::Duration;
+
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use metrics_exporter_prometheus::PrometheusHandle;
+use polyraft::{GroupHandle, Node, NodeId};
+use polyraft_api::report::{GroupReport, readiness_of};
+use tokio::net::TcpListener;
+
+use crate::access::{Access, AccessRole};
+use crate::admin::group_costs::{BY_COST, costliest};
+use crate::admin::group_ranking::{RankedGroup, Ranking};
+use crate::admin::group_rates::GroupRates;
+use crate::admin::status_report::StatusReport;
+use crate::admin::summary::SummarySource;
+use crate::listener::Listener;
+use crate::process::descriptors;
+
+/// A node whose threads have been silent for this long hangs.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// What the routes answer from.
+#[derive(Clone)]
+pub struct Admin {
+    /// The node.
+    pub node: Node,
+    /// The process's metrics.
+    pub metrics: PrometheusHandle,
+    /// Groups the node is configured to have; fewer is not ready.
+    pub groups_expected: usize,
+    /// Who may do what.
+    pub access: Access,
+    /// What the status page shows.
+    pub summary: SummarySource,
+}
+
+impl Admin {
+    /// Serves on `listener` until `stopped`, and then what is in progress, for some seconds at most.
+    ///
+    /// # Errors
+    /// None; the result is kept for callers.
+    pub async fn serve(
+        self,
+        listener: TcpListener,
+        stopped: impl Future<Output = ()> + Send + 'static,
+    ) -> std::io::Result<()> {
+        let rates = GroupRates::default();
+        let watch = rates.clone().watch(self.node.clone());
+        let listener = Listener::new(listener, "admin", descriptors::for_admin());
+        tokio::select! {
+            () = listener.serve(self.routes(rates), stopped) => Ok(()),
+            never = watch => match never {},
+        }
+    }
+
+    fn routes(self, rates: GroupRates) -> Router {
+        let access = self.access.clone();
+        let open = Router::new().route("/livez", get(livez)).route("/readyz", get(readyz));
+        let read = Router::new()
+            .route("/metrics", get(metrics))
+            .route("/status", get(status))
+            .route("/batching", get(batching));
+        let groups =
+            Router::new().route("/groups", get(groups)).with_state((self.node.clone(), rates));
+        let operate = Router::new()
+            .route("/certificates/reload", post(reload_certificates))
+            .route("/batching", post(set_batching));
+        let found = Router::new().route("/cluster/found", post(found_without));
+        let cluster = cluster_routes::routes(self.node.clone(), &access);
+        let destroy = self.node.chaos().map(|c| chaos_routes::routes(c.clone(), &access));
+        let routes = open
+            .merge(page::open_routes())
+            .merge(access.guard(AccessRole::Read, read.merge(page::read_routes())))
+            .merge(access.guard(AccessRole::Operate, operate))
+            .merge(access.guard(AccessRole::Destroy, found))
+            .with_state(self)
+            .merge(access.guard(AccessRole::Read, groups))
+            .merge(cluster)
+            .merge(destroy.unwrap_or_default());
+        access.audited(routes)
+    }
+}
+
+async fn livez(State(admin): State<Admin>) -> (StatusCode, String) {
+    liveness(admin.node.silent_for())
+}
+
+/// Whether a node lives whose slowest thread last answered so long ago. What a restart does not heal,
+/// such as a lost quorum or a slow disk, is no part of it.
+fn liveness(silent_for: Duration) -> (StatusCode, String) {
+    if silent_for < SILENCE_MAX {
+        return (StatusCode::OK, "ok\n".to_owned());
+    }
+    let reason = format!("a thread has not answered for {} s\n", silent_for.as_secs());
+    (StatusCode::SERVICE_UNAVAILABLE, reason)
+}
+
+async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
+    match readiness_of(&admin.node, admin.groups_expected) {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(reasons) => (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n"),
+    }
+}
+
+async fn metrics(State(admin): State<Admin>) -> String {
+    admin.metrics.render()
+}
+
+async fn status(State(admin): State<Admin>) -> Json<StatusReport> {
+    Json(StatusReport::of(&admin.node, admin.groups_expected))
+}
+
+async fn batching(State(admin): State<Admin>) -> String {
+    admin.node.batching().to_string()
+}
+
+/// Takes lines of `[batching]`, and answers with all of them.
+async fn set_batching(State(admin): State<Admin>, lines: String) -> (StatusCode, String) {
+    let changed = admin.node.batching().changed_by(&lines);
+    match changed.and_then(|batching| admin.node.set_batching(batching)) {
+        Ok(()) => (StatusCode::OK, admin.node.batching().to_string()),
+        Err(errors) => (StatusCode::BAD_REQUEST, format!("{errors}\n")),
+    }
+}
+
+async fn groups(
+    State((node, rates)): State<(Node, GroupRates)>,
+    Query(mut query): Query<BTreeMap<String, String>>,
+) -> Result<Response, (StatusCode, String)> {
+    let by_cost = query.extract_if(.., |name, by| name == "by" && by == BY_COST).count() > 0;
+    let ranking = Ranking::from_query(&query);
+    let ranking = ranking.map_err(|error| (StatusCode::BAD_REQUEST, format!("{error}\n")))?;
+    let ranked = |group: &GroupHandle| {
+        RankedGroup::new(GroupReport::from(&group.status()), rates.of(group.id().get()))
+    };
+    Ok(match by_cost {
+        true => Json(costliest(&node, ranking.top, ranked).await).into_response(),
+        false => Json(ranking.pick(node.id().get(), node.groups().iter().map(ranked).collect()))
+            .into_response(),
+    })
+}
+
+async fn found_without(
+    State(admin): State<Admin>,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> (StatusCode, String) {
+    let without = query.get("without").map(String::as_str).unwrap_or_default();
+    let nodes: Result<Vec<u64>, _> = without.split(',').map(str::parse).collect();
+    let Ok(nodes) = nodes else {
+        let rule = format!("without = {without:?}: must be node ids, such as 3 or 3,4\n");
+        return (StatusCode::BAD_REQUEST, rule);
+    };
+    match admin.node.found_without(nodes.into_iter().map(NodeId::new)) {
+        Ok(()) => (StatusCode::OK, format!("groups are founded without {without}\n")),
+        Err(error) => (StatusCode::CONFLICT, format!("{error}\n")),
+    }
+}
+
+async fn reload_certificates(State(admin): State<Admin>) -> (StatusCode, String) {
+    // Files are read.
+    let reloaded = tokio::task::spawn_blocking(move || admin.node.reload_certificates()).await;
+    match reloaded {
+        Ok(Ok(())) => (StatusCode::OK, "reloaded\n".to_owned()),
+        Ok(Err(error)) => {
+            (StatusCode::CONFLICT, format!("{}; the old ones stay in force\n", error.told()))
+        }
+        Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, "the reload was interrupted\n".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_lives_until_a_thread_has_been_silent_for_too_long() {
+        let just = SILENCE_MAX - Duration::from_millis(1);
+        assert_eq!(liveness(just), (StatusCode::OK, "ok\n".to_owned()));
+        let (code, reason) = liveness(SILENCE_MAX);
+        assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(reason, "a thread has not answered for 15 s\n");
+    }
+}

@@ -1,0 +1,151 @@
+//! `GET /cluster/check`: is every node up and every group fully replicated, or may some nodes be stopped or wiped now?
+//!
+//! | answer | means |
+//! |---|---|
+//! | 200 | yes |
+//! | 503 | not now; the groups at risk follow |
+//! | 409 | the question names no member, or this node cannot judge any more |
+//! | 400 | the question cannot be read |
+//!
+//! Promise: what no quorum confirms is never safe.
+
+use std::collections::BTreeSet;
+
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use polyraft::{Node, NodeId};
+
+use crate::admin::cluster_routes::Answer;
+use crate::cluster::change_refusal;
+use crate::cluster::cluster_view::ClusterView;
+use crate::cluster::wording;
+
+pub(crate) async fn check(
+    State(node): State<Node>,
+    Query(query): Query<Vec<(String, String)>>,
+) -> Answer {
+    let without = match without_in(&query, node.id().get()) {
+        Ok(without) => without,
+        Err(rule) => return (StatusCode::BAD_REQUEST, rule),
+    };
+    // Before the survey: a registry that appears meanwhile is not in it.
+    let is_bootstrapping = is_bootstrapping(&node);
+    let health = node.health().await;
+    let risks = health.risks_without(&without.iter().copied().map(NodeId::new).collect());
+    let view = ClusterView::of_health(&node, &health).await;
+    let unregistered = health.registry.as_ref().and_then(|registry| registry.unregistered());
+    match (verdict(&view, &without, change_refusal::listed(&risks)), unregistered) {
+        ((StatusCode::OK, _), _) if is_bootstrapping => not_now(
+            "the cluster has no registry yet, and cannot take a node back. It founds one once all configured nodes run \
+             and list the same nodes\n",
+        ),
+        ((StatusCode::OK, _), Some(late)) => not_now(&format!(
+            "the registry is new, and waits until node {late} says which groups it stores\n"
+        )),
+        (verdict, _) => verdict,
+    }
+}
+
+/// Whether the cluster bootstraps a registry by itself, and has not yet. That begins with a single replica.
+fn is_bootstrapping(node: &Node) -> bool {
+    let config = node.config().cluster();
+    !node.has_registry() && config.nodes().len() > 1 && node.cluster_version() >= 1
+}
+
+/// The nodes that a query names. An unknown key is refused: it would get the answer to another question.
+fn without_in(query: &[(String, String)], own: u64) -> Result<BTreeSet<u64>, String> {
+    let mut without = BTreeSet::new();
+    for (key, value) in query {
+        if key != "without" {
+            return Err(format!("{key:?} is unknown: the only parameter is `without`\n"));
+        }
+        for node in value.split(',') {
+            let id =
+                if node == "self" { Some(own) } else { node.parse().ok().filter(|id| *id > 0) };
+            let rule =
+                || format!("without = {value:?}: must be node ids or self, such as 3 or 3,4\n");
+            without.insert(id.ok_or_else(rule)?);
+        }
+    }
+    Ok(without)
+}
+
+/// `risks` lists what is at risk without these nodes.
+fn verdict(view: &ClusterView, without: &BTreeSet<u64>, risks: String) -> Answer {
+    let Some(health) = &view.health else { return not_now("this node has no view\n") };
+    let nodes = wording::nodes(without);
+    let is_removed = |node: &u64| view.member(*node).is_some_and(|node| node.state == "removed");
+    if !without.is_empty() && without.iter().all(is_removed) {
+        return (StatusCode::OK, format!("safe: the cluster has removed {nodes}\n"));
+    }
+    if let Some(why) = &health.out_of_service {
+        return (StatusCode::CONFLICT, format!("{why}: ask another node\n"));
+    }
+    let troubles = wording::lines(health.troubles());
+    if let Some(why) = health.staleness() {
+        return not_now(&format!("{why}\n{troubles}"));
+    }
+    if let Some(unknown) = without.iter().find(|node| view.member(**node).is_none()) {
+        return (StatusCode::CONFLICT, format!("node {unknown} is not part of the cluster\n"));
+    }
+    let absent = health.absent(health.groups().map(|(_, group)| group));
+    match (without.is_empty(), troubles.is_empty(), risks.is_empty()) {
+        (true, true, _) if !absent.is_empty() => {
+            not_now(&format!("not every node answers ({absent})\n"))
+        }
+        (true, true, _) => (StatusCode::OK, "safe: every group has all of its replicas\n".into()),
+        (true, false, _) => not_now(&format!("some groups lack replicas\n{troubles}")),
+        (false, _, true) => (StatusCode::OK, format!("safe: {nodes} may be stopped now\n")),
+        (false, _, false) => not_now(&format!("{nodes} must keep running\n{risks}")),
+    }
+}
+
+fn not_now(why: &str) -> Answer {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("not safe: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_question_that_is_not_understood_gets_no_verdict() {
+        let read = |key: &str, value: &str| without_in(&[(key.into(), value.into())], 2);
+        assert_eq!(read("without", "self,3"), Ok([2, 3].into()));
+        for (key, value) in [("without", ""), ("without", "0"), ("without", "x"), ("witout", "3")] {
+            assert!(read(key, value).is_err(), "{key}={value}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_does_not_answer_is_not_fine_though_no_group_needs_it() {
+        let told = |view: &ClusterView| verdict(view, &BTreeSet::new(), String::new()).1;
+        let mut view = ClusterView::of_three();
+        view.app().asked.remove(&3);
+        view.app().live.remove(&3);
+        assert_eq!(told(&view), "not safe: not every node answers (silent or behind: node 3)\n");
+        let mut view = ClusterView::of_three();
+        view.health_mut().nodes.insert(8, Default::default());
+        assert_eq!(told(&view), "not safe: not every node answers (down: node 8)\n");
+    }
+
+    #[test]
+    fn only_a_confirmed_view_without_risks_is_safe() {
+        let code = |view: &ClusterView, without: &[u64], risks: &str| {
+            verdict(view, &without.iter().copied().collect(), risks.to_owned()).0.as_u16()
+        };
+        let mut view = ClusterView::of_three();
+        assert_eq!([code(&view, &[], ""), code(&view, &[2], "")], [200, 200]);
+        assert_eq!([code(&view, &[2], "  a risk\n"), code(&view, &[9], "")], [503, 409]);
+        view.stop(3);
+        let (status, text) = verdict(&view, &BTreeSet::new(), String::new());
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+        assert!(text.contains("keyspace \"app\" lacks replicas: live on nodes 1,2, of"), "{text}");
+        assert_eq!(code(&view, &[3], ""), 200);
+        view.health_mut().is_confirmed = false;
+        assert_eq!(code(&view, &[3], ""), 503);
+        view.health_mut().out_of_service = Some("the cluster has removed node 1".into());
+        view.set_state(1, "removed");
+        assert_eq!([code(&view, &[1], ""), code(&view, &[2], "")], [200, 409]);
+    }
+}

@@ -1,0 +1,87 @@
+//! Health summary: what the status page shows of the whole cluster, in a size that does not grow with its groups.
+//!
+//! Not here: the survey itself ([`polyraft::Node::last_health`]), and what the page shows of one node
+//! ([`crate::admin::summary`]).
+
+use polyraft::{ClusterHealth, GroupHealth, GroupId, Node, NodeHealth, NodeId, REGISTRY_GROUP};
+use serde::Serialize;
+
+use crate::cluster::cluster_view::unknown_nodes;
+
+/// Groups at risk that are named.
+const GROUPS_LISTED_MAX: usize = 5;
+
+/// The cluster as of a node's last survey. Its counts of groups include the registry, as the metrics do.
+#[derive(Debug, Serialize)]
+pub(crate) struct HealthSummary {
+    has_registry: bool,
+    /// Whether a quorum confirmed the registry during the survey.
+    is_confirmed: bool,
+    /// Since a quorum confirmed it last; none if that was before the node started.
+    age_ms: Option<u128>,
+    nodes: Vec<NodeRow>,
+    groups_without_quorum: usize,
+    groups_lacking_replicas: usize,
+    /// A few of these groups: first those without a quorum, and of each kind the registry.
+    groups_at_risk: Vec<GroupRow>,
+}
+
+#[derive(Debug, Serialize)]
+struct NodeRow {
+    node: u64,
+    is_up: bool,
+    /// Whether it may run though it is out of reach.
+    is_unknown: bool,
+    has_new_disk: bool,
+    would_bootstrap: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct GroupRow {
+    /// As text: JavaScript rounds large numbers.
+    group: String,
+    name: String,
+    has_quorum: bool,
+    live: usize,
+    asked: usize,
+}
+
+impl HealthSummary {
+    pub fn of(node: &Node, health: &ClusterHealth) -> Self {
+        let unknown = unknown_nodes(node, health);
+        let row = |(id, seen)| NodeRow::of(id, seen, unknown.contains_key(id));
+        let groups = || health.groups.values();
+        let at_risk = health.groups.iter().filter(|(_, g)| !g.has_quorum || g.lacks_replicas());
+        let mut at_risk: Vec<_> = at_risk.collect();
+        at_risk.sort_by_key(|(id, group)| (group.has_quorum, **id != REGISTRY_GROUP));
+        Self {
+            has_registry: health.registry.is_some(),
+            is_confirmed: health.is_confirmed,
+            age_ms: health.age.map(|age| age.as_millis()),
+            nodes: health.nodes.iter().map(row).collect(),
+            groups_without_quorum: groups().filter(|group| !group.has_quorum).count(),
+            groups_lacking_replicas: groups().filter(|group| group.lacks_replicas()).count(),
+            groups_at_risk: at_risk.into_iter().take(GROUPS_LISTED_MAX).map(GroupRow::of).collect(),
+        }
+    }
+}
+
+impl NodeRow {
+    fn of(node: &NodeId, health: &NodeHealth, is_unknown: bool) -> Self {
+        let NodeHealth { is_up, has_new_disk, would_bootstrap, .. } = *health;
+        Self { node: node.get(), is_up, is_unknown, has_new_disk, would_bootstrap }
+    }
+}
+
+impl GroupRow {
+    fn of((id, group): (&GroupId, &GroupHealth)) -> Self {
+        let name = if *id == REGISTRY_GROUP { "the registry" } else { &group.name };
+        Self {
+            group: id.get().to_string(),
+            name: name.to_owned(),
+            has_quorum: group.has_quorum,
+            live: group.live.len(),
+            asked: group.asked.len(),
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! The cluster as operators see and change it: reports, requests for changes, and the wording of refusals.
+
+pub mod change_refusal;
+pub mod change_request;
+pub mod cluster_report;
+pub mod cluster_view;
+pub mod keyspace_name;
+pub mod peer_address;
+pub mod wording;

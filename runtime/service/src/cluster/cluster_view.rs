@@ -1,0 +1,360 @@
+//! The cluster as one node sees it now, as JSON: the registry's records, and which nodes and replicas run.
+//!
+//! Promise: a view is made within seconds, with or without a quorum, and says which of the two.
+//! Not here: the records alone ([`crate::cluster::cluster_report`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use polyraft::{
+    ClusterHealth, GroupHealth, GroupRecord, Node, NodeHealth, NodeId, NodeState, Placement,
+    REGISTRY_GROUP, Risk,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::cluster_report::{ClusterReport, MemberReport};
+use crate::cluster::wording;
+
+/// The first cluster version whose nodes tell each other of their replicas.
+const VERSION_WITH_HEALTH: u32 = 2;
+
+/// The answer of `GET /cluster`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterView {
+    /// The registry's records.
+    #[serde(flatten)]
+    pub report: ClusterReport,
+    /// What runs. Absent in the answer of an older version.
+    #[serde(default)]
+    pub health: Option<HealthView>,
+}
+
+/// What runs, as far as one node can reach it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HealthView {
+    /// The node whose view this is.
+    pub node: u64,
+    /// Why that node serves no more, if the cluster has removed it or it is fenced. It then tells of no node and no group.
+    pub out_of_service: Option<String>,
+    /// Whether that node has yet to join or bootstrap its cluster. It then knows only the nodes that it is connected to.
+    #[serde(default)]
+    pub is_outsider: bool,
+    /// Whether the records are current: a quorum has just confirmed them, or the cluster has no registry.
+    pub is_confirmed: bool,
+    /// Milliseconds since a quorum last confirmed the records; absent if none has since the node started.
+    pub age_ms: Option<u64>,
+    /// The cluster version: what every member understands.
+    pub cluster_version: u32,
+    /// The nodes that are not removed, by id.
+    pub nodes: BTreeMap<u64, NodeView>,
+    /// The registry's own group, if there is one.
+    pub registry: Option<GroupView>,
+    /// The keyspaces that are not deleted, by group.
+    pub keyspaces: BTreeMap<u64, GroupView>,
+    /// The keyspaces that are being deleted, by group: the nodes that still have a replica.
+    pub deleting: BTreeMap<u64, BTreeSet<u64>>,
+}
+
+/// Whether and how one node runs.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeView {
+    /// Whether it is in reach.
+    pub is_up: bool,
+    /// The cluster version that it understands, if known.
+    pub version: Option<u32>,
+    /// Why it may run though it is not in reach: it refuses the node that tells this, or that node has not joined.
+    #[serde(default)]
+    pub unknown: Option<String>,
+    /// Whether it is in reach and has not answered: a link outlasts a killed node by seconds.
+    #[serde(default)]
+    pub is_silent: bool,
+    /// Whether it is being removed as dead: its data never counts again.
+    #[serde(default)]
+    pub is_given_up: bool,
+    /// Whether it started with no `join` and no other member in its file: with an empty disk it may bootstrap a cluster.
+    pub would_bootstrap: bool,
+    /// Whether it came back with an empty directory, and is not taken back yet.
+    pub has_new_disk: bool,
+}
+
+/// The replicas of one group, by their nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupView {
+    /// Its name.
+    pub name: String,
+    /// Its leader, if it has one.
+    pub leader: Option<u64>,
+    /// Whether it is meant for every node.
+    pub is_everywhere: bool,
+    /// Where it is to be.
+    pub asked: BTreeSet<u64>,
+    /// Where it votes.
+    pub voters: BTreeSet<u64>,
+    /// The voters that run and have caught up.
+    pub live: BTreeSet<u64>,
+    /// Whether a majority of its voters runs.
+    pub has_quorum: bool,
+    /// Whether fewer replicas are live than were asked for.
+    pub lacks_replicas: bool,
+}
+
+impl ClusterView {
+    /// Asks the cluster's nodes, for some seconds at most.
+    pub async fn of(node: &Node) -> Self {
+        Self::of_health(node, &node.health().await).await
+    }
+
+    pub(crate) async fn of_health(node: &Node, health: &ClusterHealth) -> Self {
+        let seen = HealthView::of(node, health);
+        let records = health.registry.as_deref();
+        let mut report = records.map_or_else(|| configured(node), ClusterReport::of);
+        for member in &mut report.nodes {
+            member.leads =
+                seen.keyspaces.values().filter(|g| g.leader == Some(member.node)).count();
+            // A node is cut off before it can read of its own removal.
+            if member.node == seen.node && node.is_removed() {
+                (member.state, member.replicas, member.leaving) = ("removed".to_owned(), 0, 0);
+            }
+        }
+        let is_confirmed = match records {
+            Some(_) => health.is_confirmed,
+            // Without a registry in reach this does not wait.
+            None => !node.has_registry() && matches!(node.registry().await, Ok(None)),
+        };
+        Self { report, health: Some(HealthView { is_confirmed, ..seen }) }
+    }
+
+    /// Whether a node is to lead nothing.
+    pub fn is_draining(&self, node: u64) -> bool {
+        self.member(node).is_some_and(|member| member.state == "draining")
+    }
+
+    /// The record of a node.
+    pub fn member(&self, node: u64) -> Option<&MemberReport> {
+        self.report.nodes.iter().find(|member| member.node == node)
+    }
+}
+
+/// Why a node serves no more, and knows nothing current about its cluster.
+pub fn out_of_service(node: &Node) -> Option<String> {
+    let id = node.id();
+    match node.fenced() {
+        Some(why) => Some(format!("node {id} is fenced: {why}")),
+        None => node.is_removed().then(|| format!("the cluster has removed node {id}")),
+    }
+}
+
+/// Whether the node that made `health` has yet to join the other nodes that it knows of.
+fn is_outsider(health: &ClusterHealth) -> bool {
+    let risks = health.risks_without(&health.nodes.keys().copied().collect());
+    matches!(risks.first(), Some(Risk::NotJoined { .. }))
+}
+
+/// The nodes that are out of reach and may run all the same, each with the reason.
+pub(crate) fn unknown_nodes(node: &Node, health: &ClusterHealth) -> BTreeMap<NodeId, String> {
+    let unseen = health.nodes.iter().filter(|(_, seen)| !seen.is_up && !seen.has_new_disk);
+    let unseen: Vec<NodeId> = unseen.map(|(id, _)| *id).collect();
+    let is_outsider = !unseen.is_empty() && is_outsider(health);
+    let links = node.links();
+    let why = |id: NodeId| {
+        let error = links.iter().find(|link| link.peer == id).and_then(|l| l.last_error.clone());
+        let is_unknown = is_outsider || error.as_deref().is_some_and(is_refusal);
+        is_unknown.then(|| (id, error.unwrap_or_else(|| "no answer yet".to_owned())))
+    };
+    unseen.into_iter().filter_map(why).collect()
+}
+
+/// Whether the last error of a link shows that something runs at the other end.
+fn is_refusal(error: &str) -> bool {
+    error.starts_with("refused") || error.contains("handshake failed")
+}
+
+/// A cluster without a registry.
+fn configured(node: &Node) -> ClusterReport {
+    let replicas = node.groups().len();
+    let members = node.config().cluster().nodes().iter().map(|peer| MemberReport {
+        node: peer.node.get(),
+        address: peer.address.clone(),
+        state: "member".to_owned(),
+        replicas,
+        leaving: 0,
+        leads: 0,
+    });
+    ClusterReport { nodes: members.collect(), ..ClusterReport::default() }
+}
+
+impl HealthView {
+    fn of(node: &Node, health: &ClusterHealth) -> Self {
+        let own = Self {
+            node: node.id().get(),
+            out_of_service: out_of_service(node),
+            is_confirmed: health.is_confirmed,
+            age_ms: health.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            cluster_version: node.cluster_version(),
+            ..Self::default()
+        };
+        // Such a node has no links, and would call every other one down.
+        if own.out_of_service.is_some() {
+            return own;
+        }
+        let records = health.registry.as_deref().map(|registry| registry.groups());
+        let is_older =
+            |id: &NodeId| health.nodes.get(id).is_some_and(|n| NodeView::of(n).is_older());
+        let groups = health.groups.iter().map(|(id, group)| {
+            let view = GroupView::of(group, records.and_then(|records| records.get(id)));
+            // A node of an older version does not say what it leads; a replica here may know.
+            let followed = || node.group_by_id(*id)?.status().leader.filter(is_older);
+            (
+                id.get(),
+                GroupView { leader: view.leader.or_else(|| followed().map(NodeId::get)), ..view },
+            )
+        });
+        let mut keyspaces: BTreeMap<_, _> = groups.collect();
+        let deleted = records.into_iter().flatten().filter(|(_, record)| record.is_removed);
+        let holders =
+            |record: &GroupRecord| record.replicas.values().map(|r| r.node.get()).collect();
+        let mut unknown = unknown_nodes(node, health);
+        let nodes = health.nodes.iter().map(|(id, seen)| {
+            let record = health.registry.as_deref().and_then(|registry| registry.nodes().get(id));
+            let is_given_up = record.is_some_and(|r| r.state == NodeState::Leaving && r.data == 0);
+            (id.get(), NodeView { unknown: unknown.remove(id), is_given_up, ..NodeView::of(seen) })
+        });
+        Self {
+            is_outsider: is_outsider(health),
+            nodes: nodes.collect(),
+            registry: keyspaces.remove(&REGISTRY_GROUP.get()),
+            keyspaces,
+            deleting: deleted.map(|(id, record)| (id.get(), holders(record))).collect(),
+            ..own
+        }
+    }
+
+    /// Whether a node is in reach.
+    pub fn is_up(&self, node: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.is_up)
+    }
+
+    /// Those of `nodes` that are not in reach.
+    pub fn down<'a>(&self, nodes: impl IntoIterator<Item = &'a u64>) -> BTreeSet<u64> {
+        nodes.into_iter().copied().filter(|node| !self.is_up(*node)).collect()
+    }
+
+    /// Every group with its id, the registry first.
+    pub fn groups(&self) -> impl Iterator<Item = (u64, &GroupView)> {
+        let registry = self.registry.iter().map(|group| (REGISTRY_GROUP.get(), group));
+        registry.chain(self.keyspaces.iter().map(|(id, group)| (*id, group)))
+    }
+
+    /// Why the records may be out of date, and how old they are; `None` if they are current.
+    pub fn staleness(&self) -> Option<String> {
+        let why = match &self.out_of_service {
+            Some(why) => why.clone(),
+            None if self.is_confirmed => return None,
+            None => self.why_unconfirmed(),
+        };
+        let age = match self.age_ms {
+            Some(ms) => format!("is {} s old", ms / 1_000),
+            None => "was not confirmed since it started".to_owned(),
+        };
+        Some(format!("{why}; the view of node {} {age}", self.node))
+    }
+
+    /// Why no quorum confirms the records, with every node that may be the cause.
+    pub fn why_unconfirmed(&self) -> String {
+        let why = match self.is_outsider {
+            true => format!("node {} has not joined its cluster", self.node),
+            false => "no quorum of the registry answers".to_owned(),
+        };
+        match self.absent(self.registry.iter()).as_str() {
+            "" => why,
+            absent => format!("{why} ({absent})"),
+        }
+    }
+
+    /// The nodes that are out of reach, and the others that are silent or whose voter in one of `groups` is not live.
+    /// Empty if there are none.
+    pub(crate) fn absent<'a>(&self, groups: impl Iterator<Item = &'a GroupView>) -> String {
+        let (unknown, down): (BTreeSet<u64>, BTreeSet<u64>) =
+            self.down(self.nodes.keys()).iter().partition(|id| self.nodes[id].unknown.is_some());
+        let silent = groups.flat_map(|group| group.voters.difference(&group.live).copied());
+        let mute = self.nodes.iter().filter(|(_, node)| node.is_silent).map(|(id, _)| *id);
+        let silent = silent.filter(|id| self.is_up(*id)).chain(mute).collect();
+        let kinds =
+            [("down", down), ("silent or behind", silent), ("not connected to this node", unknown)];
+        let kinds = kinds.iter().filter(|(_, nodes)| !nodes.is_empty());
+        wording::list(kinds.map(|(kind, nodes)| format!("{kind}: {}", wording::nodes(nodes))), "; ")
+    }
+
+    /// A sentence for each group that lacks a quorum, then for each that lacks replicas.
+    pub fn troubles(&self) -> Vec<String> {
+        let mut troubled: Vec<_> = self.groups().filter(|(_, group)| group.is_troubled()).collect();
+        troubled.sort_by_key(|(_, group)| group.has_quorum);
+        let sentence = |(id, group): (u64, &GroupView)| {
+            let (what, needed) = match group.has_quorum {
+                true => ("lacks replicas", &group.asked),
+                false => ("has no quorum", &group.voters),
+            };
+            let (name, live) = (wording::group(id, &group.name), wording::nodes(&group.live));
+            let needed = if needed.is_empty() { &group.asked } else { needed };
+            match needed.is_empty() {
+                true => format!("{name} {what}: no replica serves"),
+                false => format!("{name} {what}: live on {live}, of {}", wording::nodes(needed)),
+            }
+        };
+        troubled.into_iter().map(sentence).collect()
+    }
+
+    /// A warning for each node whose file would bootstrap a new cluster, where there are other nodes.
+    pub fn bootstrap_warnings(&self) -> String {
+        let risky =
+            self.nodes.iter().filter(|(_, node)| node.would_bootstrap && self.nodes.len() > 1);
+        let warning = |(id, _)| {
+            format!(
+                "warning: the file of node {id} listed no other member when the node started, so with an empty disk it \
+                 may found a new cluster: list the other members in `cluster.nodes`, or set `cluster.join`. That needs \
+                 no restart, but this warning stays until the next one\n"
+            )
+        };
+        risky.map(warning).collect()
+    }
+}
+
+impl NodeView {
+    fn of(node: &NodeHealth) -> Self {
+        let NodeHealth { is_up, version, would_bootstrap, has_new_disk, .. } = *node;
+        let is_silent = is_up && !node.has_answered;
+        Self { is_up, is_silent, version, would_bootstrap, has_new_disk, ..Self::default() }
+    }
+
+    /// Whether it runs a version that cannot be asked for its replicas.
+    pub fn is_older(&self) -> bool {
+        self.version.is_some_and(|version| version < VERSION_WITH_HEALTH)
+    }
+}
+
+impl GroupView {
+    fn of(group: &GroupHealth, record: Option<&GroupRecord>) -> Self {
+        let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.get()).collect();
+        Self {
+            name: group.name.clone(),
+            leader: group.leader.map(NodeId::get),
+            is_everywhere: record.is_some_and(|record| record.placement == Placement::Everywhere),
+            asked: ids(&group.asked),
+            voters: ids(&group.voters),
+            live: ids(&group.live),
+            has_quorum: group.has_quorum,
+            lacks_replicas: group.lacks_replicas(),
+        }
+    }
+
+    fn is_troubled(&self) -> bool {
+        !self.has_quorum || self.lacks_replicas
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod testing;

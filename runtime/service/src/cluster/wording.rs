@@ -1,0 +1,71 @@
+//! How messages name nodes and groups, and list many things in a few lines.
+
+use polyraft::REGISTRY_GROUP;
+
+/// Most entries of a list in a message.
+const LISTED_MAX: usize = 10;
+
+/// `keyspace "app"`, or `the registry`.
+pub fn group(id: u64, name: &str) -> String {
+    match id == REGISTRY_GROUP.get() {
+        true => "the registry".to_owned(),
+        false => format!("keyspace {name:?}"),
+    }
+}
+
+/// `1,2,3`, as `--nodes` takes it.
+pub fn ids<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
+    nodes.into_iter().map(u64::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// `node 1`, `nodes 1,2` or `no node`.
+pub fn nodes<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
+    match nodes.into_iter().collect::<Vec<_>>()[..] {
+        [] => "no node".to_owned(),
+        [one] => format!("node {one}"),
+        ref several => format!("nodes {}", ids(several.iter().copied())),
+    }
+}
+
+/// `1 keyspace` or `2 keyspaces`.
+pub fn keyspace_count(count: usize) -> String {
+    format!("{count} keyspace{}", if count == 1 { "" } else { "s" })
+}
+
+/// The first of these keyspaces in one line.
+pub fn keyspaces<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    list(names.into_iter().map(|name| format!("keyspace {name:?}")), ", ")
+}
+
+/// The first entries in one line, and the number of the others.
+pub fn list(entries: impl IntoIterator<Item = String>, separator: &str) -> String {
+    let mut entries = entries.into_iter();
+    let text = entries.by_ref().take(LISTED_MAX).collect::<Vec<_>>().join(separator);
+    match entries.count() {
+        0 => text,
+        more => format!("{text} and {more} more"),
+    }
+}
+
+/// The first entries, each on an indented line, and the number of the others.
+pub fn lines(entries: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
+    let mut entries = entries.into_iter();
+    let first = entries.by_ref().take(LISTED_MAX);
+    let text: String = first.map(|entry| format!("  {entry}\n")).collect();
+    match entries.count() {
+        0 => text,
+        more => format!("{text}  and {more} more\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_is_cut_short() {
+        assert_eq!(lines(1..=2), "  1\n  2\n");
+        assert!(lines(1..=10).ends_with("  9\n  10\n"));
+        assert!(lines(1..=5_000).ends_with("  10\n  and 4990 more\n"));
+    }
+}

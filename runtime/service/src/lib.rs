@@ -1,0 +1,24 @@
+//! What the services of a polyraft server share.
+//!
+//! ```text
+//! admin ─┬→ access ───┬→ process        otlp
+//!        ├→ listener ─┘
+//!        └→ cluster
+//! ```
+//!
+//! This crate is internal to `polyraft-server`, which re-exports the stable part.
+//!
+//! A service brings a state machine and routes, and serves them on a [`listener::Listener`]. Log filters know the
+//! modules of this crate as `polyraft_server::…`, so every log call names its target.
+//!
+//! Not here: any service's protocol; etcd's is in `polyraft-etcd`.
+
+// They panic where nobody reads: see `process::output`.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+pub mod access;
+pub mod admin;
+pub mod cluster;
+pub mod listener;
+pub mod otlp;
+pub mod process;

@@ -1,0 +1,148 @@
+//! Fence file: what is out of service in this data directory, across restarts.
+//!
+//! ```text
+//! DIR/fenced        one line per fence, checksum; replaced atomically, absent without fences
+//! ```
+//!
+//! Not here: what fences are for (`polyraft_core::cluster::fence`).
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use polyraft_core::cluster::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
+use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+
+use crate::data_dir::identity::{
+    IdentityError, io_error, load_file, replace_file, with_sum, without_sum,
+};
+use crate::data_dir::starts_file::last_boot;
+
+pub(crate) const FILE: &str = "fenced";
+const MAGIC: &str = "polyraft fenced\n";
+
+/// The fence file of a data directory.
+#[derive(Debug)]
+pub struct FenceFile {
+    dir: PathBuf,
+}
+
+impl FenceFile {
+    /// The file in the directory `dir`, which this process has claimed.
+    pub fn new(dir: &Path) -> Self {
+        Self { dir: dir.to_owned() }
+    }
+
+    /// What was saved last; none in a directory without the file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is damaged.
+    pub fn load(&self) -> Result<Fences, IdentityError> {
+        Ok(load_file(&self.dir, FILE, decode)?.0)
+    }
+
+    /// Whether the directory is fenced as an older copy. That is taken back if other data was put there since, and
+    /// this file was left.
+    pub(crate) fn is_older_copy(&self) -> Result<bool, IdentityError> {
+        let (fences, judged) = load_file(&self.dir, FILE, decode)?;
+        if !matches!(fences.node, Some(NodeFence::OlderCopy { .. })) {
+            return Ok(false);
+        }
+        let is_other = judged.zip(last_boot(&self.dir)?).is_some_and(|(then, now)| then != now);
+        if is_other {
+            let saved = self.save(&Fences { node: None, ..fences });
+            saved.map_err(|error| io_error(&self.dir.join(FILE), error))?;
+        }
+        Ok(!is_other)
+    }
+}
+
+impl FenceStore for FenceFile {
+    fn save(&self, fences: &Fences) -> io::Result<()> {
+        if *fences != Fences::default() {
+            let boot = last_boot(&self.dir).ok().flatten();
+            return replace_file(&self.dir, FILE, encode(fences, boot).as_bytes());
+        }
+        // If a crash brings it back, its lines are about replicas that are gone.
+        match fs::remove_file(self.dir.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+fn encode(fences: &Fences, boot: Option<u64>) -> String {
+    let mut text = MAGIC.to_owned();
+    text.extend(boot.map(|boot| format!("start {boot}\n")));
+    let _ = match fences.node {
+        Some(NodeFence::OlderCopy { by }) => writeln!(text, "older-copy {by}"),
+        Some(NodeFence::FoundedBeside { by }) => writeln!(text, "founded-beside {by}"),
+        None => Ok(()),
+    };
+    for (group, (replica, fence)) in &fences.replicas {
+        let _ = match fence {
+            ReplicaFence::Lost => writeln!(text, "lost {group} {replica}"),
+            ReplicaFence::Diverged => writeln!(text, "diverged {group} {replica}"),
+            ReplicaFence::StorageAhead { applied, durable } => {
+                writeln!(text, "storage-ahead {group} {replica} {applied} {durable}")
+            }
+        };
+    }
+    with_sum(text)
+}
+
+/// The fences, and the start in which they were written.
+fn decode(text: &str) -> Option<(Fences, Option<u64>)> {
+    let (mut fences, mut start) = (Fences::default(), None);
+    for line in without_sum(text)?.strip_prefix(MAGIC)?.split_terminator('\n') {
+        let (what, rest) = line.split_once(' ')?;
+        let numbers: Vec<u64> = rest.split(' ').map(|n| n.parse().ok()).collect::<Option<_>>()?;
+        let mut replica = |group, replica, fence| {
+            fences.replicas.insert(GroupId::new(group), (ReplicaId::new(replica), fence));
+        };
+        match (what, &numbers[..]) {
+            ("start", &[boot]) => start = Some(boot),
+            ("lost", &[group, id]) => replica(group, id, ReplicaFence::Lost),
+            ("diverged", &[group, id]) => replica(group, id, ReplicaFence::Diverged),
+            ("storage-ahead", &[group, id, applied, durable]) => {
+                let (applied, durable) = (LogIndex::new(applied), LogIndex::new(durable));
+                replica(group, id, ReplicaFence::StorageAhead { applied, durable });
+            }
+            ("older-copy", &[by]) => {
+                fences.node = Some(NodeFence::OlderCopy { by: NodeId::new(by) })
+            }
+            ("founded-beside", &[by]) => {
+                fences.node = Some(NodeFence::FoundedBeside { by: NodeId::new(by) });
+            }
+            _ => return None,
+        }
+    }
+    Some((fences, start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_saved_is_loaded() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, by) = (FenceFile::new(dir.path()), NodeId::new(2));
+        let (applied, durable) = (LogIndex::new(3), LogIndex::new(20));
+        let kinds = [
+            ReplicaFence::Lost,
+            ReplicaFence::Diverged,
+            ReplicaFence::StorageAhead { applied, durable },
+        ];
+        let replicas =
+            (1..).zip(kinds).map(|(id, kind)| (GroupId::new(id), (ReplicaId::new(9), kind)));
+        for node in [Some(NodeFence::OlderCopy { by }), Some(NodeFence::FoundedBeside { by }), None]
+        {
+            let fences = Fences { node, replicas: replicas.clone().collect() };
+            file.save(&fences).unwrap();
+            assert_eq!(file.load().unwrap(), fences);
+        }
+        file.save(&Fences::default()).unwrap();
+        assert!(!dir.path().join(FILE).exists());
+    }
+}
