@@ -191,7 +191,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::machines::{Bench, Ledger, add, create, poison, reject};
+    use crate::harness::machines::{Bench, Ledger, add, create, poison, reject};
 
     fn ledger() -> Box<dyn StateMachine> {
         Box::new(Ledger::new(Arc::new(Bench::default())))

@@ -24,8 +24,8 @@ use polyraft_core::snapshot::sender::SnapshotSender;
 use polyraft_core::split_mix;
 use polyraft_storage::MemoryDisks;
 
-use crate::node_sim::Counts;
-use crate::sim::Dice;
+use crate::sim::core::Dice;
+use crate::sim::nodes::faults::Counts;
 use life::{Life, Taken, term_at};
 
 const GROUP: GroupId = GroupId::new(1);

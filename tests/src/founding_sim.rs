@@ -18,7 +18,7 @@ use polyraft_core::cluster::bootstrap::{
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::Contact;
 
-use crate::sim::Dice;
+use crate::sim::core::Dice;
 
 const GROUP: GroupId = GroupId::new(1);
 /// Steps with faults.

@@ -30,8 +30,8 @@ use polyraft_core::ports::{GroupState, StateStore};
 use polyraft_storage::state::state_store::{STATE_TABLES, TableStateStore};
 use polyraft_storage::table::memory::MemoryTable;
 
-use crate::node_sim::Counts;
-use crate::sim::Dice;
+use crate::sim::core::Dice;
+use crate::sim::nodes::faults::Counts;
 use replicas::{Replica, is_quorum};
 
 /// The group that every node's file names. Some nodes have it before there is a registry.

@@ -14,13 +14,13 @@ use polyraft::{GroupEvent, GroupHandle, GroupId, Health, NodeId, ProposeError, T
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_storage::table::memory::{FailedCommit, MemoryTable};
-use polyraft_tests::actor_kill::{KINDS, is_whole, kill};
-use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, wait_until};
-use polyraft_tests::ledger::{Ledger, Outcomes, command, counts};
-use polyraft_tests::memory_node::{
+use polyraft_tests::harness::actor_kill::{KINDS, is_whole, kill};
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Machines, Shape, wait_until};
+use polyraft_tests::harness::ledger::{Ledger, Outcomes, command, counts};
+use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, propose, simulate,
 };
-use polyraft_tests::store_faults::{self, StoreFault};
+use polyraft_tests::harness::store_faults::{self, StoreFault};
 use tokio::sync::broadcast::Receiver;
 
 const KILLS_PER_KIND: u64 = 10;
@@ -309,7 +309,7 @@ async fn injected(step: Step, supervisor_dies: bool) {
         // While a disk is full they are refused at once: the last ones come long after it has room.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    polyraft_tests::memory_node::wait_until("settled", seconds(600), || {
+    polyraft_tests::harness::memory_node::wait_until("settled", seconds(600), || {
         is_settled(&cluster, GROUP, poisons)
     })
     .await;

@@ -18,8 +18,8 @@ use polyraft_server::event_log::EventLog;
 use polyraft_server::group_ranking::RankedGroups;
 use polyraft_server::report::NodeReport;
 use polyraft_server::summary::SummarySource;
-use polyraft_tests::cluster::{Cluster, DEADLINE, Shape, insist, wait_for};
-use polyraft_tests::machines::add;
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, insist, wait_for};
+use polyraft_tests::harness::machines::add;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

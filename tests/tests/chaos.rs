@@ -15,9 +15,11 @@ use polyraft_server::access_token::AccessToken;
 use polyraft_server::admin::Admin;
 use polyraft_server::event_log::EventLog;
 use polyraft_server::summary::SummarySource;
-use polyraft_tests::actor_kill::is_whole;
-use polyraft_tests::cluster::{Cluster, DEADLINE, Shape, insist, stale_number, wait_until};
-use polyraft_tests::machines::{add, total};
+use polyraft_tests::harness::actor_kill::is_whole;
+use polyraft_tests::harness::cluster::{
+    Cluster, DEADLINE, Shape, insist, stale_number, wait_until,
+};
+use polyraft_tests::harness::machines::{add, total};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;

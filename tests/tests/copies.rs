@@ -16,11 +16,13 @@ use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance};
 use polyraft_core::raft::compaction::Retention;
-use polyraft_tests::cluster::{self, Cluster, Shape, insist, stale_number};
-use polyraft_tests::ledger::{Outcomes, command, counts};
-use polyraft_tests::machines::{add, count_of};
-use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate, wait_until};
-use polyraft_tests::sim::Dice;
+use polyraft_tests::harness::cluster::{self, Cluster, Shape, insist, stale_number};
+use polyraft_tests::harness::ledger::{Outcomes, command, counts};
+use polyraft_tests::harness::machines::{add, count_of};
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
+};
+use polyraft_tests::sim::core::Dice;
 use tokio::task::JoinSet;
 
 const GROUP: GroupId = GroupId::new(1);

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::{GroupHandle, GroupId, Health, ReadError};
 use polyraft_server::recorder::install_metrics;
-use polyraft_tests::cluster::{self, Cluster, DEADLINE, Shape, wait_until};
-use polyraft_tests::ledger::{Ledger, command};
+use polyraft_tests::harness::cluster::{self, Cluster, DEADLINE, Shape, wait_until};
+use polyraft_tests::harness::ledger::{Ledger, command};
 
 /// Read by a caller of group 1, and counted again in group 2.
 const MARK: u64 = 0x5EED_F00D_CAFE_D00D;

@@ -12,9 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, GroupId, NodeId, Response, State, StateMachine};
 use polyraft_actors::runtime::guard::{Kill, KillMode};
-use polyraft_tests::ledger::{Ledger, command};
-use polyraft_tests::lossy_transport::NetworkWeather;
-use polyraft_tests::memory_node::{
+use polyraft_tests::harness::ledger::{Ledger, command};
+use polyraft_tests::harness::lossy_transport::NetworkWeather;
+use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, propose, simulate, wait_until,
 };
 use tokio::task::JoinSet;

@@ -16,8 +16,8 @@ use polyraft_core::raft::replica::ReplicaConfig;
 use polyraft_core::status::Role;
 use polyraft_core::wire::message::{Body, Envelope, RaftKind, RaftMessage};
 use polyraft_storage::journal::JournalOptions;
-use polyraft_tests::host::{GROUP, Host, encode_commands, member, replica_of};
-use polyraft_tests::sim::Dice;
+use polyraft_tests::sim::core::Dice;
+use polyraft_tests::sim::host::{GROUP, Host, encode_commands, member, replica_of};
 
 /// Divergent tails in one run.
 const TAILS: u64 = 10_000;

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use polyraft::{GroupId, Node, NodeId, NodeState, Role};
-use polyraft_tests::cluster::{Cluster, Shape, wait_until};
-use polyraft_tests::machines::{count_of, create, number};
+use polyraft_tests::harness::cluster::{Cluster, Shape, wait_until};
+use polyraft_tests::harness::machines::{count_of, create, number};
 use tokio::task::JoinHandle;
 
 /// What panicked in any thread. Actors that die are rebuilt, and nobody else would notice.

@@ -10,12 +10,12 @@ use std::time::Duration;
 use polyraft::{GroupEvent, GroupId, Health, NodeId};
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
-use polyraft_tests::actor_kill::kill;
-use polyraft_tests::ledger::command;
-use polyraft_tests::memory_node::{
+use polyraft_tests::harness::actor_kill::kill;
+use polyraft_tests::harness::ledger::command;
+use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
 };
-use polyraft_tests::store_faults::{Step, StoreFault};
+use polyraft_tests::harness::store_faults::{Step, StoreFault};
 
 const GROUP: GroupId = GroupId::new(1);
 const OTHER: GroupId = GroupId::new(2);

@@ -21,8 +21,8 @@ use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::wire;
 use polyraft_core::wire::message::{Body, Freshness};
-use polyraft_tests::ledger::{Outcomes, command, counts};
-use polyraft_tests::memory_node::{
+use polyraft_tests::harness::ledger::{Outcomes, command, counts};
+use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
 };
 use tokio::task::JoinSet;

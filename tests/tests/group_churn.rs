@@ -14,9 +14,9 @@ use polyraft_server::recorder::install_metrics;
 use polyraft_storage::state::state_store::{APPLIED, STATE, STATE_2};
 use polyraft_storage::table::{TableRead, TableStore};
 use polyraft_storage::{Storage, StorageOptions};
-use polyraft_tests::cluster::{Cluster, Shape, insist, wait_until};
-use polyraft_tests::machines::add;
-use polyraft_tests::rows::probe::anonymous_bytes;
+use polyraft_tests::harness::cluster::{Cluster, Shape, insist, wait_until};
+use polyraft_tests::harness::machines::add;
+use polyraft_tests::perf::probe::anonymous_bytes;
 
 const ROUNDS: usize = 3;
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -14,9 +14,9 @@ use polyraft::{GroupEvent, GroupId, NodeId, Profile, Role};
 use polyraft_core::wire;
 use polyraft_core::wire::heartbeat_wire;
 use polyraft_core::wire::message::{Body, RaftKind};
-use polyraft_tests::ledger::{Ledger, command};
-use polyraft_tests::lossy_transport::NetworkWeather;
-use polyraft_tests::memory_node::{
+use polyraft_tests::harness::ledger::{Ledger, command};
+use polyraft_tests::harness::lossy_transport::NetworkWeather;
+use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, propose, settings, simulate, wait_until,
 };
 use tokio::sync::broadcast::Receiver;

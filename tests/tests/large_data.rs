@@ -10,7 +10,7 @@ use polyraft::{
     ApplyContext, ApplyError, GroupHandle, GroupSpec, NodeId, ReadError, Response, Slice, State,
     StateMachine,
 };
-use polyraft_tests::cluster::{Cluster, DEADLINE, Shape, wait_until};
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, wait_until};
 
 /// A command is a key. It is stored with 1 MiB, or deleted if it is there.
 struct Toggles;

@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use polyraft_tests::cluster::{Cluster, DEADLINE, Shape, wait_for};
-use polyraft_tests::machines::add;
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, wait_for};
+use polyraft_tests::harness::machines::add;
 use tokio::task::JoinSet;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};

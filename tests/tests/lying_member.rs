@@ -16,8 +16,8 @@ use polyraft_core::entry::EntryKind;
 use polyraft_core::ports::{Lane, Transport};
 use polyraft_core::wire::message::{Body, Envelope, RaftKind, RaftMessage};
 use polyraft_core::wire::{append_envelope, decode_frame};
-use polyraft_tests::ledger::command;
-use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate};
+use polyraft_tests::harness::ledger::command;
+use polyraft_tests::harness::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate};
 
 const GROUPS: u64 = 2;
 const LIES: u64 = 20_000;

@@ -13,11 +13,11 @@ use polyraft_core::cluster::registry::{
 use polyraft_core::ports::{GroupIdentity, LogStore};
 use polyraft_core::status::Health;
 use polyraft_storage::journal::{Journal, JournalOptions, META};
-use polyraft_tests::ledger::{Outcomes, command, counts};
-use polyraft_tests::member_sim::{self, Sabotage};
-use polyraft_tests::memory_node::{
+use polyraft_tests::harness::ledger::{Outcomes, command, counts};
+use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, NodeRemains, Threads, simulate, wait_until,
 };
+use polyraft_tests::sim::nodes::members::{self, Sabotage};
 use tokio::time::Instant;
 
 const GROUP: GroupId = GroupId::new(1);
@@ -372,7 +372,7 @@ async fn give_up(cluster: &mut MemoryCluster, id: u64) {
 #[test]
 fn clusters_that_change_lose_nothing_from_view() {
     for seed in 1..=10 {
-        let counts = member_sim::run(seed, false).unwrap_or_else(|fault| panic!("{fault}"));
+        let counts = members::run(seed, false).unwrap_or_else(|fault| panic!("{fault}"));
         assert!(counts.of("acknowledged") > 0, "seed {seed}");
     }
 }
@@ -458,7 +458,7 @@ fn broken_copies_and_old_disks_are_caught() {
     const SEEDS_MAX: u64 = 60;
     for sabotage in Sabotage::ALL {
         let caught = (1..=SEEDS_MAX).find_map(|seed| {
-            Some((seed, member_sim::run_sabotaged(seed, Some(sabotage), false).err()?))
+            Some((seed, members::run_sabotaged(seed, Some(sabotage), false).err()?))
         });
         let (seed, what) = caught.unwrap_or_else(|| panic!("{sabotage:?} goes unnoticed"));
         println!("{sabotage:?}: caught by seed {seed}: {what}");

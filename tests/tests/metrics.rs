@@ -50,11 +50,11 @@ use polyraft_server::proto::etcdserverpb::{
 };
 use polyraft_server::recorder::install_metrics;
 use polyraft_server::summary::SummarySource;
-use polyraft_tests::cluster::{Cluster, DEADLINE, Shape, insist, wait_until};
-use polyraft_tests::ledger::block_for;
-use polyraft_tests::machines::{add, reject, total, weight};
-use polyraft_tests::stale_disks;
-use polyraft_tests::store_faults::{Step, StoreFault};
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, insist, wait_until};
+use polyraft_tests::harness::ledger::block_for;
+use polyraft_tests::harness::machines::{add, reject, total, weight};
+use polyraft_tests::harness::stale_disks;
+use polyraft_tests::harness::store_faults::{Step, StoreFault};
 use polyraft_transport::Refusal;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;

@@ -11,10 +11,10 @@ use polyraft_actors::proposals::proposal::{BatchWaiters, UnitReply, UnitWaiter};
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::time::Moment;
-use polyraft_tests::cluster::{
+use polyraft_tests::harness::cluster::{
     Cluster, DEADLINE, Shape, hand_over, insist, stale_number, wait_until,
 };
-use polyraft_tests::machines::{add, count_of, create, number, poison, total, weight};
+use polyraft_tests::harness::machines::{add, count_of, create, number, poison, total, weight};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 

@@ -10,10 +10,10 @@ use polyraft::{
     Applied, BatcherStats, BatchingConfig, BatchingPreset, Codec, CompressionConfig, FlushReason,
     GroupEvent, GroupHandle, LimitsConfig, ProposeError, limits,
 };
-use polyraft_tests::cluster::{
+use polyraft_tests::harness::cluster::{
     Cluster, DEADLINE, Shape, insist, stale_number, wait_for, wait_until,
 };
-use polyraft_tests::machines::{add, count_of, create, number, reject, total, weight};
+use polyraft_tests::harness::machines::{add, count_of, create, number, reject, total, weight};
 use tokio::task::{JoinHandle, JoinSet};
 
 type Outcome = Result<Applied, ProposeError>;

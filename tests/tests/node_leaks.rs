@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use polyraft_tests::cluster::{Cluster, Shape, insist, wait_until};
-use polyraft_tests::machines::add;
+use polyraft_tests::harness::cluster::{Cluster, Shape, insist, wait_until};
+use polyraft_tests::harness::machines::add;
 
 /// Rounds before counting begins: runtimes and allocators keep what they needed once.
 const WARM_UP: usize = 1;

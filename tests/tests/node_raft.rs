@@ -8,11 +8,11 @@ use polyraft::{
     GroupEvent, GroupHandle, GroupId, GroupSpec, Health, LimitsConfig, NodeId, ReadError, Role,
     StorageConfig,
 };
-use polyraft_tests::cluster::{
+use polyraft_tests::harness::cluster::{
     Cluster, DEADLINE, Machines, Shape, insist, log_entries, stale_number, wait_for, wait_until,
     write,
 };
-use polyraft_tests::machines::{Ledger, add, count_of, create, number, total, weight};
+use polyraft_tests::harness::machines::{Ledger, add, count_of, create, number, total, weight};
 
 /// RF-2: whole clusters go down and come back ten times, in order and at once, with everything:
 /// commands, terms, membership.

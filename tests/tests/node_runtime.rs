@@ -10,10 +10,10 @@ use polyraft::chaos::{Direction, Fault, LinkFault};
 use polyraft::{
     AppliedBatch, BatchingConfig, GroupHandle, NodeConfig, NodeId, ProposeError, ReadError, Role,
 };
-use polyraft_tests::cluster::{
+use polyraft_tests::harness::cluster::{
     Cluster, DEADLINE, Machines, Shape, hand_over, insist, stale_number, wait_for, wait_until,
 };
-use polyraft_tests::machines::{Ledger, add, count_of, number, total};
+use polyraft_tests::harness::machines::{Ledger, add, count_of, number, total};
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

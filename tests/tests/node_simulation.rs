@@ -10,13 +10,13 @@ mod second_opinion;
 use std::time::Duration;
 
 use polyraft::{GroupId, NodeId};
-use polyraft_tests::ledger::command;
-use polyraft_tests::linearizability::{self, Contradiction, Heard, Log, Operation, Write};
-use polyraft_tests::lossy_transport::NetworkWeather;
-use polyraft_tests::memory_node::{
+use polyraft_tests::harness::ledger::command;
+use polyraft_tests::harness::linearizability::{self, Contradiction, Heard, Log, Operation, Write};
+use polyraft_tests::harness::lossy_transport::NetworkWeather;
+use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, propose, simulate, wait_until,
 };
-use polyraft_tests::node_sim::{self, Counts, Fault, Report, Sabotage};
+use polyraft_tests::sim::nodes::faults::{self, Counts, Fault, Report, Sabotage};
 use second_opinion::wrong_keys;
 use tokio::time::Instant;
 
@@ -36,10 +36,10 @@ fn a_hundred_seeds_hold() {
     let (mut totals, mut keys) = (Counts::default(), 0);
     let mut searching = Duration::ZERO;
     for seed in 1..=SEEDS {
-        let report = node_sim::run(seed, false);
+        let report = faults::run(seed, false);
         assert!(report.failure.is_none(), "{}", rerun(&report));
         if seed % REPLAYED_ONE_IN == 0 {
-            assert_eq!(node_sim::run(seed, false), report, "seed {seed} does not replay");
+            assert_eq!(faults::run(seed, false), report, "seed {seed} does not replay");
         }
         totals.add_all(&report.counts);
         let histories = report.histories.into_iter().map(|(_, operations)| operations);
@@ -51,7 +51,7 @@ fn a_hundred_seeds_hold() {
     }
     println!("{keys} keys have an order, found in {searching:?}; {:#?}", totals.0);
     let faults = Fault::ALL.iter().map(|fault| fault.as_str());
-    let actors = polyraft_tests::actor_kill::KINDS.iter().map(|kind| kind.as_str());
+    let actors = polyraft_tests::harness::actor_kill::KINDS.iter().map(|kind| kind.as_str());
     let outcomes =
         ["acknowledged", "answered reads", "refused", "unknown", "answered late", "copy installed"];
     let missing: Vec<_> =
@@ -66,7 +66,7 @@ fn broken_ports_are_caught() {
     const SEEDS_MAX: u64 = 20;
     for sabotage in Sabotage::ALL {
         let caught = (1..=SEEDS_MAX).find_map(|seed| {
-            let report = node_sim::run_sabotaged(seed, Some(sabotage), false);
+            let report = faults::run_sabotaged(seed, Some(sabotage), false);
             Some((seed, report.failure?))
         });
         let (seed, failure) = caught.unwrap_or_else(|| panic!("{sabotage:?} goes unnoticed"));

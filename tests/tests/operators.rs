@@ -12,11 +12,15 @@ use polyraft_actors::link::link_events::LinkEvents;
 use polyraft_core::cluster::bootstrap::LISTEN;
 use polyraft_core::cluster::fence::NodeFence;
 use polyraft_core::ports::{Caller, TransportEvents};
-use polyraft_tests::careless_sim::{self, Sabotage};
-use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, insist, wait_for, wait_until};
-use polyraft_tests::machines::{Ledger, add, count_of, number};
-use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate};
-use polyraft_tests::stale_disks::{back_up, diverge, meet_all, restore, restore_an_older_copy};
+use polyraft_tests::harness::cluster::{
+    Cluster, DEADLINE, Machines, Shape, insist, wait_for, wait_until,
+};
+use polyraft_tests::harness::machines::{Ledger, add, count_of, number};
+use polyraft_tests::harness::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate};
+use polyraft_tests::harness::stale_disks::{
+    back_up, diverge, meet_all, restore, restore_an_older_copy,
+};
+use polyraft_tests::sim::nodes::careless::{self, Sabotage};
 
 fn ledgers() -> Machines {
     Arc::new(|_, _| Box::new(Ledger::new(Arc::default())))
@@ -345,8 +349,8 @@ fn callers_that_know_nothing_of_a_node_count_only_while_it_reaches_its_own_peers
 #[test]
 fn a_careless_operator_loses_nothing() {
     for seed in 1..=10 {
-        let counts = careless_sim::run(seed, None, false)
-            .unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
+        let counts =
+            careless::run(seed, None, false).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
         assert!(counts.of("acknowledged") > 0, "seed {seed}");
     }
 }
@@ -357,9 +361,9 @@ fn broken_guards_are_caught() {
     const SEEDS_MAX: u64 = 200;
     for sabotage in Sabotage::ALL {
         let caught = (1..=SEEDS_MAX)
-            .find_map(|seed| Some((seed, careless_sim::run(seed, Some(sabotage), false).err()?)));
+            .find_map(|seed| Some((seed, careless::run(seed, Some(sabotage), false).err()?)));
         let (seed, what) = caught.unwrap_or_else(|| panic!("{sabotage:?} goes unnoticed"));
-        careless_sim::run(seed, None, false).expect("the seed is good with the guard");
+        careless::run(seed, None, false).expect("the seed is good with the guard");
         println!("{sabotage:?}: caught by seed {seed}: {what}");
     }
 }

@@ -19,8 +19,8 @@ use polyraft_core::error::ProposeError;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::priority::Priority;
-use polyraft_tests::ledger::command;
-use polyraft_tests::memory_node::{
+use polyraft_tests::harness::ledger::command;
+use polyraft_tests::harness::memory_node::{
     self, MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
 };
 use tokio::sync::oneshot;

@@ -14,12 +14,12 @@ use polyraft::{
 };
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
-use polyraft_tests::actor_kill::{is_whole, kill};
-use polyraft_tests::cluster::{
+use polyraft_tests::harness::actor_kill::{is_whole, kill};
+use polyraft_tests::harness::cluster::{
     Cluster, DEADLINE, Machines, Shape, insist, log_entries, wait_until, write,
 };
-use polyraft_tests::ledger::block_for;
-use polyraft_tests::machines::Ledger;
+use polyraft_tests::harness::ledger::block_for;
+use polyraft_tests::harness::machines::Ledger;
 use tokio::task::JoinSet;
 
 /// How often each number was applied.

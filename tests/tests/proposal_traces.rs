@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use polyraft::{GroupHandle, Node, NodeId, ProposalTrace, Stage, TraceContext, TraceSink};
-use polyraft_tests::cluster::{Cluster, DEADLINE, Shape, wait_for};
-use polyraft_tests::machines::{Bench, Ledger, add};
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, wait_for};
+use polyraft_tests::harness::machines::{Bench, Ledger, add};
 
 /// Keeps what one node tells.
 #[derive(Debug, Default)]

@@ -12,9 +12,9 @@ use polyraft::{
     ClusterConfig, GroupId, GroupSpec, LinkStatus, Node, NodeConfig, NodeId, NodeStatus,
     StartError, TlsPaths,
 };
-use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, insist, wait_until};
-use polyraft_tests::ledger::{Ledger, command, counts};
-use polyraft_tests::stale_disks::copy_dir;
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Machines, Shape, insist, wait_until};
+use polyraft_tests::harness::ledger::{Ledger, command, counts};
+use polyraft_tests::harness::stale_disks::copy_dir;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair, SanType, date_time_ymd};
 
 fn ledgers() -> Machines {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use polyraft::{GroupId, ProposeError, Role};
 use polyraft_core::wire;
-use polyraft_tests::ledger::command;
-use polyraft_tests::memory_node::{
+use polyraft_tests::harness::ledger::command;
+use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, propose, simulate, wait_until,
 };
 use tokio::time::{Instant, sleep};

@@ -1,13 +1,13 @@
 //! Goal: whatever fails, the core keeps its promises, and the simulator would notice if it did not.
 //!
-//! Method: seeds; see `polyraft_tests::sim`. More of them:
+//! Method: seeds; see `polyraft_tests::sim::core`. More of them:
 //! `cargo run --release -p polyraft-tests --bin sim -- --seed 1 --count 10000`.
 
 use std::fmt::Debug;
 
-use polyraft_tests::host::Sabotage;
-use polyraft_tests::node_sim;
-use polyraft_tests::sim::{self, Counts, controls};
+use polyraft_tests::sim::core::{self, Counts, controls};
+use polyraft_tests::sim::host::Sabotage;
+use polyraft_tests::sim::nodes::faults;
 use polyraft_tests::{copy_sim, founding_sim, reconciler_sim};
 
 /// Seeds in one test run.
@@ -19,10 +19,10 @@ const QUIET: u64 = 20;
 fn seeds_hold_every_invariant() {
     let mut totals = Counts::default();
     for seed in 1..=SEEDS {
-        let report = sim::run(seed, None, false);
+        let report = core::run(seed, None, false);
         totals.add(&report.counts);
         if let Some(failure) = report.failure {
-            panic!("seed {seed}: {failure}\n  {}", sim::rerun(seed));
+            panic!("seed {seed}: {failure}\n  {}", core::rerun(seed));
         }
     }
     println!("{SEEDS} seeds: {totals:?}");
@@ -33,8 +33,8 @@ fn seeds_hold_every_invariant() {
 #[test]
 fn a_seed_replays_to_the_last_message() {
     for seed in 1_000..1_010 {
-        let first = sim::run(seed, None, false);
-        assert_eq!(first, sim::run(seed, None, false));
+        let first = core::run(seed, None, false);
+        assert_eq!(first, core::run(seed, None, false));
     }
 }
 
@@ -80,8 +80,8 @@ fn every_broken_way_to_found_groups_is_noticed() {
 }
 
 /// Fails if a seed does, or if one of `needed` happens too rarely.
-fn assert_hold(seeds: u64, needed: &[&str], run: impl Fn(u64) -> Result<node_sim::Counts, String>) {
-    let mut totals = node_sim::Counts::default();
+fn assert_hold(seeds: u64, needed: &[&str], run: impl Fn(u64) -> Result<faults::Counts, String>) {
+    let mut totals = faults::Counts::default();
     for seed in 1..=seeds {
         totals.add_all(&run(seed).unwrap_or_else(|failure| panic!("seed {seed}: {failure}")));
     }

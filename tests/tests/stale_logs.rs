@@ -15,7 +15,7 @@ use polyraft_core::raft::replica::ReplicaConfig;
 use polyraft_core::status::Role;
 use polyraft_core::wire::message::{Body, Envelope, RaftKind};
 use polyraft_storage::journal::JournalOptions;
-use polyraft_tests::host::{GROUP, Host, encode_commands, member};
+use polyraft_tests::sim::host::{GROUP, Host, encode_commands, member};
 
 /// Enough for an election, and for a leader to repeat itself.
 const TICKS: u32 = 100;

@@ -20,9 +20,11 @@ use polyraft_storage::state::state_store::{APPLIED, STATE};
 use polyraft_storage::table::memory::{FailedCommit, MemoryTable};
 use polyraft_storage::table::{TableId, TableRead, TableStore, WriteSize};
 use polyraft_storage::{MemoryDisks, OpenError, Storage, StorageOptions};
-use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, is_replaced};
-use polyraft_tests::ledger::{Ledger, Outcomes, command, counts};
-use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate, wait_until};
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Machines, Shape, is_replaced};
+use polyraft_tests::harness::ledger::{Ledger, Outcomes, command, counts};
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
+};
 
 const GROUP: GroupId = GroupId::new(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -47,7 +49,7 @@ fn a_full_disk_degrades_to_read_only_and_recovers() {
         node.remains.disks.log.set_full(true);
         let cell = node.cell(GROUP);
         let waiting = tokio::spawn(async move {
-            polyraft_tests::memory_node::propose(&cell, GROUP, command(2), SECOND).await
+            polyraft_tests::harness::memory_node::propose(&cell, GROUP, command(2), SECOND).await
         });
         wait_until("a full log", DEADLINE, || node.parts.log_progress.is_full()).await;
         for _ in 0..100 {

@@ -1,13 +1,13 @@
 //! Goal: what replicas do, step by step, is what was reviewed.
 //!
-//! Method: replay every file of `testdata`, each in a test of its own; see `polyraft_tests::trace`.
+//! Method: replay every file of `testdata`, each in a test of its own; see `polyraft_tests::sim::trace`.
 //! A new trace is a file with commands and its name in the list below. Rewrite what follows from the
 //! commands with `UPDATE_TRACES=1 cargo test -p polyraft-tests --test traces`, and review the diff.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use polyraft_tests::trace;
+use polyraft_tests::sim::trace;
 
 /// One test per trace, and the list of them.
 macro_rules! traces {

@@ -11,8 +11,10 @@ use polyraft::GroupId;
 use polyraft_actors::directory::GroupCell;
 use polyraft_actors::messages::link::SendEnvelopes;
 use polyraft_actors::runtime::tally::{self, Tally};
-use polyraft_tests::ledger::command;
-use polyraft_tests::memory_node::{MemoryCluster, MemoryOptions, Threads, propose, simulate};
+use polyraft_tests::harness::ledger::command;
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryOptions, Threads, propose, simulate,
+};
 use tokio::task::JoinSet;
 
 const GROUP: GroupId = GroupId::new(1);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use mimalloc::MiMalloc;
 use polyraft::{ApplyContext, ApplyError, GroupHandle, Response, State, StateMachine};
 use polyraft_actors::runtime::tally;
-use polyraft_tests::cluster::{Cluster, Shape};
+use polyraft_tests::harness::cluster::{Cluster, Shape};
 use stats_alloc::StatsAlloc;
 use tokio::process::Command;
 use tokio::task::JoinSet;

@@ -24,10 +24,10 @@ use bytes::Bytes;
 use polyraft::{GroupHandle, ProposeError};
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
-use polyraft_tests::actor_kill::{KINDS, is_whole, kill};
-use polyraft_tests::cluster::{Cluster, DEADLINE, Machines, Shape, wait_until};
-use polyraft_tests::ledger::{Ledger, Outcomes, command, counts};
-use polyraft_tests::rows::report::{Micros, longest, micros, quantile, record};
+use polyraft_tests::harness::actor_kill::{KINDS, is_whole, kill};
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Machines, Shape, wait_until};
+use polyraft_tests::harness::ledger::{Ledger, Outcomes, command, counts};
+use polyraft_tests::perf::report::{Micros, longest, micros, quantile, record};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 

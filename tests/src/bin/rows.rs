@@ -8,10 +8,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use polyraft_server::commands::bench_probe::sync_median;
-use polyraft_tests::rows::meters::Meters;
-use polyraft_tests::rows::probe::stolen;
-use polyraft_tests::rows::report::Report;
-use polyraft_tests::rows::{Plan, ROWS, Row};
+use polyraft_tests::perf::meters::Meters;
+use polyraft_tests::perf::probe::stolen;
+use polyraft_tests::perf::report::Report;
+use polyraft_tests::perf::{Plan, ROWS, Row};
 use serde_json::{Value, json};
 
 /// The server's. With glibc's, a shard waits 100 ms and more for the allocator after a million callers have ended.

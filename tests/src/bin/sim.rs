@@ -12,10 +12,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use polyraft_tests::host::Sabotage;
-use polyraft_tests::node_sim;
-use polyraft_tests::sim::{self, Counts, TICK, controls};
-use polyraft_tests::{careless_sim, member_sim};
+use polyraft_tests::sim::core::{self, Counts, TICK, controls};
+use polyraft_tests::sim::host::Sabotage;
+use polyraft_tests::sim::nodes::faults;
+use polyraft_tests::sim::nodes::{careless, members};
 
 /// The server's: simulated nodes allocate as often as real ones.
 #[global_allocator]
@@ -101,13 +101,13 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
     let results = Mutex::new((Counts::default(), 0));
     let start = Instant::now();
     spread(arguments.jobs, arguments.count, |at| {
-        let report = sim::run(arguments.seed + at, None, arguments.is_traced);
+        let report = core::run(arguments.seed + at, None, arguments.is_traced);
         let mut results = results.lock().expect("no thread panics while it counts");
         results.0.add(&report.counts);
         if let Some(failure) = report.failure {
             results.1 += 1;
             println!("seed {} fails: {failure}", report.seed);
-            println!("  {}", sim::rerun(report.seed));
+            println!("  {}", core::rerun(report.seed));
         }
     });
     let (totals, failures) = results.into_inner().expect("no thread panics while it counts");
@@ -133,9 +133,9 @@ fn summarize(arguments: &Arguments, totals: &Counts, failures: u64, took: Durati
 fn run_whole(
     arguments: &Arguments,
     depth: &str,
-    run: impl Fn(u64) -> (node_sim::Counts, Option<String>) + Sync,
+    run: impl Fn(u64) -> (faults::Counts, Option<String>) + Sync,
 ) -> ExitCode {
-    let results = Mutex::new((node_sim::Counts::default(), 0));
+    let results = Mutex::new((faults::Counts::default(), 0));
     let start = Instant::now();
     spread(arguments.jobs, arguments.count, |at| {
         let seed = arguments.seed + at;
@@ -145,7 +145,7 @@ fn run_whole(
         if let Some(failure) = failure {
             results.1 += 1;
             println!("seed {seed} fails: {failure}");
-            println!("  {} --depth {depth}", sim::rerun(seed));
+            println!("  {} --depth {depth}", core::rerun(seed));
         }
     });
     let (totals, failures) = results.into_inner().expect("no thread panics while it counts");
@@ -195,19 +195,19 @@ fn main() -> ExitCode {
     match arguments.depth {
         Depth::Core => run_seeds(&arguments),
         Depth::Nodes => run_whole(&arguments, "nodes", |seed| {
-            let report = node_sim::run(seed, is_traced);
+            let report = faults::run(seed, is_traced);
             (report.counts, report.failure)
         }),
-        Depth::Careless => run_whole(&arguments, "careless", |seed| {
-            match careless_sim::run(seed, None, is_traced) {
+        Depth::Careless => {
+            run_whole(&arguments, "careless", |seed| match careless::run(seed, None, is_traced) {
                 Ok(counts) => (counts, None),
-                Err(failure) => (node_sim::Counts::default(), Some(failure)),
-            }
-        }),
+                Err(failure) => (faults::Counts::default(), Some(failure)),
+            })
+        }
         Depth::Members => {
-            run_whole(&arguments, "members", |seed| match member_sim::run(seed, is_traced) {
+            run_whole(&arguments, "members", |seed| match members::run(seed, is_traced) {
                 Ok(counts) => (counts, None),
-                Err(failure) => (node_sim::Counts::default(), Some(failure)),
+                Err(failure) => (faults::Counts::default(), Some(failure)),
             })
         }
     }

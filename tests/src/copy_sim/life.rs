@@ -17,7 +17,7 @@ use polyraft_storage::state::state_store::TableStateStore;
 use polyraft_storage::table::memory::MemoryTable;
 
 use super::{GROUP, Rows, configuration, effect};
-use crate::member_sim::PiecewiseState;
+use crate::sim::nodes::members::PiecewiseState;
 
 const HEALTHY: &str = "a disk in memory works";
 

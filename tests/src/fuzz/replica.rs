@@ -25,7 +25,7 @@ use polyraft_storage::journal::JournalOptions;
 
 use super::script::{Script, chunk};
 use super::wire;
-use crate::host::{GROUP, Host, Taken, encode_commands, member, replica_of};
+use crate::sim::host::{GROUP, Host, Taken, encode_commands, member, replica_of};
 
 const HERE: NodeId = NodeId::new(1);
 /// Steps of one input: an input is a short story, not a long one.

@@ -22,7 +22,7 @@ use polyraft_core::wire::message::{
 };
 use polyraft_core::wire::{append_envelope, decode_frame};
 
-use crate::host::GROUP;
+use crate::sim::host::GROUP;
 
 const HERE: NodeId = NodeId::new(1);
 

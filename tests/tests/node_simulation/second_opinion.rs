@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use polyraft_tests::linearizability::{Heard, Operation};
+use polyraft_tests::harness::linearizability::{Heard, Operation};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 /// Stack of the searching thread.

@@ -1,0 +1,5 @@
+//! The simulator of whole nodes.
+
+pub mod careless;
+pub mod faults;
+pub mod members;
