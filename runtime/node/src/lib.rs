@@ -55,6 +55,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod assembly;
 pub mod chaos;
 mod config;
 mod deprecated;

@@ -1,22 +1,22 @@
 //! Node: one process's part of a cluster, on threads of its own.
 //!
 //! ```text
-//! Node::start ─→ storage, transport, actix System (own thread) → Supervisor → every actor
+//! Node::start ─→ adapters → assembly → join or bootstrap the cluster
 //! Node::group ─→ GroupHandle
 //! Node::stop ──→ transfer leadership, end every actor, join every thread
 //! ```
 //!
-//! Not here: choosing and opening the adapters, LMDB for storage and QUIC for the transport (`start`).
+//! Not here: choosing and opening the adapters, LMDB for storage and QUIC for the transport (`adapters`).
+//! Nor wiring the actors (`assembly`).
 
+mod adapters;
 mod health;
 mod joining;
 mod membership;
-mod start;
 mod storage;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use polyraft_actors::directory::GroupCell;
@@ -31,10 +31,9 @@ use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::ports::state_machine::StateMachine;
 use polyraft_core::ports::{GroupAppend, GroupIdentity, LinkStatus, PeerAddress};
 use polyraft_core::status::{GroupEvent, Role, initial_status};
-use polyraft_storage::table::lmdb::LmdbTable;
-use polyraft_transport::QuicTransport;
 use tokio::sync::{broadcast, oneshot};
 
+use crate::assembly::Assembly;
 use crate::chaos::Chaos;
 use crate::config::NodeConfig;
 use crate::config::batching::BatchingConfig;
@@ -42,14 +41,10 @@ use crate::config::cluster::GroupSpec;
 use crate::config::error::ConfigErrors;
 use crate::group_handle::GroupHandle;
 use crate::metrics::calls::CallMetrics;
-use crate::metrics::observer::Observer;
-use crate::metrics::surveyor::{LastHealth, Surveyor};
-use crate::node::start::Started;
+use crate::node::adapters::Adapters;
 use crate::node_error::{CreateGroupError, ReloadError, StartError};
-use crate::node_status::{LogWriterStatus, NodeStatus};
+use crate::node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
 use crate::test_hooks::TestHooks;
-use crate::tls::certificate_files;
-use crate::tls::certificate_files::CertificateFiles;
 
 /// Replica ids of a group's first members count from here, in the order of their nodes: far from
 /// most node ids, so that the two are not taken for each other.
@@ -71,22 +66,11 @@ pub struct Node {
 struct Inner {
     config: NodeConfig,
     parts: Arc<NodeParts>,
-    transport: Arc<QuicTransport>,
-    tables: [LmdbTable; 2],
-    certificates: Arc<CertificateFiles>,
+    /// `None` on injected ports: such a node has no files, sockets or certificates.
+    adapters: Option<Adapters>,
     chaos: Option<Chaos>,
     metrics: Arc<CallMetrics>,
-    surveyed: LastHealth,
     creating: Mutex<()>,
-    running: Mutex<Option<Running>>,
-}
-
-/// What ends with the node.
-pub(crate) struct Running {
-    pub(crate) stop: oneshot::Sender<()>,
-    pub(crate) thread: JoinHandle<()>,
-    pub(crate) observer: Observer,
-    pub(crate) surveyor: Surveyor,
 }
 
 impl Node {
@@ -137,58 +121,57 @@ impl Node {
         machine: impl Fn(&GroupSpec) -> Box<dyn StateMachine> + Send + Sync + 'static,
         hooks: TestHooks,
     ) -> Result<Self, StartError> {
-        let (certificates, identity) = CertificateFiles::open(&config)?;
-        let certificates = Arc::new(certificates);
-        let started = start::start(&config, identity, Box::new(machine), hooks).await?;
-        let Started { parts, transport, tables, chaos, running, surveyed, requested, seeker } =
-            started;
+        let (assembly, adapters) = Adapters::start(&config, Box::new(machine), hooks).await?;
+        let node = Self::new(config, &assembly, Some(adapters));
+        node.finish_start(assembly).await?;
+        Ok(node)
+    }
+
+    /// A node on injected ports, and the rest of its start. Programs get their node only once that future is done.
+    #[doc(hidden)]
+    pub fn assembled(
+        config: NodeConfig,
+        assembly: Assembly,
+    ) -> (Self, impl Future<Output = Result<(), StartError>>) {
+        let node = Self::new(config, &assembly, None);
+        (node.clone(), async move { node.finish_start(assembly).await })
+    }
+
+    fn new(config: NodeConfig, assembly: &Assembly, adapters: Option<Adapters>) -> Self {
+        let (parts, chaos) = (assembly.parts.clone(), assembly.chaos.clone());
+        let (metrics, creating) = (CallMetrics::new(), Mutex::new(()));
+        Self { inner: Arc::new(Inner { config, parts, adapters, chaos, metrics, creating }) }
+    }
+
+    /// Connects, looks for an existing cluster, and asks for the configured groups.
+    async fn finish_start(&self, assembly: Assembly) -> Result<(), StartError> {
+        let Assembly { parts, requested, is_new, .. } = assembly;
+        // The supervisor opens the journal, and marks its groups as stored.
+        while parts.actors().is_none() && parts.storage_failure().is_none() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         parts.set_peers(parts.listed.clone());
-        let (files, link) = (Arc::downgrade(&certificates), Arc::downgrade(&transport));
-        transport.spawn(certificate_files::watch(files, link, config.tls_reload_interval()));
-        let node = Self {
-            inner: Arc::new(Inner {
-                config,
-                parts,
-                transport,
-                tables,
-                certificates,
-                chaos,
-                metrics: CallMetrics::new(),
-                surveyed,
-                creating: Mutex::new(()),
-                running: Mutex::new(Some(running)),
-            }),
-        };
-        if let Some((quic, bootstrapper)) = seeker.as_ref().zip(node.parts().founder.as_ref())
-            && let Err(error) = joining::look_for_cluster(
-                node.config(),
-                quic,
-                node.parts(),
-                bootstrapper,
-                &node.inner.transport,
-            )
-            .await
-        {
-            node.stop().await;
+        if is_new && let Err(error) = joining::look_for_cluster(self).await {
+            self.stop().await;
             return Err(error);
         }
-        joining::wait_for_cluster(node.parts()).await;
-        for spec in node.inner.config.cluster().groups().to_vec() {
-            if node.has_registry() {
-                node.register_configured(&spec);
-            } else if spec.nodes().contains(&node.id()) {
-                node.ask_for(&spec, AskedBy::Configuration).await?;
+        joining::wait_for_cluster(&parts).await;
+        for spec in self.config().cluster().groups() {
+            if self.has_registry() {
+                self.register_configured(spec);
+            } else if spec.nodes().contains(&self.id()) {
+                self.ask_for(spec, AskedBy::Configuration).await?;
             }
         }
         // A registry knows of them, and may have removed them.
         requested
             .into_iter()
-            .filter(|_| !node.has_registry())
-            .for_each(|request| node.ask_again(request));
-        if let Some(bootstrapper) = &node.inner.parts.founder {
+            .filter(|_| !self.has_registry())
+            .for_each(|request| self.ask_again(request));
+        if let Some(bootstrapper) = &parts.founder {
             bootstrapper.begin();
         }
-        Ok(node)
+        Ok(())
     }
 
     /// This node's id.
@@ -399,7 +382,10 @@ impl Node {
         let bootstrapper = parts.founder.as_ref().ok_or(LeaveOutError::Founded)?;
         bootstrapper.leave_out(&nodes, &|node| parts.transport.contact(node))?;
         let nodes: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
-        tracing::warn!(without = nodes.join(","), "told to found groups without nodes");
+        tracing::warn!(
+            without = nodes.join(","),
+            "bootstrapping groups without nodes, as requested"
+        );
         Ok(())
     }
 
@@ -418,7 +404,8 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn status(&self) -> NodeStatus {
-        let Inner { parts, transport, certificates, .. } = &*self.inner;
+        let parts = self.parts();
+        let certificates = self.adapters().map(|it| it.certificates.status(&it.transport));
         let progress = &parts.log_progress;
         NodeStatus {
             node: parts.node,
@@ -433,7 +420,7 @@ impl Node {
             },
             storage_bytes: self.storage_bytes(),
             handshake_failures: self.handshake_failures(),
-            certificates: certificates.status(transport),
+            certificates: certificates.unwrap_or_else(CertificateStatus::none),
             storage_failure: self.storage_failure(),
         }
     }
@@ -445,13 +432,13 @@ impl Node {
 
     /// The part of [`Node::status`] about refused handshakes, by reason.
     pub fn handshake_failures(&self) -> Vec<(&'static str, u64)> {
-        let failures = self.inner.transport.handshake_failures().into_iter();
+        let failures = self.adapters().into_iter().flat_map(|it| it.transport.handshake_failures());
         failures.map(|(reason, count)| (reason.label(), count)).collect()
     }
 
     /// The part of [`Node::status`] about the size of both environments on disk, in bytes.
     pub fn storage_bytes(&self) -> u64 {
-        self.inner.tables.iter().filter_map(|table| table.file_bytes().ok()).sum()
+        self.tables().into_iter().flatten().filter_map(|table| table.file_bytes().ok()).sum()
     }
 
     /// The part of [`Node::status`] about a store that has failed.
@@ -483,7 +470,7 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn reload_certificates(&self) -> Result<(), ReloadError> {
-        self.inner.certificates.reload(&self.inner.transport)
+        self.adapters().map_or(Ok(()), |it| it.certificates.reload(&it.transport))
     }
 
     /// When this node's groups cut batches: as configured, or as last set.
@@ -543,32 +530,13 @@ impl Node {
         for (_, cell) in parts.directory.groups() {
             cell.stop();
         }
-        let running = self.inner.running.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(Running { stop, thread, observer, surveyor }) = running {
-            let _ = stop.send(());
-            let (tables, transport) = (self.inner.tables.clone(), self.inner.transport.clone());
-            let join = move || {
-                surveyor.join();
-                observer.join();
-                let ended = thread.join();
-                tables.iter().for_each(LmdbTable::close);
-                transport.release();
-                ended
-            };
-            let joined = tokio::task::spawn_blocking(join).await;
-            if !matches!(joined, Ok(Ok(()))) {
-                tracing::error!("the node's thread panicked");
-            }
+        if let Some(adapters) = self.adapters() {
+            adapters.stop().await;
         }
     }
 
-    /// Of the log and of the state.
-    pub(crate) fn tables(&self) -> &[LmdbTable; 2] {
-        &self.inner.tables
-    }
-
-    pub(crate) fn surveyed(&self) -> &LastHealth {
-        &self.inner.surveyed
+    fn adapters(&self) -> Option<&Adapters> {
+        self.inner.adapters.as_ref()
     }
 
     pub(crate) fn handle(&self, id: GroupId, cell: Arc<GroupCell>) -> GroupHandle {
@@ -655,13 +623,13 @@ impl Node {
             let mut led = self.all_groups();
             led.retain(|group| group.status().role == Role::Leader);
             let links = self.inner.parts.transport.link_status().into_iter();
-            let heirs: Vec<NodeId> = links.filter(|l| l.connected).map(|l| l.peer).collect();
+            let successors: Vec<NodeId> = links.filter(|l| l.connected).map(|l| l.peer).collect();
             let mut waits = false;
             for (at, group) in led.iter().enumerate() {
                 waits |= if asked.contains(&group.id()) {
-                    !heirs.is_empty()
+                    !successors.is_empty()
                 } else {
-                    transfer_leadership_of(group, &heirs, at) && asked.insert(group.id())
+                    transfer_leadership_of(group, &successors, at) && asked.insert(group.id())
                 };
             }
             if !waits {
@@ -676,9 +644,9 @@ impl Node {
 fn transfer_leadership_of(group: &GroupHandle, connected: &[NodeId], at: usize) -> bool {
     let members = group.status().configuration.members.clone();
     let is_member = |node: &&NodeId| members.iter().any(|member| member.node == **node);
-    let heirs: Vec<&NodeId> = connected.iter().filter(is_member).collect();
-    let heir = heirs.get(at % heirs.len().max(1));
-    heir.is_some_and(|heir| group.transfer_leader(**heir))
+    let successors: Vec<&NodeId> = connected.iter().filter(is_member).collect();
+    let successor = successors.get(at % successors.len().max(1));
+    successor.is_some_and(|successor| group.transfer_leader(**successor))
 }
 
 /// What becomes of a request to create a group.

@@ -45,6 +45,13 @@ pub struct CertificateStatus {
 }
 
 impl CertificateStatus {
+    /// Of a node on injected ports.
+    pub(crate) fn none() -> Self {
+        let (serial, subject, issuer) = Default::default();
+        let leaf = CertificateFacts { serial, subject, issuer, not_before: 0, not_after: 0 };
+        Self { leaf, authorities: Vec::new(), reloads: 0, reloads_failed: 0, last_error: None }
+    }
+
     /// When this node's own certificate ends, in seconds since 1970.
     pub fn leaf_expires(&self) -> u64 {
         self.leaf.not_after

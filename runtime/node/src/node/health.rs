@@ -70,7 +70,7 @@ impl Node {
     /// The same as this node found it last by itself: it checks every 5 s, or every 3 ms per group if that is longer.
     /// `None` in its first second. Never waits.
     pub fn last_health(&self) -> Option<Arc<ClusterHealth>> {
-        self.surveyed().lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.adapters()?.surveyed.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// As [`Node::group`], but `None` only if the cluster has no such group: a node that does not know the name asks the

@@ -7,15 +7,13 @@
 
 use std::time::Duration;
 
-use polyraft_actors::cluster::bootstrap::Bootstrapper;
 use polyraft_actors::control::registry_client;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::bootstrap::LISTEN;
 use polyraft_core::status::GroupStatus;
-use polyraft_transport::{QuicConfig, QuicTransport};
 use tokio::time::{Instant, sleep};
 
-use crate::config::NodeConfig;
+use crate::node::Node;
 use crate::node_error::StartError;
 
 /// How long a new node looks for members.
@@ -30,33 +28,27 @@ const CALLED_POLL: Duration = Duration::from_millis(10);
 ///
 /// # Errors
 /// Nobody answers or calls: a node that is to join begins no cluster of its own.
-pub(crate) async fn look_for_cluster(
-    config: &NodeConfig,
-    quic: &QuicConfig,
-    parts: &NodeParts,
-    bootstrapper: &Bootstrapper,
-    transport: &QuicTransport,
-) -> Result<(), StartError> {
+pub(crate) async fn look_for_cluster(node: &Node) -> Result<(), StartError> {
+    let (config, parts, adapters) = (node.config(), node.parts(), node.adapters());
+    let Some(bootstrapper) = &parts.founder else { return Ok(()) };
     // The peers of a process that was killed dial only when their connections have timed out.
     let may_call = || {
         let is_soon = |timeout| parts.clock.now().since_start() < 2 * timeout + LISTEN;
         bootstrapper.members().is_empty()
             && !registry_client::knows_cluster(parts)
-            && transport.stray_timeout().is_some_and(is_soon)
+            && adapters.and_then(|it| it.transport.stray_timeout()).is_some_and(is_soon)
     };
     while config.would_bootstrap() && (bootstrapper.is_listening(parts.clock.now()) || may_call()) {
         sleep(CALLED_POLL).await;
     }
     let addresses = config.cluster().join();
-    if addresses.is_empty() {
-        return Ok(());
-    }
+    let Some(adapters) = adapters.filter(|_| !addresses.is_empty()) else { return Ok(()) };
     tracing::info!(at = addresses.join(", "), "looking for members of the cluster");
     let until = Instant::now() + SEARCH_MAX;
     loop {
         let (mut is_found, mut failure) = (false, None);
         for address in addresses {
-            match quic.members_at(address).await {
+            match adapters.seeker.members_at(address).await {
                 Ok(found) => {
                     is_found |= !found.is_empty();
                     found.into_iter().for_each(|member| _ = bootstrapper.met_member(member));

@@ -2,6 +2,7 @@
 
 use polyraft_actors::messages::store_kind::StoreKind;
 use polyraft_core::ports::StorageError;
+use polyraft_storage::table::lmdb::LmdbTable;
 
 use crate::node::Node;
 use crate::space::{defragment, is_short};
@@ -22,14 +23,14 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn is_short_of_space(&self) -> bool {
-        let [log, state] = self.tables();
+        let Some([log, state]) = self.tables() else { return false };
         is_short(StoreKind::Log, log) || is_short(StoreKind::State, state)
     }
 
     /// Bytes by which the state of all groups can still grow: free pages in its file, and what its disk and its map have left.
     /// What was applied within the last seconds may not be counted yet: see [`durable`](crate::GroupHandle::durable). Never waits.
     pub fn room_bytes(&self) -> u64 {
-        self.tables()[1].room_bytes()
+        self.tables().map_or(u64::MAX, |[_, state]| state.room_bytes())
     }
 
     /// Returns the free space in the state's file to the file system, while all groups go on. It copies the state of all
@@ -57,10 +58,15 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub async fn defragment(&self) -> Result<(), StorageError> {
-        let [_, state] = self.tables().clone();
+        let Some([_, state]) = self.tables().cloned() else { return Ok(()) };
         let done = tokio::task::spawn_blocking(move || defragment(&state)).await;
         done.unwrap_or_else(|error| {
             Err(StorageError::Io { doing: "defragmenting", source: error.into() })
         })
+    }
+
+    /// The log's and the state's.
+    pub(super) fn tables(&self) -> Option<&[LmdbTable; 2]> {
+        self.adapters().map(|adapters| &adapters.tables)
     }
 }

@@ -1,0 +1,279 @@
+//! Adapters: the production ports of a node, LMDB, QUIC and threads, and what observes them.
+//!
+//! ```text
+//! open the data directory → thread "polyraft-node": actix System → arbiters, workers → Assembly → … stop
+//! ```
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use polyraft_actors::cluster::cluster_memory::ClusterMemory;
+use polyraft_actors::metric_catalogue;
+use polyraft_actors::node::fencing::Fencing;
+use polyraft_actors::node::node_parts::{NodeSettings, OpenLog};
+use polyraft_actors::runtime::clock::SystemClock;
+use polyraft_actors::runtime::entropy::SeededEntropy;
+use polyraft_actors::runtime::spawner::{ArbiterSpawner, Spawner};
+use polyraft_actors::runtime::workers::ThreadWorkers;
+use polyraft_core::cluster::bootstrap::BootstrapRecord;
+use polyraft_core::failpoint::{self, Step};
+use polyraft_core::ports::{LogStore, Transport};
+use polyraft_storage::data_dir::bootstrap_file::FileBootstrapStore;
+use polyraft_storage::data_dir::cluster_file::ClusterFile;
+use polyraft_storage::data_dir::fence_file::FenceFile;
+use polyraft_storage::data_dir::identity::DataIdentity;
+use polyraft_storage::data_dir::peer_register::FilePeerRegister;
+use polyraft_storage::journal::{Journal, JournalOptions};
+use polyraft_storage::table::lmdb::{LmdbOptions, LmdbTable};
+use polyraft_storage::table::open_files::OpenFiles;
+use polyraft_storage::{LogTable, OpenError, Storage, StorageOptions};
+use polyraft_transport::{ClusterName, Mtu, QuicConfig, QuicTransport};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::assembly::{self, Assembly, DiskPorts, Machine, NodePorts};
+use crate::config::NodeConfig;
+use crate::metrics::observer::{Observed, Observer};
+use crate::metrics::surveyor::{LastHealth, Surveyor};
+use crate::node_error::StartError;
+use crate::test_hooks::{TestHooks, WrapLog};
+use crate::tls::certificate_files::{self, CertificateFiles};
+
+/// Longest that a stopping transport is given to tell its peers.
+const FAREWELL_MAX: Duration = Duration::from_millis(100);
+/// Threads on which state machines may block, beyond the configured ones that compute.
+const APPLY_THREADS_MIN: usize = 16;
+
+/// What a production node has beyond its ports.
+pub(super) struct Adapters {
+    pub transport: Arc<QuicTransport>,
+    /// Looks for members at the addresses of `cluster.join`.
+    pub seeker: QuicConfig,
+    /// The log's and the state's.
+    pub tables: [LmdbTable; 2],
+    pub certificates: Arc<CertificateFiles>,
+    pub surveyed: LastHealth,
+    running: Mutex<Option<Running>>,
+}
+
+/// What ends with the node.
+struct Running {
+    stop: oneshot::Sender<()>,
+    thread: JoinHandle<()>,
+    observer: Observer,
+    surveyor: Surveyor,
+}
+
+/// What the node's own thread starts from.
+struct Opened {
+    config: NodeConfig,
+    settings: NodeSettings,
+    disk: DiskPorts,
+    quic: QuicConfig,
+    machine: Machine,
+}
+
+/// What the node's own thread reports.
+type Report = Result<(Assembly, Arc<QuicTransport>), StartError>;
+
+impl Adapters {
+    /// Opens the data directory, listens, and assembles a node on threads of its own.
+    pub async fn start(
+        config: &NodeConfig,
+        machine: Machine,
+        hooks: TestHooks,
+    ) -> Result<(Assembly, Self), StartError> {
+        let (certificates, identity) = CertificateFiles::open(config)?;
+        let (certificates, identity) = (Arc::new(certificates), Arc::new(identity));
+        metric_catalogue::describe();
+        let disk_bytes = crate::space::disk_bytes(&config.data_dir().join("log"));
+        let config = config.clone().fitted_to(disk_bytes.unwrap_or(u64::MAX));
+        let (node, name) = (config.node_id(), config.cluster().name());
+        let cluster = ClusterName::new(name)?;
+        let storage = Storage::open(config.data_dir(), &storage_options(&config), name, node)?;
+        let files = OpenFiles::of(config.data_dir()).following(storage.state.table());
+        failpoint::pass(Step::StoresOpen);
+        let tables = [storage.journal.table().table().clone(), storage.state.table().clone()];
+        let disk = disk_ports(&config, storage, hooks.log)?;
+        let DataIdentity { data, incarnation, .. } = disk.identity;
+        let quic = || QuicConfig::new(node, cluster.clone(), config.listen(), identity.clone());
+        let seeker = quic();
+        let quic = quic().mtu(mtu(&config)).data(data, incarnation, disk.register.clone());
+        let mut settings = assembly::settings(&config);
+        (hooks.settings)(&mut settings);
+        let opened = Opened { config: config.clone(), settings, disk, quic, machine };
+        let ((ready, started), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
+        let thread = std::thread::Builder::new().name("polyraft-node".to_owned());
+        let thread = thread.spawn(|| opened.run(ready, stopped)).map_err(StartError::Thread)?;
+        let (assembly, transport) = match started.await.unwrap_or(Err(StartError::Ended)) {
+            Ok(started) => started,
+            Err(error) => {
+                // Its thread holds the data directory until it ends.
+                drop(tables);
+                let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+                return Err(error);
+            }
+        };
+        let (watched, link) = (Arc::downgrade(&certificates), Arc::downgrade(&transport));
+        transport.spawn(certificate_files::watch(watched, link, config.tls_reload_interval()));
+        let (parts, surveyed) = (assembly.parts.clone(), LastHealth::default());
+        let observed = Observed {
+            parts: parts.clone(),
+            transport: transport.clone(),
+            tables: tables.clone(),
+            files,
+            runtime: Handle::current(),
+            config,
+        };
+        let observer = Observer::start(observed).map_err(StartError::Thread)?;
+        let surveyor = Surveyor::start(parts, surveyed.clone()).map_err(StartError::Thread)?;
+        let running = Mutex::new(Some(Running { stop, thread, observer, surveyor }));
+        Ok((assembly, Self { transport, seeker, tables, certificates, surveyed, running }))
+    }
+
+    /// Joins every thread, and releases the data directory and the socket.
+    pub async fn stop(&self) {
+        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(Running { stop, thread, observer, surveyor }) = running else { return };
+        let _ = stop.send(());
+        let (tables, transport) = (self.tables.clone(), self.transport.clone());
+        let join = move || {
+            surveyor.join();
+            observer.join();
+            let ended = thread.join();
+            tables.iter().for_each(LmdbTable::close);
+            transport.release();
+            ended
+        };
+        if !matches!(tokio::task::spawn_blocking(join).await, Ok(Ok(()))) {
+            tracing::error!("the node's thread panicked");
+        }
+    }
+}
+
+impl Opened {
+    /// The node's own thread, from its first actor to its last.
+    fn run(self, ready: oneshot::Sender<Report>, stopped: oneshot::Receiver<()>) {
+        actix::System::new().block_on(async move {
+            let started = match self.assemble() {
+                Ok(started) => started,
+                // An Err here and below means that nobody waits for the start.
+                Err(error) => return drop(ready.send(Err(error))),
+            };
+            let (Assembly { parts, chaos, .. }, transport) = started.clone();
+            if ready.send(Ok(started)).is_ok() {
+                let _ = stopped.await;
+            }
+            // A stalled commit would keep its thread from ending.
+            if let Some(chaos) = &chaos {
+                chaos.close();
+            }
+            parts.stop_supervision();
+            transport.shutdown();
+            // Peers that miss this find out by their own timeout.
+            let _ = tokio::time::timeout(FAREWELL_MAX, transport.closed()).await;
+            parts.spawner.stop();
+            parts.workers.stop();
+        });
+    }
+
+    /// Starts the threads, and the transport on one of them.
+    fn assemble(self) -> Report {
+        let Self { config, settings, disk, quic, machine } = self;
+        let threads = config.threads();
+        let spawner = Arc::new(ArbiterSpawner::new(threads.shards()).map_err(StartError::Thread)?);
+        let runtime = spawner.transport_runtime().clone();
+        let ports = NodePorts {
+            disk,
+            spawner: spawner.clone(),
+            workers: Arc::new(ThreadWorkers::new(threads.apply_workers().max(APPLY_THREADS_MIN))),
+            runtime: runtime.clone(),
+            clock: Arc::new(SystemClock::start()),
+            entropy: Arc::new(SeededEntropy::new(rand::random())),
+            machine,
+        };
+        let workers = ports.workers.clone();
+        let connect = |events| QuicTransport::start(quic, events, runtime);
+        Assembly::start(&config, settings, ports, connect).map_err(|error| {
+            spawner.stop();
+            workers.stop();
+            error.into()
+        })
+    }
+}
+
+/// Reads the small files of a data directory, and records the present start.
+fn disk_ports(
+    config: &NodeConfig,
+    storage: Storage<LogTable, LmdbTable>,
+    wrap_log: Arc<WrapLog>,
+) -> Result<DiskPorts, OpenError> {
+    let Storage { journal, state, identity } = storage;
+    let (dir, node, groups) = (config.data_dir(), config.node_id(), journal.groups());
+    let register = match groups.is_empty() {
+        false => FilePeerRegister::new(dir),
+        true => FilePeerRegister::unbound(dir),
+    };
+    let register = Arc::new(register.started(identity.incarnation, journal.stats().sequence)?);
+    let (cluster, fenced) = (ClusterFile::new(dir, node, register.clone()), FenceFile::new(dir));
+    let (map, fences) = (cluster.load()?, fenced.load()?);
+    let bootstrap = FileBootstrapStore::new(dir, node, register.clone());
+    let record = match bootstrap.load() {
+        Err(error) if !groups.is_empty() => {
+            tracing::warn!(%error, "the record of this node's bootstrap cannot be read");
+            BootstrapRecord::default()
+        }
+        loaded => loaded?,
+    };
+    Ok(DiskPorts {
+        identity,
+        groups,
+        open_log: open_log(journal, storage_options(config).journal, wrap_log),
+        state,
+        register,
+        cluster: ClusterMemory::new(Arc::new(cluster), map),
+        fencing: Fencing::new(Arc::new(fenced), fences),
+        bootstrap: Some((Arc::new(bootstrap), record)),
+    })
+}
+
+/// Loopback carries large datagrams; anything else gets what every path carries.
+fn mtu(config: &NodeConfig) -> Mtu {
+    if config.listen().ip().is_loopback() { Mtu::Jumbo } else { Mtu::Standard }
+}
+
+/// The journal that is open already, once; afterwards a new one over the same environment.
+fn open_log(
+    journal: Journal<LogTable>,
+    options: JournalOptions,
+    wrap: Arc<WrapLog>,
+) -> Box<OpenLog> {
+    let table = journal.table().clone();
+    let first = Mutex::new(Some(journal));
+    Box::new(move || {
+        if let Some(journal) = first.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            return Ok(wrap(Box::new(journal)));
+        }
+        Ok(wrap(Box::new(Journal::open(table.clone(), options.clone())?)))
+    })
+}
+
+fn storage_options(config: &NodeConfig) -> StorageOptions {
+    let bytes = |bytes: u64| usize::try_from(bytes).expect("the config was validated");
+    let storage = config.storage();
+    let map = |max: u64| {
+        let defaults = LmdbOptions::default();
+        let map_bytes_max = bytes(max);
+        LmdbOptions { map_bytes: defaults.map_bytes.min(map_bytes_max), map_bytes_max, ..defaults }
+    };
+    StorageOptions {
+        log: map(storage.log_map_bytes),
+        state: map(storage.state_map_bytes),
+        journal: JournalOptions {
+            journal_bytes_max: storage.journal_bytes_max,
+            ..JournalOptions::default()
+        },
+        ..StorageOptions::default()
+    }
+}
