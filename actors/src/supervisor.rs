@@ -458,7 +458,7 @@ impl Supervisor {
         let Some(cell) = cell else { return };
         let is_late = match &create {
             Some(_) => cell.is_stored(),
-            None => cut.applied <= cell.status().commit,
+            None => !rebuild::is_ahead(&cut, &cell),
         };
         if is_late || cell.is_out() {
             // The log or an earlier snapshot was faster, or there is no group to serve.

@@ -11,12 +11,9 @@
 #![forbid(unsafe_code)]
 
 pub mod conformance;
-pub mod copy_sim;
-pub mod founding_sim;
 pub mod fuzz;
 pub mod harness;
 pub mod perf;
-pub mod reconciler_sim;
 #[cfg(test)]
 mod released_api;
 pub mod sim;

@@ -18,7 +18,7 @@ use polyraft_tests::harness::actor_kill::{KINDS, is_whole, kill};
 use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Machines, Shape, wait_until};
 use polyraft_tests::harness::ledger::{Ledger, Outcomes, command, counts};
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryNode, MemoryOptions, Threads, propose, simulate,
+    MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate,
 };
 use polyraft_tests::harness::store_faults::{self, StoreFault};
 use tokio::sync::broadcast::Receiver;
@@ -302,9 +302,9 @@ async fn injected(step: Step, supervisor_dies: bool) {
     let poisons = matches!(step, Step::ApplyFails | Step::ApplyPanics);
     for number in 0..200 {
         let number = if number == 20 && poisons { POISON } else { number };
-        let cell = cluster.nodes[(number % 3) as usize].cell(GROUP);
+        let handle = cluster.nodes[(number % 3) as usize].group(GROUP);
         // Panics if it is not answered in time.
-        let outcome = propose(&cell, GROUP, command(number), seconds(1)).await;
+        let outcome = handle.with_deadline(seconds(1)).propose(command(number)).await;
         outcomes.note(number, &outcome);
         // While a disk is full they are refused at once: the last ones come long after it has room.
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -382,9 +382,9 @@ fn a_stalled_disk_blocks_no_shard_and_no_status() {
         node.propose(GROUP, command(1), DEADLINE).await.expect("a healthy group");
         let stores = &node.remains.store_faults;
         stores.set_commit_takes(STALL);
-        let cell = node.cell(GROUP);
+        let handle = node.group(GROUP);
         let stalled =
-            tokio::spawn(async move { propose(&cell, GROUP, command(2), DEADLINE).await });
+            tokio::spawn(async move { handle.with_deadline(DEADLINE).propose(command(2)).await });
         let stalls = node.parts.stalls().expect("arbiters of their own are watched");
         wait_until(DEADLINE, "a commit under way", || {
             node.parts.log_progress.in_commit_for(node.parts.clock.now()).is_some()

@@ -15,7 +15,7 @@ use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_tests::harness::ledger::{Ledger, command};
 use polyraft_tests::harness::lossy_transport::NetworkWeather;
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryOptions, Threads, propose, simulate, wait_until,
+    MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
 };
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -88,9 +88,10 @@ async fn load(cluster: &MemoryCluster, chronicle: &Chronicle, numbers: std::ops:
     for number in numbers {
         let node = &cluster.nodes[(number % cluster.nodes.len() as u64) as usize];
         let group = GroupId::new(1 + number / 3 % GROUPS);
-        let (cell, chronicle) = (node.cell(group), chronicle.clone());
+        let (handle, chronicle) = (node.group(group), chronicle.clone());
         proposals.spawn(async move {
-            let outcome = propose(&cell, group, command(number), Duration::from_secs(5)).await;
+            let outcome =
+                handle.with_deadline(Duration::from_secs(5)).propose(command(number)).await;
             chronicle.note(format!("proposal {number} to {group}: {outcome:?}"));
         });
         if proposals.len() >= 8 {

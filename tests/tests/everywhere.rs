@@ -10,17 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft::limits::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX, STATE_KEY_BYTES_MAX};
 use polyraft::{
-    ApplyContext, ApplyError, GroupId, LogIndex, NodeId, ReadError, Response, State, StateMachine,
+    ApplyContext, ApplyError, GroupId, NodeId, ReadError, Response, State, StateMachine,
 };
-use polyraft_actors::control::registry_client;
 use polyraft_actors::runtime::stall::Stall;
-use polyraft_core::cluster::registry::{Accepted, Command, Placement};
 use polyraft_core::error::ProposeError;
 use polyraft_core::ports::Lane;
-use polyraft_core::proposals::batch::Unit;
-use polyraft_core::proposals::priority::Priority;
 use polyraft_core::wire;
-use polyraft_core::wire::message::{Body, Freshness};
+use polyraft_core::wire::message::Body;
 use polyraft_tests::harness::ledger::{Outcomes, command, counts};
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
@@ -36,12 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Of the options' ticks: 20 ms, 50 to 99 of them.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-async fn tell(cluster: &MemoryCluster, command: Command) -> Accepted {
-    registry_client::insist(&cluster.node(1).parts, command).await.expect("the registry answers")
-}
-
-fn on(nodes: &[u64]) -> Placement {
-    Placement::Nodes(nodes.iter().copied().map(NodeId::new).collect())
+fn on(nodes: &[u64]) -> Vec<NodeId> {
+    nodes.iter().copied().map(NodeId::new).collect()
 }
 
 /// Five nodes, and a group on some of them that all know.
@@ -49,27 +41,21 @@ async fn start(options: MemoryOptions, nodes: &[u64]) -> (MemoryCluster, GroupId
     let cluster = MemoryCluster::start(NODES, options);
     cluster.create_group(FIRST).await;
     cluster.leader(FIRST, PATIENCE).await;
-    let add = Command::AddGroup { group: None, name: NAME.into(), placement: on(nodes) };
-    let group = tell(&cluster, add).await.group.expect("it has an id");
-    let is_known = || (1..=NODES).all(|node| cluster.node(node).any_group(NAME).is_some());
+    let group = cluster.node(1).api.add_group(NAME, on(nodes)).await.expect("a new name");
+    let is_known = || (1..=NODES).all(|node| cluster.node(node).api.group(NAME).is_some());
     wait_until("the group to be known everywhere", PATIENCE, is_known).await;
     (cluster, group)
 }
 
 async fn write(node: &MemoryNode, number: u64) -> Result<(), String> {
-    let group = node.any_group(NAME).ok_or("it is not known")?;
-    let unit = Unit::single(command(number));
-    group
-        .propose(unit, DEADLINE, None, Priority::Normal)
-        .await
-        .map(drop)
-        .map_err(|error| error.to_string())
+    let group = node.api.group(NAME).ok_or("it is not known")?;
+    group.propose(command(number)).await.map(drop).map_err(|error| error.to_string())
 }
 
 async fn read(node: &MemoryNode, is_stale: bool) -> Result<Bytes, String> {
-    let group = node.any_group(NAME).ok_or("it is not known")?;
-    let freshness = if is_stale { Freshness::AtLeast(LogIndex::ZERO) } else { Freshness::Latest };
-    group.read(Bytes::new(), freshness, DEADLINE).await.map_err(|error| error.to_string())
+    let group = node.api.group(NAME).ok_or("it is not known")?;
+    let answer = if is_stale { group.read_stale("").await } else { group.read("").await };
+    answer.map_err(|error| error.to_string())
 }
 
 /// Requests between nodes so far.
@@ -124,11 +110,11 @@ fn calls_to_a_group_that_stands_still_end_at_their_own_deadlines() {
         let addrs = node.cell(group).addrs().expect("it runs");
         addrs.batcher.try_send(stall).expect("there is room");
         let call = |number: u64| {
-            let group = node.any_group(NAME).expect("it is known");
+            let group = node.api.group(NAME).expect("it is known");
             let deadline = Duration::from_millis(100 + number * 7 % 40 * 100);
             async move {
-                let (began, unit) = (Instant::now(), Unit::single(command(number)));
-                let outcome = group.propose(unit, deadline, None, Priority::Normal).await;
+                let began = Instant::now();
+                let outcome = group.with_deadline(deadline).propose(command(number)).await;
                 assert_eq!(outcome, Err(ProposeError::TimedOut { group: group.id(), deadline }));
                 let late = began.elapsed().checked_sub(deadline).expect("it is not early");
                 assert!(late < Duration::from_millis(60), "{late:?} after {deadline:?}");
@@ -155,9 +141,8 @@ fn forwards_that_find_their_link_down_all_go_back_in_line() {
             if number % BURST == 1 {
                 sleep(Duration::from_millis(5)).await;
             }
-            let group = cluster.node(follower).any_group(NAME).expect("it is known");
-            let unit = Unit::single(command(number));
-            calls.spawn(async move { group.propose(unit, DEADLINE, None, Priority::Normal).await });
+            let group = cluster.node(follower).api.group(NAME).expect("it is known");
+            calls.spawn(async move { group.propose(command(number)).await });
         }
         sleep(Duration::from_millis(50)).await;
         cluster.reconnect(link.0, link.1);
@@ -173,13 +158,12 @@ fn long_answers_arrive_whole() {
     simulate(async {
         let (cluster, _) = start(MemoryOptions::new(Threads::One, 3), &[2]).await;
         let node = cluster.node(1);
-        let group = node.any_group(NAME).expect("it is known");
+        let group = node.api.group(NAME).expect("it is known");
         let mut number = 0;
         let state = loop {
             let commands = (number + 1..=number + 40_000).map(command).collect();
             number += 40_000;
-            let unit = Unit { atomic: false, commands };
-            group.propose(unit, DEADLINE, None, Priority::Normal).await.expect("it is served");
+            group.propose_batch(commands).await.expect("it is served");
             let state = read(node, false).await.expect("it is served");
             if state.len() > 3 << 20 {
                 break state;
@@ -205,10 +189,8 @@ impl Calls {
         let mut last = Ok(());
         for _ in 0..2 {
             *number += 1;
-            let group = node.any_group(NAME).expect("it was known");
-            let outcome = group
-                .propose(Unit::single(command(*number)), DEADLINE, None, Priority::Normal)
-                .await;
+            let group = node.api.group(NAME).expect("it was known");
+            let outcome = group.propose(command(*number)).await;
             self.outcomes.lock().expect("no caller panics").note(*number, &outcome);
             last = outcome.map(drop).map_err(|error| format!("write at node {}: {error}", node.id));
             if last.is_ok() {
@@ -257,7 +239,7 @@ async fn move_about(seed: u64) -> Duration {
     calls.outcomes.lock().expect("no caller yet").note(1, &Ok::<_, ProposeError>(()));
     let moves = async {
         for nodes in [&[3, 4, 5][..], &[1], &[2, 4], &[1, 3, 5], &[2]] {
-            tell(&cluster, Command::MoveGroup { group, placement: on(nodes) }).await;
+            cluster.node(1).api.move_group(group, on(nodes)).await.expect("it is known");
             let is_there = || {
                 let has = |node: &MemoryNode| node.status(group).is_some();
                 let there = cluster.nodes.iter().filter(|node| has(node));
@@ -316,7 +298,7 @@ impl StateMachine for Measure {
 
 /// What each call of a table gives on one node.
 async fn outcomes(node: &MemoryNode) -> Vec<String> {
-    let group = node.any_group(NAME).expect("it is known");
+    let group = node.api.group(NAME).expect("it is known");
     let of = |count: usize, bytes: usize| vec![Bytes::from(vec![0; bytes]); count];
     let proposals = [
         (of(0, 0), DEADLINE),
@@ -330,8 +312,8 @@ async fn outcomes(node: &MemoryNode) -> Vec<String> {
     ];
     let mut outcomes = Vec::new();
     for (commands, deadline) in proposals {
-        let proposed =
-            group.propose(Unit { atomic: false, commands }, deadline, None, Priority::Normal);
+        let group = group.with_deadline(deadline);
+        let proposed = group.propose_batch(commands);
         outcomes.push(match timeout(PATIENCE, proposed).await.expect("it is answered") {
             Ok(applied) => format!("{} applied", applied.responses.len()),
             Err(error) => error.as_str().to_owned(),
@@ -349,22 +331,19 @@ async fn outcomes(node: &MemoryNode) -> Vec<String> {
         "put \0".into(),
         "long".into(),
     ] {
-        let applied =
-            group.propose(Unit::single(command.into()), DEADLINE, None, Priority::Normal).await;
-        let response = applied.expect("it is applied").responses.remove(0);
+        let applied = group.propose(command).await;
+        let response = applied.expect("it is applied").response;
         outcomes.push(format!("{}: {}", response.is_accepted(), shown(response.body())));
     }
     let long = "a".repeat(3 * COMMAND_BYTES_MAX);
     for (query, deadline) in
         [("panic", DEADLINE), ("a", Duration::MAX), ("long", DEADLINE), (&long, DEADLINE)]
     {
-        outcomes.push(
-            match group.read(query.to_owned().into(), Freshness::Latest, deadline).await {
-                Ok(answer) => shown(&answer),
-                Err(ReadError::Query { what, .. }) => what,
-                Err(error) => error.to_string(),
-            },
-        );
+        outcomes.push(match group.with_deadline(deadline).read(query.to_owned()).await {
+            Ok(answer) => shown(&answer),
+            Err(ReadError::Query { what, .. }) => what,
+            Err(error) => error.to_string(),
+        });
     }
     outcomes
 }

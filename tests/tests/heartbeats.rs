@@ -17,7 +17,7 @@ use polyraft_core::wire::message::{Body, RaftKind};
 use polyraft_tests::harness::ledger::{Ledger, command};
 use polyraft_tests::harness::lossy_transport::NetworkWeather;
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryOptions, Threads, propose, settings, simulate, wait_until,
+    MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
 };
 use tokio::sync::broadcast::Receiver;
 use tokio::time::Instant;
@@ -309,8 +309,9 @@ fn wan_is_stable_for_ten_minutes() {
         while Instant::now() < until {
             number += 1;
             let deadline = Duration::from_secs(5);
-            let cell = cluster.node(leader).cell(GROUP);
-            committed += u32::from(propose(&cell, GROUP, command(number), deadline).await.is_ok());
+            let handle = cluster.node(leader).group(GROUP);
+            committed +=
+                u32::from(handle.with_deadline(deadline).propose(command(number)).await.is_ok());
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert_eq!(elections(&mut events), 0);
@@ -347,16 +348,19 @@ fn beats_go_on(
         }
         beats.forget();
         let until = Instant::now() + run;
-        let cell = cluster.node(leader).cell(GROUP);
+        let handle = cluster.node(leader).group(GROUP);
         let mut proposals = tokio::task::JoinSet::new();
         let mut number = 0;
         while Instant::now() < until {
             for _ in 0..10 {
                 number += 1;
-                let (cell, patience) = (cell.clone(), Duration::from_millis(500));
+                let (handle, patience) = (handle.clone(), Duration::from_millis(500));
                 proposals.spawn(async move {
-                    tokio::time::timeout(patience, propose(&cell, GROUP, command(number), patience))
-                        .await
+                    tokio::time::timeout(
+                        patience,
+                        handle.with_deadline(patience).propose(command(number)),
+                    )
+                    .await
                 });
             }
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,12 +1,12 @@
 //! Goal: a cluster grows, moves its groups and shrinks again while it serves, and nothing is lost.
 //!
-//! Method: whole nodes in virtual time. Wishes are told to the registry through any node; writes go on all the
+//! Method: whole nodes in virtual time. Changes go to the registry through any node; writes go on all the
 //! time, and the longest pause between two answers is measured.
 
 use std::time::Duration;
 
 use polyraft::{GroupId, NodeId};
-use polyraft_actors::control::{checked_change, registry_client};
+use polyraft_actors::control::registry_client;
 use polyraft_core::cluster::registry::{
     Accepted, Command, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Registry, RegistryError,
 };
@@ -17,7 +17,6 @@ use polyraft_tests::harness::ledger::{Outcomes, command, counts};
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, NodeRemains, Threads, simulate, wait_until,
 };
-use polyraft_tests::sim::nodes::members::{self, Sabotage};
 use tokio::time::Instant;
 
 const GROUP: GroupId = GroupId::new(1);
@@ -30,7 +29,7 @@ async fn tell(node: &MemoryNode, command: Command) -> Result<Accepted, RegistryE
 }
 
 async fn registry(node: &MemoryNode) -> Registry {
-    let registry = registry_client::registry(&node.parts).await;
+    let registry = node.api.registry().await;
     registry.expect("it answers").expect("it was founded")
 }
 
@@ -214,7 +213,7 @@ fn a_disk_that_is_lost_before_there_is_a_registry_is_replaced() {
                 assert!(Instant::now() < until, "node {lost} does not return");
                 load.write(cluster.node(lost % 3 + 1)).await;
                 for node in &cluster.nodes {
-                    let _not_yet = registry_client::bootstrap_early(&node.parts).await;
+                    let _not_yet = node.api.found_registry().await;
                 }
                 for other in (1..=3).filter(|other| *other != lost) {
                     cluster.reconnect(NodeId::new(lost), NodeId::new(other));
@@ -326,7 +325,7 @@ async fn told_apart(cluster: &mut MemoryCluster) -> Vec<u64> {
     while !cluster.nodes.iter().any(is_apart) {
         assert!(Instant::now() < until, "nobody tells of the two groups");
         for node in &cluster.nodes {
-            let _not_yet = registry_client::bootstrap_early(&node.parts).await;
+            let _not_yet = node.api.found_registry().await;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -343,7 +342,7 @@ async fn told_apart(cluster: &mut MemoryCluster) -> Vec<u64> {
     told
 }
 
-/// Node `id` comes back with an empty disk, and is as the registry wishes.
+/// Node `id` comes back with an empty disk, and reaches the desired state.
 async fn give_up(cluster: &mut MemoryCluster, id: u64) {
     drop(cluster.crash_node(id).await);
     let (data, until) = (1_000 + id, Instant::now() + DEADLINE);
@@ -365,15 +364,6 @@ async fn give_up(cluster: &mut MemoryCluster, id: u64) {
             cluster.reconnect(NodeId::new(id), NodeId::new(*other));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
-/// Seeds of the simulator's depth `members`; `sim` runs more.
-#[test]
-fn clusters_that_change_lose_nothing_from_view() {
-    for seed in 1..=10 {
-        let counts = members::run(seed, false).unwrap_or_else(|fault| panic!("{fault}"));
-        assert!(counts.of("acknowledged") > 0, "seed {seed}");
     }
 }
 
@@ -400,7 +390,7 @@ fn a_node_whose_peers_were_all_replaced_returns() {
         for node in [1, 2].map(NodeId::new) {
             // Two live voters of three are fewer than are asked for.
             let change = polyraft::Change::RemoveNode { node, is_dead: false };
-            checked_change::make(&fourth.parts, change, true).await.expect("it is forced");
+            fourth.api.force_change(change).await.expect("it is forced");
         }
         load.write_until("three voters", fourth, || have(&[3, 4, 5])).await;
         for id in [1, 2] {
@@ -437,7 +427,7 @@ fn a_node_that_was_called_dead_hands_over_what_is_left() {
         let remains = cluster.crash_node(3).await;
         tokio::time::sleep(5 * ELECTION_TIMEOUT).await;
         let dead = polyraft::Change::RemoveNode { node: NodeId::new(3), is_dead: true };
-        checked_change::make(&cluster.node(1).parts, dead, true).await.expect("it is forced");
+        cluster.node(1).api.force_change(dead).await.expect("it is forced");
         tell(cluster.node(1), Command::RemoveGroup { group: groups[0] })
             .await
             .expect("it is there");
@@ -450,19 +440,6 @@ fn a_node_that_was_called_dead_hands_over_what_is_left() {
         assert!(cluster.node(3).status(groups[0]).is_none(), "the removed group is deleted");
         cluster.stop().await;
     });
-}
-
-/// Goal: what copies and disks promise is checked by that depth. Method: seeds until one fails; prints which.
-#[test]
-fn broken_copies_and_old_disks_are_caught() {
-    const SEEDS_MAX: u64 = 60;
-    for sabotage in Sabotage::ALL {
-        let caught = (1..=SEEDS_MAX).find_map(|seed| {
-            Some((seed, members::run_sabotaged(seed, Some(sabotage), false).err()?))
-        });
-        let (seed, what) = caught.unwrap_or_else(|| panic!("{sabotage:?} goes unnoticed"));
-        println!("{sabotage:?}: caught by seed {seed}: {what}");
-    }
 }
 
 #[test]
@@ -480,9 +457,8 @@ fn a_group_whose_move_waits_is_served_through_nodes_without_a_replica() {
         let moved = tell(cluster.node(1), Command::MoveGroup { group, placement: on(3) }).await;
         moved.expect("it is not checked");
         tokio::time::sleep(Duration::from_secs(5)).await;
-        let handle = cluster.node(2).any_group("s").expect("every node knows it");
-        let latest = polyraft_core::wire::message::Freshness::Latest;
-        handle.read(Vec::new().into(), latest, DEADLINE).await.expect("node 1 serves it");
+        let handle = cluster.node(2).api.group("s").expect("every node knows it");
+        handle.with_deadline(DEADLINE).read("").await.expect("node 1 serves it");
         cluster.stop().await;
     });
 }

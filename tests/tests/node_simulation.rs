@@ -1,8 +1,7 @@
 //! Goal: whole nodes of production actors keep every promise, whatever the seed.
 //!
-//! Method: a hundred seeds of `node_sim`: network, disks, clocks, crashes and dead actors under clients
-//! on every node, judged at every step, healed, and looked at again; each history is also given to a
-//! search that trusts no log. Broken ports show that the judge would notice.
+//! Method: seeds of each workload of `sim::nodes`. The histories of concurrent clients also go to a search that trusts no log.
+//! Broken variants show that the checks would notice.
 
 #[path = "node_simulation/second_opinion.rs"]
 mod second_opinion;
@@ -14,9 +13,9 @@ use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::linearizability::{self, Contradiction, Heard, Log, Operation, Write};
 use polyraft_tests::harness::lossy_transport::NetworkWeather;
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryOptions, NodeRemains, Threads, propose, simulate, wait_until,
+    MemoryCluster, MemoryOptions, NodeRemains, Threads, simulate, wait_until,
 };
-use polyraft_tests::sim::nodes::faults::{self, Counts, Fault, Report, Sabotage};
+use polyraft_tests::sim::nodes::{Counts, Fault, Report, Run, Sabotage, Workload};
 use second_opinion::wrong_keys;
 use tokio::time::Instant;
 
@@ -24,11 +23,14 @@ const SEEDS: u64 = 100;
 /// One in so many seeds is run a second time.
 const REPLAYED_ONE_IN: u64 = 10;
 
-/// How to see what went wrong.
-fn rerun(report: &Report) -> String {
-    let Report { seed, failure, .. } = report;
-    let command = "cargo run -p polyraft-tests --bin sim -- --depth nodes";
-    format!("{}\n  {command} --seed {seed} --trace", failure.as_deref().unwrap_or("no failure"))
+/// A seed that must pass, and now and then replay.
+fn passed(workload: Workload, seed: u64) -> Report {
+    let (run, report) = (Run::new(workload, seed), Run::new(workload, seed).play());
+    assert_eq!(report.failure, None, "{}", run.command());
+    if seed.is_multiple_of(REPLAYED_ONE_IN) {
+        assert_eq!(run.play(), report, "seed {seed} does not replay");
+    }
+    report
 }
 
 #[test]
@@ -36,11 +38,7 @@ fn a_hundred_seeds_hold() {
     let (mut totals, mut keys) = (Counts::default(), 0);
     let mut searching = Duration::ZERO;
     for seed in 1..=SEEDS {
-        let report = faults::run(seed, false);
-        assert!(report.failure.is_none(), "{}", rerun(&report));
-        if seed % REPLAYED_ONE_IN == 0 {
-            assert_eq!(faults::run(seed, false), report, "seed {seed} does not replay");
-        }
+        let report = passed(Workload::Faults, seed);
         totals.add_all(&report.counts);
         let histories = report.histories.into_iter().map(|(_, operations)| operations);
         let began = std::time::Instant::now();
@@ -60,18 +58,58 @@ fn a_hundred_seeds_hold() {
     assert!(totals.of("acknowledged") > 20 * SEEDS && totals.of("answered reads") > 15 * SEEDS);
 }
 
-/// Goal: each broken port is caught. Method: seeds until one fails; prints which.
-#[test]
-fn broken_ports_are_caught() {
-    const SEEDS_MAX: u64 = 20;
-    for sabotage in Sabotage::ALL {
-        let caught = (1..=SEEDS_MAX).find_map(|seed| {
-            let report = faults::run_sabotaged(seed, Some(sabotage), false);
-            Some((seed, report.failure?))
-        });
-        let (seed, failure) = caught.unwrap_or_else(|| panic!("{sabotage:?} goes unnoticed"));
+/// Seeds of a workload pass, each of `needed` happens in them, and the workload's broken variants are caught.
+fn assert_holds(workload: Workload, seeds: u64, needed: &[&str]) {
+    let mut totals = Counts::default();
+    (1..=seeds).for_each(|seed| totals.add_all(&passed(workload, seed).counts));
+    assert!(totals.of("acknowledged") > seeds, "too quiet: {totals:?}");
+    assert!(needed.iter().all(|what| totals.of(what) > 0), "too quiet: {totals:?}");
+    assert_catches(workload);
+}
+
+fn assert_catches(workload: Workload) {
+    for sabotage in Sabotage::of(workload) {
+        let (seed, failure) =
+            sabotage.catch(workload).unwrap_or_else(|why| panic!("{sabotage:?}: {why}"));
         println!("{sabotage:?}: caught by seed {seed}: {failure}");
     }
+}
+
+#[test]
+fn broken_ports_are_caught() {
+    assert_catches(Workload::Faults);
+}
+
+#[test]
+fn clusters_that_grow_in_their_files_lose_nothing() {
+    assert_holds(
+        Workload::Bootstrap,
+        100,
+        &["interrupted", "wiped", "served by some", "served by all"],
+    );
+}
+
+#[test]
+fn snapshots_take_the_place_of_state_and_log() {
+    assert_holds(
+        Workload::Snapshots,
+        20,
+        &["uncommitted tail", "failed installation", "overtaken", "sender replaced"],
+    );
+}
+
+#[test]
+fn clusters_that_change_reach_their_desired_state() {
+    assert_holds(
+        Workload::Members,
+        10,
+        &["node removed", "group moved", "group removed", "wiped", "damaged"],
+    );
+}
+
+#[test]
+fn a_careless_operator_loses_nothing() {
+    assert_holds(Workload::Careless, 10, &["restored", "wiped", "change at risk"]);
 }
 
 /// Goal: TK-7, TR-8, RD-2. Method: a leader is cut off, silently: it steps down within two election
@@ -103,8 +141,7 @@ fn isolation_ends_a_leadership_and_changes_no_term() {
         let (old, cut_at) = (cluster.node(leader), Instant::now());
         cut_off(&cluster, old.id, true);
         let read = old.read(GROUP, command(2), 3 * ELECTION_TIMEOUT);
-        let cell = old.cell(GROUP);
-        let write = propose(&cell, GROUP, command(3), ELECTION_TIMEOUT);
+        let write = old.propose(GROUP, command(3), ELECTION_TIMEOUT);
         let leads = || old.status(GROUP).is_some_and(|s| s.role.as_str() == "leader");
         let stepped_down = wait_until("it to step down", 2 * ELECTION_TIMEOUT, || !leads());
         let (read, write, ()) = tokio::join!(read, write, stepped_down);
@@ -214,8 +251,13 @@ fn nodes_that_are_added_stay_out_of_the_way_of_data() {
                 cluster.create_missing(node, FIRST).await;
             }
             let waits = |node: u64| {
-                let founder = cluster.node(node).parts.founder.as_ref().expect("it has one");
-                founder.waits_for().iter().map(ToString::to_string).collect::<Vec<_>>()
+                cluster
+                    .node(node)
+                    .api
+                    .waits_for()
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
             };
             let expected = ["node 1 has data: group 1 with members on nodes 1"];
             wait_until("both to find the data", Duration::from_secs(60), || {

@@ -20,7 +20,6 @@ use polyraft_tests::harness::memory_node::{MemoryCluster, MemoryOptions, Threads
 use polyraft_tests::harness::stale_disks::{
     back_up, diverge, meet_all, restore, restore_an_older_copy,
 };
-use polyraft_tests::sim::nodes::careless::{self, Sabotage};
 
 fn ledgers() -> Machines {
     Arc::new(|_, _| Box::new(Ledger::new(Arc::default())))
@@ -343,27 +342,4 @@ fn callers_that_know_nothing_of_a_node_count_only_while_it_reaches_its_own_peers
         assert_eq!(parts.fencing.of_node(), Some(fence), "no peer knows of them");
         cluster.stop().await;
     });
-}
-
-/// Seeds of the simulator's depth `careless`; `sim` runs more.
-#[test]
-fn a_careless_operator_loses_nothing() {
-    for seed in 1..=10 {
-        let counts =
-            careless::run(seed, None, false).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
-        assert!(counts.of("acknowledged") > 0, "seed {seed}");
-    }
-}
-
-/// Goal: that depth would notice if a guard were missing. Method: seeds until one fails; prints which.
-#[test]
-fn broken_guards_are_caught() {
-    const SEEDS_MAX: u64 = 200;
-    for sabotage in Sabotage::ALL {
-        let caught = (1..=SEEDS_MAX)
-            .find_map(|seed| Some((seed, careless::run(seed, Some(sabotage), false).err()?)));
-        let (seed, what) = caught.unwrap_or_else(|| panic!("{sabotage:?} goes unnoticed"));
-        careless::run(seed, None, false).expect("the seed is good with the guard");
-        println!("{sabotage:?}: caught by seed {seed}: {what}");
-    }
 }

@@ -6,24 +6,18 @@
 //! beside them (BP-8), entries follow the rate (BP-6), and a leader whose hand-over hangs refuses what it is sent, until
 //! it gives up.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::{GroupId, NodeId};
-use polyraft_actors::directory::GroupCell;
-use polyraft_actors::messages::group::{Propose, TransferLeader};
-use polyraft_actors::proposals::proposal::UnitReply;
+use polyraft::{GroupHandle, GroupId, NodeId};
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance};
 use polyraft_core::error::ProposeError;
-use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
-    self, MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
+    MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
 };
-use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -60,33 +54,26 @@ impl Heard {
 
 /// One unit; an answer after its deadline is none.
 async fn call(
-    cell: Arc<GroupCell>,
+    handle: GroupHandle,
     first: u64,
     priority: Priority,
 ) -> (Duration, Option<ProposeError>) {
     let began = Instant::now();
     let commands = (first..first + UNIT_COMMANDS).map(command).collect();
-    let (reply, outcome) = oneshot::channel();
-    let unit = Unit { atomic: false, commands };
-    let reply = UnitReply::Local(reply);
-    let propose = Propose { unit, deadline: DEADLINE, trace: None, priority, reply };
-    let addrs = cell.addrs().expect("the group runs");
-    let error = match addrs.batcher_inbox.try_send(propose) {
-        Err(_) => Some(ProposeError::Overloaded { group: GROUP, what: "the batcher's mailbox" }),
-        Ok(()) => match timeout(DEADLINE, outcome).await {
-            Ok(outcome) => outcome.expect("every unit is answered").err(),
-            Err(_) => Some(ProposeError::TimedOut { group: GROUP, deadline: DEADLINE }),
-        },
+    let handle = handle.with_deadline(DEADLINE).with_priority(priority);
+    let error = match timeout(DEADLINE, handle.propose_batch(commands)).await {
+        Ok(outcome) => outcome.err(),
+        Err(_) => Some(ProposeError::TimedOut { group: GROUP, deadline: DEADLINE }),
     };
     (began.elapsed(), error)
 }
 
-async fn offer(cell: &Arc<GroupCell>, rate: u64, time: Duration, priority: Priority) -> Heard {
+async fn offer(handle: &GroupHandle, rate: u64, time: Duration, priority: Priority) -> Heard {
     let (mut heard, mut calls, began) = (Heard::default(), JoinSet::new(), Instant::now());
     while began.elapsed() < time {
         tokio::time::sleep(STEP).await;
         while heard.offered < began.elapsed().as_millis() as u64 * rate / 1_000 {
-            calls.spawn(call(cell.clone(), heard.offered, priority));
+            calls.spawn(call(handle.clone(), heard.offered, priority));
             heard.offered += UNIT_COMMANDS;
         }
         while let Some(answer) = calls.try_join_next() {
@@ -119,7 +106,7 @@ fn overload(rate: u64, time: Duration) -> Heard {
         let leader = cluster.leader(GROUP, Duration::from_secs(60)).await;
         let term = || cluster.node(leader).status(GROUP).expect("the group runs").term;
         let before = term();
-        let heard = offer(&cluster.node(leader).cell(GROUP), rate, time, Priority::Normal).await;
+        let heard = offer(&cluster.node(leader).group(GROUP), rate, time, Priority::Normal).await;
         assert_eq!(term(), before, "an election under load");
         cluster.stop().await;
         heard
@@ -157,19 +144,20 @@ fn urgent(rate: u64, time: Duration) -> (Duration, Heard) {
     simulate(async move {
         let cluster = slow_cluster(rate).await;
         let leader = cluster.leader(GROUP, Duration::from_secs(60)).await;
-        let cell = cluster.node(leader).cell(GROUP);
+        let handle = cluster.node(leader).group(GROUP);
         let urgent = async {
             let (mut took, began) = (Vec::new(), Instant::now());
             while began.elapsed() < time {
                 tokio::time::sleep(Duration::from_millis(33)).await;
-                let (latency, error) = call(cell.clone(), took.len() as u64, Priority::High).await;
+                let (latency, error) =
+                    call(handle.clone(), took.len() as u64, Priority::High).await;
                 assert!(error.is_none(), "{error:?}");
                 took.push(latency);
             }
             took.sort();
             took[took.len() * 99 / 100]
         };
-        let answer = tokio::join!(urgent, offer(&cell, rate, time, Priority::Low));
+        let answer = tokio::join!(urgent, offer(&handle, rate, time, Priority::Low));
         cluster.stop().await;
         answer
     })
@@ -185,19 +173,19 @@ fn urgent_proposals_take_at_most_twice_as_long_beside_bulk_work() {
 }
 
 /// Proposes `burst` commands every `step`, whatever becomes of the earlier ones. Returns the commands per entry.
-async fn mean_batch(cell: &Arc<GroupCell>, (burst, step): (u64, Duration), time: Duration) -> u64 {
-    let (began, before, mut calls) = (Instant::now(), cell.status().last, JoinSet::new());
+async fn mean_batch(handle: &GroupHandle, (burst, step): (u64, Duration), time: Duration) -> u64 {
+    let (began, before, mut calls) = (Instant::now(), handle.status().last, JoinSet::new());
     let mut steps = tokio::time::interval(step);
     while steps.tick().await < began + time {
         for number in 0..burst {
-            calls.spawn(propose(cell.clone(), number));
+            calls.spawn(propose(handle.clone(), number));
         }
     }
-    calls.join_all().await.len() as u64 / cell.status().last.distance_from(before)
+    calls.join_all().await.len() as u64 / handle.status().last.distance_from(before)
 }
 
-async fn propose(cell: Arc<GroupCell>, number: u64) {
-    let proposed = memory_node::propose(&cell, GROUP, command(number), DEADLINE).await;
+async fn propose(handle: GroupHandle, number: u64) {
+    let proposed = handle.with_deadline(DEADLINE).propose(command(number)).await;
     proposed.expect("a healthy cluster");
 }
 
@@ -209,11 +197,12 @@ fn entries_grow_within_a_second_and_shrink_within_two() {
         options.settings.batch = BatchConfig::default();
         let cluster = MemoryCluster::start(3, options);
         cluster.create_group(GROUP).await;
-        let cell = cluster.node(cluster.leader(GROUP, Duration::from_secs(60)).await).cell(GROUP);
+        let handle =
+            cluster.node(cluster.leader(GROUP, Duration::from_secs(60)).await).group(GROUP);
         let (few, many) = ((1, Duration::from_millis(100)), (10, Duration::from_millis(1)));
         let mut means = Vec::new();
         for load in [few, few, many, few, few] {
-            means.push(mean_batch(&cell, load, Duration::from_secs(1)).await);
+            means.push(mean_batch(&handle, load, Duration::from_secs(1)).await);
         }
         assert!(matches!(means[..], [_, 1, (50..), _, 1]), "commands per entry: {means:?}");
         cluster.stop().await;
@@ -230,8 +219,7 @@ fn a_hand_over_that_hangs_costs_neither_a_core_nor_a_deadline() {
         let leader = cluster.leader(GROUP, Duration::from_secs(60)).await;
         let (node, heir) = (cluster.node(leader), leader % 3 + 1);
         cluster.isolate(heir, true);
-        let addrs = node.cell(GROUP).addrs().expect("the group runs");
-        assert!(addrs.group.try_send(TransferLeader { to: NodeId::new(heir) }).is_ok());
+        assert!(node.group(GROUP).transfer_leader(NodeId::new(heir)));
         let short = Duration::from_millis(100);
         let patient = node.propose(GROUP, command(1), Duration::from_secs(30));
         let hasty = async {

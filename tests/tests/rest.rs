@@ -9,7 +9,7 @@ use polyraft::{GroupId, ProposeError, Role};
 use polyraft_core::wire;
 use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryOptions, Threads, propose, simulate, wait_until,
+    MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
 };
 use tokio::time::{Instant, sleep};
 
@@ -44,7 +44,7 @@ fn a_group_at_rest_sends_nothing_and_takes_writes_at_once() {
         assert_eq!(sent.load(SeqCst), before, "messages of a group in which nothing happens");
         for node in &cluster.nodes {
             let asked = Instant::now();
-            let written = propose(&node.cell(GROUP), GROUP, command(node.id.get()), DEADLINE).await;
+            let written = node.propose(GROUP, command(node.id.get()), DEADLINE).await;
             assert!(written.is_ok(), "node {}: {written:?}", node.id);
             assert!(asked.elapsed() < Duration::from_millis(100), "{:?}", asked.elapsed());
         }
@@ -59,17 +59,17 @@ fn a_proposal_at_a_dead_leader_ends_as_soon_as_there_is_another() {
     for seed in 10..20 {
         simulate(async {
             let (cluster, _, leader) = at_rest(seed).await;
-            let cell = cluster.node(leader % 3 + 1).cell(GROUP);
-            propose(&cell, GROUP, command(1), DEADLINE).await.expect("the group is awake");
+            let handle = cluster.node(leader % 3 + 1).group(GROUP);
+            handle.with_deadline(DEADLINE).propose(command(1)).await.expect("the group is awake");
             let dead = cluster.node(leader).id;
             for other in cluster.nodes.iter().map(|node| node.id).filter(|id| *id != dead) {
                 cluster.network.cut(dead, other);
                 cluster.network.cut(other, dead);
             }
             let died = Instant::now();
-            let lost = propose(&cell, GROUP, command(2), DEADLINE).await;
+            let lost = handle.with_deadline(DEADLINE).propose(command(2)).await;
             assert_eq!(lost.err(), Some(ProposeError::Unknown { group: GROUP }));
-            propose(&cell, GROUP, command(3), DEADLINE).await.expect("another node leads");
+            handle.with_deadline(DEADLINE).propose(command(3)).await.expect("another node leads");
             assert!(died.elapsed() < SECOND * 3 / 2, "seed {seed}: {:?}", died.elapsed());
             cluster.stop().await;
         });
@@ -109,7 +109,7 @@ fn a_group_at_rest_replaces_a_leader_whose_disk_stands_still() {
                 node.remains.disks.log.set_full(true);
             }
             let filled = Instant::now();
-            let _ = propose(&cluster.node(leader).cell(OTHER), OTHER, command(1), SECOND).await;
+            let _ = cluster.node(leader).propose(OTHER, command(1), SECOND).await;
             let is_replaced = || cluster.agreed_leader(GROUP).is_some_and(|id| id != leader);
             if is_alone {
                 wait_until("another leader", DEADLINE, is_replaced).await;
@@ -131,14 +131,19 @@ fn a_group_at_rest_replaces_a_leader_whose_disk_stands_still() {
 fn the_state_is_durable_soon_after_a_burst_of_writes() {
     simulate(async {
         let (cluster, _, leader) = at_rest(3).await;
-        let (cell, mut writes) = (cluster.node(leader).cell(GROUP), tokio::task::JoinSet::new());
+        let (handle, mut writes) = (cluster.node(leader).group(GROUP), tokio::task::JoinSet::new());
         for number in 0..4_000 {
-            let cell = cell.clone();
-            writes.spawn(async move { propose(&cell, GROUP, command(number), DEADLINE).await });
+            let handle = handle.clone();
+            writes.spawn(
+                async move { handle.with_deadline(DEADLINE).propose(command(number)).await },
+            );
         }
         assert!(writes.join_all().await.iter().all(Result::is_ok));
         sleep(2 * SECOND).await;
-        assert_eq!(cell.addrs().unwrap().desk.durable(), cell.status().applied);
+        assert_eq!(
+            cluster.node(leader).cell(GROUP).addrs().unwrap().desk.durable(),
+            handle.status().applied
+        );
         cluster.stop().await;
     });
 }

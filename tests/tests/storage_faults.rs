@@ -47,10 +47,9 @@ fn a_full_disk_degrades_to_read_only_and_recovers() {
         let node = cluster.node(1);
         node.propose(GROUP, command(1), SECOND).await.expect("room");
         node.remains.disks.log.set_full(true);
-        let cell = node.cell(GROUP);
-        let waiting = tokio::spawn(async move {
-            polyraft_tests::harness::memory_node::propose(&cell, GROUP, command(2), SECOND).await
-        });
+        let handle = node.group(GROUP);
+        let waiting =
+            tokio::spawn(async move { handle.with_deadline(DEADLINE).propose(command(2)).await });
         wait_until("a full log", DEADLINE, || node.parts.log_progress.is_full()).await;
         for _ in 0..100 {
             let read = node.read_stale(GROUP, command(1), SECOND).await.expect("reads are served");

@@ -4,17 +4,13 @@
 //! one test.
 
 use std::any::type_name;
-use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::GroupId;
-use polyraft_actors::directory::GroupCell;
+use polyraft::{GroupHandle, GroupId};
 use polyraft_actors::messages::link::SendEnvelopes;
 use polyraft_actors::runtime::tally::{self, Tally};
 use polyraft_tests::harness::ledger::command;
-use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryOptions, Threads, propose, simulate,
-};
+use polyraft_tests::harness::memory_node::{MemoryCluster, MemoryOptions, Threads, simulate};
 use tokio::task::JoinSet;
 
 const GROUP: GroupId = GroupId::new(1);
@@ -34,11 +30,11 @@ async fn entries_of_many_groups(cluster: &MemoryCluster) -> Tally {
     let mut led = Vec::new();
     for group in (2..).map(GroupId::new).take(GROUPS as usize) {
         cluster.create_group(group).await;
-        led.push((cluster.node(cluster.leader(group, DEADLINE).await).cell(group), group));
+        led.push(cluster.node(cluster.leader(group, DEADLINE).await).group(group));
     }
     tally::begin();
-    let call = |(cell, group): (Arc<GroupCell>, _)| async move {
-        propose(&cell, group, command(0), DEADLINE).await.expect("a healthy cluster");
+    let call = |handle: GroupHandle| async move {
+        handle.with_deadline(DEADLINE).propose(command(0)).await.expect("a healthy cluster");
     };
     led.into_iter().map(call).collect::<JoinSet<_>>().join_all().await;
     tally::end()

@@ -24,6 +24,7 @@ use polyraft_core::cluster::registry::{
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId};
+use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::state_machine::Response;
 use polyraft_core::ports::{Contact, GroupAppend, GroupIdentity, Lane, SendError};
 use polyraft_core::proposals::batch::Unit;
@@ -180,6 +181,12 @@ async fn wait(answer: oneshot::Receiver<Result<Bytes, ReadError>>) -> Option<Byt
 
 /// As [`read_here`], from any node. A replica that has left the registry's group may not know, and hears no answer.
 pub(crate) async fn read(parts: &NodeParts, since: u64) -> Result<Bytes, String> {
+    if Mutation::UnconfirmedRegistry.is_on()
+        && since == 0
+        && let Some(own) = read_stale(parts).await
+    {
+        return Ok(own);
+    }
     let here = read_here(parts, since).await;
     let Some(holder) = holder(parts).filter(|_| here.is_err()) else { return here };
     match call_holder(parts, holder, RegistryBody::Read { since }).await? {

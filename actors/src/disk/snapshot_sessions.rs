@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyraft_core::ids::GroupId;
+use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::{Chunk, StateFlush, StateSnapshots, StorageError};
 use polyraft_core::snapshot::sender::SnapshotSender;
 use polyraft_core::time::Moment;
@@ -94,7 +95,7 @@ impl SnapshotSessions {
     /// lies beside it may go.
     pub fn ended(&mut self, group: GroupId) {
         self.taken.remove(&group);
-        self.given.retain(|_, given| given.group != group);
+        self.given.retain(|_, given| given.group != group || Mutation::SenderReplaced.is_on());
     }
 
     /// Deletes a piece of what nobody wants any more. Returns whether there may be more.

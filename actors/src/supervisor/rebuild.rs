@@ -17,6 +17,7 @@ use polyraft_core::cluster::registry::machine::RegistryMachine;
 use polyraft_core::entry::CompactionPoint;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
+use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::{
     Cut, GroupAppend, GroupIdentity, GroupState, RestoredLog, StorageError,
 };
@@ -101,9 +102,12 @@ pub(crate) async fn rebuild(
     let create = snapshot.as_ref().and_then(|snapshot| snapshot.create.clone());
     let mut installed = None;
     if let Some(Installation { copy, cut, .. }) = snapshot
-        && cut.applied > cell.status().commit
+        && is_ahead(&cut, &cell)
     {
         installed = Some(cut.applied);
+        if Mutation::LogDroppedFirst.is_on() {
+            begin_log_at(&actors, group, cut.clone(), create.clone()).await?;
+        }
         install(&actors, group, copy, cut).await?;
     }
     let state = open_state(&actors, group).await?;
@@ -125,6 +129,11 @@ pub(crate) async fn rebuild(
     let start = GroupStart { parts, actors, cell, group, incarnation, collector };
     start.start_actors(replica, state);
     Ok(installed)
+}
+
+/// Whether a snapshot has entries that the replica has not committed.
+pub(crate) fn is_ahead(cut: &Cut, cell: &GroupCell) -> bool {
+    cut.applied > cell.status().commit || Mutation::OldSnapshotInstalled.is_on()
 }
 
 /// Deletes all that a group stored, once its actors are gone: its log last, by which the next start would still know

@@ -14,6 +14,7 @@ use std::ops::Range;
 
 use polyraft_core::entry::{CompactionPoint, Configuration, HardState};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
+use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::GroupIdentity;
 use polyraft_core::prefetch;
 
@@ -47,6 +48,9 @@ impl LogShape {
 
     /// Whether compaction to `point` drops the whole log: it ends before, or disagrees there.
     pub fn resets_at(&self, point: CompactionPoint) -> bool {
+        if Mutation::LogComparedByLength.is_on() {
+            return point.index > self.last;
+        }
         point.index > self.compacted.index && self.term_at(point.index) != Some(point.term)
     }
 

@@ -1,8 +1,8 @@
 //! Runs seeds of the simulator, and the negative controls.
 //!
 //! ```text
-//! sim --seed N [--count M] [--jobs J] [--trace] [--depth core|nodes|members|careless]
-//! sim --controls [--jobs J]
+//! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless]
+//! sim --controls [--jobs J] [--workload …]
 //! ```
 //!
 //! With `--trace`, whole nodes also log what `RUST_LOG` asks for.
@@ -14,8 +14,7 @@ use std::time::{Duration, Instant};
 
 use polyraft_tests::sim::core::{self, Counts, TICK, controls};
 use polyraft_tests::sim::host::Sabotage;
-use polyraft_tests::sim::nodes::faults;
-use polyraft_tests::sim::nodes::{careless, members};
+use polyraft_tests::sim::nodes::{self, Run, Workload};
 
 /// The server's: simulated nodes allocate as often as real ones.
 #[global_allocator]
@@ -28,20 +27,8 @@ struct Arguments {
     jobs: u64,
     is_traced: bool,
     has_controls: bool,
-    depth: Depth,
-}
-
-/// How much of a node is simulated.
-#[derive(Debug, Clone, Copy)]
-enum Depth {
-    /// The core, its storage and its batcher, driven directly.
-    Core,
-    /// Whole nodes, with their actors.
-    Nodes,
-    /// The same, while nodes and groups come and go.
-    Members,
-    /// The same, in the hands of a careless operator.
-    Careless,
+    /// `None` simulates the core.
+    workload: Option<Workload>,
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
@@ -51,7 +38,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         jobs: 1,
         is_traced: false,
         has_controls: false,
-        depth: Depth::Core,
+        workload: None,
     };
     while let Some(word) = words.next() {
         let mut number = || {
@@ -64,21 +51,23 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--jobs" => parsed.jobs = number()?,
             "--trace" => parsed.is_traced = true,
             "--controls" => parsed.has_controls = true,
-            "--depth" => match words.next().as_deref() {
-                Some("core") => parsed.depth = Depth::Core,
-                Some("nodes") => parsed.depth = Depth::Nodes,
-                Some("members") => parsed.depth = Depth::Members,
-                Some("careless") => parsed.depth = Depth::Careless,
-                other => {
-                    return Err(format!(
-                        "no depth {other:?}; there are core, nodes, members and careless"
-                    ));
-                }
-            },
+            "--workload" | "--depth" => {
+                parsed.workload = workload(&words.next().unwrap_or_default())?
+            }
             _ => return Err(format!("{word} is not an option")),
         }
     }
     Ok(parsed)
+}
+
+fn workload(name: &str) -> Result<Option<Workload>, String> {
+    let known = Workload::ALL.into_iter().find(|workload| workload.name() == name);
+    let names = Workload::ALL.map(Workload::name).join(", ");
+    match name {
+        "core" => Ok(None),
+        "nodes" => Ok(Some(Workload::Faults)),
+        _ => known.map(Some).ok_or(format!("no workload {name:?}; there are core, {names}")),
+    }
 }
 
 /// Calls `work` for every number below `end`, on `jobs` threads.
@@ -129,23 +118,19 @@ fn summarize(arguments: &Arguments, totals: &Counts, failures: u64, took: Durati
     );
 }
 
-/// Runs seeds at a depth of whole nodes: `run` returns what happened, and what went wrong.
-fn run_whole(
-    arguments: &Arguments,
-    depth: &str,
-    run: impl Fn(u64) -> (faults::Counts, Option<String>) + Sync,
-) -> ExitCode {
-    let results = Mutex::new((faults::Counts::default(), 0));
+fn run_nodes(arguments: &Arguments, workload: Workload) -> ExitCode {
+    let results = Mutex::new((nodes::Counts::default(), 0));
     let start = Instant::now();
     spread(arguments.jobs, arguments.count, |at| {
         let seed = arguments.seed + at;
-        let (counts, failure) = run(seed);
+        let run = Run { is_traced: arguments.is_traced, ..Run::new(workload, seed) };
+        let nodes::Report { counts, failure, .. } = run.play();
         let mut results = results.lock().expect("no thread panics while it counts");
         results.0.add_all(&counts);
         if let Some(failure) = failure {
             results.1 += 1;
             println!("seed {seed} fails: {failure}");
-            println!("  {} --depth {depth}", core::rerun(seed));
+            println!("  {}", run.command());
         }
     });
     let (totals, failures) = results.into_inner().expect("no thread panics while it counts");
@@ -154,8 +139,25 @@ fn run_whole(
         "{count} seeds from {seed}, {failures} failed, in {:.1} s",
         start.elapsed().as_secs_f64()
     );
-    println!("{:#?}", totals.0);
+    println!("{:?}", totals.0);
     if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_node_controls(jobs: u64, workload: Workload) -> ExitCode {
+    let (all, missed) = (nodes::Sabotage::of(workload), AtomicU64::new(0));
+    spread(jobs, all.len() as u64, |at| {
+        let sabotage = all[at as usize];
+        match sabotage.catch(workload) {
+            Ok((seed, why)) => {
+                println!("{sabotage:?}: seed {seed}: {:.200}", why.replace('\n', " "))
+            }
+            Err(why) => {
+                println!("{sabotage:?} FAILS: {why}");
+                missed.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    });
+    if missed.into_inner() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn run_controls(jobs: u64) -> ExitCode {
@@ -188,27 +190,10 @@ fn main() -> ExitCode {
         // A panic is a finding, and is told with its seed.
         std::panic::set_hook(Box::new(|_| {}));
     }
-    if arguments.has_controls {
-        return run_controls(arguments.jobs);
-    }
-    let is_traced = arguments.is_traced;
-    match arguments.depth {
-        Depth::Core => run_seeds(&arguments),
-        Depth::Nodes => run_whole(&arguments, "nodes", |seed| {
-            let report = faults::run(seed, is_traced);
-            (report.counts, report.failure)
-        }),
-        Depth::Careless => {
-            run_whole(&arguments, "careless", |seed| match careless::run(seed, None, is_traced) {
-                Ok(counts) => (counts, None),
-                Err(failure) => (faults::Counts::default(), Some(failure)),
-            })
-        }
-        Depth::Members => {
-            run_whole(&arguments, "members", |seed| match members::run(seed, is_traced) {
-                Ok(counts) => (counts, None),
-                Err(failure) => (faults::Counts::default(), Some(failure)),
-            })
-        }
+    match (arguments.workload, arguments.has_controls) {
+        (None, false) => run_seeds(&arguments),
+        (None, true) => run_controls(arguments.jobs),
+        (Some(workload), false) => run_nodes(&arguments, workload),
+        (Some(workload), true) => run_node_controls(arguments.jobs, workload),
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use polyraft_actors::link::link_events::LinkEvents;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::peer_data::{ForeignData, Hello, PeerRegister, Replacement, Seen};
 use polyraft_core::ids::NodeId;
@@ -14,7 +13,7 @@ use crate::harness::memory_records::Records;
 #[derive(Clone)]
 pub(crate) struct Endpoint {
     pub parts: Arc<NodeParts>,
-    pub events: Arc<LinkEvents>,
+    pub events: Arc<dyn TransportEvents>,
     pub records: Arc<Records>,
     /// As of its start.
     pub hello: Hello,
@@ -55,9 +54,11 @@ impl Endpoint {
         admitted.is_ok()
     }
 
-    /// Takes a peer for what it shows, whatever it showed before.
-    pub fn remember(&self, other: &Self) {
+    /// Both accept the data that the other shows, whatever it showed before.
+    pub fn trust(&self, other: &Self) -> bool {
         self.records.lock().known.insert(other.parts.node, other.hello.mark.into());
+        other.records.lock().known.insert(self.parts.node, self.hello.mark.into());
+        true
     }
 
     /// Dials a node that does not have this one as a peer.

@@ -1,7 +1,7 @@
-//! Memory node: a whole node of the production actors, on disks and a network in memory.
+//! Memory node: a `polyraft::Node` whose disks and network are in memory.
 //!
 //! ```text
-//! MemoryCluster ─start→ MemoryNode: NodeParts over Storage::open_in_memory + LossyTransport
+//! MemoryCluster ─start→ MemoryNode: the production assembly over Storage::open_in_memory + LossyTransport
 //!                        └ Threads::One: every actor on this thread, virtual time (`simulate`)
 //!                        └ Threads::Own: production arbiters and workers, real time
 //! ```
@@ -9,60 +9,42 @@
 //! Promise: with [`Threads::One`] inside [`simulate`], a run is a function of its seed. Disks outlive
 //! their node: stop it, and start it again on what it left. Faults are switched on from outside: on
 //! the disks ([`NodeRemains`]), the network ([`MemoryNetwork`]) and the stores ([`crate::harness::store_faults`]).
-//! Not here: judging a run; LMDB and QUIC (`polyraft::Node` itself).
+//! Not here: judging a run; LMDB and QUIC ([`crate::harness::cluster`]).
 
-use std::collections::BTreeSet;
-use std::future::Future;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_actors::cluster::bootstrap::Bootstrapper;
+use polyraft::assembly::{self, Assembly, DiskPorts, NodePorts};
+use polyraft::{
+    Applied, ClusterConfig, CreateGroupError, GroupHandle, GroupId, GroupSpec, GroupStatus, Node,
+    NodeConfig, NodeId, ProposeError, ReadError, Role, TlsPaths,
+};
 use polyraft_actors::cluster::cluster_memory::ClusterMemory;
-use polyraft_actors::directory::creation::{AskedBy, CreateAndStart};
-use polyraft_actors::directory::router::GroupRouter;
-use polyraft_actors::directory::{Directory, GroupCell};
-use polyraft_actors::disk::log_writer::LogWriterConfig;
-use polyraft_actors::disk::state_flusher::StateFlusherConfig;
-use polyraft_actors::group::applier::ApplierConfig;
+use polyraft_actors::directory::GroupCell;
 use polyraft_actors::group::log_share::LogShare;
-use polyraft_actors::link::link_events::LinkEvents;
-use polyraft_actors::messages::disk::CreateGroup;
-use polyraft_actors::messages::group::{Propose, Query, Read};
 use polyraft_actors::node::fencing::Fencing;
-use polyraft_actors::node::node_parts::{MakeMachine, NodeParts, NodeSettings, OpenLog, Slots};
-use polyraft_actors::proposals::proposal::UnitReply;
-use polyraft_actors::runtime::clock::{Clock, SystemClock, VirtualClock};
+use polyraft_actors::node::node_parts::{NodeParts, NodeSettings};
+use polyraft_actors::runtime::clock::{SystemClock, VirtualClock};
 use polyraft_actors::runtime::entropy::{Entropy, SeededEntropy};
 use polyraft_actors::runtime::guard::{Kill, KillMode};
+use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_actors::runtime::spawner::{ArbiterSpawner, Spawner};
 use polyraft_actors::runtime::workers::{ThreadWorkers, Workers};
-use polyraft_actors::supervisor::start_supervisor;
-use polyraft_core::cluster::bootstrap::Bootstrap;
 use polyraft_core::cluster::peer_data::{DataMark, Hello, Start};
-use polyraft_core::entry::{Configuration, Member};
-use polyraft_core::error::{ProposeError, ReadError};
-use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
-use polyraft_core::ports::{
-    GroupAppend, GroupIdentity, LogStore, PeerAddress, StateStore, StorageError,
-};
-use polyraft_core::proposals::batch::Unit;
+use polyraft_core::ports::{LogStore, TransportEvents};
 use polyraft_core::proposals::batch_config::BatchConfig;
-use polyraft_core::proposals::compression::CompressionConfig;
-use polyraft_core::proposals::priority::Priority;
 use polyraft_core::raft::compaction::Retention;
 use polyraft_core::raft::read_lease::read_lease;
-use polyraft_core::status::{GroupStatus, Role, initial_status};
-use polyraft_core::wire::message::AppliedUnit;
-use polyraft_core::wire::outbox::OutboxLimits;
 use polyraft_storage::Storage;
 use polyraft_storage::data_dir::identity::DataIdentity;
 use polyraft_storage::journal::{Journal, JournalOptions};
 use polyraft_storage::table::memory::MemoryTable;
 use polyraft_transport::{MemoryNetwork, MemoryTransport};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::harness::gate::{Gate, GatedSpawner, GatedWorkers};
 use crate::harness::ledger::Ledger;
@@ -70,13 +52,10 @@ use crate::harness::lossy_transport::{LossyTransport, NetworkWeather, ObserveFra
 use crate::harness::memory_handshake::Endpoint;
 use crate::harness::memory_records::Kept;
 pub use crate::harness::memory_remains::NodeRemains;
+use crate::harness::store_faults::StoreHooks;
 
-/// First replica id of every group; node n holds this plus n.
-const REPLICA_IDS_FROM: u64 = 100;
 /// How often a waiting test looks.
 const POLL: Duration = Duration::from_millis(5);
-/// A proposal unanswered for so long after its deadline was forgotten.
-const HUNG: Duration = Duration::from_secs(30);
 /// Longest that the actors of a stopping node may take to end.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -108,8 +87,8 @@ pub struct MemoryOptions {
     pub observe: Arc<ObserveAll>,
     /// The limits of every journal.
     pub journal: JournalOptions,
-    /// Put around every node's stores.
-    pub stores: Arc<dyn WrapStores>,
+    /// Makes the hooks of a node's stores, at each start.
+    pub stores: Arc<dyn Fn(NodeId) -> Arc<dyn StoreHooks> + Send + Sync>,
     /// Whether peers refuse a node that shows other data than before, as production does.
     pub refuses_foreign_data: bool,
     /// Whether a node without groups waits for the others before it creates some, as production does.
@@ -117,25 +96,31 @@ pub struct MemoryOptions {
     pub founds_by_consent: bool,
 }
 
-/// Puts something around a node's stores.
-pub trait WrapStores: Send + Sync {
-    /// Around the journal, in each life of the log writer.
-    fn log(&self, node: NodeId, inner: Box<dyn LogStore>) -> Box<dyn LogStore> {
-        let _ = node;
-        inner
-    }
-
-    /// Around the state store.
-    fn state(&self, node: NodeId, inner: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-        let _ = node;
-        inner
-    }
+/// What a node's configuration file lists.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeFile {
+    /// The nodes, its own included.
+    pub nodes: Vec<NodeId>,
+    /// The groups, each on all of these nodes.
+    pub groups: Vec<GroupId>,
 }
 
-/// Nothing.
-struct Bare;
+impl NodeFile {
+    /// A file with these nodes and groups.
+    pub fn new(nodes: impl IntoIterator<Item = NodeId>, groups: &[GroupId]) -> Self {
+        Self { nodes: nodes.into_iter().collect(), groups: groups.to_vec() }
+    }
 
-impl WrapStores for Bare {}
+    /// Nothing opens its paths or its socket.
+    fn config(&self, id: NodeId) -> NodeConfig {
+        let cluster = ClusterConfig::builder("memory");
+        let cluster = self.nodes.iter().fold(cluster, |it, node| it.node(*node, address(*node)));
+        let cluster = self.groups.iter().fold(cluster, |it, group| it.group(spec(*group)));
+        let builder = NodeConfig::builder().cluster(cluster).node_id(id).data_dir("memory");
+        let builder = builder.listen(([127, 0, 0, 1], 1).into());
+        builder.tls(TlsPaths::in_dir("memory".as_ref(), id)).build().expect("a valid file")
+    }
+}
 
 /// Sees a frame: sender, receiver, lane, bytes.
 pub type ObserveAll = dyn Fn(NodeId, NodeId, polyraft_core::ports::Lane, &Bytes) + Send + Sync;
@@ -152,23 +137,22 @@ impl MemoryOptions {
             machine: Arc::new(|_, _| Box::new(Ledger::default())),
             observe: Arc::new(|_, _, _, _| {}),
             journal: JournalOptions::default(),
-            stores: Arc::new(Bare),
+            stores: Arc::new(|_| Arc::new(())),
             refuses_foreign_data: true,
             founds_by_consent: false,
         }
     }
 }
 
-/// A node's settings with these ticks, and otherwise what production has.
+/// A node's settings with these ticks, and short logs; otherwise the defaults.
 pub fn settings(tick: Duration, heartbeat_ticks: u64, election_ticks: u64) -> NodeSettings {
+    let id = NodeId::new(1);
     NodeSettings {
         tick,
         heartbeat_ticks,
         election_ticks,
         batch: BatchConfig::balanced(),
-        compression: CompressionConfig::default(),
         read_lease: read_lease(tick, u32::try_from(election_ticks).expect("a few ticks")),
-        read_deadline: Duration::from_secs(5),
         retention: Retention { keep_entries: 1_000, keep_bytes: 64 << 20, step_entries: 250 },
         log_share: LogShare {
             bytes: 1 << 30,
@@ -176,16 +160,20 @@ pub fn settings(tick: Duration, heartbeat_ticks: u64, election_ticks: u64) -> No
             group_bytes_max: 1 << 30,
             catch_up_bytes: 256 << 20,
         },
-        tail_bytes_max: 4 << 20,
-        apply_in_flight_bytes_max: 8 << 20,
-        apply_backlog_bytes_max: 32 << 20,
-        append_in_flight_bytes_max: 32 << 20,
-        outbox: OutboxLimits::default(),
-        applier: ApplierConfig::default(),
-        log_writer: LogWriterConfig::default(),
-        state_flusher: StateFlusherConfig::default(),
-        flush_interval: Duration::from_millis(500),
+        ..assembly::settings(&NodeFile::new([id], &[]).config(id))
     }
+}
+
+/// Lets logs keep only `bytes` for members that are away, so that these soon need a snapshot.
+pub fn keep_short_logs(settings: &mut NodeSettings, bytes: u64) {
+    settings.retention =
+        Retention { keep_entries: 4, keep_bytes: bytes.min(1 << 10), step_entries: 2 };
+    settings.log_share = LogShare {
+        bytes: 4 * bytes,
+        group_bytes_min: 0,
+        group_bytes_max: bytes,
+        catch_up_bytes: bytes,
+    };
 }
 
 /// Runs `test` on one thread with virtual time, inside an actix `System` of its own.
@@ -216,7 +204,9 @@ pub async fn wait_until(what: &str, deadline: Duration, mut condition: impl FnMu
 pub struct MemoryNode {
     /// Its id.
     pub id: NodeId,
-    /// What it is made of.
+    /// The public API, for clients and operators.
+    pub api: Node,
+    /// Its inside, for faults and checks.
     pub parts: Arc<NodeParts>,
     /// Its disks and their faults.
     pub remains: NodeRemains,
@@ -227,6 +217,7 @@ pub struct MemoryNode {
     /// Its clock, with [`Threads::One`].
     pub clock: VirtualClock,
     pub(crate) endpoint: Endpoint,
+    started: watch::Receiver<bool>,
 }
 
 /// Nodes 1 to n on one network.
@@ -235,7 +226,8 @@ pub struct MemoryCluster {
     pub network: MemoryNetwork,
     /// The nodes that run, by id.
     pub nodes: Vec<MemoryNode>,
-    options: MemoryOptions,
+    /// For nodes that start from now on.
+    pub options: MemoryOptions,
     ids: Vec<NodeId>,
     /// Lives of nodes so far.
     lives: u64,
@@ -248,7 +240,11 @@ impl MemoryCluster {
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId::new).collect();
         let mut cluster = Self { network, nodes: Vec::new(), options, ids, lives: 0 };
         for id in cluster.ids.clone() {
-            cluster.start_node(id, NodeRemains::default());
+            cluster.start_unmet(
+                id,
+                NodeRemains::default(),
+                &NodeFile::new(cluster.ids.clone(), &[]),
+            );
         }
         (1..=nodes).for_each(|id| cluster.meet(NodeId::new(id)));
         cluster
@@ -277,11 +273,7 @@ impl MemoryCluster {
             (Some(one), Some(other)) if self.options.refuses_foreign_data => {
                 one.endpoint.shake_hands(&other.endpoint)
             }
-            (Some(one), Some(other)) => {
-                one.endpoint.remember(&other.endpoint);
-                other.endpoint.remember(&one.endpoint);
-                true
-            }
+            (Some(one), Some(other)) => one.endpoint.trust(&other.endpoint),
             // The later of the two meets the other when it starts.
             _ => true,
         };
@@ -373,31 +365,24 @@ impl MemoryCluster {
 
     /// Starts a node on what it left, or on what was put there instead.
     pub fn restart(&mut self, id: u64, remains: NodeRemains) {
-        let id = NodeId::new(id);
-        self.start_node(id, remains);
-        self.meet(id);
+        let listed: Vec<u64> = self.ids.iter().map(|id| id.get()).collect();
+        self.restart_listing(id, remains, &listed);
     }
 
     /// The same, of a node whose file lists `listed`.
     pub fn restart_listing(&mut self, id: u64, remains: NodeRemains, listed: &[u64]) {
-        let listed = listed.iter().copied().map(NodeId::new).collect();
-        let before = std::mem::replace(&mut self.ids, listed);
-        self.restart(id, remains);
-        self.ids = before;
+        let (id, listed) = (NodeId::new(id), listed.iter().copied().map(NodeId::new));
+        self.start_unmet(id, remains, &NodeFile::new(listed, &[]));
+        self.meet(id);
     }
 
-    /// Starts a node whose file lists `listed`, without a handshake: its links are the caller's business.
-    pub(crate) fn start_unmet(&mut self, id: NodeId, remains: NodeRemains, listed: &[NodeId]) {
-        let before = std::mem::replace(&mut self.ids, listed.to_vec());
-        self.start_node(id, remains);
-        self.ids = before;
-    }
-
-    fn start_node(&mut self, id: NodeId, remains: NodeRemains) {
+    /// Starts a node without a handshake: the caller brings its links up.
+    pub(crate) fn start_unmet(&mut self, id: NodeId, remains: NodeRemains, file: &NodeFile) {
         self.lives += 1;
         // Every life of every node draws numbers of its own.
         let entropy = SeededEntropy::new(self.options.seed ^ (self.lives << 32));
-        let node = MemoryNode::start(id, &self.ids, &self.network, &self.options, remains, entropy);
+        let node =
+            MemoryNode::start(file.config(id), &self.network, &self.options, remains, entropy);
         self.nodes.push(node);
         self.nodes.sort_by_key(|node| node.id);
     }
@@ -412,93 +397,94 @@ impl MemoryCluster {
 
 impl MemoryNode {
     fn start(
-        id: NodeId,
-        ids: &[NodeId],
+        config: NodeConfig,
         network: &MemoryNetwork,
         options: &MemoryOptions,
         mut remains: NodeRemains,
         entropy: SeededEntropy,
     ) -> Self {
+        let id = config.node_id();
         remains.starts += 1;
         remains.data = if remains.data == 0 { id.get() } else { remains.data };
         let (data, incarnation) = (remains.data, remains.starts);
         let identity = DataIdentity { cluster: "memory".into(), node: id, incarnation, data };
         let storage = Storage::open_in_memory(&remains.disks, &options.journal, identity)
             .expect("a disk in memory can be read");
-        let founder = founder(id, ids, options, &remains, &storage);
-        let hello = note_start(&remains, &storage, entropy.next_u64());
-        let Kept { map, fences, .. } = remains.records.lock().clone();
-        let directory = directory(&storage, entropy.next_u64() >> 1);
-        let clock = VirtualClock::start(1_700_000_000_000);
-        let shared_clock: Arc<dyn Clock> = match options.threads {
-            Threads::One => Arc::new(clock.clone()),
-            Threads::Own => Arc::new(SystemClock::start()),
-        };
-        let events = LinkEvents::new(id, directory.clone(), shared_clock.clone());
-        let events = Arc::new(events.with_bootstrapper(founder.clone()));
-        let transport = transport(id, network, options, events.clone(), entropy.next_u64());
-        let gate = Arc::<Gate>::default();
-        let (spawner, workers) = threads(options, &gate);
-        let parts = Arc::new(NodeParts {
-            node: id,
-            data,
-            incarnation,
-            listed: ids.iter().copied().map(address).collect(),
-            everywhere: BTreeSet::new(),
-            settings: options.settings.clone(),
+        let (hello, seed) =
+            (note_start(&remains, &storage, entropy.next_u64()), entropy.next_u64());
+        let (clock, gate) = (VirtualClock::start(1_700_000_000_000), Arc::<Gate>::default());
+        let ((spawner, workers), make) = (threads(options, &gate), options.machine.clone());
+        let ports = NodePorts {
+            disk: disk_ports(&remains, storage, options),
             spawner,
             workers,
-            clock: shared_clock,
+            runtime: Handle::current(),
+            clock: match options.threads {
+                Threads::One => Arc::new(clock.clone()),
+                Threads::Own => Arc::new(SystemClock::start()),
+            },
             entropy: Arc::new(entropy),
-            directory,
-            transport: transport.clone(),
-            state: remains
-                .store_faults
-                .around_state(options.stores.state(id, storage.state.clone())),
-            open_log: open_log(id, &remains, options),
-            machine: machine(id, options),
-            on_storage_failed: Box::new(|_| {}),
-            log_progress: Arc::default(),
-            traces: None,
-            founder,
-            register: remains.records.clone(),
-            cluster: Arc::new(ClusterMemory::new(remains.records.clone(), map)),
-            fencing: Arc::new(Fencing::new(remains.records.clone(), fences)),
-            would_bootstrap: ids.len() == 1,
-            slots: Slots::default(),
-        });
-        start_supervisor(&parts);
-        parts.set_peers(parts.listed.clone());
-        if let Some(founder) = &parts.founder {
-            founder.begin();
-        }
+            machine: Box::new(move |spec| make(id, spec.id())),
+        };
+        let mut events = None;
+        let connect = |to| {
+            Ok::<_, Infallible>(transport(
+                id,
+                network,
+                options,
+                Arc::clone(events.insert(to)),
+                seed,
+            ))
+        };
+        let Ok((assembly, transport)) =
+            Assembly::start(&config, options.settings.clone(), ports, connect);
+        let ((api, starting), (done, started)) =
+            (Node::assembled(config, assembly), watch::channel(false));
+        // Behind the gate, so that it pauses and crashes with its node.
+        actix::spawn(gate.guard(
+            ActorKind::Supervisor,
+            Box::pin(async move {
+                done.send_replace(starting.await.is_ok());
+            }),
+        ));
+        let (parts, events) = (api.parts().clone(), events.expect("the assembly has connected"));
         let endpoint =
             Endpoint { parts: parts.clone(), events, records: remains.records.clone(), hello };
-        Self { id, parts, remains, transport, gate, clock, endpoint }
+        Self { id, api, parts, remains, transport, gate, clock, endpoint, started }
     }
 
-    /// Creates this node's replica of `group`, durably, and starts it.
+    /// Whether `Node::start` would have returned it by now.
+    pub fn has_started(&self) -> bool {
+        *self.started.borrow()
+    }
+
+    /// Waits until then.
+    ///
+    /// # Panics
+    /// If the start fails.
+    pub async fn started(&self) -> &Node {
+        self.started.clone().wait_for(|is_done| *is_done).await.expect("the node starts");
+        &self.api
+    }
+
+    /// Creates this node's replica of `group`, once the node has started.
     ///
     /// # Errors
-    /// What the storage said; `Poisoned` also if the log writer died meanwhile.
-    pub async fn create_group(&self, group: GroupId, on: &[NodeId]) -> Result<(), StorageError> {
-        let members = on.iter().map(|node| Member {
-            replica: ReplicaId::new(REPLICA_IDS_FROM + node.get()),
-            node: *node,
-        });
-        let configuration = Configuration::initial(members.collect());
-        let replica = ReplicaId::new(REPLICA_IDS_FROM + self.id.get());
-        let identity = GroupIdentity { name: format!("group-{group}"), replica };
-        let status = initial_status(group, &identity, configuration.clone());
-        let (cell, _) = self.parts.directory.insert_group(group, status);
-        let mut append = GroupAppend::empty(group);
-        append.create = Some(identity);
-        append.configuration = Some(configuration);
-        let (reply, created) = oneshot::channel();
-        let create = CreateGroup { append, reply };
-        let message = CreateAndStart { create, cell, asked_by: AskedBy::Program };
-        self.parts.supervisor().expect("it was started").recipient().send(message).await.ok();
-        created.await.unwrap_or(Err(StorageError::Poisoned))
+    /// As `Node::create_group`.
+    pub async fn create_group(
+        &self,
+        group: GroupId,
+        on: &[NodeId],
+    ) -> Result<(), CreateGroupError> {
+        self.started().await.create_group(spec(group).on(on.to_vec())).await.map(drop)
+    }
+
+    /// The handle of a group.
+    ///
+    /// # Panics
+    /// If it has no replica here.
+    pub fn group(&self, group: GroupId) -> GroupHandle {
+        self.api.group_by_id(group).expect("the test created the group")
     }
 
     /// The cell of a group.
@@ -523,13 +509,8 @@ impl MemoryNode {
         group: GroupId,
         command: Bytes,
         deadline: Duration,
-    ) -> Result<AppliedUnit, ProposeError> {
-        propose(&self.cell(group), group, command, deadline).await
-    }
-
-    /// A group of the cluster, wherever its replicas are, as `Node::group` finds it.
-    pub fn any_group(&self, name: &str) -> Option<GroupRouter> {
-        GroupRouter::named(name, self.parts.directory.clone(), self.parts.clock.clone())
+    ) -> Result<Applied, ProposeError> {
+        self.group(group).with_deadline(deadline).propose(command).await
     }
 
     /// A linearizable read through this node.
@@ -542,13 +523,7 @@ impl MemoryNode {
         query: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, ReadError> {
-        let addrs = self.cell(group).addrs().ok_or(ReadError::Stopped { group })?;
-        let (reply, answer) = oneshot::channel();
-        addrs
-            .group_inbox
-            .try_send(Read { query, of_leader: false, reply: reply.into() })
-            .map_err(|_| ReadError::Overloaded { group, what: "a mailbox" })?;
-        answered(group, answer, deadline).await
+        self.group(group).with_deadline(deadline).read(query).await
     }
 
     /// What this node has applied, which may be old.
@@ -561,19 +536,14 @@ impl MemoryNode {
         query: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, ReadError> {
-        let addrs = self.cell(group).addrs().ok_or(ReadError::Stopped { group })?;
-        let (reply, answer) = oneshot::channel();
-        addrs.desk.ask(Query { query, at_least: LogIndex::ZERO, reply: reply.into() });
-        answered(group, answer, deadline).await
+        self.group(group).with_deadline(deadline).read_stale(query).await
     }
 
-    /// Ends every actor and waits until they are gone; the disks remain.
+    /// Ends every actor without transferring leadership, and waits until they are gone; the disks remain.
     pub async fn stop(self) -> NodeRemains {
         let parts = &self.parts;
         parts.stop_supervision();
-        for (_, cell) in parts.directory.groups() {
-            cell.stop();
-        }
+        self.end_calls();
         polyraft_core::ports::Transport::shutdown(&*self.transport);
         let stop = Kill { mode: KillMode::Stop };
         if let Some(actors) = parts.actors() {
@@ -605,45 +575,14 @@ impl MemoryNode {
         polyraft_core::ports::Transport::shutdown(&*self.transport);
         self.gate.crash();
         wait_until("the node's actors to be gone", STOP_DEADLINE, || self.gate.is_empty()).await;
+        self.end_calls();
         self.remains
     }
-}
 
-/// Proposes one command to the group in `cell`, on whichever node.
-///
-/// # Errors
-/// As `GroupHandle::propose`, but a proposal that was submitted is waited for beyond its deadline.
-///
-/// # Panics
-/// If it is never answered.
-pub async fn propose(
-    cell: &GroupCell,
-    group: GroupId,
-    command: Bytes,
-    deadline: Duration,
-) -> Result<AppliedUnit, ProposeError> {
-    let addrs = cell.addrs().ok_or(ProposeError::Stopped { group })?;
-    let unit = Unit { atomic: false, commands: vec![command] };
-    let (reply, outcome) = oneshot::channel();
-    let (priority, reply) = (Priority::Normal, UnitReply::Local(reply));
-    let propose = Propose { unit, deadline, trace: None, priority, reply };
-    addrs.batcher_inbox.try_send(propose).map_err(|_| ProposeError::Stopped { group })?;
-    match timeout(deadline + HUNG, outcome).await {
-        Ok(Ok(outcome)) => outcome,
-        Ok(Err(_)) => Err(ProposeError::Unknown { group }),
-        Err(_) => panic!("group {group}: hung for {HUNG:?} beyond its deadline of {deadline:?}"),
-    }
-}
-
-async fn answered(
-    group: GroupId,
-    answer: oneshot::Receiver<Result<Bytes, ReadError>>,
-    deadline: Duration,
-) -> Result<Bytes, ReadError> {
-    match timeout(deadline, answer).await {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => Err(ReadError::Stopped { group }),
-        Err(_) => Err(ReadError::TimedOut { group, deadline }),
+    /// Callers do not outlive their process.
+    fn end_calls(&self) {
+        self.parts.directory.elsewhere.close();
+        self.parts.directory.groups().iter().for_each(|(_, cell)| cell.stop());
     }
 }
 
@@ -651,26 +590,23 @@ fn transport(
     id: NodeId,
     network: &MemoryNetwork,
     options: &MemoryOptions,
-    events: Arc<LinkEvents>,
+    events: Arc<dyn TransportEvents>,
     seed: u64,
-) -> Arc<LossyTransport<MemoryTransport>> {
+) -> LossyTransport<MemoryTransport> {
     let inner = network.join(id, events.clone(), Handle::current());
     let all = options.observe.clone();
     let observe: Arc<ObserveFrame> = Arc::new(move |to, lane, frame| all(id, to, lane, frame));
-    Arc::new(LossyTransport::new(inner, events, options.weather, seed, observe))
+    LossyTransport::new(inner, events, options.weather, seed, observe)
 }
 
-fn address(node: NodeId) -> PeerAddress {
-    PeerAddress { node, address: format!("node-{node}:1") }
+/// The address of a node in memory.
+pub fn address(node: NodeId) -> String {
+    format!("node-{node}:1")
 }
 
-/// A directory of the groups that are stored.
-fn directory(storage: &Storage<MemoryTable, MemoryTable>, first_request: u64) -> Arc<Directory> {
-    let directory = Directory::new(first_request);
-    for (group, identity) in storage.journal.groups() {
-        directory.insert_group(group, initial_status(group, &identity, Configuration::default()));
-    }
-    Arc::new(directory)
+/// A group that is named after its id.
+pub fn spec(group: GroupId) -> GroupSpec {
+    GroupSpec::new(group, format!("group-{group}"))
 }
 
 /// Adds a start to those of the directory; returns what its node tells others.
@@ -688,22 +624,6 @@ fn note_start(
     Hello { mark, has_groups, starts: kept.starts.clone(), seen: None }
 }
 
-/// Production's, if the options ask for it.
-fn founder(
-    id: NodeId,
-    listed: &[NodeId],
-    options: &MemoryOptions,
-    remains: &NodeRemains,
-    storage: &Storage<MemoryTable, MemoryTable>,
-) -> Option<Arc<Bootstrapper>> {
-    let record = remains.records.lock().founding.clone();
-    let founding = Bootstrap::new(id, remains.data, listed.iter().copied(), record.agreement);
-    let has_groups = !storage.journal.groups().is_empty();
-    options
-        .founds_by_consent
-        .then(|| Arc::new(Bootstrapper::new(founding, has_groups, remains.records.clone())))
-}
-
 fn threads(options: &MemoryOptions, gate: &Arc<Gate>) -> (Arc<dyn Spawner>, Arc<dyn Workers>) {
     match options.threads {
         Threads::One => {
@@ -716,17 +636,25 @@ fn threads(options: &MemoryOptions, gate: &Arc<Gate>) -> (Arc<dyn Spawner>, Arc<
     }
 }
 
-/// A journal over the disks, anew in each life of the log writer.
-fn open_log(id: NodeId, remains: &NodeRemains, options: &MemoryOptions) -> Box<OpenLog> {
-    let NodeRemains { disks, store_faults, .. } = remains.clone();
-    let (journal, stores) = (options.journal.clone(), options.stores.clone());
-    Box::new(move || {
-        let inner = Box::new(Journal::open(disks.log.clone(), journal.clone())?);
-        store_faults.around_log(stores.log(id, inner))
-    })
-}
-
-fn machine(id: NodeId, options: &MemoryOptions) -> Box<MakeMachine> {
-    let make = options.machine.clone();
-    Box::new(move |group, _| make(id, group))
+fn disk_ports(
+    remains: &NodeRemains,
+    storage: Storage<MemoryTable, MemoryTable>,
+    options: &MemoryOptions,
+) -> DiskPorts {
+    let NodeRemains { disks, store_faults, records, .. } = remains.clone();
+    let Kept { map, fences, founding, .. } = records.lock().clone();
+    let (journal, hooks) = (options.journal.clone(), (options.stores)(storage.identity.node));
+    DiskPorts {
+        identity: storage.identity,
+        groups: storage.journal.groups(),
+        state: store_faults.around_state(storage.state, hooks.clone()),
+        open_log: Box::new(move || {
+            let inner = Box::new(Journal::open(disks.log.clone(), journal.clone())?);
+            store_faults.around_log(inner, hooks.clone())
+        }),
+        register: records.clone(),
+        cluster: ClusterMemory::new(records.clone(), map),
+        fencing: Fencing::new(records.clone(), fences),
+        bootstrap: options.founds_by_consent.then_some((records, founding)),
+    }
 }

@@ -31,6 +31,15 @@ pub(crate) struct Kept {
     pub has_founded: bool,
 }
 
+impl Kept {
+    /// From now on `peer` must show this data directory.
+    fn hold(&mut self, peer: NodeId, data: u64) {
+        if self.known.get(&peer).is_none_or(|known| known.mark.data != data) {
+            self.known.insert(peer, DataMark { data, incarnation: 0, boot: 0 }.into());
+        }
+    }
+}
+
 impl From<Kept> for Records {
     fn from(kept: Kept) -> Self {
         Self(Mutex::new(kept))
@@ -81,10 +90,7 @@ impl ClusterMapStore for Records {
         let mut kept = self.lock();
         kept.map = map.clone();
         for (node, place) in map.nodes.iter().filter(|(_, place)| place.data != 0) {
-            if kept.known.get(node).is_none_or(|known| known.mark.data != place.data) {
-                kept.known
-                    .insert(*node, DataMark { data: place.data, incarnation: 0, boot: 0 }.into());
-            }
+            kept.hold(*node, place.data);
         }
         Ok(())
     }
@@ -98,12 +104,12 @@ impl BootstrapStore for Records {
 
     fn found(&self, record: &BootstrapRecord) -> io::Result<()> {
         self.lock().has_founded = true;
+        record.agreement.founders.iter().for_each(|(node, data)| self.lock().hold(*node, *data));
         BootstrapStore::save(self, record)
     }
 
-    /// The cluster connects nobody who is not.
-    fn knows(&self, _: NodeId, _: u64) -> bool {
-        true
+    fn knows(&self, peer: NodeId, data: u64) -> bool {
+        self.seen(peer).is_none_or(|seen| seen.mark.data == data)
     }
 }
 

@@ -6,18 +6,19 @@
 //! ```
 //!
 //! Promise: an armed fault is met by the next call of its step, which then does nothing else; until
-//! then, and afterwards, the stores work as they are.
+//! then, and afterwards, the stores work as they are. [`StoreHooks`] see or alter the calls that pass.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use polyraft_core::entry::{CompactionPoint, LogEntry};
-use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::{
-    CommitStats, GroupAppend, GroupIdentity, GroupState, LogReader, LogStats, LogStore,
+    Chunk, CommitStats, Cut, GroupAppend, GroupIdentity, GroupState, LogReader, LogStats, LogStore,
     RestoredLog, StateFlush, StateSnapshots, StateStore, StorageError,
 };
 
@@ -40,6 +41,8 @@ pub enum Step {
     OpenState,
     /// The flusher flushes.
     Flush,
+    /// The flusher installs a snapshot.
+    Install,
 }
 
 /// What the call does instead of its work.
@@ -54,6 +57,61 @@ pub enum StoreFault {
     /// Panics.
     Panic,
 }
+
+/// What a store answers.
+pub type Stored<T> = Result<T, StorageError>;
+/// Rows of a snapshot, and whether they are the last.
+pub type Rows = (Vec<(Bytes, Bytes)>, bool);
+
+/// Takes the place of calls to one node's stores. Each method has the meaning and the errors of the port's, and passes its
+/// call on by default.
+#[allow(missing_docs)]
+pub trait StoreHooks: Send + Sync {
+    fn commit(&self, log: &mut dyn LogStore, appends: &[GroupAppend]) -> Stored<CommitStats> {
+        log.commit(appends)
+    }
+
+    fn restore(
+        &self,
+        log: &dyn LogStore,
+        group: GroupId,
+        applied: LogIndex,
+    ) -> Stored<RestoredLog> {
+        log.restore(group, applied)
+    }
+
+    fn flush(&self, state: &dyn StateStore, flushes: &[StateFlush]) -> Stored<usize> {
+        state.flush(flushes)
+    }
+
+    fn remove(&self, state: &dyn StateStore, group: GroupId) -> Stored<bool> {
+        state.remove(group)
+    }
+
+    fn rows_after(
+        &self,
+        state: &dyn StateStore,
+        group: GroupId,
+        after: &[u8],
+        bytes_max: usize,
+    ) -> Stored<Rows> {
+        state.copies().rows_after(group, after, bytes_max)
+    }
+
+    fn applied(&self, state: &dyn StateStore, group: GroupId) -> Stored<(LogIndex, Term)> {
+        state.copies().applied(group)
+    }
+
+    fn receive(&self, state: &dyn StateStore, group: GroupId, chunk: &Chunk) -> Stored<()> {
+        state.copies().receive(group, chunk)
+    }
+
+    fn install(&self, state: &dyn StateStore, group: GroupId, cut: &Cut) -> Stored<()> {
+        state.copies().install(group, cut)
+    }
+}
+
+impl StoreHooks for () {}
 
 /// The faults of one node's stores.
 #[derive(Debug, Default)]
@@ -100,14 +158,19 @@ impl StoreFaults {
     pub fn around_log(
         self: &Arc<Self>,
         inner: Box<dyn LogStore>,
+        hooks: Arc<dyn StoreHooks>,
     ) -> Result<Box<dyn LogStore>, StorageError> {
         self.meet(Step::OpenLog, first_of(&*inner))?;
-        Ok(Box::new(FaultyLog { inner, faults: self.clone() }))
+        Ok(Box::new(FaultyLog { inner, faults: self.clone(), hooks }))
     }
 
     /// `inner` under these faults.
-    pub fn around_state(self: &Arc<Self>, inner: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-        Arc::new(FaultyState { inner, faults: self.clone() })
+    pub fn around_state(
+        self: &Arc<Self>,
+        inner: Arc<dyn StateStore>,
+        hooks: Arc<dyn StoreHooks>,
+    ) -> Arc<dyn StateStore> {
+        Arc::new(FaultyState { inner, faults: self.clone(), hooks })
     }
 
     fn meet(&self, step: Step, group: GroupId) -> Result<(), StorageError> {
@@ -145,6 +208,7 @@ fn first_of(log: &dyn LogStore) -> GroupId {
 
 struct FaultyLog {
     inner: Box<dyn LogStore>,
+    hooks: Arc<dyn StoreHooks>,
     faults: Arc<StoreFaults>,
 }
 
@@ -152,7 +216,7 @@ impl LogStore for FaultyLog {
     fn commit(&mut self, appends: &[GroupAppend]) -> Result<CommitStats, StorageError> {
         block_for(Duration::from_micros(self.faults.commit_takes_us.load(Relaxed)));
         self.faults.meet(Step::Commit, appends[0].group)?;
-        self.inner.commit(appends)
+        self.hooks.commit(&mut *self.inner, appends)
     }
 
     fn compact(&mut self, points: &[(GroupId, CompactionPoint)]) -> Result<(), StorageError> {
@@ -162,7 +226,7 @@ impl LogStore for FaultyLog {
 
     fn restore(&self, group: GroupId, applied: LogIndex) -> Result<RestoredLog, StorageError> {
         self.faults.meet(Step::Restore, group)?;
-        self.inner.restore(group, applied)
+        self.hooks.restore(&*self.inner, group, applied)
     }
 
     fn groups(&self) -> Vec<(GroupId, GroupIdentity)> {
@@ -202,6 +266,7 @@ impl LogReader for FaultyReader {
 
 struct FaultyState {
     inner: Arc<dyn StateStore>,
+    hooks: Arc<dyn StoreHooks>,
     faults: Arc<StoreFaults>,
 }
 
@@ -213,14 +278,45 @@ impl StateStore for FaultyState {
 
     fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError> {
         self.faults.meet(Step::Flush, flushes[0].group)?;
-        self.inner.flush(flushes)
+        self.hooks.flush(&*self.inner, flushes)
     }
 
     fn remove(&self, group: GroupId) -> Result<bool, StorageError> {
-        self.inner.remove(group)
+        self.hooks.remove(&*self.inner, group)
     }
 
     fn copies(&self) -> &dyn StateSnapshots {
-        self.inner.copies()
+        self
+    }
+}
+
+impl StateSnapshots for FaultyState {
+    fn rows_after(&self, group: GroupId, after: &[u8], bytes_max: usize) -> Stored<Rows> {
+        self.hooks.rows_after(&*self.inner, group, after, bytes_max)
+    }
+
+    fn value_of(&self, group: GroupId, key: &[u8]) -> Stored<Option<Bytes>> {
+        self.inner.copies().value_of(group, key)
+    }
+
+    fn applied(&self, group: GroupId) -> Stored<(LogIndex, Term)> {
+        self.hooks.applied(&*self.inner, group)
+    }
+
+    fn receive(&self, group: GroupId, chunk: &Chunk) -> Stored<()> {
+        self.hooks.receive(&*self.inner, group, chunk)
+    }
+
+    fn install(&self, group: GroupId, cut: &Cut) -> Stored<()> {
+        self.faults.meet(Step::Install, group)?;
+        self.hooks.install(&*self.inner, group, cut)
+    }
+
+    fn leftovers(&self) -> BTreeSet<GroupId> {
+        self.inner.copies().leftovers()
+    }
+
+    fn clear(&self, group: GroupId) -> Stored<bool> {
+        self.inner.copies().clear(group)
     }
 }

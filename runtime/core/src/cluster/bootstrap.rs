@@ -25,6 +25,7 @@ use std::{fmt, io};
 
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId};
+use crate::mutation::Mutation;
 use crate::ports::Contact;
 
 /// How long a blank node listens for members of an existing cluster. These dial it every 1.2 s at least.
@@ -365,13 +366,18 @@ impl Bootstrap {
             return Step::Idle;
         }
         let without = self.left_out(contact);
-        let asked: BTreeSet<NodeId> = self
+        let mut asked: BTreeSet<NodeId> = self
             .listed
             .iter()
             .chain(self.agreement.founders.keys())
             .filter(|node| **node != self.node && !without.contains(node))
             .copied()
             .collect();
+        if Mutation::SilenceIsConsent.is_on()
+            || Mutation::BootstrapByMajority.is_on() && self.peers.len() * 2 >= asked.len()
+        {
+            asked.retain(|node| self.peers.contains_key(node));
+        }
         let mut waits: Vec<_> =
             asked.iter().filter_map(|node| self.question(*node, &without, contact)).collect();
         let groups = self.groups(&without);
@@ -479,7 +485,7 @@ impl Bootstrap {
                 let Some(stored) = peer.stored.get(group) else { continue };
                 if stored.contains(&self.node) && continued.is_none_or(|nodes| nodes == stored) {
                     continued = Some(stored);
-                } else {
+                } else if !Mutation::DataIgnored.is_on() {
                     let reason = WaitReason::HasData { group: *group, nodes: stored.clone() };
                     others.entry(*node).or_insert(WaitsFor { node: *node, reason });
                 }

@@ -25,6 +25,7 @@ use crate::cluster::registry::{
 };
 use crate::entry::{Configuration, Member};
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+use crate::mutation::Mutation;
 use lead::Led;
 
 /// A learner this many entries behind has caught up.
@@ -42,7 +43,7 @@ pub struct Progress {
 impl Progress {
     /// Whether it would be a useful voter at once.
     pub fn has_caught_up(self) -> bool {
-        self.is_active && self.lag <= LAG_MAX
+        self.is_active && self.lag <= LAG_MAX || Mutation::EarlyPromotion.is_on()
     }
 }
 
@@ -301,7 +302,9 @@ fn unregistered(registry: &Registry, local: &LocalNode, own: &NodeRecord) -> Opt
         |group: &GroupId| !registry.groups().contains_key(group) && !registry.is_forgotten(*group);
     let stored = local.replicas.keys().copied().filter(|group| *group != REGISTRY_GROUP);
     if !own.has_registered {
-        return Some(Step::Register(stored.collect()));
+        return Some(Step::Register(
+            stored.filter(|_| !Mutation::StoredGroupLeftOut.is_on()).collect(),
+        ));
     }
     let new: Vec<GroupId> = stored.filter(is_new).collect();
     (!new.is_empty()).then_some(Step::Register(new))

@@ -1,119 +1,120 @@
-//! The simulator's second depth: whole nodes from one seed.
+//! Workload: concurrent clients of fixed groups, under every kind of fault.
 //!
 //! ```text
-//! seed → plan → cluster of production actors, one paused thread (memory_node)
-//!          ├→ clients: writes, reads, stale reads, from every node     ┐
-//!          ├→ adversary: network, disks, clocks, crashes, actor kills  ├→ chronicle → hash, trace
-//!          └→ judge: frames, applies, statuses, outcomes               ┘
-//! then: heal everything, and look that it goes on
+//! seed → plan ├→ clients: writes, reads, stale reads, from every node     ┐
+//!             ├→ adversary: network, disks, clocks, crashes, actor kills  ├→ chronicle → hash, trace
+//!             └→ judge: frames, applies, statuses, outcomes               ┘
 //! ```
-//!
-//! Promise: the same seed gives the same run, to the last frame and microsecond; [`Report::hash`] covers
-//! frames, applies and outcomes with their times. A panic that nobody asked for is a failure.
-//! Not here: the core alone, which is a hundred times as fast (`sim`); LMDB and QUIC.
 
 mod adversary;
-mod chronicle;
 mod clients;
 mod healing;
 mod judge;
 mod plan;
-mod run;
-mod sabotage;
-mod told_state;
 mod witness;
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
-use std::sync::Once;
+use std::sync::Arc;
+use std::time::Duration;
 
+use adversary::Adversary;
 pub use adversary::Fault;
-pub use sabotage::Sabotage;
+use clients::{Asker, Running};
+use judge::SharedJudge;
+use plan::Plan;
+use polyraft::GroupId;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use witness::Witness;
 
-use crate::harness::linearizability::{Log, Operation};
-use crate::harness::memory_node::simulate;
-use run::Run;
+use super::stores::{self, Event};
+use super::{Report, Run, Sabotage, first_panic};
+use crate::harness::memory_node::{MemoryCluster, MemoryOptions};
+use crate::sim::core::Dice;
 
-/// What a run came to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
-    /// The seed.
-    pub seed: u64,
-    /// A hash of everything that happened, in order, with its time.
-    pub hash: u64,
-    /// How much happened.
-    pub counts: Counts,
-    /// What clients heard and replicas applied, group by group.
-    pub histories: Vec<(Log, Vec<Operation>)>,
-    /// What went wrong first.
-    pub failure: Option<String>,
+/// Between two checks of the statuses.
+const CHECK_INTERVAL: Duration = Duration::from_millis(40);
+
+pub(super) async fn play(run: Run) -> Report {
+    let (mut dice, judge) = (Dice::new(run.seed), Arc::new(SharedJudge::new(run.is_traced)));
+    let plan = Plan::draw(&mut dice);
+    judge.lock().chronicle.note(run.seed, || format!("{plan:#?}"));
+    let cluster = MemoryCluster::start(plan.nodes, options(run, &plan, &judge));
+    for group in 1..=plan.groups {
+        cluster.create_group(GroupId::new(group)).await;
+    }
+    let (running, sabotage) = (Arc::<Running>::default(), run.sabotage);
+    let asker =
+        Asker { running: running.clone(), judge: judge.clone(), deadline: plan.deadline, sabotage };
+    let ((stop, stopped), roll) = (watch::channel(false), Dice::new(dice.number()));
+    let mut adversary =
+        Adversary::new(cluster, (plan.clone(), roll), judge.clone(), running.clone(), sabotage);
+    let checker = actix::spawn(check_statuses(running, judge.clone()));
+    let clients: Vec<_> = (0..plan.clients)
+        .map(|_| Dice::new(dice.number()))
+        .map(|dice| actix::spawn(asker.clone().work(plan.groups, dice, stopped.clone())))
+        .collect();
+    adversary.rage().await;
+    stop.send_replace(true);
+    for client in clients {
+        client.await.expect("clients do not panic");
+    }
+    if judge.lock().failure().is_none() {
+        healing::heal(&mut adversary, &asker, plan.groups).await;
+    }
+    checker.abort();
+    judge.lock().check_histories();
+    while let Some(id) = adversary.cluster.nodes.first().map(|node| node.id.get()) {
+        adversary.cluster.crash_node(id).await;
+    }
+    let judge = judge.lock();
+    Report {
+        hash: judge.chronicle.hash(),
+        counts: judge.chronicle.counts().clone(),
+        histories: judge.histories(),
+        failure: judge.failure().map(str::to_owned),
+    }
 }
 
-/// How often each thing happened, by name; names of faults are those of [`Fault`].
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Counts(pub BTreeMap<&'static str, u64>);
-
-impl Counts {
-    /// Counts `what` so many times more.
-    pub fn add(&mut self, what: &'static str, times: u64) {
-        *self.0.entry(what).or_default() += times;
-    }
-
-    /// Adds another run's.
-    pub fn add_all(&mut self, other: &Self) {
-        other.0.iter().for_each(|(what, times)| self.add(what, *times));
-    }
-
-    /// How often `what` happened.
-    pub fn of(&self, what: &str) -> u64 {
-        self.0.get(what).copied().unwrap_or(0)
-    }
-}
-
-/// Runs one seed; `trace` prints what happens.
-pub fn run(seed: u64, trace: bool) -> Report {
-    run_sabotaged(seed, None, trace)
-}
-
-/// Runs one seed on nodes of which one port is deliberately broken.
-pub fn run_sabotaged(seed: u64, sabotage: Option<Sabotage>, trace: bool) -> Report {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let usual = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |info| {
-            if !PANICS.with_borrow_mut(|panics| note_panic(panics.as_mut(), info)) {
-                usual(info);
-            }
-        }));
+fn options(run: Run, plan: &Plan, judge: &Arc<SharedJudge>) -> MemoryOptions {
+    let mut options = plan.options(run.seed);
+    let (applies, frames, disks) = (judge.clone(), judge.clone(), judge.clone());
+    let impurity = if run.is(Sabotage::OwnClock) { own_clock } else { || 0 };
+    options.machine = Arc::new(move |node, group| {
+        applies.lock().renewed(node, group);
+        Box::new(Witness::new(node, applies.clone(), impurity))
     });
-    PANICS.set(Some(Vec::new()));
-    let run = Run::new(seed, sabotage, trace);
-    let result = catch_unwind(AssertUnwindSafe(|| simulate(run.play())));
-    let panics = PANICS.take().unwrap_or_default();
-    let stopped = result.err().map(|_| "the run itself panicked".to_owned());
-    run.report(panics.into_iter().next().or(stopped))
-}
-
-thread_local! {
-    /// Panics of the run on this thread, or `None` outside of runs.
-    static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
-}
-
-/// The first panic of the run under way that nobody asked for.
-fn first_panic() -> Option<String> {
-    PANICS.with_borrow(|panics| panics.as_ref()?.first().cloned())
-}
-
-/// Returns whether the panic belongs to a run.
-fn note_panic(panics: Option<&mut Vec<String>>, info: &PanicHookInfo<'_>) -> bool {
-    let Some(panics) = panics else { return false };
-    let text = info.payload_as_str().unwrap_or("of an unknown kind");
-    if text != ASKED_TO_PANIC {
-        panics.push(format!("panic at {}: {text}", info.location().expect("always known")));
+    options.observe =
+        Arc::new(move |from, to, lane, frame| frames.lock().frame(from, to, lane, frame));
+    stores::watch(&mut options, run, move |node, event| match event {
+        Event::Appended(appends) => disks.lock().persisted(node, appends),
+        Event::Installed(group, applied) => disks.lock().installed(node, group, applied),
+        Event::Removed(_) => {}
+    });
+    if run.is(Sabotage::RepeatedRequests) {
+        options.weather.repeats_requests = true;
+        options.weather.repeat_per_mille = 100;
     }
-    true
+    options.refuses_foreign_data = !run.is(Sabotage::WipedAdmitted);
+    options
 }
 
-/// What an actor says that was told to panic.
-const ASKED_TO_PANIC: &str = "killed on request";
+/// What a broken state machine mixes into its state.
+fn own_clock() -> u64 {
+    thread_local! {
+        static START: Instant = Instant::now();
+    }
+    START.with(|start| start.elapsed().as_micros() as u64)
+}
+
+/// Shows the judge what every node publishes, and whether anything panicked.
+async fn check_statuses(running: Arc<Running>, judge: Arc<SharedJudge>) {
+    loop {
+        for node in running.all() {
+            node.groups().iter().for_each(|group| judge.lock().status(node.id(), group.status()));
+        }
+        if let Some(panic) = first_panic() {
+            judge.lock().blame("no panic", panic);
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}

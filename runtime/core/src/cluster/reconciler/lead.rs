@@ -9,12 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{LocalReplica, Progress, Step};
-use crate::cluster::conf_change::{ConfChange, ConfChangeKind, ConfChangeStep};
+use crate::cluster::conf_change::{ConfChange, ConfChangeKind, ConfChangeStep, ConfTransition};
 use crate::cluster::registry::{
     Command, GroupRecord, NodeState, Registry, ReplicaRecord, ReplicaState,
 };
 use crate::entry::{Configuration, Member};
 use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::mutation::Mutation;
 
 /// A group that is led here.
 pub(super) struct Led<'a> {
@@ -56,7 +57,7 @@ impl Led<'_> {
         let Configuration { voters, voters_outgoing, learners, .. } = self.configuration();
         if !voters_outgoing.is_empty() {
             // Raft leaves a joint configuration by itself, but forgets to if its proposal was dropped.
-            return Some(self.change(Vec::new()));
+            return (!Mutation::JointNeverLeft.is_on()).then(|| self.change(Vec::new()));
         }
         let voters: BTreeSet<ReplicaId> = voters.iter().copied().collect();
         let desired = self.record.wished();
@@ -190,7 +191,10 @@ impl Led<'_> {
         };
         let members = changes.iter().filter_map(member).collect();
         let steps = changes.into_iter().map(|(kind, replica)| ConfChangeStep { kind, replica });
-        let change = ConfChange { steps: steps.collect(), members, ..ConfChange::default() };
+        let mut change = ConfChange { steps: steps.collect(), members, ..ConfChange::default() };
+        if Mutation::JointNeverLeft.is_on() {
+            change.transition = ConfTransition::Explicit;
+        }
         Step::Change { group: self.group, seen: self.configuration().index, change }
     }
 }

@@ -9,6 +9,7 @@ use super::{
 use crate::cluster::cluster_version::WITH_CHECKS;
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::mutation::Mutation;
 
 impl Registry {
     /// Changes a group's record, and notes that if anything is different afterwards.
@@ -82,7 +83,7 @@ impl Registry {
             self.groups.remove(&group);
             self.changes.remove(&group);
             if !self.has_numbered_group(group) {
-                self.forgotten.insert(group);
+                self.forgotten.extend((!Mutation::RemovalsForgotten.is_on()).then_some(group));
             }
         }
     }

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_actors::messages::group::TransferLeader;
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_core::ids::{GroupId, NodeId};
@@ -26,11 +25,11 @@ use tokio::time::Instant;
 use super::clients::Running;
 use super::judge::SharedJudge;
 use super::plan::Plan;
-use super::sabotage::Sabotage;
 use crate::harness::actor_kill::{KINDS, kill_of};
 use crate::harness::memory_node::{MemoryCluster, MemoryNode, NodeRemains};
 use crate::harness::store_faults::{Step, StoreFault};
 use crate::sim::core::Dice;
+use crate::sim::nodes::Sabotage;
 
 /// An hour, as clocks are wrong by.
 const HOUR_MS: u64 = 3_600_000;
@@ -236,7 +235,7 @@ impl Adversary {
             node.remains.disks.log.hold_syncs(true);
             node.remains.disks.state.hold_syncs(true);
         }
-        self.running.set(NodeId::new(id), Some(node.parts.clone()));
+        self.running.set(NodeId::new(id), Some(node.api.clone()));
     }
 
     async fn crash(&mut self, id: u64) -> NodeRemains {
@@ -408,6 +407,7 @@ impl Adversary {
                 return false;
             }
             self.running.set(NodeId::new(id), None);
+            self.cluster.node(id).api.stop().await;
             let remains = self.cluster.stop_node(id).await;
             self.judge.lock().stopped(NodeId::new(id));
             self.later(10, 1_000, Remedy::Start(id, Box::new(remains)));
@@ -474,8 +474,7 @@ impl Adversary {
         let group = GroupId::new(1 + self.dice.below(self.plan.groups));
         let leader = self.cluster.agreed_leader(group).unwrap_or(id);
         let Some(to) = self.other(leader).filter(|_| self.runs(leader)) else { return false };
-        let addrs = self.cluster.node(leader).cell(group).addrs();
-        addrs.is_some_and(|addrs| addrs.group.try_send(TransferLeader { to }).is_ok())
+        self.cluster.node(leader).group(group).transfer_leader(to)
     }
 }
 

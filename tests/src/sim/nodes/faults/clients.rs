@@ -1,58 +1,46 @@
-//! Clients: writes and reads through the production batchers and groups, from every node.
+//! Clients: writes and reads through `GroupHandle`, from every node.
 //!
-//! ```text
-//! client ─pause→ ask on some node, some group ─→ answer, in its own time → judge
-//!           └─ goes on after its deadline, as `GroupHandle` would
-//! ```
-//!
-//! Each answer is waited for to the end, however late, so that it is known of every question whether
-//! and how often it was answered. A machine's rejection counts as refused: it leaves no trace.
+//! Some calls get a deadline that outlasts all faults, and their client goes on without them. If such a call ends by the
+//! caller's own timer, the node has forgotten it. A state machine's rejection counts as refused: it leaves no trace.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_actors::directory::GroupAddrs;
-use polyraft_actors::messages::group::{Propose, Query, Read};
-use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_actors::proposals::proposal::UnitReply;
-use polyraft_core::error::{ProposeError, ReadError};
-use polyraft_core::ids::{GroupId, LogIndex, NodeId};
-use polyraft_core::proposals::batch::Unit;
-use polyraft_core::proposals::priority::Priority;
-use polyraft_core::wire::message::AppliedUnit;
-use tokio::sync::oneshot;
+use polyraft::{Applied, GroupHandle, GroupId, Node, NodeId, Priority, ProposeError, ReadError};
 use tokio::time::{Instant, timeout};
 
 use super::judge::SharedJudge;
-use super::sabotage::Sabotage;
 use super::witness::{History, answer, command, query};
 use crate::harness::linearizability::{Heard, Write};
 use crate::harness::memory_node::MemoryNode;
 use crate::sim::core::Dice;
+use crate::sim::nodes::Sabotage;
 
-/// Time that an answer may take beyond a deadline, as `GroupHandle` has it.
+/// Time beyond a proposal's deadline after which `GroupHandle` stops waiting for the node.
 const ANSWER_GRACE: Duration = Duration::from_millis(50);
+/// A deadline that outlasts all faults.
+const LONG_DEADLINE: Duration = Duration::from_secs(25);
 /// Longest pause between two questions of a client.
 const THINKING_US: u64 = 80_000;
 
 /// The nodes that run, for those who ask them.
 #[derive(Default)]
-pub struct Running(Mutex<BTreeMap<NodeId, Arc<NodeParts>>>);
+pub struct Running(Mutex<BTreeMap<NodeId, Node>>);
 
 impl Running {
     /// A node runs now, or does not any more.
-    pub fn set(&self, node: NodeId, parts: Option<Arc<NodeParts>>) {
+    pub fn set(&self, node: NodeId, api: Option<Node>) {
         let mut nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match parts {
-            Some(parts) => nodes.insert(node, parts),
+        match api {
+            Some(api) => nodes.insert(node, api),
             None => nodes.remove(&node),
         };
     }
 
     /// Every node that runs.
-    pub fn all(&self) -> Vec<Arc<NodeParts>> {
+    pub fn all(&self) -> Vec<Node> {
         let nodes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         nodes.values().cloned().collect()
     }
@@ -103,124 +91,74 @@ impl Asker {
     }
 
     /// Asks one question on one node; returns whether it was done within the deadline.
-    pub async fn ask(&self, node: &NodeParts, group: GroupId, ask: Ask) -> bool {
-        let Some(addrs) = node.directory.group(group).and_then(|cell| cell.addrs()) else {
-            return false;
-        };
-        let answered = match ask {
-            Ask::Write => self.write(node.node, group, &addrs),
-            Ask::Read => self.read(node.node, group, &addrs),
-            Ask::StaleRead => self.read_stale(node.node, group, &addrs),
-        };
-        let within = timeout(self.deadline + ANSWER_GRACE, answered).await;
-        matches!(within, Ok(Ok(true)))
+    pub async fn ask(&self, node: &Node, group: GroupId, ask: Ask) -> bool {
+        let Some(group) = node.group_by_id(group) else { return false };
+        let (asker, node) = (self.clone(), node.id());
+        let call = actix::spawn(async move {
+            match ask {
+                Ask::StaleRead => asker.read_stale(node, &group).await,
+                _ => asker.call(node, &group, ask == Ask::Write).await,
+            }
+        });
+        matches!(timeout(self.deadline + ANSWER_GRACE, call).await, Ok(Ok(Heard::Done { .. })))
     }
 
-    fn write(&self, node: NodeId, group: GroupId, addrs: &GroupAddrs) -> oneshot::Receiver<bool> {
-        let (number, key) = self.judge.lock().began(group, node, true);
-        let unit = Unit { atomic: false, commands: vec![command(Write { number, key })] };
-        let (reply, outcome) = oneshot::channel();
-        let (deadline, reply) = (self.deadline, UnitReply::Local(reply));
+    /// A write or a linearizable read, which become part of the history.
+    async fn call(&self, node: NodeId, handle: &GroupHandle, writes: bool) -> Heard {
+        let (group, began) = (handle.id(), Instant::now());
+        let (number, key) = self.judge.lock().began(group, node, writes);
+        let deadline = if number % 2 == 0 { LONG_DEADLINE } else { self.deadline };
         let priority = Priority::ALL[number as usize % Priority::ALL.len()];
-        let propose = Propose { unit, deadline, trace: None, priority, reply };
-        // A mailbox that is closed or full drops the reply: nothing was proposed.
-        let is_sent = addrs.batcher_inbox.try_send(propose).is_ok();
-        let (judge, began, waits) = (self.judge.clone(), Instant::now(), self.deadline / 2);
-        self.wait(group, number, async move {
-            let heard = match outcome.await {
-                Ok(outcome) => heard_of_write(outcome),
-                Err(_) if is_sent => Heard::Unknown,
-                Err(_) => Heard::Refused,
-            };
-            // Half of the deadline goes into waiting for the asked replica; then it may lack the write.
-            if let Heard::Done { at, .. } = heard
-                && began.elapsed() < waits
-            {
-                judge.lock().acknowledged_by(node, group, at, began);
-            }
-            heard
-        })
-    }
-
-    fn read(&self, node: NodeId, group: GroupId, addrs: &GroupAddrs) -> oneshot::Receiver<bool> {
-        let (number, key) = self.judge.lock().began(group, node, false);
-        let (reply, outcome) = oneshot::channel();
-        let query = query(key);
-        if self.sabotage == Some(Sabotage::UnconfirmedReads) {
-            let at_least = LogIndex::ZERO;
-            addrs.desk.ask(Query { query, at_least, reply: reply.into() });
+        let handle = handle.with_deadline(deadline).with_priority(priority);
+        let heard = if writes {
+            heard_of_write(handle.propose(command(Write { number, key })).await)
+        } else if self.sabotage == Some(Sabotage::UnconfirmedReads) {
+            heard_of_read(&self.judge, node, group, handle.read_stale(query(key)).await)
         } else {
-            let _ =
-                addrs.group_inbox.try_send(Read { query, of_leader: false, reply: reply.into() });
+            heard_of_read(&self.judge, node, group, handle.read(query(key)).await)
+        };
+        let (mut judge, took) = (self.judge.lock(), began.elapsed());
+        // Half of the deadline goes into waiting for the asked replica; then it may lack the write.
+        if let Heard::Done { at, .. } = heard
+            && writes
+            && took < self.deadline / 2
+        {
+            judge.acknowledged_by(node, group, at, began);
         }
-        let judge = self.judge.clone();
-        self.wait(group, number, async move { heard_of_read(&judge, node, group, outcome.await) })
+        if took >= LONG_DEADLINE + ANSWER_GRACE * u32::from(writes) {
+            judge.blame("every call is answered", format!("n{node} g{group}: operation {number}"));
+        } else if took > self.deadline + ANSWER_GRACE {
+            judge.chronicle.count("answered late");
+        }
+        judge.ended(group, number, heard);
+        heard
     }
 
-    fn read_stale(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        addrs: &GroupAddrs,
-    ) -> oneshot::Receiver<bool> {
-        let (reply, outcome) = oneshot::channel();
-        let query = Query { query: query(0), at_least: LogIndex::ZERO, reply: reply.into() };
-        addrs.desk.ask(query);
-        let (told, done) = oneshot::channel();
-        let judge = self.judge.clone();
-        let (began, own) = (Instant::now(), judge.lock().acknowledged(node, group));
-        actix::spawn(async move {
-            let heard = heard_of_read(&judge, node, group, outcome.await);
-            if let Heard::Done { at, .. } = heard {
-                judge.lock().read_here(node, group, (own, at), began);
-            }
-            judge.lock().chronicle.count("stale reads");
-            // The client may have stopped waiting.
-            let _ = told.send(matches!(heard, Heard::Done { .. }));
-        });
-        done
-    }
-
-    /// Waits for an answer, however long it takes.
-    fn wait(
-        &self,
-        group: GroupId,
-        number: u64,
-        answer: impl Future<Output = Heard> + 'static,
-    ) -> oneshot::Receiver<bool> {
-        let (told, done) = oneshot::channel();
-        let judge = self.judge.clone();
-        actix::spawn(async move {
-            let heard = answer.await;
-            judge.lock().ended(group, number, heard);
-            if told.send(matches!(heard, Heard::Done { .. })).is_err() {
-                judge.lock().chronicle.count("answered late");
-            }
-        });
-        done
+    async fn read_stale(&self, node: NodeId, handle: &GroupHandle) -> Heard {
+        let (group, began) = (handle.id(), Instant::now());
+        let own = self.judge.lock().acknowledged(node, group);
+        let heard = heard_of_read(&self.judge, node, group, handle.read_stale(query(0)).await);
+        if let Heard::Done { at, .. } = heard {
+            self.judge.lock().read_here(node, group, (own, at), began);
+        }
+        self.judge.lock().chronicle.count("stale reads");
+        heard
     }
 }
 
 /// What a replica has applied, if it answers.
 pub async fn history(node: &MemoryNode, group: GroupId) -> Option<History> {
-    let (reply, outcome) = oneshot::channel();
-    let query = Query { query: query(0), at_least: LogIndex::ZERO, reply: reply.into() };
-    node.cell(group).addrs()?.desk.ask(query);
-    answer(&outcome.await.ok()?.ok()?).map(|(_, history)| history)
+    answer(&node.group(group).read_stale(query(0)).await.ok()?).map(|(_, history)| history)
 }
 
-fn heard_of_write(outcome: Result<AppliedUnit, ProposeError>) -> Heard {
+fn heard_of_write(outcome: Result<Applied, ProposeError>) -> Heard {
     match outcome {
-        Ok(AppliedUnit { index, first_sub_index, responses, .. }) => {
-            let response = responses.first().expect("one command has one response");
-            match <[u8; 8]>::try_from(&response.body()[..]) {
-                Ok(value) if response.is_accepted() => Heard::Done {
-                    at: (index.get(), first_sub_index),
-                    value: u64::from_be_bytes(value),
-                },
-                _ => Heard::Refused,
+        Ok(Applied { index, sub_index, response, .. }) => match response.body()[..].try_into() {
+            Ok(value) if response.is_accepted() => {
+                Heard::Done { at: (index.get(), sub_index), value: u64::from_be_bytes(value) }
             }
-        }
+            _ => Heard::Refused,
+        },
         Err(error) if error.may_have_committed() => Heard::Unknown,
         Err(_) => Heard::Refused,
     }
@@ -231,9 +169,9 @@ fn heard_of_read(
     judge: &SharedJudge,
     node: NodeId,
     group: GroupId,
-    outcome: Result<Result<Bytes, ReadError>, oneshot::error::RecvError>,
+    outcome: Result<Bytes, ReadError>,
 ) -> Heard {
-    let Ok(Ok(bytes)) = outcome else { return Heard::Refused };
+    let Ok(bytes) = outcome else { return Heard::Refused };
     let (value, history) = answer(&bytes).expect("a witness answers so");
     judge.lock().answered_from(node, group, history);
     Heard::Done { at: history.last, value }

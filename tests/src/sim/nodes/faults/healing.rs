@@ -77,7 +77,7 @@ async fn serve(
     (node, group): (&MemoryNode, GroupId),
     ask: Ask,
 ) {
-    while !asker.ask(&node.parts, group, ask).await {
+    while !asker.ask(&node.api, group, ask).await {
         if Instant::now() > until || judge.lock().failure().is_some() {
             let what = format!("n{} g{group} serves no {ask:?}: {:?}", node.id, node.status(group));
             judge.lock().blame("liveness", what);

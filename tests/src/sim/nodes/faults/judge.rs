@@ -22,12 +22,12 @@ use polyraft_core::wire;
 use polyraft_core::wire::message::{Body, Envelope, RaftKind};
 use tokio::time::Instant;
 
-use super::chronicle::Chronicle;
 use super::witness::History;
 use crate::harness::linearizability::{self, Heard, Log, Operation, Position, Write};
 use crate::sim::invariants::election_safety::ElectionSafety;
 use crate::sim::invariants::index_order::IndexOrder;
 use crate::sim::invariants::one_vote::OneVote;
+use crate::sim::nodes::chronicle::Chronicle;
 
 /// A judge that machines, observers and clients share.
 pub struct SharedJudge(Mutex<Judge>);

@@ -1,5 +1,6 @@
 //! What must hold at every step while nodes and groups change, and what may be lost next.
 //!
+//! - A replica is created empty at most once.
 //! - A node deletes only replicas that the registry has retired.
 //! - A retired replica does not lead; it is no voter either once the registry says that its group is as it should be.
 //! - A leader's log stays within its budget, whoever is away.
@@ -8,26 +9,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use polyraft_actors::directory::router::GroupRouter;
 use polyraft_core::cluster::registry::{
     FIRST_REPLICA, GroupRecord, REGISTRY_GROUP, Registry, ReplicaState, codec,
 };
 use polyraft_core::entry::Configuration;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::status::{GroupStatus, Health, Role};
+use polyraft_core::wire::message::Freshness;
 
-use crate::harness::memory_node::{MemoryCluster, MemoryNode};
+use crate::harness::memory_node::{MemoryCluster, MemoryNode, MemoryOptions};
+use crate::sim::nodes::Run;
+use crate::sim::nodes::stores::{self, Event};
 
 /// How long a node's replica of the registry is waited for.
-const PATIENCE: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Groups whose state a node has begun to delete.
-pub(super) type Deletions = Mutex<BTreeSet<(NodeId, GroupId)>>;
+type Deletions = Mutex<BTreeSet<(NodeId, GroupId)>>;
 
-/// Looks at the whole cluster.
+/// Inspects the whole cluster.
 #[derive(Default)]
 pub(super) struct Judge {
     /// Told by the nodes' stores.
-    pub deletions: Arc<Deletions>,
+    deletions: Arc<Deletions>,
     /// Durably applied entries that a leader's log may have, if it has a small budget.
     pub log_entries_max: Option<u64>,
     /// The newest registry that some node has applied.
@@ -43,11 +48,34 @@ pub(super) struct Judge {
 }
 
 impl Judge {
-    /// Looks at every node that runs.
+    /// A judge that watches the stores of all nodes that start with `options`.
+    pub fn watching(options: &mut MemoryOptions, run: Run) -> Self {
+        let judge = Self::default();
+        let (deletions, created) = (judge.deletions.clone(), Arc::new(Mutex::new(BTreeSet::new())));
+        stores::watch(options, run, move |node, event| match event {
+            Event::Removed(group) => {
+                deletions.lock().unwrap_or_else(PoisonError::into_inner).insert((node, group));
+            }
+            Event::Appended(appends) => {
+                let empty =
+                    appends.iter().filter(|it| it.compact.is_none() && it.configuration.is_some());
+                for replica in empty.filter_map(|it| Some((it.group, it.create.as_ref()?.replica)))
+                {
+                    let is_new =
+                        created.lock().unwrap_or_else(PoisonError::into_inner).insert(replica);
+                    assert!(is_new, "n{node} creates {replica:?} empty for the second time");
+                }
+            }
+            Event::Installed(..) => {}
+        });
+        judge
+    }
+
+    /// Inspects every node that runs.
     ///
     /// # Panics
     /// If a retired replica leads or votes, or a leader's log exceeds its budget.
-    pub async fn look(&mut self, cluster: &MemoryCluster) {
+    pub async fn inspect(&mut self, cluster: &MemoryCluster) {
         for node in &cluster.nodes {
             if let Some(read) = registry_of(node, self.registry.revision()).await
                 && read.revision() > self.registry.revision()
@@ -133,16 +161,16 @@ impl Judge {
             let is_most = |replicas: &[ReplicaId]| {
                 replicas.iter().filter(|replica| is_kept(replica)).count() * 2 > replicas.len()
             };
-            let wished: Vec<ReplicaId> = record.wished().into_iter().collect();
+            let desired: Vec<ReplicaId> = record.wished().into_iter().collect();
             let is_safe = |configuration: &Arc<Configuration>| {
                 let Configuration { voters, voters_outgoing, learners, .. } = &**configuration;
-                // A change for an earlier wish may be in the log, and make this node a voter.
-                let was_wished = |own| learners.contains(&own) && !wished.contains(&own);
-                !configuration.replica_on(node).is_some_and(was_wished)
+                // A change for an earlier desired state may be in the log, and make this node a voter.
+                let was_desired = |own| learners.contains(&own) && !desired.contains(&own);
+                !configuration.replica_on(node).is_some_and(was_desired)
                     && is_most(voters)
                     && (voters_outgoing.is_empty() || is_most(voters_outgoing))
             };
-            is_most(&wished) && self.configurations.get(group).is_some_and(is_safe)
+            is_most(&desired) && self.configurations.get(group).is_some_and(is_safe)
         };
         let mut groups = self.registry.groups().iter().filter(|(_, record)| !record.is_removed);
         self.registry.groups().contains_key(&super::FIRST) && groups.all(goes_on)
@@ -174,7 +202,12 @@ fn is_retired(registry: &Registry, group: GroupId, replica: ReplicaId) -> bool {
 
 /// The registry as a node has applied it, if that is another revision than `since`.
 async fn registry_of(node: &MemoryNode, since: u64) -> Option<Registry> {
-    node.status(REGISTRY_GROUP)?;
-    let read = node.read_stale(REGISTRY_GROUP, codec::encode_query(since), PATIENCE).await.ok()?;
+    let (directory, clock) = (node.parts.directory.clone(), node.parts.clock.clone());
+    let cell = directory.group(REGISTRY_GROUP).filter(|cell| cell.addrs().is_some())?;
+    let own = GroupRouter::here(REGISTRY_GROUP, cell, directory, clock);
+    let read = own
+        .read(codec::encode_query(since), Freshness::AtLeast(LogIndex::ZERO), TIMEOUT)
+        .await
+        .ok()?;
     (!read.is_empty()).then(|| codec::decode_registry(&read).expect("a registry"))
 }

@@ -8,9 +8,11 @@ use std::time::Duration;
 use polyraft_core::ids::NodeId;
 use polyraft_transport::MemoryNetwork;
 
-use super::{NODES_MAX, Sabotage};
+use super::Sabotage;
 use crate::harness::memory_handshake::Endpoint;
 
+/// The highest id of a node.
+pub(super) const NODES_MAX: u64 = 7;
 /// Between two dials.
 const DIAL_INTERVAL: Duration = Duration::from_millis(400);
 
@@ -20,8 +22,8 @@ pub(super) struct Network {
     endpoints: BTreeMap<NodeId, Endpoint>,
     /// Ascending pairs whose link is up.
     up: BTreeSet<(NodeId, NodeId)>,
-    /// A node that reaches nobody.
-    pub cut: Option<NodeId>,
+    /// Nodes that reach no other.
+    pub cut: BTreeSet<NodeId>,
     /// Pairs, in both orders, that were linked in the present life of both.
     pub admitted: BTreeSet<(NodeId, NodeId)>,
 }
@@ -79,12 +81,16 @@ impl Network {
 
     fn may_link(&self, a: NodeId, b: NodeId) -> bool {
         let reach = |node: NodeId| {
-            let endpoint = self.endpoints.get(&node).filter(|_| self.cut != Some(node));
+            let endpoint = self.endpoints.get(&node).filter(|_| !self.cut.contains(&node));
             endpoint.filter(|endpoint| endpoint.parts.fencing.of_node().is_none())
         };
         let (Some(one), Some(other)) = (reach(a), reach(b)) else { return false };
+        let is_trusting =
+            matches!(self.sabotage, Some(Sabotage::OldDisksAdmitted | Sabotage::LostLogAdmitted));
         match (one.parts.peers().contains(&b), other.parts.peers().contains(&a)) {
-            (true, true) => return self.up.contains(&(a, b)) || one.shake_hands(other),
+            (true, true) if self.up.contains(&(a, b)) => return true,
+            (true, true) if is_trusting => return one.trust(other),
+            (true, true) => return one.shake_hands(other),
             _ if self.sabotage == Some(Sabotage::CallersUnheard) => {}
             (true, false) => one.call(other),
             (false, true) => other.call(one),

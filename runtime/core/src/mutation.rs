@@ -1,0 +1,54 @@
+//! Mutations: bugs that the simulator switches on in production code, to show that it would find them.
+//!
+//! Promise: without the feature `mutations`, which only the tests enable, none is ever on and the compiler removes them.
+//! Not here: bugs that a wrapper around a port can inject.
+
+use std::cell::Cell;
+
+/// A deliberate bug.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mutation {
+    /// A majority of the nodes bootstraps without waiting for the others.
+    BootstrapByMajority,
+    /// A node that does not answer counts as one that agrees to a bootstrap.
+    SilenceIsConsent,
+    /// A node bootstraps a group that a peer stores with other members.
+    DataIgnored,
+    /// A restarted node acts on its own replica of the registry before a quorum confirms it.
+    UnconfirmedRegistry,
+    /// A node's first report to the registry omits the groups that it stores.
+    StoredGroupLeftOut,
+    /// The registry forgets removed groups, so that a configuration file brings them back.
+    RemovalsForgotten,
+    /// Learners count as caught up before they have a snapshot.
+    EarlyPromotion,
+    /// No leader leaves a joint configuration.
+    JointNeverLeft,
+    /// A transfer goes on although its sender has installed a snapshot itself.
+    SenderReplaced,
+    /// A snapshot resets the log only if it is too short, not if it disagrees.
+    LogComparedByLength,
+    /// A snapshot is installed although the replica has caught up by its log.
+    OldSnapshotInstalled,
+    /// The log is dropped before the snapshot is the group's state.
+    LogDroppedFirst,
+}
+
+thread_local! {
+    static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
+}
+
+impl Mutation {
+    /// Whether this bug is switched on for the current thread.
+    #[inline]
+    pub fn is_on(self) -> bool {
+        cfg!(feature = "mutations") && ON.get() == Some(self)
+    }
+
+    /// Switches one bug on for the current thread, or none.
+    #[cfg(feature = "mutations")]
+    pub fn set(mutation: Option<Self>) {
+        ON.set(mutation);
+    }
+}

@@ -1,0 +1,146 @@
+//! Sabotage: the broken variants that the simulator of whole nodes must catch.
+
+use polyraft_core::mutation::Mutation;
+
+use super::{Run, Workload};
+
+/// Seeds within which each variant must be caught.
+const SEEDS_MAX: u64 = 200;
+
+/// What is broken on purpose: production code, a port, or a rule for operators.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sabotage {
+    /// A bug in production code.
+    Code(Mutation),
+    /// Disks report syncs that never happened, and crashes take back what was not synced.
+    LyingDisks,
+    /// The log is written without terms, votes and commit indexes.
+    ForgottenVotes,
+    /// State is made durable under the applied index of the flush before.
+    StateWithoutIndex,
+    /// The network repeats requests.
+    RepeatedRequests,
+    /// State machines read their own replica's clock.
+    OwnClock,
+    /// A node that lost its data is let in, and stays.
+    WipedAdmitted,
+    /// Reads do not ask whether there is a newer leader.
+    UnconfirmedReads,
+    /// A crash takes back what a blank node agreed to.
+    ForgottenAgreement,
+    /// A crash takes it back although the node has created its group since.
+    AgreementChanged,
+    /// Snapshots claim one entry more than they hold.
+    SnapshotsAhead,
+    /// Rows that change during a transfer are not sent again.
+    ChangesNotSent,
+    /// The last row of a snapshot is missing.
+    HalfSnapshots,
+    /// A snapshot counts as installed, and is not.
+    NothingInstalled,
+    /// The log is not kept for a member that receives a snapshot.
+    LogNotKept,
+    /// The chunks of a snapshot go into the state that is in use.
+    StateOverwritten,
+    /// A snapshot has no configuration.
+    ConfigurationLeftOut,
+    /// A node that comes back with an older copy of its disks is let in.
+    OldDisksAdmitted,
+    /// A node whose replicas are lost keeps the identity of its data.
+    LostLogAdmitted,
+    /// A node deletes a replica because a peer does not know its group.
+    DeletedWhenUnknown,
+    /// Peers compare only how often a directory was started.
+    StartsOnlyCounted,
+    /// Peers do not compare where a directory's journal ended.
+    RecordsNotCompared,
+    /// A node ignores callers that are not its peers.
+    CallersUnheard,
+    /// Removals and moves are made whatever the risks.
+    ChangesUnchecked,
+    /// A node is ready before its replicas vote.
+    ReadyAtOnce,
+    /// A leader gives up voters for nodes that do not run.
+    VotersNotKept,
+    /// A fence is not written down.
+    FencesForgotten,
+}
+
+impl Sabotage {
+    /// The variants that a workload must catch.
+    pub fn of(workload: Workload) -> &'static [Self] {
+        use Sabotage::*;
+        match workload {
+            Workload::Faults => &[
+                LyingDisks,
+                ForgottenVotes,
+                StateWithoutIndex,
+                RepeatedRequests,
+                OwnClock,
+                WipedAdmitted,
+                UnconfirmedReads,
+                SnapshotsAhead,
+            ],
+            Workload::Bootstrap => &[
+                Code(Mutation::BootstrapByMajority),
+                Code(Mutation::SilenceIsConsent),
+                Code(Mutation::DataIgnored),
+                ForgottenAgreement,
+                AgreementChanged,
+            ],
+            Workload::Snapshots => &[
+                Code(Mutation::SenderReplaced),
+                Code(Mutation::LogComparedByLength),
+                Code(Mutation::OldSnapshotInstalled),
+                Code(Mutation::LogDroppedFirst),
+                LogNotKept,
+                StateOverwritten,
+                ChangesNotSent,
+                HalfSnapshots,
+                NothingInstalled,
+            ],
+            Workload::Members => &[
+                Code(Mutation::UnconfirmedRegistry),
+                Code(Mutation::StoredGroupLeftOut),
+                Code(Mutation::RemovalsForgotten),
+                Code(Mutation::EarlyPromotion),
+                Code(Mutation::JointNeverLeft),
+                SnapshotsAhead,
+                ConfigurationLeftOut,
+                OldDisksAdmitted,
+                LostLogAdmitted,
+                DeletedWhenUnknown,
+            ],
+            Workload::Careless => &[
+                StartsOnlyCounted,
+                RecordsNotCompared,
+                CallersUnheard,
+                ChangesUnchecked,
+                ReadyAtOnce,
+                VotersNotKept,
+                FencesForgotten,
+            ],
+        }
+    }
+
+    /// The first seed that fails with this variant, and its failure.
+    ///
+    /// # Errors
+    /// No seed fails, or the same seed also fails without the variant.
+    pub fn catch(self, workload: Workload) -> Result<(u64, String), String> {
+        for run in (1..=SEEDS_MAX).map(|seed| Run::new(workload, seed)) {
+            let Some(failure) = Run { sabotage: Some(self), ..run }.play().failure else {
+                continue;
+            };
+            return match run.play().failure {
+                Some(failure) => Err(format!("{failure}\n  {}", run.command())),
+                None => Ok((run.seed, failure)),
+            };
+        }
+        Err(format!("not caught within {SEEDS_MAX} seeds"))
+    }
+
+    pub(super) fn mutation(self) -> Option<Mutation> {
+        if let Self::Code(mutation) = self { Some(mutation) } else { None }
+    }
+}
