@@ -275,7 +275,7 @@ impl GroupCell {
         self.with_status(|status| status.health.is_out())
     }
 
-    /// An actor of one of the incarnations is gone. The others of its incarnation are then told to end: only the
+    /// An actor is gone. The others of its incarnation are then told to end: only the
     /// first is the cause.
     pub(crate) fn note_down(&self, incarnation: Incarnation, actor: ActorKind) {
         let mut first = self.first_down.write().unwrap_or_else(PoisonError::into_inner);
@@ -602,7 +602,7 @@ mod tests {
             cell.incarnations.store(lives, Ordering::Relaxed);
             cell.restarted()
         };
-        assert_eq!(restarted(1), None, "a first life is no restart");
+        assert_eq!(restarted(1), None, "a first incarnation is no restart");
         for actor in [ActorKind::Applier, ActorKind::Group, ActorKind::Batcher] {
             cell.note_down(Incarnation::new(7), actor);
         }

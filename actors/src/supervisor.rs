@@ -523,7 +523,7 @@ impl Supervisor {
             started.await
         };
         let rebuilt = rebuilt.into_actor(self).map(move |result, supervisor, ctx| {
-            // An Err means that the snapshot transfer has died.
+            // An Err means that the transfer actor has died.
             let _ = done.map(|done| done.send(matches!(result, Ok(Some(_)))));
             supervisor.rebuilt(group, result, ctx);
         });
@@ -542,7 +542,7 @@ impl Supervisor {
         match result {
             // It was taken out of service while it was being rebuilt.
             Ok(_) if cell.as_ref().is_some_and(|cell| cell.is_out()) => {
-                cell.expect("it was just looked at").retire();
+                cell.expect("it was just checked").retire();
             }
             Ok(Some(applied)) => {
                 metrics::counter!("polyraft_group_lives_total").increment(1);

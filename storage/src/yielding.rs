@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// Between two yields, if the last one was short. A yield to nobody takes less than a microsecond.
 const RUN: Duration = Duration::from_micros(100);
-/// Rows of work between two looks at the clock.
+/// Rows of work between two readings of the clock.
 const CLOCK_ROWS: u64 = 16;
 /// Work of fewer rows is short, and never yields.
 const LONG_ROWS: u64 = 64;

@@ -206,8 +206,8 @@ fn expired() {
 #[test]
 fn right_authority_but_not_a_peer() {
     let scene = Scene::new();
-    let stranger = config(4, "127.0.0.1:0", scene.authority.identity(4));
-    scene.refuses(stranger, Refusal::UnknownPeer);
+    let unknown = config(4, "127.0.0.1:0", scene.authority.identity(4));
+    scene.refuses(unknown, Refusal::UnknownPeer);
 }
 
 /// Goal: nodes that start together log no refusal. Method: one names its peers only once the other one has dialled.

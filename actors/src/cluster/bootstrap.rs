@@ -138,7 +138,7 @@ impl Bootstrapper {
         self.lock().waits_for.clone()
     }
 
-    /// A person says that `nodes` will never answer: groups are bootstrapped without them.
+    /// An operator says that `nodes` will never answer: groups are bootstrapped without them.
     ///
     /// # Errors
     /// See [`LeaveOutError`].
@@ -268,7 +268,7 @@ impl Bootstrapper {
     }
 
     /// A cluster has taken this node in, and tells it which groups it has: it bootstraps none by itself any more.
-    /// Returns those that were asked for meanwhile, whose creators hear `Ok`; nothing if the node had bootstrapped,
+    /// Returns those that were asked for meanwhile, whose creators get `Ok`; nothing if the node had bootstrapped,
     /// or cannot write this down yet.
     pub(crate) fn join(&self) -> Vec<DesiredGroup> {
         let mut state = self.lock();
@@ -279,12 +279,12 @@ impl Bootstrapper {
         state.has_bootstrapped = true;
         state.waits_for.clear();
         let pending = std::mem::take(&mut state.pending).into_values();
-        let wishes = pending.filter_map(|mut pending| {
+        let desired = pending.filter_map(|mut pending| {
             // An Err means that the creator has stopped waiting.
             let _ = pending.reply.take().map(|reply| reply.send(Ok(())));
             pending.request()
         });
-        wishes.collect()
+        desired.collect()
     }
 
     /// Whether this node has groups, or may create some.
@@ -350,17 +350,17 @@ impl Bootstrapper {
         }));
     }
 
-    fn saved(&self, saved: io::Result<()>, save: Save, wishes: &[DesiredGroup], now: Moment) {
+    fn saved(&self, saved: io::Result<()>, save: Save, desired: &[DesiredGroup], now: Moment) {
         let mut state = self.lock();
         state.is_saving = false;
         if let Err(error) = saved {
             // The next step tries again: a full disk is waited out.
             if let Some(since_last_line) = self.failures.add(now) {
-                tracing::error!(%error, since_last_line, "no group is founded: this cannot be saved");
+                tracing::error!(%error, since_last_line, "no group is bootstrapped: the agreement cannot be saved");
             }
             return;
         }
-        for request in wishes {
+        for request in desired {
             let reply =
                 state.pending.get_mut(&request.group).and_then(|pending| pending.reply.take());
             // An Err means that the creator has stopped waiting.
@@ -371,7 +371,7 @@ impl Bootstrapper {
             Save::Agreed(agreement) => state.protocol.agreed(agreement),
             Save::Bootstrapped(agreement, groups) => {
                 let founders: Vec<_> = agreement.founders.keys().map(NodeId::to_string).collect();
-                tracing::info!(founders = founders.join(","), "groups are founded");
+                tracing::info!(founders = founders.join(","), "groups are bootstrapped");
                 state.protocol.agreed(agreement);
                 state.has_bootstrapped = true;
                 state.waits_for.clear();
@@ -447,7 +447,7 @@ fn note_waits(state: &mut State, waits_for: Vec<WaitsFor>) {
     }
     if !waits_for.is_empty() {
         let reasons: Vec<_> = waits_for.iter().map(WaitsFor::to_string).collect();
-        tracing::info!(waits_for = reasons.join("; "), "groups wait to be founded");
+        tracing::info!(waits_for = reasons.join("; "), "groups wait to be bootstrapped");
     }
     state.waits_for = waits_for;
 }
@@ -474,7 +474,7 @@ fn create(pending: Pending, nodes: Option<&BTreeSet<NodeId>>) -> CreateAndStart 
         let members = ids.zip(nodes).map(|(replica, node)| Member { replica, node: *node });
         *configuration = Configuration::initial(members.collect());
         let replica = node.and_then(|node| configuration.replica_on(node));
-        identity.replica = replica.expect("groups are founded with a member on this node");
+        identity.replica = replica.expect("groups are bootstrapped with a member on this node");
     }
     promised(append, cell)
 }

@@ -112,7 +112,7 @@ async fn current(parts: &Arc<NodeParts>) -> Result<Registry, RegistryError> {
         match registry_client::registry(parts).await? {
             Some(registry) => return Ok(registry),
             None if Instant::now() < until => sleep(CHECK_AGAIN).await,
-            None => return Err(RegistryError::Unavailable("it is being founded".into())),
+            None => return Err(RegistryError::Unavailable("it is being bootstrapped".into())),
         }
     }
 }

@@ -89,7 +89,7 @@ pub(crate) fn arrive(parts: &NodeParts) -> Vec<String> {
     }
     let lacks = if !registry_client::knows_cluster(parts) {
         vec![
-            "this node has an empty data directory, and has not joined or founded a cluster yet"
+            "this node has an empty data directory, and has not joined or bootstrapped a cluster yet"
                 .into(),
         ]
     } else if registry_client::is_in_reach(parts) {

@@ -431,7 +431,7 @@ where
 async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
     let (mut commands, mut damaged, mut deletions) = (Vec::new(), Vec::new(), Vec::new());
     for step in steps {
-        tracing::debug!(?step, "step towards the registry's wishes");
+        tracing::debug!(?step, "step towards the desired state");
         match step {
             Step::Tell(command) => commands.push(command),
             Step::Register(groups) => commands.extend(registration(parts, &groups)),

@@ -427,7 +427,7 @@ pub async fn bootstrap_early(parts: &Arc<NodeParts>) -> Result<(), RegistryError
     }
     match first_node(parts) {
         first if first == parts.node => bootstrap_once(parts).await,
-        first => Err(unavailable(format!("node {first} has not founded it yet"))),
+        first => Err(unavailable(format!("node {first} has not bootstrapped it yet"))),
     }
 }
 
@@ -446,7 +446,7 @@ async fn bootstrap_once(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
 /// the nodes.
 async fn bootstrap(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
     if let Some(objection) = objection(parts, &listed(parts), None) {
-        return Err(unavailable(format!("it cannot be founded: {objection}")));
+        return Err(unavailable(format!("it cannot be bootstrapped: {objection}")));
     }
     for node in bootstrap_nodes(parts).filter(|node| *node != parts.node) {
         let consent = RegistryBody::Consent(listed(parts));
@@ -456,7 +456,7 @@ async fn bootstrap(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
                 return Err(Refusal::FilesDiffer(node).into());
             }
             Some(RegistryBody::Consented(Some(objection))) => {
-                let why = format!("it cannot be founded: node {node}: {objection}");
+                let why = format!("it cannot be bootstrapped: node {node}: {objection}");
                 return Err(unavailable(why));
             }
             _ if parts.transport.contact(node) == Contact::Older => {
@@ -464,7 +464,7 @@ async fn bootstrap(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
             }
             _ => {
                 return Err(unavailable(format!(
-                    "it cannot be founded before every node answers: node {node} does not. Start it, with an empty \
+                    "it cannot be bootstrapped before every node answers: node {node} does not. Start it, with an empty \
                      directory if its disk is lost"
                 )));
             }
@@ -520,11 +520,11 @@ pub(crate) fn objection(
         return Some("there is a registry already".into());
     }
     if initiator.is_some() && parts.slots.cluster.registry_calls.bootstrap.try_lock().is_err() {
-        return Some("it founds one itself".into());
+        return Some("it bootstraps one itself".into());
     }
     let is_beside = initiator.is_some_and(|initiator| waits_beside(parts, initiator));
     if !has_bootstrapped(parts) && !has_nothing_to_bootstrap(parts) && !is_beside {
-        return Some("it has not founded its groups yet".into());
+        return Some("it has not bootstrapped its groups yet".into());
     }
     (listed(parts) != *nodes).then(|| FILES_DIFFER.into())
 }

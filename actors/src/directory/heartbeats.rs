@@ -71,7 +71,7 @@ struct Peer {
     scanned_to: GroupId,
     /// To be told with the next heartbeat.
     denied: Vec<Lead>,
-    /// What its last heartbeat said: the cluster version that it supports, and how far which start of its journal is.
+    /// What its last heartbeat said: the cluster version that it supports, and its journal's start and position.
     said: Option<(u32, (u64, u64), u64)>,
     sent: Interval,
     heard: Interval,

@@ -166,7 +166,7 @@ struct Waiting {
 
 /// A call that waits for its answers.
 pub(crate) struct Call<'e> {
-    elsewhere: &'e RouteTable,
+    routes: &'e RouteTable,
     /// The request's id.
     pub(crate) id: u64,
     /// The node that is asked.
@@ -177,7 +177,7 @@ pub(crate) struct Call<'e> {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
-        self.elsewhere.calls().waiting.remove(&self.id);
+        self.routes.calls().waiting.remove(&self.id);
     }
 }
 
@@ -280,7 +280,7 @@ impl RouteTable {
         let id = calls.next;
         calls.next += 1;
         calls.waiting.insert(id, Waiting { at, group: group.id(), answers: sender });
-        Some(Call { elsewhere: self, id, at, answers })
+        Some(Call { routes: self, id, at, answers })
     }
 
     /// A connection is up, or gone, and answers with it.
@@ -343,11 +343,11 @@ mod tests {
 
     /// A group on nodes 1 to 3, all connected.
     fn placed() -> (RouteTable, Arc<RemoteGroup>) {
-        let elsewhere = RouteTable::new(100);
-        elsewhere.add(GROUP, "g", 5, &[1, 2, 3].map(node).into());
-        (1..=3).for_each(|id| elsewhere.connected(node(id), true));
-        let group = elsewhere.group_named("g").expect("it was added");
-        (elsewhere, group)
+        let routes = RouteTable::new(100);
+        routes.add(GROUP, "g", 5, &[1, 2, 3].map(node).into());
+        (1..=3).for_each(|id| routes.connected(node(id), true));
+        let group = routes.group_named("g").expect("it was added");
+        (routes, group)
     }
 
     fn envelope(body: Body) -> Envelope {
@@ -357,8 +357,8 @@ mod tests {
 
     #[test]
     fn the_leader_is_asked_and_without_one_each_node_in_turn() {
-        let (elsewhere, group) = placed();
-        let asked = || elsewhere.call(&group).expect("all are connected").at;
+        let (routes, group) = placed();
+        let asked = || routes.call(&group).expect("all are connected").at;
         assert_eq!(asked(), node(1));
         group.refused(node(1));
         assert_eq!(asked(), node(2));
@@ -372,45 +372,45 @@ mod tests {
 
     #[test]
     fn a_call_ends_with_its_connection() {
-        let (elsewhere, group) = placed();
-        let mut call = elsewhere.call(&group).expect("all are connected");
-        elsewhere.connected(node(2), false);
+        let (routes, group) = placed();
+        let mut call = routes.call(&group).expect("all are connected");
+        routes.connected(node(2), false);
         assert_eq!(call.answers.try_recv(), Err(mpsc::error::TryRecvError::Empty));
-        elsewhere.connected(node(1), false);
+        routes.connected(node(1), false);
         assert_eq!(call.answers.try_recv(), Err(mpsc::error::TryRecvError::Disconnected));
         drop(call);
-        assert_eq!(elsewhere.call(&group).expect("node 3 is connected").at, node(3));
-        elsewhere.connected(node(3), false);
-        assert!(elsewhere.call(&group).is_none());
+        assert_eq!(routes.call(&group).expect("node 3 is connected").at, node(3));
+        routes.connected(node(3), false);
+        assert!(routes.call(&group).is_none());
     }
 
     #[test]
     fn a_node_is_removed_once_most_peers_have_said_so() {
-        let (elsewhere, _) = placed();
-        elsewhere.connected(node(1), false);
-        elsewhere.removed(node(1));
-        assert!(!elsewhere.is_removed(), "two others may not know yet, or know better");
-        elsewhere.connected(node(2), false);
-        elsewhere.removed(node(2));
-        assert!(elsewhere.is_removed(), "node 3 was removed, too");
-        [1, 2].into_iter().for_each(|peer| elsewhere.connected(node(peer), true));
-        [1, 2, 3].into_iter().for_each(|peer| elsewhere.connected(node(peer), false));
-        assert!(!elsewhere.is_removed(), "it was a peer again, and is cut off");
+        let (routes, _) = placed();
+        routes.connected(node(1), false);
+        routes.removed(node(1));
+        assert!(!routes.is_removed(), "two others may not know yet, or know better");
+        routes.connected(node(2), false);
+        routes.removed(node(2));
+        assert!(routes.is_removed(), "node 3 was removed, too");
+        [1, 2].into_iter().for_each(|peer| routes.connected(node(peer), true));
+        [1, 2, 3].into_iter().for_each(|peer| routes.connected(node(peer), false));
+        assert!(!routes.is_removed(), "it was a peer again, and is cut off");
     }
 
     #[test]
     fn answers_reach_the_call_that_they_are_for() {
-        let (elsewhere, group) = placed();
-        let mut calls: Vec<_> = (0..2).map(|_| elsewhere.call(&group).expect("room")).collect();
+        let (routes, group) = placed();
+        let mut calls: Vec<_> = (0..2).map(|_| routes.call(&group).expect("room")).collect();
         let reply = |request_id| {
             envelope(Body::ForwardReply(ForwardReply { request_id, results: Vec::new() }))
         };
-        elsewhere.answered(node(2), reply(calls[0].id));
+        routes.answered(node(2), reply(calls[0].id));
         assert!(calls[0].answers.try_recv().is_err(), "node 2 was not asked");
-        elsewhere.answered(node(1), reply(calls[1].id));
+        routes.answered(node(1), reply(calls[1].id));
         assert!(calls[0].answers.try_recv().is_err());
         assert_eq!(calls[1].answers.try_recv(), Ok(reply(calls[1].id).body));
-        elsewhere.answered(node(1), envelope(Body::UnknownGroup));
+        routes.answered(node(1), envelope(Body::UnknownGroup));
         for call in &mut calls {
             assert_eq!(call.answers.try_recv(), Ok(Body::UnknownGroup));
         }
@@ -418,11 +418,11 @@ mod tests {
 
     #[test]
     fn a_group_that_was_just_added_outlives_an_older_view_of_the_registry() {
-        let (elsewhere, _) = placed();
-        elsewhere.learn(&Registry::default());
-        assert!(elsewhere.group(GROUP).is_some());
-        elsewhere.close();
-        elsewhere.add(GROUP, "g", 5, &BTreeSet::new());
-        assert!(elsewhere.group(GROUP).is_none() && elsewhere.group_named("g").is_none());
+        let (routes, _) = placed();
+        routes.learn(&Registry::default());
+        assert!(routes.group(GROUP).is_some());
+        routes.close();
+        routes.add(GROUP, "g", 5, &BTreeSet::new());
+        assert!(routes.group(GROUP).is_none() && routes.group_named("g").is_none());
     }
 }

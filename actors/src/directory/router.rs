@@ -56,13 +56,13 @@ pub struct GroupRouter {
 #[derive(Clone)]
 enum Found {
     Here(Arc<GroupCell>),
-    RouteTable(Arc<RemoteGroup>),
+    Remote(Arc<RemoteGroup>),
 }
 
 /// Who serves a call.
 enum Server {
     Here(Arc<GroupAddrs>),
-    RouteTable(Arc<RemoteGroup>),
+    Remote(Arc<RemoteGroup>),
 }
 
 /// What a caller proposes.
@@ -110,7 +110,7 @@ impl GroupRouter {
             Some((id, cell)) => (id, Found::Here(cell)),
             None => {
                 let remote = directory.elsewhere.group_named(name)?;
-                (remote.id(), Found::RouteTable(remote))
+                (remote.id(), Found::Remote(remote))
             }
         };
         Some(Self { id, found, directory, clock })
@@ -137,7 +137,7 @@ impl GroupRouter {
         match (self.directory.elsewhere.group(self.id), &self.found) {
             (Some(remote), _) => remote.status(),
             (None, Found::Here(cell)) => cell.status(),
-            (None, Found::RouteTable(remote)) => {
+            (None, Found::Remote(remote)) => {
                 GroupStatus { health: Health::Stopped, ..remote.status() }
             }
         }
@@ -161,9 +161,9 @@ impl GroupRouter {
             },
             _ => Health::Stopped,
         };
-        let elsewhere = &self.directory.elsewhere;
-        let may_ask = health.is_out() && !elsewhere.is_removed();
-        elsewhere.group(self.id).filter(|_| may_ask).map(Server::RouteTable).ok_or(health)
+        let routes = &self.directory.elsewhere;
+        let may_ask = health.is_out() && !routes.is_removed();
+        routes.group(self.id).filter(|_| may_ask).map(Server::Remote).ok_or(health)
     }
 
     /// Proposes a unit, and waits until it is applied.
@@ -205,7 +205,7 @@ impl GroupRouter {
                     let proposal = Proposal { deadline: wait.left(), ..proposal };
                     return self.propose_here(&addrs, proposal, wait)?.await;
                 }
-                Server::RouteTable(remote) => {
+                Server::Remote(remote) => {
                     let there = self.propose_there(&remote, proposal.clone(), wait);
                     if let Some(outcome) = there.await {
                         return outcome;
@@ -312,7 +312,7 @@ impl GroupRouter {
                         return answer;
                     }
                 }
-                Server::RouteTable(remote) => {
+                Server::Remote(remote) => {
                     let query = query.clone();
                     if let Some(answer) =
                         Box::pin(self.read_there(&remote, query, freshness, wait)).await
@@ -329,12 +329,12 @@ impl GroupRouter {
 
     /// The leader's node, if it has to be that one.
     fn leading(&self, server: Server, freshness: Freshness) -> Server {
-        if freshness != Freshness::OfLeader || matches!(server, Server::RouteTable(_)) {
+        if freshness != Freshness::OfLeader || matches!(server, Server::Remote(_)) {
             return server;
         }
         let status = self.cell().map(|cell| cell.status());
         match status.filter(|status| status.role != Role::Leader) {
-            Some(follower) => Server::RouteTable(Arc::new(RemoteGroup::beside(follower))),
+            Some(follower) => Server::Remote(Arc::new(RemoteGroup::beside(follower))),
             None => server,
         }
     }

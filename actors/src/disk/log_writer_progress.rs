@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use polyraft_core::time::Moment;
 
-/// Written by the log writer, read without a lock. Each figure is exact, but two of them read one
+/// Written by the log writer, read without a lock. Each value is exact, but two of them read one
 /// after the other may be of different commits.
 #[derive(Debug, Default)]
 pub struct LogWriterProgress {

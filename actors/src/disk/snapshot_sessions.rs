@@ -49,7 +49,7 @@ impl SnapshotSessions {
 
     pub fn read(
         &mut self,
-        copy: SnapshotId,
+        snapshot: SnapshotId,
         group: GroupId,
         is_first: bool,
         now: Moment,
@@ -57,33 +57,34 @@ impl SnapshotSessions {
     ) -> ReadChunk {
         self.given.retain(|_, given| now.since(given.asked) < IDLE_MAX);
         if is_first {
-            self.given.insert(copy, Given { group, sender: SnapshotSender::default(), asked: now });
+            self.given
+                .insert(snapshot, Given { group, sender: SnapshotSender::default(), asked: now });
         }
-        let given = self.given.get_mut(&copy).filter(|given| given.group == group);
+        let given = self.given.get_mut(&snapshot).filter(|given| given.group == group);
         let given = given.ok_or(StorageError::UnknownGroup { group })?;
         given.asked = now;
         let read = given.sender.next(group, store);
         if !matches!(read, Ok((_, None))) {
-            self.given.remove(&copy);
+            self.given.remove(&snapshot);
         }
         read
     }
 
     /// Whether all that has come of this snapshot lies beside the group's state. What an earlier flusher received may
     /// have been cleaned up.
-    pub fn has_taken(&self, group: GroupId, copy: u64) -> bool {
-        self.taken.get(&group).is_some_and(|(taken, _)| *taken == copy)
+    pub fn has_taken(&self, group: GroupId, snapshot: u64) -> bool {
+        self.taken.get(&group).is_some_and(|(taken, _)| *taken == snapshot)
     }
 
     /// Keeps a chunk, or clears a piece of what was left before the first. Returns whether to go on clearing.
     pub fn receive(
         &mut self,
-        (group, copy): (GroupId, u64),
+        (group, snapshot): (GroupId, u64),
         chunk: Option<&Chunk>,
         now: Moment,
         store: &dyn StateSnapshots,
     ) -> Result<bool, StorageError> {
-        self.taken.insert(group, (copy, now));
+        self.taken.insert(group, (snapshot, now));
         match chunk {
             Some(chunk) => store.receive(group, chunk).map(|()| false),
             None => store.clear(group),

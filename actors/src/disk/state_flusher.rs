@@ -370,7 +370,7 @@ impl StateFlusher {
         }
         let ReadSnapshot { copy, group, is_first, reply } = read;
         let (now, store) = (self.clock.now(), self.store.copies());
-        // An Err means that the snapshot transfer has died.
+        // An Err means that the transfer actor has died.
         let _ = reply.send(self.snapshots.read(copy, group, is_first, now, store));
     }
 
@@ -386,7 +386,7 @@ impl StateFlusher {
             // Flushes that wait come first.
             Ok(true) => ctx.notify(ReceiveSnapshot { group, copy, chunk, reply }),
             received => {
-                // An Err means that the snapshot transfer has died.
+                // An Err means that the transfer actor has died.
                 let _ = reply.send(received.map(|_| ()));
             }
         }

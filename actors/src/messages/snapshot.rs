@@ -1,4 +1,4 @@
-//! Messages that move a snapshot: to the snapshot transfer, and from it to the state flusher.
+//! Messages that move a snapshot: to the transfer actor, and from it to the state flusher.
 
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
 use polyraft_core::ports::{Chunk, Cut, GroupIdentity, StorageError};
@@ -20,7 +20,7 @@ messages!(
 );
 
 mailbox! {
-    /// The mailbox of the snapshot transfer.
+    /// The mailbox of the snapshot transfer actor.
     SnapshotTransferMailbox: SnapshotArrived, Kill, Stall, FetchSnapshot
 }
 
@@ -30,7 +30,7 @@ mailbox! {
 pub struct InstallSnapshot {
     /// The group.
     pub group: GroupId,
-    /// The snapshot, as the snapshot transfer numbers it.
+    /// The snapshot's number, drawn by the receiver.
     pub copy: u64,
     /// The snapshot's end.
     pub cut: Cut,
@@ -39,7 +39,7 @@ pub struct InstallSnapshot {
     pub reply: oneshot::Sender<Result<(), StorageError>>,
 }
 
-/// Fact from the snapshot transfer: nobody continues the snapshot that this group was receiving.
+/// Fact from the transfer actor: nobody continues the snapshot that this group was receiving.
 #[derive(Debug, Clone, Copy)]
 pub struct EndSnapshot(pub GroupId);
 
@@ -49,7 +49,7 @@ pub type SnapshotId = (NodeId, u64);
 /// What the flusher has read: a chunk, and the moment that it shows if it is the last.
 pub type ReadChunk = Result<(Chunk, Option<(LogIndex, Term)>), StorageError>;
 
-/// Command from the snapshot transfer: read the next chunk of a snapshot. At most one per snapshot is outstanding.
+/// Command from the transfer actor: read the next chunk of a snapshot. At most one per snapshot is outstanding.
 #[derive(Debug)]
 pub struct ReadSnapshot {
     /// The snapshot.
@@ -62,12 +62,12 @@ pub struct ReadSnapshot {
     pub reply: oneshot::Sender<ReadChunk>,
 }
 
-/// Command from the snapshot transfer: keep part of a snapshot. At most one per group is outstanding.
+/// Command from the transfer actor: keep part of a snapshot. At most one per group is outstanding.
 #[derive(Debug)]
 pub struct ReceiveSnapshot {
     /// The group.
     pub group: GroupId,
-    /// The snapshot, as the snapshot transfer numbers it.
+    /// The snapshot's number, drawn by the receiver.
     pub copy: u64,
     /// The part; `None` to clear what an earlier snapshot left, before the first.
     pub chunk: Option<Chunk>,

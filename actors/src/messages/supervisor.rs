@@ -40,12 +40,12 @@ pub struct GroupRefused {
     pub error: StorageError,
 }
 
-/// Command from the snapshot transfer: put a snapshot that was received in the place of a group's state, and start the
+/// Command from the transfer actor: put a snapshot that was received in the place of a group's state, and start the
 /// group again. At most one per group.
 pub struct InstallGroup {
     /// The group.
     pub group: GroupId,
-    /// The snapshot, as the snapshot transfer numbers it.
+    /// The snapshot's number, drawn by the receiver.
     pub copy: u64,
     /// The snapshot's end.
     pub cut: Cut,

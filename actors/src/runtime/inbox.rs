@@ -252,7 +252,7 @@ mod tests {
     use crate::runtime::stall::Stall;
     use crate::testing::paused;
 
-    /// Can wait if it is less than the wake filter.
+    /// Can wait if it is below the filter's threshold.
     struct Number(u32);
 
     messages!(Number);

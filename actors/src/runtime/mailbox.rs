@@ -88,12 +88,16 @@ pub struct Mailbox {
 pub const MAILBOXES: [Mailbox; 11] = [
     row(ActorKind::Group, 1_024, WhenFull::Drop),
     row(ActorKind::Batcher, 4_096, WhenFull::Refuse),
-    row(ActorKind::Tick, 4_096, WhenFull::Credits("one registration per group actor's life")),
+    row(
+        ActorKind::Tick,
+        4_096,
+        WhenFull::Credits("one registration per group actor's incarnation"),
+    ),
     row(ActorKind::LogWriter, 16_384, WhenFull::Credits("unpersisted readies per group")),
     row(ActorKind::Applier, 256, WhenFull::Credits("committed but unapplied bytes per group")),
     row(ActorKind::StateFlusher, 16_384, WhenFull::Credits("one outstanding flush per group")),
     row(ActorKind::PeerLink, 8_192, WhenFull::Drop),
-    row(ActorKind::Supervisor, 4_096, WhenFull::Credits("one Down per actor's life")),
+    row(ActorKind::Supervisor, 4_096, WhenFull::Credits("one Down per actor's incarnation")),
     row(ActorKind::Watchdog, 16, WhenFull::Drop),
     row(ActorKind::Copier, 1_024, WhenFull::Drop),
     row(ActorKind::Steward, 1_024, WhenFull::Drop),

@@ -126,7 +126,7 @@ mod tests {
         assert_eq!(next.now(), 1);
         next.set(3);
         let taken: Vec<_> = (0..4).map(|_| ticks.next()).filter(|tick| next.take(*tick)).collect();
-        assert_eq!(taken, [10], "the third tick of this life");
+        assert_eq!(taken, [10], "the third tick of this incarnation");
         assert!(!next.falls_asleep(), "a tick is on its way");
         next.give_back(10);
         assert!(next.take(ticks.next()));

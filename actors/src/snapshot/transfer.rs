@@ -80,7 +80,7 @@ pub struct SnapshotTransfer {
 }
 
 impl SnapshotTransfer {
-    /// The snapshot transfer of a node.
+    /// A node's snapshot transfer actor.
     pub fn new(parts: Arc<NodeParts>, guard: DownGuard) -> Self {
         let (given, taken, waiting) = Default::default();
         Self { parts, given, taken, waiting, _guard: guard }
@@ -146,7 +146,7 @@ impl SnapshotTransfer {
             }
             (read, _) => {
                 let (group, chunk) = (given.group, given.chunk);
-                tracing::warn!(%group, to = %id.0, error = ?read.err(), "a copy cannot be given");
+                tracing::warn!(%group, to = %id.0, error = ?read.err(), "a snapshot cannot be sent");
                 self.given.remove(&id);
                 let body = SnapshotBody::Refused;
                 self.send(id.0, SnapshotFrame { group, copy: id.1, chunk, offset: 0, body });
@@ -180,7 +180,7 @@ impl SnapshotTransfer {
             return;
         }
         let is_new = create.is_some();
-        tracing::info!(%group, %from, is_new, "taking a copy of a group's state");
+        tracing::info!(%group, %from, is_new, "receiving a snapshot of a group's state");
         let now = self.parts.clock.now();
         let taken = Incoming {
             copy: self.parts.entropy.next_u64(),
@@ -265,7 +265,7 @@ impl SnapshotTransfer {
             transfer.taken.remove(&group);
             if matches!(installed, Ok(true)) {
                 metrics::counter!("polyraft_copies_installed_total").increment(1);
-                tracing::info!(%group, %applied, bytes, ?took, "copy installed");
+                tracing::info!(%group, %applied, bytes, ?took, "snapshot installed");
             }
         });
         ctx.spawn(installed);
@@ -274,7 +274,7 @@ impl SnapshotTransfer {
     fn give_up(&mut self, group: GroupId, why: &dyn std::fmt::Display) {
         let Some(taken) = self.taken.remove(&group) else { return };
         metrics::counter!("polyraft_copies_given_up_total").increment(1);
-        tracing::warn!(%group, from = %taken.from, bytes = taken.bytes, %why, "copy given up: it begins anew");
+        tracing::warn!(%group, from = %taken.from, bytes = taken.bytes, %why, "snapshot given up: it begins anew");
         if let Some(actors) = self.parts.actors() {
             deliver_fact(&actors.flusher, EndSnapshot(group));
         }

@@ -5,7 +5,7 @@ pub struct Frame {
     #[prost(message, repeated, tag = "1")]
     pub envelopes: ::prost::alloc::vec::Vec<Envelope>,
 }
-/// A frame that carries no envelopes: how a node stands before groups are founded. Wire version 2. Its field
+/// A frame that carries no envelopes: a node's status before groups are bootstrapped. Wire version 2. Its field
 /// has a number of its own within frames, so that the first byte tells the two apart.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FoundingFrame {
@@ -49,7 +49,7 @@ pub struct StoredGroups {
     #[prost(uint64, repeated, tag = "2")]
     pub groups: ::prost::alloc::vec::Vec<u64>,
 }
-/// A frame that carries no envelopes: asks for part of a copy, or has one. Its field has a number of its own
+/// A frame that carries no envelopes: asks for part of a snapshot, or has one. Its field has a number of its own
 /// within frames, as that of `FoundingFrame`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CopyFrame {
@@ -94,7 +94,7 @@ pub struct CopyPart {
     #[prost(bytes = "bytes", tag = "2")]
     pub data: ::prost::bytes::Bytes,
 }
-/// The donor knows nothing of this copy, or does not have the group.
+/// The sender knows nothing of this snapshot, or does not have the group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CopyRefused {}
 /// What the parts of a chunk add up to, followed by the CRC-32C of it, four bytes, little-endian.
@@ -183,7 +183,7 @@ pub struct Beat {
     /// nanoseconds: the sender's election timeout
     #[prost(uint64, tag = "9")]
     pub patience: u64,
-    /// the sender's disk stands still
+    /// the sender's disk is stalled
     #[prost(bool, tag = "10")]
     pub is_stalled: bool,
     /// the sender supports cluster version 1 at least
@@ -237,7 +237,7 @@ pub struct Support {
     pub life: u64,
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// when the receiver sent the beat that renewed it
+    /// when the receiver sent the heartbeat that renewed it
     #[prost(uint64, tag = "3")]
     pub renewed_by: u64,
 }

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_not_found() {
+    fn unknown_replicas_are_not_found() {
         let made = Configuration::initial(vec![member(1, 10)]);
         assert_eq!(made.node_of(ReplicaId::new(10)), None, "10 is a node");
         assert_eq!(made.replica_on(NodeId::new(1)), None, "1 is a replica");

@@ -94,7 +94,7 @@ mod tests {
     }
 
     /// Goal: nodes of different builds agree on what they may send each other and store. Method: the
-    /// figures, in full; a change of one is a change of the protocol.
+    /// values, in full; a change of one is a change of the protocol.
     #[test]
     fn the_limits_of_the_protocol_are_these() {
         let sent = [COMMAND_BYTES_MAX, ENTRY_BYTES_MAX, FRAME_BYTES_MAX, BATCH_COMMANDS_MAX];

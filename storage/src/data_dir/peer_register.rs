@@ -217,7 +217,7 @@ impl PeerRegister for FilePeerRegister {
         if shown != known.mark {
             // A full disk must not keep a peer out that is known; an older record refuses less.
             if let Err(error) = self.write(peer, shown.into()) {
-                tracing::warn!(%peer, %error, "a peer's new life cannot be recorded");
+                tracing::warn!(%peer, %error, "a peer's new incarnation cannot be recorded");
             }
         }
         Ok(())
@@ -298,7 +298,7 @@ mod tests {
         register.bind([(peer, 8)]).unwrap();
         assert_eq!(register.seen(peer), Some(mark(8, 1, 11).mark.into()), "its link stays up");
         assert!(matches!(register.admit(peer, &mark(7, 1, 10)), Err(ForeignData::Replaced { .. })));
-        register.admit(peer, &mark(8, 1, 11)).expect("it is the life that was there");
+        register.admit(peer, &mark(8, 1, 11)).expect("it is the incarnation that was there");
         register.bind([(peer, 8)]).unwrap();
         let older = FilePeerRegister::new(dir.path()).admit(peer, &mark(8, 1, 10));
         assert!(matches!(older, Err(ForeignData::Older { .. })), "what was known stays known");

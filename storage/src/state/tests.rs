@@ -399,7 +399,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_lives_read_as_the_model_says(steps in steps()) {
+    fn random_histories_read_as_the_model_says(steps in steps()) {
         run_steps(&disk(), &steps);
     }
 }
@@ -408,7 +408,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 16, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_lives_read_as_the_model_says_on_lmdb(steps in steps()) {
+    fn random_histories_read_as_the_model_says_on_lmdb(steps in steps()) {
         let dir = tempfile::tempdir().unwrap();
         let table = LmdbTable::open(dir.path(), &STATE_TABLES, &LmdbOptions::tiny(), None).unwrap();
         run_steps(&table, &steps);

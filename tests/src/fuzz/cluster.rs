@@ -1,4 +1,4 @@
-//! What nodes tell each other beside Raft's messages: how they stand before groups are founded, copies of a group's
+//! What nodes tell each other beside Raft's messages: their bootstrap status, snapshots of a group's
 //! state, and the registry with its commands.
 //!
 //! Properties: what decodes encodes again, and decodes to the same.
@@ -47,15 +47,16 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let placement = Placement::Nodes([node].into());
     let add = Command::AddGroup { group: None, name: "a".into(), placement };
     let frame = |body| RegistryFrame { request: 3, body }.encode();
-    let copy = |body| SnapshotFrame { group: GroupId::new(1), copy: 5, chunk: 0, offset: 0, body };
+    let snapshot =
+        |body| SnapshotFrame { group: GroupId::new(1), copy: 5, chunk: 0, offset: 0, body };
     let part = SnapshotBody::Part { chunk_bytes: 3, data: Bytes::from_static(b"abc") };
     let seeds = [
         frame(RegistryBody::Find { since: 1 }),
         frame(RegistryBody::Map(map)),
         frame(RegistryBody::Command(Command::AddNode { node, address })),
         frame(RegistryBody::Consent([node].into())),
-        copy(SnapshotBody::Ask).encode(),
-        copy(part).encode(),
+        snapshot(SnapshotBody::Ask).encode(),
+        snapshot(part).encode(),
         bootstrap_wire::encode(&BootstrapStatus::default()),
         codec::encode_command(&add),
     ];

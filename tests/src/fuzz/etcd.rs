@@ -47,7 +47,7 @@ pub fn run(data: &[u8]) {
         match action {
             Some(Action::Query(query)) => {
                 let answers =
-                    [&steady, &restarting].map(|replica| replica.bench.query(&query).ok());
+                    [&steady, &restarting].map(|replica| replica.executor.query(&query).ok());
                 assert!(answers[0].is_some(), "a valid query failed");
                 assert_eq!(answers[0], answers[1]);
             }
@@ -107,30 +107,30 @@ fn decoded<M: Message + Default>(
 /// One keyspace on its state.
 struct Replica {
     store: TableStateStore<MemoryTable>,
-    bench: Executor,
+    executor: Executor,
 }
 
 impl Replica {
     fn new() -> Self {
         let store = TableStateStore::new(MemoryTable::new(STATE_TABLES.len()));
-        let bench = open(&store);
-        Self { store, bench }
+        let executor = open(&store);
+        Self { store, executor }
     }
 
     /// Applies a command in an entry of its own. Nothing: the machine failed.
     fn apply(&mut self, command: &[u8]) -> Option<Vec<Response>> {
         let unit = Unit::single(Bytes::copy_from_slice(command));
         let (kind, data) = (EntryKind::Normal, batch::encode(0, [&unit].into_iter()));
-        let index = self.bench.applied().next();
+        let index = self.executor.applied().next();
         let entry = LogEntry { index, term: Term::new(1), kind, data };
-        self.bench.apply(&entry).ok()
+        self.executor.apply(&entry).ok()
     }
 
     fn restart(&mut self) {
-        if let Some(flush) = self.bench.state().freeze() {
+        if let Some(flush) = self.executor.state().freeze() {
             self.store.flush(&[flush]).expect("a healthy disk");
         }
-        self.bench = open(&self.store);
+        self.executor = open(&self.store);
     }
 
     /// Everything that a client can see now, the hash of all rows, and the revisions.
@@ -143,16 +143,18 @@ impl Replica {
             QueryKind::Position(Position::default()),
         ]
         .map(|kind| {
-            self.bench.query(&Query { kind: Some(kind), ..Query::default() }.encode_to_vec()).ok()
+            self.executor
+                .query(&Query { kind: Some(kind), ..Query::default() }.encode_to_vec())
+                .ok()
         })
     }
 }
 
 fn open(store: &TableStateStore<MemoryTable>) -> Executor {
     let state = store.open(GROUP).expect("a healthy disk");
-    let mut bench = Executor::new(GROUP, Box::new(Keyspace::default()), state);
-    bench.open().expect("a state that the machine wrote");
-    bench
+    let mut executor = Executor::new(GROUP, Box::new(Keyspace::default()), state);
+    executor.open().expect("a state that the machine wrote");
+    executor
 }
 
 fn put(key: &str, value: &str) -> PutRequest {

@@ -108,7 +108,7 @@ impl Scene {
     /// A message whose numbers are near to this replica's.
     fn craft(&mut self, script: &mut Script<'_>) -> Option<()> {
         let (who, kind) = (script.byte()?, script.byte()?);
-        let from = NodeId::new(2 + u64::from(who & 3)); // Two members, two strangers.
+        let from = NodeId::new(2 + u64::from(who & 3)); // Two members, two unknown peers.
         let status = self.host.replica()?.status();
         let mut near = |base: u64| Some(shifted(base, script.byte()?));
         let kinds = wire::messages();
@@ -256,7 +256,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let persist = [0xF7];
     let vote = |kind| craft(0, kind, [SAME; 6], &[]);
     let elected = [
-        &[0x56][..], // Stands first.
+        &[0x56][..], // Campaigns first.
         &vote(RaftKind::RequestPreVoteResponse),
         &persist,
         &vote(RaftKind::RequestVoteResponse),

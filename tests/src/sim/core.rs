@@ -10,7 +10,6 @@
 //! Promise: the same seed gives the same run, to the last message; `Report::hash` covers it all.
 //! Not here: threads, actors and real time. Whole nodes run elsewhere.
 
-mod beats;
 mod calm;
 mod clients;
 mod clock;
@@ -19,6 +18,7 @@ mod counts;
 mod dice;
 mod frontend;
 mod habits;
+mod heartbeats;
 mod history;
 mod misfortune;
 mod network;

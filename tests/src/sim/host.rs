@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! inputs → Replica ─take→ appends ─persist→ LogDisk (journal, redo log) ─crash, restart→ Replica
-//!                    ├──→ committed ─apply→ AppliedState (bench, state store) ─flush→ durable
+//!                    ├──→ committed ─apply→ AppliedState (executor, state store) ─flush→ durable
 //!                    └──→ fetches ─fetch→ Replica
 //! ```
 //!
@@ -95,7 +95,7 @@ pub struct Host {
     log_disk: LogDisk,
     state: AppliedState,
     replica: Option<Replica<ProposalTag, ReadTag>>,
-    lives: u64,
+    incarnations: u64,
     appends: VecDeque<Append>,
     fetches: VecDeque<Fetch>,
     committed: VecDeque<Committed<ProposalTag>>,
@@ -107,7 +107,7 @@ pub struct Host {
     sabotage: Option<Sabotage>,
     /// Whom a shell that keys waiters by index alone would answer.
     by_index: BTreeMap<LogIndex, ProposalTag>,
-    applied_in_life: usize,
+    applied_in_incarnation: usize,
 }
 
 /// The replica that `node` hosts first. Replica ids differ from node ids (RF-10).
@@ -154,7 +154,7 @@ impl Host {
             log_disk,
             state,
             replica: None,
-            lives: 0,
+            incarnations: 0,
             appends: VecDeque::new(),
             fetches: VecDeque::new(),
             committed: VecDeque::new(),
@@ -164,7 +164,7 @@ impl Host {
             fault: None,
             sabotage: None,
             by_index: BTreeMap::new(),
-            applied_in_life: 0,
+            applied_in_incarnation: 0,
         };
         host.restart(options);
         host
@@ -412,8 +412,8 @@ impl Host {
     }
 
     fn apply_one(&mut self, entry: &LogEntry) -> Result<u64, String> {
-        self.applied_in_life += 1;
-        let is_first = self.applied_in_life == 1 && self.lives > 1;
+        self.applied_in_incarnation += 1;
+        let is_first = self.applied_in_incarnation == 1 && self.incarnations > 1;
         let is_repeated = is_first && self.sabotage == Some(Sabotage::AppliedTwice);
         let applied = match is_repeated && entry.kind == EntryKind::Normal {
             true => self.state.apply(&sabotage::repeated(entry)),
@@ -562,9 +562,9 @@ impl Host {
         let restored = self.log_disk.reopen(options, applied).map_err(|error| error.to_string())?;
         self.log = self.log_disk.entries().to_vec();
         self.applied.truncate(applied.get() as usize);
-        self.lives += 1;
-        self.applied_in_life = 0;
-        let seed = self.config.seed.wrapping_add(self.lives.wrapping_mul(1_000_003));
+        self.incarnations += 1;
+        self.applied_in_incarnation = 0;
+        let seed = self.config.seed.wrapping_add(self.incarnations.wrapping_mul(1_000_003));
         let config = ReplicaConfig { seed, ..self.config.clone() };
         self.replica = Some(Replica::new(config, restored, applied).expect("a consistent log"));
         Ok(())

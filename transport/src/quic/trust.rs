@@ -119,7 +119,7 @@ impl Trust {
 
     /// Everything for which peers that trust the same would refuse a node's own chain, leaf first.
     ///
-    /// The first fault of a kind hides the others, so each is set aside before the next look.
+    /// The first fault of a kind hides the others, so each is set aside before the next check.
     pub(super) fn faults(
         &self,
         chain: &[CertificateDer<'_>],

@@ -110,7 +110,7 @@ impl LogStore for FakeLog {
     }
 }
 
-struct Bench {
+struct Fixture {
     log: FakeLog,
     writer: Addr<LogWriter>,
     progress: Arc<LogWriterProgress>,
@@ -122,7 +122,7 @@ struct Bench {
 
 const GROUP: GroupId = GroupId::new(1);
 
-impl Bench {
+impl Fixture {
     /// The writer on `arbiter`, everything else on the current one.
     fn start_on(arbiter: &ArbiterHandle, config: LogWriterConfig) -> Self {
         let (log, progress) = (FakeLog::default(), Arc::<LogWriterProgress>::default());
@@ -186,11 +186,11 @@ impl Bench {
 fn appends_during_a_commit_share_the_next_one() {
     System::new().block_on(async {
         let arbiter = Arbiter::new();
-        let mut bench = Bench::start_on(&arbiter.handle(), LogWriterConfig::default());
+        let mut fixture = Fixture::start_on(&arbiter.handle(), LogWriterConfig::default());
         let (open, gate) = mpsc::channel();
-        bench.log.disk().gate = Some(gate);
-        bench.append(1, 1).await;
-        while bench.progress.in_commit_for(SystemClock::start().now()).is_none() {
+        fixture.log.disk().gate = Some(gate);
+        fixture.append(1, 1).await;
+        while fixture.progress.in_commit_for(SystemClock::start().now()).is_none() {
             tokio::task::yield_now().await;
         }
         for group in 1..=100 {
@@ -198,18 +198,18 @@ fn appends_during_a_commit_share_the_next_one() {
             append.hard_state = Some(HardState::default());
             let (incarnation, number) = (Incarnation::new(1), ReadyNumber::new(2));
             let message =
-                Append { append, incarnation, number, done: Arc::new(bench.done.clone()) };
-            bench.writer.try_send(Appends(vec![message])).expect("room for a hundred");
+                Append { append, incarnation, number, done: Arc::new(fixture.done.clone()) };
+            fixture.writer.try_send(Appends(vec![message])).expect("room for a hundred");
         }
-        assert!(bench.persisted.try_recv().is_err(), "acknowledged before the sync");
+        assert!(fixture.persisted.try_recv().is_err(), "acknowledged before the sync");
         open.send(()).expect("the commit waits");
-        assert_eq!(bench.persisted().await, (1, 1));
+        assert_eq!(fixture.persisted().await, (1, 1));
         drop(open);
         for group in 1..=100 {
-            assert_eq!(bench.persisted().await, (group, 2));
+            assert_eq!(fixture.persisted().await, (group, 2));
         }
-        assert_eq!(bench.log.disk().commits.len(), 2);
-        assert_eq!(bench.progress.in_commit_for(SystemClock::start().now()), None);
+        assert_eq!(fixture.log.disk().commits.len(), 2);
+        assert_eq!(fixture.progress.in_commit_for(SystemClock::start().now()), None);
     });
 }
 
@@ -217,11 +217,11 @@ fn appends_during_a_commit_share_the_next_one() {
 #[test]
 fn several_readies_of_a_group_are_acknowledged_at_once() {
     paused(async {
-        let mut bench = Bench::start();
-        let appends = (1..=5).map(|number| bench.append(1, number));
+        let mut fixture = Fixture::start();
+        let appends = (1..=5).map(|number| fixture.append(1, number));
         futures_join(appends).await;
-        assert_eq!(bench.persisted().await, (1, 5));
-        let commits = &bench.log.disk().commits;
+        assert_eq!(fixture.persisted().await, (1, 5));
+        let commits = &fixture.log.disk().commits;
         assert_eq!(commits.len(), 1);
         let order: Vec<u64> = commits[0].iter().map(|a| a.entries[0].index.get()).collect();
         assert_eq!(order, [1, 2, 3, 4, 5]);
@@ -242,13 +242,13 @@ async fn futures_join(futures: impl Iterator<Item = impl Future<Output = ()>>) {
 fn a_batch_ends_at_its_byte_cap() {
     paused(async {
         let config = LogWriterConfig { commit_bytes_max: 200, ..LogWriterConfig::default() };
-        let mut bench = Bench::start_on(&Arbiter::current(), config);
+        let mut fixture = Fixture::start_on(&Arbiter::current(), config);
         // 96 charged bytes each: two per commit.
-        futures_join((1..=5).map(|group| bench.append(group, 1))).await;
+        futures_join((1..=5).map(|group| fixture.append(group, 1))).await;
         for group in 1..=5 {
-            assert_eq!(bench.persisted().await, (group, 1));
+            assert_eq!(fixture.persisted().await, (group, 1));
         }
-        let widths: Vec<usize> = bench.log.disk().commits.iter().map(Vec::len).collect();
+        let widths: Vec<usize> = fixture.log.disk().commits.iter().map(Vec::len).collect();
         assert_eq!(widths, [2, 2, 1]);
     });
 }
@@ -256,15 +256,15 @@ fn a_batch_ends_at_its_byte_cap() {
 #[test]
 fn a_restore_sees_what_was_queued_before_it() {
     paused(async {
-        let bench = Bench::start();
-        bench.append(1, 7).await;
-        let before = bench.restore(1).await;
-        bench.append(1, 8).await;
-        let unknown = bench.restore(2).await;
+        let fixture = Fixture::start();
+        fixture.append(1, 7).await;
+        let before = fixture.restore(1).await;
+        fixture.append(1, 8).await;
+        let unknown = fixture.restore(2).await;
         assert_eq!(before.await.expect("served").expect("exists").last, LogIndex::new(7));
         let error = unknown.await.expect("served").expect_err("was never created");
         assert!(matches!(error, StorageError::UnknownGroup { .. }), "{error}");
-        assert_eq!(bench.log.disk().last[&GROUP], LogIndex::new(8));
+        assert_eq!(fixture.log.disk().last[&GROUP], LogIndex::new(8));
     });
 }
 
@@ -272,37 +272,37 @@ fn a_restore_sees_what_was_queued_before_it() {
 #[test]
 fn after_a_failed_sync_nothing_is_acknowledged() {
     paused(async {
-        let mut bench = Bench::start();
-        bench.log.disk().script.push_back(Answer::Fail);
-        bench.append(1, 1).await;
-        let failed = bench.failed.recv().await.expect("reported");
+        let mut fixture = Fixture::start();
+        fixture.log.disk().script.push_back(Answer::Fail);
+        fixture.append(1, 1).await;
+        let failed = fixture.failed.recv().await.expect("reported");
         assert_eq!(failed.store, StoreKind::Log);
         for number in 2..20 {
-            bench.append(1, number).await;
+            fixture.append(1, number).await;
         }
-        let restored = bench.restore(1).await.await.expect("answered");
+        let restored = fixture.restore(1).await.await.expect("answered");
         assert!(matches!(restored, Err(StorageError::Poisoned)));
-        assert!(bench.persisted.try_recv().is_err());
-        assert!(bench.log.disk().commits.is_empty());
-        assert!(bench.failed.try_recv().is_err(), "reported once");
-        assert!(bench.progress.is_poisoned());
+        assert!(fixture.persisted.try_recv().is_err());
+        assert!(fixture.log.disk().commits.is_empty());
+        assert!(fixture.failed.try_recv().is_err(), "reported once");
+        assert!(fixture.progress.is_poisoned());
     });
 }
 
 #[test]
 fn a_full_disk_holds_acknowledgements_until_it_has_room() {
     paused(async {
-        let mut bench = Bench::start();
-        bench.log.disk().script.extend([Answer::Full, Answer::Full, Answer::Full]);
-        bench.append(1, 1).await;
-        bench.append(2, 1).await;
-        bench.append(1, 2).await;
-        assert!(bench.progress.is_full());
-        assert!(bench.persisted.try_recv().is_err());
-        assert_eq!(bench.persisted().await, (1, 2));
-        assert_eq!(bench.persisted().await, (2, 1));
-        assert!(!bench.progress.is_full());
-        let disk = bench.log.disk();
+        let mut fixture = Fixture::start();
+        fixture.log.disk().script.extend([Answer::Full, Answer::Full, Answer::Full]);
+        fixture.append(1, 1).await;
+        fixture.append(2, 1).await;
+        fixture.append(1, 2).await;
+        assert!(fixture.progress.is_full());
+        assert!(fixture.persisted.try_recv().is_err());
+        assert_eq!(fixture.persisted().await, (1, 2));
+        assert_eq!(fixture.persisted().await, (2, 1));
+        assert!(!fixture.progress.is_full());
+        let disk = fixture.log.disk();
         assert_eq!(disk.commits.len(), 1);
         let order: Vec<u64> = disk.commits[0].iter().map(|a| a.group.get()).collect();
         assert_eq!(order, [1, 2, 1], "kept in order");
@@ -315,13 +315,13 @@ fn a_full_disk_holds_acknowledgements_until_it_has_room() {
 #[test]
 fn a_compaction_does_not_wait_behind_what_it_makes_room_for() {
     paused(async {
-        let mut bench = Bench::start();
-        bench.log.disk().script.push_back(Answer::Full);
-        bench.append(1, 1).await;
+        let mut fixture = Fixture::start();
+        fixture.log.disk().script.push_back(Answer::Full);
+        fixture.append(1, 1).await;
         let point = CompactionPoint { index: LogIndex::new(1), term: Term::new(1) };
-        bench.compact(1, 2, point).await;
-        assert_eq!(bench.persisted().await, (1, 2));
-        let disk = bench.log.disk();
+        fixture.compact(1, 2, point).await;
+        assert_eq!(fixture.persisted().await, (1, 2));
+        let disk = fixture.log.disk();
         assert_eq!(disk.compacted, [(GroupId::new(1), point)]);
         let [commit] = &disk.commits[..] else { panic!("{:?}", disk.commits) };
         let compactions: Vec<_> = commit.iter().map(|append| append.compact).collect();
@@ -332,15 +332,15 @@ fn a_compaction_does_not_wait_behind_what_it_makes_room_for() {
 #[test]
 fn garbage_is_collected_piece_by_piece_when_idle() {
     paused(async {
-        let mut bench = Bench::start();
-        bench.log.disk().garbage = 10;
-        bench.append(1, 1).await;
-        bench.persisted().await;
-        while bench.log.disk().garbage > 0 {
+        let mut fixture = Fixture::start();
+        fixture.log.disk().garbage = 10;
+        fixture.append(1, 1).await;
+        fixture.persisted().await;
+        while fixture.log.disk().garbage > 0 {
             // Virtual time has to pass, a piece per pause.
             tokio::time::sleep(COLLECTION_PAUSE).await;
         }
-        assert_eq!(bench.log.disk().collected, 10);
+        assert_eq!(fixture.log.disk().collected, 10);
     });
 }
 
@@ -350,33 +350,33 @@ fn garbage_is_collected_piece_by_piece_when_idle() {
 fn a_stalled_collection_is_seen() {
     System::new().block_on(async {
         let arbiter = Arbiter::new();
-        let mut bench = Bench::start_on(&arbiter.handle(), LogWriterConfig::default());
+        let mut fixture = Fixture::start_on(&arbiter.handle(), LogWriterConfig::default());
         let (open, gate) = mpsc::channel();
-        bench.log.disk().collection_gate = Some(gate);
-        bench.append(1, 1).await;
-        bench.persisted().await;
+        fixture.log.disk().collection_gate = Some(gate);
+        fixture.append(1, 1).await;
+        fixture.persisted().await;
         let now = || SystemClock::start().now();
-        while bench.progress.in_commit_for(now()).is_none() {
+        while fixture.progress.in_commit_for(now()).is_none() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(bench.log.disk().collected, 0, "it waits in the collection");
+        assert_eq!(fixture.log.disk().collected, 0, "it waits in the collection");
         drop(open);
-        while bench.progress.in_commit_for(now()).is_some() {
+        while fixture.progress.in_commit_for(now()).is_some() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(bench.progress.commits(), 1, "a collection is no commit");
+        assert_eq!(fixture.progress.commits(), 1, "a collection is no commit");
     });
 }
 
 #[test]
 fn a_creator_is_told_after_the_sync() {
     paused(async {
-        let bench = Bench::start();
+        let fixture = Fixture::start();
         let (reply, created) = oneshot::channel();
         let append = GroupAppend::empty(GroupId::new(4));
-        bench.writer.send(CreateGroup { append, reply }).await.expect("the writer runs");
+        fixture.writer.send(CreateGroup { append, reply }).await.expect("the writer runs");
         created.await.expect("answered").expect("durable");
-        assert_eq!(bench.log.disk().commits.len(), 1);
+        assert_eq!(fixture.log.disk().commits.len(), 1);
     });
 }
 
@@ -384,15 +384,15 @@ fn a_creator_is_told_after_the_sync() {
 #[test]
 fn a_refused_group_is_dropped_from_its_batch() {
     paused(async {
-        let mut bench = Bench::start();
-        bench.log.disk().script.push_back(Answer::Corrupt(GroupId::new(2)));
-        futures_join((1..=3).map(|group| bench.append(group, 1))).await;
-        assert_eq!(bench.refused.recv().await.expect("reported").group, GroupId::new(2));
-        assert_eq!(bench.persisted().await, (1, 1));
-        assert_eq!(bench.persisted().await, (3, 1));
-        assert!(bench.persisted.try_recv().is_err());
-        assert!(bench.failed.try_recv().is_err());
-        assert!(!bench.progress.is_poisoned());
+        let mut fixture = Fixture::start();
+        fixture.log.disk().script.push_back(Answer::Corrupt(GroupId::new(2)));
+        futures_join((1..=3).map(|group| fixture.append(group, 1))).await;
+        assert_eq!(fixture.refused.recv().await.expect("reported").group, GroupId::new(2));
+        assert_eq!(fixture.persisted().await, (1, 1));
+        assert_eq!(fixture.persisted().await, (3, 1));
+        assert!(fixture.persisted.try_recv().is_err());
+        assert!(fixture.failed.try_recv().is_err());
+        assert!(!fixture.progress.is_poisoned());
     });
 }
 
@@ -400,17 +400,17 @@ fn a_refused_group_is_dropped_from_its_batch() {
 #[test]
 fn a_refused_group_appends_nothing_until_it_is_restored() {
     paused(async {
-        let mut bench = Bench::start();
-        bench.append(2, 1).await;
-        assert_eq!(bench.persisted().await, (2, 1));
-        bench.log.disk().script.push_back(Answer::Corrupt(GroupId::new(2)));
-        bench.append(2, 2).await;
-        bench.refused.recv().await.expect("reported");
-        bench.append(2, 3).await;
-        let restored = bench.restore(2).await.await.expect("answered").expect("restored");
+        let mut fixture = Fixture::start();
+        fixture.append(2, 1).await;
+        assert_eq!(fixture.persisted().await, (2, 1));
+        fixture.log.disk().script.push_back(Answer::Corrupt(GroupId::new(2)));
+        fixture.append(2, 2).await;
+        fixture.refused.recv().await.expect("reported");
+        fixture.append(2, 3).await;
+        let restored = fixture.restore(2).await.await.expect("answered").expect("restored");
         assert_eq!(restored.last, LogIndex::new(1));
-        bench.append(2, 2).await;
-        assert_eq!(bench.persisted().await, (2, 2));
+        fixture.append(2, 2).await;
+        assert_eq!(fixture.persisted().await, (2, 2));
     });
 }
 
@@ -420,18 +420,18 @@ fn a_refused_group_appends_nothing_until_it_is_restored() {
 fn garbage_is_collected_under_constant_load() {
     paused(async {
         let config = LogWriterConfig { commit_bytes_max: 1, ..LogWriterConfig::default() };
-        let mut bench = Bench::start_on(&Arbiter::current(), config);
-        bench.log.disk().garbage = usize::MAX;
-        futures_join((1..=640).map(|group| bench.append(group, 1))).await;
+        let mut fixture = Fixture::start_on(&Arbiter::current(), config);
+        fixture.log.disk().garbage = usize::MAX;
+        futures_join((1..=640).map(|group| fixture.append(group, 1))).await;
         let mut at_half = 0;
         for group in 1..=640 {
-            bench.persisted().await;
+            fixture.persisted().await;
             if group == 320 {
-                at_half = bench.log.disk().collected;
+                at_half = fixture.log.disk().collected;
             }
         }
-        assert_eq!(bench.log.disk().commits.len(), 640);
+        assert_eq!(fixture.log.disk().commits.len(), 640);
         assert!(at_half >= 1, "nothing was collected before the queue was empty");
-        assert!(bench.log.disk().collected >= 9);
+        assert!(fixture.log.disk().collected >= 9);
     });
 }

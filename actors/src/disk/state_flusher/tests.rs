@@ -145,9 +145,9 @@ fn a_full_disk_is_waited_out_and_a_failed_one_is_not() {
 }
 
 /// A store that never has room for group 1.
-struct Crowded(FakeStateStore);
+struct NearlyFull(FakeStateStore);
 
-impl StateStore for Crowded {
+impl StateStore for NearlyFull {
     fn open(&self, group: GroupId) -> Result<Box<dyn GroupState>, StorageError> {
         self.0.open(group)
     }
@@ -172,7 +172,7 @@ impl StateStore for Crowded {
 fn a_flush_without_room_holds_up_no_other_group_and_not_its_own_removal() {
     paused(async {
         let (store, is_full) =
-            (Arc::new(Crowded(FakeStateStore::default())), Arc::<AtomicBool>::default());
+            (Arc::new(NearlyFull(FakeStateStore::default())), Arc::<AtomicBool>::default());
         let (clock, (to, _failed)) = (Arc::new(SystemClock::start()), Probe::start());
         let (config, guard) = (StateFlusherConfig::default(), guard(ActorKind::StateFlusher));
         let flusher =

@@ -18,17 +18,17 @@ const GROUP: GroupId = GroupId::new(1);
 /// Holds the time that machines see.
 const TIME_KEY: &[u8] = &[STATE_KEY_RESERVED, b't'];
 
-fn bench() -> Executor {
+fn executor() -> Executor {
     let state = Box::new(FakeState::empty(GROUP));
-    let mut bench = Executor::new(GROUP, Box::new(Ledger::default()), state);
-    bench.open().expect("an empty state opens");
-    bench
+    let mut executor = Executor::new(GROUP, Box::new(Ledger::default()), state);
+    executor.open().expect("an empty state opens");
+    executor
 }
 
-/// Another machine over what the bench had applied, as after a restart.
-fn restarted(mut bench: Executor, machine: Box<dyn StateMachine>) -> Executor {
+/// Another machine over what the executor had applied, as after a restart.
+fn restarted(mut executor: Executor, machine: Box<dyn StateMachine>) -> Executor {
     let store = FakeStateStore::default();
-    let flush = bench.state().freeze().expect("something was applied");
+    let flush = executor.state().freeze().expect("something was applied");
     store.flush(&[flush]).expect("a healthy store");
     Executor::new(GROUP, machine, store.open(GROUP).expect("a healthy store"))
 }
@@ -46,70 +46,70 @@ fn entry(index: u64, kind: EntryKind, data: &'static [u8]) -> LogEntry {
     }
 }
 
-fn list(bench: &Executor) -> Bytes {
-    bench.query(b"list").expect("the ledger lists")
+fn list(executor: &Executor) -> Bytes {
+    executor.query(b"list").expect("the ledger lists")
 }
 
 #[test]
 fn one_rejection_among_a_hundred_leaves_ninety_nine() {
-    let mut bench = bench();
+    let mut executor = executor();
     let commands: Vec<String> =
         (0..100).map(|n| format!("add {}", if n == 70 { 3 } else { n })).collect();
     let units = commands.iter().map(|c| unit(false, &[c])).collect::<Vec<_>>();
-    let responses = bench.apply(&batch_entry(1, 10, &units)).expect("applied");
+    let responses = executor.apply(&batch_entry(1, 10, &units)).expect("applied");
     let rejected: Vec<usize> = (0..100).filter(|&n| !responses[n].is_accepted()).collect();
     assert_eq!(rejected, [70]);
     assert_eq!(responses[70], Response::Rejected(Bytes::from_static(b"exists")));
-    assert_eq!(bench.query(b"count").expect("the ledger counts"), "99");
-    assert_eq!(bench.applied(), LogIndex::new(1));
+    assert_eq!(executor.query(b"count").expect("the ledger counts"), "99");
+    assert_eq!(executor.applied(), LogIndex::new(1));
 }
 
 /// Goal: BP-4. Method: an atomic unit whose last command collides, between two that succeed.
 #[test]
 fn an_atomic_unit_is_undone_as_one() {
-    let mut bench = bench();
+    let mut executor = executor();
     let units = [
         unit(false, &["add a"]),
         unit(true, &["add b", "add c", "add a", "add d"]),
         unit(true, &["add e"]),
     ];
-    let responses = bench.apply(&batch_entry(1, 10, &units)).expect("applied");
+    let responses = executor.apply(&batch_entry(1, 10, &units)).expect("applied");
     assert_eq!(accepted(&responses), [true, false, false, false, false, true]);
     let bodies: Vec<&[u8]> = responses[1..5].iter().map(|r| &r.body()[..]).collect();
     assert_eq!(bodies, [&b""[..], b"", b"exists", b""]);
-    assert_eq!(list(&bench), "a e", "the state is rolled back");
-    assert_eq!(bench.query(b"count").expect("the ledger counts"), "2", "and the derived count");
+    assert_eq!(list(&executor), "a e", "the state is rolled back");
+    assert_eq!(executor.query(b"count").expect("the ledger counts"), "2", "and the derived count");
 }
 
 #[test]
 fn no_ops_and_conf_entries_only_advance_the_index() {
-    let mut bench = bench();
+    let mut executor = executor();
     for index in 1..=1_000 {
         let kind = if index % 2 == 0 { EntryKind::Normal } else { EntryKind::ConfChange };
         let data: &[u8] = if kind == EntryKind::Normal { b"" } else { b"not a batch" };
-        assert_eq!(bench.apply(&entry(index, kind, data)).expect("applied"), []);
+        assert_eq!(executor.apply(&entry(index, kind, data)).expect("applied"), []);
     }
-    assert_eq!(bench.applied(), LogIndex::new(1_000));
-    assert_eq!(list(&bench), "");
+    assert_eq!(executor.applied(), LogIndex::new(1_000));
+    assert_eq!(list(&executor), "");
 }
 
 /// Goal: AP-3 across restarts. Method: feed proposers' clocks that fall, reopen the state, go on.
 #[test]
 fn time_never_falls_not_even_after_a_restart() {
-    let mut bench = bench();
+    let mut executor = executor();
     let mut times = Vec::new();
-    let times_of = |bench: &mut Executor, index: u64, time_ms: u64| {
-        let responses = bench.apply(&batch_entry(index, time_ms, &[unit(false, &["time"])]));
+    let times_of = |executor: &mut Executor, index: u64, time_ms: u64| {
+        let responses = executor.apply(&batch_entry(index, time_ms, &[unit(false, &["time"])]));
         responses.expect("applied")[0].body().clone()
     };
     for (index, time_ms) in [(1, 5_000), (2, 4_000), (3, 6_000)] {
-        times.push(times_of(&mut bench, index, time_ms));
+        times.push(times_of(&mut executor, index, time_ms));
     }
-    let mut bench = restarted(bench, Box::new(Ledger::default()));
-    bench.open().expect("reopened");
-    times.push(times_of(&mut bench, 4, 1_000));
+    let mut executor = restarted(executor, Box::new(Ledger::default()));
+    executor.open().expect("reopened");
+    times.push(times_of(&mut executor, 4, 1_000));
     assert_eq!(times, ["5000", "5000", "6000", "6000"]);
-    assert_eq!(list(&bench), "", "the machine does not see the runtime's key");
+    assert_eq!(list(&executor), "", "the machine does not see the runtime's key");
 }
 
 /// Reaches for the runtime's key.
@@ -135,22 +135,22 @@ impl StateMachine for Prying {
 
 #[test]
 fn the_runtimes_keys_are_out_of_reach() {
-    let mut bench = Executor::new(GROUP, Box::new(Prying), Box::new(FakeState::empty(GROUP)));
-    bench.open().expect("an empty state opens");
-    let responses = bench.apply(&batch_entry(1, 10, &[unit(false, &["pry"])]));
+    let mut executor = Executor::new(GROUP, Box::new(Prying), Box::new(FakeState::empty(GROUP)));
+    executor.open().expect("an empty state opens");
+    let responses = executor.apply(&batch_entry(1, 10, &[unit(false, &["pry"])]));
     assert_eq!(accepted(&responses.expect("applied")), [true]);
-    assert!(bench.state().get(TIME_KEY).expect("the runtime may").is_some());
+    assert!(executor.state().get(TIME_KEY).expect("the runtime may").is_some());
 }
 
 #[test]
 fn faults_do_not_advance() {
-    let mut bench = bench();
-    let garbage = bench.apply(&entry(1, EntryKind::Normal, b"garbage"));
+    let mut executor = executor();
+    let garbage = executor.apply(&entry(1, EntryKind::Normal, b"garbage"));
     assert!(matches!(garbage, Err(ApplyFault::Batch(_))));
-    assert_eq!(bench.applied(), LogIndex::ZERO);
-    let unknown = bench.apply(&batch_entry(1, 10, &[unit(false, &["dance"])]));
+    assert_eq!(executor.applied(), LogIndex::ZERO);
+    let unknown = executor.apply(&batch_entry(1, 10, &[unit(false, &["dance"])]));
     assert!(matches!(unknown, Err(ApplyFault::Machine(ApplyError::Decode { .. }))));
-    assert_eq!(bench.applied(), LogIndex::ZERO);
+    assert_eq!(executor.applied(), LogIndex::ZERO);
 }
 
 /// Takes any error for an absent row.
@@ -191,43 +191,43 @@ fn damage_is_no_machines_to_forgive() {
     let mut state = FakeState::empty(GROUP);
     state.put(b"good", Bytes::from_static(b"value")).expect("a map");
     state.damage(b"row");
-    let mut bench = Executor::new(GROUP, Box::new(Forgiving), Box::new(state));
-    bench.open().expect("it reads nothing of the machine's");
+    let mut executor = Executor::new(GROUP, Box::new(Forgiving), Box::new(state));
+    executor.open().expect("it reads nothing of the machine's");
     for (index, met) in [&b"row"[..], b"all"].into_iter().enumerate() {
-        let answer = bench.query(met);
+        let answer = executor.query(met);
         let is_named = |damage: &StorageError| damage.to_string().contains("damaged by the test");
         assert!(
             matches!(&answer, Err(QueryError::Damaged(damage)) if is_named(damage)),
             "{answer:?}"
         );
-        assert_eq!(bench.query(b"good").expect("it is whole"), "value");
+        assert_eq!(executor.query(b"good").expect("it is whole"), "value");
         let command = std::str::from_utf8(met).expect("text");
-        let applied = bench.apply(&batch_entry(1, index as u64, &[unit(false, &[command])]));
+        let applied = executor.apply(&batch_entry(1, index as u64, &[unit(false, &[command])]));
         assert!(
             matches!(&applied, Err(ApplyFault::Damaged(damage)) if is_named(damage)),
             "{applied:?}"
         );
-        assert_eq!(bench.applied(), LogIndex::ZERO);
+        assert_eq!(executor.applied(), LogIndex::ZERO);
     }
 }
 
-/// Goal: the same of the runtime's own row. Method: the time is damaged when the bench opens.
+/// Goal: the same of the runtime's own row. Method: the time is damaged when the executor opens.
 #[test]
 fn a_damaged_row_of_the_runtimes_faults_at_the_opening() {
     let mut state = FakeState::empty(GROUP);
     state.damage(TIME_KEY);
-    let mut bench = Executor::new(GROUP, Box::new(Ledger::default()), Box::new(state));
-    let opened = bench.open();
+    let mut executor = Executor::new(GROUP, Box::new(Ledger::default()), Box::new(state));
+    let opened = executor.open();
     assert!(matches!(opened, Err(ApplyFault::Damaged(_))), "{opened:?}");
 }
 
 #[test]
 #[should_panic(expected = "entry 2 after applied 0")]
 fn a_gap_is_never_applied() {
-    let _ = bench().apply(&entry(2, EntryKind::Normal, b""));
+    let _ = executor().apply(&entry(2, EntryKind::Normal, b""));
 }
 
-fn bench_over(engine: &Engine) -> Executor {
+fn executor_over(engine: &Engine) -> Executor {
     let machine = Box::new(EngineMachine::over(engine));
     Executor::new(GROUP, machine, Box::new(FakeState::empty(GROUP)))
 }
@@ -240,24 +240,24 @@ fn add(index: u64, name: &str) -> LogEntry {
 /// entries ahead of the runtime's state; a machine that applied either again would reject it.
 #[test]
 fn what_own_storage_has_is_not_applied_again() {
-    let mut bench = bench_over(&Engine::with(2, &["a", "b"]));
-    bench.open().expect("ahead of the state");
+    let mut executor = executor_over(&Engine::with(2, &["a", "b"]));
+    executor.open().expect("ahead of the state");
     for (index, name) in [(1, "a"), (2, "b")] {
-        assert_eq!(bench.apply(&add(index, name)).expect("passed over"), []);
+        assert_eq!(executor.apply(&add(index, name)).expect("passed over"), []);
     }
-    assert_eq!((bench.applied(), bench.must_persist()), (LogIndex::new(2), false));
-    let responses = bench.apply(&add(3, "c")).expect("applied");
+    assert_eq!((executor.applied(), executor.must_persist()), (LogIndex::new(2), false));
+    let responses = executor.apply(&add(3, "c")).expect("applied");
     assert_eq!(accepted(&responses), [true]);
-    assert_eq!(list(&bench), "a b c");
-    assert!(bench.must_persist());
+    assert_eq!(list(&executor), "a b c");
+    assert!(executor.must_persist());
 }
 
 #[test]
 fn the_time_that_a_machine_sees_counts_what_was_passed_over() {
-    let mut bench = bench_over(&Engine::with(1, &["a"]));
-    bench.open().expect("ahead of the state");
-    bench.apply(&batch_entry(1, 9_000, &[unit(false, &["add a"])])).expect("passed over");
-    let seen = bench.apply(&batch_entry(2, 1_000, &[unit(false, &["time"])])).expect("applied");
+    let mut executor = executor_over(&Engine::with(1, &["a"]));
+    executor.open().expect("ahead of the state");
+    executor.apply(&batch_entry(1, 9_000, &[unit(false, &["add a"])])).expect("passed over");
+    let seen = executor.apply(&batch_entry(2, 1_000, &[unit(false, &["time"])])).expect("applied");
     assert_eq!(seen[0].body(), "9000");
 }
 
@@ -266,10 +266,10 @@ fn the_time_that_a_machine_sees_counts_what_was_passed_over() {
 #[test]
 fn own_storage_that_lost_entries_faults_its_group() {
     let engine = Engine::default();
-    let mut bench = bench_over(&engine);
-    bench.open().expect("both are empty");
-    bench.apply(&add(1, "a")).expect("applied");
-    let lost = restarted(bench, Box::new(EngineMachine::over(&engine))).open();
+    let mut executor = executor_over(&engine);
+    executor.open().expect("both are empty");
+    executor.apply(&add(1, "a")).expect("applied");
+    let lost = restarted(executor, Box::new(EngineMachine::over(&engine))).open();
     let (durable, applied) = (LogIndex::ZERO, LogIndex::new(1));
     assert!(
         matches!(lost, Err(ApplyFault::OwnStorageBehind { durable: d, applied: a })
@@ -281,43 +281,43 @@ fn own_storage_that_lost_entries_faults_its_group() {
 #[test]
 fn own_storage_is_persisted_up_to_the_applied_index_and_only_when_behind() {
     let engine = Engine::default();
-    let mut bench = bench_over(&engine);
-    bench.open().expect("both are empty");
-    bench.persist().expect("nothing to do");
-    bench.apply(&add(1, "a")).expect("applied");
-    bench.apply(&entry(2, EntryKind::ConfChange, b"")).expect("applied");
-    bench.persist().expect("an engine persists");
-    bench.persist().expect("nothing to do");
+    let mut executor = executor_over(&engine);
+    executor.open().expect("both are empty");
+    executor.persist().expect("nothing to do");
+    executor.apply(&add(1, "a")).expect("applied");
+    executor.apply(&entry(2, EntryKind::ConfChange, b"")).expect("applied");
+    executor.persist().expect("an engine persists");
+    executor.persist().expect("nothing to do");
     assert_eq!(engine.persists(), [LogIndex::new(2)]);
-    assert!(!bench.must_persist());
+    assert!(!executor.must_persist());
     engine.fail();
-    bench.apply(&add(3, "b")).expect("applied");
-    assert!(matches!(bench.persist(), Err(ApplyFault::Persist(ApplyError::OwnStorage { .. }))));
-    assert!(bench.must_persist(), "what failed is not taken for durable");
+    executor.apply(&add(3, "b")).expect("applied");
+    assert!(matches!(executor.persist(), Err(ApplyFault::Persist(ApplyError::OwnStorage { .. }))));
+    assert!(executor.must_persist(), "what failed is not taken for durable");
 }
 
 #[test]
 fn an_atomic_unit_is_undone_in_own_storage_and_no_other() {
-    let mut bench = bench_over(&Engine::default());
-    bench.open().expect("both are empty");
+    let mut executor = executor_over(&Engine::default());
+    executor.open().expect("both are empty");
     let units = [
         unit(false, &["add a"]),
         unit(true, &["add b", "add a"]),
         unit(true, &["add c", "add d"]),
         unit(false, &["add a"]),
     ];
-    let responses = bench.apply(&batch_entry(1, 10, &units)).expect("applied");
+    let responses = executor.apply(&batch_entry(1, 10, &units)).expect("applied");
     assert_eq!(accepted(&responses), [true, false, false, true, true, false]);
-    assert_eq!(list(&bench), "a c d");
+    assert_eq!(list(&executor), "a c d");
 }
 
 /// Goal: nothing is kept where it would not be replayed. Method: a machine with storage of its own
 /// writes to the runtime's state.
 #[test]
 fn a_machine_with_own_storage_cannot_write_to_the_state() {
-    let mut bench = bench_over(&Engine::default());
-    bench.open().expect("both are empty");
-    let refused = bench.apply(&batch_entry(1, 10, &[unit(false, &["put"])]));
+    let mut executor = executor_over(&Engine::default());
+    executor.open().expect("both are empty");
+    let refused = executor.apply(&batch_entry(1, 10, &[unit(false, &["put"])]));
     let refused = refused.expect_err("the state is read-only");
     assert!(
         matches!(refused, ApplyFault::Machine(ApplyError::State(StateError::OwnStorage))),

@@ -350,7 +350,7 @@ fn queries_wait_for_their_index() {
 /// Goal: what this node acknowledges can be read here. Method: answers from another node's leader,
 /// before and after this replica has applied their entries.
 #[test]
-fn an_answer_from_elsewhere_waits_for_its_index() {
+fn a_remote_answer_waits_for_its_index() {
     paused(async {
         let mut rig = Rig::start();
         rig.apply(adds(1..=2)).await;
@@ -369,7 +369,7 @@ fn an_answer_from_elsewhere_waits_for_its_index() {
 /// Goal: a committed proposal is never an error, and never waits for ever. Method: a replica that stays
 /// behind, one whose machine fails, one that is ended, and more answers than may wait.
 #[test]
-fn an_answer_from_elsewhere_is_ok_whatever_becomes_of_this_replica() {
+fn a_remote_answer_is_ok_whatever_becomes_of_this_replica() {
     paused(async {
         let rig = Rig::start();
         let began = rig.clock.now();

@@ -11,7 +11,7 @@
 //! Promise: entries are applied in index order, each once per state. Conf entries and no-ops advance
 //! the index and never reach the machine (AP-6). A fault leaves the applied index behind, and the
 //! executor must then be dropped: its buffer may hold half an entry. A damaged row that a machine meets
-//! ends what met it, whatever the machine makes of the error (ST-7): nothing is answered that may rest
+//! ends what met it, whatever the machine makes of the error (ST-7): nothing is answered that may depend
 //! on it.
 //!
 //! The time that a machine sees never falls (AP-3): the last one is part of the state, under a key

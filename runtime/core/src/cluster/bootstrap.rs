@@ -235,7 +235,7 @@ pub struct Bootstrap {
     data: u64,
     listed: BTreeSet<NodeId>,
     agreement: Agreement,
-    wishes: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    desired: BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// What each connected node said last.
     peers: BTreeMap<NodeId, BootstrapStatus>,
     /// Members of an existing cluster that the configuration does not list.
@@ -252,8 +252,8 @@ impl Bootstrap {
         agreement: Agreement,
     ) -> Self {
         let listed = listed.into_iter().chain([node]).collect();
-        let (wishes, peers, members) = Default::default();
-        Self { node, data, listed, agreement, wishes, peers, members, revision: 0 }
+        let (desired, peers, members) = Default::default();
+        Self { node, data, listed, agreement, desired, peers, members, revision: 0 }
     }
 
     /// What this node tells the others; `stored` are its groups.
@@ -262,7 +262,7 @@ impl Bootstrap {
             data: self.data,
             listed: self.listed.clone(),
             agreement: self.agreement.clone(),
-            has_wishes: !self.wishes.is_empty(),
+            has_wishes: !self.desired.is_empty(),
             stored,
             revision: self.revision,
         }
@@ -305,7 +305,7 @@ impl Bootstrap {
 
     /// A group is to be bootstrapped with members on `nodes`.
     pub fn desire_group(&mut self, group: GroupId, nodes: BTreeSet<NodeId>) {
-        self.wishes.insert(group, nodes);
+        self.desired.insert(group, nodes);
         self.revision += 1;
     }
 
@@ -361,7 +361,7 @@ impl Bootstrap {
         if !self.members.is_empty() {
             return Step::Wait(self.joins(contact));
         }
-        if self.wishes.is_empty() && !self.peers.values().any(|peer| peer.has_wishes) {
+        if self.desired.is_empty() && !self.peers.values().any(|peer| peer.has_wishes) {
             return Step::Idle;
         }
         let without = self.left_out(contact);
@@ -393,7 +393,7 @@ impl Bootstrap {
         let undecided = asked.iter().filter(is_undecided);
         let undecided: Vec<_> =
             undecided.map(|node| WaitsFor { node: *node, reason: WaitReason::Undecided }).collect();
-        match (undecided.is_empty(), self.wishes.is_empty()) {
+        match (undecided.is_empty(), self.desired.is_empty()) {
             (false, _) => Step::Wait(undecided),
             (true, true) => Step::Idle,
             (true, false) => Step::Found(agreement, groups),
@@ -407,7 +407,7 @@ impl Bootstrap {
             !peer.is_blank() && peer.agreement.founders.get(&self.node) == Some(&self.data)
         };
         let agreement = &self.peers.values().find(is_fellow)?.agreement;
-        if self.wishes.is_empty() {
+        if self.desired.is_empty() {
             return Some(Step::Idle);
         }
         let unlisted = agreement.founders.keys().filter(|node| !self.listed.contains(node));
@@ -473,7 +473,7 @@ impl Bootstrap {
         without: &BTreeSet<NodeId>,
     ) -> Result<BTreeMap<GroupId, BTreeSet<NodeId>>, Vec<WaitsFor>> {
         let (mut groups, mut others) = (BTreeMap::new(), BTreeMap::new());
-        for (group, desired) in &self.wishes {
+        for (group, desired) in &self.desired {
             let mut continued: Option<&BTreeSet<NodeId>> = None;
             for (node, peer) in &self.peers {
                 let Some(stored) = peer.stored.get(group) else { continue };

@@ -122,7 +122,7 @@ impl NodeSupport {
         self.stall = stall;
     }
 
-    /// The nodes to exchange heartbeats with. Who is gone is forgotten.
+    /// The nodes to exchange heartbeats with. Others are forgotten.
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>) {
         let mut before = std::mem::take(&mut self.peers);
         self.peers = peers
@@ -262,12 +262,12 @@ mod tests {
         Moment::new(Duration::from_millis(ms))
     }
 
-    fn node(peer: NodeId, life: NodeIncarnation) -> NodeSupport {
-        node_with(1, peer, life)
+    fn node(peer: NodeId, incarnation: NodeIncarnation) -> NodeSupport {
+        node_with(1, peer, incarnation)
     }
 
-    fn node_with(data: u64, peer: NodeId, life: NodeIncarnation) -> NodeSupport {
-        let mut support = NodeSupport::new(data, life, TIMEOUT, at(0));
+    fn node_with(data: u64, peer: NodeId, incarnation: NodeIncarnation) -> NodeSupport {
+        let mut support = NodeSupport::new(data, incarnation, TIMEOUT, at(0));
         support.set_peers([peer]);
         support
     }
@@ -360,7 +360,7 @@ mod tests {
         b.on_heartbeat(A, &heartbeat, at(210));
         assert_eq!(b.supports(A, at(210)), None);
         b.on_heartbeat(A, &late, at(211));
-        assert_eq!(b.supports(A, at(211)), None, "a late beat revives nothing");
+        assert_eq!(b.supports(A, at(211)), None, "a late heartbeat revives nothing");
     }
 
     #[test]
@@ -374,7 +374,7 @@ mod tests {
         exchange(&mut again, &mut b, 100);
         assert!(!is_new(&mut again, 110));
         assert_eq!(b.live_nodes(at(110)).restarts, 2);
-        assert!(!is_new(&mut node(B, 1), 0), "there was no earlier life");
+        assert!(!is_new(&mut node(B, 1), 0), "there was no earlier incarnation");
     }
 
     #[test]
@@ -383,8 +383,8 @@ mod tests {
         exchange(&mut a, &mut b, 100);
         let epoch = |life| Epoch { life, number: 0 };
         let nodes = |node, epoch| BTreeMap::from([(node, epoch)]);
-        let near = a.live_nodes(at(110));
-        assert_eq!((near.supported, near.supporting), (nodes(B, epoch(1)), nodes(B, epoch(7))));
+        let live = a.live_nodes(at(110));
+        assert_eq!((live.supported, live.supporting), (nodes(B, epoch(1)), nodes(B, epoch(7))));
         assert_eq!(
             a.live_nodes(at(950)).supporting,
             BTreeMap::new(),
@@ -392,8 +392,8 @@ mod tests {
         );
         let mut replaced = node_with(2, B, 1);
         b.on_heartbeat(A, &replaced.heartbeat(B, at(110), true), at(110));
-        let near = b.live_nodes(at(110));
-        assert_eq!((near.supported, near.supporting), Default::default());
+        let live = b.live_nodes(at(110));
+        assert_eq!((live.supported, live.supporting), Default::default());
         exchange(&mut replaced, &mut b, 120);
         let again = b.live_nodes(at(130)).supported;
         assert_eq!(again, nodes(A, Epoch { life: 7, number: 1 }), "no epoch comes twice");
@@ -409,20 +409,20 @@ mod tests {
         ) {
             // The clock of the node that counts, in tenths of the true one.
             let on_a = |ms: u64| at(ms * if fast { 11 } else { 9 } / 10);
-            let (mut a, mut b, mut lives) = (node(B, 1), node(A, 1), (1, 1));
+            let (mut a, mut b, mut incarnations) = (node(B, 1), node(A, 1), (1, 1));
             let (mut now, mut began, mut under_way) = (0, (0, 0), Vec::new());
             for (wait, what, delay) in steps {
                 now += wait;
                 match what {
                     0 => {
-                        lives.0 += 1;
+                        incarnations.0 += 1;
                         began.0 = now;
-                        a = node(B, lives.0);
+                        a = node(B, incarnations.0);
                     }
                     1 => {
-                        lives.1 += 1;
+                        incarnations.1 += 1;
                         began.1 = now;
-                        b = node(A, lives.1);
+                        b = node(A, incarnations.1);
                     }
                     2..=4 => under_way.push((now + delay, true, a.heartbeat(B, on_a(now - began.0), true))),
                     _ => under_way.push((now + delay, false, b.heartbeat(A, at(now - began.1), true))),
@@ -439,7 +439,7 @@ mod tests {
                 });
                 let counted = a.is_supported_by(B, on_a(now - began.0));
                 // An earlier incarnation's promise is kept by not voting.
-                if let Some(epoch) = counted.filter(|epoch| epoch.life == lives.1) {
+                if let Some(epoch) = counted.filter(|epoch| epoch.life == incarnations.1) {
                     prop_assert_eq!(b.supports(A, at(now - began.1)), Some(epoch));
                 }
             }

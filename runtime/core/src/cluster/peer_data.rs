@@ -151,7 +151,9 @@ pub enum ForeignData {
         shown: u64,
     },
     /// The directory was open later than this: it is an old copy, or a second one.
-    #[error("the peer was in life {known} of its data and now shows another life {shown}")]
+    #[error(
+        "the peer was in incarnation {known} of its data and now shows another incarnation {shown}"
+    )]
     Older {
         /// The last incarnation seen.
         known: u64,
@@ -281,7 +283,7 @@ mod tests {
         let refused = |shown: DataMark| shown.follows(mark(7, 3, 100)).expect_err("foreign");
         let replaced = "the peer had data 0000000000000007 and now has 00000000000000ff";
         assert_eq!(refused(mark(255, 3, 100)).to_string(), replaced);
-        let older = "the peer was in life 3 of its data and now shows another life 2";
+        let older = "the peer was in incarnation 3 of its data and now shows another incarnation 2";
         assert_eq!(refused(mark(7, 2, 100)).to_string(), older);
     }
 

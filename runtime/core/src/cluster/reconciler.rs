@@ -6,11 +6,11 @@
 //!                                └→ for a group that is led here: change its members, transfer leadership
 //! ```
 //!
-//! A pure function: whatever was lost, refused or half done is found again at the next reconcile.
+//! A pure function: whatever was lost, refused or half done is found again in the next pass.
 //!
 //! Promise: a replica is created empty only while the registry says that it is one of a new group's first;
 //! it is deleted only once the registry says that it is retired. Both hold if the registry's state was read
-//! linearizably since the process started, never goes back, and the steps of one reconcile are carried out or
+//! linearizably since the process started, never goes back, and the steps of one pass are carried out or
 //! dropped before the next one.
 //! Not here: who votes, which the group's own log decides; the order of a change within Raft.
 

@@ -192,7 +192,7 @@ pub(crate) struct OpenChange {
 /// A change of the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// The first one: the nodes that agreed to the bootstrapping node, with their addresses and data directories.
+    /// The first one: the nodes that consented to the bootstrap, with their addresses and data directories.
     Found {
         /// The node that has the registry's first replica.
         founder: NodeId,
@@ -246,7 +246,7 @@ pub enum Command {
         /// Where it is to be.
         placement: Placement,
     },
-    /// A group is to be elsewhere.
+    /// A group is to move to other nodes.
     MoveGroup {
         /// The group.
         group: GroupId,
@@ -589,7 +589,7 @@ impl Registry {
 
     fn carry_out(&mut self, command: Command) -> Result<Accepted, Refusal> {
         match command {
-            Command::Found { founder, nodes } => self.found(founder, nodes)?,
+            Command::Found { founder, nodes } => self.bootstrap(founder, nodes)?,
             Command::AddNode { node, address } => self.add_node(node, address)?,
             Command::JoinNode { node, data, replaces } => self.join_node(node, data, replaces)?,
             Command::DrainNode { node, is_draining } => self.drain_node(node, is_draining)?,
@@ -628,16 +628,16 @@ impl Registry {
         Ok(Accepted::default())
     }
 
-    fn found(&mut self, founder: NodeId, nodes: BTreeMap<NodeId, String>) -> Result<(), Refusal> {
-        if !nodes.contains_key(&founder) {
-            return Err(Refusal::UnknownNode(founder));
+    fn bootstrap(&mut self, first: NodeId, nodes: BTreeMap<NodeId, String>) -> Result<(), Refusal> {
+        if !nodes.contains_key(&first) {
+            return Err(Refusal::UnknownNode(first));
         }
         (self.next_group, self.next_replica) = (FIRST_GROUP, FIRST_REPLICA.next());
         let generation = self.revision + 1;
         let record = |address| NodeRecord { address, generation, ..NodeRecord::default() };
         self.nodes = nodes.into_iter().map(|(node, address)| (node, record(address))).collect();
         let state = ReplicaState::Wished;
-        let replica = ReplicaRecord { node: founder, data: 0, state, donor: None };
+        let replica = ReplicaRecord { node: first, data: 0, state, donor: None };
         let registry = GroupRecord {
             name: REGISTRY_NAME.to_owned(),
             placement: Placement::Everywhere,

@@ -86,7 +86,7 @@ pub struct RestoredLog {
     pub entries: Vec<LogEntry>,
 }
 
-/// Figures of one durable commit, for metrics.
+/// Metrics of one durable commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CommitStats {
     /// Bytes written to the journal.
@@ -149,7 +149,7 @@ pub trait LogStore: Send {
     /// A reader for other threads.
     fn reader(&self) -> Arc<dyn LogReader>;
 
-    /// Figures for metrics; none, unless overridden.
+    /// The store's metrics; none, unless overridden.
     fn stats(&self) -> LogStats {
         LogStats::default()
     }

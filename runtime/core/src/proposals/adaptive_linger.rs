@@ -27,7 +27,7 @@ const BATCH_TARGET_BEHIND: usize = BATCH_TARGET / 4;
 /// The wait in configured lingers, up to [`LINGER_MAX`]: without a linger there is none.
 const LINGERS: u32 = 8;
 const LINGER_MAX: Duration = Duration::from_millis(8);
-/// The rate is looked at after each span of at least this.
+/// The rate is sampled after each span of at least this.
 const SPAN_MIN: Duration = Duration::from_millis(10);
 /// A wait was for nobody if no command came in the last part of it, this being the divisor.
 const LAST_PART: u32 = 4;
@@ -101,7 +101,7 @@ mod tests {
     use crate::proposals::batch_config::BatchConfig;
     use crate::proposals::propose_batcher::{BatcherStats, ProposeBatcher};
 
-    /// Between two looks at the batcher.
+    /// Between two polls of the batcher.
     const STEP: Duration = Duration::from_micros(50);
     /// From a batch's cut to its callers' answers.
     const COMMIT: Duration = Duration::from_micros(400);

@@ -140,7 +140,7 @@ fn in_range(
 mod tests {
     use super::*;
 
-    /// Goal: the presets are what BP-22 says and are themselves valid. Method: compare the figures.
+    /// Goal: the presets are what BP-22 says and are themselves valid. Method: compare the values.
     #[test]
     fn presets_are_valid() {
         let presets = [

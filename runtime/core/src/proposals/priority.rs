@@ -213,9 +213,9 @@ mod tests {
     }
 
     /// Whose waiters are the units' priorities.
-    struct Bench(ProposeBatcher<Priority>);
+    struct Fixture(ProposeBatcher<Priority>);
 
-    impl Bench {
+    impl Fixture {
         fn new(config: BatchConfig) -> Self {
             Self(ProposeBatcher::new(config).expect("valid"))
         }
@@ -235,37 +235,37 @@ mod tests {
 
     #[test]
     fn the_highest_goes_first_and_waits_for_nobody() {
-        let mut bench = Bench::new(BatchConfig::default());
-        bench.push(at(0), Priority::Normal);
-        assert_eq!(bench.cut(at(0)), Some((Priority::Normal, 1)));
+        let mut fixture = Fixture::new(BatchConfig::default());
+        fixture.push(at(0), Priority::Normal);
+        assert_eq!(fixture.cut(at(0)), Some((Priority::Normal, 1)));
         for priority in [Priority::Low, Priority::Low, Priority::Normal, Priority::High] {
-            bench.push(at(0), priority);
+            fixture.push(at(0), priority);
         }
-        assert_eq!(bench.cut(at(0)), Some((Priority::High, 1)));
-        assert_eq!(bench.cut(at(0)), None, "the others wait for company");
-        assert_eq!(bench.cut(at(1)), Some((Priority::Normal, 1)));
-        assert_eq!(bench.cut(at(1)), Some((Priority::Low, 2)));
+        assert_eq!(fixture.cut(at(0)), Some((Priority::High, 1)));
+        assert_eq!(fixture.cut(at(0)), None, "the others wait for company");
+        assert_eq!(fixture.cut(at(1)), Some((Priority::Normal, 1)));
+        assert_eq!(fixture.cut(at(1)), Some((Priority::Low, 2)));
     }
 
     /// Goal: a command that waits alone has its turn in a congested group, where only full batches are cut. Method: one
     /// batch is decided every 2 s, and from turn 10 on three are in flight, so that each takes 6 s of a deadline of 10.
     #[test]
     fn a_single_unit_is_not_passed_over_for_ever_either() {
-        let mut bench = Bench::new(BatchConfig { commands_max: 2, ..BatchConfig::default() });
+        let mut fixture = Fixture::new(BatchConfig { commands_max: 2, ..BatchConfig::default() });
         let mut cut_in = |turn: u64| {
             let now = at(2_000 * turn);
             if turn > 0 {
-                bench.0.on_decided(now);
+                fixture.0.on_decided(now);
             }
             if turn == 15 {
-                bench.push(now, Priority::Low);
+                fixture.push(now, Priority::Low);
             }
             let deadline = Some(now.after(Duration::from_secs(10)));
             let cut = |_| {
                 let unit = Unit { atomic: false, commands: vec![Bytes::new(); 2] };
                 let normal = Priority::Normal;
-                bench.0.push_with(normal, now, unit, deadline, normal).expect("in time");
-                bench.cut(now).expect("there is credit").0
+                fixture.0.push_with(normal, now, unit, deadline, normal).expect("in time");
+                fixture.cut(now).expect("there is credit").0
             };
             (0..if turn == 10 { 3 } else { 1 }).map(cut).any(|priority| priority == Priority::Low)
         };
@@ -275,15 +275,15 @@ mod tests {
     /// Goal: low priority still gets 5 % (BP-8). Method: the others never run dry.
     #[test]
     fn nobody_is_passed_over_for_ever() {
-        let mut bench = Bench::new(BatchConfig { commands_max: 1, ..BatchConfig::default() });
+        let mut fixture = Fixture::new(BatchConfig { commands_max: 1, ..BatchConfig::default() });
         let mut cuts = [0; Priority::ALL.len()];
         for millis in 0..1_700 {
             for priority in Priority::ALL {
-                bench.push(at(millis), priority);
+                fixture.push(at(millis), priority);
             }
-            let (priority, _) = bench.cut(at(millis)).expect("all of them wait");
+            let (priority, _) = fixture.cut(at(millis)).expect("all of them wait");
             cuts[priority as usize] += 1;
-            bench.0.on_decided(at(millis));
+            fixture.0.on_decided(at(millis));
         }
         assert!(cuts[1] >= 100 && cuts[2] >= 100, "{cuts:?}");
         assert!(cuts[0] >= 1_400, "{cuts:?}");
@@ -291,27 +291,27 @@ mod tests {
 
     #[test]
     fn bulk_work_leaves_room_while_others_are_active() {
-        let mut bench = Bench::new(BatchConfig { commands_max: 1, ..BatchConfig::default() });
-        bench.push(at(0), Priority::High);
-        assert_eq!(bench.cut(at(0)), Some((Priority::High, 1)));
-        (0..10).for_each(|_| bench.push(at(0), Priority::Low));
-        assert_eq!(bench.cut(at(0)), Some((Priority::Low, 1)));
-        assert_eq!(bench.cut(at(999)), None, "one is in flight");
-        bench.push(at(999), Priority::High);
-        assert_eq!(bench.cut(at(999)), Some((Priority::High, 1)));
-        assert_eq!(bench.cut(at(1_999)), Some((Priority::Low, 1)), "the others have gone");
-        assert_eq!(bench.cut(at(1_999)), Some((Priority::Low, 1)));
+        let mut fixture = Fixture::new(BatchConfig { commands_max: 1, ..BatchConfig::default() });
+        fixture.push(at(0), Priority::High);
+        assert_eq!(fixture.cut(at(0)), Some((Priority::High, 1)));
+        (0..10).for_each(|_| fixture.push(at(0), Priority::Low));
+        assert_eq!(fixture.cut(at(0)), Some((Priority::Low, 1)));
+        assert_eq!(fixture.cut(at(999)), None, "one is in flight");
+        fixture.push(at(999), Priority::High);
+        assert_eq!(fixture.cut(at(999)), Some((Priority::High, 1)));
+        assert_eq!(fixture.cut(at(1_999)), Some((Priority::Low, 1)), "the others have gone");
+        assert_eq!(fixture.cut(at(1_999)), Some((Priority::Low, 1)));
     }
 
     #[test]
     fn a_full_line_of_bulk_work_refuses_nobody_else() {
-        let mut bench = Bench::new(BatchConfig::tiny());
-        (0..8).for_each(|_| bench.push(at(0), Priority::Low));
+        let mut fixture = Fixture::new(BatchConfig::tiny());
+        (0..8).for_each(|_| fixture.push(at(0), Priority::Low));
         let unit = || Unit { atomic: false, commands: vec![Bytes::new()] };
-        let low = bench.0.push_with(Priority::Low, at(0), unit(), None, Priority::Low);
+        let low = fixture.0.push_with(Priority::Low, at(0), unit(), None, Priority::Low);
         assert!(low.is_err());
-        (0..8).for_each(|_| bench.push(at(0), Priority::Normal));
-        bench.push(at(0), Priority::High);
-        assert_eq!(bench.0.stats().pending_commands, 17);
+        (0..8).for_each(|_| fixture.push(at(0), Priority::Normal));
+        fixture.push(at(0), Priority::High);
+        assert_eq!(fixture.0.stats().pending_commands, 17);
     }
 }

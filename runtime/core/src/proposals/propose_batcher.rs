@@ -22,7 +22,7 @@
 //! `Cut`, from `expire`, or from `fail_all` and `stop` (BP-9). A unit whose deadline has passed is
 //! never cut (BP-10). A unit is never split over two entries, and never larger than an entry (BP-16).
 //!
-//! Cost: constant per unit. Each unit's own deadline is looked at when it is cut; the whole queue is
+//! Cost: constant per unit. Each unit's own deadline is checked when it is cut; the whole queue is
 //! scanned for late ones only when its earliest deadline has passed, and then at most once per
 //! [`SWEEP_INTERVAL`], which is how late a queued waiter may hear of its deadline.
 //!
@@ -244,7 +244,7 @@ impl<W> ProposeBatcher<W> {
         &self.config
     }
 
-    /// A copy of the figures.
+    /// A copy of the metrics.
     pub fn stats(&self) -> BatcherStats {
         let mut stats = BatcherStats { in_flight: self.in_flight.len(), ..self.stats };
         for line in self.lines.iter() {
@@ -330,7 +330,7 @@ impl<W> ProposeBatcher<W> {
             let oldest = self.lines.of(priority).front()?.pushed;
             match self.due(priority, now) {
                 Some(_) => Some(now),
-                None if self.is_patient(priority) => {
+                None if self.ignores_linger(priority) => {
                     self.credit_from(priority).filter(|at| *at > now)
                 }
                 None => {
@@ -455,7 +455,7 @@ impl<W> ProposeBatcher<W> {
     }
 
     /// Whether what is under way keeps the group busy for long: no batch is cut because it lingered.
-    fn is_patient(&self, priority: Priority) -> bool {
+    fn ignores_linger(&self, priority: Priority) -> bool {
         let has_to_wait = priority != Priority::High && !self.lines.of(priority).was_passed_over();
         has_to_wait && self.admission.is_congested() && self.in_flight.len() > 1
     }
@@ -503,7 +503,7 @@ impl<W> ProposeBatcher<W> {
             return Some(FlushReason::Idle);
         }
         let lingered = now.since(oldest) >= linger;
-        (lingered && !self.is_patient(priority)).then_some(FlushReason::Linger)
+        (lingered && !self.ignores_linger(priority)).then_some(FlushReason::Linger)
     }
 
     /// Takes units of one priority for one batch, with their waiters: the first, and more while they fit.

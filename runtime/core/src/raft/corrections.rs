@@ -6,7 +6,7 @@
 //! | `raft.rs:1214` | panics if a sole voter wins before its log is durable | [`would_win_unpersisted`] |
 //! | `raft.rs:1333` | refuses votes for as long as it knows a leader, even one that campaigns again | [`forget_leader`] |
 //! | `raft.rs:352` | starts without a leader, so a rebuilt follower would vote during its leader's lease | `Replica::resume` in `replica/stickiness.rs` sets `leader_id` |
-//! | `raft.rs:1100` | looks once per election timeout who has answered, so that two may pass | [`step_down`] |
+//! | `raft.rs:1100` | checks once per election timeout who has answered, so that two may pass | [`step_down`] |
 //! | `raft.rs:2674` | goes on leading without a vote, and panics at its next commit | [`step_down`] |
 //! | `raft.rs:962` | leaves a joint configuration without telling the followers | [`applied`] |
 //! | `raft_log.rs:126` | takes term 0 for that of an entry beyond the log | [`learn_commit`] |

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_looked_at_when_half_and_all_of_the_timeout_have_passed() {
+    fn it_is_checked_when_half_and_all_of_the_timeout_have_passed() {
         let mut stall = DiskStall::default();
         assert_eq!(stall.due(0, 5), None);
         stall.waits(10);

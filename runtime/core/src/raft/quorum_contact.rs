@@ -1,7 +1,7 @@
 //! Quorum contact: when a leader last heard each voter of its term, and whether that is too long ago.
 //!
-//! Promise: a leader that hears no quorum knows it after one election timeout. raft-rs looks once per
-//! election timeout at who answered since it last looked, which takes up to two of them; meanwhile a leader
+//! Promise: a leader that hears no quorum knows it after one election timeout. raft-rs checks once per
+//! election timeout who answered since its last check, which takes up to two of them; meanwhile a leader
 //! that is heard but hears nobody keeps everyone else from campaigning. Not here: stepping down (`replica/fitness.rs`).
 
 use std::collections::BTreeMap;

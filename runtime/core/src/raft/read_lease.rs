@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn who_transfers_leadership_has_none_until_the_next_term() {
+    fn a_leader_that_begins_a_transfer_has_no_lease_until_the_next_term() {
         let mut lease = lease();
         confirm(&mut lease, 3, 100);
         lease.begin_transfer(3);

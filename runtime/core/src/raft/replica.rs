@@ -115,7 +115,7 @@ pub struct Replica<W, R> {
     promised: ReadyNumber,
     announced: LogIndex,
     saved_hard_state: HardState,
-    strangers: VecDeque<Member>,
+    unknown_peers: VecDeque<Member>,
     /// Since which tick the leader keeps no entries up to an index that is not known to be committed here.
     gap: Option<(u64, LogIndex)>,
     doubt: Option<staleness::Doubt>,
@@ -124,7 +124,7 @@ pub struct Replica<W, R> {
 }
 
 /// Most senders outside the configuration whose nodes are remembered.
-const STRANGERS_MAX: usize = 8;
+const UNKNOWN_PEERS_MAX: usize = 8;
 /// Bytes that stay in memory of entries that are applied here and that every member has. Only a new member needs them.
 const REPLICATED_BYTES_MAX: usize = 1 << 10;
 
@@ -187,7 +187,7 @@ impl<W, R> Replica<W, R> {
             promised: ReadyNumber::default(),
             announced: LogIndex::ZERO,
             saved_hard_state: restored.hard_state,
-            strangers: VecDeque::new(),
+            unknown_peers: VecDeque::new(),
             gap: None,
             doubt: None,
             seen: (Role::Follower, restored.hard_state.term, None),
@@ -326,16 +326,17 @@ impl<W, R> Replica<W, R> {
         if self.configuration.node_of(sender.replica).is_some() {
             return;
         }
-        self.strangers.retain(|known| known.replica != sender.replica);
-        self.strangers.push_back(sender);
-        if self.strangers.len() > STRANGERS_MAX {
-            self.strangers.pop_front();
+        self.unknown_peers.retain(|known| known.replica != sender.replica);
+        self.unknown_peers.push_back(sender);
+        if self.unknown_peers.len() > UNKNOWN_PEERS_MAX {
+            self.unknown_peers.pop_front();
         }
     }
 
     fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
-        let stranger = || self.strangers.iter().find(|s| s.replica == replica).map(|s| s.node);
-        self.configuration.node_of(replica).or_else(stranger)
+        let unknown_peer =
+            || self.unknown_peers.iter().find(|s| s.replica == replica).map(|s| s.node);
+        self.configuration.node_of(replica).or_else(unknown_peer)
     }
 
     /// Every append up to `number` is durable.

@@ -104,7 +104,7 @@ pub struct OutboxStats {
     pub heartbeats_merged: u64,
 }
 
-/// Figures of one lane. Counters only grow.
+/// Metrics of one lane. Counters only grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LaneStats {
     /// Envelopes waiting.
@@ -283,7 +283,7 @@ impl Outbox {
         destinations
     }
 
-    /// A copy of the figures.
+    /// A copy of the metrics.
     pub fn stats(&self) -> OutboxStats {
         OutboxStats {
             lanes: Lane::ALL.map(|lane| self.lanes[lane as usize].stats),

@@ -520,7 +520,7 @@ fn a_frame_is_cut_between_envelopes_or_refused() {
 }
 
 #[test]
-fn a_frame_of_exactly_the_limit_is_looked_at() {
+fn a_frame_of_exactly_the_limit_is_checked() {
     let error = decode_frame(Bytes::from(vec![0; FRAME_BYTES_MAX]), HERE);
     assert!(matches!(error, Err(WireError::Decode(_))), "{error:?}");
 }
@@ -545,7 +545,7 @@ fn what_an_envelope_is_for_is_read_last() {
 }
 
 #[test]
-fn the_second_of_two_units_is_looked_at_too() {
+fn the_second_of_two_units_is_checked_too() {
     let error = refused_forward(|f| f.units[1].commands[0] = vec![0; COMMAND_BYTES_MAX + 1].into());
     assert_eq!(error, beyond("command length", COMMAND_BYTES_MAX as u64));
     let mut largest = forward_to_proto(forward());

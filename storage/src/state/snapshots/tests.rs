@@ -118,11 +118,11 @@ fn apply<T: TableStore>(
 
 /// What a sender reads is what is durable.
 fn check_reads<T: TableStore>(store: &TableStateStore<T>, rows: &Rows, applied: u64) {
-    let copies = store.copies();
-    assert_eq!(copies.applied(GROUP).unwrap().0, LogIndex::new(applied));
+    let snapshots = store.copies();
+    assert_eq!(snapshots.applied(GROUP).unwrap().0, LogIndex::new(applied));
     let (mut read, mut after, mut is_end) = (Rows::new(), Bytes::new(), false);
     while !is_end {
-        let (piece, was_last) = copies.rows_after(GROUP, &after, 10).unwrap();
+        let (piece, was_last) = snapshots.rows_after(GROUP, &after, 10).unwrap();
         assert!(was_last || !piece.is_empty(), "it goes on for ever");
         after = piece.last().map_or(after, |(key, _)| key.clone());
         read.extend(piece);
@@ -130,7 +130,7 @@ fn check_reads<T: TableStore>(store: &TableStateStore<T>, rows: &Rows, applied: 
     }
     assert_eq!(read, *rows);
     for k in 1..20 {
-        assert_eq!(copies.value_of(GROUP, &key(k)).unwrap().as_ref(), rows.get(&key(k)));
+        assert_eq!(snapshots.value_of(GROUP, &key(k)).unwrap().as_ref(), rows.get(&key(k)));
     }
 }
 
@@ -184,7 +184,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn copies_replace_the_state_at_once_and_only_when_installed(steps in steps()) {
+    fn snapshots_replace_the_state_at_once_and_only_when_installed(steps in steps()) {
         run_steps(&MemoryTable::new(STATE_TABLES.len()), &steps);
     }
 }
@@ -193,7 +193,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 16, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn copies_replace_the_state_at_once_and_only_when_installed_on_lmdb(steps in steps()) {
+    fn snapshots_replace_the_state_at_once_and_only_when_installed_on_lmdb(steps in steps()) {
         let dir = tempfile::tempdir().unwrap();
         let table = LmdbTable::open(dir.path(), &STATE_TABLES, &LmdbOptions::tiny(), None).unwrap();
         run_steps(&table, &steps);

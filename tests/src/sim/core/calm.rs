@@ -1,9 +1,9 @@
 //! Calm weather: everything heals, and everything must come to an end.
 //!
 //! ```text
-//! heal ─→ all proposals answered, all logs applied, nobody hands over ─→ appliers stand still: the leader stays
+//! heal ─→ all proposals answered, all logs applied, no transfer under way ─→ appliers stall: the leader stays
 //!      ─→ again all answered, all applied ─→ another leader takes over (`usurped`) ─→ again all answered, all applied
-//!      ─→ all rest, and the leader ends (`quiet`) ─→ judge the whole log
+//!      ─→ all quiesce, and the leader ends (`quiet`) ─→ judge the whole log
 //! ```
 
 use polyraft_core::ids::Term;
@@ -17,8 +17,8 @@ use crate::sim::invariants::Violation;
 
 /// Ticks without faults in which everything must come to an end.
 const CALM_TICKS: u64 = 800;
-/// Election timeouts in which a hand-over that began before the weather was fair comes to its end.
-const HAND_OVER_TIMEOUTS: u64 = 4;
+/// Election timeouts in which a transfer that began before the weather was fair comes to its end.
+const TRANSFER_TIMEOUTS: u64 = 4;
 /// Election timeouts for which no applier gets a turn.
 const STILL_TIMEOUTS: u64 = 6;
 
@@ -26,12 +26,12 @@ impl World {
     pub fn calm(&mut self) -> Result<(), Failure> {
         self.heal()?;
         self.settle()?;
-        for _ in 0..HAND_OVER_TIMEOUTS * u64::from(self.election_ticks) {
+        for _ in 0..TRANSFER_TIMEOUTS * u64::from(self.election_ticks) {
             self.history.counts.ticks += 1;
             self.replace_failed()?;
             self.advance()?;
         }
-        self.stand_still()?;
+        self.stall_appliers()?;
         self.settle()?;
         self.usurp()?;
         self.settle()?;
@@ -84,10 +84,10 @@ impl World {
     }
 
     /// Goal: nothing that a state machine does costs a leader its leadership (TK-3). One whose old damage is
-    /// found only now goes out of service, and is replaced; one whose storage fails of it hands over.
-    fn stand_still(&mut self) -> Result<(), Violation> {
+    /// found only now goes out of service, and is replaced; one whose storage fails of it transfers leadership.
+    fn stall_appliers(&mut self) -> Result<(), Violation> {
         let before = self.leadership();
-        self.appliers_stand_still = true;
+        self.appliers_are_stalled = true;
         for tick in 0..STILL_TIMEOUTS * u64::from(self.election_ticks) {
             self.history.counts.ticks += 1;
             if tick % 4 == 0 {
@@ -96,7 +96,7 @@ impl World {
             }
             self.advance()?;
         }
-        self.appliers_stand_still = false;
+        self.appliers_are_stalled = false;
         self.check_steady(before, "when no entry was applied for a while")
     }
 
@@ -144,7 +144,7 @@ impl World {
                 && configuration.voters_outgoing.is_empty()
         };
         if !statuses.iter().any(|status| status.role == Role::Leader && has_vote(status)) {
-            return Some("the leader hands over, or a change is under way".to_owned());
+            return Some("the leader transfers leadership, or a change is under way".to_owned());
         }
         let last = statuses.iter().map(|status| status.last).max();
         let behind = statuses.iter().find(|status| Some(status.applied) != last);

@@ -42,7 +42,7 @@ counts! {
     reads: usize,
     /// Appends made durable.
     persisted: usize,
-    /// States compared with that of another replica, or of an earlier life.
+    /// States compared with that of another replica, or of an earlier incarnation.
     states_compared: usize,
     /// Ticks in which a leader served that had taken another's place while that one still served reads.
     usurped: usize,
@@ -58,7 +58,7 @@ counts! {
     overwritten: usize,
     /// Durable entries read for slow followers.
     fetches: usize,
-    /// Disks that stood still for a while.
+    /// Disks that stalled for a while.
     stalls: usize,
     /// Disks that were full for a while.
     full: usize,
@@ -76,7 +76,7 @@ counts! {
     rejoined: usize,
     /// Processes that stood still for a while.
     pauses: usize,
-    /// Replicas that rested, and whose neighbours came near or went away.
+    /// Quiesced replicas that a change of the live nodes woke.
     woken: usize,
     /// Wall clocks that jumped.
     clock_jumps: usize,

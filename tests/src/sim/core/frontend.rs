@@ -24,7 +24,7 @@ use crate::sim::invariants::batch_accounts::BatchAccounts;
 /// How long a unit may wait for the next leader after its batch was refused.
 const REQUEUED_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Who waits on one host, in one life of its process.
+/// Who waits on one host, in one incarnation of its process.
 pub(super) struct Frontend {
     batcher: ProposeBatcher<ProposalTag>,
     accounts: BatchAccounts,

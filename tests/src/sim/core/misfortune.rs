@@ -9,7 +9,7 @@ use polyraft_storage::journal::JournalOptions;
 use polyraft_storage::redo::memory_file::{BLOCK_SECTORS, TornWrite};
 use polyraft_storage::table::memory::FailedCommit;
 
-use super::beats::Beats;
+use super::heartbeats::Heartbeats;
 use super::world::{Seat, World};
 use crate::sim::host::{DiskFailure, Sabotage};
 use crate::sim::invariants::Violation;
@@ -216,14 +216,14 @@ impl World {
         self.started(at)
     }
 
-    /// A process has started: another life of its data, and a state that must be a known one.
+    /// A process has started: another incarnation of its data, and a state that must be a known one.
     pub fn started(&mut self, at: usize) -> Result<(), Violation> {
         let boot = self.dice.number();
         let nodes = self.seats.len() as u64;
-        let Seat { host, mark, beats, clock, .. } = &mut self.seats[at];
+        let Seat { host, mark, heartbeats, clock, .. } = &mut self.seats[at];
         (mark.incarnation, mark.boot) = (mark.incarnation + 1, boot);
-        *beats = Beats::new(host.node(), mark, nodes, (self.election_ticks, clock.now()));
-        self.look(at)?;
+        *heartbeats = Heartbeats::new(host.node(), mark, nodes, (self.election_ticks, clock.now()));
+        self.tell_live_nodes(at)?;
         let host = &mut self.seats[at].host;
         let applied = host.applied().len() as u64;
         if applied > 0

@@ -25,7 +25,7 @@ pub(super) enum Parcel {
     /// Of a group.
     Envelope(Envelope),
     /// To a node.
-    Beat(NodeId, Box<HeartbeatFrame>),
+    Heartbeat(NodeId, Box<HeartbeatFrame>),
 }
 
 impl Parcel {
@@ -33,7 +33,7 @@ impl Parcel {
     pub fn to(&self) -> NodeId {
         match self {
             Self::Envelope(envelope) => envelope.to_node,
-            Self::Beat(to, _) => *to,
+            Self::Heartbeat(to, _) => *to,
         }
     }
 }
@@ -44,7 +44,7 @@ pub(super) struct Network {
     flights: BTreeMap<(u64, u64), (NodeId, Parcel)>,
     next_flight: u64,
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Where beats arrive, and messages of groups do not.
+    /// Where node heartbeats arrive, and messages of groups do not.
     muted: BTreeSet<(NodeId, NodeId)>,
 }
 
@@ -77,7 +77,7 @@ impl Network {
     }
 
     /// Orders to campaign that are under way arrive at `due` instead.
-    pub fn delay_hand_overs(&mut self, due: u64) {
+    pub fn delay_transfers(&mut self, due: u64) {
         let is_order = |parcel: &Parcel| match parcel {
             Parcel::Envelope(Envelope { body: Body::Raft(message), .. }) => {
                 message.kind == RaftKind::TimeoutNow

@@ -1,4 +1,4 @@
-//! Quiet: nothing happens any more. Everybody rests, and yet notices that the leader is gone.
+//! Quiet: nothing happens any more. All replicas quiesce, and still notice that the leader is gone.
 
 use polyraft_core::status::{GroupStatus, Role};
 
@@ -7,8 +7,8 @@ use super::world::{Seat, World};
 use crate::sim::host::Sabotage;
 use crate::sim::invariants::Violation;
 
-/// Election timeouts until everybody rests: who missed the last heartbeat first stands.
-const REST_TIMEOUTS: u64 = 6;
+/// Election timeouts until all replicas quiesce: one that missed the last heartbeat campaigns first.
+const QUIESCE_TIMEOUTS: u64 = 6;
 /// Election timeouts until there is another leader: one, a turn for each voter, and some that are lost.
 const FAILOVER_TIMEOUTS: u64 = 10;
 
@@ -18,24 +18,24 @@ impl World {
         if self.in_service().count() < self.seats.len() {
             return Ok(());
         }
-        self.come_to_rest()?;
+        self.quiesce()?;
         match self.dice.per_mille(300) {
             true => self.wake_leader(),
             false => self.lose_leader(),
         }
     }
 
-    /// However long a leader has rested, it stays when the next proposal comes.
+    /// However long a leader was quiesced, it stays when the next proposal comes.
     fn wake_leader(&mut self) -> Result<(), Failure> {
         let Some((at, term)) = self.leadership() else { return Ok(()) };
         (0..2 * self.election_ticks).try_for_each(|_| self.pass())?;
         self.propose(at)?;
         (0..self.election_ticks).try_for_each(|_| self.pass())?;
-        Ok(self.check_steady(Some((at, term)), "after a rest")?)
+        Ok(self.check_steady(Some((at, term)), "after quiescence")?)
     }
 
-    fn come_to_rest(&mut self) -> Result<(), Failure> {
-        let (mut awake, ticks) = (0, REST_TIMEOUTS * u64::from(self.election_ticks));
+    fn quiesce(&mut self) -> Result<(), Failure> {
+        let (mut awake, ticks) = (0, QUIESCE_TIMEOUTS * u64::from(self.election_ticks));
         for _ in 0..ticks {
             self.history.counts.ticks += 1;
             self.advance()?;
@@ -52,25 +52,26 @@ impl World {
     }
 
     /// Whether a leader gets no ticks although it needs them.
-    pub fn rests_early(&self, at: usize) -> bool {
+    pub fn quiesces_early(&self, at: usize) -> bool {
         let leads =
             |status: GroupStatus| status.role == Role::Leader && status.commit == status.last;
-        self.sabotage == Some(Sabotage::RestsEarly)
+        self.sabotage == Some(Sabotage::QuiescesEarly)
             && self.seats[at].host.replica().is_some_and(|replica| leads(replica.status()))
     }
 
-    /// A leader that rests has told every member that it counts on that all its entries are committed.
-    pub fn check_rest(&self, at: usize) -> Result<(), Violation> {
+    /// A quiesced leader has told every member that it counts on that all its entries are committed.
+    pub fn check_quiescence(&self, at: usize) -> Result<(), Violation> {
         let Some(replica) = self.seats[at].host.replica() else { return Ok(()) };
-        let rests = replica.role() == Role::Leader && replica.is_quiesced() || self.rests_early(at);
-        if !rests {
+        let is_quiesced =
+            replica.role() == Role::Leader && replica.is_quiesced() || self.quiesces_early(at);
+        if !is_quiesced {
             return Ok(());
         }
         let leader = replica.status();
         for other in (0..self.seats.len()).filter(|other| *other != at && !self.is_refused(*other))
         {
             let Seat { host, mark, commit_before, .. } = &self.seats[other];
-            let epoch = self.seats[at].beats.near.supporting.get(&host.node());
+            let epoch = self.seats[at].heartbeats.live.supporting.get(&host.node());
             let is_counted = epoch.is_some_and(|epoch| epoch.life == mark.incarnation);
             let is_member = leader.configuration.node_of(host.id()).is_some();
             let Some(replica) = host.replica().filter(|_| is_counted && is_member) else {
@@ -78,15 +79,19 @@ impl World {
             };
             let commit = replica.status().commit.max(*commit_before);
             if commit < leader.last {
-                let what =
-                    format!("n{} rests at {}, n{} at {commit}", at + 1, leader.last, other + 1);
-                return Err(Violation::new("rest", what));
+                let what = format!(
+                    "n{} is quiesced at {}, n{} at {commit}",
+                    at + 1,
+                    leader.last,
+                    other + 1
+                );
+                return Err(Violation::new("quiescence", what));
             }
         }
         Ok(())
     }
 
-    /// A leader at rest ends, with its process or alone. If the others are a quorum, one of them leads soon.
+    /// A quiesced leader ends, with its process or alone. If the others are a quorum, one of them leads soon.
     fn lose_leader(&mut self) -> Result<(), Failure> {
         let Some(at) = self.leader() else { return Ok(()) };
         let status = self.seats[at].host.replica().expect("it leads").status();
@@ -110,7 +115,7 @@ impl World {
                 return Ok(self.restart_if_needed(at)?);
             }
         }
-        let what = format!("nobody leads after n{}, which led at rest, has ended", at + 1);
+        let what = format!("nobody leads after n{}, the quiesced leader, has ended", at + 1);
         Err(Failure::Stuck { what, ticks })
     }
 }

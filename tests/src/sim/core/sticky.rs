@@ -1,4 +1,4 @@
-//! Sticky: whatever reaches a replica, be it a message or an order to stand, it keeps to the leader that it has just heard.
+//! Sticky: whatever reaches a replica, be it a message or an order to campaign, it keeps to the leader that it has just heard.
 
 use polyraft_core::ids::{NodeId, Term};
 use polyraft_core::status::Role;
@@ -21,7 +21,7 @@ impl World {
         let Body::Raft(message) = &envelope.body else { return Ok(()) };
         let (kind, term) = (message.kind, message.term);
         if self.sabotage == Some(Sabotage::AnyTermFollowed) && is_answer(message) {
-            self.lose_patience(at, |now| term > now);
+            self.expire_stickiness(at, |now| term > now);
         }
         let Seat { host, clock, .. } = &mut self.seats[at];
         let (node, now) = (host.node(), clock.now());
@@ -42,10 +42,10 @@ impl World {
         self.history.stickiness.check(node, &status, now)
     }
 
-    /// A replica is told to stand for election.
+    /// A replica is told to campaign.
     pub fn command(&mut self, at: usize) -> Result<(), Violation> {
-        if self.sabotage == Some(Sabotage::StandsOnCommand) {
-            self.lose_patience(at, |_| true);
+        if self.sabotage == Some(Sabotage::CampaignsOnCommand) {
+            self.expire_stickiness(at, |_| true);
         }
         if let Some(replica) = self.seats[at].host.replica_mut() {
             replica.campaign();
@@ -63,7 +63,7 @@ impl World {
             return Ok(());
         }
         if self.sabotage == Some(Sabotage::DroppedLeaderForgotten) {
-            self.lose_patience(at, |_| true);
+            self.expire_stickiness(at, |_| true);
         }
         self.command(at)
     }
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// A replica in a term that is `meant` believes that an election timeout has passed.
-    fn lose_patience(&mut self, at: usize, meant: impl Fn(Term) -> bool) {
+    fn expire_stickiness(&mut self, at: usize, meant: impl Fn(Term) -> bool) {
         let Some(replica) = self.seats[at].host.replica_mut() else { return };
         if meant(replica.status().term) {
             replica.set_tick(replica.ticks() + u64::from(self.election_ticks));

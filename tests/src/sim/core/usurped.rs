@@ -20,10 +20,10 @@ enum Way {
     Cut,
     /// Its last followers start anew, and do not hear it.
     Forgotten,
-    /// It hands over, and hears no more of it.
-    HandedOver,
-    /// The same, but its order arrives only after it has given the hand-over up.
-    HandedOverLate,
+    /// It transfers leadership, and hears no more of it.
+    Transferred,
+    /// The same, but its order arrives only after it has given the transfer up.
+    TransferredLate,
     /// Its last followers are rebuilt in processes that go on, and do not hear it.
     Rebuilt,
     /// It is cut off, and its followers get outdated denials that it leads.
@@ -34,17 +34,17 @@ const WAYS: [Way; 7] = [
     Way::Paused,
     Way::Cut,
     Way::Forgotten,
-    Way::HandedOver,
-    Way::HandedOverLate,
+    Way::Transferred,
+    Way::TransferredLate,
     Way::Rebuilt,
     Way::Denied,
 ];
 
 impl World {
-    /// Among three or more, one follower stands as often as it may.
+    /// Among three or more, one follower campaigns as often as it may.
     pub fn usurp(&mut self) -> Result<(), Failure> {
         let way = self.dice.pick(&WAYS);
-        let patience = u64::from(self.election_ticks);
+        let timeout = u64::from(self.election_ticks);
         let Some(at) = self.leader().filter(|_| self.in_service().count() >= 3) else {
             return Ok(());
         };
@@ -57,9 +57,9 @@ impl World {
         let keeps_some = matches!(way, Way::Forgotten | Way::Rebuilt);
         let (sticky, lost) = others.split_at(usize::from(keeps_some) * self.seats.len() / 2);
         self.lose_touch(way, at, lost)?;
-        for tick in 0..4 * patience {
+        for tick in 0..4 * timeout {
             // By then the others have waited for it long enough.
-            for follower in sticky.iter().filter(|_| tick == patience) {
+            for follower in sticky.iter().filter(|_| tick == timeout) {
                 if way == Way::Rebuilt {
                     self.rebuild(*follower)?;
                 } else {
@@ -83,10 +83,10 @@ impl World {
 
     /// The leader at `at` loses touch with `others`.
     fn lose_touch(&mut self, way: Way, at: usize, others: &[usize]) -> Result<(), Failure> {
-        let patience = u64::from(self.election_ticks);
+        let timeout = u64::from(self.election_ticks);
         match way {
             Way::Paused => {
-                let pause = patience + 1 + self.dice.below(2 * patience);
+                let pause = timeout + 1 + self.dice.below(2 * timeout);
                 self.seats[at].clock.paused_until = self.now() + pause;
                 return Ok(());
             }
@@ -96,11 +96,11 @@ impl World {
                     replica.on_denied(replica.status().term);
                 }
             }
-            Way::HandedOver | Way::HandedOverLate => {
-                self.hand_over(at, *others.last().expect("there are three"))?;
-                if way == Way::HandedOverLate {
-                    self.network.delay_hand_overs(self.now() + 2 * patience + 1);
-                    self.read_for(at, 2 * patience)?;
+            Way::Transferred | Way::TransferredLate => {
+                self.transfer_leadership(at, *others.last().expect("there are three"))?;
+                if way == Way::TransferredLate {
+                    self.network.delay_transfers(self.now() + 2 * timeout + 1);
+                    self.read_for(at, 2 * timeout)?;
                 }
             }
         }
@@ -125,7 +125,7 @@ impl World {
         {
             replica.resume(&before);
         }
-        self.look(at)?;
+        self.tell_live_nodes(at)?;
         Ok(self.notice_fault(at)?)
     }
 
@@ -143,12 +143,12 @@ impl World {
         Ok(self.advance()?)
     }
 
-    fn hand_over(&mut self, from: usize, to: usize) -> Result<(), Failure> {
+    fn transfer_leadership(&mut self, from: usize, to: usize) -> Result<(), Failure> {
         let (to_node, to) = (self.seats[to].host.node(), self.seats[to].host.id());
         let host = &mut self.seats[from].host;
         let sender = host.id();
         let Some(replica) = host.replica_mut() else { return Ok(()) };
-        if self.sabotage == Some(Sabotage::HandOverUntold) {
+        if self.sabotage == Some(Sabotage::TransferUntold) {
             let order = RaftMessage::new(RaftKind::TimeoutNow, replica.status().term);
             let body = Body::Raft(order);
             let envelope = Envelope { group: GROUP, from: sender, to, to_node, body };
@@ -176,7 +176,7 @@ impl World {
         self.network.mute(node(leader), node(follower));
     }
 
-    /// It takes proposals if it leads, and stands if it does not.
+    /// It takes proposals if it leads, and campaigns if it does not.
     fn usurper_goes_on(&mut self, at: usize) -> Result<(), Failure> {
         let Some(replica) = self.seats[at].host.replica() else { return Ok(()) };
         match replica.role() {

@@ -23,11 +23,11 @@ use polyraft_core::time::Moment;
 use polyraft_core::wire::message::Envelope;
 use polyraft_storage::journal::JournalOptions;
 
-use super::beats::Beats;
 use super::clock::{Clock, TICK};
 use super::counts::Counts;
 use super::frontend::{self, Frontend};
 use super::habits::{Habits, keeps_logs, replica_config};
+use super::heartbeats::Heartbeats;
 use super::history::History;
 use super::network::{Network, Parcel, Weather};
 use super::{Dice, Failure};
@@ -43,7 +43,7 @@ pub(super) struct Seat {
     pub host: Host,
     pub frontend: Frontend,
     pub clock: Clock,
-    /// The disk stands still before this tick.
+    /// The disk is stalled before this tick.
     pub stalled_until: u64,
     /// When the log was written last, or had nothing to write.
     pub wrote: u64,
@@ -52,7 +52,7 @@ pub(super) struct Seat {
     /// What it shows of its data to its peers.
     pub mark: DataMark,
     /// What it tells its peers for all groups together.
-    pub beats: Beats,
+    pub heartbeats: Heartbeats,
     /// Replicas that this node has hosted.
     pub replicas: u64,
     /// What its replica knew to be committed before it was last rebuilt.
@@ -62,13 +62,19 @@ pub(super) struct Seat {
 }
 
 impl Seat {
-    fn new(host: Host, mark: DataMark, beats: Beats, frontend: Frontend, clock: Clock) -> Self {
+    fn new(
+        host: Host,
+        mark: DataMark,
+        heartbeats: Heartbeats,
+        frontend: Frontend,
+        clock: Clock,
+    ) -> Self {
         Self {
             host,
             frontend,
             clock,
             mark,
-            beats,
+            heartbeats,
             stalled_until: 0,
             wrote: 0,
             full_until: 0,
@@ -78,7 +84,7 @@ impl Seat {
         }
     }
 
-    /// Whether its replica needs ticks. A learner that does not rest may need none either.
+    /// Whether its replica needs ticks. A learner that is not quiesced may need none either.
     pub fn is_awake(&mut self) -> bool {
         self.host.replica_mut().is_some_and(|replica| replica.due() < u64::MAX)
     }
@@ -95,7 +101,7 @@ pub(super) struct World {
     pub keeps_logs: bool,
     /// Whether leaders hold leases. Then no clock is more than 10 % wrong.
     pub has_leases: bool,
-    /// Ticks after which a follower stands at the earliest.
+    /// Ticks after which a follower campaigns at the earliest.
     pub election_ticks: u32,
     pub history: History,
     pub sabotage: Option<Sabotage>,
@@ -107,7 +113,7 @@ pub(super) struct World {
     /// What each node knows of the data of each other.
     pub known: BTreeMap<(NodeId, NodeId), DataMark>,
     /// No applier gets a turn.
-    pub appliers_stand_still: bool,
+    pub appliers_are_stalled: bool,
 }
 
 impl World {
@@ -142,8 +148,14 @@ impl World {
                 host.sabotage(sabotage);
             }
             let mark = DataMark { data: dice.number(), incarnation: 1, boot: dice.number() };
-            let beats = Beats::new(node, &mark, count, (election_ticks, Moment::START));
-            Seat::new(host, mark, beats, Frontend::new(batching), Clock::new(dice.pick(&rates)))
+            let heartbeats = Heartbeats::new(node, &mark, count, (election_ticks, Moment::START));
+            Seat::new(
+                host,
+                mark,
+                heartbeats,
+                Frontend::new(batching),
+                Clock::new(dice.pick(&rates)),
+            )
         });
         let seats: Vec<_> = seats.collect();
         let known = seats.iter().flat_map(|one: &Seat| {
@@ -169,7 +181,7 @@ impl World {
             next_read: 0,
             lost: BTreeSet::new(),
             known,
-            appliers_stand_still: false,
+            appliers_are_stalled: false,
         }
     }
 
@@ -212,9 +224,9 @@ impl World {
             }
             let envelope = match parcel {
                 Parcel::Envelope(envelope) => envelope,
-                Parcel::Beat(_, frame) => {
+                Parcel::Heartbeat(_, frame) => {
                     if self.runs(at) {
-                        self.beat_arrived(at, from, &frame)?;
+                        self.heartbeat_arrived(at, from, &frame)?;
                     }
                     continue;
                 }
@@ -252,7 +264,7 @@ impl World {
             return Ok(());
         }
         self.tell_time(at);
-        self.beat(at)?;
+        self.send_heartbeats(at)?;
         if self.seats[at].host.replica().is_none() {
             return Ok(());
         }
@@ -265,7 +277,7 @@ impl World {
         if self.dice.per_mille(self.habits.take) {
             self.take(at)?;
         }
-        if self.dice.per_mille(self.habits.apply) && !self.appliers_stand_still {
+        if self.dice.per_mille(self.habits.apply) && !self.appliers_are_stalled {
             let count = 1 + self.dice.below(6) as usize;
             self.apply(at, count)?;
         }
@@ -273,7 +285,7 @@ impl World {
         self.take(at)?;
         self.check_stickiness(at)?;
         self.check_lease(at)?;
-        self.check_rest(at)?;
+        self.check_quiescence(at)?;
         self.history.check_host(&mut self.seats[at].host)?;
         self.notice_fault(at)
     }
@@ -295,18 +307,21 @@ impl World {
     }
 
     fn tick(&mut self, at: usize) {
-        let rests_early = self.rests_early(at);
+        let quiesces_early = self.quiesces_early(at);
         let Seat { host, clock, ticks_untold, .. } = &mut self.seats[at];
         let waits_for_applier =
             self.sabotage == Some(Sabotage::HeartbeatsBehindApply) && host.committed_waiting() > 0;
         let replica = host.replica_mut().expect("it runs");
         let leads = replica.role() == Role::Leader;
-        if self.sabotage == Some(Sabotage::RestCountsAsSilence) && leads && replica.is_quiesced() {
+        if self.sabotage == Some(Sabotage::QuiescenceCountsAsSilence)
+            && leads
+            && replica.is_quiesced()
+        {
             *ticks_untold += u64::from(clock.tick());
         } else if clock.tick() && !(waits_for_applier && leads) {
             // Ticks that change nothing are left out, as the runtime does.
             let tick = replica.ticks() + 1 + std::mem::take(ticks_untold);
-            if replica.due() <= tick && !rests_early {
+            if replica.due() <= tick && !quiesces_early {
                 replica.on_tick_at(tick);
             } else {
                 replica.set_tick(tick);

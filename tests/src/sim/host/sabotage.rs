@@ -56,32 +56,32 @@ pub enum Sabotage {
     LeaseTooLong,
     /// Counts a leader's lease in ticks, of which a pause has none.
     LeaseInTicks,
-    /// Votes as soon as it has started, although leaders may count on its earlier life.
+    /// Votes as soon as it has started, although leaders may count on its earlier incarnation.
     VotesAtOnce,
     /// Does not tell leaders that a peer has started anew.
     RestartsUnseen,
     /// Renews support between nodes in an epoch that has ended, as if nobody had written its end down.
     EpochRenewed,
-    /// Takes a late beat of a peer's earlier life for one of the present life.
-    LateBeatBelieved,
+    /// Takes a late node heartbeat of a peer's earlier incarnation for a current one.
+    LateHeartbeatBelieved,
     /// Lets a sticky follower enter any later term that it hears of.
     AnyTermFollowed,
-    /// Lets a sticky follower stand for election when it is told to.
-    StandsOnCommand,
-    /// Lets a leader that hands over count on its followers meanwhile.
-    HandOverUntold,
+    /// Lets a sticky follower campaign when it is told to.
+    CampaignsOnCommand,
+    /// Lets a leader that transfers leadership count on its followers meanwhile.
+    TransferUntold,
     /// Leaves out a leader's ticks once it has committed everything, whatever its followers lack.
-    RestsEarly,
+    QuiescesEarly,
     /// Counts on a peer's support from when it arrives, not from when it was asked for.
     SupportFromArrival,
     /// Does not tell a replica that is rebuilt in a running process which leader it followed.
     RebuiltForgets,
     /// Lets a follower forget a leader that a change of members has left without a vote.
     DroppedLeaderForgotten,
-    /// Does not tell a leader at rest the time, so that it counts its followers' silence from before the rest.
-    RestCountsAsSilence,
-    /// Does not tell a replica at rest that support has ended.
-    RestsOnEndedEpoch,
+    /// Does not tell a quiesced leader the time, so that it counts its followers' silence from before it quiesced.
+    QuiescenceCountsAsSilence,
+    /// Does not tell a quiesced replica that support has ended.
+    QuiescesOnEndedEpoch,
     /// Does not tell a follower that its leader's node denies leading the group.
     DenialsIgnored,
 }
@@ -115,23 +115,23 @@ impl Sabotage {
         Self::VotesAtOnce,
         Self::RestartsUnseen,
         Self::EpochRenewed,
-        Self::LateBeatBelieved,
+        Self::LateHeartbeatBelieved,
         Self::AnyTermFollowed,
-        Self::StandsOnCommand,
-        Self::HandOverUntold,
-        Self::RestsEarly,
+        Self::CampaignsOnCommand,
+        Self::TransferUntold,
+        Self::QuiescesEarly,
         Self::SupportFromArrival,
         Self::RebuiltForgets,
         Self::DroppedLeaderForgotten,
-        Self::RestCountsAsSilence,
-        Self::RestsOnEndedEpoch,
+        Self::QuiescenceCountsAsSilence,
+        Self::QuiescesOnEndedEpoch,
         Self::DenialsIgnored,
     ];
 
     /// Whether it is about leaders that answer reads without asking.
     pub fn is_of_leases(self) -> bool {
-        use Sabotage::{HandOverUntold, LeaseInTicks, LeaseTooLong, RestartsUnseen, VotesAtOnce};
-        matches!(self, LeaseTooLong | LeaseInTicks | VotesAtOnce | RestartsUnseen | HandOverUntold)
+        use Sabotage::{LeaseInTicks, LeaseTooLong, RestartsUnseen, TransferUntold, VotesAtOnce};
+        matches!(self, LeaseTooLong | LeaseInTicks | VotesAtOnce | RestartsUnseen | TransferUntold)
             || matches!(self, Self::SupportFromArrival | Self::RebuiltForgets)
     }
 

@@ -1,5 +1,5 @@
 //! What a batcher is given comes back: refused, expired, failed or in a batch, each unit once; and its
-//! own figures say the same.
+//! own metrics say the same.
 //!
 //! Source: requirements BP-9 and BP-21.
 
@@ -7,7 +7,7 @@ use polyraft_core::proposals::propose_batcher::BatcherStats;
 
 use super::Violation;
 
-/// Units of one life of a batcher, as its shell saw them.
+/// Units of one incarnation of a batcher, as its shell saw them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BatchAccounts {
     /// Handed in.

@@ -1,5 +1,5 @@
 //! `compacted ≤ applied ≤ commit ≤ last`, `persisted ≤ last`, and none of them goes back within a
-//! life but for `last` and `persisted`, which a conflict may shorten, never below `commit`.
+//! incarnation but for `last` and `persisted`, which a conflict may shorten, never below `commit`.
 //!
 //! Source: the core's own promise (`replica`); requirement AP-1.
 

@@ -1,4 +1,4 @@
-//! State agreement: the state after an index is the same on every replica, in every life, and after
+//! State agreement: the state after an index is the same on every replica, in every incarnation, and after
 //! every replay; a state that was durable is found with the index that it belongs to.
 //!
 //! Source: requirements AP-3 and AP-8.
@@ -20,7 +20,7 @@ impl StateAgreement {
     /// The state on `node` is `hash` after `index`.
     ///
     /// # Errors
-    /// It was another on another node, or in an earlier life.
+    /// It was another on another node, or in an earlier incarnation.
     pub fn reached(&mut self, node: NodeId, index: LogIndex, hash: u64) -> Result<(), Violation> {
         self.compared += usize::from(self.states.contains_key(&index));
         let first = *self.states.entry(index).or_insert(hash);

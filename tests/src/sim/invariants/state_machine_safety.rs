@@ -1,5 +1,5 @@
 //! State machine safety: no two replicas apply different entries at an index, nor one replica in two
-//! lives; entries are applied in order, without a gap.
+//! incarnations; entries are applied in order, without a gap.
 //!
 //! Source: Raft thesis, figure 3.2; requirement AP-1.
 

@@ -1,7 +1,7 @@
-//! A follower that has just heard its leader neither stands for election nor votes for another candidate.
+//! A follower that has just heard its leader neither campaigns nor votes for another candidate.
 //!
 //! It owes that for an election timeout on its own clock, and a leader's lease counts on it. The debt ends early if the
-//! leader itself stands or hands over, and passes on to a leader of a later term.
+//! leader itself campaigns or transfers leadership, and passes on to a leader of a later term.
 //! Source: Raft thesis §6.4.1.
 
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ impl Stickiness {
         let is_leaders = from == owed.leader;
         let releases = match message.kind {
             RaftKind::TimeoutNow => is_leaders && message.term == owed.term,
-            // Marked: the leader has told that candidate to stand.
+            // Marked: the leader has told that candidate to campaign.
             RaftKind::RequestVote if !message.context.is_empty() => true,
             RaftKind::RequestVote | RaftKind::RequestPreVote => {
                 is_leaders && message.term > owed.term

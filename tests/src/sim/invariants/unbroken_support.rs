@@ -1,4 +1,4 @@
-//! An epoch of support between two nodes is unbroken, and no node counts on an epoch or a life of a peer that is over.
+//! An epoch of support between two nodes is unbroken, and no node counts on an epoch or an incarnation of a peer that is over.
 //!
 //! Source: [`polyraft_core::cluster::node_support`].
 
@@ -14,7 +14,7 @@ use super::Violation;
 #[derive(Debug, Default)]
 pub struct UnbrokenSupport {
     given: BTreeMap<(u64, NodeId), Given>,
-    /// By node and peer: the peer's data, and the latest life of it.
+    /// By node and peer: the peer's data, and the latest incarnation of it.
     heard: BTreeMap<(NodeId, NodeId), (u64, NodeIncarnation)>,
 }
 
@@ -58,32 +58,36 @@ impl UnbrokenSupport {
         epoch: Epoch,
         giver: &DataMark,
     ) -> Result<(), Violation> {
-        let is_same_life = self.heard.get(&(node, peer)) == Some(&(giver.data, giver.incarnation));
+        let is_same_incarnation =
+            self.heard.get(&(node, peer)) == Some(&(giver.data, giver.incarnation));
         let ended = self.given.get(&(giver.data, node)).and_then(|given| given.ended);
-        if !is_same_life || Some(epoch) > ended {
+        if !is_same_incarnation || Some(epoch) > ended {
             return Ok(());
         }
         let what = format!("n{node} counts on n{peer} in {epoch:?}, which has ended");
         Err(Violation::new("unbroken support", what))
     }
 
-    /// `node` has had a beat of `peer`, and counts on its support in `epoch`, or does not.
+    /// `node` has had a heartbeat of `peer`, and counts on its support in `epoch`, or does not.
     ///
     /// # Errors
-    /// That epoch is of a life that `node` knows to be over.
+    /// That epoch is of an incarnation that `node` knows to be over.
     pub fn counts(
         &mut self,
         (node, peer): (NodeId, NodeId),
-        beat: &NodeHeartbeat,
+        heartbeat: &NodeHeartbeat,
         epoch: Option<Epoch>,
     ) -> Result<(), Violation> {
-        let (data, life) = self.heard.entry((node, peer)).or_default();
-        *life = if *data == beat.data { beat.life.max(*life) } else { beat.life };
-        *data = beat.data;
-        if epoch.is_none_or(|epoch| epoch.life >= *life) {
+        let (data, incarnation) = self.heard.entry((node, peer)).or_default();
+        *incarnation =
+            if *data == heartbeat.data { heartbeat.life.max(*incarnation) } else { heartbeat.life };
+        *data = heartbeat.data;
+        if epoch.is_none_or(|epoch| epoch.life >= *incarnation) {
             return Ok(());
         }
-        let what = format!("n{node} counts on n{peer} in {epoch:?}, but knows of life {life}");
+        let what = format!(
+            "n{node} counts on n{peer} in {epoch:?}, but knows of incarnation {incarnation}"
+        );
         Err(Violation::new("unbroken support", what))
     }
 }

@@ -17,7 +17,7 @@ use super::command::{Command, command_bytes};
 use super::{TraceError, describe};
 use crate::sim::host::{GROUP, Host, ProposalTag, ReadTag, encode_commands, member, replica_of};
 
-/// Rounds after which a cluster that does not come to rest is taken for broken.
+/// Rounds after which a cluster that does not settle is taken for broken.
 const SETTLE_ROUNDS_MAX: usize = 1_000;
 
 /// Hosts, the links between them, and the lines printed since the last block.
@@ -142,11 +142,11 @@ impl TracedCluster {
     }
 
     /// Feeds one input to a replica and takes what follows.
-    /// Has a replica stand as one that has not heard its leader for an election timeout.
+    /// Has a replica campaign as one that has not heard its leader for an election timeout.
     fn campaign(&mut self, node: NodeId) -> Result<(), TraceError> {
-        let patience = self.config.as_ref().map_or(0, |config| config.election_ticks);
+        let timeout = self.config.as_ref().map_or(0, |config| config.election_ticks);
         self.feed(node, |replica| {
-            replica.set_tick(replica.ticks() + patience);
+            replica.set_tick(replica.ticks() + timeout);
             replica.campaign();
         })
     }
@@ -477,7 +477,7 @@ impl TracedCluster {
                 return;
             }
         }
-        panic!("the cluster does not come to rest");
+        panic!("the cluster does not settle");
     }
 
     fn settle_round(&mut self) -> bool {

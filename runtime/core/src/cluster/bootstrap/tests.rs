@@ -14,12 +14,12 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 }
 
 /// Directories are numbered 10 times their node's id, unless they were replaced.
-fn founders(of: &[u64]) -> BootstrapNodes {
+fn bootstrap_nodes(of: &[u64]) -> BootstrapNodes {
     of.iter().map(|node| (id(*node), node * 10)).collect()
 }
 
 fn agreement(of: &[u64]) -> Agreement {
-    Agreement { founders: founders(of), without: BTreeSet::new() }
+    Agreement { founders: bootstrap_nodes(of), without: BTreeSet::new() }
 }
 
 /// A blank node of three that is to have a group on all of them.
@@ -175,7 +175,11 @@ fn a_bootstrap_node_that_was_late_follows_without_asking_anybody_else() {
     wiped.desire_group(GROUP, nodes(&[1, 2, 3]));
     wiped
         .heard(id(1), BootstrapStatus { agreement: all, ..says_with_group(&blank(1), &[1, 2, 3]) });
-    assert_eq!(waits(wiped.next(&gone)), ["node 2 has not answered"], "it was not a founder");
+    assert_eq!(
+        waits(wiped.next(&gone)),
+        ["node 2 has not answered"],
+        "it was not a bootstrap node"
+    );
 }
 
 /// Goal: clusters of earlier versions go on: a member that is started for the first time takes its place.
@@ -220,7 +224,7 @@ fn a_node_that_never_answers_is_left_out_by_all() {
     }
     one.leave_out(&nodes(&[3]), &silent_three).expect("it does not answer");
     two.heard(id(1), says(&one));
-    let pair = Agreement { founders: founders(&[1, 2]), without: nodes(&[3]) };
+    let pair = Agreement { founders: bootstrap_nodes(&[1, 2]), without: nodes(&[3]) };
     for node in [&mut one, &mut two] {
         assert_eq!(node.next(&silent_three), Step::Agree(pair.clone()));
         node.agreed(pair.clone());

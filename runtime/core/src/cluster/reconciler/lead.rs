@@ -38,7 +38,7 @@ impl Led<'_> {
         &self.replica.configuration
     }
 
-    /// Learners that this leader has not offered a snapshot yet; only leaders give them.
+    /// Learners that this leader has not offered a snapshot yet; only leaders send snapshots.
     fn offers(&self) -> Vec<Step> {
         let is_new =
             |r: &ReplicaRecord| r.state == ReplicaState::Wished && r.donor != Some(self.node);

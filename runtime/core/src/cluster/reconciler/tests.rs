@@ -1,4 +1,4 @@
-//! Reconciler steps, one reconcile at a time.
+//! Reconciler steps, one pass at a time.
 
 use std::collections::BTreeSet;
 
@@ -189,7 +189,7 @@ fn a_new_member_learns_then_votes_then_the_old_one_is_retired() {
     let steps = leads(&registry, (1, 1_006), configuration(&old, &[]), &lags);
     assert_eq!(changes(&steps), [(AddLearner, 1_009)]);
     let fetches = |registry: &Registry| next(registry, &local(4, None, None));
-    assert_eq!(fetches(&registry), [], "nobody has offered a copy");
+    assert_eq!(fetches(&registry), [], "nobody has offered a snapshot");
 
     let learning = configuration(&old, &[(1_009, 4)]);
     let offer = Command::OfferCopy { group: FIRST_GROUP, replica: replica(1_009), donor: node(1) };
@@ -235,7 +235,7 @@ fn another_leader_offers_a_snapshot_anew() {
     let lags = [(1_006, 0), (1_007, 0), (1_008, 5_000)];
     assert_eq!(leads(&registry, (1, 1_006), learning.clone(), &lags), []);
     let steps = leads(&registry, (2, 1_007), learning.clone(), &lags);
-    assert_eq!(steps, [Step::Tell(offer(2))], "only leaders give copies");
+    assert_eq!(steps, [Step::Tell(offer(2))], "only leaders send snapshots");
     apply(&mut registry, offer(2));
     assert_eq!(leads(&registry, (2, 1_007), learning, &lags), []);
 }

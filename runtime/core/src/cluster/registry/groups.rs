@@ -21,7 +21,7 @@ impl Registry {
         }
     }
 
-    /// Looks at every group again: nodes have changed.
+    /// Checks every group again: nodes have changed.
     pub(super) fn plan_all(&mut self) {
         let groups: Vec<GroupId> = self.groups.keys().copied().collect();
         groups.into_iter().for_each(|group| self.plan(group));
@@ -280,7 +280,7 @@ impl Registry {
         &mut self,
         group: GroupId,
         replica: ReplicaId,
-        donor: NodeId,
+        sender: NodeId,
     ) -> Result<(), Refusal> {
         let record = self.groups.get(&group).ok_or(Refusal::UnknownGroup(group))?;
         let is_desired =
@@ -290,7 +290,7 @@ impl Registry {
         }
         self.change_group(group, |record| {
             let replica = record.replicas.get_mut(&replica);
-            replica.into_iter().for_each(|replica| replica.donor = Some(donor));
+            replica.into_iter().for_each(|replica| replica.donor = Some(sender));
         });
         Ok(())
     }

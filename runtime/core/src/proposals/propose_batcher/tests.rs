@@ -528,7 +528,7 @@ fn congestion_waits_for_company_while_two_batches_are_in_flight() {
 }
 
 #[test]
-fn a_look_at_no_deadline_does_not_put_off_the_next() {
+fn a_check_that_finds_no_deadline_does_not_put_off_the_next() {
     let mut batcher = busy(BatchConfig { in_flight_max: 1, ..BatchConfig::default() });
     push(&mut batcher, at(1), 1);
     assert_eq!(batcher.expire(at(5)), []);

@@ -185,5 +185,5 @@ fn entries_from_before_the_start_count_towards_the_limit() {
     };
     assert_eq!(cut(500), Some(60), "50 entries stay");
     assert_eq!(cut(1_090), None, "one entry is not worth a compaction");
-    assert_eq!(cut(u64::MAX), None, "a group that cannot be copied keeps everything");
+    assert_eq!(cut(u64::MAX), None, "a group without snapshots keeps everything");
 }

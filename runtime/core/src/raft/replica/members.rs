@@ -72,7 +72,7 @@ impl<W, R> Replica<W, R> {
         }
         self.step_down_if_removed();
         self.waits.peers_changed(self.tick);
-        self.strangers.clear();
+        self.unknown_peers.clear();
         self.contact.joined(self.raft.raft.prs(), self.tick);
         let mut append = GroupAppend::empty(self.config.group);
         append.configuration = Some(configuration.clone());

@@ -52,7 +52,7 @@ impl<W, R> Replica<W, R> {
         }
         self.confirm_reads(reads);
         if is_something {
-            self.observe_role(); // A change of membership may have made the leader a stranger.
+            self.observe_role(); // A change of membership may have made the leader a non-member.
         }
         is_something
     }
@@ -113,9 +113,9 @@ impl<W, R> Replica<W, R> {
             return self.raft.report_unreachable(to.get());
         };
         let (group, from) = (self.config.group, self.id);
-        let rests = leads && self.is_quiesced();
+        let is_quiesced = leads && self.is_quiesced();
         let envelopes = messages.into_iter().map(|mut message| {
-            message.rests = rests && message.kind == RaftKind::Heartbeat;
+            message.rests = is_quiesced && message.kind == RaftKind::Heartbeat;
             message.unanswered = unanswered;
             if message.kind == RaftKind::ReadIndexResponse {
                 message.context.truncate(message.context.len().saturating_sub(ASKED_BYTES));

@@ -134,7 +134,7 @@ impl<W, R> Replica<W, R> {
             {
                 let supported = &self.quiescence.live.supported;
                 let is_live = self.leader().is_some_and(|leader| supported.contains_key(&leader));
-                self.quiescence.is_quiesced = message.rests && is_live;
+                self.quiescence.is_quiesced = message.is_quiesced && is_live;
                 self.early_campaign = self.early_campaign.filter(|_| !self.quiescence.is_quiesced);
             }
             _ => {}
@@ -213,11 +213,11 @@ impl<W, R> Replica<W, R> {
 pub(super) struct QuiescenceSign {
     kind: RaftKind,
     term: u64,
-    rests: bool,
+    is_quiesced: bool,
 }
 
 impl QuiescenceSign {
     pub(super) fn of(message: &RaftMessage) -> Self {
-        Self { kind: message.kind, term: message.term.get(), rests: message.rests }
+        Self { kind: message.kind, term: message.term.get(), is_quiesced: message.rests }
     }
 }

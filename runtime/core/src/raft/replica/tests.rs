@@ -330,7 +330,7 @@ fn draining_gives_back_everyone() {
 }
 
 #[test]
-fn a_stranger_is_answered() {
+fn an_unknown_peer_is_answered() {
     let mut replica = replica(3);
     step(&mut replica, 9, append(1, (0, 0), vec![entry(1, 1)], 0));
     take(&mut replica);
@@ -599,7 +599,7 @@ fn an_entry_that_took_a_waiters_place_does_not_answer_it() {
 
 /// EV-1: a leader that hears nobody steps down, and campaigns one tick later. An observer that reads only then gets both events.
 #[test]
-fn a_leader_that_campaigns_again_before_anybody_looks_has_stepped_down() {
+fn a_leader_that_campaigns_again_between_two_outputs_has_stepped_down() {
     let mut watched = leader();
     let mut ticks = 0;
     while watched.role() == Role::Leader {
@@ -620,7 +620,8 @@ fn a_leader_that_campaigns_again_before_anybody_looks_has_stepped_down() {
 fn a_leader_that_transfers_leadership_takes_no_proposals() {
     let mut leader = leader();
     leader.transfer_leader(NodeId::new(2));
-    let refused = leader.propose(Bytes::from_static(b"batch"), "a").expect_err("handing over");
+    let refused =
+        leader.propose(Bytes::from_static(b"batch"), "a").expect_err("a transfer is under way");
     assert_eq!(refused.why, Refusal::NotLeader);
 }
 
@@ -646,12 +647,12 @@ fn a_caught_up_successor_is_told_to_campaign_at_once() {
 }
 
 #[test]
-fn strangers_are_forgotten_oldest_first() {
+fn unknown_peers_are_forgotten_oldest_first() {
     let mut replica = replica(3);
-    for node in 10..10 + STRANGERS_MAX as u64 + 1 {
+    for node in 10..10 + UNKNOWN_PEERS_MAX as u64 + 1 {
         step(&mut replica, node, message(RaftKind::RequestPreVote, 1));
     }
-    assert_eq!(replica.strangers.len(), STRANGERS_MAX);
+    assert_eq!(replica.unknown_peers.len(), UNKNOWN_PEERS_MAX);
     assert_eq!(replica.node_of(ReplicaId::new(1_001)), None);
     assert_eq!(replica.node_of(ReplicaId::new(1_101)), Some(NodeId::new(11)));
 }

@@ -28,12 +28,12 @@ fn member(id: u64) -> Member {
 }
 
 /// Replica 1 of three, on a real `RawNode` whose readies are handled only when told.
-struct Bench {
+struct Fixture {
     node: RawNode<MemStorage>,
     configuration: Configuration,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let configuration = Configuration::initial(vec![member(1), member(2), member(3)]);
         let storage = MemStorage::new_with_conf_state(conf_state_to_raft(&configuration));
@@ -146,20 +146,20 @@ fn append(term: u64, anchor: (u64, u64), entries: Vec<LogEntry>) -> RaftMessage 
 
 /// A message is refused as `expected`, and for a reason: stepped all the same, `RawNode` panics.
 fn refused_and_fatal(
-    mut bench: Bench,
+    mut fixture: Fixture,
     message: RaftMessage,
     expected: fn(&InvalidMessage) -> bool,
 ) {
-    let error = bench.check(2, &message).expect_err("invalid");
+    let error = fixture.check(2, &message).expect_err("invalid");
     assert!(expected(&error), "{error:?}");
-    let stepped = catch_unwind(AssertUnwindSafe(|| bench.step(2, message.clone())));
+    let stepped = catch_unwind(AssertUnwindSafe(|| fixture.step(2, message.clone())));
     assert!(stepped.is_err(), "raft-rs took {message:?}");
 }
 
 #[test]
 fn a_vote_of_term_0_would_panic() {
     let vote = message(RaftKind::RequestVote, 0);
-    refused_and_fatal(Bench::new(), vote, |e| matches!(e, InvalidMessage::Term { .. }));
+    refused_and_fatal(Fixture::new(), vote, |e| matches!(e, InvalidMessage::Term { .. }));
 }
 
 /// Found by fuzzing.
@@ -167,15 +167,15 @@ fn a_vote_of_term_0_would_panic() {
 fn a_pre_vote_that_is_refused_in_term_0_would_panic() {
     let low = RaftMessage { priority: -1, ..message(RaftKind::RequestPreVote, 1) };
     let is_it = |e: &InvalidMessage| matches!(e, InvalidMessage::PreVoteInTermZero { .. });
-    refused_and_fatal(Bench::new(), low.clone(), is_it);
-    let bench = Bench::new();
+    refused_and_fatal(Fixture::new(), low.clone(), is_it);
+    let fixture = Fixture::new();
     let behind = message(RaftKind::RequestPreVote, 1);
     let behind_view =
-        ReplicaView { last: LogIndex::new(1), last_term: Term::new(3), ..bench.view() };
+        ReplicaView { last: LogIndex::new(1), last_term: Term::new(3), ..fixture.view() };
     let from = (NodeId::new(20), replica(2), replica(1));
     let checked = validate(&behind_view, from.0, from.1, from.2, &behind);
     assert!(checked.is_err_and(|error| is_it(&error)));
-    let mut later = Bench::new();
+    let mut later = Fixture::new();
     later.step(2, message(RaftKind::Heartbeat, 1));
     assert!(later.offer(2, low), "in a later term it is answered");
 }
@@ -184,7 +184,7 @@ fn a_pre_vote_that_is_refused_in_term_0_would_panic() {
 fn a_commit_beyond_the_log_would_panic() {
     let mut heartbeat = message(RaftKind::Heartbeat, 1);
     heartbeat.commit = LogIndex::new(1);
-    refused_and_fatal(Bench::new(), heartbeat, |e| {
+    refused_and_fatal(Fixture::new(), heartbeat, |e| {
         matches!(e, InvalidMessage::CommitBeyondLast { .. })
     });
 }
@@ -192,89 +192,93 @@ fn a_commit_beyond_the_log_would_panic() {
 #[test]
 fn an_anchor_without_a_term_would_panic() {
     let gap = append(1, (5, 0), vec![entry(6, 1)]);
-    refused_and_fatal(Bench::new(), gap, |e| matches!(e, InvalidMessage::Anchor { .. }));
+    refused_and_fatal(Fixture::new(), gap, |e| matches!(e, InvalidMessage::Anchor { .. }));
 }
 
 #[test]
 fn an_entry_without_a_term_would_panic() {
     let mut no_term = append(1, (0, 0), vec![entry(1, 0)]);
     no_term.commit = LogIndex::new(1);
-    refused_and_fatal(Bench::new(), no_term, |e| matches!(e, InvalidMessage::EntryTerm { .. }));
+    refused_and_fatal(Fixture::new(), no_term, |e| matches!(e, InvalidMessage::EntryTerm { .. }));
 }
 
 #[test]
 fn entries_that_do_not_follow_would_panic() {
     let scattered = append(1, (0, 0), vec![entry(7, 1)]);
-    refused_and_fatal(Bench::new(), scattered, |e| {
+    refused_and_fatal(Fixture::new(), scattered, |e| {
         matches!(e, InvalidMessage::EntriesNotContiguous { .. })
     });
 }
 
 #[test]
 fn a_read_with_a_term_would_panic_a_follower_that_passes_it_on() {
-    let mut bench = Bench::new();
-    assert!(bench.offer(2, message(RaftKind::Heartbeat, 1)));
+    let mut fixture = Fixture::new();
+    assert!(fixture.offer(2, message(RaftKind::Heartbeat, 1)));
     let mut read = message(RaftKind::ReadIndex, 1);
     read.context = Bytes::from_static(b"read");
-    refused_and_fatal(bench, read, |e| matches!(e, InvalidMessage::Term { .. }));
+    refused_and_fatal(fixture, read, |e| matches!(e, InvalidMessage::Term { .. }));
 }
 
 #[test]
 fn a_vote_that_elects_a_volatile_log_would_panic() {
-    let mut bench = Bench::new();
-    assert!(bench.offer(2, append(1, (0, 0), vec![entry(1, 1)])));
-    bench.node.raft.become_candidate();
+    let mut fixture = Fixture::new();
+    assert!(fixture.offer(2, append(1, (0, 0), vec![entry(1, 1)])));
+    fixture.node.raft.become_candidate();
     let granted = message(RaftKind::RequestVoteResponse, 2);
-    bench.step(3, granted.clone());
-    refused_and_fatal(bench, granted, |e| matches!(e, InvalidMessage::NotPersisted { .. }));
+    fixture.step(3, granted.clone());
+    refused_and_fatal(fixture, granted, |e| matches!(e, InvalidMessage::NotPersisted { .. }));
 }
 
 #[test]
 fn a_vote_that_elects_a_removed_replica_would_panic() {
-    let mut bench = Bench::new();
-    bench.node.raft.become_candidate();
-    bench.node.raft.become_candidate();
-    bench.apply(LogEntry { kind: EntryKind::ConfChange, data: removal(1).encode(), ..entry(1, 1) });
+    let mut fixture = Fixture::new();
+    fixture.node.raft.become_candidate();
+    fixture.node.raft.become_candidate();
+    fixture.apply(LogEntry {
+        kind: EntryKind::ConfChange,
+        data: removal(1).encode(),
+        ..entry(1, 1)
+    });
     let granted = message(RaftKind::RequestVoteResponse, 2);
-    bench.step(3, granted.clone());
-    refused_and_fatal(bench, granted, |e| matches!(e, InvalidMessage::NotVoter { .. }));
+    fixture.step(3, granted.clone());
+    refused_and_fatal(fixture, granted, |e| matches!(e, InvalidMessage::NotVoter { .. }));
 }
 
 /// A leader in term 1 whose log ends at 1, and the acknowledgement of entry 2.
-fn leader_and_acknowledgement() -> (Bench, RaftMessage) {
-    let mut bench = Bench::new();
-    bench.lead();
+fn leader_and_acknowledgement() -> (Fixture, RaftMessage) {
+    let mut fixture = Fixture::new();
+    fixture.lead();
     let index = LogIndex::new(2);
-    (bench, RaftMessage { index, ..message(RaftKind::AppendResponse, 1) })
+    (fixture, RaftMessage { index, ..message(RaftKind::AppendResponse, 1) })
 }
 
 #[test]
 fn acknowledgements_beyond_the_log_are_refused() {
-    let (mut bench, ack) = leader_and_acknowledgement();
+    let (mut fixture, ack) = leader_and_acknowledgement();
     let (index, last) = (LogIndex::new(2), LogIndex::new(1));
-    assert_eq!(bench.check(2, &ack), Err(InvalidMessage::AckBeyondLast { index, last }));
-    bench.node.propose(vec![], b"x".to_vec()).expect("leader");
-    assert_eq!(bench.check(2, &ack), Ok(()), "the entry exists now");
+    assert_eq!(fixture.check(2, &ack), Err(InvalidMessage::AckBeyondLast { index, last }));
+    fixture.node.propose(vec![], b"x".to_vec()).expect("leader");
+    assert_eq!(fixture.check(2, &ack), Ok(()), "the entry exists now");
 }
 
 #[test]
 fn acknowledgements_of_another_term_are_left_to_raft() {
-    let (bench, ack) = leader_and_acknowledgement();
-    assert_eq!(bench.check(2, &RaftMessage { term: Term::new(2), ..ack }), Ok(()));
+    let (fixture, ack) = leader_and_acknowledgement();
+    assert_eq!(fixture.check(2, &RaftMessage { term: Term::new(2), ..ack }), Ok(()));
 }
 
 #[test]
 fn nobody_may_ask_for_a_snapshot() {
-    let (bench, ack) = leader_and_acknowledgement();
+    let (fixture, ack) = leader_and_acknowledgement();
     let asks = RaftMessage { request_snapshot: LogIndex::new(1), ..ack };
-    assert_eq!(bench.check(2, &asks), Err(InvalidMessage::SnapshotRequest));
+    assert_eq!(fixture.check(2, &asks), Err(InvalidMessage::SnapshotRequest));
 }
 
 /// Validates a heartbeat in the name of `from` to `to`, off the node `sender`.
 fn addressed(sender: u64, from: u64, to: u64, kind: RaftKind) -> Result<(), InvalidMessage> {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let (sender, from, to) = (NodeId::new(sender), replica(from), replica(to));
-    validate(&bench.view(), sender, from, to, &message(kind, 1))
+    validate(&fixture.view(), sender, from, to, &message(kind, 1))
 }
 
 #[test]
@@ -301,7 +305,7 @@ fn nobody_speaks_in_this_replicas_name() {
 }
 
 #[test]
-fn a_stranger_may_lead_campaign_and_transfer_leadership() {
+fn an_unknown_peer_may_lead_campaign_and_transfer_leadership() {
     use RaftKind::{Append, Heartbeat, RequestPreVote, RequestVote};
     let heard = KINDS.into_iter().filter(|kind| {
         let (from, kind) = (replica(9), *kind);
@@ -312,7 +316,7 @@ fn a_stranger_may_lead_campaign_and_transfer_leadership() {
 }
 
 #[test]
-fn a_strangers_acknowledgement_is_refused() {
+fn an_unknown_peers_acknowledgement_is_refused() {
     let kind = RaftKind::AppendResponse;
     let expected = InvalidMessage::UnknownSender { from: replica(9), kind };
     assert_eq!(addressed(90, 9, 1, kind), Err(expected));
@@ -320,10 +324,10 @@ fn a_strangers_acknowledgement_is_refused() {
 
 #[test]
 fn every_kind_but_a_read_has_a_term() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     for kind in KINDS.into_iter().filter(|kind| *kind != RaftKind::ReadIndex) {
         let expected = InvalidMessage::Term { kind, term: Term::new(0) };
-        assert_eq!(bench.check(2, &message(kind, 0)), Err(expected));
+        assert_eq!(fixture.check(2, &message(kind, 0)), Err(expected));
     }
 }
 
@@ -331,7 +335,7 @@ fn every_kind_but_a_read_has_a_term() {
 fn a_read_names_itself() {
     for (kind, term) in [(RaftKind::ReadIndex, 0), (RaftKind::ReadIndexResponse, 1)] {
         let expected = InvalidMessage::Context { kind, bytes: 0 };
-        assert_eq!(Bench::new().check(2, &message(kind, term)), Err(expected));
+        assert_eq!(Fixture::new().check(2, &message(kind, term)), Err(expected));
     }
 }
 
@@ -339,84 +343,85 @@ fn a_read_names_itself() {
 fn a_context_is_short() {
     let kind = RaftKind::Heartbeat;
     let with = |bytes| RaftMessage { context: vec![0; bytes].into(), ..message(kind, 1) };
-    let bench = Bench::new();
-    assert_eq!(bench.check(2, &with(CONTEXT_BYTES_MAX)), Ok(()));
+    let fixture = Fixture::new();
+    assert_eq!(fixture.check(2, &with(CONTEXT_BYTES_MAX)), Ok(()));
     let bytes = CONTEXT_BYTES_MAX + 1;
-    assert_eq!(bench.check(2, &with(bytes)), Err(InvalidMessage::Context { kind, bytes }));
+    assert_eq!(fixture.check(2, &with(bytes)), Err(InvalidMessage::Context { kind, bytes }));
 }
 
 #[test]
 fn an_append_at_the_start_has_no_term_before_it() {
     let expected = InvalidMessage::Anchor { index: LogIndex::ZERO, log_term: Term::new(1) };
-    assert_eq!(Bench::new().check(2, &append(1, (0, 1), vec![])), Err(expected));
+    assert_eq!(Fixture::new().check(2, &append(1, (0, 1), vec![])), Err(expected));
 }
 
 #[test]
 fn an_anchor_is_no_later_than_its_message() {
     let expected = InvalidMessage::Anchor { index: LogIndex::new(4), log_term: Term::new(3) };
-    assert_eq!(Bench::new().check(2, &append(2, (4, 3), vec![])), Err(expected));
+    assert_eq!(Fixture::new().check(2, &append(2, (4, 3), vec![])), Err(expected));
 }
 
 #[test]
 fn terms_of_entries_never_fall() {
     let expected = InvalidMessage::EntryTerm { index: LogIndex::new(3), term: Term::new(1) };
     let falling = append(3, (1, 1), vec![entry(2, 2), entry(3, 1)]);
-    assert_eq!(Bench::new().check(2, &falling), Err(expected));
+    assert_eq!(Fixture::new().check(2, &falling), Err(expected));
 }
 
 #[test]
 fn the_first_entry_is_no_older_than_its_anchor() {
     let expected = InvalidMessage::EntryTerm { index: LogIndex::new(2), term: Term::new(1) };
     let falling = append(3, (1, 2), vec![entry(2, 1)]);
-    assert_eq!(Bench::new().check(2, &falling), Err(expected));
+    assert_eq!(Fixture::new().check(2, &falling), Err(expected));
 }
 
 #[test]
 fn entries_are_no_later_than_their_message() {
     let expected = InvalidMessage::EntryTerm { index: LogIndex::new(1), term: Term::new(3) };
-    assert_eq!(Bench::new().check(2, &append(2, (0, 0), vec![entry(1, 3)])), Err(expected));
+    assert_eq!(Fixture::new().check(2, &append(2, (0, 0), vec![entry(1, 3)])), Err(expected));
 }
 
 #[test]
 fn a_conf_change_that_cannot_be_read_does_not_enter_the_log() {
     let conf = LogEntry { kind: EntryKind::ConfChange, ..entry(1, 1) };
-    let error = Bench::new().check(2, &append(1, (0, 0), vec![conf])).expect_err("no conf change");
+    let error =
+        Fixture::new().check(2, &append(1, (0, 0), vec![conf])).expect_err("no conf change");
     let InvalidMessage::ConfChange { index, .. } = error else { panic!("{error:?}") };
     assert_eq!(index, LogIndex::new(1));
 }
 
 #[test]
 fn a_commit_of_an_earlier_term_is_left_to_raft() {
-    let mut bench = Bench::new();
-    assert!(bench.offer(2, message(RaftKind::Heartbeat, 5)));
+    let mut fixture = Fixture::new();
+    assert!(fixture.offer(2, message(RaftKind::Heartbeat, 5)));
     let late = RaftMessage { commit: LogIndex::new(9), ..message(RaftKind::Heartbeat, 4) };
-    assert_eq!(bench.check(2, &late), Ok(()));
+    assert_eq!(fixture.check(2, &late), Ok(()));
 }
 
 #[test]
 fn a_replica_without_a_vote_is_not_made_a_candidate() {
-    let mut bench = Bench::new();
-    bench.configuration.voters.retain(|voter| *voter != replica(1));
+    let mut fixture = Fixture::new();
+    fixture.configuration.voters.retain(|voter| *voter != replica(1));
     let kind = RaftKind::TimeoutNow;
-    assert_eq!(bench.check(2, &message(kind, 1)), Err(InvalidMessage::NotVoter { kind }));
+    assert_eq!(fixture.check(2, &message(kind, 1)), Err(InvalidMessage::NotVoter { kind }));
 }
 
 #[test]
 fn a_volatile_log_is_not_made_a_candidate() {
-    let mut bench = Bench::new();
-    assert!(bench.offer(2, append(1, (0, 0), vec![entry(1, 1)])));
+    let mut fixture = Fixture::new();
+    assert!(fixture.offer(2, append(1, (0, 0), vec![entry(1, 1)])));
     let kind = RaftKind::TimeoutNow;
     let (persisted, last) = (LogIndex::ZERO, LogIndex::new(1));
     let expected = InvalidMessage::NotPersisted { kind, persisted, last };
-    assert_eq!(bench.check(2, &message(kind, 1)), Err(expected));
-    bench.settle();
-    assert_eq!(bench.check(2, &message(kind, 1)), Ok(()), "durable now");
+    assert_eq!(fixture.check(2, &message(kind, 1)), Err(expected));
+    fixture.settle();
+    assert_eq!(fixture.check(2, &message(kind, 1)), Ok(()), "durable now");
 }
 
 #[test]
 fn a_leader_hears_late_votes() {
-    let (bench, _) = leader_and_acknowledgement();
-    let view = ReplicaView { leads: true, persisted: LogIndex::ZERO, ..bench.view() };
+    let (fixture, _) = leader_and_acknowledgement();
+    let view = ReplicaView { leads: true, persisted: LogIndex::ZERO, ..fixture.view() };
     let late = message(RaftKind::RequestVoteResponse, 1);
     assert_eq!(validate(&view, NodeId::new(20), replica(2), replica(1), &late), Ok(()));
 }
@@ -565,31 +570,31 @@ fn any_op() -> impl Strategy<Value = Op> {
 }
 
 /// Carries out `op`; returns whether a message passed validation.
-fn run(bench: &mut Bench, op: Op) -> bool {
+fn run(fixture: &mut Fixture, op: Op) -> bool {
     match op {
         Op::Message { from, term_ahead, mut message, tidy } => {
             if message.kind != RaftKind::ReadIndex {
-                let term = bench.node.raft.term.saturating_add_signed(term_ahead);
+                let term = fixture.node.raft.term.saturating_add_signed(term_ahead);
                 message.term = Term::new(term.min(ORDINAL_MAX));
             }
             if tidy > 0 && message.kind == RaftKind::Append {
                 tidy_append(&mut message, tidy > 1);
             }
-            return bench.offer(from, message);
+            return fixture.offer(from, message);
         }
-        Op::Settle => bench.settle(),
+        Op::Settle => fixture.settle(),
         Op::Tick => {
-            bench.settle_if_alone();
-            bench.node.tick();
+            fixture.settle_if_alone();
+            fixture.node.tick();
         }
         Op::Campaign => {
-            bench.settle_if_alone();
-            let _ = bench.node.campaign();
+            fixture.settle_if_alone();
+            let _ = fixture.node.campaign();
         }
         Op::Propose => {
-            let _ = bench.node.propose(vec![], b"x".to_vec());
+            let _ = fixture.node.propose(vec![], b"x".to_vec());
         }
-        Op::Read => bench.node.read_index(b"own".to_vec()),
+        Op::Read => fixture.node.read_index(b"own".to_vec()),
     }
     false
 }
@@ -604,14 +609,14 @@ proptest! {
         leads in any::<bool>(),
         ops in proptest::collection::vec(any_op(), 40..120),
     ) {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         if leads {
-            bench.lead();
+            fixture.lead();
         }
-        let valid = ops.into_iter().map(|op| run(&mut bench, op)).filter(|valid| *valid).count();
-        bench.settle();
+        let valid = ops.into_iter().map(|op| run(&mut fixture, op)).filter(|valid| *valid).count();
+        fixture.settle();
         prop_assert!(valid > 0, "the generator makes no valid message");
-        let log = &bench.node.raft.raft_log;
+        let log = &fixture.node.raft.raft_log;
         prop_assert!(log.applied <= log.committed && log.committed <= log.last_index());
     }
 }
@@ -620,35 +625,35 @@ proptest! {
 /// heartbeat, and becomes leader by votes, all through validation.
 #[test]
 fn correct_traffic_passes() {
-    let mut bench = Bench::new();
-    assert!(bench.offer(2, append(1, (0, 0), vec![entry(1, 1), entry(2, 1)])));
-    bench.settle();
+    let mut fixture = Fixture::new();
+    assert!(fixture.offer(2, append(1, (0, 0), vec![entry(1, 1), entry(2, 1)])));
+    fixture.settle();
     let mut heartbeat = message(RaftKind::Heartbeat, 1);
     heartbeat.commit = LogIndex::new(2);
-    assert!(bench.offer(2, heartbeat));
-    bench.settle();
-    assert_eq!(bench.view().commit, LogIndex::new(2));
-    assert!(bench.offer(2, message(RaftKind::TimeoutNow, 1)));
-    bench.settle();
-    assert!(bench.offer(3, message(RaftKind::RequestVoteResponse, 2)));
-    assert_eq!(bench.node.raft.state, StateRole::Leader);
+    assert!(fixture.offer(2, heartbeat));
+    fixture.settle();
+    assert_eq!(fixture.view().commit, LogIndex::new(2));
+    assert!(fixture.offer(2, message(RaftKind::TimeoutNow, 1)));
+    fixture.settle();
+    assert!(fixture.offer(3, message(RaftKind::RequestVoteResponse, 2)));
+    assert_eq!(fixture.node.raft.state, StateRole::Leader);
     assert_eq!(entry_to_raft(entry(1, 1)).index, 1);
 }
 
 #[test]
 fn a_commit_beyond_the_log_is_refused_in_this_term_and_in_later_ones() {
-    let mut bench = Bench::new();
-    assert!(bench.offer(2, append(3, (0, 0), vec![entry(1, 1)])));
+    let mut fixture = Fixture::new();
+    assert!(fixture.offer(2, append(3, (0, 0), vec![entry(1, 1)])));
     let commit = |commit, term| RaftMessage {
         commit: LogIndex::new(commit),
         ..message(RaftKind::Heartbeat, term)
     };
     let (two, last) = (LogIndex::new(2), LogIndex::new(1));
     let expected = InvalidMessage::CommitBeyondLast { commit: two, last };
-    assert_eq!(bench.check(2, &commit(1, 3)), Ok(()), "the last entry");
-    assert_eq!(bench.check(2, &commit(2, 2)), Ok(()), "of an earlier term");
-    assert_eq!(bench.check(2, &commit(2, 3)), Err(expected.clone()));
-    assert_eq!(bench.check(2, &commit(2, 4)), Err(expected));
+    assert_eq!(fixture.check(2, &commit(1, 3)), Ok(()), "the last entry");
+    assert_eq!(fixture.check(2, &commit(2, 2)), Ok(()), "of an earlier term");
+    assert_eq!(fixture.check(2, &commit(2, 3)), Err(expected.clone()));
+    assert_eq!(fixture.check(2, &commit(2, 4)), Err(expected));
 }
 
 #[test]
@@ -656,18 +661,18 @@ fn entries_follow_each_other_to_the_last() {
     let (expected, found) = (LogIndex::new(3), LogIndex::new(4));
     let gap = append(1, (0, 0), vec![entry(1, 1), entry(2, 1), entry(4, 1)]);
     let refused = InvalidMessage::EntriesNotContiguous { expected, found };
-    assert_eq!(Bench::new().check(2, &gap), Err(refused));
+    assert_eq!(Fixture::new().check(2, &gap), Err(refused));
 }
 
 #[test]
 fn every_word_that_can_make_a_leader_waits_for_a_durable_log() {
     use RaftKind::{RequestPreVoteResponse, RequestVoteResponse, TimeoutNow};
-    let mut bench = Bench::new();
-    assert!(bench.offer(2, append(1, (0, 0), vec![entry(1, 1)])));
+    let mut fixture = Fixture::new();
+    assert!(fixture.offer(2, append(1, (0, 0), vec![entry(1, 1)])));
     let refused = KINDS.into_iter().filter(|kind| {
         let mut word = message(*kind, if *kind == RaftKind::ReadIndex { 0 } else { 1 });
         word.context = Bytes::from_static(b"read");
-        matches!(bench.check(2, &word), Err(InvalidMessage::NotPersisted { .. }))
+        matches!(fixture.check(2, &word), Err(InvalidMessage::NotPersisted { .. }))
     });
     let expected = [RequestVoteResponse, TimeoutNow, RequestPreVoteResponse];
     assert_eq!(refused.collect::<Vec<_>>(), expected);
@@ -675,16 +680,16 @@ fn every_word_that_can_make_a_leader_waits_for_a_durable_log() {
 
 #[test]
 fn a_voter_of_the_outgoing_half_may_be_made_a_candidate() {
-    let mut bench = Bench::new();
-    bench.configuration.voters.retain(|voter| *voter != replica(1));
-    bench.configuration.voters_outgoing = vec![replica(1), replica(2)];
-    assert_eq!(bench.check(2, &message(RaftKind::TimeoutNow, 1)), Ok(()));
+    let mut fixture = Fixture::new();
+    fixture.configuration.voters.retain(|voter| *voter != replica(1));
+    fixture.configuration.voters_outgoing = vec![replica(1), replica(2)];
+    assert_eq!(fixture.check(2, &message(RaftKind::TimeoutNow, 1)), Ok(()));
 }
 
 #[test]
 fn a_read_is_asked_without_a_term_and_answered_with_one() {
     let read = |kind, term| {
-        Bench::new().check(2, &RaftMessage { context: b"read"[..].into(), ..message(kind, term) })
+        Fixture::new().check(2, &RaftMessage { context: b"read"[..].into(), ..message(kind, term) })
     };
     assert_eq!(read(RaftKind::ReadIndex, 0), Ok(()));
     assert_eq!(read(RaftKind::ReadIndexResponse, 1), Ok(()));
@@ -696,8 +701,8 @@ fn a_read_is_asked_without_a_term_and_answered_with_one() {
 fn the_address_is_checked_before_the_message() {
     let mut nonsense = message(RaftKind::Append, 0);
     nonsense.request_snapshot = LogIndex::new(1);
-    let bench = Bench::new();
-    let check = |to| validate(&bench.view(), NodeId::new(20), replica(2), replica(to), &nonsense);
+    let fixture = Fixture::new();
+    let check = |to| validate(&fixture.view(), NodeId::new(20), replica(2), replica(to), &nonsense);
     let elsewhere = InvalidMessage::WrongReplica { to: replica(3), replica: replica(1) };
     assert_eq!(check(3), Err(elsewhere));
     let (kind, term) = (RaftKind::Append, Term::new(0));
@@ -708,9 +713,9 @@ fn the_address_is_checked_before_the_message() {
 fn a_conf_change_behind_other_entries_is_read_too() {
     let good = LogEntry { kind: EntryKind::ConfChange, data: removal(3).encode(), ..entry(1, 1) };
     let bad = LogEntry { kind: EntryKind::ConfChange, ..entry(2, 1) };
-    let bench = Bench::new();
-    assert_eq!(bench.check(2, &append(1, (0, 0), vec![good.clone()])), Ok(()));
-    let error = bench.check(2, &append(1, (0, 0), vec![good, bad])).expect_err("no conf change");
+    let fixture = Fixture::new();
+    assert_eq!(fixture.check(2, &append(1, (0, 0), vec![good.clone()])), Ok(()));
+    let error = fixture.check(2, &append(1, (0, 0), vec![good, bad])).expect_err("no conf change");
     assert!(matches!(error, InvalidMessage::ConfChange { index, .. } if index.get() == 2));
 }
 

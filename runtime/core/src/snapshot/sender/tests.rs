@@ -74,7 +74,7 @@ impl StateSnapshots for Store {
     }
 
     fn install(&self, _: GroupId, _: &Cut) -> Result<(), StorageError> {
-        unreachable!("a donor installs nothing")
+        unreachable!("a sender installs nothing")
     }
 
     fn leftovers(&self) -> BTreeSet<GroupId> {
@@ -126,7 +126,7 @@ fn snapshot(seed: u64, reports: bool) -> (bool, usize) {
             }
         }
     }
-    panic!("seed {seed}: a copy of a state that has stopped changing ends");
+    panic!("seed {seed}: a snapshot of a state that has stopped changing ends");
 }
 
 /// Method: random states, small chunks, and flushes between them, more than are remembered.

@@ -57,17 +57,17 @@ fn a_change_that_is_in_force_already_is_passed() {
 }
 
 #[test]
-fn a_new_member_is_no_stranger() {
+fn a_new_member_is_no_unknown_peer() {
     let mut replica = replica(3);
     step(&mut replica, 4, message(RaftKind::RequestPreVote, 1));
     take(&mut replica);
-    assert_eq!(replica.strangers.len(), 1);
+    assert_eq!(replica.unknown_peers.len(), 1);
     let learner = change(ConfChangeKind::AddLearner, 4);
     step(&mut replica, 2, append(1, (0, 0), vec![conf_entry(1, 1, &learner)], 1));
     take(&mut replica);
     replica.on_persisted(ReadyNumber::new(1));
     take(&mut replica);
-    assert!(replica.strangers.is_empty());
+    assert!(replica.unknown_peers.is_empty());
     assert_eq!(replica.node_of(ReplicaId::new(401)), Some(NodeId::new(4)));
 }
 

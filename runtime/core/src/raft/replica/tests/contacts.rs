@@ -34,7 +34,7 @@ fn hears(leader: &mut TestReplica, nodes: &[u64]) {
 }
 
 /// Everybody answers for a while, and then these nodes only: how many ticks later it does not lead any
-/// more. (Of a leader that nobody ever answered raft-rs's own look, once per election timeout, comes first.)
+/// more. (Of a leader that nobody ever answered raft-rs's own check, once per election timeout, comes first.)
 fn leads_until(leader: &mut TestReplica, nodes: &[u64]) -> Option<u64> {
     let others: Vec<_> = leader.configuration.members.iter().map(|m| m.node.get()).collect();
     for _ in 0..TIMEOUT / 2 {
@@ -137,7 +137,7 @@ fn every_kind_of_answer_is_one() {
 }
 
 #[test]
-fn who_steps_down_campaigns_at_the_next_tick() {
+fn a_leader_that_steps_down_campaigns_at_the_next_tick() {
     let mut leader = leads(3, |_| {});
     leads_until(&mut leader, &[]);
     assert_eq!(leader.role(), Role::Follower);
@@ -148,7 +148,7 @@ fn who_steps_down_campaigns_at_the_next_tick() {
 }
 
 #[test]
-fn who_leads_again_has_the_timeout_of_a_new_leader() {
+fn a_reelected_leader_has_the_timeout_of_a_new_leader() {
     let mut leader = leads(3, |_| {});
     leads_until(&mut leader, &[]);
     leader.campaign();

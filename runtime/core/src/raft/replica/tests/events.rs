@@ -141,7 +141,7 @@ fn a_follower_that_waits_in_vain_tells_once_that_there_is_no_leader() {
         replica.on_tick();
         events.extend(told(&mut replica));
     }
-    assert_eq!(events, ["leader of t1 is 0"], "however often it stands");
+    assert_eq!(events, ["leader of t1 is 0"], "however often it campaigns");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_leader_that_learns_of_a_later_term_follows_nobody_yet() {
 
 /// EV-1: each of the two is told, in their order, although nobody looked in between.
 #[test]
-fn a_leader_that_leads_again_before_anybody_looks_has_done_both() {
+fn a_leader_that_leads_again_between_two_outputs_has_done_both() {
     let mut leader = sole_leader();
     leader.raft.raft.become_follower(4, 0);
     leader.campaign();

@@ -59,7 +59,7 @@ fn a_lease_ends_with_what_may_free_a_follower() {
     assert!(asks(&mut leader), "a peer has started anew");
     let mut leader = leader_with_lease();
     leader.transfer_leader(NodeId::new(2));
-    assert!(asks(&mut leader), "the successor may have been told to stand");
+    assert!(asks(&mut leader), "the successor may have been told to campaign");
 }
 
 #[test]

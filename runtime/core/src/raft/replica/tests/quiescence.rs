@@ -17,11 +17,11 @@ pub(super) fn live(nodes: &[(u64, u64)]) -> Arc<LiveNodes> {
 /// The heartbeats in the output, and whether each says that the leader quiesces.
 fn heartbeats(replica: &mut TestReplica) -> Vec<bool> {
     let sent = replica.take_output().send.into_iter();
-    let rests = sent.filter_map(|envelope| match envelope.body {
+    let flags = sent.filter_map(|envelope| match envelope.body {
         Body::Raft(message) if message.kind == RaftKind::Heartbeat => Some(message.rests),
         _ => None,
     });
-    rests.collect()
+    flags.collect()
 }
 
 fn heartbeats_within(replica: &mut TestReplica, ticks: u64) -> Vec<bool> {
@@ -81,7 +81,10 @@ fn a_leader_does_not_quiesce_while_a_member_answers_whose_node_is_not_live() {
     let mut leader = leader();
     leader.set_live_nodes(&live(&[(2, 0)]));
     all_know(&mut leader, 1);
-    assert!(!heartbeats_within(&mut leader, 9).contains(&true), "node 3 may know nothing of rest");
+    assert!(
+        !heartbeats_within(&mut leader, 9).contains(&true),
+        "node 3 may know nothing of quiescence"
+    );
     step(&mut leader, 2, message(RaftKind::HeartbeatResponse, 1));
     let mut last = message(RaftKind::HeartbeatResponse, 1);
     last.commit = LogIndex::new(1);

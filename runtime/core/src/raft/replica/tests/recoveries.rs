@@ -99,12 +99,12 @@ fn restarted(vote: Option<u64>, stands_first: bool) -> Vec<u64> {
 }
 
 #[test]
-fn who_voted_for_itself_campaigns_early_after_a_restart() {
+fn a_replica_that_voted_for_itself_campaigns_early_after_a_restart() {
     assert_eq!(restarted(Some(101), false), [4, 12, 28]);
 }
 
 #[test]
-fn who_voted_for_another_leaves_it_the_turn() {
+fn a_replica_that_voted_for_another_leaves_it_the_turn() {
     assert_eq!(restarted(Some(201), true), [12, 20, 36], "but does not wait for it for long");
     assert_eq!(restarted(Some(201), false), [0; 0]);
 }

@@ -197,27 +197,27 @@ fn what_was_announced_up_to_is_not_announced_for_a_later_commit() {
 }
 
 #[test]
-fn members_are_no_strangers() {
+fn members_are_no_unknown_peers() {
     let mut replica = replica(3);
     step(&mut replica, 2, message(RaftKind::Heartbeat, 1));
     step(&mut replica, 3, message(RaftKind::RequestPreVote, 2));
-    assert!(replica.strangers.is_empty());
+    assert!(replica.unknown_peers.is_empty());
 }
 
 #[test]
-fn a_stranger_is_remembered_once_and_where_it_spoke_last() {
+fn an_unknown_peer_is_remembered_once_and_where_it_spoke_last() {
     let mut replica = replica(3);
     step(&mut replica, 9, message(RaftKind::RequestPreVote, 1));
     step(&mut replica, 8, message(RaftKind::RequestPreVote, 1));
     let (_, mut moved) = from_peer(9, message(RaftKind::RequestPreVote, 1));
     moved.from = ReplicaId::new(901);
-    replica.on_message(NodeId::new(10), moved).expect("a stranger");
-    assert_eq!(replica.strangers.len(), 2);
+    replica.on_message(NodeId::new(10), moved).expect("an unknown peer");
+    assert_eq!(replica.unknown_peers.len(), 2);
     assert_eq!(replica.node_of(ReplicaId::new(901)), Some(NodeId::new(10)));
 }
 
 #[test]
-fn a_stranger_may_lead() {
+fn an_unknown_peer_may_lead() {
     let mut replica = replica(3);
     step(&mut replica, 9, append(1, (0, 0), Vec::new(), 0));
     assert!(take(&mut replica).contains(&"leader of t1 is 9".to_owned()));
@@ -226,7 +226,7 @@ fn a_stranger_may_lead() {
 
 /// Goal: two groups that were bootstrapped under the same id do not become one.
 #[test]
-fn whoever_was_bootstrapped_alone_takes_no_leader() {
+fn a_replica_that_was_bootstrapped_alone_takes_no_leader() {
     let mut replica = replica(1);
     let (node, envelope) = from_peer(9, append(1, (0, 0), vec![entry(1, 1)], 0));
     let refused = replica.on_message(node, envelope).expect_err("it is of another group");

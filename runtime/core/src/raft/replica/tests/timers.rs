@@ -111,12 +111,12 @@ fn first() -> TestReplica {
 }
 
 #[test]
-fn who_campaigns_first_waits_two_heartbeat_intervals_and_then_twice_as_long() {
+fn a_replica_that_campaigns_first_waits_two_heartbeat_intervals_and_then_twice_as_long() {
     assert_eq!(campaigns(&mut first(), 40), [4, 12, 28]);
 }
 
 #[test]
-fn who_campaigns_first_does_so_no_more_once_the_wait_is_an_election_timeout() {
+fn a_replica_that_campaigns_first_does_so_no_more_once_the_wait_is_an_election_timeout() {
     let edit =
         |config: &mut ReplicaConfig| (config.election_ticks, config.stands_first) = (8, true);
     let mut replica = with(edit, 3);
@@ -125,7 +125,7 @@ fn who_campaigns_first_does_so_no_more_once_the_wait_is_an_election_timeout() {
 }
 
 #[test]
-fn who_has_heard_of_a_leader_does_not_campaign_first() {
+fn a_replica_that_has_heard_of_a_leader_does_not_campaign_first() {
     let mut replica = first();
     replica.on_tick();
     step(&mut replica, 2, message(RaftKind::Heartbeat, 1));
@@ -246,7 +246,7 @@ fn a_transfer_that_nobody_answers_is_given_up_after_an_election_timeout() {
         leader.on_tick();
         step(&mut leader, 2, message(RaftKind::HeartbeatResponse, 1));
     }
-    let refused = leader.propose(Bytes::new(), "a").expect_err("handing over");
+    let refused = leader.propose(Bytes::new(), "a").expect_err("a transfer is under way");
     assert_eq!(refused.why, Refusal::NotLeader);
     leader.on_tick();
     assert!(leader.propose(Bytes::new(), "a").is_ok());
