@@ -4,6 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use polyraft_harness::process::Daemon;
+
 const MOUNT: &str = "/sys/fs/cgroup";
 
 /// A group of this process's own; removed when dropped, so its processes must end first.
@@ -57,12 +59,11 @@ impl ControlGroup {
         Ok(group)
     }
 
-    /// A command line that joins the group and then becomes `binary`, so that all its memory counts.
-    pub fn command(&self, binary: &Path, arguments: Vec<String>) -> (PathBuf, Vec<String>) {
-        let script = r#"echo $$ > "$0" && exec "$@""#.to_owned();
-        let processes = self.dir.join("cgroup.procs").display().to_string();
-        let head = ["-c".to_owned(), script, processes, binary.display().to_string()];
-        ("sh".into(), head.into_iter().chain(arguments).collect())
+    /// Lets `daemon` join the group before its program starts, so that all its memory counts.
+    pub fn confine(&self, daemon: &mut Daemon) {
+        let script = r#"echo $$ > "$0" && exec "$@""#;
+        let head = ["sh".into(), "-c".into(), script.into(), self.dir.join("cgroup.procs").into()];
+        daemon.command_line.splice(..0, head);
     }
 
     /// How many processes the limit has killed.

@@ -2,16 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::member::Member;
-use crate::node_process::ProcessError;
-use crate::ports::free_tcp_port;
+use polyraft_harness::process::Daemon;
+
+use crate::node_process::{ProcessError, free_port, io};
 
 /// Three etcd members; killed when dropped.
 pub struct EtcdCluster {
     endpoints: Vec<String>,
     data_dirs: Vec<PathBuf>,
     /// In the order of their endpoints.
-    pub members: Vec<Member>,
+    pub members: Vec<Daemon>,
 }
 
 impl EtcdCluster {
@@ -20,14 +20,14 @@ impl EtcdCluster {
     /// # Errors
     /// A port cannot be had.
     pub fn prepare(binary: &Path, dir: &Path) -> Result<Self, ProcessError> {
-        let url = || Ok(format!("http://127.0.0.1:{}", free_tcp_port()?));
+        let url = || Ok(format!("http://127.0.0.1:{}", free_port()?));
         let urls = || (0..3).map(|_| url()).collect::<Result<Vec<_>, _>>();
         let (endpoints, peers) = (urls()?, urls()?);
         let cluster: Vec<_> = (1..).zip(&peers).map(|(id, url)| format!("m{id}={url}")).collect();
         let data_dirs: Vec<_> = (1..=3).map(|id| dir.join(format!("etcd-{id}"))).collect();
         let member = |at: usize| {
             let arguments = arguments(at, &data_dirs[at], (&endpoints[at], &peers[at]), &cluster);
-            Member::new(binary.into(), arguments, dir.join(format!("etcd-{}.log", at + 1)))
+            Daemon::new(binary.into(), arguments, dir.join(format!("etcd-{}.log", at + 1)))
         };
         let members = (0..3).map(member).collect();
         Ok(Self { endpoints, data_dirs, members })
@@ -38,7 +38,8 @@ impl EtcdCluster {
     /// # Errors
     /// A process cannot be started.
     pub fn start(&mut self) -> Result<(), ProcessError> {
-        self.members.iter_mut().try_for_each(Member::start)
+        let started = self.members.iter_mut().try_for_each(|member| member.start().map(drop));
+        started.map_err(io("starting a member"))
     }
 
     /// Where clients reach the members.
@@ -53,7 +54,7 @@ impl EtcdCluster {
 
     /// The members' process ids.
     pub fn process_ids(&self) -> Vec<u32> {
-        self.members.iter().filter_map(Member::id).collect()
+        self.members.iter().filter_map(Daemon::id).collect()
     }
 }
 

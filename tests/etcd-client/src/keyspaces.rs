@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use etcd_client::{Channel, Client, Error};
+pub use polyraft_harness::layout::keyspace_name as name;
 use tonic::body::Body;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Endpoint;
@@ -47,11 +48,6 @@ pub enum KeyspaceError {
         /// What it held.
         found: Vec<String>,
     },
-}
-
-/// `default`, `ks-01`, `ks-02`, …: the keyspaces of `polyraft dev`.
-pub fn name(number: usize) -> String {
-    if number == 0 { "default".to_owned() } else { format!("ks-{number:02}") }
 }
 
 /// A client of one keyspace over a connection that many may share.

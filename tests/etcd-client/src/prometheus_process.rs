@@ -13,16 +13,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use polyraft_harness::process::{Daemon, Signal};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::member::Member;
-use crate::node_process::{Cluster, ProcessError, io};
+use crate::node_process::{Cluster, ProcessError, free_port, io};
 use crate::plain_http::{self, Request, escaped, form};
-use crate::ports::free_tcp_port;
 use crate::short_rules::Rules;
 
 /// Debian's.
@@ -173,7 +170,7 @@ pub async fn read_rules(dir: &Path, files: &[PathBuf]) -> Result<Rules, Promethe
 
 /// A running Prometheus.
 pub struct Prometheus {
-    process: Member,
+    process: Daemon,
     address: String,
     config: PathBuf,
     rules: Vec<PathBuf>,
@@ -193,7 +190,7 @@ impl Prometheus {
         std::fs::create_dir_all(dir).map_err(io("making prometheus's directory"))?;
         let config = dir.join("prometheus.yml");
         write(&config, targets, rules)?;
-        let address = format!("127.0.0.1:{}", free_tcp_port()?);
+        let address = format!("127.0.0.1:{}", free_port()?);
         let path = |name: &str, path: &Path| format!("--{name}={}", path.display());
         let arguments = vec![
             path("config.file", &config),
@@ -201,8 +198,8 @@ impl Prometheus {
             format!("--web.listen-address={address}"),
             "--log.level=warn".to_owned(),
         ];
-        let mut process = Member::new(BINARY.into(), arguments, dir.join("output"));
-        process.start()?;
+        let mut process = Daemon::new(BINARY.into(), arguments, dir.join("output"));
+        process.start().map_err(io("starting prometheus"))?;
         let prometheus = Self { process, address, config, rules: rules.to_vec() };
         prometheus.wait_until_ready().await?;
         Ok(prometheus)
@@ -214,9 +211,8 @@ impl Prometheus {
     /// Its configuration cannot be written, or it has ended.
     pub fn retarget(&self, targets: &[Target]) -> Result<(), PrometheusError> {
         write(&self.config, targets, &self.rules)?;
-        let pid = self.process.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-        let told = pid.ok_or(Errno::SRCH).and_then(|pid| kill_process(pid, Signal::HUP));
-        Ok(told.map_err(|errno| io("telling prometheus of its configuration")(errno.into()))?)
+        self.process.signal(Signal::HUP).map_err(io("reloading prometheus"))?;
+        Ok(())
     }
 
     async fn wait_until_ready(&self) -> Result<(), PrometheusError> {
@@ -227,7 +223,7 @@ impl Prometheus {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(PrometheusError::NotReady { output: self.process.output() });
+                return Err(PrometheusError::NotReady { output: self.process.tail() });
             }
             tokio::time::sleep(LOOK_PAUSE).await;
         }

@@ -7,15 +7,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use etcd_client::Client;
+use polyraft_harness::process::Daemon;
 use tempfile::TempDir;
 use tonic::transport::Endpoint;
 
 use crate::control_group::ControlGroup;
 use crate::endpoints::connect;
 use crate::keyspaces;
-use crate::member::Member;
-use crate::node_process::{CLUSTER, Settings, configuration, data_dir, run};
-use crate::ports::{free_tcp_port, free_udp_port};
+use crate::node_process::{Settings, free_port, layout};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const START_PAUSE: Duration = Duration::from_millis(50);
@@ -45,7 +44,7 @@ pub struct Limits {
 /// A server with its data; both are gone when it is dropped.
 pub struct SingleServer {
     // Dropped in this order: the group and the directory must outlive the process.
-    member: Member,
+    member: Daemon,
     group: Option<ControlGroup>,
     _dir: TempDir,
     system: System,
@@ -84,16 +83,14 @@ impl SingleServer {
     ) -> Result<Self, Box<dyn Error>> {
         let is_limited = limits.memory_bytes > 0;
         let group = is_limited.then(|| ControlGroup::create(limits.memory_bytes)).transpose()?;
-        let (dir, port) = (tempfile::tempdir()?, free_tcp_port()?);
-        let (arguments, state) = match system {
-            System::Polyraft => prepare_polyraft(binary, dir.path(), port, limits.quota_bytes)?,
-            System::Etcd => prepare_etcd(binary, dir.path(), port, limits.quota_bytes)?,
+        let dir = tempfile::tempdir()?;
+        let (mut member, port, state) = match system {
+            System::Polyraft => prepare_polyraft(binary, dir.path(), limits.quota_bytes)?,
+            System::Etcd => prepare_etcd(binary, dir.path(), limits.quota_bytes)?,
         };
-        let (program, arguments) = match &group {
-            Some(group) => group.command(binary, arguments),
-            None => (binary.to_owned(), arguments),
-        };
-        let member = Member::new(program, arguments, dir.path().join("server.log"));
+        if let Some(group) = &group {
+            group.confine(&mut member);
+        }
         let endpoint = format!("http://127.0.0.1:{port}");
         let mut server =
             Self { member, group, _dir: dir, system, endpoint, state, kills_at_start: 0 };
@@ -106,14 +103,14 @@ impl SingleServer {
     /// # Errors
     /// It ends again, or does not serve in time.
     pub async fn restart(&mut self) -> Result<(), Box<dyn Error>> {
-        self.member.end()?;
+        self.member.kill()?;
         self.kills_at_start = self.kills();
         self.member.start()?;
         let (began, name) = (Instant::now(), self.system.name());
         while let Err(error) = async { connect(&self.endpoint).await?.get("-", None).await }.await {
             let late = || (began.elapsed() > START_TIMEOUT).then(|| error.to_string());
             if let Some(why) = self.death().or_else(late) {
-                let output = self.member.output();
+                let output = self.member.tail();
                 return Err(format!("{name} does not start: {why}\n{output}").into());
             }
             tokio::time::sleep(START_PAUSE).await;
@@ -123,7 +120,7 @@ impl SingleServer {
 
     /// Why the process has ended, if it has.
     pub fn death(&mut self) -> Option<String> {
-        let status = self.member.exited();
+        let status = self.member.exited().ok().flatten();
         if self.kills() > self.kills_at_start {
             return Some("killed by the memory limit".to_owned());
         }
@@ -179,32 +176,27 @@ pub async fn client(endpoint: &str, number: usize) -> Result<Client, etcd_client
     keyspaces::client(connection, &keyspaces::name(number)).await
 }
 
-/// Returns the arguments and the path of the state.
+/// Returns the server, its client port and the path of the state.
 fn prepare_polyraft(
     binary: &Path,
     dir: &Path,
-    port: u16,
     quota_bytes: u64,
-) -> Result<(Vec<String>, PathBuf), Box<dyn Error>> {
-    let (certs, file) = (dir.join("certs"), dir.join("node.toml"));
-    run(binary, &["certs", "init", "--cluster", CLUSTER, "--dir"], &certs, &[])?;
-    run(binary, &["certs", "issue", "--dir"], &certs, &["--node", "1"])?;
+) -> Result<(Daemon, u16, PathBuf), Box<dyn Error>> {
     let quota = format!("quota_per_keyspace = {quota_bytes}");
     let settings = Settings { groups: &[1, 2], profile: "lan", tables: &quota };
-    let text = configuration(dir, 1, &[free_udp_port()?], (port, free_tcp_port()?), settings);
-    std::fs::write(&file, text)?;
-    let arguments = vec!["node".to_owned(), "--config".to_owned(), file.display().to_string()];
-    Ok((arguments, data_dir(dir, 1).join("state")))
+    let layout = layout(binary, dir, 1, settings)?;
+    let (port, state) = (layout.nodes[0].client.port(), layout.data_dir(1).join("state"));
+    Ok((layout.prepare(binary, 1)?, port, state))
 }
 
-/// Returns the arguments and the path of the state.
+/// Returns the server, its client port and the path of the state.
 fn prepare_etcd(
     binary: &Path,
     dir: &Path,
-    port: u16,
     quota_bytes: u64,
-) -> Result<(Vec<String>, PathBuf), Box<dyn Error>> {
-    let (data, peer) = (dir.join("data"), format!("http://127.0.0.1:{}", free_tcp_port()?));
+) -> Result<(Daemon, u16, PathBuf), Box<dyn Error>> {
+    let port = free_port()?;
+    let (data, peer) = (dir.join("data"), format!("http://127.0.0.1:{}", free_port()?));
     let mut arguments = vec![
         format!("--data-dir={}", data.display()),
         format!("--listen-client-urls=http://127.0.0.1:{port}"),
@@ -219,5 +211,6 @@ fn prepare_etcd(
     let help = String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).into_owned();
     let known = ETCD_SHORT_LOG.iter().filter(|(flag, _)| help.contains(flag));
     arguments.extend(known.map(|(flag, value)| format!("{flag}={value}")));
-    Ok((arguments, data.join("member/snap/db")))
+    let member = Daemon::new(binary.into(), arguments, dir.join("server.log"));
+    Ok((member, port, data.join("member/snap/db")))
 }

@@ -9,18 +9,18 @@
 //! Not here: what is looked at.
 //! Source: W3C, "WebDriver"; `goog/cdp` and `se/log` are chromedriver's own.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use polyraft_harness::process::ChildGuard;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::node_process::ProcessError;
-use crate::ports::free_tcp_port;
+use crate::node_process::{ProcessError, free_port};
 
 /// How long the driver may take to listen, and one command to be done.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -79,7 +79,7 @@ pub struct Screen {
 
 /// A browser with one window.
 pub struct Browser {
-    driver: Child,
+    _driver: ChildGuard,
     port: u16,
     session: String,
     _profile: TempDir,
@@ -91,17 +91,14 @@ impl Browser {
     /// # Errors
     /// There is no chromedriver, or it cannot start a browser.
     pub async fn start() -> Result<Self, BrowserError> {
-        let port = free_tcp_port()?;
+        let port = free_port()?;
         let io = |source| BrowserError::Io { command: "starting chromedriver".to_owned(), source };
         let profile = tempfile::tempdir().map_err(io)?;
-        let driver = Command::new("chromedriver")
-            .arg(format!("--port={port}"))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .map_err(io)?;
-        let mut browser = Self { driver, port, session: String::new(), _profile: profile };
+        let mut command = Command::new("chromedriver");
+        command.arg(format!("--port={port}"));
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let _driver = ChildGuard::spawn(&mut command).map_err(io)?;
+        let mut browser = Self { _driver, port, session: String::new(), _profile: profile };
         browser.wait_until_listening().await?;
         let folder = browser._profile.path().display().to_string();
         let arguments = [
@@ -270,8 +267,6 @@ impl Drop for Browser {
             let _ = stream.write_all(head("DELETE", &path, 0).as_bytes());
             let _ = stream.read(&mut [0; 256]);
         }
-        let _ = self.driver.kill();
-        let _ = self.driver.wait();
     }
 }
 

@@ -40,6 +40,7 @@ pub enum Tree {
     Node,
     Api,
     Chaos,
+    Harness,
     Service,
     Etcd,
     Server,
@@ -47,7 +48,7 @@ pub enum Tree {
 }
 
 impl Tree {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Core,
         Self::Actors,
         Self::Storage,
@@ -55,6 +56,7 @@ impl Tree {
         Self::Node,
         Self::Api,
         Self::Chaos,
+        Self::Harness,
         Self::Service,
         Self::Etcd,
         Self::Server,
@@ -70,6 +72,7 @@ impl Tree {
             Self::Node => "runtime/node/",
             Self::Api => "runtime/api/",
             Self::Chaos => "runtime/chaos/",
+            Self::Harness => "runtime/harness/",
             Self::Service => "runtime/service/",
             Self::Etcd => "runtime/etcd/",
             Self::Server => "runtime/server/",
@@ -145,6 +148,7 @@ impl Tree {
                 "polyraft-storage",
                 "polyraft-transport",
             ],
+            Self::Harness => &["polyraft*"],
             Self::Tests => &[],
         }
     }

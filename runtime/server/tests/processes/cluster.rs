@@ -1,19 +1,18 @@
 //! A cluster of processes on this machine, with certificates, files and addresses of their own.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use polyraft::NodeId;
 use polyraft::certificates::{AuthorityDir, Validity};
+use polyraft_harness::layout::{ClusterLayout, write_secret};
 use polyraft_server::admin_client;
 use polyraft_server::chaos::endpoint::{KeyspaceEndpoint, connection};
 use polyraft_server::chaos::nodes::NodeAddresses;
 use polyraft_server::report::NodeReport;
-use rustix::fs::Mode;
 use tempfile::TempDir;
 
-use crate::process::{Process, free_address, polyraft};
+use crate::process::{Process, addresses, polyraft};
 
 /// What lets its bearer change a cluster.
 pub const TOKEN: &str = "a-token-of-the-destroy-role-0123456789";
@@ -23,7 +22,7 @@ const NODES: usize = 5;
 /// The files of some nodes, and those that run.
 pub struct Cluster {
     dir: TempDir,
-    pub quic: [SocketAddr; NODES],
+    pub layout: ClusterLayout,
     pub nodes: [NodeAddresses; NODES],
     running: [Option<Process>; NODES],
 }
@@ -43,15 +42,12 @@ impl Cluster {
             authority.issue(NodeId::new(node)).expect("a good id");
         }
         let token = dir.path().join("token");
-        std::fs::write(&token, TOKEN).expect("there is room");
-        rustix::fs::chmod(&token, Mode::RUSR).expect("its own");
-        let nodes = std::array::from_fn(|at| NodeAddresses {
-            node: at as u64 + 1,
-            client: free_address(),
-            admin: free_address(),
-        });
-        let quic = std::array::from_fn(|_| free_address());
-        Self { dir, quic, nodes, running: Default::default() }
+        write_secret(&token, TOKEN).expect("there is room");
+        let mut layout = ClusterLayout::new(dir.path(), "demo", NODES as u64).expect("free ports");
+        layout.profile = "dev".into();
+        layout.tables = format!("[server.admin_access]\ndestroy_token_file = {token:?}");
+        let nodes = std::array::from_fn(|at| addresses(&layout, at as u64 + 1));
+        Self { dir, layout, nodes, running: Default::default() }
     }
 
     /// A file or folder of the cluster's.
@@ -66,48 +62,28 @@ impl Cluster {
 
     /// The same with another binary.
     pub fn start_as(&mut self, binary: Command, node: u64, listed: &[u64]) {
-        self.start_with(binary, node, self.configuration(node, listed));
+        self.start_with(binary, node, self.layout.configuration(node, listed));
     }
 
     /// Starts a node whose file lists only the node itself, and that joins the cluster at this address.
     pub fn start_joining(&mut self, binary: Command, node: u64, address: &str) {
         let join = format!("[cluster]\njoin = \"{address}\"");
-        let configuration = self.configuration(node, &[node]).replace("[cluster]", &join);
+        let configuration = self.layout.configuration(node, &[node]).replace("[cluster]", &join);
         self.start_with(binary, node, configuration);
     }
 
     /// Starts a node whose file has this keyspace too.
     pub fn start_with_keyspace(&mut self, node: u64, listed: &[u64], (id, name): (u64, &str)) {
         let added = format!("[[cluster.groups]]\nid = {id}\nname = \"{name}\"\n[server]");
-        let configuration = self.configuration(node, listed).replacen("[server]", &added, 1);
+        let configuration = self.layout.configuration(node, listed).replacen("[server]", &added, 1);
         self.start_with(polyraft(&[]), node, configuration);
     }
 
     fn start_with(&mut self, mut binary: Command, node: u64, configuration: String) {
-        let file = self.path(&format!("node-{node}.toml"));
+        let file = self.layout.config_file(node);
         std::fs::write(&file, configuration).expect("there is room");
         let process = Process::start(binary.args(["node", "--config"]).arg(file));
         self.running[node as usize - 1] = Some(process);
-    }
-
-    fn configuration(&self, node: u64, listed: &[u64]) -> String {
-        let (dir, at) = (self.dir.path().display(), node as usize - 1);
-        let address = |node: &u64| {
-            format!("{{ id = {node}, address = \"{}\" }}", self.quic[*node as usize - 1])
-        };
-        let listed: Vec<_> = listed.iter().map(address).collect();
-        let NodeAddresses { client, admin, .. } = &self.nodes[at];
-        format!(
-            "node_id = {node}\ndata_dir = \"{dir}/data-{node}\"\nlisten = \"{}\"\n\
-             [tls]\nca = \"{dir}/certs/ca.pem\"\ncert = \"{dir}/certs/node-{node}.pem\"\n\
-             key = \"{dir}/certs/node-{node}.key\"\n\
-             [cluster]\nname = \"demo\"\nprofile = \"dev\"\nnodes = [{}]\n\
-             [[cluster.groups]]\nid = 1\nname = \"default\"\n\
-             [server]\nclient_listen = \"{client}\"\nadmin_listen = \"{admin}\"\n\
-             [server.admin_access]\ndestroy_token_file = \"{dir}/token\"\n",
-            self.quic[at],
-            listed.join(", "),
-        )
     }
 
     /// Ends a node as a crash would.

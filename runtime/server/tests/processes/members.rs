@@ -164,7 +164,7 @@ impl Cluster {
     }
 
     fn add(&mut self, node: u64, member: u64) {
-        let address = self.quic[node as usize - 1].to_string();
+        let address = self.layout.nodes[node as usize - 1].quic.to_string();
         self.change(member, &["cluster", "add", &node.to_string(), &address]);
     }
 
@@ -217,7 +217,11 @@ async fn one_node_grows_to_five_and_back_to_one_under_writes() {
             cluster.add(node, 1);
             match node {
                 2 | 3 => cluster.start(node, &[1, node]),
-                _ => cluster.start_joining(polyraft(&[]), node, &cluster.quic[0].to_string()),
+                _ => cluster.start_joining(
+                    polyraft(&[]),
+                    node,
+                    &cluster.layout.nodes[0].quic.to_string(),
+                ),
             }
         }
         cluster.settled(new[0], "default", all).await;
@@ -277,7 +281,7 @@ async fn a_node_that_moves_is_found_at_its_new_address() {
     cluster.start_three().await;
     cluster.kill(3);
     let writer = Writer::start([1, 2].map(|node| cluster.endpoint(node)).to_vec());
-    cluster.quic[2] = free_address();
+    cluster.layout.nodes[2].quic = free_address();
     cluster.add(3, 1);
     cluster.start(3, &[3]);
     has_all(cluster.endpoint(3), writer.written()).await;
@@ -289,8 +293,8 @@ async fn a_node_that_moves_is_found_at_its_new_address() {
 #[ignore = "needs root"]
 async fn as_root_a_name_with_several_members_leads_to_those_that_live() {
     let mut cluster = Cluster::new();
-    let port = cluster.quic[0].port();
-    cluster.quic[1] = SocketAddr::from(([127, 0, 0, 2], port));
+    let port = cluster.layout.nodes[0].quic.port();
+    cluster.layout.nodes[1].quic = SocketAddr::from(([127, 0, 0, 2], port));
     cluster.start_three().await;
     cluster.add(4, 1);
     cluster.kill(1);

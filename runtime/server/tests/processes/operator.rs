@@ -120,7 +120,7 @@ async fn slips_of_the_hand_change_nothing_in_silence() {
     let counts = ["1 keyspace created, 1 existed", "0 keyspaces created, 2 existed"];
     assert!(counts.iter().any(|count| said.contains(count)), "{said}");
 
-    let [one, two, three, ..] = cluster.quic;
+    let [one, two, three] = [0, 1, 2].map(|at| cluster.layout.nodes[at].quic);
     cluster.succeeds(1, &format!("cluster add 2 {two}"), "warning: the file of node 1");
     cluster.succeeds(1, "cluster status", "warning: the file of node 1");
     for host in ["127.0.0.1:", "127.0.0.1:0", "localhost:", "[::ffff:127.0.0.1]:"] {
@@ -155,7 +155,7 @@ fn a_terminal_is_asked_first() {
     let (is_success, said) = typed("keyspace remove default --yes", "\n");
     assert!(is_success && !said.contains("[y/N]"), "{said}");
 
-    let [one, two, three, ..] = cluster.quic;
+    let [one, two, three] = [0, 1, 2].map(|at| cluster.layout.nodes[at].quic);
     let (is_success, said) = typed(&format!("cluster add 1 {two}"), "\n");
     assert!(!is_success && said.contains(&format!("would change from {one} to {two}")), "{said}");
     for line in [format!("1 {one}"), format!("1 {two} --yes"), format!("3 {three}")] {
@@ -180,7 +180,7 @@ fn a_risky_change_is_refused_forced_and_cancelled() {
     cluster.fails(1, "cluster drain 3", "no other replica:\n  keyspace \"solo\"");
     assert_eq!(cluster.state_of(3), "member");
 
-    cluster.succeeds(1, &format!("cluster add 4 {}", cluster.quic[3]), "may join");
+    cluster.succeeds(1, &format!("cluster add 4 {}", cluster.layout.nodes[3].quic), "may join");
     cluster.fails(1, "keyspace move app --nodes 1,2,4 --dry-run", "--accept-fewer-replicas");
     let forced = "keyspace move app --nodes 1,2,4 --accept-fewer-replicas";
     cluster.fails(1, &format!("{forced} --timeout 10s"), "needs node 4");

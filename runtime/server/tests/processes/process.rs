@@ -1,23 +1,21 @@
 //! The binary as a process of a test, and the files of a node.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use polyraft::NodeId;
 use polyraft::certificates::{AuthorityDir, Validity};
+use polyraft_harness::layout::{Addresses, ClusterLayout};
+use polyraft_harness::ports;
+use polyraft_harness::process::{ChildGuard, Signal, send_signal};
 use polyraft_server::chaos::nodes::NodeAddresses;
-use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 pub const DEADLINE: Duration = Duration::from_secs(60);
 pub const POLL: Duration = Duration::from_millis(20);
-/// The ports that tests share out: below those of the kernel.
-const PORTS_FROM: u16 = 12_000;
-const PORTS: u32 = 18_000;
 
 /// The binary, to be started.
 pub fn polyraft(args: &[&str]) -> Command {
@@ -27,22 +25,15 @@ pub fn polyraft(args: &[&str]) -> Command {
 }
 
 /// A child that ends with the test.
-pub struct Process(pub Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+pub struct Process(pub ChildGuard);
 
 impl Process {
     pub fn start(command: &mut Command) -> Self {
-        Self(command.spawn().expect("it starts"))
+        Self(ChildGuard::spawn(command).expect("it starts"))
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.0), signal).expect("it runs");
+        send_signal(self.0.id(), signal).expect("it runs");
     }
 
     /// Asks it to stop, and waits for that.
@@ -76,40 +67,38 @@ impl NodeFiles {
     /// `DIR` in it is the directory.
     pub fn new(nodes: u16, more: &str) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let others = (2..=nodes).map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-        let peers: Vec<_> = [free_address()].into_iter().chain(others).collect();
-        Self::of_node(1, &authority(&dir.path().join("authority")), &peers, more, dir)
+        let mut layout = layout(nodes.into(), more);
+        for (other, port) in layout.nodes[1..].iter_mut().zip(2..) {
+            other.quic.set_port(port);
+        }
+        Self::of_node(1, &authority(&dir.path().join("authority")), &layout, dir)
     }
 
     /// Of both nodes of a cluster.
     pub fn pair() -> [Self; 2] {
         let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let authority = authority(&dirs[0].path().join("authority"));
-        let (peers, mut node) = ([free_address(), free_address()], 0);
+        let (layout, mut node) = (layout(2, ""), 0);
         dirs.map(|dir| {
             node += 1;
-            Self::of_node(node, &authority, &peers, "", dir)
+            Self::of_node(node, &authority, &layout, dir)
         })
     }
 
-    fn of_node(
-        node: u64,
-        authority: &AuthorityDir,
-        peers: &[SocketAddr],
-        more: &str,
-        dir: TempDir,
-    ) -> Self {
+    fn of_node(node: u64, authority: &AuthorityDir, layout: &ClusterLayout, dir: TempDir) -> Self {
         let (certificate, key) = authority.issue(NodeId::new(node)).expect("a good id");
         let ca = certificate.with_file_name("ca.pem");
         for file in [ca, certificate, key] {
             let name = file.file_name().expect("a file");
             std::fs::copy(&file, dir.path().join(name)).expect("it was issued");
         }
-        let addresses = NodeAddresses { node, client: free_address(), admin: free_address() };
-        let text = configuration(peers, &addresses) + more;
+        let all: Vec<_> = (1..=layout.nodes.len() as u64).collect();
+        let text =
+            layout.configuration(node, &all).replace(&format!("DIR/data-{node}"), "DIR/data");
+        let text = text.replace("[tls]", "[tls]\nreload_interval = \"1h\"");
         let text = text.replace("DIR", dir.path().to_str().expect("a plain path"));
         std::fs::write(dir.path().join("node.toml"), text).expect("there is room");
-        Self { dir, addresses }
+        Self { dir, addresses: addresses(layout, node) }
     }
 
     pub fn path(&self, name: &str) -> std::path::PathBuf {
@@ -128,20 +117,16 @@ fn authority(dir: &Path) -> AuthorityDir {
     AuthorityDir::init(dir, "demo", Validity::default()).expect("an empty directory")
 }
 
-fn configuration(peers: &[SocketAddr], addresses: &NodeAddresses) -> String {
-    let NodeAddresses { node, client, admin } = addresses;
-    let peer = |(id, address)| format!("{{ id = {id}, address = \"{address}\" }}");
-    let nodes: Vec<_> = (1..).zip(peers).map(peer).collect();
-    let listen = peers[*node as usize - 1];
-    format!(
-        "node_id = {node}\ndata_dir = \"DIR/data\"\nlisten = \"{listen}\"\n\
-         [tls]\nca = \"DIR/ca.pem\"\ncert = \"DIR/node-{node}.pem\"\nkey = \"DIR/node-{node}.key\"\n\
-         reload_interval = \"1h\"\n\
-         [cluster]\nname = \"demo\"\nnodes = [{}]\n\
-         [[cluster.groups]]\nid = 1\nname = \"default\"\n\
-         [server]\nclient_listen = \"{client}\"\nadmin_listen = \"{admin}\"\n",
-        nodes.join(", ")
-    )
+/// `DIR` is a placeholder for each node's own directory.
+fn layout(nodes: u64, more: &str) -> ClusterLayout {
+    let mut layout = ClusterLayout::new(Path::new("DIR"), "demo", nodes).expect("free ports");
+    (layout.certs, layout.tables) = ("DIR".into(), more.into());
+    layout
+}
+
+pub fn addresses(layout: &ClusterLayout, node: u64) -> NodeAddresses {
+    let Addresses { client, admin, .. } = layout.nodes[node as usize - 1];
+    NodeAddresses { node, client, admin }
 }
 
 /// The body of the admin interface's answer at `address`; an error unless that is a success.
@@ -157,41 +142,15 @@ pub fn get(address: SocketAddr, path: &str) -> std::io::Result<String> {
     }
 }
 
-/// An address that nobody else gets: no other test of this process, and no connection, whose port the kernel picks
-/// from above.
 pub fn free_address() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let next = std::process::id() * 64 + NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = PORTS_FROM + (next % PORTS) as u16;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {
-            return address;
-        }
-    }
+    ports::free_address().expect("a free port")
 }
 
 /// A development cluster with one keyspace, to be started in `dir`, and the port of its first node's clients.
 pub fn dev(dir: &Path) -> (Command, u16) {
-    let port = free_ports();
+    // Three ports for each of three nodes.
+    let port = ports::free_ports(&[0, 1, 2, 100, 101, 102, 200, 201, 202]).expect("free ports");
     let mut command = polyraft(&["dev", "--keyspaces", "1", "--client-port", &port.to_string()]);
     command.arg("--data-dir").arg(dir.join("data"));
     (command, port)
-}
-
-/// The first of the ports that a development cluster takes, all of them free a moment ago, and below
-/// those that the system gives to clients.
-fn free_ports() -> u16 {
-    let is_free = |port: u16| {
-        let address = ("127.0.0.1", port);
-        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
-    };
-    for _ in 0..1_000 {
-        let first = rand::random_range(10_000..30_000);
-        let mut ports = (0..3).flat_map(|node| (0..3).map(move |at| first + 100 * node + at));
-        if ports.all(is_free) {
-            return first;
-        }
-    }
-    panic!("no free ports");
 }

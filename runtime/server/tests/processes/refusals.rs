@@ -61,7 +61,7 @@ fn a_drain_that_times_out_says_that_it_lasts() {
     let mut cluster = Cluster::new();
     cluster.start(1, &[1]);
     // The keyspace is meant for node 2 as well, which never starts.
-    cluster.succeeds(1, &format!("cluster add 2 {}", cluster.quic[1]), "may join");
+    cluster.succeeds(1, &format!("cluster add 2 {}", cluster.layout.nodes[1].quic), "may join");
     cluster.fails(1, "cluster drain 1 --timeout 2s", "`polyraft cluster drain 1 --end`");
     assert_eq!(cluster.state_of(1), "draining");
 }

@@ -136,7 +136,7 @@ impl Rig {
 
     /// Starts etcd, and makes durable what it was set up with: only puts are checked.
     async fn start(&mut self) -> Result<(), Box<dyn Error>> {
-        (0..3).try_for_each(|at| self.etcd.members[at].start())?;
+        self.etcd.start()?;
         self.wait_until_serving().await?;
         Ok(self.disks.iter().try_for_each(Disk::sync)?)
     }
@@ -148,7 +148,7 @@ impl Rig {
             served = served.and(wait_until_serving(endpoint).await);
         }
         served.map_err(|error| {
-            let outputs = self.etcd.members.iter_mut().map(|member| member.output());
+            let outputs = self.etcd.members.iter().map(|member| member.tail());
             format!("{error}\n{}", outputs.collect::<Vec<_>>().join("\n---\n")).into()
         })
     }
@@ -195,7 +195,7 @@ impl Rig {
             self.disks[*at].cut()?;
         }
         for at in &victims {
-            self.etcd.members[*at].end()?;
+            self.etcd.members[*at].kill()?;
         }
         for at in &victims {
             if fault.is_cut() {

@@ -19,9 +19,10 @@ use std::time::{Duration, Instant};
 
 use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::keyspaces;
-use polyraft_etcd_client_tests::node_process::{Cluster, Settings, write_secret};
+use polyraft_etcd_client_tests::node_process::{Cluster, Settings};
 use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::webdriver::{Browser, Screen, keys};
+use polyraft_harness::layout::write_secret;
 use tokio::process::Command;
 use tokio::task::JoinHandle;
 

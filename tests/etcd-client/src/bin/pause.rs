@@ -25,7 +25,7 @@ use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::verify::verify;
 use polyraft_etcd_client_tests::{keyspaces, ledger};
 
-/// The profile's tick interval: see `node_process::configuration`.
+/// The tick interval of the profile `lan`.
 const TICK: Duration = Duration::from_millis(20);
 /// Ticks beyond those that fit into the two spans in which the node ran: each span may hold one tick
 /// more than whole intervals, and may begin with one that came late. A burst would be hundreds.
