@@ -66,6 +66,9 @@ async fn run() -> Result<bool, Failure> {
     let scratch = tempfile::tempdir()?;
     let dir = std::path::absolute(arguments.get_or("dir", scratch.path().to_path_buf())?)?;
     let late_max = arguments.get_or("late-per-mille", f64::INFINITY)?;
+    if late_max.is_finite() && late_max >= 1e3 {
+        return Err("--late-per-mille must be below 1000, or no run can fail it".into());
+    }
     let rig = async |name, tables| Rig::start(&binary, dir.join(name), tables, late_max).await;
     let mut is_good = true;
     match arguments.get_or("puts", 1_000_000)? {
@@ -119,8 +122,9 @@ struct Heartbeats {
 }
 
 impl Heartbeats {
+    /// If no heartbeat arrived, all count as late.
     fn late_per_mille(self) -> f64 {
-        self.late as f64 * 1e3 / self.all.max(1) as f64
+        if self.all == 0 { 1e3 } else { self.late as f64 * 1e3 / self.all as f64 }
     }
 }
 
