@@ -6,16 +6,16 @@
 //! sightings (leaders, applied), hashes ┘
 //! ```
 //!
-//! A keyspace keeps every revision, so its end tells in which order all writes were applied: each
-//! request has its place in that order, a write at its revision and a read behind it. Linearizable
-//! is then a matter of one pass: nothing that began after an answer may stand before it.
+//! A keyspace keeps every revision, so its final state gives the order of all writes.
 //!
-//! Promise: near-linear in the history; every violation is found in what was recorded, none invented:
-//! a put of unknown outcome may have been applied once, at any time after it began, or never.
-//! Source: the log-order argument of Herlihy and Wing's linearization points.
+//! Not here: the rules of linearizability ([`polyraft_harness::history`]).
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use polyraft_harness::history::{
+    AppliedWrites, Outcome, Request, RevisionAnomaly, WriteAnomaly, check_revisions,
+};
 
 use super::history::{Call, Operation, PutOutcome, Sight, ValueId};
 use super::violation::Violation;
@@ -74,83 +74,64 @@ fn judge_hashes(ledger: &Ledger, violations: &mut Vec<Violation>) {
 /// One keyspace's ledger, by revision and by value.
 struct Case<'l> {
     ledger: &'l Ledger,
-    applied: HashMap<ValueId, Vec<i64>>,
-    /// Each key's writes, ascending.
-    keys: HashMap<u32, Vec<Row>>,
+    applied: AppliedWrites<i64, u32, Option<ValueId>>,
 }
 
 impl<'l> Case<'l> {
     fn new(ledger: &'l Ledger) -> Self {
-        let (mut applied, mut keys) = (HashMap::<_, Vec<_>>::new(), HashMap::<_, Vec<_>>::new());
-        for row in &ledger.rows {
-            keys.entry(row.key).or_default().push(*row);
-            if let Some(value) = row.value {
-                applied.entry(value).or_default().push(row.revision);
-            }
-        }
-        Self { ledger, applied, keys }
+        let writes = ledger.rows.iter().map(|row| (row.revision, row.key, row.value));
+        Self { ledger, applied: AppliedWrites::new(writes) }
     }
 
     fn name(&self) -> String {
         self.ledger.name.clone()
     }
 
-    /// Values that are there twice, or that nobody put; revisions without a put, or with several.
+    /// Values that are there twice; revisions without a put, or with several.
     fn judge_rows(&self, alone: bool, violations: &mut Vec<Violation>) {
-        let keyspace = || self.name();
-        let twice = self.applied.iter().filter(|(_, revisions)| revisions.len() > 1);
-        let mut twice: Vec<_> = twice.map(|(value, at)| (*value, at.clone())).collect();
-        twice.sort();
-        violations.extend(twice.into_iter().map(|(value, revisions)| Violation::AppliedTwice {
-            keyspace: keyspace(),
-            value: value.0,
-            revisions,
-        }));
-        let mut next = self.ledger.before + 1;
-        for row in &self.ledger.rows {
-            let revision = row.revision;
-            if row.value.is_none() {
-                violations.push(Violation::Unaccounted { keyspace: keyspace(), revision });
-            }
-            if revision < next {
-                violations.push(Violation::SharedRevision { keyspace: keyspace(), revision });
-            }
-            if alone && revision > next {
-                violations.push(Violation::Gap { keyspace: keyspace(), from: next, to: revision });
-            }
-            next = next.max(revision + 1);
+        for (value, revisions) in self.applied.duplicates() {
+            let Some(ValueId(value)) = value else { continue };
+            let (keyspace, revisions) = (self.name(), revisions.to_vec());
+            violations.push(Violation::AppliedTwice { keyspace, value, revisions });
         }
-        let end = self.ledger.revision + 1;
-        if alone && next < end {
-            violations.push(Violation::Gap { keyspace: keyspace(), from: next, to: end });
+        let Ledger { before, revision, rows, .. } = self.ledger;
+        for anomaly in
+            check_revisions(rows.iter().map(|row| row.revision), before + 1..revision + 1)
+        {
+            let keyspace = self.name();
+            violations.push(match anomaly {
+                RevisionAnomaly::Shared(revision) => {
+                    Violation::SharedRevision { keyspace, revision }
+                }
+                RevisionAnomaly::Gap(_) if !alone => continue,
+                RevisionAnomaly::Gap(gap) => {
+                    Violation::Gap { keyspace, from: gap.start, to: gap.end }
+                }
+            });
         }
     }
 
-    /// What was promised of each put holds.
+    /// Each put is applied as its client was answered, and nothing else is applied.
     fn judge_puts(&self, operations: &[&Operation], violations: &mut Vec<Violation>) {
         let mut put = BTreeSet::new();
         for operation in operations {
-            let Call::Put { value, outcome } = operation.call else { continue };
+            let Call::Put { value, .. } = operation.call else { continue };
             put.insert(value);
             let (keyspace, key) = (self.name(), operation.key);
-            let found = self.applied.get(&value).and_then(|at| at.first().copied());
-            match (outcome, found) {
-                (PutOutcome::Acknowledged(revision), None) => {
-                    violations.push(Violation::Lost { keyspace, key, value: value.0, revision });
+            let anomaly = self.applied.check_write(key, Some(value), request(operation).outcome);
+            let ValueId(value) = value;
+            violations.extend(anomaly.map(|anomaly| match anomaly {
+                WriteAnomaly::Lost(revision) => Violation::Lost { keyspace, key, value, revision },
+                WriteAnomaly::Moved(acknowledged, found) => {
+                    Violation::Moved { keyspace, value, acknowledged, found }
                 }
-                (PutOutcome::Acknowledged(acknowledged), Some(found)) if acknowledged != found => {
-                    let value = value.0;
-                    violations.push(Violation::Moved { keyspace, value, acknowledged, found });
+                WriteAnomaly::RefusedButApplied(revision) => {
+                    Violation::FailedButApplied { keyspace, value, revision }
                 }
-                (PutOutcome::Failed, Some(revision)) => {
-                    let value = value.0;
-                    violations.push(Violation::FailedButApplied { keyspace, value, revision });
-                }
-                _ => {}
-            }
+            }));
         }
         for row in &self.ledger.rows {
-            if row.value.is_some_and(|value| !put.contains(&value)) {
+            if row.value.is_none_or(|value| !put.contains(&value)) {
                 let (keyspace, revision) = (self.name(), row.revision);
                 violations.push(Violation::Unaccounted { keyspace, revision });
             }
@@ -161,8 +142,8 @@ impl<'l> Case<'l> {
     fn judge_reads(&self, operations: &[&Operation], violations: &mut Vec<Violation>) {
         for operation in operations {
             let Call::Get(Some(Sight { revision, seen })) = operation.call else { continue };
-            let last = self.last_write(operation.key, revision);
-            let expected = last.and_then(|row| Some((row.value?, row.revision)));
+            let last = self.applied.last_write(operation.key, ..=revision);
+            let expected = last.and_then(|(at, value)| Some((value?, at)));
             // Beyond the ledger's end there is nothing that it could have seen.
             if seen != expected || revision > self.ledger.revision {
                 violations.push(Violation::WrongRead {
@@ -176,55 +157,35 @@ impl<'l> Case<'l> {
         }
     }
 
-    /// The last write to `key` at or below `revision`.
-    fn last_write(&self, key: u32, revision: i64) -> Option<&Row> {
-        let rows = self.keys.get(&key)?;
-        rows[..rows.partition_point(|row| row.revision <= revision)].last()
-    }
-
-    /// Nothing stands before what was answered before it began.
+    /// Revisions agree with real time.
     fn judge_order(&self, operations: &[&Operation], violations: &mut Vec<Violation>) {
-        let mut placed: Vec<_> = operations.iter().filter_map(|op| self.place(op)).collect();
-        let mut answered: Vec<_> =
-            placed.iter().filter_map(|place| Some((place.answered?, place.revision))).collect();
-        placed.sort_by_key(|place| place.began);
-        answered.sort();
-        let (mut answers, mut newest) = (answered.into_iter().peekable(), self.ledger.before);
-        for place in placed {
-            while let Some((_, revision)) = answers.next_if(|(at, _)| *at < place.began) {
-                newest = newest.max(revision);
-            }
-            let is_late =
-                if place.is_write { place.revision <= newest } else { place.revision < newest };
-            if is_late {
-                violations.push(Violation::OutOfOrder {
-                    keyspace: self.name(),
-                    is_write: place.is_write,
-                    revision: place.revision,
-                    answered: newest,
-                    began_ms: place.began.as_millis() as u64,
-                });
-            }
+        let requests: Vec<_> = operations.iter().copied().map(request).collect();
+        for (at, revision, answered) in self.applied.out_of_order(self.ledger.before, &requests) {
+            let (keyspace, is_write) = (self.name(), requests[at].writes.is_some());
+            let began_ms = operations[at].began.as_millis() as u64;
+            violations.push(Violation::OutOfOrder {
+                keyspace,
+                is_write,
+                revision,
+                answered,
+                began_ms,
+            });
         }
-    }
-
-    /// Where an operation stands in the order of the ledger, if it stands there at all.
-    fn place(&self, operation: &Operation) -> Option<Place> {
-        let (is_write, revision, is_answered) = match operation.call {
-            Call::Get(sight) => (false, sight?.revision, true),
-            Call::Put { outcome: PutOutcome::Acknowledged(revision), .. } => (true, revision, true),
-            Call::Put { value, .. } => (true, *self.applied.get(&value)?.first()?, false),
-        };
-        let answered = is_answered.then_some(operation.ended);
-        Some(Place { began: operation.began, answered, revision, is_write })
     }
 }
 
-struct Place {
-    began: Duration,
-    answered: Option<Duration>,
-    revision: i64,
-    is_write: bool,
+fn request(operation: &Operation) -> Request<Duration, i64, Option<ValueId>> {
+    let outcome = match operation.call {
+        Call::Put { outcome: PutOutcome::Acknowledged(revision), .. }
+        | Call::Get(Some(Sight { revision, .. })) => Outcome::Done(revision),
+        Call::Put { outcome: PutOutcome::Failed, .. } => Outcome::Refused,
+        Call::Put { outcome: PutOutcome::Unknown, .. } | Call::Get(None) => Outcome::Unknown,
+    };
+    let writes = match operation.call {
+        Call::Put { value, .. } => Some(Some(value)),
+        Call::Get(_) => None,
+    };
+    Request { during: operation.began..operation.ended, writes, outcome }
 }
 
 #[cfg(test)]

@@ -10,12 +10,13 @@
 //! confuses nobody. Reads are sent at a fixed rate and wait for no answer: those sent to a process that
 //! stands still wait in its sockets, and are the first that it sees when it wakes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error, GetOptions, GetResponse};
+use polyraft_harness::history::AppliedWrites;
 use tonic::transport::Endpoint;
 
 use crate::keyspaces;
@@ -41,13 +42,13 @@ const NOBODY: usize = usize::MAX;
 #[derive(Default)]
 struct Register {
     floor: AtomicI64,
-    /// What was put, by the revision that was answered.
-    acknowledged: Mutex<BTreeMap<i64, u64>>,
+    /// Each put's revision and value. Not a map: the put after a lost one gets the same revision.
+    acknowledged: Mutex<Vec<(i64, u64)>>,
     unknown: AtomicI64,
 }
 
 impl Register {
-    fn acknowledged(&self) -> MutexGuard<'_, BTreeMap<i64, u64>> {
+    fn acknowledged(&self) -> MutexGuard<'_, Vec<(i64, u64)>> {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -246,7 +247,7 @@ impl Registers {
             let answer = tokio::time::timeout(PUT_TIMEOUT, put).await.ok().and_then(Result::ok);
             match answer.and_then(|answer| Some(answer.header()?.revision())) {
                 Some(revision) => {
-                    register.acknowledged().insert(revision, number);
+                    register.acknowledged().push((revision, number));
                     register.floor.fetch_max(revision, Ordering::SeqCst);
                 }
                 None => {
@@ -315,13 +316,13 @@ impl Registers {
 }
 
 /// How many acknowledged puts a history does not hold at their revision, and how many it holds again.
-fn compare(acknowledged: &BTreeMap<i64, u64>, history: &BTreeMap<i64, Vec<u8>>) -> (usize, usize) {
-    let is_lost = |(revision, number): &(&i64, &u64)| {
-        history.get(revision).is_none_or(|value| *value != number.to_string().into_bytes())
+fn compare(acknowledged: &[(i64, u64)], history: &BTreeMap<i64, Vec<u8>>) -> (usize, usize) {
+    let applied = AppliedWrites::new(history.iter().map(|(at, value)| (*at, KEY, &value[..])));
+    let is_lost = |(revision, number): &&(i64, u64)| {
+        !applied.positions(number.to_string().as_bytes()).contains(revision)
     };
-    let lost = acknowledged.iter().filter(is_lost).count();
-    let once: BTreeSet<_> = history.values().collect();
-    (lost, history.len() - once.len())
+    let twice = applied.duplicates().map(|(_, revisions)| revisions.len() - 1).sum();
+    (acknowledged.iter().filter(is_lost).count(), twice)
 }
 
 /// Whether a read that began when `floor` was acknowledged may not show the revision `found`.
@@ -335,7 +336,7 @@ mod tests {
 
     #[test]
     fn a_put_is_where_it_was_acknowledged_and_nowhere_else() {
-        let acknowledged = BTreeMap::from([(2, 1), (4, 3)]);
+        let acknowledged = [(2, 1), (4, 3)];
         let history = |puts: &[(i64, &str)]| {
             puts.iter().map(|(revision, number)| (*revision, number.as_bytes().to_vec())).collect()
         };
@@ -348,6 +349,7 @@ mod tests {
         );
         assert_eq!(judged(&[(2, "1"), (3, "3"), (4, "3")]), (0, 1));
         assert_eq!(judged(&[(4, "3")]), (1, 0));
+        assert_eq!(compare(&[(2, 1), (2, 2)], &history(&[(2, "2")])), (1, 0), "a reused revision");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error, GetOptions};
+use polyraft_harness::history::{Outcome, RevisionAnomaly, WriteAnomaly, check_revisions};
 
 use crate::endpoints::{Endpoints, connect};
 use crate::ledger::{KEY_PREFIX, Puts, value_hash};
@@ -117,18 +118,16 @@ pub fn judge(puts: &Puts, held: &BTreeMap<String, Held>) -> Verdict {
             (None, Some(_)) => verdict.unknown_present += 1,
             (None, None) => verdict.unknown_absent += 1,
         }
-        let Some(found) = found else {
-            if put.revision.is_some() {
-                verdict.violations.push(Violation::Lost(key.clone()));
-            }
-            continue;
-        };
+        let outcome = put.revision.map_or(Outcome::Unknown, Outcome::Done);
+        let anomaly = outcome.check(found.map(|found| found.mod_revision));
+        verdict.violations.extend(anomaly.map(|anomaly| match anomaly {
+            WriteAnomaly::Lost(_) => Violation::Lost(key.clone()),
+            WriteAnomaly::Moved(from, to) => Violation::Moved(key.clone(), from, to),
+            WriteAnomaly::RefusedButApplied(_) => Violation::Unaccounted(key.clone()),
+        }));
+        let Some(found) = found else { continue };
         if found.version != 1 || found.create_revision != found.mod_revision {
             verdict.violations.push(Violation::Duplicated(key.clone(), found.version));
-        }
-        if let Some(acknowledged) = put.revision.filter(|r| *r != found.mod_revision) {
-            let moved = Violation::Moved(key.clone(), acknowledged, found.mod_revision);
-            verdict.violations.push(moved);
         }
         if found.value_hash != put.value_hash {
             verdict.violations.push(Violation::Damaged(key.clone()));
@@ -146,15 +145,12 @@ pub fn judge_revisions(held: &BTreeMap<String, Held>, revision: i64) -> Vec<Viol
     let mut violations = Vec::new();
     let mut revisions: Vec<_> = held.values().map(|held| held.mod_revision).collect();
     revisions.sort_unstable();
-    let mut next = FIRST_PUT;
-    for found in revisions {
-        if found < next {
-            violations.push(Violation::Shared(found));
+    for anomaly in check_revisions(revisions, FIRST_PUT..revision + 1) {
+        match anomaly {
+            RevisionAnomaly::Gap(gap) => violations.extend(gap.map(Violation::Gap)),
+            RevisionAnomaly::Shared(revision) => violations.push(Violation::Shared(revision)),
         }
-        violations.extend((next..found).map(Violation::Gap));
-        next = next.max(found + 1);
     }
-    violations.extend((next..=revision).map(Violation::Gap));
     violations
 }
 

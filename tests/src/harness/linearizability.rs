@@ -1,27 +1,21 @@
-//! Linearizability: what clients heard, held against the log, in near-linear time.
+//! Linearizability: the simulated clients' history, checked against the log.
 //!
 //! ```text
 //! clients ─began, ended, position, value→ operations ┐
 //! replicas ─applied, in log order──────→ log ────────┴→ check → the first contradiction
 //! ```
 //!
-//! Raft has already found the one order that linearizability asks for: the log's. Every answer names its
-//! place in it, so nothing is searched. Three things remain to be seen: each answer is what the log says
-//! at that place; each write is in the log as often as its client was told; and an operation that began
-//! after another one ended stands behind it (for a read, not before it).
-//!
-//! An operation that may have happened is held to its beginning only. Values are the numbers of the
-//! operations that wrote them, so that no two writes are alike.
-//! Not here: a search that trusts no log (`stateright`, in the tests); where histories come from
-//! (`node_sim`).
-//! Source: Herlihy and Wing, "Linearizability: a correctness condition for concurrent objects".
+//! Values are the numbers of the operations that wrote them, so that no two writes are alike.
+//! Not here: the rules ([`polyraft_harness::history`]); a search that trusts no log (`stateright`, in the tests).
 
 use std::collections::BTreeMap;
+
+use polyraft_harness::history::{AppliedWrites, Outcome, Request, WriteAnomaly};
 
 /// A place in a group's log: the entry, and the command in it.
 pub type Position = (u64, u32);
 
-/// What one client asked of one key, and what it heard.
+/// What one client asked of one key, and the answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operation {
     /// Its number, unique in the history and not 0.
@@ -32,13 +26,13 @@ pub struct Operation {
     pub writes: bool,
     /// When it began, in the order of all beginnings and ends.
     pub began: u64,
-    /// When its client heard of it, in the same order.
+    /// When it was answered, in the same order.
     pub ended: u64,
-    /// What its client heard.
+    /// The answer.
     pub heard: Heard,
 }
 
-/// What a client heard.
+/// What a client was answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heard {
     /// It happened at this place in the log; of a read: everything up to there is visible.
@@ -88,7 +82,7 @@ pub enum Contradiction {
     /// An answer is not what the log says.
     #[error("operation {0:?} saw another value than {1}, which is there")]
     WrongValue(Operation, u64),
-    /// An operation does not stand behind one that had ended when it began.
+    /// An operation is not ordered after one that had ended when it began.
     #[error("operation {0:?} began when everything up to {1:?} had been seen")]
     OutOfOrder(Operation, Position),
 }
@@ -98,94 +92,44 @@ pub enum Contradiction {
 /// # Errors
 /// The first contradiction found.
 pub fn check(log: &Log, operations: &[Operation]) -> Result<(), Contradiction> {
-    let places = places(log)?;
-    let keys = keys(log);
-    for operation in operations {
-        check_answer(log, &places, &keys, operation)?;
+    let applied = AppliedWrites::new(log.iter().map(|(at, write)| (*at, write.key, write.number)));
+    if let Some((number, at)) = applied.duplicates().min_by_key(|(_, at)| at[1]) {
+        return Err(Contradiction::AppliedTwice { number, first: at[0], second: at[1] });
     }
-    check_order(&places, operations)
+    operations.iter().try_for_each(|operation| check_answer(&applied, operation))?;
+    let requests: Vec<_> = operations.iter().map(request).collect();
+    match applied.out_of_order((0, 0), &requests).first() {
+        Some(&(index, _, seen)) => Err(Contradiction::OutOfOrder(operations[index], seen)),
+        None => Ok(()),
+    }
 }
 
-/// Where each write is.
-fn places(log: &Log) -> Result<BTreeMap<u64, Position>, Contradiction> {
-    let mut places = BTreeMap::new();
-    for (&second, write) in log {
-        if let Some(first) = places.insert(write.number, second) {
-            return Err(Contradiction::AppliedTwice { number: write.number, first, second });
-        }
-    }
-    Ok(places)
-}
-
-/// Each key's writes, in order.
-type Keys = BTreeMap<u64, BTreeMap<Position, u64>>;
-
-fn keys(log: &Log) -> Keys {
-    let mut keys = Keys::new();
-    for (at, write) in log {
-        keys.entry(write.key).or_default().insert(*at, write.number);
-    }
-    keys
+fn request(operation: &Operation) -> Request<u64, Position, u64> {
+    let outcome = match operation.heard {
+        Heard::Done { at, .. } => Outcome::Done(at),
+        Heard::Refused => Outcome::Refused,
+        Heard::Unknown => Outcome::Unknown,
+    };
+    let writes = operation.writes.then_some(operation.number);
+    Request { during: operation.began..operation.ended, writes, outcome }
 }
 
 fn check_answer(
-    log: &Log,
-    places: &BTreeMap<u64, Position>,
-    keys: &Keys,
+    applied: &AppliedWrites<Position, u64, u64>,
     operation: &Operation,
 ) -> Result<(), Contradiction> {
-    let Operation { number, key, writes, .. } = *operation;
-    let (at, value) = match operation.heard {
-        Heard::Done { at, value } => (at, value),
-        Heard::Unknown => return Ok(()),
-        Heard::Refused => {
-            return match places.get(&number) {
-                Some(at) if writes => Err(Contradiction::RefusedAndApplied(*operation, *at)),
-                _ => Ok(()),
-            };
-        }
-    };
-    if writes && log.get(&at) != Some(&Write { number, key }) {
-        return Err(Contradiction::Lost(*operation));
+    let Operation { number, key, writes, heard, .. } = *operation;
+    if writes && let Some(anomaly) = applied.check_write(key, number, request(operation).outcome) {
+        return Err(match anomaly {
+            WriteAnomaly::Lost(_) | WriteAnomaly::Moved(..) => Contradiction::Lost(*operation),
+            WriteAnomaly::RefusedButApplied(at) => Contradiction::RefusedAndApplied(*operation, at),
+        });
     }
-    let of_key = keys.get(&key);
-    let last = match writes {
-        true => of_key.and_then(|writes| writes.range(..at).next_back()),
-        false => of_key.and_then(|writes| writes.range(..=at).next_back()),
-    };
-    let there = last.map_or(0, |(_, number)| *number);
+    let Heard::Done { at, value } = heard else { return Ok(()) };
+    // A write returns the value that it replaced.
+    let last = if writes { applied.last_write(key, ..at) } else { applied.last_write(key, ..=at) };
+    let there = last.map_or(0, |(_, number)| number);
     if there == value { Ok(()) } else { Err(Contradiction::WrongValue(*operation, there)) }
-}
-
-/// Real time against the log: what began after something was seen stands behind it.
-fn check_order(
-    places: &BTreeMap<u64, Position>,
-    operations: &[Operation],
-) -> Result<(), Contradiction> {
-    let mut ends: Vec<(u64, Position)> = Vec::new();
-    for operation in operations {
-        if let Heard::Done { at, .. } = operation.heard {
-            ends.push((operation.ended, at));
-        }
-    }
-    ends.sort_unstable();
-    let mut begins: Vec<&Operation> = operations.iter().collect();
-    begins.sort_unstable_by_key(|operation| operation.began);
-    let (mut ends, mut seen) = (ends.into_iter().peekable(), (0, 0));
-    for operation in begins {
-        while let Some((_, at)) = ends.next_if(|(ended, _)| *ended < operation.began) {
-            seen = seen.max(at);
-        }
-        let place = match operation.heard {
-            Heard::Done { at, .. } => Some(at),
-            _ => places.get(&operation.number).copied().filter(|_| operation.writes),
-        };
-        let is_behind = |at: Position| if operation.writes { at > seen } else { at >= seen };
-        if place.is_some_and(|at| !is_behind(at)) {
-            return Err(Contradiction::OutOfOrder(*operation, seen));
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

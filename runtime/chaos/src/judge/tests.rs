@@ -66,6 +66,9 @@ fn a_lost_write_is_found() {
     let history = [acknowledged(1, (0, 10), 2), acknowledged(2, (11, 20), 3)];
     let found = verdict(&history, ledger(&[1]));
     assert_eq!(found, ["ks: put 2 of key 0, acknowledged at revision 3, is lost"]);
+    let mut misplaced = ledger(&[1, 2]);
+    misplaced.rows[1].key = 7;
+    assert_eq!(verdict(&history, misplaced), found, "it went to another key");
     let moved = verdict(&history, ledger(&[2, 1]));
     assert_eq!(moved.len(), 2, "{moved:?}");
     assert!(moved[0].contains("put 1, acknowledged at revision 2, is at 3"), "{moved:?}");
@@ -114,7 +117,7 @@ fn writes_against_the_order_of_time_are_found() {
 }
 
 #[test]
-fn gaps_strangers_and_differing_hashes_are_found() {
+fn gaps_foreign_values_and_differing_hashes_are_found() {
     let mut gap = ledger(&[1, 2]);
     gap.rows.remove(0);
     let found = verdict(&[acknowledged(2, (0, 1), 3)], gap.clone());
@@ -122,6 +125,9 @@ fn gaps_strangers_and_differing_hashes_are_found() {
     assert!(judge(&[acknowledged(2, (0, 1), 3)], &[gap], false).is_empty());
     let found = verdict(&[], ledger(&[9]));
     assert_eq!(found, ["ks: nobody put what is at revision 2"]);
+    let mut damaged = ledger(&[9]);
+    damaged.rows[0].value = None;
+    assert_eq!(verdict(&[], damaged), found);
     let mut shared = ledger(&[1, 2]);
     shared.rows[1].revision = 2;
     shared.revision = 2;
