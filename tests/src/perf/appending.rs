@@ -50,8 +50,8 @@ pub async fn st_2(plan: Plan) -> Report {
         all.sort_unstable();
         let at = |share: usize| all[(all.len() - 1) * share / 100];
         let words = format!("{}, {}, {}, {}", at(0), at(50), at(90), at(100));
-        report.figure(format!("{nodes} node(s): bursts"), bursts);
-        report.figure("commits per node: min, p50, p90, max", words);
+        report.metric(format!("{nodes} node(s): bursts"), bursts);
+        report.metric("commits per node: min, p50, p90, max", words);
         let what = format!("{nodes} node(s): median commits per node and burst");
         report.check(what, at(50), format!("<= {COMMITS_MAX}"), at(50) <= COMMITS_MAX);
         cluster.stop_all().await;
@@ -97,7 +97,7 @@ impl Log {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let node = NodeId::new(1);
         let options = StorageOptions::default();
-        let storage = Storage::open(dir.path(), &options, "rows", node).expect("a new directory");
+        let storage = Storage::open(dir.path(), &options, "perf", node).expect("a new directory");
         let mut create = GroupAppend::empty(Self::GROUP);
         let replica = ReplicaId::new(101);
         create.create = Some(GroupIdentity { name: "g".to_owned(), replica });
@@ -111,7 +111,7 @@ impl Log {
         log
     }
 
-    /// Appends so many entries in one commit.
+    /// Appends this many entries in one commit.
     fn append(&mut self, entries: u64) -> Duration {
         let mut append = GroupAppend::empty(Self::GROUP);
         for _ in 0..entries {
@@ -155,7 +155,7 @@ fn compare_lengths(time: Duration) -> Report {
         let seen = format!("{} ({percent:+.1} %)", ms(p50));
         report.check(what, seen, "± 20 %", percent.abs() <= SPREAD_PERCENT_MAX);
     }
-    report.figure(
+    report.metric(
         "longest commit",
         ms(logs.iter().map(|l| longest(&l.took)).max().unwrap_or_default()),
     );

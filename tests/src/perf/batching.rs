@@ -60,7 +60,7 @@ struct Fates {
     other: Vec<ProposeError>,
 }
 
-/// BP-12: leaderships are handed over while proposals have no outcome.
+/// BP-12: leaderships are transferred while proposals have no outcome.
 pub async fn bp_12(plan: Plan) -> Report {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     let mut fates =
@@ -77,10 +77,10 @@ pub async fn bp_12(plan: Plan) -> Report {
          disks but the heir's take {SYNC_TAKES:?}; then a transfer, again and again"
     ));
     report.histogram("step-down to failure", &fates.failed_after);
-    report.figure("transfers", transfers);
+    report.metric("transfers", transfers);
     report
-        .figure("failed: may commit, never will", format!("{}, {}", fates.may_commit, fates.never));
-    report.figure("applied all the same", fates.applied);
+        .metric("failed: may commit, never will", format!("{}, {}", fates.may_commit, fates.never));
+    report.metric("applied all the same", fates.applied);
     let failed = fates.failed_after.len();
     report.check("proposals that failed", failed, "some", failed > 0);
     let latest = longest(&fates.failed_after);

@@ -166,9 +166,9 @@ async fn under_load(
 
 fn report_load(report: &mut Report, tally: &Tally, entries: u64) {
     tally.report(report);
-    report.figure("apply batches (entries)", entries);
+    report.metric("apply batches (entries)", entries);
     let per_batch = tally.applied.checked_div(entries).unwrap_or(0);
-    report.figure("records per apply batch", per_batch);
+    report.metric("records per apply batch", per_batch);
     let rate = tally.applied_rate();
     let enough = rate >= RATE as f64 * 0.99;
     report.check("records applied per second", format!("{rate:.0}"), ">= 9900", enough);

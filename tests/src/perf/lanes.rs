@@ -68,10 +68,10 @@ async fn bare_link(plan: Plan, bulk: Lane, report: &mut Report) {
             }
         }
     };
-    tokio::join!(fill, beat(&sender, until));
+    tokio::join!(fill, send_heartbeats(&sender, until));
     let arrived = receiver.arrivals.bytes(bulk);
-    report.figure(format!("{bulk} lane: bytes arrived"), mib(arrived));
-    report.figure("datagrams passed, lost", format!("{}, {}", loss.passed(), loss.swallowed()));
+    report.metric(format!("{bulk} lane: bytes arrived"), mib(arrived));
+    report.metric("datagrams passed, lost", format!("{}, {}", loss.passed(), loss.swallowed()));
     let intervals = receiver.arrivals.intervals();
     report_count(report, &intervals, plan.time, 1);
     report_intervals(report, &intervals);
@@ -79,12 +79,12 @@ async fn bare_link(plan: Plan, bulk: Lane, report: &mut Report) {
     report.check("the fault is there: datagrams lost", loss.swallowed(), "some", is_lossy);
 }
 
-async fn beat(sender: &Rogue, until: Instant) {
-    let mut beats = tokio::time::interval(HEARTBEAT);
-    beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+async fn send_heartbeats(sender: &Rogue, until: Instant) {
+    let mut ticks = tokio::time::interval(HEARTBEAT);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while Instant::now() < until {
-        beats.tick().await;
-        // A beat that is not taken shows as an interval of twice the length.
+        ticks.tick().await;
+        // A heartbeat that is not taken shows as an interval of twice the length.
         let _ = sender.try_send(2, Lane::Control, Bytes::from_static(b"beat"));
     }
 }
@@ -100,7 +100,7 @@ async fn between_nodes(plan: Plan, report: &mut Report) {
     let (passed, lost) = cluster.datagrams();
     cluster.lose(0);
     tally.report(report);
-    report.figure("nodes: datagrams passed, lost", format!("{passed}, {lost}"));
+    report.metric("nodes: datagrams passed, lost", format!("{passed}, {lost}"));
     report_count(report, &intervals, plan.time, 2);
     report_intervals(report, &intervals);
     report.check("the fault is there: datagrams lost", lost, "some", lost > 0);
@@ -134,7 +134,7 @@ pub async fn tr_9(plan: Plan) -> Report {
     for (at, name) in ["merged", "a frame each"].into_iter().enumerate() {
         report.histogram(format!("{name}, call to applied"), &latencies[at]);
         let per_call = frames[at] as f64 / calls[at] as f64;
-        report.figure(
+        report.metric(
             format!("{name}: calls, frames per call"),
             format!("{}, {per_call:.2}", calls[at]),
         );

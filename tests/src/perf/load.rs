@@ -22,7 +22,7 @@ use super::report::{Micros, Report, micros, record};
 use crate::harness::cluster::Cluster;
 use crate::harness::machines::weight;
 
-/// Between two looks at what is due.
+/// Between two polls of what is due.
 const STEP: Duration = Duration::from_millis(5);
 /// Batches without an answer, beyond which producers shed.
 const OUTSTANDING_MAX: usize = 4_096;
@@ -168,22 +168,22 @@ impl Tally {
         self.applied as f64 / self.took.as_secs_f64()
     }
 
-    /// Adds the figures.
+    /// Adds the metrics.
     pub fn report(&self, report: &mut Report) {
         let Self { offered, applied, overloaded, shed, expired, timed_out, failed, .. } = self;
         let rate = *offered as f64 / self.took.as_secs_f64();
         report.histogram("call to applied", &self.latency);
-        report.figure("records offered", format!("{offered} ({rate:.0}/s)"));
-        report.figure("records applied", format!("{applied} ({:.0}/s)", self.applied_rate()));
-        report.figure("overloaded, shed", format!("{overloaded}, {shed}"));
+        report.metric("records offered", format!("{offered} ({rate:.0}/s)"));
+        report.metric("records applied", format!("{applied} ({:.0}/s)", self.applied_rate()));
+        report.metric("overloaded, shed", format!("{overloaded}, {shed}"));
         let failures = format!("{expired}, {timed_out}, {failed}");
-        report.figure("expired, timed out, failed", failures);
+        report.metric("expired, timed out, failed", failures);
     }
 
     /// Adds the condition that most of what a machine can apply, `capacity` records per second, was
     /// answered `Ok`.
     pub fn report_goodput(&self, report: &mut Report, capacity: u64) {
-        report.figure("applied in each second", format!("{:?}", self.applied_by_second));
+        report.metric("applied in each second", format!("{:?}", self.applied_by_second));
         let seconds = (self.took.as_secs() as usize).min(self.applied_by_second.len());
         // What was answered while the load was offered: not the queue that it left behind.
         let answered: u64 = self.applied_by_second[..seconds].iter().sum();

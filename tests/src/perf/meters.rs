@@ -1,7 +1,7 @@
 //! Meters: the product's own histograms of this process, as its nodes record them.
 //!
 //! ```text
-//! nodes ─histogram!→ [recorder] ─→ a histogram per name ─take→ rows
+//! nodes ─histogram!→ [recorder] ─→ a histogram per name ─take→ checks
 //! ```
 //!
 //! What a node exports is what is judged: heartbeat intervals are those that a *receiver* saw, of all
@@ -17,7 +17,7 @@ use metrics::{
 
 use super::report::{Micros, micros, record};
 
-/// Between two beats of one peer, as their receiver saw them.
+/// Between two heartbeats of one peer, as their receiver saw them.
 pub const HEARTBEAT_INTERVAL: &str = "polyraft_heartbeat_interval_seconds";
 /// How late a tick was.
 pub const TICK_LATENESS: &str = "polyraft_tick_lateness_seconds";
@@ -27,8 +27,8 @@ pub const ARBITER_STALL: &str = "polyraft_arbiter_stall_seconds";
 pub const APPLYING: &str = "polyraft_proposal_stage_duration_seconds";
 
 const NAMES: [&str; 4] = [HEARTBEAT_INTERVAL, TICK_LATENESS, ARBITER_STALL, APPLYING];
-/// Bytes of copies, given and taken.
-const COPIED: &str = "polyraft_copy_bytes_total";
+/// Bytes of snapshots, given and taken.
+const SNAPSHOT_BYTES: &str = "polyraft_copy_bytes_total";
 /// The only value of a metric's label `stage` that is recorded.
 const STAGE: &str = "applied";
 
@@ -45,7 +45,7 @@ impl HistogramFn for Meter {
 /// The meters of this process.
 pub struct Meters {
     histograms: Vec<(&'static str, Arc<Meter>)>,
-    copied: Arc<AtomicU64>,
+    snapshot_bytes: Arc<AtomicU64>,
 }
 
 impl Meters {
@@ -59,7 +59,7 @@ impl Meters {
             let meter = |name| (name, Arc::new(Meter(Mutex::new(micros()))));
             let histograms = NAMES.map(meter).to_vec();
             let meters: &'static Self =
-                Box::leak(Box::new(Self { histograms, copied: Arc::default() }));
+                Box::leak(Box::new(Self { histograms, snapshot_bytes: Arc::default() }));
             metrics::set_global_recorder(meters).expect("nothing else records here");
             meters
         })
@@ -82,9 +82,9 @@ impl Meters {
         std::mem::replace(&mut *all, micros())
     }
 
-    /// Bytes of copies that nodes have taken, from the start.
-    pub fn copied(&self) -> u64 {
-        self.copied.load(Ordering::Relaxed)
+    /// Bytes of snapshots that nodes have taken, from the start.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes.load(Ordering::Relaxed)
     }
 
     /// Starts all histograms over.
@@ -102,8 +102,8 @@ impl Recorder for Meters {
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
         let is_taken = key.labels().any(|label| label.value() == "taken");
-        let is_copied = key.name() == COPIED && is_taken;
-        if is_copied { Counter::from_arc(self.copied.clone()) } else { Counter::noop() }
+        let is_counted = key.name() == SNAPSHOT_BYTES && is_taken;
+        if is_counted { Counter::from_arc(self.snapshot_bytes.clone()) } else { Counter::noop() }
     }
 
     fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {

@@ -119,7 +119,7 @@ impl Control {
         let handle = std::thread::spawn(move || {
             let own = fs::read_link("/proc/thread-self").expect("Linux names a thread");
             let id = own.file_name().expect("process/task/thread").to_string_lossy().into_owned();
-            tell.send(id).expect("the row listens");
+            tell.send(id).expect("the check listens");
             wait_again_and_again(&stop, &all);
         });
         let thread = told.recv().expect("the thread tells its id first");

@@ -1,4 +1,4 @@
-//! What a row's figures are read against beside the price of a sync: this process's memory, and the time
+//! What a check's metrics are read against beside the price of a sync: this process's memory, and the time
 //! that a virtual machine's host gave to others.
 
 use std::fs;
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::report::{Report, mib};
 
-/// Between two looks at the memory.
-const LOOK: Duration = Duration::from_millis(50);
+/// Between two polls of the memory.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Bytes of this process's own memory: resident and anonymous, without the pages of mapped files,
 /// which the system takes back when it needs them.
@@ -46,8 +46,8 @@ pub struct MemoryWatch {
 pub struct MemoryCurve {
     /// When the watch began, in bytes.
     pub before: u64,
-    /// One look after the other, in bytes.
-    pub looks: Vec<u64>,
+    /// One sample after the other, in bytes.
+    pub samples: Vec<u64>,
 }
 
 impl MemoryWatch {
@@ -58,7 +58,7 @@ impl MemoryWatch {
     pub fn start() -> Self {
         let (stop, stopped) = channel();
         let before = anonymous_bytes();
-        let thread = std::thread::spawn(move || look_until(&stopped));
+        let thread = std::thread::spawn(move || sample_until(&stopped));
         Self { stop, thread, before }
     }
 
@@ -68,37 +68,37 @@ impl MemoryWatch {
     /// The watch has panicked.
     pub fn stop(self) -> MemoryCurve {
         drop(self.stop);
-        let looks = self.thread.join().expect("it only reads and counts");
-        MemoryCurve { before: self.before, looks }
+        let samples = self.thread.join().expect("it only reads and counts");
+        MemoryCurve { before: self.before, samples }
     }
 }
 
-fn look_until(stopped: &Receiver<()>) -> Vec<u64> {
-    let mut looks = vec![anonymous_bytes()];
-    while stopped.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
-        looks.push(anonymous_bytes());
+fn sample_until(stopped: &Receiver<()>) -> Vec<u64> {
+    let mut samples = vec![anonymous_bytes()];
+    while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        samples.push(anonymous_bytes());
     }
-    looks
+    samples
 }
 
 impl MemoryCurve {
     /// The most that was seen, in bytes.
     pub fn peak(&self) -> u64 {
-        self.looks.iter().copied().max().unwrap_or(self.before)
+        self.samples.iter().copied().max().unwrap_or(self.before)
     }
 
     /// The median of the `n`th quarter of the run, from 0.
     fn quarter(&self, n: usize) -> u64 {
-        let len = self.looks.len();
-        let mut looks = self.looks[len * n / 4..len * (n + 1) / 4].to_vec();
-        looks.sort_unstable();
-        looks.get(looks.len() / 2).copied().unwrap_or(self.before)
+        let len = self.samples.len();
+        let mut samples = self.samples[len * n / 4..len * (n + 1) / 4].to_vec();
+        samples.sort_unstable();
+        samples.get(samples.len() / 2).copied().unwrap_or(self.before)
     }
 
-    /// Adds the figures, and the condition that the run took at most `bound` bytes more than before.
+    /// Adds the metrics, and the condition that the run took at most `bound` bytes more than before.
     pub fn report_bound(&self, report: &mut Report, bound: u64) {
         let grown = self.peak().saturating_sub(self.before);
-        report.figure("anonymous memory before, peak", self.words());
+        report.metric("anonymous memory before, peak", self.words());
         let wanted = format!("at most {}", mib(bound));
         report.check("memory taken at the peak", mib(grown), wanted, grown <= bound);
     }
@@ -124,8 +124,8 @@ mod tests {
 
     #[test]
     fn a_growing_curve_is_not_flat_and_a_high_one_is_not_bounded() {
-        let verdict = |looks: Vec<u64>| {
-            let curve = MemoryCurve { before: 0, looks };
+        let verdict = |samples: Vec<u64>| {
+            let curve = MemoryCurve { before: 0, samples };
             let (mut flat, mut bound) = (Report::new(""), Report::new(""));
             curve.report_flat(&mut flat);
             curve.report_bound(&mut bound, 100 << 20);

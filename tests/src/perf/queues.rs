@@ -33,7 +33,7 @@ const FLOOD_BYTES_MAX: u64 = 384 << 20;
 /// RT-2: callers of one flood.
 const FLOODERS: u64 = 2_000;
 /// RT-2: how long a flooding caller waits before it drops its call and makes the next.
-const PATIENCE: Duration = Duration::from_millis(10);
+const FLOOD_CALL_TIMEOUT: Duration = Duration::from_millis(10);
 /// RT-3: proposals that wait.
 const QUEUED: u64 = 1_000_000;
 /// BP-10: what an entry takes to apply.
@@ -80,7 +80,7 @@ pub async fn rt_2(plan: Plan) -> Report {
         plan.time
     ));
     let before = anonymous_bytes();
-    report.figure("anonymous memory before", mib(before));
+    report.metric("anonymous memory before", mib(before));
     for (name, call) in CALLS {
         let watch = MemoryWatch::start();
         let (calls, refusals) = flood(&group, call, plan.time).await;
@@ -110,11 +110,11 @@ async fn serve(report: &mut Report, group: &GroupHandle, bench: &Bench) {
         match group.propose(add("after")).await {
             Ok(_) => {
                 bench.close_gate();
-                return report.figure("  then served again after", ms(began.elapsed()));
+                return report.metric("  then served again after", ms(began.elapsed()));
             }
             Err(error) => last = Some(error),
         }
-        tokio::time::sleep(PATIENCE).await;
+        tokio::time::sleep(FLOOD_CALL_TIMEOUT).await;
     }
     let (status, stats) = (group.status(), group.batcher_stats().await);
     let seen = format!("{last:?}, {status:?}, {stats:?}");
@@ -136,7 +136,7 @@ async fn flood(group: &GroupHandle, call: Call, time: Duration) -> (u64, u64) {
         callers.spawn(async move {
             let (mut calls, mut refusals) = (0, 0);
             while Instant::now() < until {
-                let outcome = tokio::time::timeout(PATIENCE, call(group.clone())).await;
+                let outcome = tokio::time::timeout(FLOOD_CALL_TIMEOUT, call(group.clone())).await;
                 calls += 1;
                 refusals += u64::from(outcome == Ok(true));
                 tokio::task::yield_now().await;
@@ -227,16 +227,16 @@ async fn queued_million(plan: Plan, groups: u64, report: &mut Report) {
     let filled = began.elapsed();
     let attempts = attempt(&handles, plan.time).await;
     let intervals = Meters::get().take(HEARTBEAT_INTERVAL);
-    report.figure(format!("{groups} group(s): filled in"), format!("{filled:?}"));
-    report.figure("proposals that wait at the end", pending(&handles).await);
-    report.figure("attempts meanwhile", attempts);
+    report.metric(format!("{groups} group(s): filled in"), format!("{filled:?}"));
+    report.metric("proposals that wait at the end", pending(&handles).await);
+    report.metric("attempts meanwhile", attempts);
     report_count(report, &intervals, plan.time, 6);
     report_intervals(report, &intervals);
     terms.report(report);
     waiting.abort_all();
 }
 
-/// Proposes a million times, and waits until so many wait in the queues.
+/// Proposes a million times, and waits until this many wait in the queues.
 async fn enqueue(groups: &[GroupHandle], waiting: &mut JoinSet<()>) {
     for (n, group) in (0..QUEUED).zip(groups.iter().cycle()) {
         let group = group.clone();
@@ -258,7 +258,7 @@ async fn enqueue(groups: &[GroupHandle], waiting: &mut JoinSet<()>) {
 async fn pending(groups: &[GroupHandle]) -> usize {
     let mut pending = 0;
     for group in groups {
-        let stats = wait_for(DEADLINE, "figures of a batcher", || group.batcher_stats()).await;
+        let stats = wait_for(DEADLINE, "metrics of a batcher", || group.batcher_stats()).await;
         pending += stats.pending_units;
     }
     pending
@@ -273,7 +273,7 @@ async fn attempt(groups: &[GroupHandle], time: Duration) -> u64 {
         callers.spawn(async move {
             let mut attempts = 0;
             while Instant::now() < until {
-                let _ = tokio::time::timeout(PATIENCE, group.propose(weight(32))).await;
+                let _ = tokio::time::timeout(FLOOD_CALL_TIMEOUT, group.propose(weight(32))).await;
                 attempts += 1;
                 tokio::task::yield_now().await;
             }

@@ -1,4 +1,4 @@
-//! AP-1, AP-6, RF-9: rows that ask for a number of something, and take the time that it takes.
+//! AP-1, AP-6, RF-9: checks that ask for a number of something, and take the time that it takes.
 
 use std::time::{Duration, Instant};
 
@@ -148,9 +148,9 @@ pub async fn rf_9(_: Plan) -> Report {
         "3 nodes, 1 group, 100 callers, an entry of 128 bytes per write; {kept} entries and 64 MiB of \
          journal are kept"
     ));
-    report.figure("writes", WRITES);
-    report.figure("taken", format!("{:.0} s", took.as_secs_f64()));
-    report.figure("bytes on disk after half, and all", format!("{after_half}, {at_the_end}"));
+    report.metric("writes", WRITES);
+    report.metric("taken", format!("{:.0} s", took.as_secs_f64()));
+    report.metric("bytes on disk after half, and all", format!("{after_half}, {at_the_end}"));
     let wanted = format!("at most {LOG_ENTRIES_MAX}");
     report.check("longest log, in entries", longest, wanted, longest <= LOG_ENTRIES_MAX);
     let grown = at_the_end.saturating_sub(after_half);

@@ -1,4 +1,4 @@
-//! What a row says: a table for people, and JSON with every recorded value for later questions.
+//! What a check says: a table for people, and JSON with every recorded value for later questions.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -29,34 +29,34 @@ pub fn longest(histogram: &Micros) -> Duration {
     Duration::from_micros(histogram.max())
 }
 
-/// One condition of a row, as it was found.
+/// One condition of a check, as it was found.
 #[derive(Debug, Clone)]
-struct Check {
+struct Condition {
     what: String,
     seen: String,
     wanted: String,
     holds: bool,
 }
 
-/// One measured row.
+/// One measured check.
 #[derive(Debug, Clone)]
 pub struct Report {
     condition: String,
-    figures: Vec<(String, String)>,
+    metrics: Vec<(String, String)>,
     histograms: Vec<(String, Micros)>,
-    checks: Vec<Check>,
+    checks: Vec<Condition>,
 }
 
 impl Report {
     /// A report of a run under `condition`: load, faults, sizes, in words.
     pub fn new(condition: impl Into<String>) -> Self {
         let condition = condition.into();
-        Self { condition, figures: Vec::new(), histograms: Vec::new(), checks: Vec::new() }
+        Self { condition, metrics: Vec::new(), histograms: Vec::new(), checks: Vec::new() }
     }
 
-    /// Adds a figure that is not judged.
-    pub fn figure(&mut self, name: impl Into<String>, value: impl Display) {
-        self.figures.push((name.into(), value.to_string()));
+    /// Adds a metric that is not judged.
+    pub fn metric(&mut self, name: impl Into<String>, value: impl Display) {
+        self.metrics.push((name.into(), value.to_string()));
     }
 
     /// Adds a whole histogram.
@@ -64,7 +64,7 @@ impl Report {
         self.histograms.push((name.into(), histogram.clone()));
     }
 
-    /// Adds a condition of the row.
+    /// Adds a condition of the check.
     pub fn check(
         &mut self,
         what: impl Into<String>,
@@ -73,7 +73,7 @@ impl Report {
         holds: bool,
     ) {
         let (seen, wanted) = (seen.to_string(), wanted.to_string());
-        self.checks.push(Check { what: what.into(), seen, wanted, holds });
+        self.checks.push(Condition { what: what.into(), seen, wanted, holds });
     }
 
     /// Adds the condition that a duration is below a limit.
@@ -107,10 +107,10 @@ impl Report {
                 histogram.max() as f64 / 1e3
             );
         }
-        for (name, value) in &self.figures {
+        for (name, value) in &self.metrics {
             println!("  {name:<34} {value}");
         }
-        for Check { what, seen, wanted, holds } in &self.checks {
+        for Condition { what, seen, wanted, holds } in &self.checks {
             let verdict = if *holds { "PASS" } else { "FAIL" };
             println!("  {verdict} {what}: {seen} ({wanted})");
         }
@@ -126,7 +126,7 @@ impl Report {
             "condition": self.condition,
             "passes": self.passes(),
             "checks": checks.collect::<Vec<_>>(),
-            "figures": self.figures,
+            "figures": self.metrics,
             "histograms": histograms.collect::<Vec<_>>(),
         })
     }
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_broken_condition_fails_a_row_and_none_proves_nothing() {
+    fn one_broken_condition_fails_a_check_and_none_proves_nothing() {
         let mut report = Report::new("idle");
         assert!(!report.passes());
         report.below("stall", Duration::from_millis(9), Duration::from_millis(10));

@@ -105,7 +105,7 @@ impl Rogue {
         let config = config.data(own.data, own.incarnation, Arc::new(FilePeerRegister::new(&dir)));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
-            .thread_name("rows-rogue")
+            .thread_name("perf-rogue")
             .enable_all()
             .build()
             .expect("a thread can be started");

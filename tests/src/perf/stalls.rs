@@ -1,7 +1,7 @@
-//! RT-6, RT-7, RL-6: a disk that stands still stops nobody but its own thread, and leads nobody.
+//! RT-6, RT-7, RL-6: a disk that is stalled stops nobody but its own thread, and leads nobody.
 //!
 //! ```text
-//! every commit takes 2 s ─→ watchdog: pings to every arbiter      status: answered by whoever asks
+//! every commit takes 2 s ─→ watchdog: pings to every arbiter      status: answered on the caller's thread
 //! a leader's commit takes 12 s ─→ who leads next, and since when are calls answered?
 //! ```
 
@@ -27,15 +27,15 @@ const TURNS: u32 = 3;
 const STATUS_MAX: Duration = Duration::from_millis(10);
 /// RL-6: groups, spread over the nodes.
 const GROUPS: u64 = 6;
-/// RL-6: how long the disk of one node stands still.
+/// RL-6: how long the disk of one node is stalled.
 const STALL: Duration = Duration::from_secs(12);
 /// RL-6: longest that its node may lead from then on.
 const LEADS_MAX: Duration = Duration::from_secs(10);
 /// RL-6: longest that a call to a group which another node leads may take. Far above any disk's sync,
 /// far below an election.
 const OTHERS_MAX: Duration = Duration::from_secs(1);
-/// RT-7: between two looks.
-const LOOK: Duration = Duration::from_millis(5);
+/// RT-7: between two polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// RT-6: the longest stall of any arbiter while each sync takes two seconds, and while none does.
 pub async fn rt_6(plan: Plan) -> Report {
@@ -63,7 +63,7 @@ pub async fn rt_6(plan: Plan) -> Report {
     report.histogram("arbiter stall, syncs of 2 s", &slow);
     report.histogram("call to applied, syncs of 2 s", &tally.latency);
     let limit = STALL_MAX.max(longest(&fast));
-    report.figure("limit: 10 ms, or the control's longest", ms(limit));
+    report.metric("limit: 10 ms, or the control's longest", ms(limit));
     report.check("longest stall", ms(longest(&slow)), ms(limit), longest(&slow) <= limit);
     let is_slow = Duration::from_micros(tally.latency.min()) >= SYNC_TAKES / 2;
     report.check("the fault is there: calls wait for a sync", is_slow, true, is_slow);
@@ -118,12 +118,12 @@ async fn ask(cluster: &Cluster, time: Duration) -> (Micros, Micros, Duration) {
             record(&mut of_groups, began.elapsed());
             assert_eq!(of_group.group, group.id());
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     (of_nodes, of_groups, stuck_for)
 }
 
-/// RL-6: how long a node goes on leading while its disk stands still, and what that costs others.
+/// RL-6: how long a node goes on leading while its disk is stalled, and what that costs others.
 pub async fn rl_6(plan: Plan) -> Report {
     let mut cluster = Cluster::start(Shape::new(3, GROUPS)).await;
     let load = OpenLoad { rate: 200, batch: 1, record_bytes: 64 };

@@ -1,7 +1,7 @@
-//! SN-1, SN-3, SN-4: copies of a group's state are made beside everything else that a cluster does.
+//! SN-1, SN-3, SN-4: snapshots of a group's state are made beside everything else that a cluster does.
 //!
 //! ```text
-//! open load ─→ the copied group, and four others    quiet first, then until the copy is installed
+//! open load ─→ the transferred group, and four others    quiet first, then until the snapshot is installed
 //! ```
 
 use std::io::Write;
@@ -20,9 +20,9 @@ use super::meters::{APPLYING, HEARTBEAT_INTERVAL, Meters};
 use super::report::{Micros, Report, longest, mib, quantile};
 use crate::harness::cluster::{Cluster, DEADLINE, Shape, log_entries, wait_until, write};
 
-/// Groups beside the copied one.
+/// Groups beside the transferred one.
 const OTHERS: u64 = 4;
-/// The copied group.
+/// The transferred group.
 const LARGE: &str = "large";
 /// Values that its state holds; further ones take the places of the first.
 const BLOCKS: u64 = 1 << 17;
@@ -34,14 +34,14 @@ const APPLY_MAX: Duration = Duration::from_millis(50);
 const WRITES: u64 = 1_000_000;
 /// SN-1: what the logs of a node may take for members that are away: a quarter of their map.
 const LOG_MAP_BYTES: u64 = 256 << 20;
-/// SN-1: how much longer calls to other groups may take beside a copy, in percent.
+/// SN-1: how much longer calls to other groups may take beside a snapshot, in percent.
 const SLOWER_PERCENT_MAX: f64 = 20.0;
 /// SN-4: values of the state, 256 MiB.
 const DISTURBED_BLOCKS: u64 = 1 << 13;
-/// SN-4: copies that meet each trouble.
+/// SN-4: snapshots that meet each trouble.
 const DISTURBED: usize = 20;
-/// Longest that a copy may take.
-const COPIED_MAX: Duration = Duration::from_secs(600);
+/// Longest that a snapshot may take.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 
 const TO_OTHERS: OpenLoad = OpenLoad { rate: 400, batch: 1, record_bytes: 128 };
 const TO_LARGE: OpenLoad = OpenLoad { rate: 200, batch: 1, record_bytes: 4 << 10 };
@@ -120,16 +120,16 @@ fn takes_part(cluster: &Cluster, node: u64, applied: u64) -> bool {
     })
 }
 
-fn report_seen(report: &mut Report, quiet: &Seen, copying: &Seen) {
-    for (when, seen) in [("quiet", quiet), ("copying", copying)] {
+fn report_seen(report: &mut Report, quiet: &Seen, transfer: &Seen) {
+    for (when, seen) in [("quiet", quiet), ("copying", transfer)] {
         report.histogram(format!("calls to other groups, {when}"), &seen.others.latency);
         report.histogram(format!("calls to the copied group, {when}"), &seen.large.latency);
         report.histogram(format!("committed to applied, {when}"), &seen.applying);
     }
-    let unanswered = copying.others.offered - copying.others.applied;
+    let unanswered = transfer.others.offered - transfer.others.applied;
     report.check("calls to other groups that failed", unanswered, 0, unanswered == 0);
-    report_count(report, &copying.heartbeats, copying.took, 1);
-    report_intervals(report, &copying.heartbeats);
+    report_count(report, &transfer.heartbeats, transfer.took, 1);
+    report_intervals(report, &transfer.heartbeats);
 }
 
 /// SN-3: a group of 4 GiB gets a new replica under writes.
@@ -137,14 +137,15 @@ pub async fn sn_3(plan: Plan) -> Report {
     let (mut cluster, large) = start(Shape::new(3, OTHERS), &[1, 2]).await;
     write(&large, 32, BLOCKS, BLOCK_BYTES).await;
     let quiet = watch(&cluster, &large, |elapsed| elapsed >= plan.time).await;
-    let donor = large.status().leader.expect("it leads").get();
-    let bytes = || cluster.node(donor).status().storage_bytes;
+    let sender = large.status().leader.expect("it leads").get();
+    let bytes = || cluster.node(sender).status().storage_bytes;
     let (before, began) = (bytes(), Instant::now());
     let everywhere = [1, 2, 3].map(NodeId::new);
     cluster.node(1).move_group(large.id(), everywhere).await.expect("it is there");
     let reached = large.status().commit.get();
-    let is_over = |elapsed: Duration| takes_part(&cluster, 3, reached) || elapsed >= COPIED_MAX;
-    let copying = watch(&cluster, &large, is_over).await;
+    let is_over =
+        |elapsed: Duration| takes_part(&cluster, 3, reached) || elapsed >= TRANSFER_TIMEOUT;
+    let transfer = watch(&cluster, &large, is_over).await;
     let took = began.elapsed();
     let state = BLOCKS * BLOCK_BYTES as u64;
     let mut report = Report::new(format!(
@@ -152,16 +153,16 @@ pub async fn sn_3(plan: Plan) -> Report {
          400 of 128 bytes to {OTHERS} others",
         mib(state)
     ));
-    report_seen(&mut report, &quiet, &copying);
+    report_seen(&mut report, &quiet, &transfer);
     report.check("the new replica votes", took.as_secs(), "yes", takes_part(&cluster, 3, reached));
     let rate = |bytes: u64, took: Duration| {
         format!("{}/s", mib((bytes as f64 / took.as_secs_f64()) as u64))
     };
-    report.figure("until it votes", format!("{:.0} s, {}", took.as_secs_f64(), rate(state, took)));
+    report.metric("until it votes", format!("{:.0} s, {}", took.as_secs_f64(), rate(state, took)));
     let took = written(&cluster, state / 4);
-    report.figure("the disk, written in order", rate(state / 4, took));
-    report.figure("donor's files, before and after", format!("{}, {}", mib(before), mib(bytes())));
-    report.below("longest from committed to applied", longest(&copying.applying), APPLY_MAX);
+    report.metric("the disk, written in order", rate(state / 4, took));
+    report.metric("donor's files, before and after", format!("{}, {}", mib(before), mib(bytes())));
+    report.below("longest from committed to applied", longest(&transfer.applying), APPLY_MAX);
     cluster.stop_all().await;
     report
 }
@@ -204,27 +205,27 @@ pub async fn sn_1(plan: Plan) -> Report {
     cluster.start_node(3).await;
     let began = Instant::now();
     let is_over = |elapsed: Duration| {
-        (elapsed >= plan.time && takes_part(&cluster, 3, reached)) || elapsed >= COPIED_MAX
+        (elapsed >= plan.time && takes_part(&cluster, 3, reached)) || elapsed >= TRANSFER_TIMEOUT
     };
-    let copying = watch(&cluster, &large, is_over).await;
+    let transfer = watch(&cluster, &large, is_over).await;
     let mut report = Report::new(format!(
         "3 nodes, one of them away for {WRITES} writes of 128 bytes to a group; then 200 writes/s of 4 KiB to \
          it, 400 of 128 bytes to {OTHERS} others"
     ));
-    report_seen(&mut report, &quiet, &copying);
+    report_seen(&mut report, &quiet, &transfer);
     let (took, is_back) = (began.elapsed(), takes_part(&cluster, 3, reached));
     report.check("the follower has caught up", format!("{took:?}"), "yes", is_back);
     let is_cut = entries < WRITES;
     report.check("longest log, in entries", entries, format!("< {WRITES}"), is_cut);
     let p99 = |seen: &Seen| quantile(&seen.others.latency, 0.99).as_secs_f64();
-    let slower = (p99(&copying) / p99(&quiet) - 1.0) * 100.0;
+    let slower = (p99(&transfer) / p99(&quiet) - 1.0) * 100.0;
     let (seen, wanted) = (format!("{slower:+.1} %"), format!("<= {SLOWER_PERCENT_MAX} %"));
     report.check("other groups' p99 beside the copy", seen, wanted, slower <= SLOWER_PERCENT_MAX);
     cluster.stop_all().await;
     report
 }
 
-/// A fault that strikes a copy when a quarter of it has arrived.
+/// A fault that strikes a snapshot when a quarter of it has arrived.
 #[derive(Debug, Clone, Copy)]
 enum Trouble {
     /// Nothing passes between the two nodes for a second.
@@ -240,22 +241,22 @@ async fn disturb(cluster: &mut Cluster, trouble: Trouble) {
         let groups = cluster.node(*node).status().groups;
         groups.iter().any(|group| &*group.name == LARGE && group.role == Role::Leader)
     };
-    let donor = cluster.running().into_iter().find(leads).expect("it gives the copy");
+    let sender = cluster.running().into_iter().find(leads).expect("it sends the snapshot");
     match trouble {
         Trouble::CutLink => {
-            cluster.cut(donor, 3, true);
+            cluster.cut(sender, 3, true);
             tokio::time::sleep(Duration::from_secs(1)).await;
-            cluster.cut(donor, 3, false);
+            cluster.cut(sender, 3, false);
         }
         Trouble::LostReceiver | Trouble::LostDonor => {
-            let lost = if matches!(trouble, Trouble::LostDonor) { donor } else { 3 };
+            let lost = if matches!(trouble, Trouble::LostDonor) { sender } else { 3 };
             cluster.kill(lost);
             cluster.start_node(lost).await;
         }
     }
 }
 
-/// SN-4: copies that are disturbed, and how much of them is sent again.
+/// SN-4: snapshots that are disturbed, and how much of them is sent again.
 pub async fn sn_4(_: Plan) -> Report {
     let (mut cluster, large) = start(Shape::new(3, 1).with_proxies(), &[1, 2]).await;
     write(&large, 32, DISTURBED_BLOCKS, BLOCK_BYTES).await;
@@ -269,14 +270,14 @@ pub async fn sn_4(_: Plan) -> Report {
     for trouble in [Trouble::CutLink, Trouble::LostReceiver, Trouble::LostDonor] {
         let mut again = Vec::new();
         for _ in 0..DISTURBED {
-            let before = Meters::get().copied();
-            let copied = || Meters::get().copied() - before;
+            let before = Meters::get().snapshot_bytes();
+            let received = || Meters::get().snapshot_bytes() - before;
             let everywhere = [1, 2, 3].map(NodeId::new);
             cluster.node(3).move_group(group, everywhere).await.expect("it is there");
-            wait_until(DEADLINE, "a quarter of the copy", || copied() > state / 4).await;
+            wait_until(DEADLINE, "a quarter of the snapshot", || received() > state / 4).await;
             disturb(&mut cluster, trouble).await;
-            wait_until(COPIED_MAX, "the copy", || takes_part(&cluster, 3, reached)).await;
-            again.push(copied().saturating_sub(state) * 100 / state);
+            wait_until(TRANSFER_TIMEOUT, "the snapshot", || takes_part(&cluster, 3, reached)).await;
+            again.push(received().saturating_sub(state) * 100 / state);
             let two = [1, 2].map(NodeId::new);
             cluster.node(3).move_group(group, two).await.expect("it is there");
             let has_left =
