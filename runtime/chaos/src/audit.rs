@@ -26,7 +26,7 @@ use super::violation::Violation;
 use super::workload::KeyNames;
 
 /// How long nodes and keyspaces may take to come back.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// For one answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two attempts.
@@ -46,7 +46,7 @@ pub struct Audit {
 impl Audit {
     /// Waits until every node is ready; returns those that do not get so, with the reason.
     pub async fn wait_until_ready(&self) -> Vec<Violation> {
-        let (deadline, mut late) = (Instant::now() + PATIENCE, Vec::new());
+        let (deadline, mut late) = (Instant::now() + RECOVERY_TIMEOUT, Vec::new());
         for node in &self.nodes {
             let admin = node.admin.to_string();
             while let Err(error) = admin_client::get(&admin, "/readyz").await {
@@ -93,7 +93,7 @@ impl Audit {
 
     async fn ledger(&self, name: &str) -> Result<Ledger, Violation> {
         let (mut endpoint, revision, newest) = self.read_all(name).await?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let mut rows = BTreeMap::new();
         let mut frontier = newest;
         while !frontier.is_empty() {
@@ -126,7 +126,7 @@ impl Audit {
         &self,
         keyspace: &str,
     ) -> Result<(KeyspaceEndpoint, i64, Vec<KeyValue>), Violation> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let (first, end) = self.keys.range();
         let range =
             RangeRequest { key: first.into(), range_end: end.into(), ..RangeRequest::default() };
@@ -152,7 +152,7 @@ impl Audit {
         name: &str,
         revision: i64,
     ) -> Result<u32, Violation> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let mut endpoint = KeyspaceEndpoint::new(node.node, &connection(node), name);
         loop {
             match endpoint.hash(revision, ANSWER_TIMEOUT).await {
@@ -193,7 +193,7 @@ fn text(status: &Status) -> String {
 }
 
 fn not_recovered(what: String, last: String) -> Violation {
-    Violation::NotRecovered { what, within_s: PATIENCE.as_secs(), last }
+    Violation::NotRecovered { what, within_s: RECOVERY_TIMEOUT.as_secs(), last }
 }
 
 #[cfg(test)]

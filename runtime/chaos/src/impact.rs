@@ -102,7 +102,7 @@ pub struct RecoverySummary {
 }
 
 impl Writes {
-    /// Those of `history`, in a cluster of so many keyspaces.
+    /// Those of `history`, in a cluster of this many keyspaces.
     pub fn new(history: &[Operation], keyspaces: usize) -> Self {
         let acknowledged = history.iter().filter(|operation| operation.acknowledged().is_some());
         let write =

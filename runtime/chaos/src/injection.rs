@@ -15,7 +15,7 @@ use polyraft_api::admin_client::{AdminError, Authorized, send};
 
 const PATH: &str = "/chaos/faults";
 /// How long a node may be unable to take a fault.
-const PATIENCE: Duration = Duration::from_secs(5);
+const INJECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -95,11 +95,11 @@ impl Injection {
         token: &str,
         fault: &serde_json::Value,
     ) -> Result<Self, InjectionError> {
-        let (body, deadline) = (fault.to_string(), Instant::now() + PATIENCE);
+        let (body, deadline) = (fault.to_string(), Instant::now() + INJECT_TIMEOUT);
         let request = Authorized { method: "POST", path: PATH, token, body: &body };
         let answer = loop {
             match send(&admin.to_string(), request).await {
-                // Its actor is between two lives.
+                // Its actor is between two incarnations.
                 Err(error) if error.is_passing() && Instant::now() < deadline => {
                     tokio::time::sleep(PAUSE).await;
                 }

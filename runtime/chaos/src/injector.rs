@@ -26,10 +26,10 @@ use super::timed_fault::{FaultKind, GROUP_ACTORS, NodePick, ProcessAction, Shape
 use super::victims::Scene;
 
 /// How long a leader may be unknown when a fault asks for one.
-const LEADER_PATIENCE: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an effect may take to show.
-const EFFECT_PATIENCE: Duration = Duration::from_secs(30);
-/// Between two looks.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Between two polls.
 const PAUSE: Duration = Duration::from_millis(10);
 const STOPPED: char = 'T';
 
@@ -44,7 +44,7 @@ pub enum FaultError {
     #[error(transparent)]
     Injection(#[from] InjectionError),
     /// Nobody led.
-    #[error("no leader was known within {LEADER_PATIENCE:?}")]
+    #[error("no leader was known within {LEADER_TIMEOUT:?}")]
     NoLeader,
     /// The cluster is somebody else's.
     #[error("processes of a cluster that was not started here are left alone")]
@@ -230,7 +230,7 @@ impl Injector {
 
     async fn pause(&mut self, node: u64, record: usize) -> Result<(), FaultError> {
         let id = self.processes()?.pause(node)?;
-        let deadline = Instant::now() + EFFECT_PATIENCE;
+        let deadline = Instant::now() + EFFECT_TIMEOUT;
         let mut state = process_state(id);
         while state != Some(STOPPED) && Instant::now() < deadline {
             tokio::time::sleep(PAUSE).await;
@@ -260,7 +260,7 @@ impl Injector {
         self.wiped.push(node);
         self.restart(&[node], record)?;
         let address = self.address(node);
-        let deadline = Instant::now() + EFFECT_PATIENCE;
+        let deadline = Instant::now() + EFFECT_TIMEOUT;
         let refused = loop {
             let errors: Vec<_> = match report(address, &self.token).await {
                 Some(report) => {
@@ -340,7 +340,7 @@ impl Injector {
         if occurrence.until.is_some() {
             return Ok(Some(Undo::End(injections)));
         }
-        self.prove_effects(&injections, record, EFFECT_PATIENCE).await;
+        self.prove_effects(&injections, record, EFFECT_TIMEOUT).await;
         Ok(None)
     }
 
@@ -376,8 +376,8 @@ impl Injector {
 
     /// Records, for each node, whether what it injected had every effect that it should have. What
     /// shows on one of a node's links is enough: followers have little to say to one another.
-    async fn prove_effects(&mut self, injections: &[Injection], record: usize, patience: Duration) {
-        let deadline = Instant::now() + patience;
+    async fn prove_effects(&mut self, injections: &[Injection], record: usize, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
         for injections in injections.chunk_by(|a, b| a.node == b.node) {
             let (holds, seen) = loop {
                 let (holds, seen) = tell(injections).await;
@@ -472,7 +472,7 @@ impl Injector {
 
     /// Who leads what, once that is known of every group.
     async fn scene(&self) -> Result<Scene, FaultError> {
-        let deadline = Instant::now() + LEADER_PATIENCE;
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         let nodes: Vec<_> = self.nodes.iter().map(|node| node.node).collect();
         loop {
             let scene = Scene::new(nodes.clone(), &self.groups, &self.view.reports());

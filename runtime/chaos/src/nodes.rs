@@ -20,11 +20,11 @@ use super::sightings::Sightings;
 
 /// Between two questions to one node.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A node that stands still is asked again after this.
+/// A node that is paused is asked again after this.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// An answer older than this tells nothing about now.
 const FRESH: Duration = Duration::from_secs(1);
-/// For so long after an actor was killed, its groups may be rebuilt from what was durable.
+/// For this long after an actor was killed, its groups may be rebuilt from what was durable.
 const REBUILD_TIME: Duration = Duration::from_secs(3);
 
 /// Where one node serves.
@@ -47,7 +47,7 @@ struct Seen {
     newest: BTreeMap<u64, (Instant, NodeReport)>,
     sightings: Sightings,
     rebuilding: BTreeMap<u64, Instant>,
-    lives: BTreeMap<u64, Arc<AtomicU64>>,
+    incarnations: BTreeMap<u64, Arc<AtomicU64>>,
 }
 
 impl View {
@@ -55,14 +55,14 @@ impl View {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of `node`'s life: what it applied may be forgotten between one and the next.
-    fn life(&self, node: u64) -> Arc<AtomicU64> {
-        self.lock().lives.entry(node).or_default().clone()
+    /// The number of `node`'s incarnation: what it applied may be forgotten between one and the next.
+    fn incarnation(&self, node: u64) -> Arc<AtomicU64> {
+        self.lock().incarnations.entry(node).or_default().clone()
     }
 
     /// A new process of `node`.
     pub fn reborn(&self, node: u64) {
-        self.life(node).fetch_add(1, Ordering::Relaxed);
+        self.incarnation(node).fetch_add(1, Ordering::Relaxed);
         self.lock().newest.remove(&node);
     }
 
@@ -83,13 +83,17 @@ impl View {
         self.lock().sightings.clone()
     }
 
-    /// Takes in an answer to a question that was asked in `life`, at `asked`.
-    fn add(&self, life: u64, asked: Instant, report: NodeReport) {
+    /// Takes in an answer to a question that was asked in `incarnation`, at `asked`.
+    fn add(&self, incarnation: u64, asked: Instant, report: NodeReport) {
         let mut seen = self.lock();
         let is_rebuilding = seen.rebuilding.get(&report.node).is_some_and(|until| asked < *until);
-        let lives = seen.lives.entry(report.node).or_default().clone();
-        let now = if is_rebuilding { lives.fetch_add(1, Ordering::Relaxed) + 1 } else { life };
-        if is_rebuilding || lives.load(Ordering::Relaxed) == life {
+        let incarnations = seen.incarnations.entry(report.node).or_default().clone();
+        let now = if is_rebuilding {
+            incarnations.fetch_add(1, Ordering::Relaxed) + 1
+        } else {
+            incarnation
+        };
+        if is_rebuilding || incarnations.load(Ordering::Relaxed) == incarnation {
             seen.sightings.add(now, &report);
             seen.newest.insert(report.node, (Instant::now(), report));
         }
@@ -110,10 +114,10 @@ impl Poller {
 async fn poll(node: NodeAddresses, view: View, token: String) {
     let mut interval = tokio::time::interval(POLL_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let life = view.life(node.node);
+    let incarnation = view.incarnation(node.node);
     loop {
         interval.tick().await;
-        let (asked, before) = (Instant::now(), life.load(Ordering::Relaxed));
+        let (asked, before) = (Instant::now(), incarnation.load(Ordering::Relaxed));
         if let Ok(Some(report)) = timeout(POLL_TIMEOUT, report(node.admin, &token)).await {
             view.add(before, asked, report);
         }

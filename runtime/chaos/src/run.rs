@@ -60,7 +60,7 @@ pub enum ChaosError {
     /// Nothing can be killed that was not started here.
     #[error("the scenario kills or pauses processes: it cannot be run on an attached cluster")]
     NotOurs,
-    /// Nodes take faults only from whoever has their token.
+    /// Nodes take faults only with their token.
     #[error("the scenario injects faults into nodes: give the file with their token")]
     NoToken,
     /// A node of the attached cluster does not answer.

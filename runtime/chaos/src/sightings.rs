@@ -19,24 +19,26 @@ pub struct Sightings {
 
 #[derive(Debug, Clone, Copy)]
 struct Applied {
-    life: u64,
+    incarnation: u64,
     index: u64,
 }
 
 impl Sightings {
-    /// Takes in an answer of `node` in its `life`: the same number as long as nothing that was
+    /// Takes in an answer of `node` in its `incarnation`: the same number as long as nothing that was
     /// applied may be forgotten.
-    pub fn add(&mut self, life: u64, report: &NodeReport) {
+    pub fn add(&mut self, incarnation: u64, report: &NodeReport) {
         let node = report.node;
         self.reports += 1;
         for group in &report.groups {
             if group.role == LEADER {
                 self.leaders.entry((group.group, group.term)).or_default().insert(node);
             }
-            let now = Applied { life, index: group.applied };
+            let now = Applied { incarnation, index: group.applied };
             let before = self.applied.insert((node, group.group), now);
             match before {
-                Some(before) if before.life == life && before.index > group.applied => {
+                Some(before)
+                    if before.incarnation == incarnation && before.index > group.applied =>
+                {
                     self.fell.push(Violation::AppliedFell {
                         node,
                         group: group.group,
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn applied_may_fall_between_lives_only() {
+    fn applied_may_fall_between_incarnations_only() {
         let mut seen = Sightings::default();
         seen.add(0, &report(1, "follower", 1, 9));
         seen.add(1, &report(1, "follower", 1, 4));

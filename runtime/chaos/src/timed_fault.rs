@@ -102,9 +102,9 @@ pub enum Shape {
     Bridge,
     /// Each node reaches its two neighbours.
     Ring,
-    /// The leader hears nobody.
+    /// The leader receives nothing.
     OneWayIn,
-    /// Nobody hears the leader.
+    /// Nothing that the leader sends arrives.
     OneWayOut,
     /// The leader is alone.
     LeaderOnly,

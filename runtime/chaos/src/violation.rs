@@ -42,7 +42,7 @@ pub enum Violation {
         seen: Option<(u64, i64)>,
         expected: Option<(u64, i64)>,
     },
-    /// A request that stands before what was answered before it began: a stale read, or writes
+    /// A request that is ordered before what was answered before it began: a stale read, or writes
     /// against the order of time.
     #[error(
         "{keyspace}: a {} that began at {began_ms} ms, after revision {answered} was answered, stands at {revision}",

@@ -133,7 +133,7 @@ pub async fn node(address: &str) -> Result<Node, AdminError> {
 /// How many elections the replicas of all three nodes have won since their processes started.
 ///
 /// # Errors
-/// A node does not answer, or not with figures.
+/// A node does not answer, or not with metrics.
 pub async fn elections_won(cluster: &Cluster) -> Result<u64, AdminError> {
     let mut won = 0;
     for at in 0..3 {
@@ -158,7 +158,7 @@ fn malformed(address: &str, path: &'static str, text: String) -> AdminError {
 /// The counter `name`, without labels, of the node at `address`; none before its first event.
 ///
 /// # Errors
-/// The node does not answer, or not with figures.
+/// The node does not answer, or not with metrics.
 pub async fn counter(address: &str, name: &str) -> Result<Option<u64>, AdminError> {
     let path = METRICS;
     let text = metrics(address).await?;
@@ -222,7 +222,7 @@ async fn expect(address: &str, path: &'static str, request: Request<'_>) -> Resu
     ask(address, path, request).await.map(drop)
 }
 
-/// The figures of the node at `address`, as a scrape gets them.
+/// The metrics of the node at `address`, as a scrape gets them.
 ///
 /// # Errors
 /// The node does not answer.

@@ -95,7 +95,7 @@ pub const SCENARIOS: [Scenario; 29] = [
     scenario(
         "processes",
         "ticks come late",
-        // On every node: whoever leads by then sends late.
+        // On every node: the current leader sends late.
         Again(
             &[0, 1, 2],
             r#"{"kind":"stall_actor","actor":"tick","for":"2300ms"}"#,

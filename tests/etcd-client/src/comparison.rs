@@ -43,7 +43,7 @@ pub struct Load {
 
 /// What one system made of one load.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Figures {
+pub struct Metrics {
     /// The system.
     pub system: &'static str,
     /// Which turn this was, from 1.
@@ -81,7 +81,7 @@ pub async fn measure(
     servers: &[u32],
     load: Load,
     sync: Duration,
-) -> Result<Figures, Error> {
+) -> Result<Metrics, Error> {
     let connections = connections(endpoints, load.clients).await?;
     let (measuring, stopped) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let value = vec![b'v'; load.value_bytes];
@@ -115,7 +115,7 @@ pub async fn measure(
     let calls = latencies.len();
     let per_call =
         |at: usize| Duration::from_secs_f64((cpu_after[at] - cpu_before[at]) / calls.max(1) as f64);
-    Ok(Figures {
+    Ok(Metrics {
         call: if load.gets { "get" } else { "put" },
         system,
         round,
@@ -208,8 +208,8 @@ pub fn median(values: impl Iterator<Item = f64>) -> f64 {
 }
 
 /// For each load, the medians of the second system's rate and processor time per call, in those of the first. `all`
-/// has the figures of both in turn.
-pub fn ratios(all: &[Figures]) -> Vec<String> {
+/// has the metrics of both in turn.
+pub fn ratios(all: &[Metrics]) -> Vec<String> {
     let mut loads = BTreeMap::<_, Vec<_>>::new();
     for [first, second] in all.as_chunks().0 {
         let rate = second.calls_per_second / first.calls_per_second;
@@ -275,7 +275,7 @@ pub fn sync_median(dir: &Path) -> io::Result<Duration> {
     Ok(took[took.len() / 2])
 }
 
-impl Figures {
+impl Metrics {
     /// The table's head.
     pub fn header() -> String {
         format!(
@@ -294,7 +294,7 @@ impl Figures {
         )
     }
 
-    /// The table's line for these figures.
+    /// The table's line for these metrics.
     pub fn line(&self) -> String {
         let ms = |duration: Duration| duration.as_secs_f64() * 1e3;
         format!(
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn lines_fit_under_the_head_and_ratios_are_those_of_each_round() {
-        let figures = Figures {
+        let metrics = Metrics {
             system: "polyraft",
             call: "put",
             round: 1,
@@ -372,16 +372,16 @@ mod tests {
             failed: 0,
             sync: Duration::from_micros(120),
         };
-        let (header, line) = (Figures::header(), figures.line());
+        let (header, line) = (Metrics::header(), metrics.line());
         assert_eq!(header.chars().count(), line.chars().count(), "\n{header}\n{line}");
-        let of = |calls_per_second, cpu| Figures {
+        let of = |calls_per_second, cpu| Metrics {
             calls_per_second,
             cpu_per_call: Duration::from_micros(cpu),
-            ..figures.clone()
+            ..metrics.clone()
         };
         let rounds = [of(1.0, 8), of(2.0, 4), of(10.0, 4), of(30.0, 1), of(5.0, 2), of(45.0, 2)];
         let said = "put, 1000 clients: 3.00 times the calls per second, 0.50 of the CPU";
         assert_eq!(ratios(&rounds), [said]);
-        assert!(figures.json().contains("\"cpu_ns_per_call\":145000,"), "{}", figures.json());
+        assert!(metrics.json().contains("\"cpu_ns_per_call\":145000,"), "{}", metrics.json());
     }
 }

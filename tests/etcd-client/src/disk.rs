@@ -96,7 +96,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes a disk of so many bytes over the new file `image` and mounts it at the new directory `mount`.
+    /// Makes a disk of this many bytes over the new file `image` and mounts it at the new directory `mount`.
     ///
     /// # Errors
     /// Not root, no loop device, or no room.

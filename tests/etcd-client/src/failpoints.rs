@@ -1,4 +1,4 @@
-//! What is tried at every step of persistence and handing over: which process, ending or failing how,
+//! What is tried at every step of persistence and leadership transfer: which process, ending or failing how,
 //! and what must become of it.
 //!
 //! The binary under test prints its steps' names; a run compares them with this table first, so that a
@@ -13,11 +13,11 @@ pub enum Role {
     Leader,
     /// Another one, under load.
     Follower,
-    /// The one that led before all were killed: it stands first, and is struck as it does.
+    /// The one that led before all were killed: it campaigns first, and is struck as it does.
     Candidate,
     /// Any, as it starts again.
     Starting,
-    /// One to whom a restarted peer shows its new life.
+    /// One to whom a restarted peer shows its new incarnation.
     Peer,
     /// Any, as it first starts, in a new cluster.
     Creating,

@@ -53,7 +53,7 @@ impl Load {
         Self::of_values(path, 0)
     }
 
-    /// As [`Load::open`], with values of at least so many bytes.
+    /// As [`Load::open`], with values of at least this many bytes.
     ///
     /// # Errors
     /// The ledger cannot be used.

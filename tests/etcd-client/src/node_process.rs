@@ -261,7 +261,7 @@ impl Cluster {
     }
 }
 
-/// A process that stands still until this is dropped.
+/// A process that is paused until this is dropped.
 pub struct Stopped(u32);
 
 impl Stopped {

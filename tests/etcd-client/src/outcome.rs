@@ -4,8 +4,8 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Between two looks.
-const LOOK_PAUSE: Duration = Duration::from_millis(10);
+/// Between two polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The exit code of the binary `name`: 0 if everything was as it should be, 1 if not, 2 if that could not
 /// be found out, which is told with its causes.
@@ -28,18 +28,18 @@ pub fn exit_code(name: &str, verdict: Result<bool, Box<dyn Error>>) -> ExitCode 
 /// Waits until `is_so`.
 ///
 /// # Errors
-/// It is not, within `patience`.
+/// It is not, within `timeout`.
 pub async fn wait(
     what: &str,
-    patience: Duration,
+    timeout: Duration,
     mut is_so: impl AsyncFnMut() -> bool,
 ) -> Result<(), Box<dyn Error>> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     while !is_so().await {
         if Instant::now() > deadline {
-            return Err(format!("not within {patience:?}: {what}").into());
+            return Err(format!("not within {timeout:?}: {what}").into());
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

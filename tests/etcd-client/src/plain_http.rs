@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// How long an exchange may take: a process that stands still accepts, and never answers.
+/// How long an exchange may take: a process that is paused accepts, and never answers.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What is asked.

@@ -29,7 +29,7 @@ pub const JOB: &str = "polyraft";
 /// Between two scrapes, and between two evaluations of the rules.
 pub const SCRAPE_INTERVAL: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
@@ -225,7 +225,7 @@ impl Prometheus {
             if Instant::now() > deadline {
                 return Err(PrometheusError::NotReady { output: self.process.tail() });
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -302,7 +302,7 @@ impl Prometheus {
                 let output = format!("{} of {targets} targets are up", up.len());
                 return Err(PrometheusError::NotReady { output });
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

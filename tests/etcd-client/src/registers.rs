@@ -1,14 +1,14 @@
 //! One key per keyspace that is put over and over, and read through every node all the while.
 //!
 //! ```text
-//! writer ─put→ whoever runs       acknowledged at revision r → floor = r
+//! writer ─put→ a running node     acknowledged at revision r → floor = r
 //! reader ─get→ each node          floor when it began ≤ revision that was read, or it is stale
 //! ```
 //!
 //! Promise: a read that began after a put was acknowledged, anywhere, must show that put or a later
 //! one. Revisions and not values are compared, so that a put of unknown outcome that comes late
 //! confuses nobody. Reads are sent at a fixed rate and wait for no answer: those sent to a process that
-//! stands still wait in its sockets, and are the first that it sees when it wakes.
+//! is paused wait in its sockets, and are the first that it sees when it wakes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -27,7 +27,7 @@ const KEY: &str = "register";
 const PUT_PAUSE: Duration = Duration::from_millis(20);
 /// Between two reads through one node.
 const READ_PAUSE: Duration = Duration::from_millis(20);
-/// After this a put's outcome is unknown. Short: its leader may stand still.
+/// After this a put's outcome is unknown. Short: its leader may be paused.
 const PUT_TIMEOUT: Duration = Duration::from_millis(500);
 /// After this a read has no answer.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -163,7 +163,7 @@ impl Registers {
         self.registers.iter().map(|register| register.floor.load(Ordering::SeqCst)).collect()
     }
 
-    /// From now on writers turn to other nodes than `node`, which stands still.
+    /// From now on writers turn to other nodes than `node`, which is paused.
     pub fn avoid(&self, node: usize) {
         self.asleep.store(node, Ordering::SeqCst);
     }

@@ -27,7 +27,7 @@ const ABSENT: u64 = 9;
 const TOKEN: &str = "stage-token-0123456789-0123456789";
 /// Bytes that the server may send before the client has read any: HTTP/2's default.
 const WINDOW_BYTES: u32 = 65_535;
-/// How long each of two processes stands still while the other runs.
+/// How long each of two processes is paused while the other runs.
 const TURN: Duration = Duration::from_millis(300);
 
 /// How a stage's cluster is configured, and what it bears at rest.
@@ -47,7 +47,7 @@ pub struct Layout {
 
 /// One cluster that runs.
 pub struct Stage {
-    // A process that stands still goes on before it is killed.
+    // A process that is paused goes on before it is killed.
     pub(crate) paused: Vec<Stopped>,
     /// The cluster.
     pub cluster: Cluster,
@@ -108,7 +108,7 @@ impl Stage {
         let addresses: Vec<_> = nodes.iter().map(|at| self.cluster.admin(*at).to_owned()).collect();
         self.again.spawn(async move {
             for address in addresses.iter().cycle() {
-                // Its actor may be between two lives; the next one is not.
+                // Its actor may be between two incarnations; the next one is not.
                 let _ = admin::inject(address, TOKEN, fault).await;
                 tokio::time::sleep(pause).await;
             }
@@ -116,7 +116,7 @@ impl Stage {
     }
 
     /// Kills the actor of a group that a node leads, on each node in turn, over and over, until
-    /// [`Stage::stop_again`]. The leader's next actor stands and wins, so every node wins elections.
+    /// [`Stage::stop_again`]. The leader's next actor campaigns and wins, so every node wins elections.
     pub(crate) fn elect_again(&mut self, pause: Duration) {
         let addresses: Vec<_> = (0..3).map(|at| self.cluster.admin(at).to_owned()).collect();
         self.again.spawn(async move {
@@ -141,7 +141,7 @@ impl Stage {
             let mut stopped = Stopped::stop(one);
             for next in [other, one].into_iter().cycle() {
                 tokio::time::sleep(TURN).await;
-                // Before the one that stood still goes on.
+                // Before the one that was paused goes on.
                 stopped = Stopped::stop(next);
                 if stopped.is_err() {
                     return;

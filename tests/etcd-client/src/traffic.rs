@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::keyspaces;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than the nodes' own deadlines: their answer, not the client's patience, ends a request.
+/// Longer than the nodes' own deadlines: their answer, not the client's timeout, ends a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Keys of one client, so that values are overwritten.
 const KEYS: u64 = 64;
@@ -84,7 +84,7 @@ async fn client(connection: Channel, amount: Amount, number: usize, answered: Ar
     }
 }
 
-/// One request: mostly puts and reads, and one in so many of every other kind.
+/// One request: mostly puts and reads, and a few of every other kind.
 async fn ask(client: &mut Client, number: usize, request: u64, value: &str) -> Result<(), Error> {
     let key = format!("traffic/{number}/{}", request / 2 % KEYS);
     match request % 32 {

@@ -1,7 +1,7 @@
 //! Troubles: what can befall a cluster, each with its end.
 //!
 //! ```text
-//! begin: processes die or stand still, faults are injected, clients flood, certificates and data change
+//! begin: processes die or are paused, faults are injected, clients flood, certificates and data change
 //! end:   started again, faults ended, the old certificates put back; a node without data is waited for
 //! ```
 //!
@@ -44,9 +44,9 @@ pub enum Trouble {
     Calm,
     /// Processes are dead.
     Killed(&'static [usize]),
-    /// Processes stand still.
+    /// Processes are paused.
     Paused(&'static [usize]),
-    /// A process dies so many times, and is started again each time.
+    /// A process dies this many times, and is started again each time.
     Restarted(usize, u32),
     /// A fault is in force on these nodes.
     Injected(&'static [usize], &'static str),
@@ -58,7 +58,7 @@ pub enum Trouble {
     InTurn(usize, usize),
     /// A fault that only a restart ends is injected into these nodes.
     Broken(&'static [usize], &'static str),
-    /// So many clients more, which pause for so long, of values of so many bytes.
+    /// Additional clients: their number, their pause, and the bytes of a value.
     Flooded(usize, Duration, usize),
     /// The state's map is filled, or the quota of keyspaces, on every node; it is over when they may grow again.
     Filled,

@@ -13,7 +13,7 @@ use crate::ledger::{KEY_PREFIX, Puts, value_hash};
 /// Keys per page of the range.
 const PAGE: i64 = 1_000;
 /// How long to wait for an endpoint that is behind or electing.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The revision of a keyspace's first put: an empty one is at the revision before.
 const FIRST_PUT: i64 = 2;
 /// Violations that are printed; the rest is counted.
@@ -193,13 +193,13 @@ async fn compare(
     Ok(verdict)
 }
 
-/// Every key of the ledger at one revision, by linearizable reads from whoever answers.
+/// Every key of the ledger at one revision, by linearizable reads from any node.
 ///
 /// # Errors
 /// Nobody answers within a minute.
 pub async fn read_all(addresses: &[String]) -> Result<(i64, BTreeMap<String, Held>), Error> {
     let mut endpoints = Endpoints::new(addresses, 0);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let read = match endpoints.client().await {
             Ok(client) => read_pages(client).await,
@@ -245,7 +245,7 @@ async fn read_pages(client: &mut Client) -> Result<(i64, BTreeMap<String, Held>)
 
 /// One endpoint's hash of everything up to `revision`, once it has got there.
 async fn hash_at(address: &str, revision: i64) -> Result<u32, Error> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let hash = match connect(address).await {
             Ok(mut client) => client.hash_kv(revision).await,

@@ -23,7 +23,7 @@ use crate::ledger::value_hash;
 use crate::outcome::wait;
 use crate::verify::read_all;
 
-/// After this long without an event another node is tried: one that stands still says nothing.
+/// After this long without an event another node is tried: one that is paused says nothing.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Before the next node is tried: it may be starting, and needs the core.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -31,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 /// Of the lease. It has no keys: a ledger knows all revisions.
 const LEASE_SECONDS: i64 = 6;
-/// Between two signs of life.
+/// Between two keep-alives.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two compactions.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);

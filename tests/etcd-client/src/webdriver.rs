@@ -23,8 +23,8 @@ use tokio::net::TcpStream;
 use crate::node_process::{ProcessError, free_port};
 
 /// How long the driver may take to listen, and one command to be done.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The member that holds an element's reference.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
@@ -122,12 +122,12 @@ impl Browser {
     }
 
     async fn wait_until_listening(&self) -> Result<(), BrowserError> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + DRIVER_TIMEOUT;
         loop {
             match self.ask("GET", "/status", None).await {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > deadline => return Err(error),
-                Err(_) => tokio::time::sleep(LOOK_PAUSE).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -238,7 +238,7 @@ impl Browser {
         let command = path.rsplit('/').next().unwrap_or_default().to_owned();
         let body = body.map(|body| body.to_string()).unwrap_or_default();
         let exchange = exchange(self.port, method, path, &body);
-        let answer = match tokio::time::timeout(PATIENCE, exchange).await {
+        let answer = match tokio::time::timeout(DRIVER_TIMEOUT, exchange).await {
             Ok(answer) => answer,
             Err(_) => Err(std::io::ErrorKind::TimedOut.into()),
         };

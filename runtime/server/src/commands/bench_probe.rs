@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Syncs of one probe; the median of so many is stable, and they take well under a second.
+/// Syncs of one probe; the median of this many is stable, and they take well under a second.
 const SYNCS: usize = 64;
 /// Bytes written before each sync: a page, as a small commit would.
 const PAGE_BYTES: usize = 4_096;

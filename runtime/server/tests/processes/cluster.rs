@@ -91,7 +91,7 @@ impl Cluster {
         drop(self.running[node as usize - 1].take().expect("it runs"));
     }
 
-    /// Ends a node as service managers do; it hands its groups over first.
+    /// Ends a node as service managers do; it transfers its leaderships first.
     pub fn stop(&mut self, node: u64) {
         let mut process = self.running[node as usize - 1].take().expect("it runs");
         assert!(process.stop().success(), "node {node} was stopped");

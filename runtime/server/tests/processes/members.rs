@@ -328,7 +328,7 @@ fn many(number: usize) -> String {
     format!("many-{number}")
 }
 
-/// Writes to a new keyspace, which a node knows only after its next look at the registry. Returns the number of tries.
+/// Writes to a new keyspace, which a node knows only after its next poll of the registry. Returns the number of tries.
 async fn first_write(cluster: &Cluster, keyspace: &str, node: u64) -> usize {
     let (mut endpoint, until) = (cluster.endpoint_of(keyspace, node), Instant::now() + CHANGED_MAX);
     let mut tries = 1;

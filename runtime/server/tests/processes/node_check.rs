@@ -70,7 +70,7 @@ fn what_is_in_force_is_printed_as_a_file_and_nothing_is_started() {
     assert_eq!(text(&second.stdout), without);
 }
 
-/// Goal: one look finds everything that is wrong with a node's files, without its secrets.
+/// Goal: one check finds everything that is wrong with a node's files, without its secrets.
 #[test]
 fn every_file_that_cannot_be_used_is_told_with_the_cause() {
     let dir = node();

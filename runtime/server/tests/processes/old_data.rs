@@ -181,7 +181,7 @@ fn with_fourth(dir: &Path) {
     }
 }
 
-/// Goal: a cluster of the release gets a registry, and a new node a copy of all that was stored. Method: the files list a
+/// Goal: a cluster of the release gets a registry, and a new node a snapshot of all that was stored. Method: the files list a
 /// fourth node, and every node has a certificate of a new authority, for the old one's key was not kept.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_the_release_come_to_a_new_node() {

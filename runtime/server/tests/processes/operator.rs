@@ -50,7 +50,7 @@ impl Cluster {
                 return said;
             }
             assert!(Instant::now() < until, "{line}: {}: {said}", output.status);
-            #[expect(clippy::disallowed_methods, reason = "a look at the state, and another one")]
+            #[expect(clippy::disallowed_methods, reason = "polls the state")]
             std::thread::sleep(10 * POLL);
         }
     }

@@ -43,15 +43,15 @@ impl Process {
     }
 }
 
-/// What `look` finds, once it finds something.
-pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+/// What `poll` finds, once it finds something.
+pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let until = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(Instant::now() < until, "{what} never came");
-        #[expect(clippy::disallowed_methods, reason = "a look at the state, and another one")]
+        #[expect(clippy::disallowed_methods, reason = "polls the state")]
         std::thread::sleep(POLL);
     }
 }

@@ -30,10 +30,10 @@ fn silent_clients_do_not_keep_a_node_from_stopping() {
     assert!(node.stop().success());
 }
 
-/// Goal: a stopping node hands its leaderships over first, whatever its clients do. Method: of two nodes one can
+/// Goal: a stopping node transfers its leaderships first, whatever its clients do. Method: of two nodes one can
 /// lead only with the other's vote; the stopping one is kept busy by a client until the other leads.
 #[test]
-fn leaderships_are_handed_over_before_clients_are_waited_for() {
+fn leaderships_are_transferred_before_clients_are_waited_for() {
     let files = NodeFiles::pair();
     let mut nodes = [&files[0], &files[1]].map(|files| Process::start(&mut files.command()));
     let leader_by = |node: usize| {

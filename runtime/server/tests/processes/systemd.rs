@@ -79,11 +79,11 @@ impl Service {
     }
 }
 
-/// Goal: a manager hears that the node serves although it has no quorum; that it lives, as long as its
+/// Goal: a manager is notified that the node serves although it has no quorum; that it lives, as long as its
 /// threads answer and not longer; and that it stops. Method: nothing answers while the actor that asks
 /// them is made to wait.
 #[test]
-fn a_manager_hears_of_the_start_of_every_hang_and_of_the_stop() {
+fn a_manager_is_notified_of_the_start_of_every_hang_and_of_the_stop() {
     let mut service = Service::start();
     assert_eq!(service.told(), "READY=1", "the first message");
     TcpStream::connect(service.files.addresses.client).expect("clients are served");

@@ -38,7 +38,7 @@ const CALM: Duration = Duration::from_secs(30);
 const SETTLE: Duration = Duration::from_secs(20);
 const FIRE_WITHIN: Duration = Duration::from_secs(300);
 const RESOLVE_WITHIN: Duration = Duration::from_secs(150);
-const LOOK_PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -132,7 +132,7 @@ async fn calm(prometheus: &Prometheus) -> Result<BTreeSet<String>, PrometheusErr
             }
             firing.insert(format!("{name} of cluster {cluster:?}, node {node:?}"));
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(firing)
 }
@@ -223,7 +223,7 @@ async fn watch(
     cluster: &str,
     alerts: &[&'static str],
     fires: bool,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<BTreeMap<&'static str, Duration>, PrometheusError> {
     let (began, mut seen) = (Instant::now(), BTreeMap::new());
     loop {
@@ -238,10 +238,10 @@ async fn watch(
                 seen.remove(alert);
             }
         }
-        if seen.len() == alerts.len() || began.elapsed() > patience {
+        if seen.len() == alerts.len() || began.elapsed() > timeout {
             return Ok(seen);
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! A node that was away for long, or lost its disk, returns by copies from the others, while clients write.
+//! A node that was away for long, or lost its disk, returns by snapshots from the others, while clients write.
 //!
 //! ```text
 //! copies --binary PATH/polyraft [--puts 1000000] [--mib 4096] [--times 20] [--late-per-mille N] [--dir DIR]
@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Every put is in a ledger, and afterwards compared with what the cluster has. Puts to another keyspace show
-//! what the copy costs others. Late heartbeats are a benchmark, and are judged only with `--late-per-mille`.
+//! what the snapshot costs others. Late heartbeats are a benchmark, and are judged only with `--late-per-mille`.
 
 use std::error::Error;
 use std::fmt;
@@ -31,16 +31,16 @@ use tonic::transport::Endpoint;
 const AWAY: usize = 2;
 /// Clients that put as much as they can while the node is away.
 const WRITERS: usize = 256;
-/// Clients that put beside a copy.
+/// Clients that put beside a snapshot.
 const FEW: usize = 2;
 /// Bytes of each value of a large keyspace.
 const BLOCK_BYTES: usize = 256 << 10;
-/// Size of the keyspace whose copies are disturbed.
+/// Size of the keyspace whose snapshots are disturbed.
 const DISTURBED_MIB: usize = 256;
 /// How long calls are measured when the node is back.
 const QUIET: Duration = Duration::from_secs(10);
-/// How long a copy may take.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// How long a snapshot may take.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a cut link stays so.
 const CUT: Duration = Duration::from_secs(1);
 /// Twice the interval of heartbeats, as metrics name it.
@@ -86,7 +86,7 @@ async fn run() -> Result<bool, Failure> {
     Ok(is_good)
 }
 
-/// Three nodes with two keyspaces: the copied one, and another.
+/// Three nodes with two keyspaces: the transferred one, and another.
 struct Rig {
     cluster: Cluster,
     ledger: PathBuf,
@@ -167,7 +167,7 @@ impl Rig {
         admin::counter(self.cluster.admin(at), name).await.ok().flatten().unwrap_or(0)
     }
 
-    /// How far node `at` has applied the copied keyspace, if it has a replica that works.
+    /// How far node `at` has applied the transferred keyspace, if it has a replica that works.
     async fn applied(&self, at: usize) -> Option<u64> {
         let status: Status = admin::status(self.cluster.admin(at)).await.ok()?;
         let replica = status.groups.into_iter().find(|group| group.name == keyspaces::name(0))?;
@@ -181,7 +181,7 @@ impl Rig {
     }
 
     async fn heartbeats(&self) -> Result<Heartbeats, Failure> {
-        let mut beats = Heartbeats { all: 0, late: 0 };
+        let mut heartbeats = Heartbeats { all: 0, late: 0 };
         for (at, peer) in [(0, 2), (1, 1)] {
             let metrics = admin::metrics(self.cluster.admin(at)).await?;
             let count = |within: &str| {
@@ -191,10 +191,10 @@ impl Rig {
                 count.and_then(|count| count.parse::<u64>().ok()).ok_or("no heartbeats")
             };
             let all = count("+Inf")?;
-            beats.all += all;
-            beats.late += all - count(LATE_S)?;
+            heartbeats.all += all;
+            heartbeats.late += all - count(LATE_S)?;
         }
-        Ok(beats)
+        Ok(heartbeats)
     }
 
     /// Puts to the other keyspace, one after the other, until `is_over`.
@@ -203,8 +203,8 @@ impl Rig {
         let mut client = keyspaces::client(endpoint.connect().await?, &keyspaces::name(1)).await?;
         let (before, began, mut calls) = (self.heartbeats().await?, Instant::now(), Vec::new());
         while !is_over(began.elapsed()).await {
-            if began.elapsed() > PATIENCE {
-                return Err(format!("no copy within {PATIENCE:?}").into());
+            if began.elapsed() > TRANSFER_TIMEOUT {
+                return Err(format!("no snapshot within {TRANSFER_TIMEOUT:?}").into());
             }
             for _ in 0..20 {
                 let sent = Instant::now();
@@ -225,18 +225,18 @@ impl Rig {
         let load = Load::open(&self.ledger)?;
         let running = start(&load, FEW, &self.cluster.endpoints()[..AWAY]);
         self.cluster.start(AWAY)?;
-        let copying = self.watch(async |_| self.is_back().await).await?;
+        let transfer = self.watch(async |_| self.is_back().await).await?;
         let mib = self.count(AWAY, TAKEN_BYTES).await >> 20;
-        println!("{what}, until it is back with {mib} MiB: {copying}");
+        println!("{what}, until it is back with {mib} MiB: {transfer}");
         let quiet = self.watch(async |elapsed| elapsed > QUIET).await?;
         println!("{what}, afterwards: {quiet}");
         load::finish(&load, running).await?;
         let verdict = verify(&ledger::read(&self.ledger)?, self.cluster.endpoints()).await?;
         println!("{what}: {verdict}");
-        Ok(verdict.violations.is_empty() && copying.heartbeats.late_per_mille() <= self.late_max)
+        Ok(verdict.violations.is_empty() && transfer.heartbeats.late_per_mille() <= self.late_max)
     }
 
-    /// Fills the copied keyspace with so many MiB.
+    /// Fills the transferred keyspace with this many MiB.
     async fn fill(&self, mib: usize) -> Result<(), Failure> {
         let (blocks, mut writers) = ((mib << 20) / BLOCK_BYTES, JoinSet::new());
         for number in 0..16 {
@@ -284,12 +284,12 @@ async fn lost(mut rig: Rig, mib: usize) -> Result<bool, Failure> {
     rig.returns("lost").await
 }
 
-/// What happens in mid-copy.
+/// What happens in mid-transfer.
 #[derive(Debug, Clone, Copy)]
 enum Trouble {
     /// Nothing passes between the two nodes for a while.
     CutLink,
-    /// The node that takes the copy is killed, and starts again.
+    /// The node that takes the snapshot is killed, and starts again.
     KilledReceiver,
     /// The node that gives it is.
     KilledDonor,
@@ -317,7 +317,7 @@ async fn disturbed(mut rig: Rig, times: usize) -> Result<bool, Failure> {
     Ok(verdict.violations.is_empty())
 }
 
-/// One copy with a trouble; returns the bytes that were taken.
+/// One transfer with a trouble; returns the bytes that were taken.
 async fn disturb(rig: &mut Rig, trouble: Trouble) -> Result<u64, Failure> {
     let load = Load::open(&rig.ledger)?;
     let running = start(&load, FEW, &rig.cluster.endpoints()[..AWAY]);
@@ -325,12 +325,14 @@ async fn disturb(rig: &mut Rig, trouble: Trouble) -> Result<u64, Failure> {
     rig.lose()?;
     rig.cluster.start(AWAY)?;
     let quarter = (DISTURBED_MIB as u64) << 18;
-    wait("a quarter of the copy", PATIENCE, async || rig.count(AWAY, TAKEN_BYTES).await > quarter)
-        .await?;
+    wait("a quarter of the snapshot", TRANSFER_TIMEOUT, async || {
+        rig.count(AWAY, TAKEN_BYTES).await > quarter
+    })
+    .await?;
     let before = rig.count(AWAY, TAKEN_BYTES).await;
     let leader =
-        admin::replica(rig.cluster.admin(0)).await?.leader.ok_or("no leader gives a copy")?;
-    let donor = leader as usize - 1;
+        admin::replica(rig.cluster.admin(0)).await?.leader.ok_or("no leader sends a snapshot")?;
+    let sender = leader as usize - 1;
     let mut forgotten = 0;
     match trouble {
         Trouble::CutLink => {
@@ -347,11 +349,11 @@ async fn disturb(rig: &mut Rig, trouble: Trouble) -> Result<u64, Failure> {
             rig.cluster.start(AWAY)?;
         }
         Trouble::KilledDonor => {
-            rig.cluster.kill(donor)?;
-            rig.cluster.start(donor)?;
+            rig.cluster.kill(sender)?;
+            rig.cluster.start(sender)?;
         }
     }
-    wait("the node to be back", PATIENCE, async || rig.is_back().await).await?;
+    wait("the node to be back", TRANSFER_TIMEOUT, async || rig.is_back().await).await?;
     load::finish(&load, running).await?;
     Ok(forgotten + rig.count(AWAY, TAKEN_BYTES).await)
 }

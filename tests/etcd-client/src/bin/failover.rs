@@ -25,11 +25,11 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
 /// Longest that all keyspaces may take to be led.
-const PATIENCE: Duration = Duration::from_secs(180);
-/// For the registry to take all keyspaces in, and for these to come to rest.
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(180);
+/// For the registry to take all keyspaces in, and for these to quiesce.
 const SETTLE: Duration = Duration::from_secs(15);
-/// Between two looks at a node's status, which costs it some processor time.
-const LOOK: Duration = Duration::from_millis(250);
+/// Between two polls of a node's status, which costs it some processor time.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Between two puts of a client.
 const PAUSE: Duration = Duration::from_millis(100);
 /// After this a client gives a put up.
@@ -60,7 +60,7 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     cluster.kill(0)?;
     await_leaders("node 1 killed", &cluster, count, &[2, 3]).await?;
     stop.store(true, Relaxed);
-    let written = timeout(PATIENCE, writers.join_all()).await?;
+    let written = timeout(LEADERS_TIMEOUT, writers.join_all()).await?;
     let longest = written.iter().map(|(_, (_, longest))| *longest).max().unwrap_or_default();
     println!(
         "{busy} busy keyspaces: the longest wait for a put, with its retries, was {longest:.2?}"
@@ -118,9 +118,9 @@ async fn await_leaders(
             );
             return Ok(());
         }
-        if began.elapsed() > PATIENCE {
+        if began.elapsed() > LEADERS_TIMEOUT {
             return Err(format!("{after}: {led} of {count} keyspaces are led").into());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

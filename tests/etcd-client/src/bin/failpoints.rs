@@ -1,4 +1,4 @@
-//! Ends a process, or fails it, at every step of persistence and handing over, in each role, under
+//! Ends a process, or fails it, at every step of persistence and leadership transfer, in each role, under
 //! load; then checks that nothing acknowledged is lost or doubled, that no term has two leaders, and
 //! that what failed says so and does not hang (RF-1, AP-8, ST-11, RT-12).
 //!
@@ -8,7 +8,7 @@
 //! three processes, load → arm one at its n-th hit → it dies there → start again → serve, progress → …
 //! ```
 //!
-//! `--count` tries so many cases, drawn by the seed. A case counts only if the process said that it was
+//! `--count` tries this many cases, drawn by the seed. A case counts only if the process said that it was
 //! at the step, and died of it; a case that fails is followed by a new cluster. The limits are so low that
 //! logs are compacted and collected all the time. After each ten cases the ledger is compared with
 //! what all three nodes hold.
@@ -37,10 +37,10 @@ use tokio::task::JoinHandle;
 const TABLES: &str = "[limits]\ncatch_up_entries = 100\ncatch_up_bytes = \"32KiB\"\n\
                       [storage]\njournal_bytes_max = \"48KiB\"\n";
 /// How long a process may take to come to its step, or to say what became of it.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may wait at a node that cannot serve: twice a proposal's deadline.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-const LOOK_PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Cases between two verifications.
 const VERIFY_EVERY: usize = 10;
 /// How often a case is tried if its step strikes the registry, and not the keyspace.
@@ -274,12 +274,12 @@ impl Rig {
         remedy: Remedy,
     ) -> Result<bool, Box<dyn Error>> {
         let cluster = &self.cluster;
-        wait("the step", PATIENCE, async || times_hit(cluster, at, case) > seen).await?;
+        wait("the step", WAIT_TIMEOUT, async || times_hit(cluster, at, case) > seen).await?;
         if remedy == Remedy::Ended {
             return expect_end(&mut self.cluster, at, case).await.map(|()| true);
         }
         let mut has_followed = false;
-        let struck = wait("what must follow", PATIENCE, async || {
+        let struck = wait("what must follow", WAIT_TIMEOUT, async || {
             let Ok(node) = admin::node(cluster.admin(at)).await else { return false };
             has_followed = follows(&node, remedy);
             has_followed
@@ -301,7 +301,7 @@ impl Rig {
     /// The node that leads, counted from 0, once all three say the same and are well.
     async fn leader(&self) -> Result<usize, Box<dyn Error>> {
         let mut leader = None;
-        wait("all nodes agree on a leader", PATIENCE, async || {
+        wait("all nodes agree on a leader", WAIT_TIMEOUT, async || {
             let mut seen = BTreeSet::new();
             for at in 0..3 {
                 let Ok(replica) = admin::replica(self.cluster.admin(at)).await else {
@@ -403,7 +403,7 @@ async fn expect_end(cluster: &mut Cluster, at: usize, case: &Case) -> Result<(),
 
 async fn exit(cluster: &mut Cluster, at: usize) -> Result<ExitStatus, Box<dyn Error>> {
     let mut status = None;
-    wait("the process ends", PATIENCE, async || {
+    wait("the process ends", WAIT_TIMEOUT, async || {
         status = cluster.exited(at).ok().flatten();
         status.is_some()
     })
@@ -430,7 +430,7 @@ impl Leaders {
                     let mut seen = for_task.lock().unwrap_or_else(PoisonError::into_inner);
                     seen.entry(replica.term).or_default().insert(leader);
                 }
-                tokio::time::sleep(LOOK_PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
         Self { seen, watching }

@@ -33,11 +33,11 @@ use tokio::task::JoinHandle;
 const DISK_BYTES: u64 = 768 << 20;
 /// Long values fill what files have left; a page of them fits a message.
 const VALUE_BYTES: usize = 3_000;
-/// Without an acknowledged put for so long the disks count as full.
+/// Without an acknowledged put for this long the disks count as full.
 const QUIET: Duration = Duration::from_secs(3);
 /// How long it may take until then.
-const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const FILL_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -168,13 +168,13 @@ impl Rig {
 
 /// Waits until nothing was acknowledged for a while.
 async fn wait_until_quiet(load: &Load) -> Result<(), Box<dyn Error>> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + FILL_TIMEOUT;
     let (mut acknowledged, mut since) = (load.acknowledged(), Instant::now());
     while since.elapsed() < QUIET {
         if Instant::now() > deadline {
-            return Err(format!("puts are acknowledged on full disks for {PATIENCE:?}").into());
+            return Err(format!("puts are acknowledged on full disks for {FILL_TIMEOUT:?}").into());
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if load.acknowledged() > acknowledged {
             (acknowledged, since) = (load.acknowledged(), Instant::now());
         }

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use polyraft_etcd_client_tests::arguments::Arguments;
-use polyraft_etcd_client_tests::comparison::{self, Figures, Load};
+use polyraft_etcd_client_tests::comparison::{self, Load, Metrics};
 use polyraft_etcd_client_tests::etcd_process::EtcdCluster;
 use polyraft_etcd_client_tests::node_process::{Cluster, wait_until_serving};
 use polyraft_etcd_client_tests::outcome;
@@ -60,7 +60,7 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     }
 }
 
-/// Puts the same loads on both systems in turn; prints and keeps the figures.
+/// Puts the same loads on both systems in turn; prints and keeps the metrics.
 async fn compare(arguments: &Arguments) -> Result<bool, Box<dyn Error>> {
     let scratch = tempfile::tempdir()?;
     let dir = std::path::absolute(arguments.get_or("dir", scratch.path().to_path_buf())?)?;
@@ -84,7 +84,7 @@ async fn compare(arguments: &Arguments) -> Result<bool, Box<dyn Error>> {
         }
         comparison::leader_first(endpoints).await?;
     }
-    println!("{}", Figures::header());
+    println!("{}", Metrics::header());
     let mut all = Vec::new();
     for round in 1..=arguments.get_or("rounds", 3)? {
         for (clients, gets) in
@@ -93,16 +93,16 @@ async fn compare(arguments: &Arguments) -> Result<bool, Box<dyn Error>> {
             let load = Load { gets, clients, seconds, value_bytes };
             for (system, endpoints, servers) in &systems {
                 let sync = comparison::sync_median(&dir)?;
-                let figures =
+                let metrics =
                     comparison::measure(system, round, endpoints, servers, load, sync).await?;
-                println!("{}", figures.line());
-                all.push(figures);
+                println!("{}", metrics.line());
+                all.push(metrics);
             }
         }
     }
     println!("\nmedians of the rounds, polyraft to etcd:\n{}", comparison::ratios(&all).join("\n"));
     if let Ok(out) = arguments.require::<PathBuf>("out") {
-        let all: Vec<_> = all.iter().map(Figures::json).collect();
+        let all: Vec<_> = all.iter().map(Metrics::json).collect();
         std::fs::write(out, format!("[\n{}\n]\n", all.join(",\n")))?;
     }
     Ok(true)

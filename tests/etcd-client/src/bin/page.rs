@@ -33,8 +33,8 @@ const READ_TOKEN: &str = "read-token-of-the-status-page-test-0123456789";
 /// Lets its bearer inject faults too.
 const CHAOS_TOKEN: &str = "chaos-token-of-the-status-page-test-0123456789";
 /// How long anything may take to be seen; the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// More than there are controls on the page.
 const TABS_MAX: usize = 60;
 /// For text that is not large: WCAG 2.1, 1.4.3.
@@ -42,7 +42,7 @@ const CONTRAST_MIN: f64 = 4.5;
 
 /// Of a screenshot.
 const HEIGHT_MAX: u32 = 1_400;
-const DESK: Screen = Screen { width: 1180, height: 890, is_phone: false, is_dark: false };
+const DESKTOP: Screen = Screen { width: 1180, height: 890, is_phone: false, is_dark: false };
 const PHONE: Screen = Screen { width: 360, height: 1400, is_phone: true, is_dark: true };
 
 #[tokio::main]
@@ -68,7 +68,7 @@ async fn run() -> Outcome<bool> {
     let token = cluster.enable_chaos(CHAOS_TOKEN)?;
     let browser = Browser::start().await?;
     let mut page = Page { browser, screenshots };
-    page.browser.show_on(DESK).await?;
+    page.browser.show_on(DESKTOP).await?;
 
     formation(&mut page, &mut cluster).await?;
     let load = put_for_ever(cluster.endpoints()[0].clone(), groups.len());
@@ -90,7 +90,7 @@ async fn run() -> Outcome<bool> {
 async fn formation(page: &mut Page, cluster: &mut Cluster) -> Outcome<()> {
     cluster.start(0)?;
     let url = format!("http://{}/", cluster.admin(0));
-    outcome::wait("the page", PATIENCE, async || page.is_served(&url).await).await?;
+    outcome::wait("the page", WAIT_TIMEOUT, async || page.is_served(&url).await).await?;
     page.sees("a token is asked for", "document.activeElement.id === 'token'").await?;
     page.give_token(READ_TOKEN).await?;
     page.sees("one node alone is not ready", "text('#state') === 'not ready'").await?;
@@ -109,10 +109,10 @@ async fn formation(page: &mut Page, cluster: &mut Cluster) -> Outcome<()> {
 const LEADERS_ADD_UP: &str = "[...document.querySelectorAll('#leaders td:nth-child(2)')]
     .reduce((sum, cell) => sum + Number(cell.textContent), 0) === Number(text('#groups-total'))";
 
-/// Under load there are figures for stages and batches, of the last seconds.
+/// Under load there are metrics for stages and batches, of the last seconds.
 async fn pipeline(page: &mut Page) -> Outcome<()> {
     page.sees(
-        "the pipeline has figures",
+        "the pipeline has metrics",
         "[...document.querySelectorAll('#stages tr')].filter(row =>
              /[µm]?s$/.test(row.children[1].textContent)).length >= 1
          && text('#batch').startsWith('p50') && text('#window').startsWith('last')",
@@ -121,7 +121,7 @@ async fn pipeline(page: &mut Page) -> Outcome<()> {
     // The trail of a few seconds more.
     page.sees("a trail", "document.querySelector('.spark polyline').points.numberOfItems >= 12")
         .await?;
-    page.screenshot("rest", DESK).await
+    page.screenshot("rest", DESKTOP).await
 }
 
 async fn lost_node(page: &mut Page, cluster: &mut Cluster) -> Outcome<()> {
@@ -133,7 +133,7 @@ async fn lost_node(page: &mut Page, cluster: &mut Cluster) -> Outcome<()> {
     let lacking = "text('#members').includes('node 3: down') && text('#without-quorum') === '0'
         && text('#at-risk').includes('2 of 3 replicas live')";
     page.sees("its groups lack a replica", lacking).await?;
-    page.screenshot("node-down", DESK).await?;
+    page.screenshot("node-down", DESKTOP).await?;
     cluster.start(2)?;
     page.sees("no replica is lacking", "text('#lacking-replicas') === '0'").await?;
     page.sees("it is back", &format!("{} === 'good'", look_of(3))).await
@@ -151,7 +151,7 @@ async fn cut_link(page: &mut Page) -> Outcome<()> {
     page.sees("the fault is in force", "text('#faults').includes('cut')").await?;
     page.sees("the loss is an event", "text('#events').includes('lost the connection to node 2')")
         .await?;
-    page.screenshot("link-cut", DESK).await?;
+    page.screenshot("link-cut", DESKTOP).await?;
     page.tab_to(switch).await?;
     page.browser.press(&keys::SPACE.to_string()).await?;
     page.sees("the fault is ended", "!text('#faults').includes('cut')").await?;
@@ -168,7 +168,7 @@ async fn disturbed_actor(page: &mut Page) -> Outcome<()> {
     page.tab_to("#actor-form button[value='kill']").await?;
     page.browser.press(&keys::ENTER.to_string()).await?;
     let restart = "default: group died; life 2 has begun";
-    page.sees("a killed actor's next life", &format!("text('#events').includes('{restart}')"))
+    page.sees("a killed actor's restart", &format!("text('#events').includes('{restart}')"))
         .await?;
     page.sees("it is told once", &format!("text('#events').split('{restart}').length === 2"))
         .await?;
@@ -194,7 +194,7 @@ async fn drained_node(page: &mut Page, binary: &Path, admin: &str, token: &Path)
 /// Phone, dark and light; contrast; names.
 async fn looks(page: &mut Page) -> Outcome<()> {
     for screen in
-        [DESK, Screen { is_dark: true, ..DESK }, Screen { is_dark: false, ..PHONE }, PHONE]
+        [DESKTOP, Screen { is_dark: true, ..DESKTOP }, Screen { is_dark: false, ..PHONE }, PHONE]
     {
         page.browser.show_on(screen).await?;
         let name = format!("{} px, dark: {}", screen.width, screen.is_dark);
@@ -215,7 +215,7 @@ async fn looks(page: &mut Page) -> Outcome<()> {
         .await?;
     }
     page.screenshot("phone-dark", PHONE).await?;
-    page.browser.show_on(DESK).await?;
+    page.browser.show_on(DESKTOP).await?;
     page.expect_names().await
 }
 
@@ -236,7 +236,7 @@ async fn graphs(page: &mut Page) -> Outcome<()> {
             page.sees(&format!("{count} nodes from id {first} do not overlap"), &question).await?;
         }
     }
-    page.screenshot("nine-nodes", DESK).await
+    page.screenshot("nine-nodes", DESKTOP).await
 }
 
 async fn staleness(page: &mut Page, cluster: &mut Cluster) -> Outcome<()> {
@@ -249,7 +249,7 @@ fn put_for_ever(endpoint: String, count: usize) -> JoinHandle<()> {
     tokio::spawn(async move {
         loop {
             // What fails is tried again.
-            let _ = keyspaces::visit(std::slice::from_ref(&endpoint), count, PATIENCE).await;
+            let _ = keyspaces::visit(std::slice::from_ref(&endpoint), count, WAIT_TIMEOUT).await;
         }
     })
 }
@@ -329,13 +329,13 @@ impl Page {
             if matches!(answer, Ok(true)) {
                 break;
             }
-            if since.elapsed() > PATIENCE {
+            if since.elapsed() > WAIT_TIMEOUT {
                 answer?;
                 let shown = self.browser.run("return document.body.innerText").await?;
                 let shown = shown.as_str().unwrap_or_default();
                 return Err(format!("not seen: {what}; the page shows:\n{shown}").into());
             }
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         println!("{:6.1} s  {what}", since.elapsed().as_secs_f64());
         Ok(())
@@ -376,7 +376,7 @@ impl Page {
         // What is drawn anew while it is asked about is asked again.
         let names = loop {
             match self.browser.names(css).await {
-                Err(_) if since.elapsed() < PATIENCE => tokio::time::sleep(LOOK_PAUSE).await,
+                Err(_) if since.elapsed() < WAIT_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
                 names => break names?,
             }
         };

@@ -39,7 +39,7 @@ const KILL_GROUP_1: &str = r#"{"kind":"kill_actor","actor":"group","group":1,"mo
 /// On a slow machine a phase may be over before a query has its answer: what is unanswered is asked again
 /// on a new cluster, with longer phases.
 const ROUNDS: u32 = 3;
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const LAYOUT: Layout = Layout {
     name: "panels",
@@ -167,7 +167,7 @@ async fn tour(
         let until = Instant::now() + settle;
         while panels.open() > 0 && Instant::now() < until {
             panels.look(&prometheus, phase).await?;
-            tokio::time::sleep(LOOK_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         if at + 1 < PHASES.len() {
             trouble.end(&mut stage).await?;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each cycle fails unless: every keyspace was led by the stopped node before; it took puts again
-//! while that node stood still; one election was won for it, over the stop and the settling after it;
+//! while that node was paused; one election was won for it, over the stop and the settling after it;
 //! its term stayed as it was once the node woke; the woken node fired no more ticks than intervals
 //! passed while it ran; and nothing that was acknowledged is lost. The next cycle has fresh data.
 //! A split vote, which one election in a hundred has, is a term without a leader: told, not judged here.
@@ -33,7 +33,7 @@ const TICKS_SLACK: u64 = 4;
 /// How long a woken node has to do whatever a burst of ticks would make it do: three elections.
 const SETTLE: Duration = Duration::from_secs(3);
 /// How long all keyspaces may take to be led and to take a put.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENTS: usize = 8;
 
 #[tokio::main]
@@ -112,7 +112,7 @@ async fn pause_once(
     let ids: Vec<_> = (1..=count).map(|n| 3 * n).collect();
     let mut cluster = Cluster::prepare(binary, dir, &ids)?;
     cluster.start_all().await?;
-    keyspaces::visit(cluster.endpoints(), ids.len(), PATIENCE).await?;
+    keyspaces::visit(cluster.endpoints(), ids.len(), WAIT_TIMEOUT).await?;
     let before = wait_until_led_by(&cluster, 1, ids.len() + 1).await?;
     let path = dir.join("ledger");
     let load = Load::open(&path)?;
@@ -170,7 +170,7 @@ async fn wait_until_led_by(
     node: u64,
     count: usize,
 ) -> Result<Vec<Keyspace>, Box<dyn Error>> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let all = admin::groups(cluster.admin(0)).await?;
         let led =

@@ -31,12 +31,12 @@ use polyraft_etcd_client_tests::registers::{ReadMode, Registers};
 /// The profile's election timeout: a pause is longer.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long anything may take that should take a few election timeouts.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// One election in so many may be split (TK-6).
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// One election in this many may be split (TK-6).
 const SPLIT_ONE_IN: u64 = 20;
 /// Fewer elections are not judged.
 const ELECTIONS_MIN: u64 = 200;
-/// Pauses with an election that is not their doing: on a busy machine one in so many, and a few more.
+/// Pauses with an election that is not their doing: on a busy machine one in this many, and a few more.
 const DISTURBED_ONE_IN: u64 = 20;
 const DISTURBED_FEW: u64 = 1;
 
@@ -100,7 +100,7 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     let settings = Settings { groups: &groups, profile: "low_latency", tables: "" };
     let mut cluster = Cluster::prepare_with(&binary, &dir, settings)?;
     cluster.start_all().await?;
-    keyspaces::visit(cluster.endpoints(), options.keyspaces, PATIENCE).await?;
+    keyspaces::visit(cluster.endpoints(), options.keyspaces, WAIT_TIMEOUT).await?;
     let registers = Registers::new(cluster.endpoints(), options.keyspaces, options.mode).await?;
     let (tasks, began) = (registers.start(), Instant::now());
     let (mut costs, mut dice) = (Costs::default(), Dice::new(options.seed));
@@ -134,7 +134,7 @@ async fn pause(
     tokio::time::sleep(ELECTION_TIMEOUT.saturating_sub(since.elapsed())).await;
     drop(stopped);
     registers.woken(victim);
-    wait("a woken node serves", PATIENCE, async || registers.is_serving(victim).await).await?;
+    wait("a woken node serves", WAIT_TIMEOUT, async || registers.is_serving(victim).await).await?;
     let after = settled(cluster).await?;
     let won = admin::elections_won(cluster).await? - won_before;
     let grown = before.iter().zip(&after).map(|(before, after)| after.term - before.term);
@@ -234,7 +234,7 @@ async fn taken_over(
     since: Instant,
 ) -> Result<Duration, Box<dyn Error>> {
     let other = (victim + 1) % 3;
-    wait("others take over", PATIENCE, async || {
+    wait("others take over", WAIT_TIMEOUT, async || {
         let Ok(keyspaces) = admin::keyspaces(cluster.admin(other)).await else { return false };
         let is_taken =
             |keyspace: &Keyspace| keyspace.leader.is_some_and(|l| l != victim as u64 + 1);
@@ -242,7 +242,7 @@ async fn taken_over(
     })
     .await?;
     let floors = registers.floors();
-    wait("all keyspaces take puts", PATIENCE, async || {
+    wait("all keyspaces take puts", WAIT_TIMEOUT, async || {
         floors.iter().zip(registers.floors()).all(|(before, now)| now > *before)
     })
     .await?;
@@ -253,7 +253,7 @@ async fn taken_over(
 /// registry, which begins on one node: nobody could take it over from there.
 async fn settled(cluster: &Cluster) -> Result<Vec<Keyspace>, Box<dyn Error>> {
     let mut found = Vec::new();
-    wait("all nodes agree on all leaders", PATIENCE, async || {
+    wait("all nodes agree on all leaders", WAIT_TIMEOUT, async || {
         let mut views = Vec::new();
         for at in 0..3 {
             let Ok(view) = admin::groups(cluster.admin(at)).await else { return false };

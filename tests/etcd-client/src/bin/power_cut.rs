@@ -26,7 +26,7 @@ use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::verify::{Verdict, Violation, verify_alone};
 
 /// How long nodes may take to serve again after a cut without syncs: dozens of times what they take with them.
-const CONTROL_PATIENCE: Duration = Duration::from_secs(60);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -87,9 +87,9 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     let (mut counts, began) = (Counts::default(), Instant::now());
     let mut verdict = Verdict::default();
     while counts.cycles < options.cycles && verdict.violations.is_empty() {
-        let patience = if options.control.is_some() { CONTROL_PATIENCE } else { Duration::MAX };
+        let timeout = if options.control.is_some() { CONTROL_TIMEOUT } else { Duration::MAX };
         let cut = rig.cut_and_verify(&options, &mut counts);
-        verdict = match tokio::time::timeout(patience, cut).await {
+        verdict = match tokio::time::timeout(timeout, cut).await {
             Err(_) => {
                 println!("power_cut: all that was acknowledged is out of reach: no node serves");
                 return Ok(true);

@@ -30,11 +30,11 @@ use serde::Deserialize;
 use tokio::task::JoinHandle;
 
 /// How long a step may take until it is in force everywhere.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the load runs before the first step, between two, and after the last.
 const BETWEEN: Duration = Duration::from_secs(3);
 /// How often a node looks at its files here.
-const LOOK_INTERVAL: &str = "500ms";
+const RELOAD_INTERVAL: &str = "500ms";
 /// Between two requests of one client: the machine is shared, and overload is not the question.
 const THINK: Duration = Duration::from_millis(5);
 /// Failures that are told; the count says the rest.
@@ -124,7 +124,7 @@ impl Rotation {
             let shared = run.dir.join("certs");
             let text = text.replace(&*shared.to_string_lossy(), &own.to_string_lossy());
             let crl = own.join("crl.pem");
-            let more = format!("[tls]\ncrl = {crl:?}\nreload_interval = {LOOK_INTERVAL:?}\n");
+            let more = format!("[tls]\ncrl = {crl:?}\nreload_interval = {RELOAD_INTERVAL:?}\n");
             std::fs::write(&path, text.replace("[tls]\n", &more))?;
             run.bring(node, &LEAF)?;
             run.bring(node, &TRUST)?;
@@ -166,7 +166,7 @@ impl Rotation {
     /// Waits until every node has its files in force and every link shows both ends' certificates.
     async fn settled(&self, step: &str) -> Result<(), Failed> {
         let began = Instant::now();
-        wait(step, PATIENCE, async || self.is_settled(&[1, 2, 3]).await).await?;
+        wait(step, WAIT_TIMEOUT, async || self.is_settled(&[1, 2, 3]).await).await?;
         println!("  {step}: in force everywhere after {:.1} s", began.elapsed().as_secs_f64());
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Rotation {
 
     /// Waits until each of `nodes` has reloaded once more than `before` says.
     async fn reloaded(&self, before: &BTreeMap<u64, u64>) -> Result<(), Failed> {
-        wait("the nodes take the files up", PATIENCE, async || {
+        wait("the nodes take the files up", WAIT_TIMEOUT, async || {
             for (node, count) in before {
                 let now = self.status(*node).await.map_or(0, |status| status.certificates.reloads);
                 if now <= *count {
@@ -291,7 +291,7 @@ impl Rotation {
         self.rotate(1)?;
         self.bring(1, &LEAF[1..])?;
         let mut told = None;
-        wait("half a pair is refused", PATIENCE, async || {
+        wait("half a pair is refused", WAIT_TIMEOUT, async || {
             let Some(Status { certificates, .. }) = self.status(1).await else { return false };
             let is_refused = certificates.reloads_failed > before.reloads_failed
                 && certificates.leaf.serial == before.leaf.serial;
@@ -352,7 +352,7 @@ impl Rotation {
         let mut counts = Vec::new();
         for node in [1, 2] {
             let mut last = 0;
-            wait("node 3 is refused", PATIENCE, async || {
+            wait("node 3 is refused", WAIT_TIMEOUT, async || {
                 let Some(status) = self.status(node).await else { return false };
                 last = status.refused.get(reason).copied().unwrap_or(0);
                 last > 1 && status.peers.iter().all(|peer| peer.connected == (peer.node != 3))

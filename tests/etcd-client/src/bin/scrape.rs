@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! scrape --binary PATH/polyraft [--groups 10,1000] [--scrapes N] [--limit-ms T] [--dir DIR]
-//! cluster, traffic → N scrapes per node → disk of one stands still → N scrapes of it → promtool
+//! cluster, traffic → N scrapes per node → disk of one is stalled → N scrapes of it → promtool
 //! ```
 //!
 //! Fails unless each node has as many series with few keyspaces as with many, and at most 3,000; no scrape
@@ -26,7 +26,7 @@ const SERIES_MAX: usize = 3_000;
 const PROMTOOL: &str = "/usr/bin/promtool";
 /// As often as a scrape is taken: nobody scrapes more often than every second.
 const SCRAPE_PAUSE: Duration = Duration::from_millis(200);
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Traffic before the first scrape that counts, so that everything has happened once.
 const WARM_UP: Duration = Duration::from_secs(10);
 const STALL: &str = r#"{"kind":"disk","store":"both","stall":true}"#;
@@ -105,7 +105,7 @@ async fn measure(
     let traffic = Amount { keyspaces, clients: 16, pause, value_bytes: 128 };
     let layout = Layout { name: "scrape", keyspaces: groups, profile: "dev", tables: "", traffic };
     let stage = Stage::start(binary, dir, layout).await?;
-    outcome::wait("every keyspace has a leader", PATIENCE, async || {
+    outcome::wait("every keyspace has a leader", WAIT_TIMEOUT, async || {
         let known = admin::keyspaces(stage.cluster.admin(0)).await.unwrap_or_default();
         known.len() == keyspaces && known.iter().all(|keyspace| keyspace.leader.is_some())
     })

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Three processes of each system run side by side, and each load goes to one after the other: a machine's speed changes
-//! from one minute to the next. The medians of the rounds are printed, of the figures and of their ratios.
+//! from one minute to the next. The medians of the rounds are printed, of the metrics and of their ratios.
 //!
 //! Watchers share a hundred streams to node 1, and 64 clients put random ones of their keys. The time counts until every
 //! event has arrived. Then leases are granted, left alone, and kept alive as fast as the cluster answers. CPU is that of
@@ -62,7 +62,7 @@ enum Step {
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
 /// What was measured, by name.
-type Figures = Vec<(String, f64)>;
+type Metrics = Vec<(String, f64)>;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -103,7 +103,7 @@ async fn run() -> Fallible<bool> {
                 system.measure(step, load).await?;
             }
         }
-        rounds.push(systems.map(|system| system.figures));
+        rounds.push(systems.map(|system| system.metrics));
     }
     println!("| | etcd | polyraft | ratio | ratio of each round |\n|---|---|---|---|---|");
     for (at, (name, _)) in rounds[0][0].iter().enumerate() {
@@ -121,7 +121,7 @@ struct System {
     first_node: String,
     processes: Vec<u32>,
     clients: Vec<Client>,
-    figures: Figures,
+    metrics: Metrics,
 }
 
 impl System {
@@ -133,12 +133,12 @@ impl System {
         for endpoint in endpoints.iter().cycle().take(CLIENTS) {
             clients.push(connect(endpoint).await?);
         }
-        Ok(Self { first_node: endpoints[0].clone(), processes, clients, figures: Figures::new() })
+        Ok(Self { first_node: endpoints[0].clone(), processes, clients, metrics: Metrics::new() })
     }
 
     async fn measure(&mut self, step: Step, load: Load) -> Fallible<()> {
         let Self { processes, clients, .. } = &*self;
-        let figures = match step {
+        let metrics = match step {
             Step::Watch { name, is_prefix, share } => {
                 self.watch(name, is_prefix, share, load).await?
             }
@@ -150,7 +150,7 @@ impl System {
                 timed("leases: keep-alives", processes, keep_alive(clients, load)).await?
             }
         };
-        self.figures.extend(figures);
+        self.metrics.extend(metrics);
         Ok(())
     }
 
@@ -160,25 +160,25 @@ impl System {
         is_prefix: bool,
         share: usize,
         load: Load,
-    ) -> Fallible<Figures> {
-        let (at, node) = (self.figures.len(), self.processes[0]);
+    ) -> Fallible<Metrics> {
+        let (at, node) = (self.metrics.len(), self.processes[0]);
         let keys: Arc<[String]> =
             (0..load.watchers / share).map(|n| format!("{at}/{n}/")).collect();
-        let (before, heard) = (memory_kib(node)?, Arc::default());
+        let (before, received) = (memory_kib(node)?, Arc::default());
         let watched: Vec<_> = keys.iter().flat_map(|key| vec![key; share]).collect();
-        let _watchers = watch_all(&self.first_node, &watched, is_prefix, &heard).await?;
-        let mut figures = Figures::new();
+        let _watchers = watch_all(&self.first_node, &watched, is_prefix, &received).await?;
+        let mut metrics = Metrics::new();
         // Later watchers use the memory of these again.
         if at == 0 {
             let each = (memory_kib(node)? - before) / load.watchers as f64;
-            figures.push(("KiB per watcher".into(), each));
+            metrics.push(("KiB per watcher".into(), each));
         }
         let events = async {
             let puts = put_some(&self.clients, &keys, load.length).await?;
-            await_events(&heard, puts * share as u64).await
+            await_events(&received, puts * share as u64).await
         };
-        figures.extend(timed(&format!("{name}: events"), &self.processes, events).await?);
-        Ok(figures)
+        metrics.extend(timed(&format!("{name}: events"), &self.processes, events).await?);
+        Ok(metrics)
     }
 }
 
@@ -187,7 +187,7 @@ async fn timed(
     name: &str,
     processes: &[u32],
     work: impl Future<Output = Fallible<u64>>,
-) -> Fallible<Figures> {
+) -> Fallible<Metrics> {
     let (before, began) = (processor_seconds(processes)?, Instant::now());
     let done = work.await? as f64;
     let busy = processor_seconds(processes)? - before;
@@ -211,7 +211,7 @@ async fn watch_all(
     endpoint: &str,
     keys: &[&String],
     is_prefix: bool,
-    heard: &Arc<AtomicU64>,
+    received: &Arc<AtomicU64>,
 ) -> Fallible<JoinSet<()>> {
     let options = || is_prefix.then(|| WatchOptions::new().with_prefix());
     let mut streams = JoinSet::new();
@@ -227,10 +227,10 @@ async fn watch_all(
             let response = stream.message().await?.ok_or("the stream has ended")?;
             created += usize::from(response.created());
         }
-        let heard = heard.clone();
+        let received = received.clone();
         streams.spawn(async move {
             while let Ok(Some(response)) = stream.message().await {
-                heard.fetch_add(response.events().len() as u64, Ordering::Relaxed);
+                received.fetch_add(response.events().len() as u64, Ordering::Relaxed);
             }
         });
     }
@@ -238,11 +238,11 @@ async fn watch_all(
 }
 
 /// Waits until `count` events have arrived, and returns that.
-async fn await_events(heard: &AtomicU64, count: u64) -> Fallible<u64> {
+async fn await_events(received: &AtomicU64, count: u64) -> Fallible<u64> {
     let began = Instant::now();
-    while heard.load(Ordering::Relaxed) != count {
+    while received.load(Ordering::Relaxed) != count {
         if began.elapsed() > EVENTS_MAX {
-            return Err(format!("{heard:?} events instead of {count}").into());
+            return Err(format!("{received:?} events instead of {count}").into());
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

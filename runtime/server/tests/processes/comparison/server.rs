@@ -170,8 +170,8 @@ impl Server {
         };
         let request = self.by(user, Once(Some(request)));
         let mut answers = WatchClient::new(self.channel.clone()).watch(request).await?.into_inner();
-        let mut heard = vec![answers.message().await?.expect("an answer")];
-        if !heard[0].canceled {
+        let mut received = vec![answers.message().await?.expect("an answer")];
+        if !received[0].canceled {
             let mut kv = KvClient::new(self.channel.clone());
             let put = PutRequest { key: key.clone(), ..PutRequest::default() };
             let mut last = kv.put(self.by(user, put)).await?.into_inner().header;
@@ -188,13 +188,14 @@ impl Server {
                         .iter()
                         .any(|e| e.kv.as_ref().is_some_and(|kv| kv.mod_revision >= last))
             };
-            while !ended(&heard[heard.len() - 1]) {
-                heard.push(answers.message().await?.expect("it goes on"));
+            while !ended(&received[received.len() - 1]) {
+                received.push(answers.message().await?.expect("it goes on"));
             }
         }
         // Events may come in several answers, or in one.
-        let events: Vec<_> = heard.iter_mut().flat_map(|answer| answer.events.drain(..)).collect();
-        let (first, last) = (&heard[0], &heard[heard.len() - 1]);
+        let events: Vec<_> =
+            received.iter_mut().flat_map(|answer| answer.events.drain(..)).collect();
+        let (first, last) = (&received[0], &received[received.len() - 1]);
         let end = (last.canceled, last.compact_revision, &last.cancel_reason);
         told((first, events, end))
     }
