@@ -10,7 +10,7 @@
 //!
 //! Promise: near-linear time. A write of unknown outcome may be applied once, at any time after it began, or never.
 //! No two writes may have the same value. `P` is a position, `K` a key, `V` a value and `T` a time.
-//! Not here: recording histories and wording violations. The callers do that, and have the negative controls.
+//! Not here: recording histories and wording violations.
 //! Source: Herlihy and Wing, "Linearizability: a correctness condition for concurrent objects".
 
 use std::collections::BTreeMap;
@@ -156,4 +156,34 @@ pub fn check_revisions(
     }
     anomalies.extend((next < expected.end).then_some(RevisionAnomaly::Gap(next..expected.end)));
     anomalies
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn applied() -> AppliedWrites<u8, char, u8> {
+        AppliedWrites::new([(1, 'a', 10), (2, 'a', 20)].into_iter())
+    }
+
+    #[test]
+    fn a_write_is_applied_as_answered() {
+        let check = |key, value, outcome| applied().check_write(key, value, outcome);
+        assert!(check('a', 20, Outcome::Done(2)).or(check('a', 20, Outcome::Unknown)).is_none());
+        assert!(matches!(check('a', 30, Outcome::Done(2)), Some(WriteAnomaly::Lost(2))));
+        assert!(matches!(check('b', 20, Outcome::Done(2)), Some(WriteAnomaly::Lost(2))));
+        assert!(matches!(check('a', 20, Outcome::Done(1)), Some(WriteAnomaly::Moved(1, 2))));
+    }
+
+    #[test]
+    fn only_a_read_may_share_an_answered_position() {
+        let after_a_read = |during, writes, outcome| {
+            let read = Request { during: 0..5, writes: None, outcome: Outcome::Done(2) };
+            applied().out_of_order(0, &[Request { during, writes, outcome }, read])
+        };
+        assert_eq!(after_a_read(6..7, None, Outcome::Done(2)), []);
+        assert_eq!(after_a_read(5..7, None, Outcome::Done(1)), [], "they overlap");
+        assert_eq!(after_a_read(6..7, None, Outcome::Done(1)), [(0, 1, 2)]);
+        assert_eq!(after_a_read(6..7, Some(20), Outcome::Unknown), [(0, 2, 2)]);
+    }
 }
