@@ -1,21 +1,22 @@
 //! One key per keyspace that is put over and over, and read through every node all the while.
 //!
 //! ```text
-//! writer ─put→ whoever runs       acknowledged at revision r → floor = r
+//! writer ─put→ a running node     acknowledged at revision r → floor = r
 //! reader ─get→ each node          floor when it began ≤ revision that was read, or it is stale
 //! ```
 //!
 //! Promise: a read that began after a put was acknowledged, anywhere, must show that put or a later
 //! one. Revisions and not values are compared, so that a put of unknown outcome that comes late
 //! confuses nobody. Reads are sent at a fixed rate and wait for no answer: those sent to a process that
-//! stands still wait in its sockets, and are the first that it sees when it wakes.
+//! is paused wait in its sockets, and are the first that it sees when it wakes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error, GetOptions, GetResponse};
+use polyraft_harness::history::AppliedWrites;
 use tonic::transport::Endpoint;
 
 use crate::keyspaces;
@@ -26,7 +27,7 @@ const KEY: &str = "register";
 const PUT_PAUSE: Duration = Duration::from_millis(20);
 /// Between two reads through one node.
 const READ_PAUSE: Duration = Duration::from_millis(20);
-/// After this a put's outcome is unknown. Short: its leader may stand still.
+/// After this a put's outcome is unknown. Short: its leader may be paused.
 const PUT_TIMEOUT: Duration = Duration::from_millis(500);
 /// After this a read has no answer.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,13 +42,13 @@ const NOBODY: usize = usize::MAX;
 #[derive(Default)]
 struct Register {
     floor: AtomicI64,
-    /// What was put, by the revision that was answered.
-    acknowledged: Mutex<BTreeMap<i64, u64>>,
+    /// Each put's revision and value. Not a map: the put after a lost one gets the same revision.
+    acknowledged: Mutex<Vec<(i64, u64)>>,
     unknown: AtomicI64,
 }
 
 impl Register {
-    fn acknowledged(&self) -> MutexGuard<'_, BTreeMap<i64, u64>> {
+    fn acknowledged(&self) -> MutexGuard<'_, Vec<(i64, u64)>> {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -162,7 +163,7 @@ impl Registers {
         self.registers.iter().map(|register| register.floor.load(Ordering::SeqCst)).collect()
     }
 
-    /// From now on writers turn to other nodes than `node`, which stands still.
+    /// From now on writers turn to other nodes than `node`, which is paused.
     pub fn avoid(&self, node: usize) {
         self.asleep.store(node, Ordering::SeqCst);
     }
@@ -246,7 +247,7 @@ impl Registers {
             let answer = tokio::time::timeout(PUT_TIMEOUT, put).await.ok().and_then(Result::ok);
             match answer.and_then(|answer| Some(answer.header()?.revision())) {
                 Some(revision) => {
-                    register.acknowledged().insert(revision, number);
+                    register.acknowledged().push((revision, number));
                     register.floor.fetch_max(revision, Ordering::SeqCst);
                 }
                 None => {
@@ -315,13 +316,13 @@ impl Registers {
 }
 
 /// How many acknowledged puts a history does not hold at their revision, and how many it holds again.
-fn compare(acknowledged: &BTreeMap<i64, u64>, history: &BTreeMap<i64, Vec<u8>>) -> (usize, usize) {
-    let is_lost = |(revision, number): &(&i64, &u64)| {
-        history.get(revision).is_none_or(|value| *value != number.to_string().into_bytes())
+fn compare(acknowledged: &[(i64, u64)], history: &BTreeMap<i64, Vec<u8>>) -> (usize, usize) {
+    let applied = AppliedWrites::new(history.iter().map(|(at, value)| (*at, KEY, &value[..])));
+    let is_lost = |(revision, number): &&(i64, u64)| {
+        !applied.positions(number.to_string().as_bytes()).contains(revision)
     };
-    let lost = acknowledged.iter().filter(is_lost).count();
-    let once: BTreeSet<_> = history.values().collect();
-    (lost, history.len() - once.len())
+    let twice = applied.duplicates().map(|(_, revisions)| revisions.len() - 1).sum();
+    (acknowledged.iter().filter(is_lost).count(), twice)
 }
 
 /// Whether a read that began when `floor` was acknowledged may not show the revision `found`.
@@ -335,7 +336,7 @@ mod tests {
 
     #[test]
     fn a_put_is_where_it_was_acknowledged_and_nowhere_else() {
-        let acknowledged = BTreeMap::from([(2, 1), (4, 3)]);
+        let acknowledged = [(2, 1), (4, 3)];
         let history = |puts: &[(i64, &str)]| {
             puts.iter().map(|(revision, number)| (*revision, number.as_bytes().to_vec())).collect()
         };
@@ -348,6 +349,7 @@ mod tests {
         );
         assert_eq!(judged(&[(2, "1"), (3, "3"), (4, "3")]), (0, 1));
         assert_eq!(judged(&[(4, "3")]), (1, 0));
+        assert_eq!(compare(&[(2, 1), (2, 2)], &history(&[(2, "2")])), (1, 0), "a reused revision");
     }
 
     #[test]

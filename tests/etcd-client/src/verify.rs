@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error, GetOptions};
+use polyraft_harness::history::{Outcome, RevisionAnomaly, WriteAnomaly, check_revisions};
 
 use crate::endpoints::{Endpoints, connect};
 use crate::ledger::{KEY_PREFIX, Puts, value_hash};
@@ -12,7 +13,7 @@ use crate::ledger::{KEY_PREFIX, Puts, value_hash};
 /// Keys per page of the range.
 const PAGE: i64 = 1_000;
 /// How long to wait for an endpoint that is behind or electing.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The revision of a keyspace's first put: an empty one is at the revision before.
 const FIRST_PUT: i64 = 2;
 /// Violations that are printed; the rest is counted.
@@ -117,18 +118,16 @@ pub fn judge(puts: &Puts, held: &BTreeMap<String, Held>) -> Verdict {
             (None, Some(_)) => verdict.unknown_present += 1,
             (None, None) => verdict.unknown_absent += 1,
         }
-        let Some(found) = found else {
-            if put.revision.is_some() {
-                verdict.violations.push(Violation::Lost(key.clone()));
-            }
-            continue;
-        };
+        let outcome = put.revision.map_or(Outcome::Unknown, Outcome::Done);
+        let anomaly = outcome.check(found.map(|found| found.mod_revision));
+        verdict.violations.extend(anomaly.map(|anomaly| match anomaly {
+            WriteAnomaly::Lost(_) => Violation::Lost(key.clone()),
+            WriteAnomaly::Moved(from, to) => Violation::Moved(key.clone(), from, to),
+            WriteAnomaly::RefusedButApplied(_) => Violation::Unaccounted(key.clone()),
+        }));
+        let Some(found) = found else { continue };
         if found.version != 1 || found.create_revision != found.mod_revision {
             verdict.violations.push(Violation::Duplicated(key.clone(), found.version));
-        }
-        if let Some(acknowledged) = put.revision.filter(|r| *r != found.mod_revision) {
-            let moved = Violation::Moved(key.clone(), acknowledged, found.mod_revision);
-            verdict.violations.push(moved);
         }
         if found.value_hash != put.value_hash {
             verdict.violations.push(Violation::Damaged(key.clone()));
@@ -146,15 +145,12 @@ pub fn judge_revisions(held: &BTreeMap<String, Held>, revision: i64) -> Vec<Viol
     let mut violations = Vec::new();
     let mut revisions: Vec<_> = held.values().map(|held| held.mod_revision).collect();
     revisions.sort_unstable();
-    let mut next = FIRST_PUT;
-    for found in revisions {
-        if found < next {
-            violations.push(Violation::Shared(found));
+    for anomaly in check_revisions(revisions, FIRST_PUT..revision + 1) {
+        match anomaly {
+            RevisionAnomaly::Gap(gap) => violations.extend(gap.map(Violation::Gap)),
+            RevisionAnomaly::Shared(revision) => violations.push(Violation::Shared(revision)),
         }
-        violations.extend((next..found).map(Violation::Gap));
-        next = next.max(found + 1);
     }
-    violations.extend((next..=revision).map(Violation::Gap));
     violations
 }
 
@@ -197,13 +193,13 @@ async fn compare(
     Ok(verdict)
 }
 
-/// Every key of the ledger at one revision, by linearizable reads from whoever answers.
+/// Every key of the ledger at one revision, by linearizable reads from any node.
 ///
 /// # Errors
 /// Nobody answers within a minute.
 pub async fn read_all(addresses: &[String]) -> Result<(i64, BTreeMap<String, Held>), Error> {
     let mut endpoints = Endpoints::new(addresses, 0);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let read = match endpoints.client().await {
             Ok(client) => read_pages(client).await,
@@ -249,7 +245,7 @@ async fn read_pages(client: &mut Client) -> Result<(i64, BTreeMap<String, Held>)
 
 /// One endpoint's hash of everything up to `revision`, once it has got there.
 async fn hash_at(address: &str, revision: i64) -> Result<u32, Error> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
         let hash = match connect(address).await {
             Ok(mut client) => client.hash_kv(revision).await,
