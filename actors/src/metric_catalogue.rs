@@ -1,4 +1,4 @@
-//! Metric catalogue: every series family that a node exports, with its kind, unit, meaning and labels.
+//! Metric catalogue: every series family that the library exports, with its kind, unit, meaning and labels.
 //!
 //! ```text
 //! METRICS ─describe→ recorder → HELP and TYPE        tests: every family here moves, and no other
@@ -8,8 +8,9 @@
 //!
 //! Promise: one prefix; base units, which the name ends with; a counter ends in `_total`; no label
 //! that grows with the groups. A family that the code records and this table lacks, or the other way
-//! round, fails the test below.
-//! Not here: the values, which are recorded where things happen.
+//! round, fails a test.
+//! Not here: the values, which are recorded where things happen; the families of the server and its services
+//! (`polyraft_server::metric_catalogue`).
 //! Source: Prometheus, "Metric and label naming".
 
 use metrics::{Label as Pair, Unit};
@@ -93,7 +94,9 @@ pub struct Label {
     pub values: Values,
 }
 
-const fn label(name: &'static str, values: &'static [&'static str]) -> Label {
+/// A label with known values.
+#[doc(hidden)]
+pub const fn label(name: &'static str, values: &'static [&'static str]) -> Label {
     Label { name, values: Values::Known(values) }
 }
 
@@ -178,7 +181,6 @@ pub const HANDSHAKE_FAILURES: [&str; 23] =
     *HANDSHAKE_FAILURE_REASONS.first_chunk().expect("no reason is ever removed");
 
 const ACTOR: Label = label("actor", &ACTORS);
-const API: Label = label("api", &["etcd", "admin"]);
 const TURN: Label = label("actor", &TURNING_NAMES);
 const CERTIFICATE: Label = label("certificate", &["leaf", "ca", "clients"]);
 const CONSISTENCY: Label = label("consistency", &["linearizable", "stale"]);
@@ -189,8 +191,6 @@ const FLUSH: Label = label("reason", &["count", "bytes", "linger", "idle", "off"
 const HANDSHAKE: Label = label("reason", HANDSHAKE_FAILURE_REASONS);
 const HEALTH: Label = label("health", &["healthy", "restarting", "faulted", "stopped"]);
 const LANE: Label = label("lane", &["control", "append", "request"]);
-const METHOD: Label = label("method", &REQUEST_METHODS);
-const OUTPUT: Label = label("output", &["log", "audit"]);
 const PEER: Label = Label { name: "peer", values: Values::Bounded("node ids of the other nodes") };
 const PLACE: Label = Label { name: "place", values: Values::Bounded("watched kinds of threads") };
 const REFUSED: Label =
@@ -228,8 +228,10 @@ pub const PROPOSAL_OUTCOMES: [&str; 11] = [
 pub const READ_OUTCOMES: [&str; 6] =
     ["answered", "timed_out", "overloaded", "query_failed", "faulted", "stopped"];
 /// Methods of etcd's API with series of their own; the last is every other one.
+#[deprecated = "see the labels of `polyraft_requests_total` in `polyraft_server::metric_catalogue::all`"]
 pub const REQUEST_METHODS: [&str; 6] = ["Range", "Put", "DeleteRange", "Txn", "Compact", "other"];
 /// gRPC's status codes, by number.
+#[deprecated = "see the labels of `polyraft_requests_total` in `polyraft_server::metric_catalogue::all`"]
 pub const GRPC_CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -249,38 +251,26 @@ pub const GRPC_CODES: [&str; 17] = [
     "DataLoss",
     "Unauthenticated",
 ];
-/// The limits for which the binary refuses requests.
-pub const REQUEST_LIMITS: [&str; 11] = [
-    "answer",
-    "deletion",
-    "disk",
-    "memory",
-    "passwords",
-    "quota",
-    "reads",
-    "rows",
-    "snapshots",
-    "streams",
-    "watchers",
-];
-const LIMIT: Label = label("limit", &REQUEST_LIMITS);
-const CODE: Label = label("code", &GRPC_CODES);
 
 /// A row per family: kind, name, unit, labels, stage, what moves it; what it says.
-macro_rules! table {
+#[doc(hidden)]
+#[macro_export]
+macro_rules! metric_table {
     ($($kind:ident $name:literal $unit:ident $labels:tt $stage:ident $by:expr => $help:literal;)*) => {
-        /// Every family, by name.
-        pub const METRICS: &[Metric] = &[$(Metric {
+        /// Every family of this catalogue, by name.
+        pub const METRICS: &[$crate::metric_catalogue::Metric] = &[$($crate::metric_catalogue::Metric {
             name: $name,
-            kind: MetricKind::$kind,
-            unit: Unit::$unit,
+            kind: $crate::metric_catalogue::MetricKind::$kind,
+            unit: ::metrics::Unit::$unit,
             labels: &$labels,
-            stage: Stage::$stage,
+            stage: $crate::metric_catalogue::Stage::$stage,
             moved_by: $by,
             help: $help,
         },)*];
     };
 }
+#[doc(hidden)]
+pub use metric_table as table;
 
 table! {
     Counter "polyraft_actor_down_total" Count [ACTOR] None "an actor's end"
@@ -337,8 +327,6 @@ table! {
         => "The configured election timeout, the shortest that is drawn.";
     Gauge "polyraft_config_heartbeat_interval_seconds" Seconds [] None "a start"
         => "The configured interval of heartbeats.";
-    Counter "polyraft_connections_refused_total" Count [API] None "more clients than there are descriptors for"
-        => "Connections that the binary refused because too many were open, by API.";
     Counter "polyraft_copies_given_up_total" Count [] None "a copy whose leader goes"
         => "Copies of a leader's state that could not be taken to their end; each begins anew.";
     Counter "polyraft_copies_installed_total" Count [] None "a replica that was away for too long"
@@ -371,8 +359,6 @@ table! {
         => "Between two beats from one peer.";
     Histogram "polyraft_heartbeat_sent_interval_seconds" Seconds [PEER] None LOAD
         => "Between two beats that were sent to one peer.";
-    Gauge "polyraft_history_revisions" Count [] None "history that nobody compacts"
-        => "Revisions that the keyspace with the longest history here keeps.";
     Gauge "polyraft_journal_bytes" Bytes [] Persisted LOAD
         => "Bytes of the records that the journal holds.";
     Counter "polyraft_journal_collected_bytes_total" Bytes [] None "a journal at its limit"
@@ -381,18 +367,10 @@ table! {
         => "Pieces of garbage collection that were run.";
     Gauge "polyraft_journal_limit_bytes" Bytes [] None "a start"
         => "Bytes of records beyond which garbage is collected.";
-    Gauge "polyraft_keyspaces_full" Count [] None "a keyspace at its quota"
-        => "Keyspaces here that have reached their quota: puts are refused.";
-    Gauge "polyraft_keyspaces_nearly_full" Count [] None "a keyspace at its quota"
-        => "Keyspaces here that have reached four fifths of their quota, full ones included.";
     Counter "polyraft_leader_changes_total" Count [] None "an election"
         => "Changes of leader that replicas here saw, to none included.";
     Histogram "polyraft_leaderless_duration_seconds" Seconds [] None "an election"
         => "How long a replica here knew no leader, once it knew one again.";
-    Gauge "polyraft_lease_overdue_seconds" Seconds [] None "a keyspace that applies nothing"
-        => "For how long a lease of the keyspaces that are led here has been over without having been ended; the longest.";
-    Gauge "polyraft_leases" Count [] None "leases of etcd clients"
-        => "Leases of the keyspaces that are led here.";
     Counter "polyraft_link_connects_total" Count [PEER] None "a start, a cut link"
         => "How often the link to one peer came up; all but the first are reconnects. A connection that takes the place of one that works is none.";
     Counter "polyraft_link_dropped_total" Count [DROP] None "a cut link, a flood"
@@ -443,8 +421,6 @@ table! {
         => "Most messages that one actor of the kind took in one turn within the last half minute.";
     Gauge "polyraft_node_fenced" Count [] None "a start on an older copy of the data directory"
         => "1 if this node is out of service because its data is stale, else 0.";
-    Counter "polyraft_output_lines_lost_total" Count [OUTPUT] None "a log or an audit file that cannot be written"
-        => "Lines that the binary could not write, by output.";
     Counter "polyraft_peer_messages_refused_total" Count [REFUSED] None "a faulty or overloaded peer"
         => "Raft messages that a replica refused, by reason.";
     Counter "polyraft_process_cpu_seconds_total" Seconds [] None LOAD
@@ -487,12 +463,6 @@ table! {
         => "Replicas of this node that are out of service because their committed log contradicts their leader's.";
     Gauge "polyraft_replication_lag_max_entries" Count [] Submitted "a follower that is away"
         => "Entries that the slowest member of a group led here lacks, of the group that has most.";
-    Histogram "polyraft_request_duration_seconds" Seconds [METHOD] None "requests of etcd clients"
-        => "Time of one request to the binary's etcd API.";
-    Counter "polyraft_requests_refused_total" Count [LIMIT] None "a request beyond a limit"
-        => "Requests that the binary refused for their size, or for their keyspace's share of the node, by limit.";
-    Counter "polyraft_requests_total" Count [METHOD, CODE] None "requests of etcd clients"
-        => "Requests to the binary's etcd API, by method and gRPC code.";
     Gauge "polyraft_runtime_alive_tasks" Count [] None LOAD
         => "Tasks of the tokio runtime that started the node.";
     Gauge "polyraft_runtime_queued_tasks" Count [] None "a busy runtime"
@@ -527,18 +497,18 @@ table! {
         => "How late the node's one timer fired.";
     Gauge "polyraft_uncommitted_entries" Count [] Persisted LOAD
         => "Entries in logs here that are not known to be committed, of all groups.";
-    Counter "polyraft_watch_events_total" Count [] None "watchers of etcd clients"
-        => "Events that were handed to watchers of the etcd API.";
-    Gauge "polyraft_watchers" Count [] None "watchers of etcd clients"
-        => "Watchers of the etcd API. Clients that wait for a lock or an election count too.";
-    Gauge "polyraft_watchers_behind" Count [] None "a client that reads slowly"
-        => "Watchers that lack events: their clients read too slowly, or have just begun at an earlier revision.";
 }
 
 /// Tells the process's recorder, if there is one, what every family means, and registers every
 /// counter and histogram whose labels are known, so that it is there at zero. Idempotent.
 pub fn describe() {
-    for metric in METRICS {
+    describe_table(METRICS);
+}
+
+/// As [`describe`], for the table of a service.
+#[doc(hidden)]
+pub fn describe_table(table: &[Metric]) {
+    for metric in table {
         let Metric { name, kind, unit, help, .. } = *metric;
         match kind {
             MetricKind::Counter => metrics::describe_counter!(name, unit, help),
@@ -575,8 +545,14 @@ fn known_series(labels: &'static [Label]) -> Vec<Vec<Pair>> {
 
 /// The table as Markdown, for people who write queries.
 pub fn render() -> String {
+    render_table(METRICS)
+}
+
+/// As [`render`], for any table.
+#[doc(hidden)]
+pub fn render_table(table: &[Metric]) -> String {
     let mut text = String::from(INTRODUCTION);
-    for metric in METRICS {
+    for metric in table {
         let labels: Vec<_> = metric.labels.iter().map(rendered_label).collect();
         let labels = if labels.is_empty() { "–".to_owned() } else { labels.join("; ") };
         let row = [
@@ -603,9 +579,10 @@ fn rendered_label(Label { name, values }: &Label) -> String {
 const INTRODUCTION: &str = "\
 # Metrics
 
-Every series family that a node exports, rendered from
-[metric_catalogue.rs](../actors/src/metric_catalogue.rs) (`UPDATE_DOCS=1 cargo test -p polyraft-actors
---lib metric_catalogue` rewrites this file; without it the same test compares). Names are a contract: what is
+Every series family that a node exports, rendered from the catalogues of the
+[library](../actors/src/metric_catalogue.rs), the [server](../runtime/service/src/metric_catalogue.rs) and the
+[etcd API](../runtime/etcd/src/metric_catalogue.rs) (`UPDATE_DOCS=1 cargo test -p polyraft-tests
+--test monitoring` rewrites this file; without it the same test compares). Names are a contract: what is
 here is not renamed or given another meaning without a line in the change log.
 
 Histograms have `_bucket`, `_sum` and `_count`. No label grows with the groups: a node exports as many
@@ -617,8 +594,7 @@ last.
 
 *Stage* is the stage of a proposal that a family is about: proposed, submitted, persisted, committed, applied.
 *Moved by* says what has to happen before a family moves; \"load\" is proposals and reads on a whole cluster.
-`polyraft_request…`, `polyraft_connections…` and `polyraft_output…` are recorded by the binary alone, everything
-else by the library, in every process that embeds it.
+A process that embeds the library exports only the families of the library's catalogue.
 
 | name | type | unit | labels | stage | moved by | meaning |
 |---|---|---|---|---|---|---|
@@ -626,83 +602,7 @@ else by the library, in every process that embeds it.
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-    use std::path::Path;
-
     use super::*;
-
-    /// The kind and name of every family that a source file records, by `counter!("…` and so on.
-    fn recorded(text: &str, into: &mut BTreeMap<String, MetricKind>) {
-        let macros = [
-            ("counter!(", MetricKind::Counter),
-            ("gauge!(", MetricKind::Gauge),
-            ("histogram!(", MetricKind::Histogram),
-        ];
-        for (start, kind) in macros {
-            for rest in text.split(start).skip(1) {
-                let Some(rest) = rest.trim_start().strip_prefix('"') else { continue };
-                let name = rest.split('"').next().expect("a split has a first part");
-                into.insert(name.to_owned(), kind);
-            }
-        }
-    }
-
-    fn recorded_below(folder: &Path, into: &mut BTreeMap<String, MetricKind>) {
-        for entry in folder.read_dir().unwrap() {
-            let path = entry.unwrap().path();
-            let name = path.file_name().unwrap().to_str().unwrap();
-            if path.is_dir() {
-                recorded_below(&path, into);
-            } else if name != "metric_catalogue.rs" && !name.ends_with("_tests.rs") {
-                let text = std::fs::read_to_string(path).unwrap();
-                // What a unit test records is no family of a node.
-                recorded(text.split("#[cfg(test)]\nmod tests").next().unwrap(), into);
-            }
-        }
-    }
-
-    /// Goal: the table is the truth. Method: compare it with the sources of all that records.
-    #[test]
-    fn the_table_names_exactly_what_the_code_records() {
-        let mut found = BTreeMap::new();
-        let actors = Path::new(env!("CARGO_MANIFEST_DIR"));
-        recorded_below(&actors.join("src"), &mut found);
-        for name in ["node", "service", "etcd", "server"] {
-            recorded_below(&actors.join(format!("../runtime/{name}/src")), &mut found);
-        }
-        let table: BTreeMap<_, _> = METRICS.iter().map(|m| (m.name.to_owned(), m.kind)).collect();
-        assert_eq!(found, table);
-        assert_eq!(table.len(), METRICS.len(), "a family is there twice");
-        assert!(METRICS.is_sorted_by_key(|metric| metric.name));
-    }
-
-    #[test]
-    fn names_follow_one_convention() {
-        for Metric { name, kind, unit, help, .. } in METRICS {
-            let rest = name.strip_prefix(PREFIX).unwrap_or_else(|| panic!("{name}: prefix"));
-            assert!(rest.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'), "{name}");
-            let (base, is_total) = match rest.strip_suffix("_total") {
-                Some(base) => (base, true),
-                None => (rest, false),
-            };
-            assert_eq!(is_total, *kind == MetricKind::Counter, "{name}: only counters are totals");
-            assert_eq!(base.ends_with("_seconds"), *unit == Unit::Seconds, "{name}");
-            assert_eq!(base.ends_with("_bytes"), *unit == Unit::Bytes, "{name}");
-            assert!(matches!(unit, Unit::Seconds | Unit::Bytes | Unit::Count), "{name}");
-            assert!(help.ends_with('.') && help.len() > 10, "{name}: {help}");
-        }
-    }
-
-    /// Goal: the page is the table. Method: render it; `UPDATE_DOCS=1` writes what is compared else.
-    #[test]
-    fn the_page_is_rendered_from_the_table() {
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../grafana/metrics.md");
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(&page, render()).unwrap();
-        }
-        let written = std::fs::read_to_string(&page).unwrap_or_default();
-        assert!(written == render(), "grafana/metrics.md is out of date: run with UPDATE_DOCS=1");
-    }
 
     #[test]
     fn labels_multiply_into_known_series() {

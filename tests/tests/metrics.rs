@@ -23,7 +23,7 @@ use polyraft::{
 };
 use polyraft_actors::group::log_share::LogShare;
 use polyraft_actors::messages::snapshot::FetchSnapshot;
-use polyraft_actors::metric_catalogue::{HANDSHAKE_FAILURE_REASONS, METRICS, MetricKind};
+use polyraft_actors::metric_catalogue::{HANDSHAKE_FAILURE_REASONS, MetricKind};
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::{ActorKind, capacity};
 use polyraft_actors::runtime::spawner::Place;
@@ -39,6 +39,7 @@ use polyraft_server::etcd::{self, KEYSPACE_METADATA, Keyspaces, Lessor};
 use polyraft_server::event_log::EventLog;
 use polyraft_server::line_writer::LineWriter;
 use polyraft_server::listener::Listener;
+use polyraft_server::metric_catalogue::all as families;
 use polyraft_server::proto::etcdserverpb::kv_client::KvClient;
 use polyraft_server::proto::etcdserverpb::lease_client::LeaseClient;
 use polyraft_server::proto::etcdserverpb::request_op::Request::{RequestRange, RequestTxn};
@@ -144,7 +145,7 @@ impl Scraper {
     /// Notes what has moved since the look before.
     fn look(&mut self) -> Scrape {
         let scrape = Scrape::parse(&self.metrics.render());
-        for metric in METRICS {
+        for metric in families() {
             let now = scrape.total(metric.name);
             if self.last.insert(metric.name, now).is_some_and(|before| before != now) {
                 self.moved.insert(metric.name);
@@ -715,11 +716,11 @@ const OF_COMPACTION: [&str; 2] =
 
 /// Every family is exported as the catalogue describes it, and no other is.
 fn check_exported(scrape: &Scrape) {
-    let known: BTreeSet<_> = METRICS.iter().map(|metric| metric.name.to_owned()).collect();
+    let known: BTreeSet<_> = families().iter().map(|metric| metric.name.to_owned()).collect();
     let exported: BTreeSet<_> = scrape.samples.keys().cloned().collect();
     assert_eq!(exported, known, "exported on the left, in the catalogue on the right");
     assert_eq!(scrape.described, known, "described on the left, in the catalogue on the right");
-    for metric in METRICS {
+    for metric in families() {
         let expected = match metric.kind {
             MetricKind::Counter => "counter",
             MetricKind::Gauge => "gauge",
@@ -758,8 +759,11 @@ async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
     fill_a_map(&mut scraper).await;
     wear_a_node_out(&mut scraper).await;
     check_exported(&scraper.scrape_over_http(&cluster).await);
-    let never: Vec<_> =
-        METRICS.iter().map(|metric| metric.name).filter(|n| !scraper.moved.contains(n)).collect();
+    let never: Vec<_> = families()
+        .iter()
+        .map(|metric| metric.name)
+        .filter(|n| !scraper.moved.contains(n))
+        .collect();
     assert!(never.is_empty(), "no cause in this test moved {never:?}");
     cluster.stop_all().await;
     // In this process all series of three nodes; a node has one peer less.

@@ -6,6 +6,8 @@
 //! Not here: PromQL and Grafana's types (`grafana/check.sh`), and whether queries answer and alerts
 //! fire on a live cluster.
 
+#[path = "monitoring/catalogue.rs"]
+mod catalogue;
 #[path = "monitoring/dashboards.rs"]
 mod dashboards;
 #[path = "monitoring/promql.rs"]
@@ -18,7 +20,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dashboards::Dashboard;
-use polyraft_actors::metric_catalogue::METRICS;
+use polyraft_server::metric_catalogue;
 use rules::{Alert, Recording};
 use serde_json::Value;
 
@@ -129,8 +131,9 @@ fn every_name_in_dashboards_rules_and_runbooks_is_in_the_catalogue() {
     }
     for (name, text) in files("runbooks", "md") {
         // Prose names a histogram without suffix.
-        let is_known =
-            |n: &&str| promql::family(n).is_some() || METRICS.iter().any(|m| m.name == *n);
+        let is_known = |n: &&str| {
+            promql::family(n).is_some() || metric_catalogue::all().iter().any(|m| m.name == *n)
+        };
         let unknown = promql::metrics(&text).into_iter().filter(|name| !is_known(name));
         findings.extend(unknown.map(|metric| format!("{name}.md: {metric}")));
     }
@@ -148,7 +151,7 @@ fn every_family_is_on_a_panel_and_every_recording_rule_is_used() {
         std::iter::once(expr.as_str()).chain(rules.map(|rule| rule.expr.as_str()))
     });
     let shown: BTreeSet<_> = shown.flat_map(promql::metrics).filter_map(promql::family).collect();
-    let unseen = METRICS.iter().filter(|metric| !shown.contains(metric.name));
+    let unseen = metric_catalogue::all().into_iter().filter(|metric| !shown.contains(metric.name));
     let mut findings: Vec<_> = unseen.map(|m| format!("{} is on no panel", m.name)).collect();
     let expressions: Vec<_> = panels.into_iter().chain(rule_expressions()).collect();
     let is_used = |rule: &&Recording| {

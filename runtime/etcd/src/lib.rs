@@ -23,6 +23,7 @@ pub mod auto_compaction;
 mod client_port;
 mod gateway;
 mod grpc;
+pub mod metric_catalogue;
 pub mod mvcc;
 
 pub use client_port::client_routes;

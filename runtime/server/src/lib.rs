@@ -35,6 +35,7 @@ pub mod commands;
 mod config_review;
 pub mod etcd_settings;
 pub mod instance;
+pub mod metric_catalogue;
 pub mod server_config;
 pub mod systemd;
 

@@ -20,5 +20,6 @@ pub mod access;
 pub mod admin;
 pub mod cluster;
 pub mod listener;
+pub mod metric_catalogue;
 pub mod otlp;
 pub mod process;

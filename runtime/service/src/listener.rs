@@ -128,6 +128,7 @@ impl Listener {
     /// Serves what connects to `socket`, each connection on a permit of `places`. `api` names it in metrics:
     /// `etcd` or `admin`.
     pub fn new(socket: TcpListener, api: &'static str, places: &'static Semaphore) -> Self {
+        polyraft::metric_catalogue::describe_table(crate::metric_catalogue::METRICS);
         let own = (Arc::new(Semaphore::new(0)), None);
         Self { socket, api, places, own, tls: None, shortcut: None }
     }

@@ -9,7 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use polyraft_actors::metric_catalogue::{METRICS, MetricKind, PREFIX};
+use polyraft_actors::metric_catalogue::{MetricKind, PREFIX};
+use polyraft_server::metric_catalogue;
 
 /// Words that begin with the catalogue's prefix.
 pub fn metrics(text: &str) -> Vec<&str> {
@@ -24,7 +25,8 @@ pub fn recordings(text: &str) -> Vec<&str> {
 /// The family that a series name belongs to, if the catalogue has it: a histogram by one of its three
 /// series, anything else by its own name.
 pub fn family(name: &str) -> Option<&'static str> {
-    let families: BTreeMap<_, _> = METRICS.iter().map(|m| (m.name, m.kind)).collect();
+    let families: BTreeMap<_, _> =
+        metric_catalogue::all().iter().map(|m| (m.name, m.kind)).collect();
     let suffixes = ["_bucket", "_sum", "_count"];
     let base = suffixes.iter().find_map(|end| name.strip_suffix(end));
     let wanted = |name: &str, is_histogram: bool| {

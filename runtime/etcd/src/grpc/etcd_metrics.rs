@@ -106,14 +106,15 @@ fn failed_proposals(own: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use polyraft::metric_catalogue::METRICS;
+    use polyraft_server::metric_catalogue::all;
 
     use super::*;
 
     #[test]
     fn what_is_renamed_exists_and_begins_no_other_name() {
         for (own, _) in RENAMED {
-            let names = METRICS.iter().map(|metric| metric.name).filter(|it| it.starts_with(own));
+            let names =
+                all().into_iter().map(|metric| metric.name).filter(|it| it.starts_with(own));
             assert_eq!(names.collect::<Vec<_>>(), [own]);
         }
     }

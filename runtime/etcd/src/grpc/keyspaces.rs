@@ -61,6 +61,7 @@ impl Keyspaces {
     /// Serves every group of `node`. `client_urls` says where the nodes serve clients, for member
     /// lists; nodes may be absent from it.
     pub fn new(node: Node, client_urls: BTreeMap<NodeId, String>) -> Self {
+        polyraft::metric_catalogue::describe_table(crate::metric_catalogue::METRICS);
         // Exported from the start: a panel without series looks broken.
         metrics::gauge!("polyraft_watchers").increment(0.0);
         metrics::gauge!("polyraft_watchers_behind").increment(0.0);

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use polyraft::Node;
-use polyraft::metric_catalogue::REQUEST_LIMITS;
 use polyraft_service::process::request_threads::half_of_the_cores;
 use tonic::Status;
 
@@ -16,6 +15,7 @@ use super::shares::Shares;
 use super::spaces::Spaces;
 use crate::auth::token_uses::TokenUses;
 use crate::messages::keyspace::{Limits, Space};
+use crate::metric_catalogue::REQUEST_LIMITS;
 
 /// A message that exceeds the largest request by more than this is refused unread, as in etcd.
 const FRAME_MARGIN_BYTES: usize = 512 << 10;

@@ -14,9 +14,10 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use metrics::{Counter, Histogram};
-use polyraft::metric_catalogue::{GRPC_CODES as CODES, REQUEST_METHODS as METHODS};
 use polyraft_service::process::request_threads::Call;
 use tonic::Status;
+
+use crate::metric_catalogue::{GRPC_CODES as CODES, REQUEST_METHODS as METHODS};
 
 /// The last of the methods: every one that has no series of its own.
 const OTHER: &str = METHODS[METHODS.len() - 1];
