@@ -55,6 +55,7 @@ use crate::admin::group_ranking::{RankedGroup, Ranking};
 use crate::admin::group_rates::GroupRates;
 use crate::admin::status_report::StatusReport;
 use crate::admin::summary::SummarySource;
+use crate::kinds::Kinds;
 use crate::listener::Listener;
 use crate::process::descriptors;
 
@@ -86,16 +87,28 @@ impl Admin {
         listener: TcpListener,
         stopped: impl Future<Output = ()> + Send + 'static,
     ) -> std::io::Result<()> {
+        self.serve_kinds(Kinds::default(), listener, stopped).await;
+        Ok(())
+    }
+
+    /// As [`Self::serve`], for a node with groups of these kinds.
+    #[doc(hidden)]
+    pub async fn serve_kinds(
+        self,
+        kinds: Kinds,
+        listener: TcpListener,
+        stopped: impl Future<Output = ()> + Send + 'static,
+    ) {
         let rates = GroupRates::default();
         let watch = rates.clone().watch(self.node.clone());
         let listener = Listener::new(listener, "admin", descriptors::for_admin());
         tokio::select! {
-            () = listener.serve(self.routes(rates), stopped) => Ok(()),
+            () = listener.serve(self.routes(rates, kinds), stopped) => {}
             never = watch => match never {},
         }
     }
 
-    fn routes(self, rates: GroupRates) -> Router {
+    fn routes(self, rates: GroupRates, kinds: Kinds) -> Router {
         let access = self.access.clone();
         let open = Router::new().route("/livez", get(livez)).route("/readyz", get(readyz));
         let read = Router::new()
@@ -108,7 +121,7 @@ impl Admin {
             .route("/certificates/reload", post(reload_certificates))
             .route("/batching", post(set_batching));
         let found = Router::new().route("/cluster/found", post(found_without));
-        let cluster = cluster_routes::routes(self.node.clone(), &access);
+        let cluster = cluster_routes::routes(self.node.clone(), kinds, &access);
         let destroy = self.node.chaos().map(|c| chaos_routes::routes(c.clone(), &access));
         let routes = open
             .merge(page::open_routes())

@@ -1,14 +1,14 @@
 //! What the services of a polyraft server share.
 //!
 //! ```text
-//! admin ─┬→ access ───┬→ process        otlp
+//! admin ─┬→ access ───┬→ process        host → access, kinds, otlp
 //!        ├→ listener ─┘
-//!        └→ cluster
+//!        └→ cluster → kinds
 //! ```
 //!
 //! This crate is internal to `polyraft-server`, which re-exports the stable part.
 //!
-//! A service brings a state machine and routes, and serves them on a [`listener::Listener`]. Log filters know the
+//! A [`host::Service`] brings the state machine and the protocol for one of the [`kinds`] of groups. Log filters know the
 //! modules of this crate as `polyraft_server::…`, so every log call names its target.
 //!
 //! Not here: any service's protocol; etcd's is in `polyraft-etcd`.
@@ -19,6 +19,8 @@
 pub mod access;
 pub mod admin;
 pub mod cluster;
+pub mod host;
+pub mod kinds;
 pub mod listener;
 pub mod metric_catalogue;
 pub mod otlp;

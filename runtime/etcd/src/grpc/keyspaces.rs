@@ -13,6 +13,7 @@ use super::client_urls::ClientUrls;
 use super::keyspace_handle::Caller;
 pub(super) use super::keyspace_handle::{KeyspaceHandle, mismatched};
 use polyraft_service::access::{Access, AccessRole};
+use polyraft_service::kinds::Kinds;
 use polyraft_service::listener::client_tls::CertifiedUser;
 
 use super::limits::{Bounds, Commons};
@@ -40,6 +41,7 @@ pub struct Keyspaces {
     cluster_id: u64,
     client_urls: Arc<ClientUrls>,
     routing: Routing,
+    kinds: Arc<Kinds>,
     progress_interval: Duration,
     /// Size limit of each keyspace in bytes; 0 is no limit.
     pub(super) quota: u64,
@@ -75,6 +77,7 @@ impl Keyspaces {
             cluster_id,
             client_urls,
             routing: Routing::default(),
+            kinds: Arc::default(),
             progress_interval,
             quota: 0,
             operators: None,
@@ -113,6 +116,13 @@ impl Keyspaces {
     pub fn with_quota(mut self, bytes: u64) -> Self {
         self.quota = bytes;
         self
+    }
+
+    /// The same, on a node with groups of these kinds. Only its keyspaces are served.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn among(self, kinds: Kinds) -> Self {
+        Self { kinds: Arc::new(kinds), ..self }
     }
 
     /// The same, with other limits.
@@ -294,6 +304,9 @@ impl Keyspaces {
         if self.is_out_of_service() {
             return Err(statuses::stopped());
         }
+        if !self.kinds.is_keyspace(name) {
+            return Err(no_such_keyspace(name));
+        }
         let group = self.node.group(name).ok_or_else(|| name.to_owned());
         Ok(Asked { group, requires_leader: false, trace: None, caller })
     }
@@ -344,11 +357,7 @@ impl Keyspaces {
             Ok(None) if is_configured && !self.node.has_registry() => {
                 "it is on other nodes, and the cluster has no registry yet".to_owned()
             }
-            Ok(None) => {
-                return Err(Status::not_found(format!(
-                    "polyraft: keyspace {name:?} does not exist"
-                )));
-            }
+            Ok(None) => return Err(no_such_keyspace(&name)),
             Err(error) => error.to_string(),
         };
         Err(Status::unavailable(format!(
@@ -364,6 +373,10 @@ struct Asked {
     requires_leader: bool,
     trace: Option<TraceContext>,
     caller: Caller,
+}
+
+fn no_such_keyspace(name: &str) -> Status {
+    Status::not_found(format!("polyraft: keyspace {name:?} does not exist"))
 }
 
 fn named_in(metadata: &MetadataMap) -> Result<Option<&str>, Status> {

@@ -52,7 +52,7 @@ pub(super) fn keyspaces(view: &ClusterView) -> String {
         return staleness.unwrap_or_else(|| configured.to_owned());
     }
     let mut table = Table::new(["keyspace", ">group", "nodes", "state", "live", ">leader"]);
-    for keyspace in &view.report.keyspaces {
+    for keyspace in view.report.keyspaces.iter().filter(|it| view.kinds.is_keyspace(&it.name)) {
         let group = health.and_then(|health| health.keyspaces.get(&keyspace.group));
         let state = match health.is_some_and(|h| h.deleting.contains_key(&keyspace.group)) {
             true => "deleting",
@@ -214,6 +214,16 @@ cluster version 2
         assert!(nodes(&view).contains("warning: the file of node 1 "));
         view.health_mut().nodes.retain(|node, _| *node == 1);
         assert!(!nodes(&view).contains("warning"));
+    }
+
+    #[test]
+    fn groups_of_other_kinds_are_not_listed_as_keyspaces() {
+        let mut view = ClusterView::of_three();
+        view.report.keyspaces[0].name = "__t/log/1/0".into();
+        assert!(keyspaces(&view).contains("__t/log"));
+        assert!(!serde_json::to_string(&view).unwrap().contains("kinds"));
+        view.kinds = serde_json::from_str(r#"["log"]"#).unwrap();
+        assert!(!keyspaces(&view).contains("__t/log"));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::{Query, RawQuery, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use polyraft::{
     Change, ClusterHealth, GroupId, Node, NodeId, NodeState, Placement, REGISTRY_GROUP, Registry,
     RegistryError, RegistryRefusal, Risk,
@@ -32,12 +32,13 @@ use crate::cluster::cluster_view::{ClusterView, HealthView, out_of_service};
 use crate::cluster::keyspace_name;
 use crate::cluster::peer_address;
 use crate::cluster::wording;
+use crate::kinds::Kinds;
 
 pub(crate) type Answer = (StatusCode, String);
 /// What was done, or why not.
 type Outcome = Result<String, Answer>;
 
-pub(crate) fn routes(node: Node, access: &Access) -> Router {
+pub(crate) fn routes(node: Node, kinds: Kinds, access: &Access) -> Router {
     let read = Router::new()
         .route("/cluster", get(view))
         .route("/cluster/check", get(cluster_check::check))
@@ -48,6 +49,7 @@ pub(crate) fn routes(node: Node, access: &Access) -> Router {
         .guard(AccessRole::Read, read)
         .merge(access.guard(AccessRole::Operate, change))
         .merge(access.guard(AccessRole::Destroy, remove))
+        .layer(Extension(kinds))
 }
 
 #[derive(Deserialize)]
@@ -59,9 +61,10 @@ struct ViewQuery {
 
 async fn view(
     State(node): State<Node>,
+    Extension(kinds): Extension<Kinds>,
     Query(query): Query<ViewQuery>,
 ) -> Result<Json<ClusterView>, Answer> {
-    let view = ClusterView::of(&node).await;
+    let view = ClusterView { kinds, ..ClusterView::of(&node).await };
     match view.health.as_ref().and_then(HealthView::staleness) {
         Some(why) if !query.stale => Err((StatusCode::SERVICE_UNAVAILABLE, why + "\n")),
         _ => Ok(Json(view)),
@@ -98,6 +101,7 @@ async fn change(
 
 async fn remove(
     State(node): State<Node>,
+    Extension(kinds): Extension<Kinds>,
     query: RawQuery,
     Json(ChangeRequest { change, options }): Json<ChangeRequest<ClusterRemoval>>,
 ) -> Outcome {
@@ -105,6 +109,9 @@ async fn remove(
     match change {
         ClusterRemoval::Node { node: id, is_dead } => {
             remove_node(&node, NodeId::new(id), is_dead, options).await
+        }
+        ClusterRemoval::Keyspace { name } if !kinds.is_keyspace(&name) => {
+            Err(conflict(format!("{name:?} is not a keyspace: its kind is {}", kinds.of(&name))))
         }
         ClusterRemoval::Keyspace { name } => remove_keyspace(&node, &name, options).await,
     }

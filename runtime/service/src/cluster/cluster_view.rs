@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::cluster_report::{ClusterReport, MemberReport};
 use crate::cluster::wording;
+use crate::kinds::Kinds;
 
 /// The first cluster version whose nodes tell each other of their replicas.
 const VERSION_WITH_HEALTH: u32 = 2;
@@ -27,6 +28,10 @@ pub struct ClusterView {
     /// What runs. Absent in the answer of an older version.
     #[serde(default)]
     pub health: Option<HealthView>,
+    /// The server's kinds of groups. The lists named `keyspaces` hold the groups of all of them.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Kinds::has_only_keyspaces")]
+    pub kinds: Kinds,
 }
 
 /// What runs, as far as one node can reach it.
@@ -124,7 +129,7 @@ impl ClusterView {
             // Without a registry in reach this does not wait.
             None => !node.has_registry() && matches!(node.registry().await, Ok(None)),
         };
-        Self { report, health: Some(HealthView { is_confirmed, ..seen }) }
+        Self { report, health: Some(HealthView { is_confirmed, ..seen }), ..Self::default() }
     }
 
     /// Whether a node is to lead nothing.

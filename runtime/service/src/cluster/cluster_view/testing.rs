@@ -47,7 +47,7 @@ impl ClusterView {
         };
         let nodes = all.iter().map(member).collect();
         let report = ClusterReport { has_registry: true, nodes, keyspaces: vec![app] };
-        Self { report, health: Some(health) }
+        Self { report, health: Some(health), ..Self::default() }
     }
 
     /// The health in this view.

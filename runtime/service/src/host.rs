@@ -1,0 +1,116 @@
+//! The host: one node, and the services that run on it.
+//!
+//! ```text
+//! group's name ─Kinds→ kind → Service ─┬ machines: before the node starts
+//!                                      └ start:    listeners and background tasks
+//! ```
+//!
+//! Promise: a service makes the state machines of its own kind only.
+//! Not here: which services a server has (`polyraft-server`).
+
+use std::collections::BTreeMap;
+
+use metrics_exporter_prometheus::PrometheusHandle;
+use polyraft::{GroupSpec, Node, NodeConfig, StartError, StateMachine};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::access::Access;
+use crate::kinds::{KEYSPACE, Kinds};
+use crate::otlp::Otlp;
+
+/// Makes a group's state machine whenever a replica starts or is rebuilt.
+pub type Machines = Box<dyn Fn(&GroupSpec) -> Box<dyn StateMachine> + Send + Sync>;
+
+/// Serves the groups of one kind. Its constructor does everything that can fail, such as binding ports.
+pub trait Service: Send {
+    /// The kind. It is stored in the groups' names, so it has no `/` and never changes.
+    fn kind(&self) -> &'static str;
+
+    /// The factory of its groups' state machines. Called once, before the node starts.
+    fn machines(&self) -> Machines;
+
+    /// Spawns its listeners and background tasks. The node is running.
+    fn start(self: Box<Self>, host: &mut Host, otlp: Option<&Otlp>);
+}
+
+/// A running node and the tasks of its services. Dropping it aborts the tasks.
+#[non_exhaustive]
+pub struct Host {
+    /// The runtime, with the groups of all kinds.
+    pub node: Node,
+    /// Gives each group's kind.
+    pub kinds: Kinds,
+    /// The roles and the audit log of the admin interface.
+    pub access: Access,
+    /// The process's metrics.
+    pub metrics: PrometheusHandle,
+    stopping: watch::Sender<bool>,
+    tasks: JoinSet<()>,
+}
+
+impl Host {
+    /// Starts a node, and then `services` on it.
+    ///
+    /// # Errors
+    /// The node does not start.
+    ///
+    /// # Panics
+    /// Two services have the same kind, a kind has a `/`, or no service has keyspaces.
+    pub async fn start(
+        config: NodeConfig,
+        services: Vec<Box<dyn Service>>,
+        access: Access,
+        metrics: PrometheusHandle,
+        otlp: Option<&Otlp>,
+    ) -> Result<Self, StartError> {
+        let (kinds, machines) = machines_by_kind(&services);
+        let node = Node::start(config, machines).await?;
+        let (stopping, tasks) = (watch::Sender::new(false), JoinSet::new());
+        let mut host = Self { node, kinds, access, metrics, stopping, tasks };
+        for service in services {
+            service.start(&mut host, otlp);
+        }
+        Ok(host)
+    }
+
+    /// Runs a task that a stop waits for. It must end within [`DRAIN_MAX`](crate::listener::DRAIN_MAX) after
+    /// [`Self::stopped`].
+    pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task);
+    }
+
+    /// Runs a task that a stop cancels.
+    pub fn until_stopped(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let stopped = self.stopped();
+        self.spawn(async move {
+            tokio::select! {
+                () = task => {}
+                () = stopped => {}
+            }
+        });
+    }
+
+    /// Resolves when a stop begins, or the host is dropped.
+    pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut stopping = self.stopping.subscribe();
+        async move {
+            let _ = stopping.wait_for(|stop| *stop).await;
+        }
+    }
+
+    /// Stops the tasks and waits for them. The node keeps running.
+    pub async fn stop_tasks(&mut self) {
+        self.stopping.send_replace(true);
+        while self.tasks.join_next().await.is_some() {}
+    }
+}
+
+fn machines_by_kind(services: &[Box<dyn Service>]) -> (Kinds, Machines) {
+    let by_kind: BTreeMap<_, _> = services.iter().map(|it| (it.kind(), it.machines())).collect();
+    assert_eq!(by_kind.len(), services.len(), "two services have the same kind");
+    assert!(by_kind.keys().all(|kind| !kind.contains('/')), "a kind has a slash");
+    assert!(by_kind.contains_key(KEYSPACE), "no service has keyspaces");
+    let kinds = Kinds::new(by_kind.keys().copied());
+    (kinds.clone(), Box::new(move |group| by_kind[kinds.of(group.name())](group)))
+}

@@ -1,0 +1,61 @@
+//! Kinds of groups. A group's name gives its kind, and the kind selects its service.
+//!
+//! Promise: a group is a keyspace unless its name begins with `__t/KIND/` and the server has a service for `KIND`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+/// The kind of the groups that serve the etcd API.
+pub const KEYSPACE: &str = "keyspace";
+/// Precedes the kind in a group's name.
+const PREFIX: &str = "__t/";
+
+/// The kinds that a server has services for. The default has keyspaces only.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+#[non_exhaustive]
+pub struct Kinds {
+    /// All but [`KEYSPACE`].
+    others: BTreeSet<String>,
+}
+
+impl Kinds {
+    pub(crate) fn new<'a>(kinds: impl IntoIterator<Item = &'a str>) -> Self {
+        let others = kinds.into_iter().filter(|kind| *kind != KEYSPACE);
+        Self { others: others.map(str::to_owned).collect() }
+    }
+
+    /// The kind of the group with this name.
+    pub fn of<'a>(&self, name: &'a str) -> &'a str {
+        match name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')) {
+            Some((kind, _)) if self.others.contains(kind) => kind,
+            _ => KEYSPACE,
+        }
+    }
+
+    /// Whether the group with this name is a keyspace.
+    pub fn is_keyspace(&self, name: &str) -> bool {
+        self.of(name) == KEYSPACE
+    }
+
+    pub(crate) fn has_only_keyspaces(&self) -> bool {
+        self.others.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_a_keyspace_unless_a_service_has_its_kind() {
+        let kinds = Kinds::new([KEYSPACE, "log"]);
+        assert_eq!(kinds.of("__t/log/7/0"), "log");
+        for name in ["default", "log", "log/7", "__t/log", "__t/logs/7/0", "a__t/log/7/0"] {
+            assert!(kinds.is_keyspace(name), "{name}");
+        }
+        assert!(Kinds::default().is_keyspace("__t/log/7/0"));
+        assert!(Kinds::new([KEYSPACE]).has_only_keyspaces());
+    }
+}
