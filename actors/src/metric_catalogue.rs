@@ -327,16 +327,16 @@ table! {
         => "The configured election timeout, the shortest that is drawn.";
     Gauge "polyraft_config_heartbeat_interval_seconds" Seconds [] None "a start"
         => "The configured interval of heartbeats.";
-    Counter "polyraft_copies_given_up_total" Count [] None "a copy whose leader goes"
-        => "Copies of a leader's state that could not be taken to their end; each begins anew.";
+    Counter "polyraft_copies_given_up_total" Count [] None "a snapshot whose sender stops"
+        => "Snapshot transfers that were aborted; each starts again.";
     Counter "polyraft_copies_installed_total" Count [] None "a replica that was away for too long"
-        => "Copies of a leader's state that took the place of a replica's.";
+        => "Snapshots that replaced a replica's state.";
     Counter "polyraft_copy_bytes_total" Bytes [DIRECTION] None "a replica that was away for too long"
-        => "Bytes of copies of groups' state, given to and taken from other nodes.";
+        => "Bytes of snapshots, sent to (`given`) and received from (`taken`) other nodes.";
     Histogram "polyraft_election_duration_seconds" Seconds [] None "an election"
-        => "From standing to leading, of elections won by replicas here.";
+        => "From campaigning to leading, of elections won by replicas here.";
     Counter "polyraft_elections_started_total" Count [] None "an election"
-        => "Times that replicas here stood for election, asking first or at once.";
+        => "Times that replicas here campaigned, with or without a pre-vote.";
     Counter "polyraft_elections_won_total" Count [] None "an election"
         => "Elections won by replicas here.";
     Gauge "polyraft_faults_in_force" Count [] None "an injected fault"
@@ -356,9 +356,9 @@ table! {
     Counter "polyraft_handshake_failures_total" Count [HANDSHAKE] None "a peer that is refused"
         => "Connections refused or given up, by reason.";
     Histogram "polyraft_heartbeat_interval_seconds" Seconds [PEER] None LOAD
-        => "Between two beats from one peer.";
+        => "Between two node heartbeats from one peer.";
     Histogram "polyraft_heartbeat_sent_interval_seconds" Seconds [PEER] None LOAD
-        => "Between two beats that were sent to one peer.";
+        => "Between two node heartbeats that were sent to one peer.";
     Gauge "polyraft_journal_bytes" Bytes [] Persisted LOAD
         => "Bytes of the records that the journal holds.";
     Counter "polyraft_journal_collected_bytes_total" Bytes [] None "a journal at its limit"

@@ -76,7 +76,7 @@ async fn a_node_without_a_quorum_lives_and_is_not_ready() {
         (status == 503 && body == "g1: no leader\ng2: no leader\n").then_some(())
     })
     .await;
-    // Nothing that looks waits for a quorum either.
+    // No read-only route waits for a quorum either.
     let (status, body) = ask(&address, "GET /status", "").await;
     let report: NodeReport = serde_json::from_str(&body).expect("a status");
     assert_eq!((status, report.groups.len()), (200, 2));
@@ -172,7 +172,7 @@ async fn roles_decide(address: &str, dir: &Path) {
     assert_eq!(audited(dir), expected, "as written on the left, as asked on the right");
 }
 
-/// The group that takes the writes is the hottest, once there were two looks at it.
+/// The group that takes the writes is the hottest, once there were two samples of it.
 async fn the_hottest_is_found(cluster: &Cluster, address: &str) {
     let path = "GET /groups?top=1&by=hottest";
     let group = cluster.group(1, 2);

@@ -1,6 +1,6 @@
 //! Goal: every series family that a node exports moves for its cause, is described, and is named as
 //! one convention says (OB-1).
-//! Method: three real nodes; their figures are rendered before, between and after
+//! Method: three real nodes; their metrics are rendered before, between and after
 //! faults that each have a family or more to move: elections, killed actors, injected faults, cut
 //! links, stalled and full disks, floods, frames and messages that no correct peer sends, foreign
 //! certificates, damaged data, a machine that fails. A family that never moved fails by name, as does one
@@ -95,7 +95,7 @@ impl Scrape {
         scrape
     }
 
-    /// The family that a series belongs to: its type was told just before.
+    /// The family that a series belongs to: its type was declared just before.
     fn family_of(&self, series: &str) -> String {
         let name = series.split('{').next().expect("a split has a first part");
         let base = ["_sum", "_count", "_bucket"].iter().find_map(|end| name.strip_suffix(end));
@@ -104,7 +104,7 @@ impl Scrape {
         base.to_owned()
     }
 
-    /// One figure that tells whether a counter or histogram moved: the sum of its totals.
+    /// One number that tells whether a counter or histogram moved: the sum of its totals.
     fn total(&self, family: &str) -> f64 {
         let Some(samples) = self.samples.get(family) else { return 0.0 };
         let is_total = |series: &&String| {
@@ -142,8 +142,8 @@ impl Scraper {
         Scrape::parse(std::str::from_utf8(&body).expect("the format is text"))
     }
 
-    /// Notes what has moved since the look before.
-    fn look(&mut self) -> Scrape {
+    /// Notes what has moved since the last scrape.
+    fn scrape(&mut self) -> Scrape {
         let scrape = Scrape::parse(&self.metrics.render());
         for metric in families() {
             let now = scrape.total(metric.name);
@@ -159,12 +159,12 @@ impl Scraper {
         self.expect_of(cause, || (), families).await;
     }
 
-    /// The same, of what `act` does, again before each look: a message may be lost.
+    /// The same, of what `act` does, again before each scrape: a message may be lost.
     async fn expect_of(&mut self, cause: &str, mut act: impl FnMut(), families: &[&str]) {
         let until = tokio::time::Instant::now() + DEADLINE;
         loop {
             act();
-            self.look();
+            self.scrape();
             let still: Vec<_> = families.iter().filter(|f| !self.moved.contains(**f)).collect();
             if still.is_empty() {
                 return;
@@ -309,7 +309,7 @@ fn inject(cluster: &Cluster, node: u64, fault: &str) -> impl FnOnce() {
     move || assert!(chaos.end(id).expect("it was injected"), "it was in force")
 }
 
-/// The disk of one node stands still, while there is something to write.
+/// The disk of one node stalls, while there is something to write.
 async fn stall_a_disk(cluster: &Cluster, scraper: &mut Scraper) {
     let end = inject(cluster, 1, r#"{"kind":"disk","store":"log","stall":true}"#);
     scraper.expect("an injected fault", &OF_CHAOS).await;
@@ -380,7 +380,7 @@ fn send_nonsense(cluster: &Cluster) {
     let _ = parts.transport.try_send(to_node, Lane::Control, frame.freeze());
 }
 
-/// More proposals than a mailbox holds, while the thread that should empty it stands still.
+/// More proposals than a mailbox holds, while the thread that should empty it is stalled.
 async fn flood(cluster: &Cluster) {
     const CALLS: usize = 2 * capacity(ActorKind::Batcher);
     const STALL: Duration = Duration::from_secs(1);
@@ -414,7 +414,7 @@ async fn cut_the_leader_off(cluster: &Cluster, scraper: &mut Scraper) {
         reads.spawn(async move { group.read(total()).await });
     }
     let waiting = ["polyraft_reads_waiting", "polyraft_uncommitted_entries"];
-    scraper.expect("a leader that is heard by nobody", &waiting).await;
+    scraper.expect("a leader that reaches no follower", &waiting).await;
     cluster.leader_among(1, &others).await;
     assert!(others.iter().any(|other| cluster.swallowed(leader, *other) > 0), "nothing was cut");
     insist(&cluster.group(others[0], 1), add("without it")).await;
@@ -459,9 +459,9 @@ async fn hold_the_runtime(scraper: &mut Scraper) {
     for _ in 0..100 {
         tasks.spawn(async {});
     }
-    // Not `expect`: it sleeps, and this runtime's timers stand still too.
+    // Not `expect`: it sleeps, and this runtime's timers stall too.
     while !scraper.moved.contains("polyraft_runtime_queued_tasks") && !tasks.is_empty() {
-        scraper.look();
+        scraper.scrape();
         block_for(Duration::from_millis(20));
         while tasks.try_join_next().is_some() {}
     }
@@ -521,7 +521,7 @@ async fn wear_a_node_out(scraper: &mut Scraper) {
     while !OF_COMPACTION.iter().all(|family| scraper.moved.contains(family)) {
         assert!(tokio::time::Instant::now() < until, "did not move {OF_COMPACTION:?}");
         insist(&group, weight(16 << 10)).await;
-        scraper.look();
+        scraper.scrape();
     }
     cluster.disk(1).arm(Step::Restore, StoreFault::Corrupt);
     let cell = cluster.node(1).parts().directory.group(GroupId::new(2)).expect("it is there");
@@ -537,8 +537,8 @@ async fn wear_a_node_out(scraper: &mut Scraper) {
     scraper.expect("a failed disk", &["polyraft_storage_failed"]).await;
 }
 
-/// A node was away for longer than logs are kept, and takes a copy; and one is asked for where nobody leads.
-async fn return_by_a_copy(scraper: &mut Scraper) {
+/// A node was away for longer than logs are kept, and gets a snapshot; and one is asked for where nobody leads.
+async fn return_by_a_snapshot(scraper: &mut Scraper) {
     let shape = Shape::new(3, 1).settings(|settings| {
         settings.retention = Retention { keep_entries: 1, keep_bytes: 1, step_entries: 1 };
         settings.log_share =
@@ -552,14 +552,14 @@ async fn return_by_a_copy(scraper: &mut Scraper) {
         insist(&group, add("while one is away")).await;
     }
     cluster.start_node(3).await;
-    scraper.expect("a node that was away", &OF_A_COPY).await;
+    scraper.expect("a node that was away", &OF_A_SNAPSHOT).await;
     let absent = cluster.node(1).add_node(NodeId::new(9), "127.0.0.1:1").await;
     absent.expect("all nodes answer");
     scraper.expect("a node that does not join", &OF_AN_ABSENT_NODE).await;
-    let copier = cluster.node(1).parts().directory.snapshot_transfer().expect("it runs");
+    let transfer = cluster.node(1).parts().directory.snapshot_transfer().expect("it runs");
     let take = || {
         let (group, from) = (GroupId::new(1), NodeId::new(3));
-        copier.try_send(FetchSnapshot { group, from, create: None }).expect("an empty mailbox");
+        transfer.try_send(FetchSnapshot { group, from, create: None }).expect("an empty mailbox");
     };
     scraper.expect_of("a refusal", take, &["polyraft_copies_given_up_total"]).await;
 }
@@ -600,7 +600,7 @@ async fn disturb(cluster: &mut Cluster, scraper: &mut Scraper) {
     cluster.wait_for_leaders().await;
     let refused = ["polyraft_link_refused_frames_total", "polyraft_peer_messages_refused_total"];
     scraper.expect_of("nonsense", || send_nonsense(cluster), &refused).await;
-    // Its peers were never told of this group, and say so to whoever asks for their votes.
+    // Its peers do not know this group, and say so when asked for their votes.
     let lone = GroupSpec::new(GroupId::new(9), "g9");
     cluster.node(1).create_group(lone).await.expect("a new name");
     scraper.expect("a group its peers lack", &["polyraft_link_unknown_group_total"]).await;
@@ -710,7 +710,7 @@ const OF_A_CUT: [&str; 5] = [
 ];
 const OF_CERTIFICATES: [&str; 2] =
     ["polyraft_certificate_reloads_total", "polyraft_handshake_failures_total"];
-const OF_A_COPY: [&str; 2] = ["polyraft_copies_installed_total", "polyraft_copy_bytes_total"];
+const OF_A_SNAPSHOT: [&str; 2] = ["polyraft_copies_installed_total", "polyraft_copy_bytes_total"];
 const OF_COMPACTION: [&str; 2] =
     ["polyraft_compactions_total", "polyraft_journal_collected_bytes_total"];
 
@@ -735,14 +735,14 @@ fn series(scrape: &Scrape) -> BTreeSet<String> {
     scrape.samples.values().flat_map(BTreeMap::keys).cloned().collect()
 }
 
-/// A cluster of so many groups under some load: the series of all three nodes together.
+/// A cluster of `groups` groups under some load: the series of all three nodes together.
 async fn series_with(groups: u64, scraper: &mut Scraper) -> BTreeSet<String> {
     let mut cluster = Cluster::start(Shape::new(3, groups)).await;
     for group in 1..=groups {
         insist(&cluster.group(1 + group % 3, group), add("once")).await;
     }
     work(&cluster).await;
-    let series = series(&scraper.look());
+    let series = series(&scraper.scrape());
     cluster.stop_all().await;
     series
 }
@@ -750,10 +750,10 @@ async fn series_with(groups: u64, scraper: &mut Scraper) -> BTreeSet<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
     let mut scraper = Scraper::install();
-    scraper.look();
+    scraper.scrape();
     let mut cluster = Cluster::start(Shape::new(3, 2).with_proxies().with_chaos()).await;
     disturb(&mut cluster, &mut scraper).await;
-    return_by_a_copy(&mut scraper).await;
+    return_by_a_snapshot(&mut scraper).await;
     restore_backups(&mut scraper).await;
     fill_a_log(&mut scraper).await;
     fill_a_map(&mut scraper).await;

@@ -63,7 +63,7 @@ impl AdminError {
         matches!(self.code()?, "409" | "503").then_some(reason)
     }
 
-    /// What a person can do about it, if that can be told.
+    /// What a person can do about it, if that is known.
     pub fn advice(&self) -> Option<&'static str> {
         match self {
             Self::Unreachable { source, .. } if source.kind() == ErrorKind::ConnectionRefused => {
@@ -76,7 +76,7 @@ impl AdminError {
                 Some("give the address of a node's server.admin_listen with --admin HOST:PORT")
             }
             Self::TimedOut { .. } => {
-                Some("the node may stand still, or a firewall drops what is sent to it")
+                Some("the node may be stalled, or a firewall drops what is sent to it")
             }
             Self::NotHttp { .. } => Some(
                 "the etcd API has an address of its own: give that of server.admin_listen with \
@@ -104,7 +104,7 @@ impl AdminError {
     }
 }
 
-/// A request by somebody who may more than look.
+/// A request that needs more than the read role.
 #[derive(Clone, Copy)]
 pub struct Authorized<'r> {
     /// `GET`, `POST` or `DELETE`.
@@ -127,7 +127,7 @@ impl std::fmt::Debug for Authorized<'_> {
     }
 }
 
-/// Gets `path` from the admin interface at `address` (`host:port`), as whoever may look.
+/// Gets `path` from the admin interface at `address` (`host:port`), without a token.
 ///
 /// # Errors
 /// It cannot be reached, does not answer within 5 s, or answers with anything but success.

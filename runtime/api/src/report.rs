@@ -29,13 +29,13 @@ pub struct NodeReport {
     pub refused: BTreeMap<String, u64>,
     /// Links to the other nodes.
     pub peers: Vec<PeerReport>,
-    /// Why the node's first groups are not founded yet, a line per node that they wait for.
+    /// Why the node's first groups are not bootstrapped yet, a line per node that they wait for.
     #[serde(default)]
     pub waits_for: Vec<String>,
-    /// Groups that were founded apart from the cluster's of the same ids or names, which leaves them alone.
+    /// Groups that were bootstrapped apart from the cluster's of the same ids or names, which leaves them alone.
     #[serde(default)]
     pub founded_apart: Vec<u64>,
-    /// Whether the cluster has removed the node, as far as it was told since its start.
+    /// Whether the cluster has removed the node, as far as it has learned since its start.
     #[serde(default)]
     pub is_removed: bool,
     /// The groups with a replica here.

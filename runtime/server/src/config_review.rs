@@ -82,7 +82,7 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
 
 fn wrong_schemes(server: &ServerSettings) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut look = |table: &str, urls: &BTreeMap<String, String>, listen: SocketAddr| {
+    let mut review_urls = |table: &str, urls: &BTreeMap<String, String>, listen: SocketAddr| {
         for (node, url) in urls {
             if let Some((severity, rule)) = scheme_rule(url, listen, server.client_tls.is_some()) {
                 let text = format!("{table}.client_urls.{node} = {url:?}: {rule}");
@@ -90,9 +90,9 @@ fn wrong_schemes(server: &ServerSettings) -> Vec<Finding> {
             }
         }
     };
-    look("server", &server.client_urls, server.client_listen);
+    review_urls("server", &server.client_urls, server.client_listen);
     for (at, endpoint) in server.endpoints.iter().enumerate() {
-        look(&format!("server.endpoints[{at}]"), &endpoint.client_urls, endpoint.listen);
+        review_urls(&format!("server.endpoints[{at}]"), &endpoint.client_urls, endpoint.listen);
     }
     findings
 }
@@ -206,7 +206,7 @@ fn bootstrap(config: &NodeConfig) -> Option<Finding> {
         return None;
     }
     let what = "cluster.nodes lists only this node and cluster.join is not set: with an empty data \
-                directory it founds a new cluster, unless a member of its own reaches it first";
+                directory it bootstraps a new cluster, unless a member of its own reaches it first";
     let peers: Vec<_> = peers_in(config.data_dir()).iter().map(u64::to_string).collect();
     Some(match peers.join(", ") {
         peers if peers.is_empty() => Finding {

@@ -36,7 +36,7 @@ pub use crate::server_config::{ServerConfig, ServerSettings};
 
 /// Between two attempts to bootstrap the cluster's registry.
 const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest that the runtime is given to stop: a disk may stand still.
+/// Longest that the runtime is given to stop: a disk may stall.
 const NODE_STOP_MAX: Duration = Duration::from_secs(10);
 
 /// Why a node does not serve.
@@ -105,7 +105,7 @@ fn groups_here(config: &NodeConfig) -> usize {
 
 impl Instance {
     /// Starts a node and serves it. With a token, its bearer can inject faults into the node, as can
-    /// whoever has the destroy role. With an exporter, requests and their proposals are traced.
+    /// any caller with the destroy role. With an exporter, requests and their proposals are traced.
     ///
     /// # Errors
     /// A token or an address cannot be used, or the runtime does not start. Nothing is left running.
@@ -227,7 +227,7 @@ impl Instance {
         }
         self.host.until_stopped(async move {
             while let Err(error) = node.found_registry().await {
-                tracing::debug!(%error, "the registry is not founded yet");
+                tracing::debug!(%error, "the registry is not bootstrapped yet");
                 tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
             }
         });

@@ -53,7 +53,7 @@ pub struct ServerSettings {
     #[serde(default = "default_client_listen", deserialize_with = "config_text::listen_address")]
     pub client_listen: SocketAddr,
     /// Where the admin interface listens. Not on the loopback interface, `admin_access` must say who may
-    /// look. Default `127.0.0.1:2381`.
+    /// read. Default `127.0.0.1:2381`.
     #[serde(default = "default_admin_listen", deserialize_with = "config_text::listen_address")]
     pub admin_listen: SocketAddr,
     /// Node id → URL of its etcd API, as clients see it in member lists. Default: this node's own, if
@@ -117,8 +117,8 @@ pub struct ServerSettings {
     /// counts in no other keyspace. A keyspace without authentication keeps nobody out. Default: all users mean `default`.
     #[serde(default)]
     pub keyspace_by_user: BTreeMap<String, String>,
-    /// Who may do what on the admin interface. Default: on the loopback interface whoever reaches it
-    /// may look, and nobody may do more.
+    /// Who may do what on the admin interface. Default: on the loopback interface any client
+    /// may read, and nobody may do more.
     #[serde(default)]
     pub admin_access: AdminAccessConfig,
 }
@@ -182,7 +182,7 @@ impl From<ServerConfig> for ServerSettings {
     }
 }
 
-/// An address that serves one keyspace alone: whoever connects there has an etcd of his own.
+/// An address that serves one keyspace alone: its clients see an etcd of their own.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct EndpointConfig {
     /// The keyspace.
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_do_not_fit_each_other_are_told_with_everything_else() {
+    fn keys_that_do_not_fit_each_other_are_reported_with_everything_else() {
         let read = |text: &str| {
             let read = config_text::read_toml::<ConsistentSettings>(text, "node.toml");
             read.map_err(|e: ConfigErrors| e.to_string()).map(|_| ())
@@ -329,7 +329,7 @@ mod tests {
         );
     }
 
-    /// Goal: whoever puts the token where its file's name belongs does not find it in the log.
+    /// Goal: an operator who puts the token where its file's name belongs does not find it in the log.
     #[test]
     fn a_token_is_not_taken_for_a_path_and_not_shown() {
         let token = "0123456789abcdef0123456789abcdef";

@@ -1,4 +1,4 @@
-//! systemd: the service manager is told that the node serves, that it stops, and that it still lives.
+//! systemd: notifies the service manager that the node is ready, alive or stopping.
 //!
 //! ```text
 //! start → READY=1 → every few seconds: STATUS=…, WATCHDOG=1 if the threads answer → STOPPING=1
@@ -10,6 +10,8 @@
 //! Without `NOTIFY_SOCKET` nothing is sent.
 //!
 //! Not here: what the manager does about it (`deploy/systemd/polyraft.service`).
+//!
+//! The crate `sd-notify` (0.5) does not fit: it cannot reach abstract sockets, and its sends can block.
 //!
 //! Source: sd_notify(3), sd_watchdog_enabled(3).
 
@@ -29,7 +31,7 @@ use crate::report::readiness_of;
 /// Between two statuses, at most; a watchdog may ask for more.
 const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Why the service manager cannot be told anything.
+/// Why the service manager cannot be notified.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotifyError {
@@ -93,7 +95,7 @@ impl Notifier {
         Ok(Self { socket: Some(socket), watchdog })
     }
 
-    /// The node serves: from here on it is told how the node does, until this is dropped.
+    /// Reports that the node is ready, and then its status, until this is dropped.
     pub async fn tell_while_serving(&self, instance: &Instance) -> Infallible {
         self.send("READY=1");
         let interval = self.watchdog.map_or(STATUS_INTERVAL, |w| STATUS_INTERVAL.min(w / 2));
@@ -109,18 +111,18 @@ impl Notifier {
 
     /// The node is about to stop.
     pub fn tell_stopping(&self) {
-        self.send("STOPPING=1\nSTATUS=handing leaderships over, finishing requests");
+        self.send("STOPPING=1\nSTATUS=transferring leaderships, finishing requests");
     }
 
     fn send(&self, message: &str) {
         let Some(socket) = &self.socket else { return };
         if let Err(error) = socket.send(message.as_bytes()) {
-            tracing::warn!(%error, message, "the service manager was not told");
+            tracing::warn!(%error, message, "the service manager was not notified");
         }
     }
 }
 
-/// One message of a node whose slowest thread last answered so long ago.
+/// The message of a node whose slowest thread has been silent for `silent_for`.
 fn heartbeat(watchdog: Option<Duration>, silent_for: Duration, status: &str) -> String {
     let timeout = watchdog.unwrap_or(Duration::MAX) / 2;
     if silent_for >= timeout {
@@ -167,18 +169,18 @@ mod tests {
         })
     }
 
-    /// Goal: both kinds of addresses are reached. Method: a socket of each kind, and what it hears.
+    /// Goal: both kinds of addresses are reached. Method: a socket of each kind, and what it receives.
     #[test]
     fn sockets_with_a_path_and_with_an_abstract_name_are_reached() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let name = format!("@polyraft-notify-{}", std::process::id());
         for address in [path.to_str().unwrap(), &name] {
-            let heard =
+            let manager =
                 UnixDatagram::bind_addr(&socket_address(OsStr::new(address)).unwrap()).unwrap();
             notifier(&[("NOTIFY_SOCKET", address)]).unwrap().tell_stopping();
             let mut message = [0; 256];
-            let n = heard.recv(&mut message).unwrap();
+            let n = manager.recv(&mut message).unwrap();
             assert!(message[..n].starts_with(b"STOPPING=1\n"), "{address}");
         }
     }
@@ -197,7 +199,7 @@ mod tests {
         assert!(refused(&[("NOTIFY_SOCKET", "/no/such/socket")]).contains("/no/such/socket"));
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
-        let _heard = UnixDatagram::bind(&path).unwrap();
+        let _manager = UnixDatagram::bind(&path).unwrap();
         let path = path.to_str().unwrap();
         for usec in ["0", "-1", "soon"] {
             let error = refused(&[("NOTIFY_SOCKET", path), ("WATCHDOG_USEC", usec)]);

@@ -363,15 +363,15 @@ async fn without_a_collector_requests_are_served() {
     let leader = cluster.leader().await;
     let mut kv = cluster.kv(leader).await;
     kv.put(traced(put("first"), "01")).await.expect("it leads");
-    let is_told = |line: &String| line.contains("traces cannot be exported");
-    let waiting = tokio::task::spawn_blocking(move || (log.find(is_told), log));
+    let is_reported = |line: &String| line.contains("traces cannot be exported");
+    let waiting = tokio::task::spawn_blocking(move || (log.find(is_reported), log));
     let (told, log) = waiting.await.expect("no panic");
     assert!(told.is_some(), "it ended");
     for n in 0..500 {
         kv.put(traced(put(&n.to_string()), "01")).await.expect("it leads");
     }
     cluster.stop();
-    let again: Vec<_> = log.filter(is_told).collect();
+    let again: Vec<_> = log.filter(is_reported).collect();
     assert_eq!(again, Vec::<String>::new());
 }
 

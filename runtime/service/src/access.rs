@@ -7,10 +7,10 @@
 //!                  └→ guard(Destroy) → what may lose      destroy
 //! ```
 //!
-//! Promise: without its token nobody gets further than looking, and beyond the loopback interface not
-//! even that. Tokens are read at the start and again when the process is told to ([`Access::reload`]): all
+//! Promise: without its token nobody gets further than reading, and beyond the loopback interface not
+//! even that. Tokens are read at the start and again on a reload ([`Access::reload`]): all
 //! of them, or none if one cannot be used. Callers without a token that counts are answered 401,
-//! those whose token allows too little 403, and both are told which role they need.
+//! those whose token allows too little 403, and both answers name the required role.
 //!
 //! Not here: tokens themselves ([`polyraft_api::access_token`]); what is written down (`audit_log`);
 //! transport security: put TLS in front of an interface that leaves the machine.
@@ -36,7 +36,7 @@ use crate::access::audit_log::{AuditLog, AuditRecord};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AccessRole {
-    /// Look: states, groups, metrics.
+    /// Read: states, groups, metrics.
     Read,
     /// Change what takes nothing from anyone.
     Operate,
@@ -67,21 +67,21 @@ impl AccessRole {
     }
 }
 
-/// The `[server.admin_access]` table: who may do what on the admin interface. Empty, whoever reaches it
-/// on the loopback interface may look, and nobody may do more.
+/// The `[server.admin_access]` table: who may do what on the admin interface. If it is empty, any client
+/// on the loopback interface may read, and nobody may do more.
 ///
 /// A token's file holds one word of at least 32 visible ASCII characters, differs from the other
 /// roles', and is not accessible to users other than its owner and group.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub struct AdminAccessConfig {
-    /// The file of the token that lets its bearer look. Required if `server.admin_listen` is not a
-    /// loopback address. Default: none, and looking needs no token.
+    /// The file of the token that lets its bearer read. Required if `server.admin_listen` is not a
+    /// loopback address. Default: none, and reading needs no token.
     #[serde(default, deserialize_with = "token_file")]
     pub read_token_file: Option<PathBuf>,
     /// The file of the token that also lets its bearer reload certificates. Default: none.
     #[serde(default, deserialize_with = "token_file")]
     pub operate_token_file: Option<PathBuf>,
-    /// The file of the token that also lets its bearer found groups without some nodes, and inject faults if
+    /// The file of the token that also lets its bearer bootstrap groups without some nodes, and inject faults if
     /// the node was started with `--chaos`. Default: none.
     #[serde(default, deserialize_with = "token_file")]
     pub destroy_token_file: Option<PathBuf>,
@@ -132,9 +132,9 @@ pub enum AccessError {
         /// The other.
         other: AccessRole,
     },
-    /// Everybody in the network could look.
+    /// Everybody in the network could read.
     #[error(
-        "server.admin_listen = {listen} is not a loopback address, and nothing says who may look: \
+        "server.admin_listen = {listen} is not a loopback address, and nothing says who may read: \
          set server.admin_access.read_token_file, or listen on 127.0.0.1"
     )]
     Open {
@@ -152,7 +152,7 @@ pub enum AccessError {
     },
 }
 
-/// Who may do what. A cheap clone. The default has no tokens: everybody may look, nobody may do more.
+/// Who may do what. A cheap clone. The default has no tokens: everybody may read, nobody may do more.
 #[derive(Clone, Default)]
 pub struct Access {
     inner: Arc<Inner>,
@@ -252,7 +252,7 @@ impl Access {
         self.role_shown_by(shown.as_bytes())
     }
 
-    /// Whether some token allows more than to look.
+    /// Whether some token allows more than reading.
     pub fn has_token_for_changes(&self) -> bool {
         self.tokens().iter().any(|(role, _)| *role > AccessRole::Read)
     }
@@ -276,7 +276,7 @@ impl Access {
         self.tokens().iter().any(|(known, _)| *known == role)
     }
 
-    /// What somebody who may not is told.
+    /// The answer to a caller without the role.
     fn advice(&self, needs: AccessRole) -> String {
         if self.tokens().iter().any(|(role, _)| *role >= needs) {
             let role = needs.as_str();

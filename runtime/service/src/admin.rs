@@ -13,12 +13,12 @@
 //! | `/batching`, `POST /batching` | read, operate | when batches are cut, as in `[batching]`; 400 and everything that is wrong with what was sent |
 //! | `/cluster`, `POST /cluster/changes`, `POST /cluster/removals` | read, operate, destroy | nodes and keyspaces of the running cluster: see `cluster_routes` |
 //! | `/cluster/check?without=3,4` | read | 200 if these nodes may be stopped now, 503 and the groups at risk if not: see `cluster_check` |
-//! | `POST /cluster/found?without=3,4` | destroy | 200 once the node founds its first groups without these nodes, 409 and why if it cannot |
+//! | `POST /cluster/found?without=3,4` | destroy | 200 once the node bootstraps its first groups without these nodes, 409 and why if it cannot |
 //! | `/chaos/…` | destroy | fault injection, if it is enabled: see [`crate::admin::chaos_routes`] |
 //!
-//! Roles, their tokens and the audit log are told by [`crate::access`].
+//! Roles, their tokens and the audit log are described in [`crate::access`].
 //!
-//! Promise: nothing that only looks waits for a group, a disk or a peer (RT-7, OB-2), except below `/cluster`, which
+//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, which
 //! asks the other nodes for some seconds at most.
 
 pub mod chaos_routes;
@@ -140,7 +140,7 @@ async fn livez(State(admin): State<Admin>) -> (StatusCode, String) {
     liveness(admin.node.silent_for())
 }
 
-/// Whether a node lives whose slowest thread last answered so long ago. What a restart does not heal,
+/// Whether a node is live, given how long its slowest thread has been silent. What a restart does not heal,
 /// such as a lost quorum or a slow disk, is no part of it.
 fn liveness(silent_for: Duration) -> (StatusCode, String) {
     if silent_for < SILENCE_MAX {
@@ -206,7 +206,7 @@ async fn found_without(
         return (StatusCode::BAD_REQUEST, rule);
     };
     match admin.node.found_without(nodes.into_iter().map(NodeId::new)) {
-        Ok(()) => (StatusCode::OK, format!("groups are founded without {without}\n")),
+        Ok(()) => (StatusCode::OK, format!("groups are bootstrapped without {without}\n")),
         Err(error) => (StatusCode::CONFLICT, format!("{error}\n")),
     }
 }

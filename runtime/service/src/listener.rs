@@ -204,22 +204,22 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// The next connection.
 async fn accept(socket: &TcpListener) -> (TcpStream, SocketAddr) {
-    let mut is_told = false;
+    let mut is_reported = false;
     loop {
         match socket.accept().await {
             Ok(accepted) => return accepted,
-            Err(error) => after_failure(&error, &mut is_told).await,
+            Err(error) => after_failure(&error, &mut is_reported).await,
         }
     }
 }
 
 /// Returns when another try is worth while: at once if the client failed, else after a pause. Of failures in a
 /// row the first is logged.
-async fn after_failure(error: &io::Error, is_told: &mut bool) {
+async fn after_failure(error: &io::Error, is_reported: &mut bool) {
     if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) {
         return;
     }
-    if !std::mem::replace(is_told, true) {
+    if !std::mem::replace(is_reported, true) {
         tracing::error!(target: LOG_TARGET, %error, "no connection can be accepted; trying on");
     }
     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -270,7 +270,7 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 /// Resolves once the client has sent enough to tell its protocol; takes nothing from the stream.
 async fn opened(stream: &TcpStream) -> io::Result<()> {
     let mut first = [0; HTTP2_PREFACE.len()];
-    let look = || {
+    let peek = || {
         let (seen, _) = recv(stream, &mut first, RecvFlags::PEEK)?;
         let is_undecided = (1..HTTP2_PREFACE.len()).contains(&seen);
         if is_undecided && HTTP2_PREFACE.starts_with(&first[..seen]) {
@@ -278,7 +278,7 @@ async fn opened(stream: &TcpStream) -> io::Result<()> {
         }
         Ok(())
     };
-    stream.async_io(Interest::READABLE, look).await
+    stream.async_io(Interest::READABLE, peek).await
 }
 
 /// The same for a TLS stream, which cannot be peeked: the bytes read are put in front of the rest.

@@ -38,7 +38,7 @@ pub struct Panel {
     pub about: String,
     /// A unit by Grafana's name.
     pub unit: String,
-    /// One figure instead of a graph.
+    /// One number instead of a graph.
     #[serde(default)]
     pub stat: bool,
     /// The alerts that watch this.

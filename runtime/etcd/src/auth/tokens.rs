@@ -8,7 +8,8 @@
 //! password has a hash of PBKDF2, which etcd cannot check.
 //!
 //! A token is valid on every node without being stored anywhere, until its time is over or the password changes. The log
-//! gets a proof of it, which replicas check without a clock.
+//! gets a proof of it, which replicas check without a clock. They sign the claims again and compare digests, so a token's
+//! exact bytes are part of the log's format, and no JWT library may choose them.
 //! Source: RFC 7519 (JWT), with HS256.
 
 use std::num::NonZeroU32;

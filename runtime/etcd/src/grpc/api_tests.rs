@@ -252,7 +252,7 @@ async fn member_lists_say_where_members_are() {
     );
 }
 
-/// Goal: who knows only an address has one keyspace there, and its addresses on the other nodes.
+/// Goal: a client that knows only an address has one keyspace there, and its addresses on the other nodes.
 #[tokio::test]
 async fn an_endpoint_serves_its_keyspace_alone() {
     let node = Lone::start(3).await;

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_node_without_a_url_is_told_of_once_also_if_it_joined_later() {
+    fn each_node_without_a_url_is_reported_once_also_if_it_joined_later() {
         let [one, two, three] = [1, 2, 3].map(NodeId::new);
         let urls =
             ClientUrls::new([(one, "http://one:2379".into())].into(), [one, two].into_iter());

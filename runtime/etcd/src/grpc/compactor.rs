@@ -1,7 +1,7 @@
 //! Compactor: compacts the keyspaces that this node leads, if the settings ask for it, and frees what is compacted.
 //!
 //! ```text
-//! Keyspace (state machine) ─→ Vitals ←─looks─ Compactor ─Compact, Sweep→ group
+//! Keyspace (state machine) ─→ Vitals ←─polls─ Compactor ─Compact, Sweep→ group
 //! ```
 //!
 //! Every replica's node notes when revisions were current, so a new leader goes on without delay. A restart forgets that:
@@ -164,7 +164,7 @@ async fn compact(group: GroupHandle, revision: i64, limits: Option<Limits>, turn
     let _turn = turns.acquire().await;
     let request = CompactionRequest { revision, physical: false };
     if let Err(error) = group.propose(as_root(CommandKind::Compact(request), limits)).await {
-        tracing::debug!(target: LOG_TARGET, %error, "a keyspace is compacted at the next look");
+        tracing::debug!(target: LOG_TARGET, %error, "a keyspace is compacted at the next poll");
     }
 }
 
@@ -184,7 +184,7 @@ async fn sweep(group: GroupHandle, vitals: Arc<Vitals>, turns: Arc<Semaphore>) {
     while vitals.has_garbage() && leads(&group) {
         let (turn, began) = (turns.acquire().await, Instant::now());
         if let Err(error) = group.propose_batch(vec![command.clone(); sweeps]).await {
-            return tracing::debug!(target: LOG_TARGET, %error, "a keyspace is swept at the next look");
+            return tracing::debug!(target: LOG_TARGET, %error, "a keyspace is swept at the next poll");
         }
         drop(turn);
         pause_after_sweep(&group, began, sweeps == 1).await;

@@ -266,7 +266,7 @@ fn part_of(space: Space) -> u64 {
     (space.room_bytes / PARTS).max(1)
 }
 
-/// Waits until so many parts of the room are free.
+/// Waits until `parts` parts of the room are free.
 async fn in_turn(keyspace: &KeyspaceHandle, parts: u64) -> Result<Admitted, Status> {
     let (group, units) = (keyspace.group(), parts.min(UNITS.0 as u64) as u32);
     let turn = keyspace.commons().deletions.turn_within(group.id(), (units, WAIT_MAX), || {

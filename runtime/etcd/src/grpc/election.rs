@@ -109,7 +109,7 @@ fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
         .ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
-/// Replaces the value of whoever leads, if that is still `leader`.
+/// Replaces the value of the current leader, if that is still `leader`.
 async fn proclaim(
     keyspace: &KeyspaceHandle,
     leader: &LeaderKey,

@@ -1,6 +1,6 @@
 //! `grpc.health.v1.Health`: whether clients should use this node.
 //!
-//! The node serves until a store has failed, its cluster has removed it, it is fenced, or it is told to stop. A keyspace
+//! The node serves until a store has failed, its cluster has removed it, it is fenced, or it stops. A keyspace
 //! without a leader changes nothing here, as in etcd: another node would not serve it either.
 
 use std::time::Duration;

@@ -43,7 +43,7 @@ pub(super) struct KeyspaceHandle {
     pub quota: u64,
 }
 
-/// Who has sent a request.
+/// The sender of a request.
 #[derive(Clone, Default)]
 pub(super) struct Caller {
     /// The token itself, while it is checked or some node knows no proofs; otherwise empty.

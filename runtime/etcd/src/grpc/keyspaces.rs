@@ -273,7 +273,7 @@ impl Keyspaces {
         }
         let mut user = None;
         if self.routing.needs_user(named) && !token.is_empty() {
-            // Whose token it is cannot be told, and so neither can the keyspace.
+            // A malformed token names no user, and so no keyspace.
             user = Some(
                 proof_of(token).ok_or_else(|| statuses::of_refusal(Refusal::InvalidToken))?.user,
             );

@@ -7,7 +7,7 @@
 //! A lease ends by an entry of the log, as everything else: see [`crate::mvcc::Leases`] for who counts its time.
 //!
 //! Promise: a keep-alive that has reached the leader in time counts, however long it waits there. Time in which the
-//! process stood still does not count.
+//! process was stalled does not count.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -30,7 +30,7 @@ use crate::mvcc::{Keyspace, SpaceNow, TermNow, Vitals};
 /// The name by which log filters know this module.
 const LOG_TARGET: &str = "polyraft_server::etcd::lessor";
 
-/// Between two polls, as in etcd: a lease may live so much longer.
+/// Between two polls, as in etcd: a lease may expire this much too late.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A poll that comes this long after the one before was held up, and so were the keep-alives on the same threads.
 const STALLED_AFTER: Duration = Duration::from_millis(750);
@@ -104,7 +104,7 @@ impl Lessor {
                             expire(keyspaces.own(group.clone()), vitals.clone(), (term, now));
                         tokio::spawn(async move {
                             if let Err(status) = ended.await {
-                                tracing::debug!(target: LOG_TARGET, %status, "leases are ended at the next look");
+                                tracing::debug!(target: LOG_TARGET, %status, "leases are ended at the next poll");
                             }
                         })
                     });

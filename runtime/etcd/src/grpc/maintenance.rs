@@ -28,8 +28,8 @@ pub(super) const ETCD_MINOR_VERSION: &str = "3.7.0";
 const PAGE_BYTES: u64 = 4_096;
 /// Longest that a defragmentation waits for what was applied to reach the file.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
-/// Longest that a hand-over of the leadership takes.
-const HAND_OVER_MAX: Duration = Duration::from_secs(5);
+/// Longest that a leadership transfer takes.
+const TRANSFER_MAX: Duration = Duration::from_secs(5);
 /// Between two checks of who leads.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -52,10 +52,10 @@ impl Maintenance for MaintenanceService {
             return Err(Status::unimplemented("polyraft: alarms cannot be activated"));
         }
         let extent = keyspace.require_identity(true).await?;
-        let is_told = action == AlarmAction::Get && keyspace.is_full(&extent);
+        let is_reported = action == AlarmAction::Get && keyspace.is_full(&extent);
         let alarm =
             AlarmMember { member_id: self.0.node().id().get(), alarm: AlarmType::Nospace.into() };
-        let alarms = is_told.then_some(alarm).into_iter().collect();
+        let alarms = is_reported.then_some(alarm).into_iter().collect();
         Ok(Response::new(AlarmResponse { header: keyspace.header_at(extent.revision), alarms }))
     }
 
@@ -139,7 +139,7 @@ impl Maintenance for MaintenanceService {
         if !group.transfer_leader(to) && status.leader != Some(to) {
             return Err(Status::failed_precondition("etcdserver: bad leader transferee"));
         }
-        let until = tokio::time::Instant::now() + HAND_OVER_MAX;
+        let until = tokio::time::Instant::now() + TRANSFER_MAX;
         while status.leader != Some(to) {
             if tokio::time::Instant::now() > until {
                 return Err(Status::unavailable("etcdserver: request timed out"));

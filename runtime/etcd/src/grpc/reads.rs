@@ -36,7 +36,7 @@ const MEASURED_FROM_BYTES: u64 = 8 << 20;
 /// More pairs than these are sorted beside the threads that serve requests.
 const INLINE_PAIRS_MAX: usize = 4_096;
 
-/// Who answers a query.
+/// The replica that answers a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     /// Any replica, with everything that was acknowledged.
@@ -224,7 +224,7 @@ impl<'k> Read<'k> {
             runs.push(more.kvs);
             (response.count, rest) = (response.count + more.count, part.rest);
             let is_too_large = selection.is_ranked && self.bytes > self.room.bytes_max();
-            if is_too_large || selection.is_crowded(pairs) {
+            if is_too_large || selection.is_worth_ranking(pairs) {
                 response.kvs = runs.joined().await;
                 response = sorted(request, response, move |request, all| {
                     selection.rank(request, &mut all.kvs)

@@ -21,7 +21,7 @@ use crate::metric_catalogue::{GRPC_CODES as CODES, REQUEST_METHODS as METHODS};
 
 /// The last of the methods: every one that has no series of its own.
 const OTHER: &str = METHODS[METHODS.len() - 1];
-/// The code of what cannot be told.
+/// The code of an unknown outcome.
 const UNKNOWN: usize = 2;
 
 /// The code of what is not as it has to be.

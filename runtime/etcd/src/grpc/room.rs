@@ -56,7 +56,7 @@ impl Memory {
 /// Why a read cannot go on.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// There is no room now for an answer of so many bytes.
+    /// There is no room now for an answer of this size.
     NoRoom(u64),
     /// Its revision was compacted meanwhile, or the replica that answers is behind it.
     Torn,

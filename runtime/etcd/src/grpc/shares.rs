@@ -45,7 +45,7 @@ impl Turn {
         self.0.iter().any(|permit| permit.semaphore().available_permits() == 0)
     }
 
-    /// Gives back all units beyond so many.
+    /// Gives back all units beyond the given number.
     pub fn shrink_to(&mut self, units: u32) {
         for permit in &mut self.0 {
             drop(permit.split(permit.num_permits().saturating_sub(units as usize)));
@@ -84,7 +84,7 @@ impl Shares {
         Ok(Turn([own, self.all.clone().acquire_many_owned(units).await.expect(open)]))
     }
 
-    /// The same, but it waits only for so long, and is then refused with this message.
+    /// The same, but it waits only for the given time, and is then refused with this message.
     pub async fn turn_within(
         &self,
         keyspace: GroupId,
@@ -95,7 +95,7 @@ impl Shares {
         turn.unwrap_or_else(|_| Err(self.limit.refuse(refusal())))
     }
 
-    /// A turn, if so many units are free now.
+    /// A turn, if enough units are free now.
     pub fn try_turn(&self, keyspace: GroupId, units: u32) -> Option<Turn> {
         let own = self.share_of(keyspace).try_acquire_many_owned(units).ok()?;
         Some(Turn([own, self.all.clone().try_acquire_many_owned(units).ok()?]))

@@ -136,7 +136,7 @@ pub(super) fn delete_all(prev_kv: bool) -> DeleteRangeRequest {
     DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv }
 }
 
-/// A client of a node whose cluster has limits, and so many keys under `k`.
+/// A client of a node whose cluster has limits, and the given number of keys under `k`.
 pub(super) async fn filled(node: &Lone, keys: usize, value_bytes: usize) -> KvClient<Channel> {
     let (mut kv, until) =
         (serving(node).await.max_decoding_message_size(usize::MAX), Instant::now() + DEADLINE);

@@ -1,7 +1,7 @@
 //! Stream ends: tells the streams and waits of a keyspace when it cannot serve them any more.
 //!
 //! ```text
-//! one task for each keyspace with streams ─looks→ removed? faulted? without a leader? ─→ its streams end, and say why
+//! one task for each keyspace with streams ─polls→ removed? faulted? without a leader? ─→ its streams end, and say why
 //! ```
 //!
 //! A lost leader ends only the streams of clients that require one, as in etcd.

@@ -81,7 +81,7 @@ pub(super) async fn serving(node: &Lone) -> KvClient<Channel> {
 /// Goal: events come once, in order, to who wants them. Method: watchers of the past, the present and the future
 /// on one stream.
 #[tokio::test]
-async fn watchers_hear_what_they_asked_for() {
+async fn watchers_get_what_they_asked_for() {
     let node = Lone::start(1).await;
     let mut kv = serving(&node).await;
     for key in ["a", "b", "c"] {
@@ -356,7 +356,7 @@ async fn an_observer_gets_every_proclamation_of_every_leader() {
 
 /// Method: each request for progress is followed by one that is answered, whose answer must come next.
 #[tokio::test]
-async fn progress_is_not_told_without_watchers_or_before_their_start() {
+async fn progress_is_not_sent_without_watchers_or_before_their_start() {
     let node = Lone::start(1).await;
     serving(&node).await;
     let mut stream = Watching::start(node.channel().await).await;
@@ -383,7 +383,7 @@ async fn streams_and_waits_end_when_their_keyspace_is_removed() {
     watches.ask(RequestUnion::CreateRequest(watch("e/0", "e/g", 1))).await;
     while watches.next().await.events.is_empty() {}
     let ended = async {
-        // The registry is founded for this, and learns of the configured keyspace a moment later.
+        // The registry is bootstrapped for this, and learns of the configured keyspace a moment later.
         while node.instance.node().remove_group(polyraft::GroupId::new(1)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

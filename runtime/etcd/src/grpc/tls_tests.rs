@@ -234,7 +234,7 @@ fn lists_are_those_of_the_authorities() {
 
 /// Goal: `--check` reports an expired certificate, but the node starts with it.
 #[test]
-fn a_certificate_that_has_ended_is_told_of() {
+fn a_certificate_that_has_ended_is_reported() {
     let files = Files::new();
     ClientTls::check(&files.config()).unwrap();
     let mut params = CertificateParams::default();

@@ -57,7 +57,7 @@ fn call(stream: u32, method: &str) -> Vec<u8> {
     frame(HEADERS, 4, stream, &fields.map(literal).concat())
 }
 
-/// Sends frames before the node reads any, since it runs on this thread, and waits for so many bytes of answers on `stream`.
+/// Sends frames before the node reads any, since it runs on this thread, and waits for the given number of bytes of answers on `stream`.
 async fn answers_come(node: &Lone, frames: &[u8], stream: u32, mut bytes: usize) {
     let opening = [HTTP2_PREFACE, &frame(SETTINGS, 0, 0, &[]), frames].concat();
     let mut connection = connect(node, &opening).await;

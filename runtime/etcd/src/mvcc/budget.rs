@@ -32,7 +32,7 @@ pub(super) struct Budget {
     deleted_keys: Cell<u64>,
     rows: Cell<u64>,
     /// Rows that were looked at, whatever they cost.
-    looks: Cell<u64>,
+    visited: Cell<u64>,
     steps: Cell<u64>,
     is_timed: bool,
     began: Cell<Option<Instant>>,
@@ -42,9 +42,9 @@ pub(super) struct Budget {
 impl Budget {
     /// Requests of earlier versions have no limits.
     pub fn within(limits: Option<Limits>) -> Self {
-        let (bytes, deleted_keys, rows, looks, steps, began, is_late) = Default::default();
+        let (bytes, deleted_keys, rows, visited, steps, began, is_late) = Default::default();
         let limits = limits.unwrap_or(NO_LIMITS);
-        Self { limits, bytes, deleted_keys, rows, looks, steps, is_timed: false, began, is_late }
+        Self { limits, bytes, deleted_keys, rows, visited, steps, is_timed: false, began, is_late }
     }
 
     pub fn of_slice() -> Self {
@@ -54,16 +54,16 @@ impl Budget {
     }
 
     /// A row is looked at.
-    pub fn look(&self) {
+    pub fn visit_row(&self) {
         self.rows.update(|rows| rows + 1);
-        self.looks.update(|looks| looks + 1);
+        self.visited.update(|visited| visited + 1);
         self.step();
-        let looks = self.looks.get();
-        if self.is_timed && looks.is_multiple_of(CLOCK_ROWS) {
+        let visited = self.visited.get();
+        if self.is_timed && visited.is_multiple_of(CLOCK_ROWS) {
             let now = Instant::now();
             let began = self.began.get().unwrap_or(now);
             self.began.set(Some(began));
-            self.is_late.set(looks >= SLICE_ROWS_MIN && now - began > SLICE_TIME);
+            self.is_late.set(visited >= SLICE_ROWS_MIN && now - began > SLICE_TIME);
         }
     }
 
@@ -73,7 +73,7 @@ impl Budget {
         polyraft::yield_core_at(self.steps.get());
     }
 
-    /// A value has to be read, whoever waits for the answer.
+    /// A value has to be read, whether or not a caller waits for the answer.
     pub fn read(&self, bytes: usize) {
         self.rows.update(|rows| rows + (bytes / ROW_BYTES) as u64);
     }

@@ -48,7 +48,7 @@ fn checksum(
             rest = Some(if is_superseded { rows::after_key(prefix) } else { row.to_vec() });
             return false;
         }
-        reader.budget.look();
+        reader.budget.visit_row();
         reader.budget.read(value.len());
         let is_compacted = revision.main <= reader.compacted;
         if is_compacted {

@@ -4,7 +4,7 @@
 //! the index of events, or the versions of a few keys ─→ keys that were written ─→ their events, while they fit
 //! ```
 //!
-//! Answers are whole transactions: who asks goes on behind their last revision. Only a transaction that is larger than an
+//! Answers are whole transactions: the caller continues after their last revision. Only a transaction that is larger than an
 //! answer comes in slices.
 
 use std::ops::Bound;
@@ -55,7 +55,7 @@ pub(super) fn history(
         of_keys.map_or_else(|| written(reader, range, first, may_end), Ok)?;
     let mut events = Vec::new();
     for (revision, key) in keys {
-        reader.budget.look();
+        reader.budget.visit_row();
         if (reader.budget.held() > BYTES_MAX || reader.budget.is_late()) && may_end(revision) {
             next = Some(revision);
             break;
@@ -84,13 +84,13 @@ fn written(
     first: Revision,
     may_end: impl Fn(Revision) -> bool,
 ) -> Result<Written, Refused> {
-    let (mut written, mut looks) = (Written { keys: Vec::new(), next: None }, 0);
+    let (mut written, mut visited) = (Written { keys: Vec::new(), next: None }, 0);
     let (from, (_, to)) = (rows::event_row(first), rows::event_bounds());
     reader.state.scan(Bound::Included(&from), to, false, &mut |row, key| {
         let revision = rows::event_revision(row);
-        looks += 1;
+        visited += 1;
         reader.budget.step();
-        let is_enough = looks > LOOKED_AT_MAX || written.keys.len() >= LOOKED_AT_MAX / 8;
+        let is_enough = visited > LOOKED_AT_MAX || written.keys.len() >= LOOKED_AT_MAX / 8;
         if is_enough && may_end(revision) {
             written.next = Some(revision);
         } else if range.contains(key) {
@@ -107,7 +107,7 @@ fn versions(
     range: KeyRange<'_>,
     first: Revision,
 ) -> Result<Option<Written>, Refused> {
-    let (mut keys, mut looks) = (Vec::new(), 0);
+    let (mut keys, mut visited) = (Vec::new(), 0);
     if let Some((from, to)) = range.rows() {
         reader.state.scan_keys(
             Bound::Included(&from),
@@ -118,17 +118,17 @@ fn versions(
                 if revision >= first {
                     keys.push((revision, rows::key_of(prefix)));
                 }
-                looks += 1;
+                visited += 1;
                 reader.budget.step();
                 // A key's versions come newest first.
-                looks <= VERSIONS_MAX && (revision >= first || !matches!(range, KeyRange::One(_)))
+                visited <= VERSIONS_MAX && (revision >= first || !matches!(range, KeyRange::One(_)))
             },
         )?;
     }
     keys.retain(|(_, key)| range.contains(key));
     keys.sort_unstable();
     let keys = keys.into_iter().map(|(revision, key)| (revision, key.into()));
-    Ok((looks <= VERSIONS_MAX).then(|| Written { keys: keys.collect(), next: None }))
+    Ok((visited <= VERSIONS_MAX).then(|| Written { keys: keys.collect(), next: None }))
 }
 
 /// What was done to `key` at `revision`; `None` if a compaction has freed it.
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!((large.events.len(), large.upto), (2, 5_003));
     }
 
-    /// Goal: who watches from the compacted revision on misses nothing, as in etcd.
+    /// Goal: a client that watches from the compacted revision on misses nothing, as in etcd.
     #[test]
     fn events_of_the_compacted_revision_stay() {
         let mut store = Store::default();

@@ -179,7 +179,7 @@ pub(super) fn count_keys(
         let (first, to) = rows::leased_bounds(*lease);
         let from = if found == slice.found { first.max(slice.from.to_vec()) } else { first };
         let mut goes_on = |row: &[u8]| {
-            budget.look();
+            budget.visit_row();
             rest = budget.is_spent().then(|| Slice {
                 from: row.to_vec().into(),
                 found,

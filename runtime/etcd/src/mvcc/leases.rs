@@ -83,7 +83,7 @@ impl Leases {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The table as the present term has it: who asks comes before the next look at what is due.
+    /// The table as the present term has it: a request may come before the next poll for due leases.
     fn table_now(&self) -> MutexGuard<'_, Table> {
         let mut table = self.table();
         if let Some(term_now) = table.term_now.as_ref().and_then(Weak::upgrade) {
@@ -104,7 +104,7 @@ impl Leases {
         *table = Table { by_id, term_now: table.term_now.take(), ..Table::default() };
     }
 
-    /// A lease of so many seconds begins.
+    /// Starts a lease with this TTL in seconds.
     pub(super) fn granted(&self, id: i64, seconds: i64) {
         let mut table = self.table();
         table.by_id.insert(id, Lease::new(seconds));
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!((leases.keep_alive(7), leases.time_to_live(7)), (None, None));
     }
 
-    /// Goal: what another leader was told counts for it alone. Method: this replica leads, another one does, and
+    /// Goal: what another leader received counts for it alone. Method: this replica leads, another one does, and
     /// this one again; what it counted before is over by then.
     #[test]
     fn a_new_term_gives_every_lease_its_whole_time() {

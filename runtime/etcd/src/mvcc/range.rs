@@ -43,8 +43,8 @@ impl Selection {
         Self { keep, is_ranked: is_cut && sorts_first && is_sorted(request) }
     }
 
-    /// Whether so many pairs are worth a [`Self::rank`].
-    pub fn is_crowded(&self, pairs: usize) -> bool {
+    /// Whether this many pairs are worth a [`Self::rank`].
+    pub fn is_worth_ranking(&self, pairs: usize) -> bool {
         self.is_ranked && pairs / 2 >= self.keep
     }
 

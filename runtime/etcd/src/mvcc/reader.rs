@@ -157,7 +157,7 @@ impl Reader<'_> {
                     rest = Some(rows::key_of(prefix));
                     return false;
                 }
-                self.budget.look();
+                self.budget.visit_row();
                 match walk.step(prefix, revision) {
                     Step::Seek(to) => seek = Some(to),
                     Step::Found if bytes > 0 && is_meant() => {
@@ -190,7 +190,7 @@ impl Reader<'_> {
         let from = rows::version_row(key, Revision::end_of(at));
         let (prefix, _) = rows::split_version_row(&from);
         let mut visited = Ok(false);
-        self.budget.look();
+        self.budget.visit_row();
         self.scan((&from, &rows::after_key(prefix)), values, &mut |row, bytes, value| {
             let Revision { main: mod_revision, sub } = rows::split_version_row(row).1;
             if bytes > 0 {

@@ -29,7 +29,7 @@ const ROW_KEY_BYTES_MAX: usize = polyraft::limits::STATE_KEY_BYTES_MAX;
 const REVISION_BYTES: usize = 12;
 /// `00` and how many zeros come before the end.
 const END_BYTES: usize = 2;
-/// Zeros that one code stands for at the most, and the code of exactly so many when more follows.
+/// Zeros that one code stands for at the most, and the code of exactly that number when more follows.
 const ZEROS_MAX: usize = 0x7F;
 const VERSION_TAG: u8 = b'v';
 const HEAD_TAG: u8 = b'h';

@@ -33,7 +33,7 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// Starts after revision `base`, in a keyspace with so many leases. For `answers` see [`Reader`].
+    /// Starts after revision `base`, in a keyspace with this number of leases. For `answers` see [`Reader`].
     pub fn new(
         state: &'a mut dyn State,
         (base, compacted): (i64, i64),

@@ -49,7 +49,7 @@ enum CertsAction {
         #[arg(long)]
         dir: PathBuf,
     },
-    /// Revoke a certificate: no node that has the new list talks to whoever shows it.
+    /// Revoke a certificate: no node that has the new list talks to a peer that presents it.
     Revoke {
         /// The authority's directory.
         #[arg(long)]

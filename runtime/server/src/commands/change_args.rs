@@ -84,7 +84,7 @@ impl ChangeArgs {
     }
 
     /// The outcome of a request that changes nothing.
-    async fn look<T>(
+    async fn query<T>(
         &self,
         request: impl Future<Output = Result<T, CommandError>>,
     ) -> Result<T, CommandError> {
@@ -122,13 +122,13 @@ impl ChangeArgs {
         }
         let request = ChangeRequest::new(change, options);
         if options.dry_run {
-            return print(&self.look(self.post(path, &request)).await?).map(|()| None);
+            return print(&self.query(self.post(path, &request)).await?).map(|()| None);
         }
         if !options.cancel && is_terminal() && !confirm.yes {
             let mut tried = ChangeRequest::new(change, options);
             tried.options.dry_run = true;
             let effect = match can_check {
-                true => self.look(self.post(path, &tried)).await?,
+                true => self.query(self.post(path, &tried)).await?,
                 false => String::new(),
             };
             self.confirm(&effect).await?;
@@ -145,7 +145,7 @@ impl ChangeArgs {
 
     /// The cluster as the node sees it before the change.
     pub(super) async fn view(&self) -> Result<ClusterView, CommandError> {
-        self.look(self.fetch_view()).await
+        self.query(self.fetch_view()).await
     }
 
     async fn fetch_view(&self) -> Result<ClusterView, CommandError> {
@@ -158,7 +158,7 @@ impl ChangeArgs {
         &self,
         goal: impl Fn(&ClusterView) -> Progress,
     ) -> Result<(), CommandError> {
-        let look = async || match self.fetch_view().await {
+        let poll = async || match self.fetch_view().await {
             Ok(view) => Ok(goal(&view)),
             Err(CommandError::Admin(error))
                 if error.is_passing() || matches!(error, AdminError::TimedOut { .. }) =>
@@ -167,7 +167,7 @@ impl ChangeArgs {
             }
             Err(error) => Err(error),
         };
-        let outcome = self.wait.follow(look).await;
+        let outcome = self.wait.follow(poll).await;
         end_progress();
         print(&outcome?)
     }

@@ -47,7 +47,7 @@ pub enum ChangeError {
     /// Nothing was asked for: the person said no.
     #[error("not confirmed: nothing has changed")]
     Declined,
-    /// Nothing was asked for: the time was over during a look at the cluster.
+    /// Nothing was asked for: the time was over while reading the cluster's state.
     #[error("no answer within the --timeout of {timeout:?}: nothing has changed; {SLOW}")]
     NotAsked {
         /// The command's timeout.

@@ -72,7 +72,7 @@ pub enum ChaosCommandError {
     /// The run came to no end.
     #[error(transparent)]
     Run(#[from] ChaosError),
-    /// It was told to stop.
+    /// It was interrupted.
     #[error("stopped before the end")]
     Stopped,
     /// A file cannot be read or written.

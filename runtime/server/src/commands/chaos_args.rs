@@ -12,7 +12,7 @@ const TOKEN_ARGUMENT: &str = "--chaos-token-file";
 /// Arguments of fault injection; off by default.
 #[derive(Debug, Default, Args)]
 pub(super) struct ChaosArgs {
-    /// Let whoever has the token inject faults, over the admin interface.
+    /// Let anyone with the token inject faults, over the admin interface.
     #[arg(long, requires = "chaos_token_file")]
     chaos: bool,
     /// The file with the token: at least 32 characters, and not accessible to other users.
@@ -27,7 +27,7 @@ impl ChaosArgs {
             return Ok(None);
         };
         let token = AccessToken::from_file(TOKEN_ARGUMENT, path)?;
-        tracing::warn!("chaos is enabled: whoever has the token can break this node on purpose");
+        tracing::warn!("chaos is enabled: anyone with the token can break this node on purpose");
         Ok(Some(token))
     }
 }

@@ -87,7 +87,7 @@ pub(super) async fn run(args: DevArgs) -> Result<(), CommandError> {
     };
     if formed {
         let banner = banner(&ports, &args, &program());
-        // A terminal that stands still does not keep the cluster from stopping.
+        // A stalled terminal does not keep the cluster from stopping.
         std::thread::spawn(move || say(&banner));
         signals.next().await;
     }

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shell_is_told_every_subcommand() {
+    fn every_shell_gets_every_subcommand() {
         for shell in Shell::value_variants() {
             let script = String::from_utf8(script(*shell)).unwrap();
             for name in subcommands() {

@@ -151,7 +151,7 @@ pub enum CommandError {
     /// A scenario has no verdict.
     #[error(transparent)]
     Chaos(#[from] chaos::ChaosCommandError),
-    /// The service manager cannot be told anything.
+    /// The service manager cannot be notified.
     #[error(transparent)]
     Notify(#[from] crate::systemd::NotifyError),
     /// Traces cannot be exported as the environment asks.
@@ -180,7 +180,7 @@ impl CommandError {
         }
     }
 
-    /// Whether whoever read the output has gone, as `head` does when it has enough.
+    /// Whether the reader of the output has gone, as `head` does when it has enough.
     pub fn is_output_closed(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == std::io::ErrorKind::BrokenPipe)
     }

@@ -33,7 +33,7 @@ pub(super) enum Progress {
     Done(String),
     /// The cluster works on it.
     Working(String),
-    /// It stands still, most often until a node is back.
+    /// It is blocked, most often until a node is back.
     Blocked(String),
     /// It will not be carried out.
     Failed(String),
@@ -43,7 +43,7 @@ pub(super) enum Progress {
 #[derive(Debug, Args)]
 pub(super) struct WaitArgs {
     /// Fail if the command is not done by then; the cluster goes on with a change that it has accepted. Default: 1h, or
-    /// 20s if the change stands still.
+    /// 20s if the change is blocked.
     #[arg(long, value_name = "DURATION", value_parser = interval)]
     timeout: Option<Duration>,
     /// What the timeout counts from.
@@ -66,14 +66,14 @@ impl WaitArgs {
         outcome
     }
 
-    /// Looks until the change is done, and says meanwhile what is left. Returns what is to be printed.
+    /// Polls until the change is done, and says meanwhile what is left. Returns what is to be printed.
     pub(super) async fn follow(
         &self,
-        look: impl AsyncFn() -> Result<Progress, CommandError>,
+        poll: impl AsyncFn() -> Result<Progress, CommandError>,
     ) -> Result<String, CommandError> {
-        let mut waits_for = "the node has not told how far it is".to_owned();
+        let mut waits_for = "the node has not reported its progress".to_owned();
         let (mut last, mut changed) = (None, Instant::now());
-        while let Ok(now) = self.within(look()).await {
+        while let Ok(now) = self.within(poll()).await {
             let now = now?;
             waits_for = match now.clone() {
                 Progress::Done(text) => return Ok(text),

@@ -166,7 +166,7 @@ fn a_file_that_would_found_a_new_cluster_is_pointed_out() {
     let alone = ("POLYRAFT_CLUSTER__NODES", alone.as_str());
     let dir = files[0].dir.path();
     let (passes, told) = verdict(dir, &[alone]);
-    assert!(passes && told.starts_with("note: ") && told.contains("founds a new"), "{told}");
+    assert!(passes && told.starts_with("note: ") && told.contains("bootstraps a new"), "{told}");
 
     let _nodes = files.each_ref().map(|files| Process::start(&mut files.command()));
     wait_for("a cluster of two", || get(files[0].addresses.admin, "/readyz").ok());

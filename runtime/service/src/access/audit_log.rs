@@ -11,7 +11,7 @@
 //! Promise: one line per request that may change something, whether it was allowed or not, and per
 //! request that was refused; it survives the process, if not a power cut. Nothing that a caller sends
 //! can begin a line of its own. The file is only appended to; rotate it by copying and truncating. A
-//! file that cannot be written is an error in the log; one on a disk that stands still delays an answer by
+//! file that cannot be written is an error in the log; one on a stalled disk delays an answer by
 //! [`WRITTEN_WITHIN`] at most. Never in it: tokens, bodies.
 
 use std::fs::File;
@@ -94,8 +94,8 @@ impl AuditRecord {
 
     /// Whether there is to be a line: for whatever is not merely looked at.
     pub(crate) fn is_due(&self) -> bool {
-        let looks = matches!(self.method.as_str(), "GET" | "HEAD");
-        !looks || self.outcome == Outcome::Refused
+        let is_read = matches!(self.method.as_str(), "GET" | "HEAD");
+        !is_read || self.outcome == Outcome::Refused
     }
 
     fn line(&self) -> String {
@@ -188,9 +188,9 @@ mod tests {
     }
 
     /// Goal: an audit file that takes nothing does not keep callers waiting. Method: a pipe that is full, and
-    /// whose reader stands still.
+    /// whose reader stalls.
     #[tokio::test]
-    async fn a_file_that_stands_still_delays_an_answer_and_no_more() {
+    async fn a_stalled_file_delays_an_answer_and_no_more() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         let mode = rustix::fs::Mode::RWXU;

@@ -11,7 +11,7 @@
 //! Every request carries `Authorization: Bearer TOKEN`, or is answered 401; the token is that of
 //! `--chaos-token-file` or of `server.admin_access.destroy_token_file`. A fault that cannot be read, or
 //! breaks a rule, is answered 400 with a line that names the field, the value and the rule; one that
-//! cannot act now (its actor is between two lives or its mailbox is full, or too many faults are in
+//! cannot act now (its actor is restarting or its mailbox is full, or too many faults are in
 //! force) 503: try again. Without `--chaos` every path is 404. Times are milliseconds since the Unix
 //! epoch, durations are written as `50ms` or `2s`.
 //!
@@ -47,7 +47,7 @@ use crate::access::{Access, AccessRole};
 /// More than any fault takes.
 const FAULT_BYTES_MAX: usize = 16 << 10;
 
-/// The routes over a node's chaos, for whoever may destroy.
+/// The routes over a node's chaos, for callers with the destroy role.
 pub(crate) fn routes(chaos: Chaos, access: &Access) -> Router {
     let routes = Router::new()
         .route("/chaos/faults", post(inject).get(list).delete(end_all))

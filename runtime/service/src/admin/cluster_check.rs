@@ -36,7 +36,7 @@ pub(crate) async fn check(
     let unregistered = health.registry.as_ref().and_then(|registry| registry.unregistered());
     match (verdict(&view, &without, change_refusal::listed(&risks)), unregistered) {
         ((StatusCode::OK, _), _) if is_bootstrapping => not_now(
-            "the cluster has no registry yet, and cannot take a node back. It founds one once all configured nodes run \
+            "the cluster has no registry yet, and cannot take a node back. It bootstraps one once all configured nodes run \
              and list the same nodes\n",
         ),
         ((StatusCode::OK, _), Some(late)) => not_now(&format!(

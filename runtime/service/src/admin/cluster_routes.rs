@@ -86,7 +86,7 @@ async fn change(
         ClusterChange::AddNode { node: id, address } => add_node(&node, id, &address).await,
         ClusterChange::DrainNode { node: id, is_draining } => {
             decided(&node, "", node.drain_node(NodeId::new(id), is_draining).await).await?;
-            let what = if is_draining { "hands its leaderships over" } else { "may lead again" };
+            let what = if is_draining { "transfers its leaderships" } else { "may lead again" };
             Ok(format!("node {id} {what}\n"))
         }
         ClusterChange::CreateKeyspace { name, nodes } => {

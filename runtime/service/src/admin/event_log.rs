@@ -1,4 +1,4 @@
-//! Event log: what happened lately on this node, for whoever looks after something went wrong.
+//! Event log: what happened lately on this node, for troubleshooting.
 //!
 //! ```text
 //! groups, links, faults ─note→ ring of the last rows ─after(seq)→ /events, /summary
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Promise: bounded. A thousand groups that elect at once make a handful of rows, and a kind that never
-//! ends drives out its own rows first. A row that goes on counting gets a new number, so that whoever
+//! ends drives out its own rows first. A row that goes on counting gets a new number, so that a client that
 //! asks for what came after a number sees it again.
 //! Not here: where events come from ([`crate::admin::event_watch`]).
 
@@ -52,7 +52,7 @@ pub enum EventKind {
     FaultInjected,
     /// An injected fault is over.
     FaultEnded,
-    /// A copy of the leader's state took the place of a replica's.
+    /// A snapshot replaced a replica's state.
     CopyInstalled,
 }
 
@@ -65,7 +65,7 @@ impl EventKind {
             Self::LeaderLost => "more groups without a leader",
             Self::ConfChanged => "more changes of members",
             Self::ActorRestarted => "more actors restarted",
-            Self::CopyInstalled => "more groups brought up to date by a copy",
+            Self::CopyInstalled => "more groups brought up to date by a snapshot",
             Self::GroupFaulted => "more groups out of service",
             Self::EventsMissed => "more groups with events that were missed",
             Self::LinkUp => "more times a link came up",
@@ -238,7 +238,7 @@ mod tests {
 
     /// Goal: a row that goes on counting is seen again. Method: ask after its own number.
     #[test]
-    fn whoever_asks_after_a_number_sees_what_went_on_counting() {
+    fn a_client_that_asks_after_a_number_sees_what_went_on_counting() {
         let log = EventLog::new(1);
         (1..=7).for_each(|group| log.note(group, happening(EventKind::LeaderChanged, group)));
         let seen = log.after(0, ROWS_MAX).last().expect("there are rows").seq;

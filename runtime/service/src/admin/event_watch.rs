@@ -1,8 +1,8 @@
-//! Event watch: looks at a node twice a second, and notes what has changed in its log.
+//! Event watch: polls a node twice a second, and notes what has changed in its log.
 //!
 //! ```text
 //! events of all groups ┐
-//! links, refusals      ├─look→ EventLog
+//! links, refusals      ├─poll→ EventLog
 //! injected faults      ┘
 //! ```
 //!
@@ -66,18 +66,18 @@ impl EventWatch {
 
     fn poll(&mut self) -> Vec<Happening> {
         let mut seen = Vec::new();
-        self.look_at_faults(&mut seen);
-        self.look_at_node(&mut seen);
-        self.look_at_groups(&mut seen);
+        self.poll_faults(&mut seen);
+        self.poll_node(&mut seen);
+        self.poll_groups(&mut seen);
         seen
     }
 
-    fn look_at_groups(&mut self, seen: &mut Vec<Happening>) {
+    fn poll_groups(&mut self, seen: &mut Vec<Happening>) {
         let own = self.node.id();
         loop {
             match self.groups.try_recv() {
                 Ok((group, event)) => {
-                    // Of the registry's own group nothing is told.
+                    // The registry's own group is not reported.
                     let told = self.node.group_by_id(group).zip(tell_group_event(own, &event));
                     seen.extend(told.map(|(handle, (kind, text))| Happening {
                         kind,
@@ -96,7 +96,7 @@ impl EventWatch {
         }
     }
 
-    fn look_at_node(&mut self, seen: &mut Vec<Happening>) {
+    fn poll_node(&mut self, seen: &mut Vec<Happening>) {
         for link in self.node.links() {
             let told = tell_link(self.links.get(&link.peer), &link);
             let peer = Some(link.peer.get());
@@ -124,7 +124,7 @@ impl EventWatch {
         }
     }
 
-    fn look_at_faults(&mut self, seen: &mut Vec<Happening>) {
+    fn poll_faults(&mut self, seen: &mut Vec<Happening>) {
         let Some(chaos) = self.node.chaos() else { return };
         let records = chaos.faults();
         for record in &records {
@@ -136,7 +136,7 @@ impl EventWatch {
     }
 }
 
-/// What is worth a row of a group's event, as `own` sees it. That a replica follows is told by who leads.
+/// What is worth a row of a group's event, as `own` sees it. A change of leader implies that the replica follows.
 fn tell_group_event(own: NodeId, event: &GroupEvent) -> Option<(EventKind, String)> {
     Some(match event {
         GroupEvent::BecameLeader { term } => {
@@ -153,10 +153,10 @@ fn tell_group_event(own: NodeId, event: &GroupEvent) -> Option<(EventKind, Strin
             (EventKind::ConfChanged, format!("{} voters", configuration.voters.len()))
         }
         GroupEvent::ActorRestarted { actor, lives } => {
-            (EventKind::ActorRestarted, format!("{actor} died; life {lives} has begun"))
+            (EventKind::ActorRestarted, format!("{actor} died; incarnation {lives} has begun"))
         }
         GroupEvent::CopyInstalled { applied } => {
-            (EventKind::CopyInstalled, format!("a copy brought it up to entry {applied}"))
+            (EventKind::CopyInstalled, format!("a snapshot brought it up to entry {applied}"))
         }
         GroupEvent::GroupFaulted { reason } => (EventKind::GroupFaulted, reason.clone()),
         _ => return None,
@@ -229,9 +229,9 @@ mod tests {
         }
     }
 
-    /// Goal: each change of a link is told once. Method: pairs of polls.
+    /// Goal: each change of a link is reported once. Method: pairs of polls.
     #[test]
-    fn a_link_is_told_of_when_it_changes() {
+    fn a_link_is_reported_when_it_changes() {
         let kinds = |before: Option<&LinkStatus>, now: &LinkStatus| {
             tell_link(before, now).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>()
         };
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leads_is_told_once() {
+    fn a_leader_is_reported_once() {
         let own = NodeId::new(1);
         let tell = |leader| {
             let event = GroupEvent::LeaderChanged { term: Term::new(3), leader };
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_told_when_it_begins_and_when_it_ends() {
+    fn a_fault_is_reported_when_it_begins_and_when_it_ends() {
         let record = |fault: &str, ended: Option<u64>| FaultRecord {
             id: FaultId::new(7),
             fault: serde_json::from_str(fault).unwrap(),

@@ -96,7 +96,7 @@ pub struct RankedGroup {
 }
 
 impl RankedGroup {
-    /// A group that commits so many entries per second.
+    /// A group that commits this many entries per second.
     pub fn new(group: GroupReport, entries_per_second: f64) -> Self {
         let lag_entries = group.commit.saturating_sub(group.applied);
         Self { group, lag_entries, entries_per_second }

@@ -83,10 +83,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_what_was_committed_between_two_looks() {
+    fn a_rate_is_what_was_committed_between_two_samples() {
         let (rates, began) = (GroupRates::default(), Instant::now());
         rates.sample(began, [(1, 100), (2, 7)].into_iter());
-        assert_eq!((rates.of(1), rates.of(2), rates.of(3)), (0.0, 0.0, 0.0), "one look is none");
+        assert_eq!(
+            (rates.of(1), rates.of(2), rates.of(3)),
+            (0.0, 0.0, 0.0),
+            "one sample gives no rate"
+        );
         rates.sample(began + Duration::from_secs(2), [(1, 120), (2, 7), (3, 50)].into_iter());
         assert_eq!((rates.of(1), rates.of(2)), (10.0, 0.0));
         assert_eq!(rates.of(3), 0.0, "a new group has committed nothing that was seen");
@@ -99,6 +103,6 @@ mod tests {
         rates.sample(began + Duration::from_secs(1), [(1, 90)].into_iter());
         assert_eq!((rates.of(1), rates.of(2)), (0.0, 0.0));
         rates.sample(began + Duration::from_secs(1), [(1, 95)].into_iter());
-        assert_eq!(rates.of(1), 0.0, "two looks at one time are one");
+        assert_eq!(rates.of(1), 0.0, "two samples at one time are one");
     }
 }

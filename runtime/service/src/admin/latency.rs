@@ -227,7 +227,7 @@ polyraft_batch_commands_bucket{le=\"+Inf\"} 3
     }
 
     #[test]
-    fn after_a_pause_in_looking_figures_are_since_the_start() {
+    fn after_a_pause_in_polling_latencies_are_since_the_start() {
         let window = LatencyWindow::default();
         window.look(Duration::ZERO, || BEFORE.to_owned());
         let later = window.look(Duration::from_secs(60), || AFTER.to_owned());
@@ -235,7 +235,7 @@ polyraft_batch_commands_bucket{le=\"+Inf\"} 3
     }
 
     #[test]
-    fn what_is_beyond_the_last_bound_is_told_as_that() {
+    fn what_is_beyond_the_last_bound_is_reported_as_that() {
         let beyond = vec![(1.0, 0), (f64::INFINITY, 4)];
         let quantiles = quantiles(&Vec::new(), &beyond).unwrap();
         assert_eq!((quantiles.p50, quantiles.p99, quantiles.count), (1.0, 1.0, 4));

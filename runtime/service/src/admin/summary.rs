@@ -7,8 +7,8 @@
 //! Chaos ─→ faults in force                  ┘
 //! ```
 //!
-//! Promise: it is made from published copies and never waits for a group, a disk or a peer (RT-7). Lists
-//! are cut to a few rows; whoever wants every group asks for `/status`.
+//! Promise: it is made from published statuses and never waits for a group, a disk or a peer. Lists
+//! are cut to a few rows; `/status` has every group.
 //! Not here: how it looks ([`crate::admin::page`]).
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use crate::cluster::cluster_report::state_of;
 
 /// Groups in a list of those that stand out.
 const GROUPS_LISTED_MAX: usize = 5;
-/// Reasons not to be ready that are told.
+/// Reasons not to be ready that are listed.
 const REASONS_MAX: usize = 5;
 /// Events in a summary.
 const EVENTS_MAX: usize = 50;
@@ -75,7 +75,7 @@ impl SummarySource {
                 .iter()
                 .map(|(id, node)| (id.get(), state_of(node)))
                 .collect(),
-            copies: node.copies().into_iter().map(|copy| copy_report(node, &copy)).collect(),
+            copies: node.copies().into_iter().map(|copy| snapshot_report(node, &copy)).collect(),
             lagging,
             latency: self.latency.look(uptime, || metrics.render()),
             events: self.events.after(0, EVENTS_MAX),
@@ -111,7 +111,7 @@ pub struct Summary {
     /// How far each node belongs to the cluster, as [`crate::cluster::cluster_report::MemberReport::state`] says it; empty
     /// while the cluster has no registry.
     pub states: BTreeMap<u64, &'static str>,
-    /// Copies of groups' state that this node takes from others.
+    /// Snapshots that this node is receiving.
     pub copies: Vec<CopyReport>,
     /// The groups that have most to apply, if any has.
     pub lagging: Vec<LaggingGroup>,
@@ -151,7 +151,7 @@ pub struct LaggingGroup {
     pub entries: u64,
 }
 
-/// A copy of a group's state that is under way.
+/// A snapshot transfer in progress.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct CopyReport {
     /// The group's name, or its id if the name is not known here yet.
@@ -162,7 +162,7 @@ pub struct CopyReport {
     pub bytes: u64,
 }
 
-fn copy_report(node: &Node, copy: &CopyStatus) -> CopyReport {
+fn snapshot_report(node: &Node, copy: &CopyStatus) -> CopyReport {
     let named = node.group_by_id(copy.group).map(|group| group.status().name.to_string());
     let name = named.unwrap_or_else(|| copy.group.to_string());
     CopyReport { name, from: copy.from.get(), bytes: copy.bytes }
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_not_to_be_ready_are_told_in_part() {
+    fn reasons_not_to_be_ready_are_listed_in_part() {
         assert_eq!(few_of(Ok(())), Vec::<String>::new());
         let all: Vec<_> = (1..=7).map(|id| format!("ks-{id}: no leader")).collect();
         let told = few_of(Err(all.clone()));

@@ -1,7 +1,7 @@
 //! A change of the cluster with its options, as JSON: whether it is only tried or taken back, and which losses are
 //! accepted.
 //!
-//! The options stand in the body beside the change, and are left out unless set. A node of an older version therefore
+//! The options are in the body beside the change, and are left out unless set. A node of an older version therefore
 //! takes a plain change, and refuses one with an option instead of carrying a dry run out.
 
 use std::ops::Not;

@@ -67,8 +67,8 @@ impl ClusterReport {
         let groups = registry.groups().iter().filter(|(id, _)| **id != REGISTRY_GROUP);
         let mut keyspaces: Vec<_> = groups
             .map(|(id, group)| {
-                let wished = group.replicas.values().filter(|r| r.state == ReplicaState::Wished);
-                let mut nodes: Vec<_> = wished.map(|replica| replica.node.get()).collect();
+                let desired = group.replicas.values().filter(|r| r.state == ReplicaState::Wished);
+                let mut nodes: Vec<_> = desired.map(|replica| replica.node.get()).collect();
                 nodes.sort();
                 let is_settled = group.is_settled && !group.is_removed;
                 KeyspaceReport { group: id.get(), name: group.name.clone(), nodes, is_settled }

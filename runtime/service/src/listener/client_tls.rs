@@ -168,7 +168,7 @@ impl ClientTls {
         metrics::counter!("polyraft_certificate_reloads_total", "outcome" => outcome).increment(1);
     }
 
-    /// Looks at the files every `interval`, until it is dropped.
+    /// Polls the files every `interval`, until it is dropped.
     pub async fn watch(self: Arc<Self>, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;

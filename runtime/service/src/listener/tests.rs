@@ -162,12 +162,12 @@ async fn a_client_too_many_is_refused_at_once_and_the_next_finds_the_place_of_on
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_accept_is_followed_by_a_pause_unless_the_client_failed() {
-    let (from, mut is_told) = (Instant::now(), false);
-    after_failure(&ErrorKind::ConnectionAborted.into(), &mut is_told).await;
-    assert_eq!((from.elapsed(), is_told), (Duration::ZERO, false));
+    let (from, mut is_reported) = (Instant::now(), false);
+    after_failure(&ErrorKind::ConnectionAborted.into(), &mut is_reported).await;
+    assert_eq!((from.elapsed(), is_reported), (Duration::ZERO, false));
     for tries in 1..4 {
-        after_failure(&rustix::io::Errno::MFILE.into(), &mut is_told).await;
-        assert!(from.elapsed() >= ACCEPT_PAUSE * tries && is_told, "{:?}", from.elapsed());
+        after_failure(&rustix::io::Errno::MFILE.into(), &mut is_reported).await;
+        assert!(from.elapsed() >= ACCEPT_PAUSE * tries && is_reported, "{:?}", from.elapsed());
     }
 }
 

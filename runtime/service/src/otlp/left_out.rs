@@ -1,5 +1,5 @@
-//! What stands in for the exporter in a build without the feature `otlp`: there is never an exporter, and who
-//! configures one is told.
+//! What stands in for the exporter in a build without the feature `otlp`: there is never an exporter, and
+//! configuring one logs a warning.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Traces to an OpenTelemetry collector, with the feature `otlp`; without it, whoever asks for them is warned.
+//! Traces to an OpenTelemetry collector, with the feature `otlp`; without it, configuring them logs a warning.
 
 #[cfg(feature = "otlp")]
 mod exporter;

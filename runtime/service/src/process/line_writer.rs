@@ -4,7 +4,7 @@
 //! write ─→ [waiting, 4 MiB at most] ─→ thread ─→ file        flush: waits until nothing waits
 //! ```
 //!
-//! Promise: [`LineWriter::write`] never waits for the file and never fails. A reader that stands still, one
+//! Promise: [`LineWriter::write`] never waits for the file and never fails. A stalled reader, one
 //! that has gone and a full disk cost lines alone; they are counted, and told of once writing works again.
 //! `tracing-appender` has such a writer too; it panics at the end of a process whose log cannot be written.
 
@@ -193,7 +193,7 @@ mod tests {
         (writer, reader)
     }
 
-    /// Goal: a reader that stands still holds nobody up, and what it missed is counted.
+    /// Goal: a stalled reader holds nobody up, and what it missed is counted.
     #[test]
     fn a_pipe_that_nobody_reads_costs_lines_alone() {
         let (writer, mut reader) = stuck();

@@ -21,7 +21,7 @@ use crate::process::line_writer::LineWriter;
 const LAST_LINES_MAX: Duration = Duration::from_secs(1);
 
 static STDERR: LazyLock<LineWriter> = LazyLock::new(|| {
-    // A descriptor of its own: whoever holds the lock of `io::stderr` may stand still.
+    // A descriptor of its own: the thread that holds the lock of `io::stderr` may stall.
     let file = io::stderr().as_fd().try_clone_to_owned().map(File::from);
     let writer = file.and_then(|file| LineWriter::start("log", file));
     // Only a process that can start nothing at all has no thread or no descriptor left here.
@@ -53,7 +53,7 @@ pub fn say(text: &str) {
 
 /// Waits for the last lines, for a second at most. Call it before the process ends.
 pub fn finish() {
-    // Nobody is left who could be told that it failed.
+    // There is nowhere left to report a failure.
     let _ = STDERR.flush(LAST_LINES_MAX);
 }
 

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Promise: recording is an atomic operation, and rendering takes nobody's lock for longer than one
-//! family's values; neither waits for a group, a disk or a peer (OB-2). Histograms, not summaries: they
+//! family's values; neither waits for a group, a disk or a peer. Histograms, not summaries: they
 //! add up over nodes. Buckets follow the unit at the end of a name.
 //! Not here: what there is to record (`metric_catalogue`).
 

@@ -166,7 +166,7 @@ fn look_of(peer: u64) -> String {
 async fn disturbed_actor(page: &mut Page) -> Outcome<()> {
     page.tab_to("#actor-form button[value='kill']").await?;
     page.browser.press(&keys::ENTER.to_string()).await?;
-    let restart = "default: group died; life 2 has begun";
+    let restart = "default: group died; incarnation 2 has begun";
     page.sees("a killed actor's next life", &format!("text('#events').includes('{restart}')"))
         .await?;
     page.sees("it is told once", &format!("text('#events').split('{restart}').length === 2"))

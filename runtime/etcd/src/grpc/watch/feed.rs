@@ -42,7 +42,7 @@ const SHARED_BYTES_MAX: u64 = 8 << 20;
 /// Events times their watchers after which one round of handing out ends with its transaction.
 const PICKS_MAX: usize = 1 << 15;
 
-/// What a stream of watchers is told, in order.
+/// What a stream of watchers receives, in order.
 #[derive(Debug)]
 pub(in crate::grpc) enum Notice {
     /// What happened to the keys of a watcher, up to a revision.
@@ -339,7 +339,7 @@ impl Feed {
                 }
                 // Another node's replica, which may have lost touch: the leader is asked.
                 Err(ReadError::TimedOut { .. }) => is_sure = self.group.is_here(),
-                // As when a node of an earlier version cannot send so much. Each watcher may ask for less, or is told why.
+                // As when a node of an earlier version cannot send this much. Each watcher may ask for less, or gets the error.
                 Ok(None) | Err(ReadError::Query { .. }) => {
                     self.fall_behind(&mut self.table(), request.after + 1, None);
                     tokio::time::sleep(10 * PAUSE).await;

@@ -8,7 +8,7 @@ use crate::messages::mvccpb::Event;
 use crate::messages::mvccpb::event::EventType;
 use crate::mvcc::KeyRange;
 
-/// What a watcher wants to hear of.
+/// The events that a watcher wants.
 #[derive(Debug, Clone, Default)]
 pub(in crate::grpc) struct Interest {
     /// The first key.

@@ -47,7 +47,7 @@ const QUEUE_MAX: usize = 64;
 const PROGRESS_AGAIN: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 /// The id of a watcher that there is not, and of progress notices that were asked for.
 const NO_WATCH: i64 = -1;
-/// What the feeds hold of keyspaces that nobody watches any more is let go beyond so many.
+/// What the feeds hold of keyspaces that nobody watches any more is let go beyond this number.
 const FEEDS_KEPT: usize = 64;
 
 /// The feeds of a node's keyspaces.
@@ -112,8 +112,8 @@ struct Watcher {
     watching: Watching,
     /// The revision that it asked to start at, or 0. Clients would resume behind a progress notice below that.
     start: i64,
-    /// Whether it is told regularly how far it is.
-    hears_progress: bool,
+    /// Whether it gets regular progress notifications.
+    wants_progress: bool,
     _turn: Turn,
 }
 
@@ -212,8 +212,8 @@ impl WatchStream {
             if request.start_revision > 0 { request.start_revision } else { position.revision + 1 };
         let out = self.out.clone();
         let watching = self.feed.watch(watch_id, interest, (next, position.revision), out);
-        let (start, hears_progress) = (request.start_revision, request.progress_notify);
-        let watcher = Watcher { watching, start, hears_progress, _turn: turn };
+        let (start, wants_progress) = (request.start_revision, request.progress_notify);
+        let watcher = Watcher { watching, start, wants_progress, _turn: turn };
         self.watchers.insert(watch_id, watcher);
         Ok(())
     }
@@ -277,9 +277,9 @@ impl WatchStream {
         }
     }
 
-    /// Tells those who want it how far they are. One that is behind hears events anyway.
+    /// Sends progress to the watchers that want it. One that is behind gets events anyway.
     fn tell_progress(&self) {
-        for (id, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.hears_progress) {
+        for (id, watcher) in self.watchers.iter().filter(|(_, watcher)| watcher.wants_progress) {
             let notice = |revision| progress(&self.keyspace, *id, revision);
             self.feed.tell_progress(
                 [(&watcher.watching, watcher.start)].into_iter(),

@@ -18,7 +18,7 @@ const PRIORITY_BYTES: usize = 5;
 pub(super) enum Frames {
     /// In the preface, after this many of its bytes.
     Preface(usize),
-    /// In a frame with this many bytes left that need no look; 0 is the start of a frame.
+    /// In a frame with this many bytes left that need no inspection; 0 is the start of a frame.
     Payload(usize),
     /// In something else than HTTP/2.
     Other,

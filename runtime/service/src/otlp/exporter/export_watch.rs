@@ -12,7 +12,7 @@ use opentelemetry_sdk::trace::{SpanData, SpanExporter};
 /// The name by which log filters know this module.
 const LOG_TARGET: &str = "polyraft_server::otlp::exporter::export_watch";
 
-/// An exporter whose failures are heard of.
+/// An exporter whose failures are logged.
 #[derive(Debug)]
 pub(super) struct ExportWatch<E> {
     exporter: E,

@@ -111,7 +111,7 @@ impl Otlp {
     }
 }
 
-/// Who sends the spans: as the environment says, else by this program's name.
+/// The spans' resource: as the environment says, else by this program's name.
 fn resource() -> Resource {
     let key = Key::from_static_str("service.name");
     let found = Resource::builder().build().get(&key);

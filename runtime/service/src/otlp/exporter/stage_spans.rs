@@ -33,7 +33,7 @@ impl StageSpans {
         Self(tracer)
     }
 
-    /// A span that began so long ago.
+    /// A span that began this long ago.
     fn begin(
         &self,
         name: &'static str,
