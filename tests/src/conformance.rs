@@ -191,10 +191,10 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::harness::machines::{Bench, Ledger, add, create, poison, reject};
+    use crate::harness::machines::{Controls, Ledger, add, create, poison, reject};
 
     fn ledger() -> Box<dyn StateMachine> {
-        Box::new(Ledger::new(Arc::new(Bench::default())))
+        Box::new(Ledger::new(Arc::new(Controls::default())))
     }
 
     /// EM-3: the tests' own machine conforms, rejections included.

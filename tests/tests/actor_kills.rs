@@ -74,7 +74,7 @@ async fn kill_and_recover(cluster: &Cluster, load: &Load, kind: ActorKind, at: u
     let since = Instant::now();
     let gone = gone.expect("it was just killed");
     wait_until(DEADLINE, "the actor's end", &*gone).await;
-    wait_until(DEADLINE, "every actor's next life", || is_whole(parts)).await;
+    wait_until(DEADLINE, "every actor's next incarnation", || is_whole(parts)).await;
     while load.propose(&group).await.is_err() {
         let what = format!("{} {at}: no service after {DEADLINE:?}", kind.as_str());
         assert!(since.elapsed() < DEADLINE, "{what}");
@@ -109,7 +109,7 @@ async fn check_restarts(kind: ActorKind, events: &mut Events) {
         for (events, before) in events.iter_mut().zip(&mut lives_before) {
             while let Ok(event) = events.try_recv() {
                 let GroupEvent::ActorRestarted { actor, lives } = event else { continue };
-                assert!(lives > *before, "{actor}: life {lives} after {before}");
+                assert!(lives > *before, "{actor}: incarnation {lives} after {before}");
                 *before = lives;
                 *restarted.entry(actor).or_default() += 1;
             }

@@ -278,7 +278,7 @@ async fn actors(cluster: &Cluster) {
             killed.shows("actor_deaths", 1).await;
             assert!(killed.record().ended_ms.is_some(), "it is over at once");
             let parts = cluster.node(node).parts();
-            wait_until(DEADLINE, "every actor's next life", || is_whole(parts)).await;
+            wait_until(DEADLINE, "every actor's next incarnation", || is_whole(parts)).await;
         }
         let json = format!(r#"{{"kind":"stall_actor",{actor},"for":"40ms"}}"#);
         let stalled = Injected::insist(cluster, node, &json).await;

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 const DEADLINE: Duration = Duration::from_secs(120);
 /// Longest that one try may take, on a slow machine too.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 const LEAVING: NodeId = NodeId::new(5);
 
 /// Since when each group has had no leader, and the longest such time.
@@ -68,7 +68,7 @@ impl Caller {
         while failures.len() < 2 {
             self.tried += 1;
             let key = format!("{}-{}", self.node.id(), self.tried);
-            match group.with_deadline(PATIENCE).propose(create(&key)).await {
+            match group.with_deadline(WAIT_MAX).propose(create(&key)).await {
                 Ok(_) => {
                     self.written.push((place, key));
                     self.longest = self.longest.max(began.elapsed());
@@ -153,7 +153,7 @@ async fn a_node_is_drained_and_leaves_with_all_of_its_groups() {
     nodes[0].remove_node(LEAVING, false).await.expect("it is known");
     loop {
         watch.look(&nodes, &groups);
-        let registry = nodes[0].registry().await.expect("it answers").expect("it was founded");
+        let registry = nodes[0].registry().await.expect("it answers").expect("it was bootstrapped");
         if registry.nodes()[&LEAVING].state == NodeState::Removed {
             break;
         }

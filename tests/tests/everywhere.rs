@@ -28,7 +28,7 @@ const FIRST: GroupId = GroupId::new(1);
 const NAME: &str = "elsewhere";
 const NODES: u64 = 5;
 const DEADLINE: Duration = Duration::from_secs(5);
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Of the options' ticks: 20 ms, 50 to 99 of them.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -40,10 +40,10 @@ fn on(nodes: &[u64]) -> Vec<NodeId> {
 async fn start(options: MemoryOptions, nodes: &[u64]) -> (MemoryCluster, GroupId) {
     let cluster = MemoryCluster::start(NODES, options);
     cluster.create_group(FIRST).await;
-    cluster.leader(FIRST, PATIENCE).await;
+    cluster.leader(FIRST, WAIT_MAX).await;
     let group = cluster.node(1).api.add_group(NAME, on(nodes)).await.expect("a new name");
     let is_known = || (1..=NODES).all(|node| cluster.node(node).api.group(NAME).is_some());
-    wait_until("the group to be known everywhere", PATIENCE, is_known).await;
+    wait_until("the group to be known everywhere", WAIT_MAX, is_known).await;
     (cluster, group)
 }
 
@@ -106,7 +106,7 @@ fn calls_to_a_group_that_stands_still_end_at_their_own_deadlines() {
         let (cluster, group) = start(MemoryOptions::new(Threads::One, 5), &[2]).await;
         let node = cluster.node(2);
         write(node, 1).await.expect("it is served");
-        let (stall, _stalled, ..) = Stall::new(PATIENCE);
+        let (stall, _stalled, ..) = Stall::new(WAIT_MAX);
         let addrs = node.cell(group).addrs().expect("it runs");
         addrs.batcher.try_send(stall).expect("there is room");
         let call = |number: u64| {
@@ -131,7 +131,7 @@ fn forwards_that_find_their_link_down_all_go_back_in_line() {
     const BURST: u64 = 3_000;
     simulate(async {
         let (mut cluster, group) = start(MemoryOptions::new(Threads::One, 5), &[2, 3, 4]).await;
-        let leader = cluster.leader(group, PATIENCE).await;
+        let leader = cluster.leader(group, WAIT_MAX).await;
         let follower = if leader == 2 { 3 } else { 2 };
         write(cluster.node(follower), 0).await.expect("it is served");
         let link = (NodeId::new(leader), NodeId::new(follower));
@@ -245,7 +245,7 @@ async fn move_about(seed: u64) -> Duration {
                 let there = cluster.nodes.iter().filter(|node| has(node));
                 there.map(|node| node.id.get()).collect::<Vec<_>>() == nodes
             };
-            wait_until("the move", PATIENCE, is_there).await;
+            wait_until("the move", WAIT_MAX, is_there).await;
         }
         calls.is_over.store(true, Ordering::Relaxed);
     };
@@ -314,7 +314,7 @@ async fn outcomes(node: &MemoryNode) -> Vec<String> {
     for (commands, deadline) in proposals {
         let group = group.with_deadline(deadline);
         let proposed = group.propose_batch(commands);
-        outcomes.push(match timeout(PATIENCE, proposed).await.expect("it is answered") {
+        outcomes.push(match timeout(WAIT_MAX, proposed).await.expect("it is answered") {
             Ok(applied) => format!("{} applied", applied.responses.len()),
             Err(error) => error.as_str().to_owned(),
         });
@@ -355,7 +355,7 @@ fn calls_at_and_past_their_limits_end_alike_on_every_node() {
         options.machine = Arc::new(|_, _| Box::new(Measure));
         let (cluster, group) = start(options, &[2, 3, 4]).await;
         write(cluster.node(1), 1).await.expect("it is served");
-        wait_until("long keys", PATIENCE, || {
+        wait_until("long keys", WAIT_MAX, || {
             cluster.nodes.iter().all(|node| node.parts.cluster_version() >= 3)
         })
         .await;

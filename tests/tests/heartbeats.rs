@@ -31,14 +31,14 @@ const STALL: Duration = Duration::from_secs(3);
 /// Longest interval on a machine that others use: far below the stall, which would be seen whole.
 const BUSY: Duration = Duration::from_millis(1_200);
 
-/// When a frame that proves life was sent, from whom to whom.
+/// When a frame that proves incarnation was sent, from whom to whom.
 type Sent = BTreeMap<(NodeId, NodeId), Vec<Instant>>;
 
-/// When frames that prove life left, by sender and receiver.
+/// When frames that prove incarnation left, by sender and receiver.
 #[derive(Clone, Default)]
-struct Beats(Arc<Mutex<Sent>>);
+struct Heartbeats(Arc<Mutex<Sent>>);
 
-impl Beats {
+impl Heartbeats {
     /// Those of nodes, for all groups together.
     fn watch(&self, options: MemoryOptions) -> MemoryOptions {
         self.watch_frames(options, |_, frame| heartbeat_wire::is_heartbeat_frame(frame))
@@ -64,10 +64,10 @@ impl Beats {
         options: MemoryOptions,
         is_sign: impl Fn(NodeId, &Bytes) -> bool + Send + Sync + 'static,
     ) -> MemoryOptions {
-        let beats = self.clone();
+        let heartbeats = self.clone();
         let observe = move |from, to, _, frame: &Bytes| {
             if is_sign(to, frame) {
-                beats.lock().entry((from, to)).or_default().push(Instant::now());
+                heartbeats.lock().entry((from, to)).or_default().push(Instant::now());
             }
         };
         MemoryOptions { observe: Arc::new(observe), ..options }
@@ -127,19 +127,20 @@ fn subscribe(cluster: &MemoryCluster, groups: u64) -> Vec<Receiver<GroupEvent>> 
     all.flat_map(|n| (1..=groups).map(|g| n.cell(GroupId::new(g)).subscribe())).collect()
 }
 
-/// Goal: TK-2. HB 150 ms and EL 3 s at any tick size. Method: the beats of nodes, and how long the followers of an
+/// Goal: TK-2. HB 150 ms and EL 3 s at any tick size. Method: the heartbeats of nodes, and how long the followers of an
 /// idle group take to replace a dead leader.
 #[test]
 fn effective_timing_is_the_same_at_any_tick() {
     for tick_ms in [1, 10, 50, 150] {
         simulate(async {
-            let beats = Beats::default();
-            let mut cluster = MemoryCluster::start(3, beats.watch(dev(Threads::One, tick_ms, 5)));
+            let heartbeats = Heartbeats::default();
+            let mut cluster =
+                MemoryCluster::start(3, heartbeats.watch(dev(Threads::One, tick_ms, 5)));
             cluster.create_group(GROUP).await;
             let leader = cluster.leader(GROUP, DEADLINE).await;
-            beats.forget();
+            heartbeats.forget();
             tokio::time::sleep(Duration::from_secs(30)).await;
-            let intervals = beats.intervals();
+            let intervals = heartbeats.intervals();
             assert!(intervals.len() > 300, "{} at {tick_ms} ms", intervals.len());
             let (low, high) = (HEARTBEAT - HEARTBEAT / 10, HEARTBEAT + HEARTBEAT / 10);
             let in_range = |d: &&Duration| low <= **d && **d <= high;
@@ -164,13 +165,13 @@ fn effective_timing_is_the_same_at_any_tick() {
     }
 }
 
-/// Goal: TK-5. However many groups, one frame with heartbeats per peer and interval. Method: nodes that hear no beats
-/// of each other, as those of earlier versions, so that no group rests.
+/// Goal: TK-5. However many groups, one frame with heartbeats per peer and interval. Method: nodes that hear no heartbeats
+/// of each other, as those of earlier versions, so that no group quiesces.
 async fn coalesced(groups: u64, seconds: u64) {
-    let beats = Beats::default();
-    let weather = NetworkWeather { loses_beats: true, ..NetworkWeather::default() };
+    let heartbeats = Heartbeats::default();
+    let weather = NetworkWeather { loses_heartbeats: true, ..NetworkWeather::default() };
     let options = MemoryOptions { weather, ..dev(Threads::One, 50, 6) };
-    let cluster = MemoryCluster::start(3, beats.watch_heartbeats(options));
+    let cluster = MemoryCluster::start(3, heartbeats.watch_heartbeats(options));
     for group in 1..=groups {
         cluster.create_group(GroupId::new(group)).await;
     }
@@ -178,11 +179,11 @@ async fn coalesced(groups: u64, seconds: u64) {
         cluster.leader(GroupId::new(group), DEADLINE).await;
     }
     let mut events = subscribe(&cluster, groups);
-    beats.forget();
+    heartbeats.forget();
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     let intervals_max = seconds * 1_000 / HEARTBEAT.as_millis() as u64 + 1;
-    let frames = beats.lock().clone();
-    assert_eq!(frames.len(), 6, "every node leads some groups, and beats to both others");
+    let frames = heartbeats.lock().clone();
+    assert_eq!(frames.len(), 6, "every node leads some groups, and heartbeats to both others");
     for (pair, times) in &frames {
         assert!(times.len() as u64 <= intervals_max, "{pair:?}: {} frames", times.len());
         assert!(times.len() as u64 + 2 >= intervals_max, "{pair:?}: {} frames", times.len());
@@ -287,11 +288,11 @@ fn votes_are_rarely_split_over_1000_elections() {
 fn wan_is_stable_for_ten_minutes() {
     simulate(async {
         let timing = Profile::Wan.timing().effective().expect("profiles are valid");
-        let (beats, election) = (timing.heartbeat_ticks.into(), timing.election_ticks.into());
+        let (heartbeats, election) = (timing.heartbeat_ticks.into(), timing.election_ticks.into());
         let cluster = MemoryCluster::start(
             3,
             MemoryOptions {
-                settings: settings(timing.tick, beats, election),
+                settings: settings(timing.tick, heartbeats, election),
                 weather: NetworkWeather {
                     delay: Duration::from_millis(40),
                     loss_per_mille: 10,
@@ -323,7 +324,7 @@ fn wan_is_stable_for_ten_minutes() {
 }
 
 /// Goal: TK-3, TK-4. Method: real threads; each batch sleeps in apply, or each commit in the disk, and
-/// the signs of life of the leader go on. Nodes lose each other's beats: otherwise the group would rest as soon as all that
+/// the signs of incarnation of the leader go on. Nodes lose each other's heartbeats: otherwise the group would rest as soon as all that
 /// is in flight is committed.
 fn beats_go_on(
     apply_takes: Duration,
@@ -332,10 +333,10 @@ fn beats_go_on(
     slowest_max: Duration,
 ) {
     actix::System::new().block_on(async {
-        let beats = Beats::default();
+        let heartbeats = Heartbeats::default();
         let options = MemoryOptions {
             machine: Arc::new(move |_, _| Box::new(Ledger { apply_takes, ..Ledger::default() })),
-            weather: NetworkWeather { loses_beats: true, ..NetworkWeather::default() },
+            weather: NetworkWeather { loses_heartbeats: true, ..NetworkWeather::default() },
             ..beats.watch_leaders(dev(Threads::Own, 50, 10))
         };
         let cluster = MemoryCluster::start(3, options);
@@ -346,7 +347,7 @@ fn beats_go_on(
         for node in &cluster.nodes {
             node.remains.store_faults.set_commit_takes(commit_takes);
         }
-        beats.forget();
+        heartbeats.forget();
         let until = Instant::now() + run;
         let handle = cluster.node(leader).group(GROUP);
         let mut proposals = tokio::task::JoinSet::new();
@@ -354,20 +355,17 @@ fn beats_go_on(
         while Instant::now() < until {
             for _ in 0..10 {
                 number += 1;
-                let (handle, patience) = (handle.clone(), Duration::from_millis(500));
+                let (handle, wait) = (handle.clone(), Duration::from_millis(500));
                 proposals.spawn(async move {
-                    tokio::time::timeout(
-                        patience,
-                        handle.with_deadline(patience).propose(command(number)),
-                    )
-                    .await
+                    tokio::time::timeout(wait, handle.with_deadline(wait).propose(command(number)))
+                        .await
                 });
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let intervals = beats.intervals();
+        let intervals = heartbeats.intervals();
         let slowest = quantile(&intervals, 999);
-        println!("{} beats, p99.9 {slowest:?}; {number} commands", intervals.len());
+        println!("{} heartbeats, p99.9 {slowest:?}; {number} commands", intervals.len());
         let expected = run.as_millis() / HEARTBEAT.as_millis();
         assert!(intervals.len() as u128 > expected, "two followers: {}", intervals.len());
         assert!(slowest < slowest_max, "heartbeats waited: {slowest:?}");

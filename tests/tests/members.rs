@@ -30,7 +30,7 @@ async fn tell(node: &MemoryNode, command: Command) -> Result<Accepted, RegistryE
 
 async fn registry(node: &MemoryNode) -> Registry {
     let registry = node.api.registry().await;
-    registry.expect("it answers").expect("it was founded")
+    registry.expect("it answers").expect("it was bootstrapped")
 }
 
 fn add_node(id: u64) -> Command {
@@ -196,7 +196,7 @@ fn a_disk_that_is_lost_before_there_is_a_registry_is_replaced() {
     for lost in 1..=3 {
         simulate(async {
             let mut options = MemoryOptions::new(Threads::One, lost);
-            options.founds_by_consent = true;
+            options.bootstraps_by_consent = true;
             let mut cluster = MemoryCluster::start(3, options);
             cluster.create_group(GROUP).await;
             cluster.leader(GROUP, DEADLINE).await;
@@ -263,12 +263,12 @@ fn a_replica_without_a_readable_identity_is_replaced() {
     });
 }
 
-/// Goal: what a node acknowledged alone stays in view there, though its peers have founded a group of the same id over
-/// an empty log, as versions before the founding by consent did; until a person gives one of them up. Method: such
-/// groups are created, and a registry is founded over both: it takes in the group of node 1, and leaves the other one
+/// Goal: what a node acknowledged alone stays in view there, though its peers have bootstrapped a group of the same id over
+/// an empty log, as versions before the bootstrap by consent did; until a person gives one of them up. Method: such
+/// groups are created, and a registry is bootstrapped over both: it takes in the group of node 1, and leaves the other one
 /// alone. Then the nodes that tell of it get empty disks.
 #[test]
-fn groups_that_were_founded_apart_keep_what_they_have() {
+fn groups_that_were_bootstrapped_apart_keep_what_they_have() {
     for seed in 1..=5 {
         for (alone, expected) in [(1, &[2, 3][..]), (3, &[3])] {
             simulate(async {
@@ -319,7 +319,7 @@ async fn found_apart(seed: u64, alone: u64) -> (MemoryCluster, Outcomes) {
     (cluster, load.outcomes)
 }
 
-/// Founds a registry, waits for long, and restarts every node. Returns the nodes that tell of the two groups all the time.
+/// Bootstraps a registry, waits for long, and restarts every node. Returns the nodes that tell of the two groups all the time.
 async fn told_apart(cluster: &mut MemoryCluster) -> Vec<u64> {
     let until = Instant::now() + DEADLINE;
     while !cluster.nodes.iter().any(is_apart) {
@@ -372,7 +372,7 @@ async fn give_up(cluster: &mut MemoryCluster, id: u64) {
 fn a_node_whose_peers_were_all_replaced_returns() {
     simulate(async {
         let options =
-            MemoryOptions { founds_by_consent: true, ..MemoryOptions::new(Threads::One, 9) };
+            MemoryOptions { bootstraps_by_consent: true, ..MemoryOptions::new(Threads::One, 9) };
         let mut cluster = MemoryCluster::start(1, options);
         cluster.create_group(GROUP).await;
         cluster.leader(GROUP, DEADLINE).await;
@@ -407,10 +407,10 @@ fn a_node_whose_peers_were_all_replaced_returns() {
 
 /// Goal: a node that was given up and returns serves no removed group, and loses none that only it had.
 #[test]
-fn a_node_that_was_called_dead_hands_over_what_is_left() {
+fn a_node_that_was_called_dead_transfers_what_is_left() {
     simulate(async {
         let options =
-            MemoryOptions { founds_by_consent: true, ..MemoryOptions::new(Threads::One, 9) };
+            MemoryOptions { bootstraps_by_consent: true, ..MemoryOptions::new(Threads::One, 9) };
         let mut cluster = MemoryCluster::start(1, options);
         cluster.create_group(GROUP).await;
         cluster.leader(GROUP, DEADLINE).await;
@@ -432,10 +432,12 @@ fn a_node_that_was_called_dead_hands_over_what_is_left() {
             .await
             .expect("it is there");
         cluster.restart(3, remains);
-        let heir = || [1, 2].into_iter().find(|id| voters(cluster.node(*id), groups[1]) == [*id]);
-        wait_until("the other group to move", DEADLINE, || heir().is_some()).await;
-        let heir = cluster.node(heir().expect("it was just seen"));
-        let state = heir.read(groups[1], Vec::new().into(), DEADLINE).await.expect("it serves");
+        let successor =
+            || [1, 2].into_iter().find(|id| voters(cluster.node(*id), groups[1]) == [*id]);
+        wait_until("the other group to move", DEADLINE, || successor().is_some()).await;
+        let successor = cluster.node(successor().expect("it was just seen"));
+        let state =
+            successor.read(groups[1], Vec::new().into(), DEADLINE).await.expect("it serves");
         assert_eq!(counts(&state), [(7, 1)]);
         assert!(cluster.node(3).status(groups[0]).is_none(), "the removed group is deleted");
         cluster.stop().await;

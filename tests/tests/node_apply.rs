@@ -12,7 +12,7 @@ use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::time::Moment;
 use polyraft_tests::harness::cluster::{
-    Cluster, DEADLINE, Shape, hand_over, insist, stale_number, wait_until,
+    Cluster, DEADLINE, Shape, insist, stale_number, transfer_leadership, wait_until,
 };
 use polyraft_tests::harness::machines::{add, count_of, create, number, poison, total, weight};
 use tokio::sync::oneshot;
@@ -58,7 +58,7 @@ fn assert_exactly_once(applied: &[Applied]) {
 async fn random_pauses_keep_the_order() {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     for node in cluster.running() {
-        cluster.bench(node, 1).pause_up_to(Duration::from_millis(4));
+        cluster.controls(node, 1).pause_up_to(Duration::from_millis(4));
     }
     let group = cluster.leading(1).await;
     let applied = load(&group, "k", 16, 25).await;
@@ -85,7 +85,7 @@ async fn a_slow_machine_pushes_back_and_nobody_is_elected() {
     let group = cluster.group(leader, 1).with_deadline(Duration::from_secs(3));
     let term = group.status().term;
     for node in cluster.running() {
-        cluster.bench(node, 1).close_gate();
+        cluster.controls(node, 1).close_gate();
     }
     let mut callers = JoinSet::new();
     for _ in 0..160 {
@@ -105,7 +105,7 @@ async fn a_slow_machine_pushes_back_and_nobody_is_elected() {
     let waiting = status.last.get() - status.applied.get();
     assert!(waiting < 100, "{waiting} MiB wait to be applied");
     for node in cluster.running() {
-        cluster.bench(node, 1).open_gate();
+        cluster.controls(node, 1).open_gate();
     }
     wait_until(DEADLINE, "the backlog applied", || group.status().applied == group.status().last)
         .await;
@@ -148,10 +148,10 @@ async fn skewed_clocks_and_replay_give_one_state() {
             let key = format!("{round}-{n}");
             propose_at(cluster.node(leader), 1, clock_ms + round * 1_000 + n, &key).await;
         }
-        let heir = NodeId::new(leader % 3 + 1);
-        assert!(cluster.group(leader, 1).transfer_leader(heir));
-        let moved = || cluster.everywhere(1).iter().all(|g| g.status().leader == Some(heir));
-        wait_until(DEADLINE, "the heir leads", moved).await;
+        let successor = NodeId::new(leader % 3 + 1);
+        assert!(cluster.group(leader, 1).transfer_leader(successor));
+        let moved = || cluster.everywhere(1).iter().all(|g| g.status().leader == Some(successor));
+        wait_until(DEADLINE, "the successor leads", moved).await;
     }
     let before = cluster.equal_hash(1).await;
     for node in cluster.running() {
@@ -202,7 +202,7 @@ async fn a_failing_machine_faults_one_replica() {
     cluster.group(leader, 2).propose(add("before")).await.expect("a healthy cluster");
     cluster.equal_hash(2).await;
     let mut events = group.subscribe();
-    cluster.bench(faulty, 2).fail();
+    cluster.controls(faulty, 2).fail();
     insist(&cluster.group(leader, 2), add("fatal")).await;
     let is_out = || matches!(group.status().health, Health::Faulted(_));
     wait_until(DEADLINE, "the replica is faulted", is_out).await;
@@ -278,7 +278,7 @@ async fn elections_never_reach_the_machine() {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     let first = cluster.leading(1).await.status();
     for _ in 0..ELECTIONS {
-        hand_over(&cluster.everywhere(1)).await;
+        transfer_leadership(&cluster.everywhere(1)).await;
     }
     let group = cluster.leading(1).await;
     group.propose(add("after")).await.expect("a healthy cluster");
@@ -290,7 +290,7 @@ async fn elections_never_reach_the_machine() {
         let handle = cluster.group(node, 1);
         assert_eq!(handle.status().health, Health::Healthy);
         assert_eq!(stale_number(&handle, total()).await, 1);
-        assert_eq!(cluster.bench(node, 1).applied(), 1, "the machine saw more than the command");
+        assert_eq!(cluster.controls(node, 1).applied(), 1, "the machine saw more than the command");
     }
     cluster.stop_all().await;
 }
@@ -337,11 +337,11 @@ async fn deaths_leave_no_gap_and_no_duplicate() {
 async fn a_standing_group_delays_no_other() {
     let mut cluster = Cluster::start(Shape::new(3, 4)).await;
     for node in cluster.running() {
-        cluster.bench(node, 1).close_gate();
+        cluster.controls(node, 1).close_gate();
     }
     let slow = cluster.leading(1).await;
     let stuck = tokio::spawn(async move { slow.propose(add("stuck")).await });
-    let held = cluster.bench(cluster.leader(1).await, 1);
+    let held = cluster.controls(cluster.leader(1).await, 1);
     wait_until(DEADLINE, "the slow machine stands", || held.applied() == 1).await;
     for group in 2..=4 {
         load(&cluster.leading(group).await, "other", 4, 10).await;
@@ -349,7 +349,7 @@ async fn a_standing_group_delays_no_other() {
     }
     assert!(!stuck.is_finished());
     for node in cluster.running() {
-        cluster.bench(node, 1).open_gate();
+        cluster.controls(node, 1).open_gate();
     }
     stuck.await.expect("a caller never panics").expect("the gate is open");
     cluster.stop_all().await;
@@ -362,8 +362,8 @@ async fn waiters_wake_entry_by_entry() {
     let off = polyraft::BatchingConfig { enabled: false, ..polyraft::BatchingConfig::default() };
     let mut cluster = Cluster::start(Shape::new(1, 1).batching(off)).await;
     let group = cluster.leading(1).await;
-    let bench = cluster.bench(1, 1);
-    bench.close_gate_at(3);
+    let controls = cluster.controls(1, 1);
+    controls.close_gate_at(3);
     let mut callers = JoinSet::new();
     for n in 0..5_u8 {
         let group = group.clone();
@@ -373,9 +373,9 @@ async fn waiters_wake_entry_by_entry() {
         let first = callers.join_next().await.expect("five callers").expect("no panic");
         first.expect("it was applied before the gate");
     }
-    wait_until(DEADLINE, "the fourth stands in the machine", || bench.applied() == 4).await;
+    wait_until(DEADLINE, "the fourth stands in the machine", || controls.applied() == 4).await;
     assert_eq!(callers.len(), 2);
-    bench.open_gate();
+    controls.open_gate();
     while let Some(outcome) = callers.join_next().await {
         outcome.expect("no panic").expect("the gate is open");
     }

@@ -45,7 +45,7 @@ fn cut(stats: &BatcherStats, reason: FlushReason) -> u64 {
 async fn held(batching: BatchingConfig) -> (Cluster, GroupHandle, JoinHandle<Outcome>) {
     let cluster = Cluster::start(Shape::new(1, 1).batching(batching)).await;
     let group = cluster.leading(1).await;
-    cluster.bench(1, 1).close_gate();
+    cluster.controls(1, 1).close_gate();
     let first = propose(&group, add("first"));
     stats_when(&group, "the first batch in flight", |s| s.in_flight == 1).await;
     (cluster, group, first)
@@ -97,7 +97,7 @@ async fn a_full_count_flushes() {
     let four: Vec<_> = (0..4).map(|n| propose(&group, add([n]))).collect();
     let stats = stats_when(&group, "a batch cut by count", |s| s.cut_commands == 5).await;
     assert_eq!((cut(&stats, FlushReason::Idle), cut(&stats, FlushReason::Count)), (1, 1));
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     let mut entries = BTreeSet::new();
     for outcome in four {
         entries.insert(ok(outcome).await.index);
@@ -114,7 +114,7 @@ async fn full_bytes_flush() {
     let _two = [propose(&group, weight(200)), propose(&group, weight(200))];
     let stats = stats_when(&group, "a batch cut by bytes", |s| s.cut_commands > 1).await;
     assert_eq!(cut(&stats, FlushReason::Bytes), 1, "{stats:?}");
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     cluster.stop_all().await;
 }
 
@@ -127,7 +127,7 @@ async fn a_lingering_unit_flushes() {
     let stats = stats_when(&group, "a batch cut by linger", |s| s.cut_commands == 2).await;
     assert_eq!(cut(&stats, FlushReason::Linger), 1, "{stats:?}");
     assert!(stats.waited >= linger, "{:?}", stats.waited);
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     cluster.stop_all().await;
 }
 
@@ -138,7 +138,7 @@ async fn batching_can_be_off() {
     let five: Vec<_> = (0..5).map(|n| propose(&group, add([n]))).collect();
     let stats = stats_when(&group, "six batches", |s| s.cut_commands == 6).await;
     assert_eq!(cut(&stats, FlushReason::Off), 6, "{stats:?}");
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     let mut entries = BTreeSet::new();
     for outcome in five {
         entries.insert(ok(outcome).await.index);
@@ -189,7 +189,7 @@ async fn one_rejected_of_a_hundred() {
     let hundred: Vec<_> =
         (0..100_u8).map(|n| propose(&group, if n == 42 { reject() } else { add([n]) })).collect();
     stats_when(&group, "a batch of a hundred", |s| s.cut_commands == 101).await;
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     let (mut entries, mut accepted) = (BTreeSet::new(), 0);
     for outcome in hundred {
         let applied = ok(outcome).await;
@@ -337,7 +337,7 @@ async fn the_queue_is_bounded_and_the_expired_are_not_proposed() {
         let outcome = outcome.await.expect("a caller never panics");
         assert!(matches!(outcome, Err(ProposeError::Expired { .. })), "{outcome:?}");
     }
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     ok(first).await;
     group.propose(add("after")).await.expect("the queue is empty again");
     assert_eq!(stale_number(&group, total()).await, 2, "only what was acknowledged");
@@ -353,12 +353,12 @@ async fn the_queue_is_bounded_in_bytes() {
     stats_when(&group, "a queue of bytes", |s| s.pending_bytes > 900).await;
     let refused = group.propose(weight(450)).await;
     assert!(matches!(refused, Err(ProposeError::Overloaded { .. })), "{refused:?}");
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     ok(first).await;
     cluster.stop_all().await;
 }
 
-/// BP-12: a leadership that is handed over under load leaves nobody waiting for a deadline.
+/// BP-12: a leadership that is transferred under load leaves nobody waiting for a deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_transfer_resolves_everyone() {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
@@ -376,8 +376,8 @@ async fn a_forced_transfer_resolves_everyone() {
             outcomes
         });
     }
-    let heir = cluster.follower(1).await;
-    assert!(group.transfer_leader(polyraft::NodeId::new(heir)));
+    let successor = cluster.follower(1).await;
+    assert!(group.transfer_leader(polyraft::NodeId::new(successor)));
     wait_for(DEADLINE, "the old leader follows", || {
         let event = events.try_recv().ok();
         std::future::ready(event.filter(|e| matches!(e, GroupEvent::BecameFollower { .. })))
@@ -537,7 +537,7 @@ async fn many_producers_share_entries() {
     cluster.stop_all().await;
 }
 
-/// BP-21: every figure of a batcher moves for its cause.
+/// BP-21: every metric of a batcher moves for its cause.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_stat_moves() {
     let tiny = BatchingConfig { in_flight_max: 1, ..BatchingConfig::tiny() };
@@ -553,7 +553,7 @@ async fn every_stat_moves() {
     }
     let late = stats_when(&group, "expired units", |s| s.expired_units == 8).await;
     assert_eq!((late.refused_units, late.submitted_units, late.pending_units), (1, 10, 0));
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     ok(first).await;
     let idle = stats_when(&group, "nothing in flight", |s| s.in_flight == 0).await;
     assert_eq!((idle.cut_commands, idle.pending_bytes), (1, 0));
@@ -567,11 +567,11 @@ async fn a_late_outcome_is_unknown_and_may_be_real() {
         LimitsConfig { proposal_deadline: Duration::from_millis(300), ..LimitsConfig::default() };
     let mut cluster = Cluster::start(Shape::new(1, 1).limits(limits)).await;
     let group = cluster.leading(1).await;
-    cluster.bench(1, 1).close_gate();
+    cluster.controls(1, 1).close_gate();
     let late = group.propose(add("late")).await.expect_err("the gate is closed");
     assert!(matches!(late, ProposeError::TimedOut { .. }), "{late:?}");
     assert!(late.may_have_committed());
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     wait_until(DEADLINE, "all applied", || group.status().applied == group.status().last).await;
     assert_eq!(stale_number(&group, count_of("late")).await, 1);
     cluster.stop_all().await;

@@ -149,7 +149,7 @@ async fn many_groups_share_a_quarter_of_the_journal_for_their_tails() {
     cluster.stop_all().await;
 }
 
-/// Goal: logs stay within their budget while a replica is away, and it returns by a copy.
+/// Goal: logs stay within their budget while a replica is away, and it returns by a snapshot.
 /// Method: 75 MB are written beside maps of 48 MiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_was_away_for_longer_than_logs_are_kept_returns() {
@@ -259,23 +259,23 @@ async fn each_event_comes_once_per_cause() {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     let leader = cluster.leader(1).await;
     let mut events: Vec<_> = cluster.everywhere(1).iter().map(GroupHandle::subscribe).collect();
-    let heir = leader % 3 + 1;
-    assert!(cluster.group(leader, 1).transfer_leader(NodeId::new(heir)));
+    let successor = leader % 3 + 1;
+    assert!(cluster.group(leader, 1).transfer_leader(NodeId::new(successor)));
     let moved =
-        || cluster.everywhere(1).iter().all(|g| g.status().leader == Some(NodeId::new(heir)));
-    wait_until(DEADLINE, "the heir leads", moved).await;
+        || cluster.everywhere(1).iter().all(|g| g.status().leader == Some(NodeId::new(successor)));
+    wait_until(DEADLINE, "the successor leads", moved).await;
     cluster.leading(1).await.propose(add("settled")).await.expect("a healthy cluster");
-    let term = cluster.group(heir, 1).status().term;
+    let term = cluster.group(successor, 1).status().term;
     for (node, events) in (1..).zip(&mut events) {
         let seen: Vec<GroupEvent> = std::iter::from_fn(|| events.try_recv().ok()).collect();
         let became: Vec<_> = seen
             .iter()
             .filter(|e| matches!(e, GroupEvent::BecameLeader { term: t } if *t == term))
             .collect();
-        assert_eq!(became.len(), usize::from(node == heir), "node {node}: {seen:?}");
+        assert_eq!(became.len(), usize::from(node == successor), "node {node}: {seen:?}");
         let stepped = seen.iter().filter(|e| matches!(e, GroupEvent::BecameFollower { .. }));
         assert_eq!(stepped.count(), usize::from(node == leader), "node {node}: {seen:?}");
-        let announced = GroupEvent::LeaderChanged { term, leader: Some(NodeId::new(heir)) };
+        let announced = GroupEvent::LeaderChanged { term, leader: Some(NodeId::new(successor)) };
         let heard = seen.iter().filter(|e| **e == announced).count();
         assert_eq!(heard, 1, "node {node}: {seen:?}");
         for pair in seen.windows(2) {

@@ -11,7 +11,8 @@ use polyraft::{
     AppliedBatch, BatchingConfig, GroupHandle, NodeConfig, NodeId, ProposeError, ReadError, Role,
 };
 use polyraft_tests::harness::cluster::{
-    Cluster, DEADLINE, Machines, Shape, hand_over, insist, stale_number, wait_for, wait_until,
+    Cluster, DEADLINE, Machines, Shape, insist, stale_number, transfer_leadership, wait_for,
+    wait_until,
 };
 use polyraft_tests::harness::machines::{Ledger, add, count_of, number, total};
 use tokio::sync::broadcast::error::TryRecvError;
@@ -75,7 +76,7 @@ async fn floods_are_refused_by_name() {
     let mut cluster = Cluster::start(Shape::new(1, 1).batching(batching)).await;
     let group = cluster.leading(1).await.with_deadline(Duration::from_secs(2));
     let term = group.status().term;
-    cluster.bench(1, 1).close_gate();
+    cluster.controls(1, 1).close_gate();
     let (mut proposals, mut reads, mut stale) = (JoinSet::new(), JoinSet::new(), JoinSet::new());
     for _ in 0..CALLS {
         let of = |group: &GroupHandle| group.clone();
@@ -106,7 +107,7 @@ async fn floods_are_refused_by_name() {
         assert!(flood.overloaded > 0, "{flood:?}");
         println!("reads: {flood:?}");
     }
-    cluster.bench(1, 1).open_gate();
+    cluster.controls(1, 1).open_gate();
     let group = group.with_deadline(DEADLINE);
     // What is still ahead may be too much for a while; a refused proposal was not proposed.
     let until = Instant::now() + DEADLINE;
@@ -212,11 +213,11 @@ async fn dropped_calls_are_harmless() {
     for node in cluster.running() {
         let group = cluster.group(node, 1);
         for n in 0..50_u64 {
-            let patience = Duration::from_micros(n * 40);
+            let wait = Duration::from_micros(n * 40);
             let key = format!("{node}-{n}");
-            let _ = tokio::time::timeout(patience, group.propose(add(&key))).await;
-            let _ = tokio::time::timeout(patience, group.read(total())).await;
-            let _ = tokio::time::timeout(patience, group.propose_batch(vec![add(&key); 2])).await;
+            let _ = tokio::time::timeout(wait, group.propose(add(&key))).await;
+            let _ = tokio::time::timeout(wait, group.read(total())).await;
+            let _ = tokio::time::timeout(wait, group.propose_batch(vec![add(&key); 2])).await;
         }
         group.propose(add("after")).await.expect("a healthy cluster");
     }
@@ -362,21 +363,21 @@ async fn leadership_goes_to_members_only_and_from_the_leader_only() {
 async fn stuck_calls_end_with_the_node() {
     let cluster = Cluster::start(Shape::new(1, 1)).await;
     let group = cluster.leading(1).await.with_deadline(Duration::from_secs(600));
-    let bench = cluster.bench(1, 1);
-    bench.close_gate();
+    let controls = cluster.controls(1, 1);
+    controls.close_gate();
     let (mut proposals, mut reads) = (JoinSet::new(), JoinSet::new());
     for n in 0..10_u8 {
         let (a, b) = (group.clone(), group.clone());
         proposals.spawn(async move { a.propose(add(Bytes::copy_from_slice(&[n]))).await });
         reads.spawn(async move { b.read(total()).await });
     }
-    wait_until(DEADLINE, "the machine stands", || bench.applied() == 1).await;
+    wait_until(DEADLINE, "the machine stands", || controls.applied() == 1).await;
     // A node waits for a machine that is at work: it is let go once the stop has begun.
     let node = cluster.node(1).clone();
     let stopping = tokio::spawn(async move { node.stop().await });
     let is_stopped = || group.status().health == polyraft::Health::Stopped;
     wait_until(DEADLINE, "the stop has begun", is_stopped).await;
-    bench.open_gate();
+    controls.open_gate();
     tokio::time::timeout(DEADLINE, stopping).await.expect("the node stops").expect("no panic");
     let ended = async {
         while let Some(outcome) = proposals.join_next().await {
@@ -401,10 +402,10 @@ async fn a_subscriber_that_falls_behind_is_told() {
     };
     // A change of leader is two events or more at each node.
     let mut seen = Vec::new();
-    let mut handed_over = 0;
+    let mut transfers = 0;
     while seen.len() < 300 {
-        hand_over(&cluster.everywhere(1)).await;
-        handed_over += 1;
+        transfer_leadership(&cluster.everywhere(1)).await;
+        transfers += 1;
         while let Ok(event) = prompt.try_recv() {
             seen.push(event);
         }
@@ -420,7 +421,7 @@ async fn a_subscriber_that_falls_behind_is_told() {
     assert_eq!(rest[..kept], seen[missed..missed + kept], "what is kept comes in order");
     assert_eq!(prompt.try_recv(), Err(TryRecvError::Empty), "who keeps up misses nothing");
     insist(&group, add("after")).await;
-    println!("{} events of {handed_over} changes of leader, {missed} missed", seen.len());
+    println!("{} events of {transfers} changes of leader, {missed} missed", seen.len());
     cluster.stop_all().await;
 }
 

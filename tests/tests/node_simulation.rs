@@ -50,8 +50,14 @@ fn a_hundred_seeds_hold() {
     println!("{keys} keys have an order, found in {searching:?}; {:#?}", totals.0);
     let faults = Fault::ALL.iter().map(|fault| fault.as_str());
     let actors = polyraft_tests::harness::actor_kill::KINDS.iter().map(|kind| kind.as_str());
-    let outcomes =
-        ["acknowledged", "answered reads", "refused", "unknown", "answered late", "copy installed"];
+    let outcomes = [
+        "acknowledged",
+        "answered reads",
+        "refused",
+        "unknown",
+        "answered late",
+        "snapshot installed",
+    ];
     let missing: Vec<_> =
         faults.chain(actors).chain(outcomes).filter(|what| totals.of(what) == 0).collect();
     assert!(missing.is_empty(), "too quiet: {missing:?} never happened");
@@ -217,12 +223,12 @@ fn both_opinions_catch_a_wrong_history() {
 
 const FIRST: GroupId = GroupId::new(1);
 
-/// Nodes that wait for others before they found groups, on a network that loses and repeats.
+/// Nodes that wait for others before they bootstrap groups, on a network that loses and repeats.
 fn by_consent(seed: u64) -> MemoryOptions {
     let mut options = MemoryOptions::new(Threads::One, seed);
-    options.founds_by_consent = true;
+    options.bootstraps_by_consent = true;
     options.weather = NetworkWeather {
-        loses_beats: false,
+        loses_heartbeats: false,
         delay: Duration::from_millis(2),
         jitter: Duration::from_millis(20),
         loss_per_mille: 100,

@@ -1,5 +1,5 @@
 //! Goal: no operator's step loses data, and no signal misleads. Method: real nodes over QUIC and LMDB, with directories that
-//! are copied, restored and wiped; and seeds of the simulator's depth `careless`.
+//! are copied, restored and wiped.
 
 use std::fs;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ async fn an_older_copy_is_refused_however_often_it_was_started() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_of_a_node_in_its_first_life_is_refused() {
+async fn a_snapshot_of_a_node_in_its_first_incarnation_is_refused() {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     meet_all(&cluster, 3).await;
     insist(&cluster.group(3, 1), add("early")).await;
@@ -168,7 +168,7 @@ async fn grow_and_wipe_the_first(cluster: &Cluster) -> Vec<Node> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_blank_node_that_has_founded_beside_its_cluster_stops_serving() {
+async fn a_blank_node_that_has_bootstrapped_beside_its_cluster_stops_serving() {
     let cluster = Cluster::prepare(Shape::new(3, 1), ledgers()).await;
     for other in grow_and_wipe_the_first(&cluster).await {
         other.stop().await;
@@ -321,7 +321,7 @@ async fn a_node_that_holds_no_group_serves_those_of_others() {
     }
 }
 
-/// Goal: new members do not fence a founder that has missed their addition. Method: nodes in memory, and two callers.
+/// Goal: new members do not fence a first member that has missed their addition. Method: nodes in memory, and two callers.
 #[test]
 fn callers_that_know_nothing_of_a_node_count_only_while_it_reaches_its_own_peers() {
     simulate(async {

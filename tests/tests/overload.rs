@@ -3,7 +3,7 @@
 //! Method: three whole nodes in virtual time, whose machines take 20 ms for an entry of up to a hundred
 //! commands. Units of twenty commands arrive at a fixed rate, each with a deadline of 2 s, whatever
 //! becomes of the earlier ones. The queue has room for 13 s of them. Apart from that, urgent proposals have bulk work
-//! beside them (BP-8), entries follow the rate (BP-6), and a leader whose hand-over hangs refuses what it is sent, until
+//! beside them (BP-8), entries follow the rate (BP-6), and a leader whose transfer hangs refuses what it is sent, until
 //! it gives up.
 
 use std::time::Duration;
@@ -212,14 +212,14 @@ fn entries_grow_within_a_second_and_shrink_within_two() {
 /// What a leader refuses goes back in line: not round and round without a pause, in which virtual time
 /// would stand still and this test never end; and not with a deadline that begins anew.
 #[test]
-fn a_hand_over_that_hangs_costs_neither_a_core_nor_a_deadline() {
+fn a_transfer_that_hangs_costs_neither_a_core_nor_a_deadline() {
     simulate(async {
         let cluster = MemoryCluster::start(3, MemoryOptions::new(Threads::One, 7));
         cluster.create_group(GROUP).await;
         let leader = cluster.leader(GROUP, Duration::from_secs(60)).await;
-        let (node, heir) = (cluster.node(leader), leader % 3 + 1);
-        cluster.isolate(heir, true);
-        assert!(node.group(GROUP).transfer_leader(NodeId::new(heir)));
+        let (node, successor) = (cluster.node(leader), leader % 3 + 1);
+        cluster.isolate(successor, true);
+        assert!(node.group(GROUP).transfer_leader(NodeId::new(successor)));
         let short = Duration::from_millis(100);
         let patient = node.propose(GROUP, command(1), Duration::from_secs(30));
         let hasty = async {
@@ -227,7 +227,7 @@ fn a_hand_over_that_hangs_costs_neither_a_core_nor_a_deadline() {
             (node.propose(GROUP, command(2), short).await, began.elapsed())
         };
         let (patient, (hasty, took)) = tokio::join!(patient, hasty);
-        assert!(patient.is_ok(), "the hand-over is given up: {patient:?}");
+        assert!(patient.is_ok(), "the transfer is given up: {patient:?}");
         assert!(hasty.is_err() && took < 2 * short, "{hasty:?} after {took:?}");
         cluster.stop().await;
     });

@@ -166,7 +166,7 @@ async fn own_storage_has_one_user_and_misses_and_repeats_nothing() {
         let parts = cluster.node(1).parts();
         assert!(kill(parts, kind, KillMode::Panic).is_some(), "it runs");
         let is_back = || directory.lives.load(SeqCst) > lives && is_whole(parts);
-        wait_until(DEADLINE, "a next life", is_back).await;
+        wait_until(DEADLINE, "a next incarnation", is_back).await;
     }
     stop.store(true, SeqCst);
     let acknowledged: Vec<u64> = callers.join_all().await.into_iter().flatten().collect();

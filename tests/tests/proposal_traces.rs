@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use polyraft::{GroupHandle, Node, NodeId, ProposalTrace, Stage, TraceContext, TraceSink};
 use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, wait_for};
-use polyraft_tests::harness::machines::{Bench, Ledger, add};
+use polyraft_tests::harness::machines::{Controls, Ledger, add};
 
 /// Keeps what one node tells.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ async fn start(cluster: &Cluster) -> Vec<(Node, Arc<Told>)> {
         let told = Arc::<Told>::default();
         let config = cluster.config(number).with_trace_sink(told.clone());
         let ledger = |_: &_| -> Box<dyn polyraft::StateMachine> {
-            Box::new(Ledger::new(Arc::<Bench>::default()))
+            Box::new(Ledger::new(Arc::<Controls>::default()))
         };
         nodes.push((Node::start(config, ledger).await.expect("it starts"), told));
     }

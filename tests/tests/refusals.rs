@@ -150,7 +150,7 @@ fn records_of_3(cluster: &Cluster) -> [PathBuf; 2] {
     [1, 2].map(|node| cluster.data_dir(node).join("peers/3"))
 }
 
-/// Starts node 3 on the data it has, and lets it serve; both peers have seen this life when it stops.
+/// Starts node 3 on the data it has, and lets it serve; both peers have seen this incarnation when it stops.
 async fn live_once(cluster: &mut Cluster, number: u64) {
     cluster.start_node(3).await;
     cluster.leader(1).await;
@@ -177,10 +177,10 @@ async fn a_node_that_lost_its_data_is_refused_until_it_is_allowed() {
 
     std::fs::rename(&dir, &own).expect("the node has stopped");
     is_refused(&cluster, &["replaced_data"], 3).await;
-    // The wiped directory is in its second life now, and no less foreign.
+    // The wiped directory is in its second incarnation now, and no less foreign.
     is_refused(&cluster, &["replaced_data"], 4).await;
     std::fs::remove_dir_all(&dir).expect("the node has stopped");
-    // In the life that its peers saw last, but not that process.
+    // In the incarnation that its peers saw last, but not that process.
     std::fs::rename(&older, &dir).expect("nothing of it runs");
     cluster.start_node(3).await;
     wait_until(DEADLINE, "a fence", || cluster.node(3).fenced().is_some()).await;

@@ -13,12 +13,12 @@
 //! | `/batching`, `POST /batching` | read, operate | when batches are cut, as in `[batching]`; 400 and everything that is wrong with what was sent |
 //! | `/cluster`, `POST /cluster/changes`, `POST /cluster/removals` | read, operate, destroy | nodes and keyspaces of the running cluster: see `cluster_routes` |
 //! | `/cluster/check?without=3,4` | read | 200 if these nodes may be stopped now, 503 and the groups at risk if not: see `cluster_check` |
-//! | `POST /cluster/found?without=3,4` | destroy | 200 once the node founds its first groups without these nodes, 409 and why if it cannot |
+//! | `POST /cluster/found?without=3,4` | destroy | 200 once the node bootstraps its first groups without these nodes, 409 and why if it cannot |
 //! | `/chaos/…` | destroy | fault injection, if it is enabled: see [`crate::admin::chaos_routes`] |
 //!
-//! Roles, their tokens and the audit log are told by [`crate::access`].
+//! Roles, their tokens and the audit log are described in [`crate::access`].
 //!
-//! Promise: nothing that only looks waits for a group, a disk or a peer (RT-7, OB-2), except below `/cluster`, which
+//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, which
 //! asks the other nodes for some seconds at most.
 
 pub mod chaos_routes;
@@ -55,6 +55,7 @@ use crate::admin::group_ranking::{RankedGroup, Ranking};
 use crate::admin::group_rates::GroupRates;
 use crate::admin::status_report::StatusReport;
 use crate::admin::summary::SummarySource;
+use crate::kinds::Kinds;
 use crate::listener::Listener;
 use crate::process::descriptors;
 
@@ -86,16 +87,28 @@ impl Admin {
         listener: TcpListener,
         stopped: impl Future<Output = ()> + Send + 'static,
     ) -> std::io::Result<()> {
+        self.serve_kinds(Kinds::default(), listener, stopped).await;
+        Ok(())
+    }
+
+    /// As [`Self::serve`], for a node with groups of these kinds.
+    #[doc(hidden)]
+    pub async fn serve_kinds(
+        self,
+        kinds: Kinds,
+        listener: TcpListener,
+        stopped: impl Future<Output = ()> + Send + 'static,
+    ) {
         let rates = GroupRates::default();
         let watch = rates.clone().watch(self.node.clone());
         let listener = Listener::new(listener, "admin", descriptors::for_admin());
         tokio::select! {
-            () = listener.serve(self.routes(rates), stopped) => Ok(()),
+            () = listener.serve(self.routes(rates, kinds), stopped) => {}
             never = watch => match never {},
         }
     }
 
-    fn routes(self, rates: GroupRates) -> Router {
+    fn routes(self, rates: GroupRates, kinds: Kinds) -> Router {
         let access = self.access.clone();
         let open = Router::new().route("/livez", get(livez)).route("/readyz", get(readyz));
         let read = Router::new()
@@ -108,7 +121,7 @@ impl Admin {
             .route("/certificates/reload", post(reload_certificates))
             .route("/batching", post(set_batching));
         let found = Router::new().route("/cluster/found", post(found_without));
-        let cluster = cluster_routes::routes(self.node.clone(), &access);
+        let cluster = cluster_routes::routes(self.node.clone(), kinds, &access);
         let destroy = self.node.chaos().map(|c| chaos_routes::routes(c.clone(), &access));
         let routes = open
             .merge(page::open_routes())
@@ -127,7 +140,7 @@ async fn livez(State(admin): State<Admin>) -> (StatusCode, String) {
     liveness(admin.node.silent_for())
 }
 
-/// Whether a node lives whose slowest thread last answered so long ago. What a restart does not heal,
+/// Whether a node is live, given how long its slowest thread has been silent. What a restart does not heal,
 /// such as a lost quorum or a slow disk, is no part of it.
 fn liveness(silent_for: Duration) -> (StatusCode, String) {
     if silent_for < SILENCE_MAX {
@@ -193,7 +206,7 @@ async fn found_without(
         return (StatusCode::BAD_REQUEST, rule);
     };
     match admin.node.found_without(nodes.into_iter().map(NodeId::new)) {
-        Ok(()) => (StatusCode::OK, format!("groups are founded without {without}\n")),
+        Ok(()) => (StatusCode::OK, format!("groups are bootstrapped without {without}\n")),
         Err(error) => (StatusCode::CONFLICT, format!("{error}\n")),
     }
 }

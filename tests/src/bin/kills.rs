@@ -233,7 +233,7 @@ async fn kill_once(cluster: &Cluster, load: &Load, kind: ActorKind, at: u64) -> 
     .await;
     let (gone, began) = (gone.expect("it was just killed"), Instant::now());
     wait_until(DEADLINE, "the actor's end", gone).await;
-    wait_until(DEADLINE, "its next life", || is_whole(parts)).await;
+    wait_until(DEADLINE, "its next incarnation", || is_whole(parts)).await;
     let whole = load.now_us();
     wait_until(DEADLINE, "progress", || load.all_served(whole)).await;
     began.elapsed()

@@ -49,13 +49,13 @@ pub fn is_whole(parts: &NodeParts) -> bool {
         cells.iter().all(|(_, cell)| cell.addrs().is_some_and(|addrs| addrs.are_all_alive()));
     let actors = parts.actors().is_some_and(|actors| actors.are_all_alive());
     let links = parts.directory.links().iter().all(|(_, link)| link.connected());
-    let copier = parts.directory.snapshot_transfer().is_some_and(|copier| copier.connected());
+    let transfer = parts.directory.snapshot_transfer().is_some_and(|transfer| transfer.connected());
     let reconciler = parts.directory.reconciler().is_some_and(|reconciler| reconciler.connected());
     let watchdog = parts.watchdog().is_some_and(|(watchdog, _)| watchdog.connected());
     groups
         && actors
         && links
-        && copier
+        && transfer
         && reconciler
         && watchdog
         && parts.supervisor().is_some_and(|s| s.connected())

@@ -1,7 +1,7 @@
 //! Cluster: real nodes in this process, over loopback QUIC with mTLS and LMDB in a directory of its own.
 //!
 //! ```text
-//! Shape ─start→ Cluster ─→ node(i) ─→ group handles, each over a Ledger with its own Bench
+//! Shape ─start→ Cluster ─→ node(i) ─→ group handles, each over a Ledger with its own Controls
 //!                  ├─ stop, kill, restart a node; slow down its disk
 //!                  └─ cut a link, or lose some of what it carries (shapes with proxies)
 //! ```
@@ -29,7 +29,7 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::harness::machines::{self, Bench, Ledger};
+use crate::harness::machines::{self, Controls, Ledger};
 use crate::harness::proxy::{Cut, LinkProxy};
 use crate::harness::store_faults::StoreFaults;
 
@@ -156,7 +156,7 @@ pub struct Cluster {
     addresses: BTreeMap<u64, SocketAddr>,
     proxies: BTreeMap<(u64, u64), LinkProxy>,
     cuts: BTreeMap<(u64, u64), Arc<Cut>>,
-    benches: BTreeMap<(u64, u64), Arc<Bench>>,
+    controls: BTreeMap<(u64, u64), Arc<Controls>>,
     disks: BTreeMap<u64, Arc<StoreFaults>>,
     machines: Machines,
     nodes: BTreeMap<u64, Node>,
@@ -167,14 +167,16 @@ impl Cluster {
     /// everyone knows.
     pub async fn start(shape: Shape) -> Self {
         let pairs = (1..=shape.nodes).flat_map(|n| (1..=shape.groups).map(move |g| (n, g)));
-        let benches: BTreeMap<_, _> = pairs.map(|at| (at, Arc::new(Bench::default()))).collect();
-        let of_groups = benches.clone();
+        let controls: BTreeMap<_, _> =
+            pairs.map(|at| (at, Arc::new(Controls::default()))).collect();
+        let of_groups = controls.clone();
         let machines: Machines = Arc::new(move |node: NodeId, spec: &GroupSpec| {
-            let bench = of_groups.get(&(node.get(), spec.id().get())).cloned().unwrap_or_default();
-            Box::new(Ledger::new(bench))
+            let controls =
+                of_groups.get(&(node.get(), spec.id().get())).cloned().unwrap_or_default();
+            Box::new(Ledger::new(controls))
         });
         let mut cluster = Self::prepare(shape, machines).await;
-        cluster.benches = benches;
+        cluster.controls = controls;
         cluster.start_all().await;
         cluster
     }
@@ -198,7 +200,7 @@ impl Cluster {
             addresses,
             proxies: BTreeMap::new(),
             cuts: BTreeMap::new(),
-            benches: BTreeMap::new(),
+            controls: BTreeMap::new(),
             disks,
             machines,
             nodes: BTreeMap::new(),
@@ -331,8 +333,8 @@ impl Cluster {
     }
 
     /// What disturbs a group's machine on a node.
-    pub fn bench(&self, node: u64, group: u64) -> Arc<Bench> {
-        self.benches[&(node, group)].clone()
+    pub fn controls(&self, node: u64, group: u64) -> Arc<Controls> {
+        self.controls[&(node, group)].clone()
     }
 
     /// Waits until a group has one leader on a running node, and every running node knows it.
@@ -378,7 +380,7 @@ impl Cluster {
         self.nodes.remove(&node).expect("it runs").stop().await;
     }
 
-    /// Ends a node without a stop: nothing is handed over, nothing that is buffered is written. Its threads
+    /// Ends a node without a stop: no leadership is transferred, nothing that is buffered is written. Its threads
     /// end a moment later.
     pub fn kill(&mut self, node: u64) {
         drop(self.nodes.remove(&node).expect("it runs"));
@@ -498,14 +500,14 @@ pub async fn write(group: &GroupHandle, callers: u64, commands: u64, bytes: usiz
 
 /// Hands leadership from the leader to the next of three nodes, waits until all replicas know, and
 /// returns the new leader. `replicas` are in the order of their nodes.
-pub async fn hand_over(replicas: &[GroupHandle]) -> NodeId {
+pub async fn transfer_leadership(replicas: &[GroupHandle]) -> NodeId {
     let leader = replicas[0].status().leader.expect("every node knows the leader").get();
-    let heir = NodeId::new(leader % 3 + 1);
-    let sent = replicas[leader as usize - 1].transfer_leader(heir);
+    let successor = NodeId::new(leader % 3 + 1);
+    let sent = replicas[leader as usize - 1].transfer_leader(successor);
     assert!(sent, "an idle mailbox has room");
-    let moved = || replicas.iter().all(|replica| replica.status().leader == Some(heir));
-    wait_until(DEADLINE, "the heir leads", moved).await;
-    heir
+    let moved = || replicas.iter().all(|replica| replica.status().leader == Some(successor));
+    wait_until(DEADLINE, "the successor leads", moved).await;
+    successor
 }
 
 /// Waits until a group that was damaged on a node has another replica there.

@@ -78,24 +78,30 @@ impl Gate {
         wakers.iter().for_each(Waker::wake_by_ref);
     }
 
-    /// Puts the gate around a life.
-    pub fn guard(self: &Arc<Self>, kind: ActorKind, life: ActorFuture) -> ActorFuture {
-        Box::pin(Gated { gate: self.clone(), kind, id: None, late: None, life: Some(life) })
+    /// Puts the gate around an incarnation.
+    pub fn guard(self: &Arc<Self>, kind: ActorKind, incarnation: ActorFuture) -> ActorFuture {
+        Box::pin(Gated {
+            gate: self.clone(),
+            kind,
+            id: None,
+            late: None,
+            incarnation: Some(incarnation),
+        })
     }
 }
 
-/// A life behind the gate.
+/// An incarnation behind the gate.
 struct Gated {
     gate: Arc<Gate>,
     kind: ActorKind,
     id: Option<u64>,
     /// Runs from being woken to being let through.
     late: Option<Pin<Box<Sleep>>>,
-    life: Option<ActorFuture>,
+    incarnation: Option<ActorFuture>,
 }
 
 impl Gated {
-    /// Whether the life may run now; if not, the gate or a timer wakes it.
+    /// Whether the incarnation may run now; if not, the gate or a timer wakes it.
     fn admit(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.gate.lock();
         if self.id.is_none() {
@@ -125,18 +131,18 @@ impl Future for Gated {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         if self.gate.crashed.load(SeqCst) {
-            self.life = None;
+            self.incarnation = None;
             return Poll::Ready(());
         }
         ready!(self.admit(cx));
-        let Some(life) = &mut self.life else { return Poll::Ready(()) };
-        life.as_mut().poll(cx)
+        let Some(incarnation) = &mut self.incarnation else { return Poll::Ready(()) };
+        incarnation.as_mut().poll(cx)
     }
 }
 
 impl Drop for Gated {
     fn drop(&mut self) {
-        self.life = None;
+        self.incarnation = None;
         if let Some(id) = self.id {
             self.gate.lock().wakers.remove(&id);
         }
@@ -171,7 +177,7 @@ impl Spawner for GatedSpawner {
 
     fn wrap(&self) -> Option<Arc<WrapActor>> {
         let gate = self.gate.clone();
-        Some(Arc::new(move |kind, life| gate.guard(kind, life)))
+        Some(Arc::new(move |kind, incarnation| gate.guard(kind, incarnation)))
     }
 
     /// Nothing: the arbiter belongs to whoever runs the system.
@@ -200,13 +206,13 @@ impl Workers for GatedWorkers {
     fn run(&self, job: Job) {
         let (gate, takes) = (self.gate.clone(), self.takes);
         self.arbiter.spawn_fn(move || {
-            let life: ActorFuture = Box::pin(async move {
+            let incarnation: ActorFuture = Box::pin(async move {
                 if !takes.is_zero() {
                     tokio::time::sleep(takes).await;
                 }
                 job();
             });
-            actix::spawn(gate.guard(ActorKind::Applier, life));
+            actix::spawn(gate.guard(ActorKind::Applier, incarnation));
         });
     }
 

@@ -40,8 +40,8 @@ pub struct NetworkWeather {
     pub repeat_per_mille: u32,
     /// Whether requests are repeated as well, which the port forbids.
     pub repeats_requests: bool,
-    /// Whether no node hears the beats of others.
-    pub loses_beats: bool,
+    /// Whether no node hears the heartbeats of others.
+    pub loses_heartbeats: bool,
 }
 
 /// Frames that a delayed lane takes beyond those under way, before it is full.
@@ -171,7 +171,7 @@ impl<T: Transport> Transport for LossyTransport<T> {
     fn try_send(&self, peer: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         (self.observe)(peer, lane, &frame);
         let weather = *lock(&self.weather);
-        let is_lost = weather.loses_beats && heartbeat_wire::is_heartbeat_frame(&frame);
+        let is_lost = weather.loses_heartbeats && heartbeat_wire::is_heartbeat_frame(&frame);
         if is_lost || self.happens(weather.loss_per_mille) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Ledger: a state machine whose state proves what was applied, and a bench to disturb it.
+//! Ledger: a state machine whose state proves what was applied, and controls to disturb it.
 //!
 //! ```text
 //! add KEY      counts KEY; the count is 1 exactly if KEY was applied exactly once
@@ -93,7 +93,7 @@ enum Gate {
 
 /// Disturbs the machines of one group on one node. Nothing is disturbed at first.
 #[derive(Debug, Default)]
-pub struct Bench {
+pub struct Controls {
     gate: Mutex<Gate>,
     changed: Condvar,
     pause_us: AtomicU64,
@@ -104,7 +104,7 @@ pub struct Bench {
     random: AtomicU64,
 }
 
-impl Bench {
+impl Controls {
     /// Holds every command until the gate is opened.
     pub fn close_gate(&self) {
         *self.gate() = Gate::ClosedAfter(0);
@@ -189,13 +189,13 @@ impl Bench {
 
 /// The machine.
 pub struct Ledger {
-    bench: Arc<Bench>,
+    controls: Arc<Controls>,
 }
 
 impl Ledger {
-    /// A machine that `bench` disturbs.
-    pub fn new(bench: Arc<Bench>) -> Self {
-        Self { bench }
+    /// A machine that `controls` disturbs.
+    pub fn new(controls: Arc<Controls>) -> Self {
+        Self { controls }
     }
 }
 
@@ -206,7 +206,7 @@ impl StateMachine for Ledger {
         context: &ApplyContext,
         command: &[u8],
     ) -> Result<Response, ApplyError> {
-        self.bench.pass(context)?;
+        self.controls.pass(context)?;
         let Some((op, key)) = command.split_first() else { return Err(broken("an empty command")) };
         check_order(state, context)?;
         let counter = [&[COUNTER], key].concat();

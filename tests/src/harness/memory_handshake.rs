@@ -9,7 +9,7 @@ use polyraft_core::ports::{Caller, TransportEvents};
 
 use crate::harness::memory_records::Records;
 
-/// One life of a node, as others meet it.
+/// One incarnation of a node, as others meet it.
 #[derive(Clone)]
 pub(crate) struct Endpoint {
     pub parts: Arc<NodeParts>,
@@ -23,8 +23,8 @@ impl Endpoint {
     /// Whether it stores any, or may create some. A node without groups holds nobody to their data.
     pub fn has_groups(&self) -> bool {
         let is_stored = || self.parts.directory.groups().iter().any(|(_, cell)| cell.is_stored());
-        let has_founded = self.records.lock().has_founded;
-        self.hello.has_groups || has_founded || is_stored()
+        let has_bootstrapped = self.records.lock().has_bootstrapped;
+        self.hello.has_groups || has_bootstrapped || is_stored()
     }
 
     fn seen(&self, peer: NodeId) -> Option<Seen> {

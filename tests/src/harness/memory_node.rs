@@ -93,7 +93,7 @@ pub struct MemoryOptions {
     pub refuses_foreign_data: bool,
     /// Whether a node without groups waits for the others before it creates some, as production does.
     /// Otherwise groups are there as soon as they are asked for.
-    pub founds_by_consent: bool,
+    pub bootstraps_by_consent: bool,
 }
 
 /// What a node's configuration file lists.
@@ -139,7 +139,7 @@ impl MemoryOptions {
             journal: JournalOptions::default(),
             stores: Arc::new(|_| Arc::new(())),
             refuses_foreign_data: true,
-            founds_by_consent: false,
+            bootstraps_by_consent: false,
         }
     }
 }
@@ -229,8 +229,8 @@ pub struct MemoryCluster {
     /// For nodes that start from now on.
     pub options: MemoryOptions,
     ids: Vec<NodeId>,
-    /// Lives of nodes so far.
-    lives: u64,
+    /// Starts of nodes so far.
+    starts: u64,
 }
 
 impl MemoryCluster {
@@ -238,7 +238,7 @@ impl MemoryCluster {
     pub fn start(nodes: u64, options: MemoryOptions) -> Self {
         let network = MemoryNetwork::new();
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId::new).collect();
-        let mut cluster = Self { network, nodes: Vec::new(), options, ids, lives: 0 };
+        let mut cluster = Self { network, nodes: Vec::new(), options, ids, starts: 0 };
         for id in cluster.ids.clone() {
             cluster.start_unmet(
                 id,
@@ -339,7 +339,7 @@ impl MemoryCluster {
         }
     }
 
-    /// Whether every other node runs and has met `node` in its present life. Who has not cannot tell an
+    /// Whether every other node runs and has met `node` in its present incarnation. Who has not cannot tell an
     /// older copy of its data from them.
     pub fn has_met_all(&self, node: &MemoryNode) -> bool {
         let others = || self.nodes.iter().filter(|other| other.id != node.id);
@@ -378,9 +378,9 @@ impl MemoryCluster {
 
     /// Starts a node without a handshake: the caller brings its links up.
     pub(crate) fn start_unmet(&mut self, id: NodeId, remains: NodeRemains, file: &NodeFile) {
-        self.lives += 1;
-        // Every life of every node draws numbers of its own.
-        let entropy = SeededEntropy::new(self.options.seed ^ (self.lives << 32));
+        self.starts += 1;
+        // Every incarnation of every node draws numbers of its own.
+        let entropy = SeededEntropy::new(self.options.seed ^ (self.starts << 32));
         let node =
             MemoryNode::start(file.config(id), &self.network, &self.options, remains, entropy);
         self.nodes.push(node);
@@ -618,7 +618,7 @@ fn note_start(
     let mark = DataMark { data: remains.data, incarnation: remains.starts, boot };
     let mut kept = remains.records.lock();
     kept.newcomers.clear();
-    kept.has_founded = false;
+    kept.has_bootstrapped = false;
     kept.starts.add(mark.incarnation, Start { boot, sequence: storage.journal.stats().sequence });
     let has_groups = !storage.journal.groups().is_empty();
     Hello { mark, has_groups, starts: kept.starts.clone(), seen: None }
@@ -642,7 +642,7 @@ fn disk_ports(
     options: &MemoryOptions,
 ) -> DiskPorts {
     let NodeRemains { disks, store_faults, records, .. } = remains.clone();
-    let Kept { map, fences, founding, .. } = records.lock().clone();
+    let Kept { map, fences, bootstrap, .. } = records.lock().clone();
     let (journal, hooks) = (options.journal.clone(), (options.stores)(storage.identity.node));
     DiskPorts {
         identity: storage.identity,
@@ -655,6 +655,6 @@ fn disk_ports(
         register: records.clone(),
         cluster: ClusterMemory::new(records.clone(), map),
         fencing: Fencing::new(records.clone(), fences),
-        bootstrap: options.founds_by_consent.then_some((records, founding)),
+        bootstrap: options.bootstraps_by_consent.then_some((records, bootstrap)),
     }
 }

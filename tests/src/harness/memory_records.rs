@@ -1,4 +1,4 @@
-//! What a node remembers beside its log and state, in memory: its founding, its peers, the cluster's nodes, its fences.
+//! What a node remembers beside its log and state, in memory: its bootstrap, its peers, the cluster's nodes, its fences.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ pub(crate) struct Records(Mutex<Kept>);
 /// What they say.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Kept {
-    pub founding: BootstrapRecord,
+    pub bootstrap: BootstrapRecord,
     pub map: ClusterMap,
     pub fences: Fences,
     pub starts: Starts,
@@ -27,8 +27,8 @@ pub(crate) struct Kept {
     pub known: BTreeMap<NodeId, Seen>,
     /// Peers that were refused with an empty directory.
     pub newcomers: BTreeMap<NodeId, Replacement>,
-    /// Whether the node has founded or joined a cluster since it started.
-    pub has_founded: bool,
+    /// Whether the node has bootstrapped or joined a cluster since it started.
+    pub has_bootstrapped: bool,
 }
 
 impl Kept {
@@ -98,12 +98,12 @@ impl ClusterMapStore for Records {
 
 impl BootstrapStore for Records {
     fn save(&self, record: &BootstrapRecord) -> io::Result<()> {
-        self.lock().founding = record.clone();
+        self.lock().bootstrap = record.clone();
         Ok(())
     }
 
     fn found(&self, record: &BootstrapRecord) -> io::Result<()> {
-        self.lock().has_founded = true;
+        self.lock().has_bootstrapped = true;
         record.agreement.founders.iter().for_each(|(node, data)| self.lock().hold(*node, *data));
         BootstrapStore::save(self, record)
     }

@@ -31,7 +31,7 @@ pub enum Step {
     OpenLog,
     /// The log writer commits.
     Commit,
-    /// The log writer reads a group's log for its next life.
+    /// The log writer reads a group's log for its next incarnation.
     Restore,
     /// The log writer collects garbage.
     Collect,

@@ -19,7 +19,7 @@ use super::meters::{HEARTBEAT_INTERVAL, Meters};
 use super::probe::MemoryWatch;
 use super::report::{Micros, Report, micros, ms, quantile, record};
 use crate::harness::cluster::{Cluster, Machines, Shape};
-use crate::harness::machines::{Bench, Ledger, add};
+use crate::harness::machines::{Controls, Ledger, add};
 
 /// AP-2: records per second that arrive.
 const ARRIVAL_RATE: u64 = 10_000;
@@ -43,7 +43,7 @@ const WAKE_MAX: Duration = Duration::from_millis(1);
 pub async fn ap_2(plan: Plan) -> Report {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     for node in cluster.running() {
-        cluster.bench(node, 1).pause_each(APPLY_EACH);
+        cluster.controls(node, 1).pause_each(APPLY_EACH);
     }
     let group = cluster.leading(1).await.with_deadline(Duration::from_secs(5));
     let terms = Terms::watch(&cluster, [1]);
@@ -53,7 +53,7 @@ pub async fn ap_2(plan: Plan) -> Report {
     let tally = load.offer(&[group], plan.time).await;
     let (intervals, memory) = (Meters::get().take(HEARTBEAT_INTERVAL), memory.stop());
     for node in cluster.running() {
-        cluster.bench(node, 1).pause_each(Duration::ZERO);
+        cluster.controls(node, 1).pause_each(Duration::ZERO);
     }
     let mut report = Report::new(
         "3 nodes, 1 group, 10,000 records/s of 1 KiB, each taking 10 ms to apply on every node",
@@ -84,7 +84,7 @@ pub async fn ap_10(plan: Plan) -> Report {
     for _ in 0..TURNS {
         for (takes, latencies) in [Duration::ZERO, BATCH_TAKES].into_iter().zip(&mut latencies) {
             for node in cluster.running() {
-                cluster.bench(node, 1).pause_each_entry(takes);
+                cluster.controls(node, 1).pause_each_entry(takes);
             }
             let of_slow = OpenLoad { rate: 500, batch: 1, record_bytes: 64 };
             let of_others = OpenLoad { rate: 1_000, batch: 1, record_bytes: 64 };
@@ -96,7 +96,7 @@ pub async fn ap_10(plan: Plan) -> Report {
         }
     }
     for node in cluster.running() {
-        cluster.bench(node, 1).pause_each_entry(Duration::ZERO);
+        cluster.controls(node, 1).pause_each_entry(Duration::ZERO);
     }
     cluster.stop_all().await;
     let mut report = Report::new(format!(
@@ -153,7 +153,7 @@ pub async fn ap_11(plan: Plan) -> Report {
     let of_nodes = stamps.clone();
     let machines: Machines = Arc::new(move |node: NodeId, _: &GroupSpec| {
         let stamps = of_nodes[node.get() as usize - 1].clone();
-        Box::new(Stamped { ledger: Ledger::new(Arc::new(Bench::default())), stamps })
+        Box::new(Stamped { ledger: Ledger::new(Arc::new(Controls::default())), stamps })
     });
     let mut cluster = Cluster::prepare(Shape::new(3, 1), machines).await;
     cluster.start_all().await;

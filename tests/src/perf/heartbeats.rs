@@ -86,14 +86,14 @@ pub async fn tk_3(plan: Plan) -> Report {
     };
     let cluster = Cluster::start(Shape::new(3, 1).batching(batching)).await;
     for node in cluster.running() {
-        cluster.bench(node, 1).pause_each_entry(APPLY_TAKES);
+        cluster.controls(node, 1).pause_each_entry(APPLY_TAKES);
     }
     let condition = "3 nodes, 1 group, 10,000 records/s of 64 bytes in calls of 100; each apply batch \
                      sleeps 500 ms on every node; HB 150 ms, EL 3 s";
     let mut report = Report::new(condition);
     under_load(cluster, plan, &mut report, |cluster| {
         for node in cluster.running() {
-            cluster.bench(node, 1).pause_each_entry(Duration::ZERO);
+            cluster.controls(node, 1).pause_each_entry(Duration::ZERO);
         }
     })
     .await;

@@ -14,7 +14,7 @@ use super::meters::{HEARTBEAT_INTERVAL, Meters};
 use super::report::{Report, mib, micros, ms, quantile};
 use super::rogue::Rogue;
 use crate::harness::cluster::{Cluster, Machines, Shape};
-use crate::harness::machines::{Bench, Ledger, weight};
+use crate::harness::machines::{Controls, Ledger, weight};
 use crate::harness::proxy::{Cut, LinkProxy};
 
 /// TR-3: datagrams lost of each thousand.
@@ -44,7 +44,7 @@ pub async fn tr_3(plan: Plan) -> Report {
 }
 
 async fn bare_link(plan: Plan, bulk: Lane, report: &mut Report) {
-    let machines: Machines = Arc::new(|_, _| Box::new(Ledger::new(Arc::new(Bench::default()))));
+    let machines: Machines = Arc::new(|_, _| Box::new(Ledger::new(Arc::new(Controls::default()))));
     // Certificates and addresses; its nodes are not started.
     let cluster = Cluster::prepare(Shape::new(2, 1), machines).await;
     let sender = Rogue::start(1, &cluster);

@@ -25,7 +25,7 @@ use super::probe::{MemoryWatch, anonymous_bytes};
 use super::report::{Report, mib, ms};
 use super::rogue::Rogue;
 use crate::harness::cluster::{Cluster, DEADLINE, Machines, Shape, insist, wait_for};
-use crate::harness::machines::{Bench, Ledger, add, total, weight};
+use crate::harness::machines::{Controls, Ledger, add, total, weight};
 
 /// RT-2: most memory that any flood may leave taken, of three nodes and the flooders together. The
 /// largest queue is a batcher's: 64 MiB of commands or 65,536 of them, with who waits for each.
@@ -62,8 +62,8 @@ fn refused<T>(outcome: &Result<T, ProposeError>) -> bool {
 
 /// RT-2: each mailbox that a caller or a peer can reach, flooded in turn while the machine stands.
 pub async fn rt_2(plan: Plan) -> Report {
-    let bench = std::sync::Arc::new(Bench::default());
-    let of_machines = bench.clone();
+    let controls = std::sync::Arc::new(Controls::default());
+    let of_machines = controls.clone();
     let machines: Machines =
         std::sync::Arc::new(move |_, _| Box::new(Ledger::new(of_machines.clone())));
     let mut cluster = Cluster::prepare(Shape::new(3, 1), machines).await;
@@ -73,7 +73,7 @@ pub async fn rt_2(plan: Plan) -> Report {
     insist(&group, add("before")).await;
     let rogue = Rogue::start(3, &cluster);
     rogue.connect(leader, cluster.address(leader)).await;
-    bench.close_gate();
+    controls.close_gate();
     let mut report = Report::new(format!(
         "2 of 3 nodes, 1 group whose machine stands; {FLOODERS} callers that give up after 10 ms and \
          call again; the third node is a rogue that fills its lanes; {:?} each",
@@ -86,7 +86,7 @@ pub async fn rt_2(plan: Plan) -> Report {
         let (calls, refusals) = flood(&group, call, plan.time).await;
         let name = format!("{name}: {calls} calls, {refusals} refused");
         judge(&mut report, name, watch.stop().peak(), before);
-        serve(&mut report, &group, &bench).await;
+        serve(&mut report, &group, &controls).await;
     }
     for (name, of, body) in of_peers(&group) {
         let watch = MemoryWatch::start();
@@ -94,22 +94,22 @@ pub async fn rt_2(plan: Plan) -> Report {
         let name = format!("peer's {name}: {sent} messages");
         judge(&mut report, name, watch.stop().peak(), before);
         report.check("  the flood is there", sent, "more than any mailbox holds", sent > 16_384);
-        serve(&mut report, &group, &bench).await;
+        serve(&mut report, &group, &controls).await;
     }
     drop(rogue);
-    bench.open_gate(); // A node that stops waits for a machine that is at work.
+    controls.open_gate(); // A node that stops waits for a machine that is at work.
     cluster.stop_all().await;
     report
 }
 
 /// The machine moves again: what waited is served, and so is the next proposal. Then it stands.
-async fn serve(report: &mut Report, group: &GroupHandle, bench: &Bench) {
-    bench.open_gate();
+async fn serve(report: &mut Report, group: &GroupHandle, controls: &Controls) {
+    controls.open_gate();
     let (began, mut last) = (Instant::now(), None);
     while began.elapsed() < DEADLINE {
         match group.propose(add("after")).await {
             Ok(_) => {
-                bench.close_gate();
+                controls.close_gate();
                 return report.metric("  then served again after", ms(began.elapsed()));
             }
             Err(error) => last = Some(error),
@@ -119,7 +119,7 @@ async fn serve(report: &mut Report, group: &GroupHandle, bench: &Bench) {
     let (status, stats) = (group.status(), group.batcher_stats().await);
     let seen = format!("{last:?}, {status:?}, {stats:?}");
     report.check("  served again", seen, format!("within {DEADLINE:?}"), false);
-    bench.close_gate();
+    controls.close_gate();
 }
 
 fn judge(report: &mut Report, name: String, peak: u64, before: u64) {
@@ -215,7 +215,7 @@ async fn queued_million(plan: Plan, groups: u64, report: &mut Report) {
     let mut handles = Vec::new();
     for group in 1..=groups {
         for node in cluster.running() {
-            cluster.bench(node, group).pause_each_entry(Duration::from_millis(100));
+            cluster.controls(node, group).pause_each_entry(Duration::from_millis(100));
         }
         handles.push(cluster.leading(group).await.with_deadline(Duration::from_secs(3_000)));
     }
@@ -291,7 +291,7 @@ async fn attempt(groups: &[GroupHandle], time: Duration) -> u64 {
 pub async fn bp_10(plan: Plan) -> Report {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     for node in cluster.running() {
-        cluster.bench(node, 1).pause_each_entry(ENTRY_TAKES);
+        cluster.controls(node, 1).pause_each_entry(ENTRY_TAKES);
     }
     let group = cluster.leading(1).await.with_deadline(Duration::from_secs(5));
     let terms = Terms::watch(&cluster, [1]);
@@ -300,7 +300,7 @@ pub async fn bp_10(plan: Plan) -> Report {
     let tally = load.offer(&[group], plan.time).await;
     let memory = memory.stop();
     for node in cluster.running() {
-        cluster.bench(node, 1).pause_each_entry(Duration::ZERO);
+        cluster.controls(node, 1).pause_each_entry(Duration::ZERO);
     }
     let mut report = Report::new(
         "3 nodes, 1 group that applies 5,000 records/s, offered 50,000/s of 512 bytes, each with a \

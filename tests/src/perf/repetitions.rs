@@ -7,7 +7,9 @@ use tokio::task::JoinSet;
 
 use super::Plan;
 use super::report::{Micros, Report, micros, record};
-use crate::harness::cluster::{Cluster, Shape, hand_over, log_entries, stale_number, write};
+use crate::harness::cluster::{
+    Cluster, Shape, log_entries, stale_number, transfer_leadership, write,
+};
 use crate::harness::machines::{add, number, total};
 
 /// AP-1: entries that are applied, each with a pause of its own on every node.
@@ -38,7 +40,7 @@ pub async fn ap_1(_: Plan) -> Report {
     let mut cluster = Cluster::start(Shape::new(3, PAUSING_GROUPS)).await;
     cluster.wait_for_leaders().await;
     for (node, group) in everywhere(&cluster, PAUSING_GROUPS) {
-        cluster.bench(node, group).pause_up_to(PAUSE_MAX);
+        cluster.controls(node, group).pause_up_to(PAUSE_MAX);
     }
     let mut callers = JoinSet::new();
     for group in 1..=PAUSING_GROUPS {
@@ -51,7 +53,7 @@ pub async fn ap_1(_: Plan) -> Report {
         wrong += out_of_order;
     }
     for (node, group) in everywhere(&cluster, PAUSING_GROUPS) {
-        cluster.bench(node, group).pause_each(Duration::ZERO);
+        cluster.controls(node, group).pause_each(Duration::ZERO);
     }
     let mut report = Report::new(format!(
         "3 nodes, {PAUSING_GROUPS} groups, an entry at a time in each; each takes 0 to 500 ms to \
@@ -101,7 +103,7 @@ pub async fn ap_6(_: Plan) -> Report {
     let commands = ELECTIONS / ELECTING_GROUPS;
     report_states(&mut report, &cluster, ELECTING_GROUPS, commands).await;
     let seen: Vec<_> = everywhere(&cluster, ELECTING_GROUPS)
-        .map(|(node, group)| cluster.bench(node, group).applied())
+        .map(|(node, group)| cluster.controls(node, group).applied())
         .collect();
     let only_commands = seen.iter().all(|seen| *seen == commands);
     report.check("commands that each machine saw", format!("{seen:?}"), commands, only_commands);
@@ -112,7 +114,7 @@ pub async fn ap_6(_: Plan) -> Report {
 /// Hands leadership on `times` times, each time to the next node, and proposes a command there.
 async fn elect(replicas: Vec<GroupHandle>, times: u64) {
     for n in 0..times {
-        let heir = hand_over(&replicas).await;
+        let heir = transfer_leadership(&replicas).await;
         let leader = &replicas[heir.get() as usize - 1];
         leader.propose(add(n.to_be_bytes())).await.expect("a healthy cluster");
     }

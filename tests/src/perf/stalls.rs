@@ -14,7 +14,7 @@ use super::Plan;
 use super::load::{OpenLoad, Tally, Terms};
 use super::meters::{ARBITER_STALL, Meters};
 use super::report::{Micros, Report, longest, micros, ms, record};
-use crate::harness::cluster::{Cluster, DEADLINE, Shape, hand_over, insist, wait_until};
+use crate::harness::cluster::{Cluster, DEADLINE, Shape, insist, transfer_leadership, wait_until};
 use crate::harness::machines::add;
 
 /// RT-6: what a sync takes longer than the disk does.
@@ -180,7 +180,7 @@ async fn led_by(cluster: &Cluster, node: u64) -> Vec<u64> {
 /// The groups that another node leads, as handles there; the last one is made so if there is none.
 async fn led_elsewhere(cluster: &Cluster, node: u64) -> Vec<GroupHandle> {
     while cluster.leader(GROUPS).await == node {
-        hand_over(&cluster.everywhere(GROUPS)).await;
+        transfer_leadership(&cluster.everywhere(GROUPS)).await;
     }
     let mut elsewhere = Vec::new();
     for group in 1..=GROUPS {

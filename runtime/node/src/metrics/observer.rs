@@ -320,7 +320,7 @@ impl StoreMetrics {
         }
         table.check_space();
         self.short.set(crate::space::is_short(self.store, table).into());
-        // What cannot be asked keeps its last figure; the store itself says why.
+        // What cannot be asked keeps its last value; the store itself says why.
         if let Ok(bytes) = table.file_bytes() {
             self.file_bytes.set(bytes);
         }

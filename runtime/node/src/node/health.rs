@@ -100,7 +100,7 @@ impl Node {
         let is_configured = self.config().cluster().groups().iter().any(|spec| spec.name() == name);
         if is_configured && !self.has_registry() {
             return Err(RegistryError::Unavailable(format!(
-                "it is not founded, and {name:?} is on other nodes"
+                "it is not bootstrapped, and {name:?} is on other nodes"
             )));
         }
         Ok(self.group(name))

@@ -47,10 +47,10 @@ impl Bootstrap {
     async fn run_old_version(&mut self) {
         let is_short = self.earlier > 2 && self.world.dice.per_mille(300);
         self.may_wipe &= !is_short;
-        self.world.cluster.options.founds_by_consent = false;
+        self.world.cluster.options.bootstraps_by_consent = false;
         first_nodes(self.earlier - u64::from(is_short))
             .for_each(|node| self.start(node, self.earlier));
-        self.world.cluster.options.founds_by_consent = true;
+        self.world.cluster.options.bootstraps_by_consent = true;
         self.serve().await;
         self.crash(1_000).await;
     }
@@ -134,7 +134,7 @@ impl Bootstrap {
         };
         let remains = self.world.crash(node).await;
         if self.world.run.is(forgets) {
-            remains.records.lock().founding = Default::default();
+            remains.records.lock().bootstrap = Default::default();
         }
         self.world.down.insert(node, remains);
     }
@@ -175,5 +175,5 @@ impl Bootstrap {
 
 /// The size of the agreement that a directory has recorded.
 fn agreed_with(remains: &NodeRemains) -> usize {
-    remains.records.lock().founding.agreement.founders.len()
+    remains.records.lock().bootstrap.agreement.founders.len()
 }

@@ -24,7 +24,7 @@ pub(super) struct Network {
     up: BTreeSet<(NodeId, NodeId)>,
     /// Nodes that reach no other.
     pub cut: BTreeSet<NodeId>,
-    /// Pairs, in both orders, that were linked in the present life of both.
+    /// Pairs, in both orders, that were linked in the present incarnation of both.
     pub admitted: BTreeSet<(NodeId, NodeId)>,
 }
 

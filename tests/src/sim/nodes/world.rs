@@ -60,7 +60,7 @@ impl World {
         let (mut dice, mut options) =
             (Dice::new(run.seed), MemoryOptions::new(Threads::One, run.seed));
         options.settings = settings(Duration::from_millis(100), 2, 10);
-        options.founds_by_consent = true;
+        options.bootstraps_by_consent = true;
         options.weather.delay = Duration::from_micros(dice.pick(&[100, 2_000, 20_000]));
         let cluster = MemoryCluster::start(0, options);
         let network = Network::start(cluster.network.clone(), run.sabotage);

@@ -144,7 +144,7 @@ impl Careless {
     }
 
     /// Wipes the nodes that GUARANTEES.md leaves to the operator, if the check allows it: one that has missed the new disks of
-    /// all its peers, and one that has founded a cluster on a directory which its own had accepted.
+    /// all its peers, and one that has bootstrapped a cluster on a directory which its own had accepted.
     pub(super) async fn wipe_outsiders(&mut self) {
         let views =
             self.world.cluster.nodes.iter().map(|node| node.parts.registry_view().confirmed());

@@ -77,10 +77,10 @@ faults! {
     CrashAll "crash of all" "All nodes do.",
     Restart "restart" "A node is stopped in good order.",
     Wiped "wiped" "A node comes back without its data, for a while.",
-    OldCopy "old copy" "A node comes back with a backup of an earlier life, for a while.",
+    OldCopy "old copy" "A node comes back with a backup of an earlier incarnation, for a while.",
     Panic "actor panic" "An actor panics.",
     Stop "actor stop" "An actor stops.",
-    Transfer "transfer" "A leader is asked to hand over.",
+    Transfer "transfer" "A leader is asked to transfer leadership.",
 }
 
 /// What takes a fault back.

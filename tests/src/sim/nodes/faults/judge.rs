@@ -65,10 +65,10 @@ struct Case {
     votes: OneVote,
     entries: BTreeMap<(LogIndex, Term), u64>,
     order: IndexOrder,
-    /// When a replica's actors began another life, which may show less than the one before.
+    /// When a replica's actors began another incarnation, which may show less than the one before.
     renewed: BTreeMap<NodeId, Instant>,
     seen: BTreeMap<NodeId, GroupStatus>,
-    /// The last write that each node acknowledged in the present life of its replica.
+    /// The last write that each node acknowledged in the present incarnation of its replica.
     acknowledged: BTreeMap<NodeId, Position>,
     operations: Vec<Operation>,
     unanswered: BTreeSet<u64>,
@@ -165,10 +165,10 @@ impl Judge {
         }
     }
 
-    /// A node has put a copy in the place of a group's state.
+    /// A node has put a snapshot in the place of a group's state.
     pub fn installed(&mut self, node: NodeId, group: GroupId, applied: LogIndex) {
-        self.chronicle.count("copy installed");
-        let told = || format!("n{node} g{group} installed a copy up to {applied}");
+        self.chronicle.count("snapshot installed");
+        let told = || format!("n{node} g{group} installed a snapshot up to {applied}");
         self.chronicle.note((node, group, applied), told);
     }
 
@@ -202,7 +202,7 @@ impl Judge {
         }
     }
 
-    /// A replica's actors begin another life, from what is durable. What the life before published last
+    /// A replica's actors begin another incarnation, from what is durable. What the incarnation before published last
     /// may still be looked at afterwards, so that a step back is allowed for a while.
     pub fn renewed(&mut self, node: NodeId, group: GroupId) {
         let case = self.case(group);
@@ -242,7 +242,7 @@ impl Judge {
         }
     }
 
-    /// A node's life ended: its next one starts from what is durable.
+    /// A node's incarnation ended: its next one starts from what is durable.
     pub fn stopped(&mut self, node: NodeId) {
         for case in self.groups.values_mut() {
             case.order.stopped(node);
@@ -329,7 +329,7 @@ impl Judge {
 
 /// Successive operations on one key: few, so that a search through their orders ends.
 const OPERATIONS_PER_KEY: u64 = 6;
-/// From the making of a machine to the first status of its life, on a node that may stand still.
+/// From the making of a machine to the first status of its incarnation, on a node that may stand still.
 const RENEWAL: Duration = Duration::from_secs(1);
 
 impl Case {

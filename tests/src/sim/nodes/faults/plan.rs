@@ -82,7 +82,7 @@ impl Plan {
             settings.batch.queue_bytes_max = 4 << 10;
             settings.retention =
                 Retention { keep_entries: 4, keep_bytes: 1 << 10, step_entries: 2 };
-            // A member that is away for a moment needs a copy.
+            // A member that is away for a moment needs a snapshot.
             settings.log_share = LogShare {
                 bytes: 1 << 10,
                 group_bytes_min: 0,

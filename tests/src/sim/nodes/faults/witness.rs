@@ -81,7 +81,7 @@ impl History {
     }
 }
 
-/// The machine of one life of one replica.
+/// The machine of one incarnation of one replica.
 pub struct Witness {
     node: NodeId,
     judge: Arc<SharedJudge>,
@@ -96,7 +96,7 @@ impl Witness {
         Self { node, judge, impurity, applied: None }
     }
 
-    /// Within a life positions only grow.
+    /// Within an incarnation positions only grow.
     fn advance(&mut self, group: GroupId, at: Position) {
         if let Some(applied) = self.applied.replace(at).filter(|applied| at <= *applied) {
             let node = self.node;

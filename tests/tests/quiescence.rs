@@ -18,8 +18,8 @@ const OTHER: GroupId = GroupId::new(2);
 const DEADLINE: Duration = Duration::from_secs(120);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Three nodes with a group that rests, how many messages groups have sent, and who leads.
-async fn at_rest(seed: u64) -> (MemoryCluster, Arc<AtomicUsize>, u64) {
+/// Three nodes with a quiesced group, how many messages groups have sent, and who leads.
+async fn quiesced(seed: u64) -> (MemoryCluster, Arc<AtomicUsize>, u64) {
     let sent = Arc::<AtomicUsize>::default();
     let counted = sent.clone();
     let observe = move |_, to, _, frame: &bytes::Bytes| {
@@ -36,9 +36,9 @@ async fn at_rest(seed: u64) -> (MemoryCluster, Arc<AtomicUsize>, u64) {
 }
 
 #[test]
-fn a_group_at_rest_sends_nothing_and_takes_writes_at_once() {
+fn a_quiesced_group_sends_nothing_and_takes_writes_at_once() {
     simulate(async {
-        let (cluster, sent, leader) = at_rest(1).await;
+        let (cluster, sent, leader) = quiesced(1).await;
         let before = sent.load(SeqCst);
         sleep(Duration::from_secs(3_600)).await;
         assert_eq!(sent.load(SeqCst), before, "messages of a group in which nothing happens");
@@ -58,7 +58,7 @@ fn a_group_at_rest_sends_nothing_and_takes_writes_at_once() {
 fn a_proposal_at_a_dead_leader_ends_as_soon_as_there_is_another() {
     for seed in 10..20 {
         simulate(async {
-            let (cluster, _, leader) = at_rest(seed).await;
+            let (cluster, _, leader) = quiesced(seed).await;
             let handle = cluster.node(leader % 3 + 1).group(GROUP);
             handle.with_deadline(DEADLINE).propose(command(1)).await.expect("the group is awake");
             let dead = cluster.node(leader).id;
@@ -78,9 +78,9 @@ fn a_proposal_at_a_dead_leader_ends_as_soon_as_there_is_another() {
 
 /// Goal: a group whose leader is out of service gets another one, although no node is away and nobody writes.
 #[test]
-fn a_group_at_rest_replaces_a_leader_whose_node_lives() {
+fn a_quiesced_group_replaces_a_leader_whose_node_lives() {
     simulate(async {
-        let (cluster, _, leader) = at_rest(2).await;
+        let (cluster, _, leader) = quiesced(2).await;
         cluster.node(leader).cell(GROUP).stop();
         let stopped = Instant::now();
         wait_until("another leader", DEADLINE, || {
@@ -94,13 +94,13 @@ fn a_group_at_rest_replaces_a_leader_whose_node_lives() {
     });
 }
 
-/// Goal: a group at rest gets another leader if the disk of its leader's node stands still, but keeps it where all disks
+/// Goal: a quiesced group gets another leader if the disk of its leader's node stands still, but keeps it where all disks
 /// do. Method: full disks, which the nodes notice as another group writes.
 #[test]
-fn a_group_at_rest_replaces_a_leader_whose_disk_stands_still() {
+fn a_quiesced_group_replaces_a_leader_whose_disk_stands_still() {
     for (seed, is_alone) in [(3, true), (4, false)] {
         simulate(async {
-            let (cluster, _, leader) = at_rest(seed).await;
+            let (cluster, _, leader) = quiesced(seed).await;
             cluster.create_group(OTHER).await;
             cluster.leader(OTHER, DEADLINE).await;
             sleep(Duration::from_secs(5)).await;
@@ -130,7 +130,7 @@ fn a_group_at_rest_replaces_a_leader_whose_disk_stands_still() {
 #[test]
 fn the_state_is_durable_soon_after_a_burst_of_writes() {
     simulate(async {
-        let (cluster, _, leader) = at_rest(3).await;
+        let (cluster, _, leader) = quiesced(3).await;
         let (handle, mut writes) = (cluster.node(leader).group(GROUP), tokio::task::JoinSet::new());
         for number in 0..4_000 {
             let handle = handle.clone();

@@ -1,4 +1,4 @@
-//! Goal: a replica that was away for longer than logs are kept returns by a copy of the state, and nothing is
+//! Goal: a replica that was away for longer than logs are kept returns by a snapshot of the state, and nothing is
 //! lost.
 //!
 //! Method: one of three nodes is stopped, the others go on until its entries are gone from their logs, and it
@@ -45,7 +45,7 @@ fn options(seed: u64) -> MemoryOptions {
     options
 }
 
-/// What goes wrong while the copy is taken.
+/// What goes wrong while the snapshot is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Trouble {
     None,
@@ -112,7 +112,7 @@ async fn disturb(cluster: &mut MemoryCluster, trouble: Trouble, away: u64, dice:
     }
 }
 
-/// One absence and one return; returns how many copies were installed in the returned node's last start.
+/// One absence and one return; returns how many snapshots were installed in the returned node's last start.
 async fn run(seed: u64, trouble: Trouble) -> usize {
     let mut dice = Dice::new(seed);
     let mut cluster = MemoryCluster::start(3, options(seed));
@@ -150,14 +150,14 @@ async fn run(seed: u64, trouble: Trouble) -> usize {
 }
 
 #[test]
-fn a_member_that_was_away_returns_by_a_copy() {
+fn a_member_that_was_away_returns_by_a_snapshot() {
     for trouble in TROUBLES {
-        let mut copies = 0;
+        let mut snapshots = 0;
         for seed in 0..12 {
-            copies += simulate(run(seed, trouble));
+            snapshots += simulate(run(seed, trouble));
         }
-        println!("{trouble:?}: {copies} copies in 12 returns");
-        assert!(copies >= 6, "{trouble:?}: only {copies} copies");
+        println!("{trouble:?}: {snapshots} snapshots in 12 returns");
+        assert!(snapshots >= 6, "{trouble:?}: only {snapshots} snapshots");
     }
 }
 
@@ -182,10 +182,10 @@ async fn count_all(cluster: &Cluster, go_on: &AtomicBool) {
     while go_on.load(Ordering::Relaxed) && calls.join_next().await.is_some() {}
 }
 
-/// Goal: a copy of many chunks equals the state, although flushes change rows that were sent already. Method:
+/// Goal: a snapshot of many chunks equals the state, although flushes change rows that were sent already. Method:
 /// 4 MB of keys, each counted all the time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_is_exact_while_its_rows_change() {
+async fn a_snapshot_is_exact_while_its_rows_change() {
     let shape = Shape::new(3, 1).settings(|settings| {
         keep_little(settings);
         settings.flush_interval = Duration::from_millis(5);
@@ -207,8 +207,8 @@ async fn a_copy_is_exact_while_its_rows_change() {
     };
     let returning = async {
         let is_told = || !cluster.node(3).copies().is_empty();
-        cluster::wait_until(cluster::DEADLINE, "a copy under way", is_told).await;
-        cluster::wait_until(cluster::DEADLINE, "the copy", has_returned).await;
+        cluster::wait_until(cluster::DEADLINE, "a snapshot under way", is_told).await;
+        cluster::wait_until(cluster::DEADLINE, "the snapshot", has_returned).await;
         go_on.store(false, Ordering::Relaxed);
     };
     tokio::join!(counting, returning);
@@ -220,7 +220,7 @@ async fn a_copy_is_exact_while_its_rows_change() {
     cluster::wait_until(cluster::DEADLINE, "the node to catch up", is_equal).await;
     cluster.equal_hash(1).await;
     let is_done = || cluster.node(3).copies().is_empty();
-    cluster::wait_until(cluster::DEADLINE, "no copy under way", is_done).await;
+    cluster::wait_until(cluster::DEADLINE, "no snapshot under way", is_done).await;
     for number in 0..KEYS {
         let count = || count_of(key(number));
         let counts = (stale_number(&returned, count()).await, stale_number(&other, count()).await);
