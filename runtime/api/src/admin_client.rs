@@ -1,10 +1,18 @@
 //! A client of the admin interface: one request over HTTP/1.0, the whole of what `polyraft status`,
 //! `polyraft groups` and `polyraft chaos` need.
 
-use std::io::ErrorKind;
+use std::error::Error;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
+use hyper::client::conn::http1;
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
+use hyper::http::request::Builder;
+use hyper::http::response::Parts;
+use hyper::{Request, Version};
+use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
 use crate::access_token::AccessToken;
@@ -13,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// For a change, which the cluster has to agree on.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// More than 10,000 groups take.
-const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Why a node's admin interface gave no answer.
 #[derive(Debug, thiserror::Error)]
@@ -157,10 +165,11 @@ pub async fn get_within(
     token: Option<&AccessToken>,
     limit: Duration,
 ) -> Result<Vec<u8>, AdminError> {
-    let shown = token.map(|token| format!("Authorization: Bearer {}\r\n", token.as_str()));
-    let shown = shown.unwrap_or_default();
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n{shown}\r\n");
-    ask(address, request, limit).await
+    let mut head = Request::get(path);
+    if let Some(token) = token {
+        head = head.header(AUTHORIZATION, format!("Bearer {}", token.as_str()));
+    }
+    ask(address, head, "", limit).await
 }
 
 /// Sends `request` to the admin interface at `address`; returns the answer's body.
@@ -169,65 +178,91 @@ pub async fn get_within(
 /// As for [`get`], but that it may take a minute.
 pub async fn send(address: &str, request: Authorized<'_>) -> Result<Vec<u8>, AdminError> {
     let Authorized { method, path, token, body } = request;
-    let head = format!(
-        "{method} {path} HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\
-         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
-        body.len()
-    );
-    ask(address, head + body, CHANGE_TIMEOUT).await
+    let head = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(AUTHORIZATION, format!("Bearer {token}"))
+        .header(CONTENT_TYPE, "application/json")
+        .header(CONTENT_LENGTH, body.len());
+    ask(address, head, body, CHANGE_TIMEOUT).await
 }
 
-async fn ask(address: &str, request: String, limit: Duration) -> Result<Vec<u8>, AdminError> {
-    let response = tokio::time::timeout(limit, exchange(address, &request))
-        .await
-        .map_err(|_| AdminError::TimedOut { address: address.to_owned() })?
-        .map_err(|source| AdminError::Unreachable { address: address.to_owned(), source })?;
-    if !response.starts_with(b"HTTP/") {
-        return Err(AdminError::NotHttp { address: address.to_owned() });
-    }
-    body_of(&response)
-        .map(<[u8]>::to_vec)
-        .map_err(|status| AdminError::Status { address: address.to_owned(), status })
-}
-
-// HTTP/1.0: the server neither chunks nor keeps the connection.
-async fn exchange(address: &str, request: &str) -> std::io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(request.as_bytes()).await?;
-    let mut response = Vec::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await?;
-    Ok(response)
-}
-
-/// The body of a successful response, or the status line of another and why.
-fn body_of(response: &[u8]) -> Result<&[u8], String> {
-    let head_len = response.windows(4).position(|bytes| bytes == b"\r\n\r\n");
-    let head = String::from_utf8_lossy(&response[..head_len.unwrap_or(response.len())]);
-    let status = head.lines().next().unwrap_or_default();
-    match head_len {
-        Some(len) if status.split(' ').nth(1).is_some_and(|code| code.starts_with('2')) => {
-            Ok(&response[len + 4..])
+async fn ask(
+    address: &str,
+    head: Builder,
+    body: &str,
+    limit: Duration,
+) -> Result<Vec<u8>, AdminError> {
+    let outcome = tokio::time::timeout(limit, exchange(address, head, body)).await;
+    let address = address.to_owned();
+    match outcome {
+        Ok(Ok((head, body))) if head.status.is_success() => Ok(body.into()),
+        Ok(Ok((head, body))) => {
+            let why = String::from_utf8_lossy(&body);
+            let colon = if why.is_empty() { "" } else { ": " };
+            let status = format!("{:?} {}{colon}{}", head.version, head.status, why.trim());
+            Err(AdminError::Status { address, status })
         }
-        // Why, if the node says so, is worth more than the number alone.
-        Some(len) if response.len() > len + 4 => {
-            let why = String::from_utf8_lossy(&response[len + 4..]);
-            Err(format!("{status}: {}", why.trim()))
+        Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
+            Err(AdminError::NotHttp { address })
         }
-        _ => Err(status.to_owned()),
+        Ok(Err(source)) => Err(AdminError::Unreachable { address, source }),
+        Err(_) => Err(AdminError::TimedOut { address }),
     }
+}
+
+async fn exchange(address: &str, head: Builder, body: &str) -> io::Result<(Parts, Bytes)> {
+    // HTTP/1.0: the server does not keep the connection.
+    let request = head.version(Version::HTTP_10).header(HOST, address).body(body.to_owned());
+    let request = request.map_err(io::Error::other)?;
+    let stream = TokioIo::new(TcpStream::connect(address).await?);
+    let (mut sender, connection) = http1::handshake(stream).await.map_err(io_error)?;
+    let response = async move {
+        let (head, body) = sender.send_request(request).await.map_err(io_error)?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+        Ok((head, body.map_err(io::Error::other)?.to_bytes()))
+    };
+    // The connection ends with `sender`, and reports its errors through the response.
+    tokio::join!(response, connection).0
+}
+
+/// The socket's error, or `InvalidData` if the socket worked and delivered no HTTP response.
+fn io_error(error: hyper::Error) -> io::Error {
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    let kind = causes.find_map(|cause| cause.downcast_ref().map(io::Error::kind));
+    io::Error::new(kind.unwrap_or(ErrorKind::InvalidData), error)
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
 
-    #[test]
-    fn bodies_of_successes_are_found() {
-        assert_eq!(body_of(b"HTTP/1.0 200 OK\r\na: b\r\n\r\n{}").unwrap(), b"{}");
-        assert_eq!(body_of(b"HTTP/1.0 204 Gone\r\n\r\n").unwrap(), b"");
-        assert_eq!(body_of(b"HTTP/1.1 503 No\r\n\r\nx\n").unwrap_err(), "HTTP/1.1 503 No: x");
-        assert_eq!(body_of(b"HTTP/1.0 200 OK\r\n").unwrap_err(), "HTTP/1.0 200 OK");
-        assert_eq!(body_of(b"").unwrap_err(), "");
+    /// The outcome of a request to a server that sends `response` and closes.
+    async fn outcome_of(response: &str) -> Result<Vec<u8>, AdminError> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let server = async {
+            let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            stream.write_all(response.as_bytes()).await.unwrap();
+        };
+        tokio::join!(get(&address, "/"), server).0
+    }
+
+    #[tokio::test]
+    async fn only_a_complete_success_yields_a_body() {
+        assert_eq!(outcome_of("HTTP/1.0 200 OK\r\n\r\n{}").await.unwrap(), b"{}");
+        let refused = outcome_of("HTTP/1.0 409 Conflict\r\n\r\nx\n").await.unwrap_err();
+        assert!(refused.to_string().ends_with("\"HTTP/1.0 409 Conflict: x\""), "{refused}");
+        let cut = outcome_of("HTTP/1.0 200 OK\r\nContent-Length: 9\r\n\r\n{").await;
+        assert!(matches!(cut, Err(AdminError::Unreachable { .. })), "{cut:?}");
+        for other in ["", "SSH-2.0\r\n"] {
+            assert!(matches!(outcome_of(other).await, Err(AdminError::NotHttp { .. })), "{other}");
+        }
     }
 
     #[test]
