@@ -11,10 +11,9 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use polyraft::certificates::{CertificateAuthority, Validity};
@@ -25,6 +24,7 @@ use polyraft::{
     StorageConfig, TlsPaths,
 };
 use polyraft_actors::node::node_parts::NodeSettings;
+use polyraft_harness::ports::free_address;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -37,8 +37,6 @@ use crate::harness::store_faults::StoreFaults;
 pub const DEADLINE: Duration = Duration::from_secs(60);
 /// Between two looks at what is waited for.
 const POLL: Duration = Duration::from_millis(5);
-/// Ports handed out are below those that the system gives to clients.
-const PORTS: std::ops::Range<u16> = 10_000..30_000;
 
 /// Waits until `predicate` holds.
 ///
@@ -192,7 +190,8 @@ impl Cluster {
             let issued = authority.issue(NodeId::new(node)).expect("a good id");
             issued.save(&certificates).expect("certificates are written once");
         }
-        let addresses = (1..=shape.nodes).map(|node| (node, free_address())).collect();
+        let addresses =
+            (1..=shape.nodes).map(|node| (node, free_address().expect("a free port"))).collect();
         let disks = (1..=shape.nodes).map(|node| (node, Arc::default())).collect();
         let mut cluster = Self {
             shape,
@@ -531,20 +530,4 @@ pub fn log_entries(replica: &GroupHandle) -> u64 {
 /// The group is not healthy here.
 pub async fn stale_number(group: &GroupHandle, query: bytes::Bytes) -> u64 {
     machines::number(&group.read_stale(query).await.expect("a healthy group"))
-}
-
-/// An address that no other cluster of this process was given, and that nobody has right now.
-fn free_address() -> SocketAddr {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let ports = u32::from(PORTS.end - PORTS.start);
-    // Processes that run at the same time begin at different places.
-    let first = std::process::id().wrapping_mul(127) % ports;
-    loop {
-        let offset = (first + u32::from(NEXT.fetch_add(1, Ordering::SeqCst))) % ports;
-        let port = PORTS.start + u16::try_from(offset).expect("less than the number of ports");
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if UdpSocket::bind(address).is_ok() {
-            return address;
-        }
-    }
 }
