@@ -69,7 +69,7 @@ struct Members {
     members: BTreeSet<NodeId>,
     /// Groups whose removal was acknowledged.
     removed: BTreeSet<GroupId>,
-    /// What was on a node's disks when it crashed before.
+    /// Earlier copies of the disks, for [`Sabotage::OldDisksAdmitted`].
     backups: BTreeMap<NodeId, NodeRemains>,
     /// Whether a change without an answer may still be accepted.
     is_unsure: bool,
@@ -112,6 +112,10 @@ impl Members {
             }
             8 => self.crash_or_start().await,
             9 => _ = self.wipe().await,
+            _ if self.world.run.is(Sabotage::OldDisksAdmitted) => {
+                self.backups
+                    .extend(self.world.cluster.nodes.iter().map(|it| (it.id, it.remains.copy())));
+            }
             _ => {}
         }
         if self.world.run.is(Sabotage::DeletedWhenUnknown) {
@@ -151,7 +155,7 @@ impl Members {
             let node = self.world.any_running().id;
             let mut remains = self.world.crash(node).await;
             if self.world.run.is(Sabotage::OldDisksAdmitted) {
-                remains = self.backups.insert(node, remains.copy()).unwrap_or(remains);
+                remains = self.backups.remove(&node).unwrap_or(remains);
             }
             self.world.down.insert(node, remains);
         }
@@ -222,6 +226,7 @@ impl Members {
         let (group, node) = self.world.dice.pick(&spare);
         self.world.note("damaged", || format!("group {group} on node {node}"));
         let node = self.world.node(node);
+        self.judge.damaged = node.status(group).map(|status| (group, status.replica));
         let faults = &node.remains.store_faults;
         faults.arm(Step::Restore, StoreFault::Corrupt);
         assert!(

@@ -183,7 +183,12 @@ impl Snapshots {
             (0..200).for_each(|_| self.world.write(away, FIRST));
         }
         self.leave_behind(away).await;
+        // Appends that waited for the link are lost too: they would repair the tail.
+        let links = self.world.cluster.network.clone();
+        first_nodes(NODES).for_each(|from| links.cut(from, away));
         self.world.set_cut([]);
+        self.world.pass(2 * STEP_MS).await;
+        first_nodes(NODES).for_each(|from| links.heal(from, away));
         self.write_until(|this| this.sender(away).is_some() || this.is_current(away)).await;
         if let Some(sender) = self.sender(away) {
             self.disturb(sender, away).await;

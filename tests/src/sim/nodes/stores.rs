@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
 use polyraft_core::ports::{
     Chunk, CommitStats, Cut, GroupAppend, LogStore, RestoredLog, StateFlush, StateStore,
+    StorageError,
 };
 
 use super::{Run, Sabotage, Workload};
@@ -63,9 +64,13 @@ impl<F: Fn(NodeId, Event<'_>) + Send + Sync> StoreHooks for Hooks<F> {
         applied: LogIndex,
     ) -> Stored<RestoredLog> {
         let restored = log.restore(group, applied)?;
-        let (node, point, runs) = (self.node, restored.compacted, &restored.term_runs);
-        let continues = runs.iter().all(|(_, term)| *term >= point.term);
-        assert!(continues, "n{node} g{group}: terms {runs:?} do not continue {point:?}");
+        let (point, runs) = (restored.compacted, &restored.term_runs);
+        if runs.iter().any(|(_, term)| *term < point.term) {
+            return Err(StorageError::Corrupt {
+                group,
+                what: format!("terms {runs:?} follow {point:?}"),
+            });
+        }
         Ok(restored)
     }
 

@@ -1,6 +1,7 @@
 //! What must hold at every step while nodes and groups change, and what may be lost next.
 //!
-//! - A replica is created empty at most once.
+//! - A replica is created empty at most once. One whose data was lost never returns.
+//! - No replica is faulted, unless it was damaged on purpose.
 //! - A node deletes only replicas that the registry has retired.
 //! - A retired replica does not lead; it is no voter either once the registry says that its group is as it should be.
 //! - A leader's log stays within its budget, whoever is away.
@@ -43,6 +44,10 @@ pub(super) struct Judge {
     /// The replicas on each node's disks, whether it runs or not, and up to which entry each knows the configuration.
     stored: BTreeMap<(NodeId, GroupId), (ReplicaId, LogIndex)>,
     new_disks: BTreeMap<NodeId, u64>,
+    /// The replicas that were on the old disks.
+    lost: BTreeSet<(GroupId, ReplicaId)>,
+    /// The replica that was damaged on purpose.
+    pub damaged: Option<(GroupId, ReplicaId)>,
     /// Deleted replicas that the registry has not been seen to retire.
     deleted: Vec<(NodeId, GroupId, ReplicaId)>,
 }
@@ -74,7 +79,7 @@ impl Judge {
     /// Inspects every node that runs.
     ///
     /// # Panics
-    /// If a retired replica leads or votes, or a leader's log exceeds its budget.
+    /// If a rule of this module is broken.
     pub async fn inspect(&mut self, cluster: &MemoryCluster) {
         for node in &cluster.nodes {
             if let Some(read) = registry_of(node, self.registry.revision()).await
@@ -119,6 +124,9 @@ impl Judge {
     /// The replica's state is durable up to `durable`: no later entry may leave its log.
     fn check(&self, status: &GroupStatus, durable: LogIndex) {
         let GroupStatus { group, replica, configuration, .. } = status;
+        assert!(!self.lost.contains(&(*group, *replica)), "a lost replica is back: {status:?}");
+        let is_faulted = matches!(status.health, Health::Faulted(_));
+        assert!(!is_faulted || self.damaged == Some((*group, *replica)), "faulted: {status:?}");
         let record = self.registry.groups().get(group).filter(|record| !record.is_removed);
         let leads = status.role == Role::Leader && status.health == Health::Healthy;
         // Who was deposed may not know it yet.
@@ -178,7 +186,8 @@ impl Judge {
 
     /// A node's disks are gone; it has new ones with this number.
     pub fn lost(&mut self, node: NodeId, data: u64) {
-        self.stored.retain(|(on, _), _| *on != node);
+        let gone = self.stored.extract_if(.., |(on, _), _| *on == node);
+        self.lost.extend(gone.map(|((_, group), (replica, _))| (group, replica)));
         self.new_disks.insert(node, data);
     }
 
