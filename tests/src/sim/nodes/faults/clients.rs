@@ -1,7 +1,8 @@
 //! Clients: writes and reads through `GroupHandle`, from every node.
 //!
 //! Some calls get a deadline that outlasts all faults, and their client goes on without them. If such a call ends by the
-//! caller's own timer, the node has forgotten it. A state machine's rejection counts as refused: it leaves no trace.
+//! caller's own timer, the node has forgotten it, unless it was forwarded: that frame may be lost.
+//! A state machine's rejection counts as refused: it leaves no trace.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -105,7 +106,7 @@ impl Asker {
 
     /// A write or a linearizable read, which become part of the history.
     async fn call(&self, node: NodeId, handle: &GroupHandle, writes: bool) -> Heard {
-        let (group, began) = (handle.id(), Instant::now());
+        let (group, began, before) = (handle.id(), Instant::now(), handle.status());
         let (number, key) = self.judge.lock().began(group, node, writes);
         let deadline = if number % 2 == 0 { LONG_DEADLINE } else { self.deadline };
         let priority = Priority::ALL[number as usize % Priority::ALL.len()];
@@ -125,7 +126,8 @@ impl Asker {
         {
             judge.acknowledged_by(node, group, at, began);
         }
-        if took >= LONG_DEADLINE + ANSWER_GRACE * u32::from(writes) {
+        let has_led = before.leader == Some(node) && before.term == handle.status().term;
+        if took >= LONG_DEADLINE && (has_led || !writes) {
             judge.blame("every call is answered", format!("n{node} g{group}: operation {number}"));
         } else if took > self.deadline + ANSWER_GRACE {
             judge.chronicle.count("answered late");

@@ -49,6 +49,15 @@ pub async fn heal(adversary: &mut Adversary, asker: &Asker, groups: u64) {
     let answered = || judge.lock().unanswered() == 0;
     let open = || format!("{} questions are open", judge.lock().unanswered());
     until_so(&judge, until, "every question is answered", open, answered).await;
+    for group in cluster.nodes.iter().flat_map(|node| node.api.groups()) {
+        // A caller's own timer hides a proposal that its node has forgotten.
+        while group.batcher_stats().await.is_none_or(|it| it.pending_units + it.in_flight > 0) {
+            if Instant::now() > until || judge.lock().failure().is_some() {
+                return judge.lock().blame("liveness", format!("g{} keeps proposals", group.id()));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
 }
 
 async fn until_so(
