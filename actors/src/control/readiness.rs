@@ -30,7 +30,7 @@ pub fn unready(parts: &NodeParts) -> Vec<String> {
         return vec!["the cluster has removed this node".to_owned()];
     }
     let waits = parts.founder.iter().flat_map(|bootstrapper| bootstrapper.waits_for());
-    let mut reasons: Vec<_> = waits.map(|why| format!("no group is founded: {why}")).collect();
+    let mut reasons: Vec<_> = waits.map(|why| format!("no group is bootstrapped: {why}")).collect();
     if reasons.is_empty() {
         let arrival = arrive(parts);
         let is_new_ignored = arrival.is_empty() && parts.cluster.map().has_registry();

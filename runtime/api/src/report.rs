@@ -249,7 +249,9 @@ pub fn readiness(report: &NodeReport, groups_expected: usize) -> Result<(), Vec<
     }
     let mut reasons: Vec<_> = match report.waits_for.is_empty() {
         true => report.groups.iter().filter_map(GroupReport::unready).collect(),
-        false => report.waits_for.iter().map(|why| format!("no group is founded: {why}")).collect(),
+        false => {
+            report.waits_for.iter().map(|why| format!("no group is bootstrapped: {why}")).collect()
+        }
     };
     let has_registry = report.groups.iter().any(|group| group.group == REGISTRY_GROUP.get());
     if report.groups.len() < groups_expected && !has_registry {
@@ -317,7 +319,10 @@ mod tests {
         assert_eq!(readiness(&removed, 2), Err(vec!["the cluster has removed this node".into()]));
         let mut blank = node(vec![group("a", "restarting", None)]);
         blank.waits_for = vec!["node 1 has data".into()];
-        assert_eq!(readiness(&blank, 1), Err(vec!["no group is founded: node 1 has data".into()]));
+        assert_eq!(
+            readiness(&blank, 1),
+            Err(vec!["no group is bootstrapped: node 1 has data".into()])
+        );
     }
 
     #[test]

@@ -40,7 +40,7 @@ fn table(StatusReport { report, fenced, unready, .. }: &StatusReport) -> String 
         text += "  the cluster has removed this node: stop it\n";
     }
     for why in &report.waits_for {
-        let _ = writeln!(text, "  no group is founded yet: {why}");
+        let _ = writeln!(text, "  no group is bootstrapped yet: {why}");
     }
     for group in &report.founded_apart {
         let group = match *group == REGISTRY_GROUP.get() {
@@ -132,7 +132,7 @@ default   follower     3    none       9        8  healthy
 ";
         assert_eq!(table(&report), expected);
         let waiting = NodeReport { waits_for: vec!["node 1 has data".into()], ..report.clone() };
-        assert!(table(&waiting).contains("\n  no group is founded yet: node 1 has data\n"));
+        assert!(table(&waiting).contains("\n  no group is bootstrapped yet: node 1 has data\n"));
         let apart = NodeReport { founded_apart: vec![7], ..report.clone() };
         assert!(table(&apart).contains("\n  group 7 was founded apart from the cluster's: "));
         let removed = NodeReport { is_removed: true, ..report.clone() };

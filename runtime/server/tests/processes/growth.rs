@@ -100,7 +100,7 @@ async fn the_node_with_data_restarts_first() {
     let admin = cluster.nodes[1].admin.to_string();
     let status = output(&["status", "--admin", &admin]);
     let status = String::from_utf8_lossy(&status.stdout).into_owned();
-    assert!(status.contains(&format!("no group is founded yet: {HAS_DATA}\n")), "{status}");
+    assert!(status.contains(&format!("no group is bootstrapped yet: {HAS_DATA}\n")), "{status}");
     let unready = admin_client::get(&admin, "/readyz").await.expect_err("it serves nothing");
     assert!(unready.to_string().contains(HAS_DATA), "{unready}");
     let token = cluster.path("token").display().to_string();

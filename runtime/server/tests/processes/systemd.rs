@@ -89,7 +89,7 @@ fn a_manager_is_notified_of_the_start_of_every_hang_and_of_the_stop() {
     TcpStream::connect(service.files.addresses.client).expect("clients are served");
     service.ask("GET", "/livez", "");
     let alive = service.told_in_a_row(2, |m| m.starts_with("WATCHDOG=1\n"));
-    let reason = "no group is founded: node 2 has not answered";
+    let reason = "no group is bootstrapped: node 2 has not answered";
     assert!(alive.contains(&format!("STATUS=not ready (1), first: {reason}; 1 groups")), "{alive}");
 
     service.ask("POST", "/chaos/faults", r#"{"kind":"stall_actor","actor":"watchdog","for":"1h"}"#);
