@@ -324,7 +324,7 @@ impl Supervisor {
         start(&*self.parts.spawner, place, ActorKind::StateFlusher, move |_| {
             let (store, clock) = (parts.state.clone(), parts.clock.clone());
             StateFlusher::new(store, parts.settings.state_flusher, clock, failed, guard)
-                .telling(parts.slots.disk.is_state_full.clone())
+                .sharing(&parts.slots.disk)
         })
     }
 

@@ -35,8 +35,8 @@ enum End {
 }
 
 /// Each step, what happens to it, and how it ends.
-const TABLE: [(Step, StoreFault, End); 24] = {
-    use StoreFault::{Corrupt, Full, Io, Panic};
+const TABLE: [(Step, StoreFault, End); 30] = {
+    use StoreFault::{Corrupt, Full, Io, Panic, PanicAlways};
     [
         (Step::Commit, Io, End::Node),
         (Step::Commit, Corrupt, End::Group),
@@ -62,6 +62,12 @@ const TABLE: [(Step, StoreFault, End); 24] = {
         (Step::Flush, Corrupt, End::Node),
         (Step::Flush, Full, End::Healthy),
         (Step::Flush, Panic, End::Healthy),
+        (Step::Commit, PanicAlways, End::Node),
+        (Step::Restore, PanicAlways, End::Group),
+        (Step::Collect, PanicAlways, End::Node),
+        (Step::OpenLog, PanicAlways, End::Node),
+        (Step::OpenState, PanicAlways, End::Group),
+        (Step::Flush, PanicAlways, End::Node),
     ]
 };
 
@@ -78,7 +84,7 @@ async fn cluster(seed: u64) -> MemoryCluster {
     cluster
 }
 
-/// Has the step called, and waits until it was.
+/// Has the step called, and waits until it was, or until a lasting fault has taken the group out.
 async fn provoke(cluster: &MemoryCluster, leader: u64, step: Step) {
     let node = cluster.node(leader);
     let die = |kind| drop(kill(&node.parts, kind, KillMode::Panic).expect("it was alive"));
@@ -91,7 +97,7 @@ async fn provoke(cluster: &MemoryCluster, leader: u64, step: Step) {
     }
     let faults = node.remains.store_faults.clone();
     let mut number = 1_000;
-    while faults.is_armed(step) {
+    while faults.is_armed(step) && !node.group(GROUP).status().health.is_out() {
         assert!(number < 2_000, "{step:?} was never called");
         number += 1;
         let _ = node.propose(GROUP, command(number), SECOND).await;

@@ -19,10 +19,13 @@ use polyraft_core::ports::{
     StorageError,
 };
 
+use crate::disk::panic_limit::PanicLimit;
+
 /// Where the journal is while no log writer has it.
 #[derive(Default)]
 pub struct LogLender {
     shelf: Mutex<Shelf>,
+    panics: PanicLimit,
 }
 
 #[derive(Default)]
@@ -45,7 +48,7 @@ impl LogLender {
         shelf.loans += 1;
         let inner = match shelf.returned.take() {
             Some(store) => store,
-            None => open()?,
+            None => self.panics.call("opening the journal", None, open)?,
         };
         let (lender, loan) = (self.clone(), shelf.loans);
         Ok(Box::new(LentLog { inner: Some(inner), lender, loan, is_sound: true }))
@@ -79,10 +82,12 @@ impl LentLog {
 
     fn change<T>(
         &mut self,
+        doing: &'static str,
         call: impl FnOnce(&mut dyn LogStore) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         let was_sound = std::mem::replace(&mut self.is_sound, false);
-        let result = call(&mut **self.inner.as_mut().expect("it is there until the drop"));
+        let store = self.inner.as_mut().expect("it is there until the drop");
+        let result = self.lender.panics.call(doing, None, || call(&mut **store));
         let is_unharmed = matches!(result, Ok(_) | Err(StorageError::Full { .. }));
         self.is_sound = was_sound && is_unharmed;
         result
@@ -91,15 +96,17 @@ impl LentLog {
 
 impl LogStore for LentLog {
     fn commit(&mut self, appends: &[GroupAppend]) -> Result<CommitStats, StorageError> {
-        self.change(|store| store.commit(appends))
+        self.change("committing", |store| store.commit(appends))
     }
 
     fn compact(&mut self, points: &[(GroupId, CompactionPoint)]) -> Result<(), StorageError> {
-        self.change(|store| store.compact(points))
+        self.change("compacting", |store| store.compact(points))
     }
 
     fn restore(&self, group: GroupId, applied: LogIndex) -> Result<RestoredLog, StorageError> {
-        self.inner().restore(group, applied)
+        self.lender
+            .panics
+            .call("restoring a log", Some(group), || self.inner().restore(group, applied))
     }
 
     fn groups(&self) -> Vec<(GroupId, GroupIdentity)> {
@@ -107,7 +114,7 @@ impl LogStore for LentLog {
     }
 
     fn collect_garbage(&mut self) -> Result<bool, StorageError> {
-        self.change(|store| store.collect_garbage())
+        self.change("collecting garbage", |store| store.collect_garbage())
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {

@@ -5,5 +5,6 @@ pub(crate) mod handle;
 pub mod lent_log;
 pub mod log_writer;
 pub mod log_writer_progress;
+mod panic_limit;
 mod snapshot_sessions;
 pub mod state_flusher;

@@ -26,6 +26,8 @@ use polyraft_core::log_tally::LogTally;
 use polyraft_core::ports::{StateFlush, StateStore, StorageError};
 use polyraft_core::time::Moment;
 
+use crate::disk::handle::DiskHandle;
+use crate::disk::panic_limit::PanicLimit;
 use crate::disk::snapshot_sessions::SnapshotSessions;
 use crate::messages::disk::{Flush, Flushed, OpenState, RemoveState};
 use crate::messages::snapshot::{EndSnapshot, InstallSnapshot, ReadSnapshot, ReceiveSnapshot};
@@ -109,6 +111,7 @@ pub struct StateFlusher {
     /// Those that wait for the next try on a full disk.
     waiting: Vec<GroupId>,
     is_full: Arc<AtomicBool>,
+    panics: Arc<PanicLimit>,
     is_poisoned: bool,
     notified: bool,
     full: LogTally,
@@ -136,6 +139,7 @@ impl StateFlusher {
             going: VecDeque::new(),
             waiting: Vec::new(),
             is_full: Arc::default(),
+            panics: Arc::default(),
             is_poisoned: false,
             notified: false,
             full: LogTally::default(),
@@ -144,10 +148,10 @@ impl StateFlusher {
         }
     }
 
-    /// The same, setting `is_full` while a flush waits for room.
+    /// The same, keeping in `disk` what must outlive it.
     #[must_use]
-    pub(crate) fn telling(self, is_full: Arc<AtomicBool>) -> Self {
-        Self { is_full, ..self }
+    pub(crate) fn sharing(self, disk: &DiskHandle) -> Self {
+        Self { is_full: disk.is_state_full.clone(), panics: disk.state_panics.clone(), ..self }
     }
 
     fn enqueue(&mut self, queued: Queued, ctx: &mut Context<Self>) {
@@ -227,7 +231,7 @@ impl StateFlusher {
         }
         let started = self.clock.now();
         let flushes: Vec<StateFlush> = batch.iter().map(|f| f.flush.clone()).collect();
-        match self.store.flush(&flushes) {
+        match self.panics.call("flushing", None, || self.store.flush(&flushes)) {
             Ok(damaged) => {
                 note_mended(damaged);
                 self.record_transaction(started, flushes.len());
@@ -243,7 +247,8 @@ impl StateFlusher {
         let Some(group) = self.going.pop_front() else { return };
         let Some(aside) = self.aside.get_mut(&group) else { return };
         let started = self.clock.now();
-        let flushed = self.store.flush_part(&aside.flush.flush);
+        let flushed =
+            self.panics.call("flushing", Some(group), || self.store.flush_part(&aside.flush.flush));
         aside.is_full = flushed.is_err();
         match flushed {
             Ok(true) => {
@@ -333,7 +338,9 @@ impl StateFlusher {
             match next {
                 Queued::Flush(_) => return self.queue.push_front(next),
                 Queued::Open(open) => {
-                    let opened = self.store.open(open.group);
+                    let opened = self
+                        .panics
+                        .call("opening a state", Some(open.group), || self.store.open(open.group));
                     let _ =
                         opened.as_ref().inspect_err(|error| note_damage(StoreKind::State, error));
                     // An Err means that the supervisor has stopped waiting.
@@ -342,7 +349,11 @@ impl StateFlusher {
                 Queued::Read(read) => self.read_snapshot(read),
                 Queued::Install(InstallSnapshot { group, copy, cut, reply }) => {
                     if self.snapshots.has_taken(group, copy) {
-                        let installed = self.checked(self.store.copies().install(group, &cut));
+                        let installed = self.checked(self.panics.call(
+                            "installing a snapshot",
+                            Some(group),
+                            || self.store.copies().install(group, &cut),
+                        ));
                         self.snapshots.ended(group);
                         // As above.
                         let _ = reply.send(installed);
@@ -350,7 +361,10 @@ impl StateFlusher {
                 }
                 Queued::Remove(RemoveState { group, reply }) => {
                     self.snapshots.ended(group);
-                    match self.checked(self.store.remove(group)) {
+                    match self.checked(
+                        self.panics
+                            .call("deleting a state", Some(group), || self.store.remove(group)),
+                    ) {
                         Ok(true) => {
                             self.queue.push_back(Queued::Remove(RemoveState { group, reply }));
                         }
@@ -491,7 +505,9 @@ impl Handler<CleanUp> for StateFlusher {
     fn handle(&mut self, _: CleanUp, ctx: &mut Self::Context) {
         // A full disk is tried again at the next check.
         let has_more = !self.is_poisoned && {
-            let cleaned = self.snapshots.clean_up(self.clock.now(), self.store.copies());
+            let cleaned = self.panics.call("deleting a snapshot", None, || {
+                self.snapshots.clean_up(self.clock.now(), self.store.copies())
+            });
             matches!(self.checked(cleaned), Ok(true))
         };
         ctx.notify_later(CleanUp, if has_more { CLEAN_UP_PAUSE } else { CLEAN_UP_INTERVAL });

@@ -56,6 +56,8 @@ pub enum StoreFault {
     Full,
     /// Panics.
     Panic,
+    /// Panics, and so does every later call.
+    PanicAlways,
 }
 
 /// What a store answers.
@@ -184,7 +186,9 @@ impl StoreFaults {
                 Err(StorageError::Corrupt { group, what: "injected".into() })
             }
             Some(StoreFault::Full) => Err(StorageError::Full { what: "the test's disk".into() }),
-            Some(StoreFault::Panic) => panic!("{step:?} panics, as the test asked"),
+            Some(StoreFault::Panic | StoreFault::PanicAlways) => {
+                panic!("{step:?} panics, as the test asked")
+            }
         }
     }
 
@@ -197,7 +201,9 @@ impl StoreFaults {
             return None;
         }
         let fault = *fault;
-        armed.remove(&step);
+        if fault != StoreFault::PanicAlways {
+            armed.remove(&step);
+        }
         Some(fault)
     }
 }

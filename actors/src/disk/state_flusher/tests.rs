@@ -175,8 +175,9 @@ fn a_flush_without_room_holds_up_no_other_group_and_not_its_own_removal() {
             (Arc::new(NearlyFull(FakeStateStore::default())), Arc::<AtomicBool>::default());
         let (clock, (to, _failed)) = (Arc::new(SystemClock::start()), Probe::start());
         let (config, guard) = (StateFlusherConfig::default(), guard(ActorKind::StateFlusher));
-        let flusher =
-            StateFlusher::new(store, config, clock, to, guard).telling(is_full.clone()).start();
+        let flusher = StateFlusher::new(store, config, clock, to, guard)
+            .sharing(&DiskHandle { is_state_full: is_full.clone(), ..DiskHandle::default() })
+            .start();
         let (done, mut flushed) = Probe::start();
         (1..=3).for_each(|group| flusher.send_now(flush(group, 5, &done)));
         let (reply, mut opened) = oneshot::channel();
