@@ -94,6 +94,7 @@ async fn provoke(cluster: &MemoryCluster, leader: u64, step: Step) {
         Step::Restore | Step::OpenState => die(ActorKind::Group),
         Step::Read => fall_behind(cluster, leader).await,
         Step::Commit | Step::Collect | Step::Flush => {}
+        Step::Install => unreachable!("the workload `snapshots` of the simulator covers it"),
     }
     let faults = node.remains.store_faults.clone();
     let mut number = 1_000;
