@@ -337,7 +337,7 @@ fn beats_go_on(
         let options = MemoryOptions {
             machine: Arc::new(move |_, _| Box::new(Ledger { apply_takes, ..Ledger::default() })),
             weather: NetworkWeather { loses_heartbeats: true, ..NetworkWeather::default() },
-            ..beats.watch_leaders(dev(Threads::Own, 50, 10))
+            ..heartbeats.watch_leaders(dev(Threads::Own, 50, 10))
         };
         let cluster = MemoryCluster::start(3, options);
         cluster.create_group(GROUP).await;
