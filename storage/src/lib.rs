@@ -248,6 +248,16 @@ mod tests {
         assert_eq!(open("blue", 1).unwrap().identity.incarnation, 2);
     }
 
+    #[test]
+    fn only_their_owner_can_read_the_files_with_data() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir().unwrap();
+        Storage::open(dir.path(), &StorageOptions::tiny(), "blue", NodeId::new(1)).unwrap();
+        for file in ["log/redo", "log/data.mdb", "state/data.mdb"] {
+            assert_eq!(dir.path().join(file).metadata().unwrap().mode() & 0o077, 0, "{file}");
+        }
+    }
+
     /// One group's log in a map of 8 MiB, and how its entries are appended.
     struct SmallLog {
         journal: Journal<LogTable>,

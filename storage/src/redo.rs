@@ -127,7 +127,7 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
         let rows: BTreeMap<_, _> =
             recover(&bytes, known).into_iter().map(|row| (row.key, row.value)).collect();
         if !rows.is_empty() {
-            tracing::info!(rows = rows.len(), "rows of the redo log brought to their table");
+            tracing::info!(rows = rows.len(), "replayed the redo log");
         }
         // Until the table has the rows, nothing is written behind them.
         let at = file.blocks();

@@ -106,7 +106,12 @@ pub(crate) fn arrive(parts: &NodeParts) -> Vec<String> {
 }
 
 fn missing(parts: &NodeParts, registry: &Registry) -> Vec<String> {
-    if registry.nodes().get(&parts.node).is_none_or(|own| own.data != parts.data) {
+    // No replica is planned for a node before it has reported what it stores.
+    if registry
+        .nodes()
+        .get(&parts.node)
+        .is_none_or(|own| own.data != parts.data || !own.has_registered)
+    {
         return vec!["the cluster has not taken this data directory in yet".to_owned()];
     }
     let kept = registry.groups().iter().filter(|(_, record)| !record.is_removed);

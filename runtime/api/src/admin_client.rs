@@ -226,11 +226,12 @@ async fn exchange(address: &str, head: Builder, body: &str) -> io::Result<(Parts
     tokio::join!(response, connection).0
 }
 
-/// The socket's error, or `InvalidData` if the socket worked and delivered no HTTP response.
+/// The socket's error, or `InvalidData` if the socket delivered something other than HTTP.
 fn io_error(error: hyper::Error) -> io::Error {
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
     let kind = causes.find_map(|cause| cause.downcast_ref().map(io::Error::kind));
-    io::Error::new(kind.unwrap_or(ErrorKind::InvalidData), error)
+    let other = if error.is_parse() { ErrorKind::InvalidData } else { ErrorKind::UnexpectedEof };
+    io::Error::new(kind.unwrap_or(other), error)
 }
 
 #[cfg(test)]
@@ -258,11 +259,10 @@ mod tests {
         assert_eq!(outcome_of("HTTP/1.0 200 OK\r\n\r\n{}").await.unwrap(), b"{}");
         let refused = outcome_of("HTTP/1.0 409 Conflict\r\n\r\nx\n").await.unwrap_err();
         assert!(refused.to_string().ends_with("\"HTTP/1.0 409 Conflict: x\""), "{refused}");
-        let cut = outcome_of("HTTP/1.0 200 OK\r\nContent-Length: 9\r\n\r\n{").await;
-        assert!(matches!(cut, Err(AdminError::Unreachable { .. })), "{cut:?}");
-        for other in ["", "SSH-2.0\r\n"] {
-            assert!(matches!(outcome_of(other).await, Err(AdminError::NotHttp { .. })), "{other}");
+        for cut in ["", "HTTP/1.0 200 OK\r\nContent-Length: 9\r\n\r\n{"] {
+            assert!(matches!(outcome_of(cut).await, Err(AdminError::Unreachable { .. })), "{cut}");
         }
+        assert!(matches!(outcome_of("SSH-2.0\r\n").await, Err(AdminError::NotHttp { .. })));
     }
 
     #[test]

@@ -10,6 +10,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use polyraft_core::failpoint::{self, Step};
@@ -228,7 +229,7 @@ fn create_empty(path: &Path) -> io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     fs::create_dir_all(dir)?;
     overwrite_in_place(dir);
-    File::create(path)?;
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     File::open(dir)?.sync_all()
 }
 

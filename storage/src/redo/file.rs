@@ -15,6 +15,7 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, IoSlice, Read, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use polyraft_core::ports::StorageError;
@@ -78,7 +79,8 @@ impl BlockFile for RedoFile {
     fn create(path: &Path, blocks: usize) -> Result<(), StorageError> {
         let new = path.with_extension("new");
         let create = || {
-            let mut file = File::create(&new)?;
+            let mut file =
+                File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
             (0..blocks).try_for_each(|_| file.write_all(&Block::ZERO.0))?;
             file.sync_all()?;
             fs::rename(&new, path)?;

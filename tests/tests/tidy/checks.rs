@@ -30,6 +30,18 @@ pub fn finding(file: &SourceFile, line: usize, rule: impl Into<String>) -> Findi
     Finding { path: file.path.clone(), line, rule: rule.into() }
 }
 
+/// What stays out of the public crate.
+const ABOVE_NODE: &[&str] = &[
+    "axum*",
+    "tonic*",
+    "hyper*",
+    "clap*",
+    "anyhow",
+    "polyraft-service",
+    "polyraft-etcd",
+    "polyraft-server",
+];
+
 /// A crate's folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tree {
@@ -116,16 +128,7 @@ impl Tree {
                 "polyraft-etcd",
                 "polyraft-server",
             ],
-            Self::Node => &[
-                "axum*",
-                "tonic*",
-                "hyper*",
-                "clap*",
-                "anyhow",
-                "polyraft-service",
-                "polyraft-etcd",
-                "polyraft-server",
-            ],
+            Self::Node => ABOVE_NODE,
             Self::Service => &[
                 "raft",
                 "heed*",

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 
 use super::CommandError;
 use crate::access_token::AccessToken;
-use crate::admin_client;
+use crate::admin_client::{self, AdminError};
 
 /// What names the token's file.
 pub(super) const TOKEN_ARGUMENT: &str = "--token-file";
@@ -92,6 +92,21 @@ pub(super) async fn fetch<T: DeserializeOwned>(
     let answer = serde_json::from_slice(&body)
         .map_err(|source| CommandError::Answer { address: admin.to_owned(), source })?;
     Ok((answer, body))
+}
+
+/// A node's answer in words. A proxy or another program may also answer with success, but not with lines that
+/// begin with `start` and a word.
+pub(super) fn sentences(admin: &str, body: &[u8], start: &str) -> Result<String, AdminError> {
+    let text = String::from_utf8_lossy(body);
+    match text.strip_prefix(start) {
+        Some(rest) if rest.starts_with(char::is_alphanumeric) && rest.contains('\n') => {
+            Ok(text.into_owned())
+        }
+        _ => Err(AdminError::Status {
+            address: admin.to_owned(),
+            status: format!("{text:.60} (this is not the admin interface of a polyraft node)"),
+        }),
+    }
 }
 
 impl AdminArgs {
@@ -209,5 +224,14 @@ mod tests {
             let error = parse(&[command, "--watch=soon"]).unwrap_err().to_string();
             assert!(error.contains("500ms or 2s"), "{error}");
         }
+    }
+
+    #[test]
+    fn the_success_of_another_program_is_no_answer() {
+        for body in ["", "OK", "{}\n", "<html></html>\n"] {
+            assert!(sentences("a:1", body.as_bytes(), "").is_err(), "{body}");
+        }
+        assert!(sentences("a:1", b"ok\n", "safe: ").is_err());
+        assert_eq!(sentences("a:1", b"safe: all\n", "safe: ").unwrap(), "safe: all\n");
     }
 }

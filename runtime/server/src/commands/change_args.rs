@@ -9,7 +9,7 @@ use polyraft_service::cluster::cluster_view::ClusterView;
 use serde::Serialize;
 
 use super::CommandError;
-use super::admin_args::{TOKEN_ARGUMENT, VIEW_PATH, fetch, host_port, print};
+use super::admin_args::{TOKEN_ARGUMENT, VIEW_PATH, fetch, host_port, print, sentences};
 use super::change_error::ChangeError;
 use super::wait::{Progress, WaitArgs, end_progress};
 use crate::access_token::AccessToken;
@@ -96,7 +96,7 @@ impl ChangeArgs {
         let body = serde_json::to_string(change).expect("it is plain data");
         let request = Authorized { method: "POST", path, token: token.as_str(), body: &body };
         let answer = admin_client::send(&self.admin, request).await?;
-        Ok(String::from_utf8_lossy(&answer).into_owned())
+        Ok(sentences(&self.admin, &answer, "")?)
     }
 
     /// Sends a change that can cost data, once a person at a terminal has confirmed it. Returns the cluster as it was

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use clap::{Args, Subcommand};
 use polyraft_service::cluster::cluster_report::{ClusterChange, ClusterRemoval};
 
-use super::admin_args::{AdminArgs, TOKEN_ARGUMENT, VIEW_PATH, host_port};
+use super::admin_args::{AdminArgs, TOKEN_ARGUMENT, VIEW_PATH, host_port, sentences};
 use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs, is_terminal};
 use super::change_error::ChangeError;
 use super::cluster_check::{self, CheckArgs};
@@ -189,7 +189,9 @@ async fn found_without(args: FoundArgs) -> Result<(), CommandError> {
     let path = format!("/cluster/found?without={}", without.join(","));
     let request = Authorized { method: "POST", path: &path, token: token.as_str(), body: "" };
     let answer = admin_client::send(&admin, request).await?;
-    std::io::stdout().write_all(&answer).map_err(CommandError::Output)
+    std::io::stdout()
+        .write_all(sentences(&admin, &answer, "")?.as_bytes())
+        .map_err(CommandError::Output)
 }
 
 #[cfg(test)]

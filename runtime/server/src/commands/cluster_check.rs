@@ -7,7 +7,7 @@ use clap::Args;
 use tokio::time::{sleep, timeout};
 
 use super::CommandError;
-use super::admin_args::{ANSWER_MAX, TOKEN_ARGUMENT, duration, host_port, print};
+use super::admin_args::{ANSWER_MAX, TOKEN_ARGUMENT, duration, host_port, print, sentences};
 use super::wait::{POLL_INTERVAL, end_progress, progress};
 use crate::access_token::AccessToken;
 use crate::admin_client::{self, AdminError};
@@ -54,7 +54,7 @@ pub(super) async fn run(args: CheckArgs) -> Result<(), CommandError> {
         }
     };
     end_progress();
-    print(&String::from_utf8_lossy(&verdict?))
+    print(&sentences(&admin, &verdict?, "safe: ")?)
 }
 
 /// Asks until the answer is final. Keeps the `last` one that was not.

@@ -101,8 +101,15 @@ pub(super) async fn run(args: NodeArgs) -> Result<(), CommandError> {
     let (mut signals, reloads) = (StopSignals::new()?, ReloadSignals::new()?);
     let notifier = Notifier::from_env()?;
     let otlp = Otlp::from_env()?;
-    let instance =
-        Instance::start(config, server, install_metrics()?, token, otlp.as_ref()).await?;
+    let starting = Instance::start(config, server, install_metrics()?, token, otlp.as_ref());
+    let instance = tokio::select! {
+        started = starting => started?,
+        // A blank node must not go on to bootstrap a cluster. To end here is as safe as a crash.
+        () = signals.next() => {
+            tracing::info!("stopped during the start");
+            return Ok(());
+        }
+    };
     reloads.reload(&instance);
     tracing::info!(
         node = instance.node().id().get(),
@@ -117,7 +124,7 @@ pub(super) async fn run(args: NodeArgs) -> Result<(), CommandError> {
         never = notifier.tell_while_serving(&instance) => match never {},
     }
     notifier.tell_stopping();
-    tracing::info!("stopping; once more forces it");
+    tracing::info!("stopping; a second signal ends the process at once");
     signals.force_from_now_on();
     tokio::time::sleep(delay).await;
     instance.stop().await;

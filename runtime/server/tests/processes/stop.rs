@@ -6,7 +6,8 @@ use std::net::{SocketAddr, TcpStream};
 use polyraft_server::report::NodeReport;
 use rustix::process::Signal;
 
-use crate::process::{NodeFiles, Process, get, wait_for};
+use crate::cluster::Cluster;
+use crate::process::{NodeFiles, Process, free_address, get, polyraft, wait_for};
 
 /// A connection whose client speaks HTTP/2, and then no more.
 fn mute_client(address: SocketAddr) -> TcpStream {
@@ -57,4 +58,13 @@ fn leaderships_are_transferred_before_clients_are_waited_for() {
     assert!(waits, "the node still waits for its client");
     drop(mute);
     assert!(nodes[stopping].0.wait().expect("it is ours").success());
+}
+
+/// Goal: a signal ends a start. Method: a node that looks for members in vain, and would fail after a minute.
+#[test]
+fn a_node_that_is_starting_stops() {
+    let mut cluster = Cluster::new();
+    cluster.start_joining(polyraft(&[]), 2, &free_address().to_string());
+    wait_for("its data directory", || cluster.path("data-2/lock").exists().then_some(()));
+    cluster.stop(2);
 }
