@@ -6,4 +6,5 @@ mod snapshots;
 pub mod state_store;
 #[cfg(test)]
 mod tests;
+mod unflushed;
 mod write_buffer;

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -31,6 +31,7 @@ use smallvec::SmallVec;
 use crate::field_reader::Malformed;
 use crate::state::applied_row::{AppliedRow, Placement, Side};
 use crate::state::parts;
+use crate::state::unflushed::Unflushed;
 use crate::state::write_buffer::{self, WriteBuffer};
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
 use crate::yielding::yield_core_at;
@@ -57,6 +58,7 @@ const _: () = assert!(PREFIX_BYTES + STATE_KEY_BYTES_MAX <= 1_982, "LMDB's longe
 pub struct TableStateStore<T> {
     pub(super) table: T,
     is_poisoned: Arc<AtomicBool>,
+    unflushed: Arc<AtomicUsize>,
     /// Of open groups, as far as it is not the one that every group begins with.
     pub(super) placements: Arc<Mutex<BTreeMap<GroupId, Placement>>>,
 }
@@ -64,12 +66,22 @@ pub struct TableStateStore<T> {
 impl<T: TableStore> TableStateStore<T> {
     /// Opens the state in `table`, a store with the tables of [`STATE_TABLES`].
     pub fn new(table: T) -> Self {
-        Self { table, is_poisoned: Arc::default(), placements: Arc::default() }
+        Self {
+            table,
+            is_poisoned: Arc::default(),
+            unflushed: Arc::default(),
+            placements: Arc::default(),
+        }
     }
 
     /// The table under the state: to ask for its size.
     pub fn table(&self) -> &T {
         &self.table
+    }
+
+    /// Bytes that all groups have applied and not flushed, with a fixed charge per row.
+    pub fn unflushed_bytes(&self) -> usize {
+        self.unflushed.load(Ordering::Relaxed)
     }
 
     /// Deletes all of a group's state, durably: before a quarantined replica is re-seeded under a new
@@ -165,6 +177,7 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
             active,
             frozen: None,
             frozen_applied: applied.0,
+            unflushed: Unflushed::of(self.unflushed.clone()),
         }))
     }
 
@@ -318,6 +331,7 @@ struct BufferedState<T> {
     frozen: Option<StateFlush>,
     /// The applied index as of the last freeze.
     frozen_applied: LogIndex,
+    unflushed: Unflushed,
 }
 
 impl<T: TableStore> BufferedState<T> {
@@ -467,6 +481,7 @@ impl<T: TableStore> GroupState for BufferedState<T> {
         assert!(index >= applied, "group {group}: applied {index} after {applied}");
         self.applied = (index, term);
         self.active.mark_applied();
+        self.unflushed.applied(self.active.bytes());
     }
 
     fn begin(&mut self) {
@@ -489,6 +504,7 @@ impl<T: TableStore> GroupState for BufferedState<T> {
         let writes = Arc::new(self.active.freeze());
         let flush = StateFlush { group: self.group, applied, applied_term, writes };
         self.frozen_applied = applied;
+        self.unflushed.freeze();
         self.frozen = Some(flush.clone());
         Some(flush)
     }
@@ -496,6 +512,7 @@ impl<T: TableStore> GroupState for BufferedState<T> {
     fn flushed(&mut self) {
         if let Some(frozen) = self.frozen.take() {
             self.durable = frozen.applied;
+            self.unflushed.flushed();
             write_buffer::free(frozen.writes);
         }
     }

@@ -54,6 +54,8 @@ const ROW_BYTES: u64 = 32;
 const ROOM_BYTES: usize = 32 << 20;
 /// After a transaction of this many rows, the room that is left is noted at once.
 const NOTED_ROWS: u64 = 256;
+/// The same for its bytes.
+const NOTED_BYTES: u64 = 256 << 10;
 /// How often, and with what pause, growth waits for the readers inside to leave.
 const GROW_ATTEMPTS: u32 = 2_000;
 const GROW_PAUSE: Duration = Duration::from_millis(1);
@@ -354,7 +356,7 @@ impl TableStore for LmdbTable {
         if let (Ok(()), Some(changed)) = (&written, changed) {
             self.repeat_in_rewrite(&mut writing, changed);
         }
-        if size.operations >= NOTED_ROWS
+        if (size.operations >= NOTED_ROWS || size.bytes >= NOTED_BYTES)
             && let Ok(disk) = self.enter().map(|inside| inside.disk())
         {
             self.note_space(&disk);

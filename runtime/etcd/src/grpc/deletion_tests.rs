@@ -1,4 +1,4 @@
-//! Goal: no deletion fills a disk. Method: real nodes with the smallest map for their state.
+//! Goal: no deletion or put fills a disk. Method: real nodes with the smallest map for their state.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::Keyspaces;
 use super::api_tests::{Lone, SMALL_MAP_BYTES};
 use super::deletions::{admit_leases, check_short, flushed};
 use super::keyspaces::KeyspaceHandle;
 use super::size_tests::{DEADLINE, delete_all, filled, op, under_k};
+use super::{Keyspaces, additions};
 use crate::messages::authpb::{Permission, permission};
 use crate::messages::etcdserverpb::auth_client::AuthClient;
 use crate::messages::etcdserverpb::kv_client::KvClient;
@@ -164,4 +164,35 @@ async fn a_node_without_a_replica_judges_by_the_room_of_one_that_has() {
     assert!((1..=SMALL_MAP_BYTES).contains(&room_bytes), "{room_bytes}");
     assert!(keyspace(&large, "default").space(0).await.unwrap().room_bytes > SMALL_MAP_BYTES);
     tokio::join!(small.instance.stop(), large.instance.stop());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_write_waits_for_those_that_may_take_the_room() {
+    let node = Lone::small().await;
+    filled(&node, 1, 1 << 20).await;
+    let keyspace = keyspace(&node, "default");
+    assert!(flushed(keyspace.group(), DEADLINE).await);
+    let earlier = additions::admit(&keyspace, 1 << 30, 0).await.unwrap();
+    additions::admit(&keyspace, 100, 0).await.unwrap();
+    let mut later = Box::pin(additions::admit(&keyspace, 10_000, 0));
+    assert!(timeout(POLL_INTERVAL, &mut later).await.is_err());
+    drop(earlier);
+    later.await.unwrap();
+    node.instance.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kept_values_without_room_are_refused() {
+    let node = Lone::small().await;
+    let mut kv = filled(&node, 16, 1 << 20).await;
+    assert!(flushed(keyspace(&node, "default").group(), DEADLINE).await);
+    let keep = |key| {
+        let key = format!("k{key:05}").into();
+        op(Request::RequestPut(PutRequest { key, ignore_value: true, ..PutRequest::default() }))
+    };
+    let txn =
+        |keys: u32| TxnRequest { success: (0..keys).map(keep).collect(), ..TxnRequest::default() };
+    assert_refused(kv.txn(txn(16)).await.unwrap_err(), "send fewer at once");
+    kv.txn(txn(2)).await.unwrap();
+    node.instance.stop().await;
 }

@@ -9,6 +9,7 @@ use polyraft_service::access::AccessRole;
 use prost::Message;
 use tonic::{Code, Status};
 
+use super::additions;
 use super::limits::{Commons, Limit, ROWS_WITHOUT_TURN, WAIT_MAX};
 use super::reads::{Part, Source};
 use super::room::{Room, SMALL_BYTES, Stop};
@@ -120,15 +121,16 @@ impl KeyspaceHandle {
     ) -> impl Future<Output = Result<(AnswerKind, u64), Status>> {
         // Most commands are puts, which are shorter without limits that they cannot pass.
         let is_plain = self.quota == 0 && matches!(command, CommandKind::Put(_));
-        let grows = is_grown_by(&command);
+        let (grows, kept) = (is_grown_by(&command), additions::kept_values(&command));
         // Before the future is made, which then keeps neither the request nor the connection's buffer.
         let limits = self.commons.limits(Space::default(), SMALL_BYTES).filter(|_| !is_plain);
         let command = self.checked(command).map(|it| Command { limits, ..it }.encode_to_vec());
         async move {
             let command = command?;
-            if grows && self.space(command.len() as u64).await?.is_short {
-                return Err(Limit::Disk.refuse(statuses::NO_SPACE));
-            }
+            let _proposed = match grows {
+                true => Some(additions::admit(self, command.len(), kept).await?),
+                false => None,
+            };
             let (body, term) = self.applied(command).await?;
             Ok((accepted(decoded(body)?)?.kind, term))
         }
@@ -146,16 +148,24 @@ impl KeyspaceHandle {
     /// refused for them, it is proposed again with more memory, or as a long write.
     pub async fn write(&self, kind: CommandKind) -> Result<(AnswerKind, u64, Room), Status> {
         let (grows, ranges) = (is_grown_by(&kind), deletions::ranges_of(&kind));
+        let kept = additions::kept_values(&kind);
         let (mut command, mut room) = (self.checked(kind)?, self.room());
-        let space = self.space(command.encoded_len() as u64).await?;
+        let bytes = command.encoded_len();
+        let _proposed = match grows {
+            true => Some(additions::admit(self, bytes, kept).await?),
+            false => None,
+        };
+        let space = self.space(if grows { 0 } else { bytes as u64 }).await?;
         match space.is_short {
             true if grows => return Err(Limit::Disk.refuse(statuses::NO_SPACE)),
             true => Box::pin(deletions::check_short(self, space, !ranges.is_empty())).await?,
             false => self.commons.growth.forget(self.group.id()),
         }
+        // Kept values count against the limit of the answer.
+        let bytes_max = if kept > 0 { additions::unflushed_max(space) } else { u64::MAX };
         let mut long = None;
         loop {
-            command.limits = self.commons.limits(space, room.bytes());
+            command.limits = self.commons.limits(space, room.bytes().min(bytes_max));
             let (body, term) = if long.is_some() {
                 Box::pin(self.applied_in_turn(command.encode_to_vec())).await?
             } else {
@@ -173,6 +183,9 @@ impl KeyspaceHandle {
             let is_refused = |why: Refusal| answer.kind == Some(AnswerKind::Refusal(why.into()));
             let is_long = is_refused(Refusal::TooManyRows) || is_refused(Refusal::DeletionTooLarge);
             if is_refused(Refusal::AnswerTooLarge) {
+                if room.bytes() >= bytes_max {
+                    return Err(additions::too_much_kept(bytes_max));
+                }
                 Box::pin(room.after(Stop::NoRoom(room.bytes() + 1))).await?;
             } else if is_long && long.is_none() {
                 long = Some(Box::pin(deletions::admit(self, &ranges)).await?);

@@ -1,7 +1,7 @@
 //! Limits: what the keyspaces of a node may take of it, and the refusals that name them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use polyraft::Node;
@@ -123,6 +123,8 @@ pub(super) struct Commons {
     pub pages: PageCounts,
     pub growth: Growth,
     pub spaces: Spaces,
+    /// Bytes of the writes that add data and are not answered yet.
+    pub proposed: AtomicU64,
 }
 
 impl Commons {
@@ -149,6 +151,7 @@ impl Commons {
             pages: PageCounts::default(),
             growth: Growth::default(),
             spaces: Spaces::default(),
+            proposed: AtomicU64::new(0),
         })
     }
 

@@ -12,6 +12,7 @@
 
 #[cfg(test)]
 mod access_tests;
+mod additions;
 #[cfg(test)]
 mod api_tests;
 mod auth;

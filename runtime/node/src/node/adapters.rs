@@ -25,6 +25,7 @@ use polyraft_storage::data_dir::fence_file::FenceFile;
 use polyraft_storage::data_dir::identity::DataIdentity;
 use polyraft_storage::data_dir::peer_register::FilePeerRegister;
 use polyraft_storage::journal::{Journal, JournalOptions};
+use polyraft_storage::state::state_store::TableStateStore;
 use polyraft_storage::table::lmdb::{LmdbOptions, LmdbTable};
 use polyraft_storage::table::open_files::OpenFiles;
 use polyraft_storage::{LogTable, OpenError, Storage, StorageOptions};
@@ -52,6 +53,7 @@ pub(super) struct Adapters {
     pub seeker: QuicConfig,
     /// The log's and the state's.
     pub tables: [LmdbTable; 2],
+    pub state: Arc<TableStateStore<LmdbTable>>,
     pub certificates: Arc<CertificateFiles>,
     pub surveyed: LastHealth,
     running: Mutex<Option<Running>>,
@@ -95,7 +97,7 @@ impl Adapters {
         let files = OpenFiles::of(config.data_dir()).following(storage.state.table());
         failpoint::pass(Step::StoresOpen);
         let tables = [storage.journal.table().table().clone(), storage.state.table().clone()];
-        let disk = disk_ports(&config, storage, hooks.log)?;
+        let (state, disk) = (storage.state.clone(), disk_ports(&config, storage, hooks.log)?);
         let DataIdentity { data, incarnation, .. } = disk.identity;
         let quic = || QuicConfig::new(node, cluster.clone(), config.listen(), identity.clone());
         let seeker = quic();
@@ -110,7 +112,7 @@ impl Adapters {
             Ok(started) => started,
             Err(error) => {
                 // Its thread holds the data directory until it ends.
-                drop(tables);
+                drop((tables, state));
                 let _ = tokio::task::spawn_blocking(move || thread.join()).await;
                 return Err(error);
             }
@@ -129,7 +131,7 @@ impl Adapters {
         let observer = Observer::start(observed).map_err(StartError::Thread)?;
         let surveyor = Surveyor::start(parts, surveyed.clone()).map_err(StartError::Thread)?;
         let running = Mutex::new(Some(Running { stop, thread, observer, surveyor }));
-        Ok((assembly, Self { transport, seeker, tables, certificates, surveyed, running }))
+        Ok((assembly, Self { transport, seeker, tables, state, certificates, surveyed, running }))
     }
 
     /// Joins every thread, and releases the data directory and the socket.

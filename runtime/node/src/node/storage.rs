@@ -28,14 +28,27 @@ impl Node {
     }
 
     /// Bytes by which the state of all groups can still grow: free pages in its file, and what its disk and its map have left.
-    /// What was applied within the last seconds may not be counted yet: see [`durable`](crate::GroupHandle::durable). Never waits.
+    /// What was applied within the last seconds may not be counted yet: see [`Node::unflushed_bytes`]. Never waits.
     pub fn room_bytes(&self) -> u64 {
         self.tables().map_or(u64::MAX, |[_, state]| state.room_bytes())
     }
 
+    /// Bytes of rows that the groups of this node have applied, and that are not in the state's file yet. They may take up to
+    /// four times as much of [`Node::room_bytes`]. Never waits.
+    ///
+    /// # Examples
+    /// ```
+    /// # fn run(node: polyraft::Node) {
+    /// let may_add_data = !node.is_short_of_space() && node.unflushed_bytes() < node.room_bytes() / 8;
+    /// # }
+    /// ```
+    pub fn unflushed_bytes(&self) -> u64 {
+        self.adapters().map_or(0, |adapters| adapters.state.unflushed_bytes() as u64)
+    }
+
     /// Returns the free space in the state's file to the file system, while all groups go on. It copies the state of all
     /// of them, and needs room for that. Less than 16 MiB, or an eighth of what is in use, is left where it is. What was
-    /// applied within the last seconds may not be in the file yet: see [`durable`](crate::GroupHandle::durable).
+    /// applied within the last seconds may not be in the file yet: see [`Node::unflushed_bytes`].
     ///
     /// A node does this by itself when more than half of the file, and more than 256 MiB, has been free for a minute.
     ///

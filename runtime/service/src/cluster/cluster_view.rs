@@ -319,7 +319,7 @@ impl HealthView {
         let warning = |(id, _)| {
             format!(
                 "warning: the file of node {id} listed no other member when the node started, so with an empty disk it \
-                 may found a new cluster: list the other members in `cluster.nodes`, or set `cluster.join`. That needs \
+                 may bootstrap a new cluster: list the other members in `cluster.nodes`, or set `cluster.join`. That needs \
                  no restart, but this warning stays until the next one\n"
             )
         };
