@@ -8,6 +8,7 @@
 //! then: heal everything; the desired state is reached, and every member reads what was acknowledged
 //! then: a node comes back with an empty disk, and gets new replicas of its groups by itself
 //! then: a replica finds its log damaged, and is replaced
+//! then: a node leaves, which the faults before mostly forbid
 //! ```
 
 mod judge;
@@ -57,6 +58,9 @@ pub(super) async fn play(run: Run) -> Report {
         this.go_on().await;
     }
     if this.damage().await {
+        this.go_on().await;
+    }
+    if this.remove_node().await {
         this.go_on().await;
     }
     this.world.end().await

@@ -21,12 +21,7 @@ impl Members {
         let is_whole = !self.judge.has_new_disk();
         match self.world.dice.below(9) {
             0..=2 if (self.world.files.len() as u64) < NODES_MAX => self.add_node(&asked).await,
-            3 if self.members.len() > 2 && is_whole => {
-                if self.noted("node removed", node, asked.remove_node(node, false).await).is_some()
-                {
-                    self.members.remove(&node);
-                }
-            }
+            3 if is_whole => _ = self.remove_node().await,
             4 => {
                 let drained = asked.drain_node(node, self.world.dice.per_mille(500)).await;
                 self.noted("node drained", node, drained);
@@ -73,6 +68,16 @@ impl Members {
         if self.noted("node added", node, asked.add_node(node, address(node)).await).is_some() {
             self.start_new(node);
         }
+    }
+
+    /// Returns whether a node leaves.
+    pub(super) async fn remove_node(&mut self) -> bool {
+        if self.members.len() <= 2 {
+            return false;
+        }
+        let node = self.any_member();
+        let removed = self.any_node().await.remove_node(node, false).await;
+        self.noted("node removed", node, removed).is_some() && self.members.remove(&node)
     }
 
     fn start_new(&mut self, node: NodeId) {
