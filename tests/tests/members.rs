@@ -464,3 +464,22 @@ fn a_group_whose_move_waits_is_served_through_nodes_without_a_replica() {
         cluster.stop().await;
     });
 }
+
+/// Goal: a call that waits on a blank node is served once the node has joined, under whichever replica id.
+#[test]
+fn a_call_that_waits_for_a_configured_group_gets_its_new_replica() {
+    simulate(async {
+        let options =
+            MemoryOptions { bootstraps_by_consent: true, ..MemoryOptions::new(Threads::One, 9) };
+        let mut cluster = MemoryCluster::start(1, options);
+        cluster.create_group(GROUP).await;
+        cluster.node(1).propose(GROUP, command(7), DEADLINE).await.expect("it serves");
+        start(&mut cluster, 2).await;
+        cluster.create_missing(2, GROUP).await;
+        let (state, added) =
+            tokio::join!(read(cluster.node(2)), tell(cluster.node(1), add_node(2)));
+        added.expect("a new node");
+        assert_eq!(state, [(7, 1)]);
+        cluster.stop().await;
+    });
+}

@@ -154,6 +154,12 @@ impl GroupRouter {
         if let Some(addrs) = self.running() {
             return Ok(Server::Here(addrs));
         }
+        // A cell without a stored replica may be replaced or removed, which wakes no caller.
+        let is_pending =
+            |cell: Arc<GroupCell>| !cell.is_stored() && !cell.is_out() && cell.addrs().is_none();
+        while self.directory.group(self.id).is_some_and(is_pending) && Instant::now() < until {
+            Box::pin(sleep(ASK_PAUSE.min(until - Instant::now()))).await;
+        }
         let health = match self.directory.group(self.id) {
             Some(cell) if !cell.has_left() => match Box::pin(rebuilt(&cell, until)).await {
                 Ok(addrs) => return Ok(Server::Here(addrs)),
