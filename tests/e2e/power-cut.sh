@@ -18,7 +18,8 @@ one_of_three() {
     return 1
 }
 
-cut=(timeout "$SLICE_MAX_S" "$PROGRAMS/power_cut" --binary "$POLYRAFT")
+# In a mount namespace of its own: a container that starts meanwhile would keep a cut file system mounted.
+cut=(timeout "$SLICE_MAX_S" unshare --mount "$PROGRAMS/power_cut" --binary "$POLYRAFT")
 "${cut[@]}" --cycles 5 --seed 1
 "${cut[@]}" --cycles 3 --whole true --seed 1
 # The negative control: without syncs the same cut must lose acknowledged writes.
