@@ -188,7 +188,7 @@ fn a_stop_delay_is_checked_and_kept() {
     wait_for("the node", || get(files.addresses.admin, "/readyz").ok());
     node.signal(Signal::TERM);
     let log = || std::fs::read_to_string(files.path("log")).expect("it is there");
-    wait_for("the signal", || log().contains("stopping; once more").then_some(()));
+    wait_for("the signal", || log().contains("stopping; a second signal").then_some(()));
     for _ in 0..500 {
         get(files.addresses.admin, "/readyz").expect("it serves on");
     }
