@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use polyraft_service::process::request_threads::half_of_the_cores;
-use prost_reflect::{
-    DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions,
-};
+use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor};
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
+use super::json_answers::text_of;
 use crate::grpc::framing::put_message;
 use crate::grpc::shares;
 
@@ -49,8 +48,14 @@ impl Translator {
         shares::blocking(self.0.clone().acquire_owned().await, || translate(input)).await?
     }
 
-    pub async fn text_of(&self, message: Bytes, kind: MessageDescriptor) -> Result<String, Status> {
-        self.run(message, |message| text_of(message, kind)).await
+    /// See [`text_of`].
+    pub async fn text_of(
+        &self,
+        message: Bytes,
+        kind: MessageDescriptor,
+        around: [&'static str; 2],
+    ) -> Result<Bytes, Status> {
+        self.run(message, move |message| text_of(message, &kind, around)).await
     }
 }
 
@@ -92,21 +97,8 @@ fn join_lines(value: &mut Value, kind: &Kind) {
     }
 }
 
-fn text_of(message: Bytes, kind: MessageDescriptor) -> Result<String, Status> {
-    let failed = |error: String| Status::internal(format!("polyraft: {error}"));
-    let message = DynamicMessage::decode(kind, message).map_err(|e| failed(e.to_string()))?;
-    let options = SerializeOptions::new().use_proto_field_name(true);
-    let mut text = serde_json::Serializer::new(Vec::new());
-    message
-        .serialize_with_options(&mut text, &options)
-        .map_err(|error| failed(error.to_string()))?;
-    String::from_utf8(text.into_inner()).map_err(|error| failed(error.to_string()))
-}
-
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-
     use super::super::calls::method;
     use super::*;
 
@@ -152,18 +144,5 @@ mod tests {
             let thread = translator.run(vec![0; bytes].into(), |_| Ok(std::thread::current().id()));
             assert_eq!(thread.await.unwrap() == own, is_inline);
         }
-    }
-
-    #[test]
-    fn answers_leave_defaults_out_and_write_long_numbers_as_strings() {
-        use crate::messages::etcdserverpb::{RangeResponse, ResponseHeader};
-        use crate::messages::mvccpb::KeyValue;
-        let kv = KeyValue { key: "a".into(), mod_revision: 1 << 60, ..KeyValue::default() };
-        let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
-        let response = RangeResponse { header, kvs: vec![kv], more: false, count: 1 };
-        let kind = method("kv/range").unwrap().output();
-        let text = text_of(response.encode_to_vec().into(), kind).unwrap();
-        let wanted = r#"{"header":{"revision":"7"},"kvs":[{"key":"YQ==","mod_revision":"1152921504606846976"}],"count":"1"}"#;
-        assert_eq!(text, wanted);
     }
 }

@@ -10,6 +10,7 @@
 mod bodies;
 pub(super) mod calls;
 mod json;
+mod json_answers;
 mod metadata;
 mod websocket;
 
@@ -107,8 +108,8 @@ impl Gateway {
                         None => frames.next().await?,
                         first => first,
                     } {
-                        let text = translator.text_of(message, kind.clone()).await?;
-                        out.send(format!("{{\"result\":{text}}}\n").into()).await?;
+                        let around = ["{\"result\":", "}\n"];
+                        out.send(translator.text_of(message, kind.clone(), around).await?).await?;
                     }
                     Ok(())
                 })
@@ -116,8 +117,8 @@ impl Gateway {
         }
         let message =
             frames.next().await?.ok_or_else(|| Status::internal("polyraft: no answer"))?;
-        let text = translator.text_of(message, kind).await?;
-        Ok(Answer::One(text.into(), head.extensions.remove()))
+        let text = translator.text_of(message, kind, ["", ""]).await?;
+        Ok(Answer::One(text, head.extensions.remove()))
     }
 
     /// Calls a method as a gRPC client does.

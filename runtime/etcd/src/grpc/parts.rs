@@ -7,10 +7,12 @@
 
 use bytes::Bytes;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 
+use crate::messages::etcdserverpb::response_op::Response;
 use crate::messages::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse,
-    TxnResponse,
+    ResponseOp, TxnResponse,
 };
 use crate::messages::mvccpb::KeyValue;
 
@@ -30,7 +32,6 @@ pub(super) trait InParts: Message + Sized + 'static {
 }
 
 impl InParts for PutResponse {}
-impl InParts for TxnResponse {}
 impl InParts for LeaseLeasesResponse {}
 
 impl InParts for LeaseTimeToLiveResponse {
@@ -56,6 +57,38 @@ impl InParts for DeleteRangeResponse {
             in_runs(prev_kvs, pair_bytes).map(|prev_kvs| Self { prev_kvs, ..Self::default() });
         encoded([Self { header, deleted, prev_kvs: Vec::new() }].into_iter().chain(pairs))
     }
+}
+
+impl InParts for TxnResponse {
+    fn into_parts(mut self) -> Parts {
+        let responses = std::mem::take(&mut self.responses).into_iter();
+        // Measured now, beside the threads that serve requests.
+        let responses: Vec<_> = responses.map(|op| as_field(3, op)).collect();
+        Box::new(encoded([self].into_iter()).chain(responses.into_iter().flatten()))
+    }
+}
+
+impl InParts for ResponseOp {
+    fn into_parts(self) -> Parts {
+        match self.response {
+            Some(Response::ResponseRange(range)) => as_field(1, range),
+            Some(Response::ResponseDeleteRange(deletion)) => as_field(3, deletion),
+            Some(Response::ResponseTxn(txn)) => as_field(4, txn),
+            _ => encoded([self].into_iter()),
+        }
+    }
+}
+
+/// The parts of a message as the field with this number. A small one is a single part.
+fn as_field(number: u32, message: impl InParts) -> Parts {
+    let (mut first, len) = (Vec::new(), message.encoded_len());
+    encode_key(number, WireType::LengthDelimited, &mut first);
+    encode_varint(len as u64, &mut first);
+    if len > PART_BYTES {
+        return Box::new([first.into()].into_iter().chain(message.into_parts()));
+    }
+    message.encode_raw(&mut first);
+    Box::new([first.into()].into_iter())
 }
 
 fn encoded(parts: impl Iterator<Item = impl Message> + Send + 'static) -> Parts {
@@ -105,12 +138,22 @@ mod tests {
             };
             let kvs: Vec<_> = (0..pairs).map(pair).collect();
             let range = RangeResponse { header, kvs: kvs.clone(), more: true, count: 9 };
-            assert_eq!(assert_joined(range), runs + 2);
+            assert_eq!(assert_joined(range.clone()), runs + 2);
             let keys = kvs.iter().map(|kv| kv.value.clone()).collect();
             let lease = LeaseTimeToLiveResponse { header, id: 1, ttl: 2, granted_ttl: 3, keys };
             assert_eq!(assert_joined(lease), runs + 1);
             let deletion = DeleteRangeResponse { header, deleted: 9, prev_kvs: kvs };
-            assert_eq!(assert_joined(deletion), runs + 1);
+            assert_eq!(assert_joined(deletion.clone()), runs + 1);
+            let txn = |responses: [Response; 2]| TxnResponse {
+                header,
+                succeeded: true,
+                responses: responses.map(|it| ResponseOp { response: Some(it) }).into(),
+            };
+            let put = Response::ResponsePut(PutResponse::default());
+            let nested = Response::ResponseTxn(txn([put, Response::ResponseDeleteRange(deletion)]));
+            let whole = txn([Response::ResponseRange(range), nested]);
+            assert!(whole.clone().into_parts().all(|part| part.len() < 2 * PART_BYTES));
+            assert_joined(whole);
         }
     }
 }
