@@ -24,15 +24,10 @@ use crate::state::write_buffer::WriteBuffer;
 use crate::table::{TableRead, TableStore, TableWrite, WriteSize};
 use crate::yielding::yield_core_at;
 
-/// A part ends with this many rows, or with the row that reaches this many bytes.
-pub(super) struct PartSize {
-    pub rows: usize,
-    bytes: usize,
-}
-
-const PART: PartSize = PartSize { rows: 4_096, bytes: 2 << 20 };
-/// On a disk that has no room to spare for such a part. Each row may copy a page, and LMDB keeps the pages of three transactions.
-pub(super) const SHORT_PART: PartSize = PartSize { rows: 512, bytes: 256 << 10 };
+/// A part ends with this many rows, or with the row that reaches [`PART_BYTES`]. The log's syncs wait behind each part. On a tight
+/// disk it must be small, too: each row may copy a page, and LMDB keeps the pages of three transactions.
+pub(super) const PART_ROWS: usize = 512;
+const PART_BYTES: usize = 256 << 10;
 
 /// Group, applied index, and the part's number.
 type PartKey = [u8; 24];
@@ -177,12 +172,8 @@ impl<T: TableStore> TableStateStore<T> {
         }
         let mut rest = writes.range::<[u8], _>((after, Bound::Unbounded)).peekable();
         let (mut part, mut rows, mut adds) = (vec![0; size_of::<u32>()], 0, false);
-        let (bytes, operations) = (PART.bytes as u64, PART.rows as u64);
-        let is_roomy =
-            self.table.has_room_to_spare(WriteSize { bytes, operations, makes_room: false });
-        let most = if is_roomy { PART } else { SHORT_PART };
-        while rows < most.rows
-            && part.len() < most.bytes
+        while rows < PART_ROWS
+            && part.len() < PART_BYTES
             && let Some((key, value)) = rest.next()
         {
             yield_core_at(rows as u64);
@@ -242,7 +233,7 @@ mod tests {
     use crate::table::memory::MemoryTable;
 
     const GROUP: GroupId = GroupId::new(7);
-    const KEYS: u32 = 3 * PART.rows as u32;
+    const KEYS: u32 = 3 * PART_ROWS as u32;
 
     /// Entry `index` sets every key to its index, but deletes one in three.
     fn apply(state: &mut dyn GroupState, index: u8) -> StateFlush {
@@ -322,7 +313,7 @@ mod tests {
         let (mut before, mut more) = (rows(), true);
         while more {
             more = store.flush_part(&flush).unwrap();
-            assert!(rows() - std::mem::replace(&mut before, rows()) <= SHORT_PART.rows as u64 + 2);
+            assert!(rows() - std::mem::replace(&mut before, rows()) <= PART_ROWS as u64 + 2);
         }
         assert_eq!(shown_entry(&*store.open(GROUP).unwrap()), 1);
     }

@@ -184,7 +184,7 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
     fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError> {
         let rows = flushes.iter().map(|flush| flush.writes.len()).sum::<usize>();
         let size = size_of_all(flushes);
-        if rows > parts::SHORT_PART.rows && !self.table.has_room_to_spare(size) {
+        if rows > parts::PART_ROWS && !self.table.has_room_to_spare(size) {
             // The caller goes on in parts, which reuse each other's pages. A larger file would keep its room from the log.
             return Err(StorageError::Full { what: "the disk, for a large transaction".into() });
         }

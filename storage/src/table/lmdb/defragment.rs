@@ -23,8 +23,12 @@ use super::{Changed, LmdbTable, Writing, failed_io};
 use crate::table::{TableId, TableRead, TableStore, WriteSize};
 
 const FOLDER_PREFIX: &str = "defrag-";
-/// Bytes of rows that are copied at once.
-const PIECE_BYTES: u64 = 4 << 20;
+/// Bytes of rows that are copied at once. The log's syncs wait behind each piece.
+const PIECE_BYTES: u64 = 256 << 10;
+/// Bytes of the old file that are freed at once.
+const FREED_BYTES: u64 = 1 << 20;
+/// Room that a copy needs beside the pages in use, at most.
+const SPARE_BYTES: u64 = 8 << 20;
 /// Fewer free bytes are not worth a new file.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 /// From this many free bytes on, and more than are used, a store is fragmented.
@@ -63,10 +67,10 @@ fn free_in_steps(old: super::Opened) {
     drop(old);
     // A file that still has a name is somebody's hard link. After a failure the rest is freed at once.
     let mut left = file.metadata().map_or(0, |file| if file.nlink() == 0 { file.len() } else { 0 });
-    while left > PIECE_BYTES
-        && file.set_len(left - PIECE_BYTES).and_then(|()| file.sync_data()).is_ok()
+    while left > FREED_BYTES
+        && file.set_len(left - FREED_BYTES).and_then(|()| file.sync_data()).is_ok()
     {
-        left -= PIECE_BYTES;
+        left -= FREED_BYTES;
     }
 }
 
@@ -121,7 +125,7 @@ impl LmdbTable {
             self.enter().map(|it| (it.extent(), it.ahead(), it.disk(), it.lock.clone()))?;
         let is_worth = extent.saturating_sub(used) >= FREE_BYTES_MIN.max(used / 8);
         let (needed, unused) =
-            (used + (2 * PIECE_BYTES).min(2 * used + (1 << 20)), disk.own.saturating_sub(extent));
+            (used + SPARE_BYTES.min(2 * used + (1 << 20)), disk.own.saturating_sub(extent));
         if is_worth && disk.free + unused < needed {
             let what = format!("the disk: a copy needs {needed} bytes, and {} are free", disk.free);
             return Err(StorageError::Full { what });
