@@ -200,6 +200,9 @@ impl Cli {
     /// # Errors
     /// Whatever made it fail.
     pub async fn run(self) -> Result<ExitCode, CommandError> {
+        if matches!(self.command, Command::Dev(_) | Command::Node(_)) {
+            polyraft_service::process::huge_pages::disable();
+        }
         match self.command {
             Command::Dev(args) => dev::run(args).await?,
             Command::Node(args) => node::run(args).await?,

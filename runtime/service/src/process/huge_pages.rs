@@ -1,0 +1,12 @@
+//! Transparent huge pages: off in a server.
+//!
+//! The kernel clears 2 MiB when such a page is first used. While a large answer grows, that stops the thread which also serves
+//! the small requests of other keyspaces.
+
+/// Turns them off for this process and its children, unless `MIMALLOC_ALLOW_THP` is set: then the allocator decides.
+pub fn disable() {
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
+        // A sandbox may refuse it, which costs only latency.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+}
