@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use etcd_client::{
     Client, CompactionOptions, Compare, CompareOp, DeleteOptions, GetOptions, GetResponse,
     KeyValue, KvClient, LeaseTimeToLiveOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse,
@@ -11,13 +12,16 @@ use etcd_client::{
 };
 
 use crate::filled_prefix::{FilledPrefix, PREFIX, PREFIX_END, key};
+use crate::plain_http::{Request, send};
 use crate::single_server::client;
 
 const PAGE_KEYS: i64 = 500;
 const QUIET_WATCHERS: usize = 500;
 
-/// Every call with its name, in the order of a run. Those that destroy data come last.
-pub const CALLS: [(&str, Call); 23] = [
+/// Every call with its name, in the order of a run. Those that destroy data come last. The controls show what the machine
+/// does to the probers by itself.
+pub const CALLS: [(&str, Call); 28] = [
+    ("control: no call, at the start", Call::Nothing),
     ("count_only", Call::Count),
     ("keys_only", Call::Keys),
     ("sorted by mod revision, limit 1", Call::First(SortTarget::Mod)),
@@ -27,9 +31,12 @@ pub const CALLS: [(&str, Call); 23] = [
     ("range of a tenth", Call::Tenth),
     ("range without a limit", Call::Everything),
     ("four clients list keys", Call::FourLists),
+    ("keys_only as JSON", Call::JsonKeys),
+    ("control: no call, after ranges", Call::Nothing),
     ("txn that counts", Call::TxnCount),
     ("txn that compares the range", Call::TxnCompare),
     ("txn that puts and counts", Call::TxnPutAndCount),
+    ("txn that puts and reads a tenth", Call::TxnPutAndTenth),
     ("HashKV", Call::Hash),
     ("Status", Call::Status),
     ("snapshot", Call::Snapshot),
@@ -37,6 +44,7 @@ pub const CALLS: [(&str, Call); 23] = [
     ("LeaseTimeToLive with keys", Call::LeaseKeys),
     ("500 watchers resume", Call::QuietWatchers),
     ("watch of the whole history", Call::History),
+    ("control: no call, after watches", Call::Nothing),
     ("revoke the lease", Call::Revoke),
     ("delete the watched prefix", Call::Delete),
     ("compact physically", Call::Compact),
@@ -47,8 +55,10 @@ pub const CALLS: [(&str, Call); 23] = [
 #[derive(Debug, Clone, Copy)]
 #[allow(missing_docs)]
 pub enum Call {
+    Nothing,
     Count,
     Keys,
+    JsonKeys,
     First(SortTarget),
     Pages,
     Tenth,
@@ -57,6 +67,7 @@ pub enum Call {
     TxnCount,
     TxnCompare,
     TxnPutAndCount,
+    TxnPutAndTenth,
     Hash,
     Status,
     Snapshot,
@@ -101,6 +112,7 @@ pub enum CallError {
 
 /// Makes calls over connections of its own, with no limit on the size of ranges and events.
 pub struct Caller {
+    address: String,
     client: Client,
     listers: [KvClient; 4],
     data: FilledPrefix,
@@ -126,7 +138,8 @@ impl Caller {
             Ok::<_, etcd_client::Error>(kv.max_decoding_message_size(usize::MAX))
         };
         let listers = [lister().await?, lister().await?, lister().await?, lister().await?];
-        Ok(Self { client: client(endpoint, 0).await?, listers, data, round: 0 })
+        let address = endpoint.trim_start_matches("http://").to_owned();
+        Ok(Self { address, client: client(endpoint, 0).await?, listers, data, round: 0 })
     }
 
     /// Makes the call once and reads its whole answer.
@@ -136,6 +149,12 @@ impl Caller {
     pub async fn call(&mut self, call: Call) -> Result<Answer, CallError> {
         let (all, keys) = (GetOptions::new().with_prefix(), self.data.keys);
         let bytes = match call {
+            Call::Nothing => {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                0
+            }
+            Call::JsonKeys => self.json_keys().await?,
+            Call::TxnPutAndTenth => self.put_and_read(keys / 10).await?,
             Call::Count => {
                 let answer = self.client.get(PREFIX, Some(all.with_count_only())).await?;
                 expect(keys, answer.count() as usize).map(|()| 0)?
@@ -185,6 +204,26 @@ impl Caller {
         let answer = self.listers[at].clone().get(PREFIX, Some(options)).await?;
         expect(len, answer.kvs().len())?;
         Ok(range_bytes(&answer))
+    }
+
+    async fn json_keys(&self) -> Result<usize, CallError> {
+        let [from, to] = [PREFIX, PREFIX_END].map(|key| BASE64_STANDARD.encode(key));
+        let range = format!(r#"{{"key":"{from}","range_end":"{to}","keys_only":true}}"#);
+        let body = ("application/json", range.as_str());
+        let request = Request { method: "POST", body, ..Request::get("/v3/kv/range") };
+        let text = send(&self.address, request).await.map_err(etcd_client::Error::from)?.body;
+        expect(self.data.keys, text.matches(r#""key":"#).count()).map(|()| text.len())
+    }
+
+    async fn put_and_read(&mut self, keys: usize) -> Result<usize, CallError> {
+        let read = TxnOp::get(PREFIX, Some(GetOptions::new().with_range(key(keys))));
+        let txn = Txn::new().and_then([TxnOp::put("txn", "", None), read]);
+        match self.listers[0].txn(txn).await?.op_responses().last() {
+            Some(TxnOpResponse::Get(range)) => {
+                expect(keys, range.kvs().len()).map(|()| range_bytes(range))
+            }
+            _ => Err(CallError::Wrong { expected: keys, found: 0 }),
+        }
     }
 
     async fn pages(&mut self) -> Result<usize, CallError> {
