@@ -326,6 +326,9 @@ pub struct Space {
     /// Whether it takes no puts.
     #[prost(bool, tag = "2")]
     pub is_short: bool,
+    /// Applied on it, and not yet taken from the room.
+    #[prost(uint64, tag = "3")]
+    pub unflushed_bytes: u64,
 }
 /// The answer to a command or a query. Headers carry the revision alone.
 #[derive(Clone, PartialEq, ::prost::Message)]

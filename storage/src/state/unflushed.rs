@@ -19,7 +19,10 @@ impl Unflushed {
 
     /// The active buffer has `bytes` now, which may be fewer than before.
     pub fn applied(&mut self, bytes: usize) {
-        self.total.fetch_add(bytes.wrapping_sub(mem::replace(&mut self.active, bytes)), Relaxed);
+        let more = bytes.wrapping_sub(mem::replace(&mut self.active, bytes));
+        if more != 0 {
+            self.total.fetch_add(more, Relaxed);
+        }
     }
 
     pub fn freeze(&mut self) {

@@ -3,21 +3,19 @@
 //! The room of a disk shows only what was flushed, and each keyspace may buffer megabytes more. Together they could use up what
 //! is kept for deletions.
 //!
-//! Promise: a write waits while those before it may take half of the room. Small writes wait only for their own keyspace's flush.
+//! Promise: a write waits while those before it may take half of the room. Keyspaces that wait take turns. Small writes
+//! wait only for their own keyspace's flush.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::keyspaces::KeyspaceHandle;
 use super::limits::{Limit, WAIT_MAX};
 use super::statuses;
-use crate::messages::etcdserverpb::TxnRequest;
-use crate::messages::etcdserverpb::request_op::Request;
 use crate::messages::keyspace::Space;
-use crate::messages::keyspace::command::Kind as CommandKind;
 
 /// The largest small write.
 const SMALL_BYTES: u64 = 1 << 10;
@@ -38,49 +36,42 @@ pub(super) fn unflushed_max(space: Space) -> u64 {
     space.room_bytes / 8
 }
 
-/// The puts of a command that write a stored value again, in any branch.
-pub(super) fn kept_values(command: &CommandKind) -> u64 {
-    fn of_txn(txn: &TxnRequest) -> u64 {
-        let kept = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
-            Some(Request::RequestPut(put)) => put.ignore_value.into(),
-            Some(Request::RequestTxn(nested)) => of_txn(nested),
-            _ => 0,
-        });
-        kept.sum()
+/// Waits until the disk has room for `bytes` more. Refuses them on a short disk.
+pub(super) async fn admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed<'_>, Status> {
+    if let Some(proposed) = try_admit(keyspace, bytes).await? {
+        return Ok(proposed);
     }
-    match command {
-        CommandKind::Put(put) => put.ignore_value.into(),
-        CommandKind::Txn(txn) => of_txn(txn),
-        _ => 0,
+    Box::pin(timeout(WAIT_MAX, admit_in_turn(keyspace, bytes))).await.unwrap_or_else(|_| {
+        Err(Limit::Disk.refuse(format!(
+            "polyraft: the disk has little room, and this write has waited {WAIT_MAX:?} for earlier ones; try again"
+        )))
+    })
+}
+
+async fn admit_in_turn(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed<'_>, Status> {
+    // Without a replica here it waits for another node's disk, and must not hold up those that wait for this one.
+    let _turn = match bytes > SMALL_BYTES && keyspace.group().is_here() {
+        true => Some(keyspace.commons().additions.turn(keyspace.group().id()).await?),
+        false => None,
+    };
+    loop {
+        match try_admit(keyspace, bytes).await? {
+            Some(proposed) => return Ok(proposed),
+            None => sleep(POLL_INTERVAL).await,
+        }
     }
 }
 
-/// Waits until the disk has room for a command of `bytes` with `kept` [values](kept_values). Refuses it on a short disk.
-pub(super) async fn admit(
-    keyspace: &KeyspaceHandle,
-    bytes: usize,
-    kept: u64,
-) -> Result<Proposed<'_>, Status> {
-    let (commons, group, mut since) = (keyspace.commons(), keyspace.group(), None);
-    let bytes = bytes as u64 + kept * commons.bounds.request_bytes_max as u64;
-    loop {
-        let space = keyspace.space(bytes).await?;
-        if space.is_short {
-            return Err(Limit::Disk.refuse(statuses::NO_SPACE));
-        }
-        let before = commons.proposed.fetch_add(bytes, Relaxed) + commons.node.unflushed_bytes();
-        let proposed = Proposed(&commons.proposed, bytes);
-        if before <= unflushed_max(space) || bytes <= SMALL_BYTES && !group.is_flushing() {
-            return Ok(proposed);
-        }
-        drop(proposed);
-        if since.get_or_insert_with(Instant::now).elapsed() > WAIT_MAX {
-            return Err(Limit::Disk.refuse(format!(
-                "polyraft: the disk has little room, and this write has waited {WAIT_MAX:?} for earlier ones; try again"
-            )));
-        }
-        Box::pin(sleep(POLL_INTERVAL)).await;
+async fn try_admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Option<Proposed<'_>>, Status> {
+    let (commons, space) = (keyspace.commons(), keyspace.space(bytes).await?);
+    if space.is_short {
+        return Err(Limit::Disk.refuse(statuses::NO_SPACE));
     }
+    let before = commons.proposed.fetch_add(bytes, Relaxed) + space.unflushed_bytes;
+    let proposed = Proposed(&commons.proposed, bytes);
+    let has_room =
+        before <= unflushed_max(space) || bytes <= SMALL_BYTES && !keyspace.group().is_flushing();
+    Ok(has_room.then_some(proposed))
 }
 
 /// The refusal of a command whose kept values and answer have more than `bytes_max`.

@@ -8,7 +8,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::api_tests::{Lone, SMALL_MAP_BYTES};
-use super::deletions::{admit_leases, check_short, flushed};
+use super::deletions::{admit_leases, admit_short, flushed};
 use super::keyspaces::KeyspaceHandle;
 use super::size_tests::{DEADLINE, delete_all, filled, op, under_k};
 use super::{Keyspaces, additions};
@@ -19,6 +19,7 @@ use crate::messages::etcdserverpb::lease_client::LeaseClient;
 use crate::messages::etcdserverpb::request_op::Request;
 use crate::messages::etcdserverpb::*;
 use crate::messages::keyspace::Space;
+use crate::messages::keyspace::command::Kind as CommandKind;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -77,29 +78,33 @@ async fn the_deletion_of_a_user_who_may_not_read_is_measured() {
     auth.auth_enable(AuthEnableRequest {}).await.unwrap();
     let mut writer = keyspace(&node, "default");
     writer.caller.user = "writer".to_owned();
-    let deletion = crate::messages::keyspace::command::Kind::DeleteRange(delete_all(false));
+    let deletion = CommandKind::DeleteRange(delete_all(false));
     assert_refused(writer.write(deletion).await.err().unwrap(), "compact after each");
     node.instance.stop().await;
 }
 
-/// Method: the keyspace is told that its disk is short of space, and grows by puts.
+/// Method: the disk is reported as short of space, and the keyspace grows by puts.
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_short_disk_a_keyspace_that_has_grown_must_be_compacted() {
     let node = Lone::start(1).await;
     let mut kv = filled(&node, 0, 1).await;
     let keyspace = keyspace(&node, "default");
-    let short = |mebibytes: u64| Space { room_bytes: mebibytes << 20, is_short: true };
-    assert_refused(check_short(&keyspace, short(7), false).await.unwrap_err(), "delete a range");
-    check_short(&keyspace, short(7), true).await.unwrap();
+    let short =
+        |mebibytes: u64| Space { room_bytes: mebibytes << 20, is_short: true, unflushed_bytes: 0 };
+    assert_refused(admit_short(&keyspace, short(7), false).await.unwrap_err(), "delete a range");
+    admit_short(&keyspace, short(7), true).await.unwrap();
     filled(&node, 1, 1 << 20).await;
-    check_short(&keyspace, short(50), true).await.unwrap();
-    assert_refused(check_short(&keyspace, short(50), false).await.unwrap_err(), "then go on");
+    assert_refused(admit_short(&keyspace, short(50), false).await.unwrap_err(), "then go on");
+    let first = admit_short(&keyspace, short(50), true).await.unwrap();
+    let mut second = Box::pin(admit_short(&keyspace, short(50), true));
+    assert!(timeout(POLL_INTERVAL, &mut second).await.is_err(), "it must see what the first adds");
     filled(&node, 2, 1 << 20).await;
-    assert_refused(check_short(&keyspace, short(50), true).await.unwrap_err(), "then go on");
+    drop(first);
+    assert_refused(second.await.unwrap_err(), "then go on");
     let deleted = kv.delete_range(delete_all(false)).await.unwrap().into_inner();
     let revision = deleted.header.unwrap().revision;
     kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
-    check_short(&keyspace, short(50), false).await.unwrap();
+    admit_short(&keyspace, short(50), false).await.unwrap();
     node.instance.stop().await;
 }
 
@@ -163,6 +168,14 @@ async fn a_node_without_a_replica_judges_by_the_room_of_one_that_has() {
     let room_bytes = timeout(DEADLINE, added).await.unwrap();
     assert!((1..=SMALL_MAP_BYTES).contains(&room_bytes), "{room_bytes}");
     assert!(keyspace(&large, "default").space(0).await.unwrap().room_bytes > SMALL_MAP_BYTES);
+    let far = keyspace(&large, "far");
+    let put = PutRequest { key: "k".into(), value: vec![0; 10_000].into(), ..Default::default() };
+    let counted = async {
+        while far.extent(true).await.unwrap().space.unwrap().unflushed_bytes < 10_000 {
+            let _ = far.propose(CommandKind::Put(put.clone())).await;
+        }
+    };
+    timeout(DEADLINE, counted).await.expect("the replica reports its unflushed bytes");
     tokio::join!(small.instance.stop(), large.instance.stop());
 }
 
@@ -172,12 +185,36 @@ async fn a_large_write_waits_for_those_that_may_take_the_room() {
     filled(&node, 1, 1 << 20).await;
     let keyspace = keyspace(&node, "default");
     assert!(flushed(keyspace.group(), DEADLINE).await);
-    let earlier = additions::admit(&keyspace, 1 << 30, 0).await.unwrap();
-    additions::admit(&keyspace, 100, 0).await.unwrap();
-    let mut later = Box::pin(additions::admit(&keyspace, 10_000, 0));
+    let earlier = additions::admit(&keyspace, 1 << 30).await.unwrap();
+    additions::admit(&keyspace, 100).await.unwrap();
+    let mut later = Box::pin(additions::admit(&keyspace, 10_000));
     assert!(timeout(POLL_INTERVAL, &mut later).await.is_err());
     drop(earlier);
     later.await.unwrap();
+    node.instance.stop().await;
+}
+
+/// Method: each write takes all the room, so they are admitted one at a time.
+#[tokio::test(flavor = "multi_thread")]
+async fn keyspaces_that_wait_for_room_take_turns() {
+    let node = Lone::small().await;
+    while !node.instance.node().group("quiet").is_some_and(|group| group.is_here()) {
+        let _ = node.instance.node().add_group("quiet", [NodeId::new(1)]).await;
+        sleep(POLL_INTERVAL).await;
+    }
+    let greedy = keyspace(&node, "default");
+    let quiet = KeyspaceHandle { group: keyspace(&node, "quiet").group, ..greedy.clone() };
+    let earlier = additions::admit(&greedy, 1 << 30).await.unwrap();
+    let [mut first, mut second, mut other] =
+        [&greedy, &greedy, &quiet].map(|it| Box::pin(additions::admit(it, 1 << 30)));
+    for waiting in [&mut first, &mut second, &mut other] {
+        assert!(timeout(POLL_INTERVAL, waiting).await.is_err());
+    }
+    drop(earlier);
+    first.await.unwrap();
+    assert!(timeout(POLL_INTERVAL, &mut second).await.is_err(), "the other keyspace is next");
+    other.await.unwrap();
+    second.await.unwrap();
     node.instance.stop().await;
 }
 

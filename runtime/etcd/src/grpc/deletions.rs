@@ -98,24 +98,26 @@ fn check_scattered(space: Space) -> Result<(), Status> {
     }
 }
 
-/// Refuses a deletion on a disk that is short of space, if the keyspace must be compacted first.
-pub(super) async fn check_short(
+/// Refuses a deletion on a disk that is short of space, if the keyspace must be compacted first. A keyspace's deletions take
+/// turns there, so that each is checked against what those before it have added.
+pub(super) async fn admit_short(
     keyspace: &KeyspaceHandle,
     space: Space,
     has_ranges: bool,
-) -> Result<(), Status> {
+) -> Result<Turn, Status> {
     let mut most = GROWTH_BYTES_MAX;
     if !has_ranges {
         check_scattered(space)?;
         most = most.min(space.room_bytes / SCATTERED_PART);
     }
-    let bytes = keyspace.extent(true).await?.bytes;
-    match keyspace.commons().growth.of(keyspace.group().id(), bytes) > most {
+    let (commons, id) = (keyspace.commons(), keyspace.group().id());
+    let turn = commons.short_deletions.turn_within(id, (1, WAIT_MAX), waited_too_long).await?;
+    match commons.growth.of(id, keyspace.extent(false).await?.bytes) > most {
         true => Err(Limit::Disk.refuse(
             "polyraft: the disk is nearly full, and deleted keys take room until they are compacted; compact this keyspace, \
              then go on",
         )),
-        false => Ok(()),
+        false => Ok(turn),
     }
 }
 
@@ -269,13 +271,15 @@ fn part_of(space: Space) -> u64 {
 /// Waits until `parts` parts of the room are free.
 async fn in_turn(keyspace: &KeyspaceHandle, parts: u64) -> Result<Admitted, Status> {
     let (group, units) = (keyspace.group(), parts.min(UNITS.0 as u64) as u32);
-    let turn = keyspace.commons().deletions.turn_within(group.id(), (units, WAIT_MAX), || {
-        format!(
-            "polyraft: large deletions take turns while the disk has little room, and this one has waited {WAIT_MAX:?}; \
-             try again"
-        )
-    });
+    let turn =
+        keyspace.commons().deletions.turn_within(group.id(), (units, WAIT_MAX), waited_too_long);
     Ok(Admitted(Some((turn.await?, group.clone()))))
+}
+
+fn waited_too_long() -> String {
+    format!(
+        "polyraft: deletions take turns while the disk has little room, and this one has waited {WAIT_MAX:?}; try again"
+    )
 }
 
 /// What a deletion may take of `room`. A compaction needs some, too.

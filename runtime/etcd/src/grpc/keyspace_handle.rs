@@ -10,7 +10,7 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::additions;
-use super::limits::{Commons, Limit, ROWS_WITHOUT_TURN, WAIT_MAX};
+use super::limits::{Commons, ROWS_WITHOUT_TURN, WAIT_MAX};
 use super::reads::{Part, Source};
 use super::room::{Room, SMALL_BYTES, Stop};
 use super::shares::{Turn, blocking};
@@ -25,7 +25,7 @@ use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{
     Access, Answer, Command, Position, Query, Refusal, Slice, Space, TokenProof,
 };
-use crate::mvcc::is_grown_by;
+use crate::mvcc::{has_put, is_grown_by};
 
 /// Longer answers are decoded beside the threads that serve requests.
 const INLINE_BYTES_MAX: usize = 2 << 20;
@@ -121,17 +121,14 @@ impl KeyspaceHandle {
     ) -> impl Future<Output = Result<(AnswerKind, u64), Status>> {
         // Most commands are puts, which are shorter without limits that they cannot pass.
         let is_plain = self.quota == 0 && matches!(command, CommandKind::Put(_));
-        let (grows, kept) = (is_grown_by(&command), additions::kept_values(&command));
+        let grows = is_grown_by(&command);
         // Before the future is made, which then keeps neither the request nor the connection's buffer.
         let limits = self.commons.limits(Space::default(), SMALL_BYTES).filter(|_| !is_plain);
         let command = self.checked(command).map(|it| Command { limits, ..it }.encode_to_vec());
         async move {
             let command = command?;
-            let _proposed = match grows {
-                true => Some(additions::admit(self, command.len(), kept).await?),
-                false => None,
-            };
-            let (body, term) = self.applied(command).await?;
+            let added = grows.then_some(command.len() as u64);
+            let (body, term) = self.applied(command, added).await?;
             Ok((accepted(decoded(body)?)?.kind, term))
         }
     }
@@ -140,7 +137,8 @@ impl KeyspaceHandle {
     pub async fn revoke(&self, request: LeaseRevokeRequest) -> Result<(AnswerKind, u64), Status> {
         let command = self.checked(CommandKind::LeaseRevoke(request))?;
         let (limits, _admitted) = deletions::admit_leases(self, &mut vec![request.id]).await?;
-        let (body, term) = self.applied(Command { limits, ..command }.encode_to_vec()).await?;
+        let (body, term) =
+            self.applied(Command { limits, ..command }.encode_to_vec(), None).await?;
         Ok((accepted(decoded(body)?)?.kind, term))
     }
 
@@ -148,32 +146,31 @@ impl KeyspaceHandle {
     /// refused for them, it is proposed again with more memory, or as a long write.
     pub async fn write(&self, kind: CommandKind) -> Result<(AnswerKind, u64, Room), Status> {
         let (grows, ranges) = (is_grown_by(&kind), deletions::ranges_of(&kind));
-        let kept = additions::kept_values(&kind);
+        let keeps_values = has_put(&kind, |put| put.ignore_value);
         let (mut command, mut room) = (self.checked(kind)?, self.room());
-        let bytes = command.encoded_len();
-        let _proposed = match grows {
-            true => Some(additions::admit(self, bytes, kept).await?),
-            false => None,
-        };
-        let space = self.space(if grows { 0 } else { bytes as u64 }).await?;
-        match space.is_short {
-            true if grows => return Err(Limit::Disk.refuse(statuses::NO_SPACE)),
-            true => Box::pin(deletions::check_short(self, space, !ranges.is_empty())).await?,
-            false => self.commons.growth.forget(self.group.id()),
+        let bytes = command.encoded_len() as u64;
+        let space = self.space(if grows { 0 } else { bytes }).await?;
+        let mut _short = None;
+        if !space.is_short {
+            self.commons.growth.forget(self.group.id());
+        } else if !grows {
+            _short = Some(Box::pin(deletions::admit_short(self, space, !ranges.is_empty())).await?);
         }
         // Kept values count against the limit of the answer.
-        let bytes_max = if kept > 0 { additions::unflushed_max(space) } else { u64::MAX };
+        let bytes_max = if keeps_values { additions::unflushed_max(space) } else { u64::MAX };
         let mut long = None;
         loop {
-            command.limits = self.commons.limits(space, room.bytes().min(bytes_max));
+            let answer_bytes = room.bytes().min(bytes_max);
+            let added = grows.then_some(bytes + if keeps_values { answer_bytes } else { 0 });
+            command.limits = self.commons.limits(space, answer_bytes);
             let (body, term) = if long.is_some() {
-                Box::pin(self.applied_in_turn(command.encode_to_vec())).await?
+                Box::pin(self.applied_in_turn(command.encode_to_vec(), added)).await?
             } else {
                 if let Some(limits) = &mut command.limits {
                     limits.rows = ROWS_WITHOUT_TURN;
                     limits.deleted_keys = limits.deleted_keys.min(deletions::unmeasured(space));
                 }
-                self.applied(command.encode_to_vec()).await?
+                self.applied(command.encode_to_vec(), added).await?
             };
             let bytes = body.len();
             let answer = match bytes > INLINE_BYTES_MAX {
@@ -197,7 +194,11 @@ impl KeyspaceHandle {
     }
 
     /// Long writes enter the log one by one: other calls get in between, and one whose client has gone is never proposed.
-    async fn applied_in_turn(&self, command: Vec<u8>) -> Result<(Bytes, u64), Status> {
+    async fn applied_in_turn(
+        &self,
+        command: Vec<u8>,
+        added: Option<u64>,
+    ) -> Result<(Bytes, u64), Status> {
         let turn = self.commons.long_writes.turn_within(self.group.id(), (1, WAIT_MAX), || {
             format!(
                 "polyraft: writes that look at more than {ROWS_WITHOUT_TURN} versions take turns, and this one has waited \
@@ -209,7 +210,7 @@ impl KeyspaceHandle {
         let keyspace = Self { group: self.group.with_deadline(WAIT_MAX), ..self.clone() };
         let applied = tokio::spawn(async move {
             let _turn = turn;
-            keyspace.applied(command).await
+            keyspace.applied(command, added).await
         });
         applied.await.map_err(|_| Status::internal("polyraft: the request was interrupted"))?
     }
@@ -227,7 +228,12 @@ impl KeyspaceHandle {
         Ok(Command { kind, token, proof, certified_user, quota, limits: None, is_version_4 })
     }
 
-    async fn applied(&self, command: Vec<u8>) -> Result<(Bytes, u64), Status> {
+    /// Proposes a command, once the disk has room for the bytes that it adds.
+    async fn applied(&self, command: Vec<u8>, added: Option<u64>) -> Result<(Bytes, u64), Status> {
+        let _proposed = match added {
+            Some(bytes) => Some(additions::admit(self, bytes).await?),
+            None => None,
+        };
         let applied = self.group.propose(command).await;
         let applied = applied.map_err(|error| statuses::of_propose(&error))?;
         Ok((applied.response.body().clone(), applied.term.get()))

@@ -19,7 +19,7 @@ use crate::metric_catalogue::REQUEST_LIMITS;
 
 /// A message that exceeds the largest request by more than this is refused unread, as in etcd.
 const FRAME_MARGIN_BYTES: usize = 512 << 10;
-/// Keys that one request deletes at most. Each takes some 600 bytes of memory until it is flushed.
+/// Keys that one request deletes at most. Each takes 0.8 to 2 KB of memory until it is flushed.
 pub(super) const DELETED_KEYS_MAX: u64 = 1 << 20;
 /// The same on a node that is short of space: a deletion writes a row for each key.
 pub(super) const DELETED_KEYS_MAX_IF_SHORT: u64 = 1 << 15;
@@ -108,6 +108,10 @@ pub(super) struct Commons {
     pub defragmentations: Shares,
     /// Deletions that need much of the room on the disk.
     pub deletions: Shares,
+    /// All deletions, while the disk is short of space.
+    pub short_deletions: Shares,
+    /// Writes that wait for earlier ones to be flushed.
+    pub additions: Shares,
     /// Hashes and checks of passwords, which take a thread for some 50 ms.
     pub passwords: Shares,
     /// Slices of reads, but for the first one of each.
@@ -140,6 +144,8 @@ impl Commons {
             memory: Arc::new(Memory::new(bounds.answer_bytes_max)),
             defragmentations: Shares::new(Limit::Disk, "defragmentations", (1, 1), 16),
             deletions: Shares::new(Limit::Disk, "large deletions", deletions::UNITS, 4_096),
+            short_deletions: Shares::new(Limit::Disk, "waiting deletions", (1, 1 << 20), 4_096),
+            additions: Shares::new(Limit::Disk, "waiting writes", (1, 1), 65_536),
             passwords: Shares::new(Limit::Passwords, "password checks", (half, 2 * half), 4_096),
             // The workers take keyspaces in turn, so the node needs no limit of its own.
             reads: Shares::new(Limit::Reads, "large reads", (1, 1 << 20), 4_096),

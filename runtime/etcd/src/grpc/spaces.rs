@@ -16,11 +16,15 @@ use crate::messages::keyspace::Space;
 
 const KNOWN_FOR: Duration = Duration::from_millis(500);
 /// Of a node that tells nothing.
-const AMPLE: Space = Space { room_bytes: u64::MAX, is_short: false };
+const AMPLE: Space = Space { room_bytes: u64::MAX, is_short: false, unflushed_bytes: 0 };
 
 /// This node's own.
 pub(super) fn space_of(node: &Node) -> Space {
-    Space { room_bytes: node.room_bytes(), is_short: node.is_short_of_space() }
+    Space {
+        room_bytes: node.room_bytes(),
+        is_short: node.is_short_of_space(),
+        unflushed_bytes: node.unflushed_bytes(),
+    }
 }
 
 /// What the replicas of keyspaces on other nodes have said.
@@ -77,7 +81,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_room_of_another_node_is_asked_for_again_after_time_or_bytes() {
         let (spaces, [a, b]) = (Spaces::default(), [1, 2].map(GroupId::new));
-        let space = Space { room_bytes: 1_600, is_short: false };
+        let space = Space { room_bytes: 1_600, ..AMPLE };
         assert_eq!(spaces.take(a, 0), None);
         [a, b].into_iter().for_each(|keyspace| spaces.note(keyspace, space));
         assert_eq!(

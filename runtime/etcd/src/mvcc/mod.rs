@@ -57,7 +57,7 @@ pub use leases::{Leases, TermNow};
 pub(crate) use range::{Selection, is_filtered};
 pub(crate) use rows::KeyRange;
 pub use rows::{KEY_ENCODED_BYTES_MAX, encoded_key_len};
-pub(crate) use size::is_grown_by;
+pub(crate) use size::{has_put, is_grown_by};
 pub(crate) use txn::{holds_for, holds_for_none};
 pub(crate) use vitals::SpaceNow;
 pub use vitals::Vitals;

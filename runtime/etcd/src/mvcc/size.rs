@@ -10,7 +10,7 @@ use polyraft::{ApplyError, State};
 
 use super::rows::{self, KeyRange};
 use crate::messages::etcdserverpb::request_op::Request;
-use crate::messages::etcdserverpb::{RequestOp, TxnRequest};
+use crate::messages::etcdserverpb::{PutRequest, TxnRequest};
 use crate::messages::keyspace::command::Kind as CommandKind;
 
 /// Charged for a lease: about what it takes in memory.
@@ -51,11 +51,7 @@ pub(super) fn of_row(row: &[u8], value: &[u8]) -> u64 {
 
 /// Whether a command makes a keyspace larger. etcd refuses the same commands when it is out of space.
 pub(crate) fn is_grown_by(command: &CommandKind) -> bool {
-    match command {
-        CommandKind::Put(_) | CommandKind::LeaseGrant(_) => true,
-        CommandKind::Txn(request) => has_put(request),
-        _ => false,
-    }
+    matches!(command, CommandKind::LeaseGrant(_)) || has_put(command, |_| true)
 }
 
 /// Whether a command makes the users or the roles larger.
@@ -64,13 +60,20 @@ pub(super) fn adds_to_users(command: &CommandKind) -> bool {
     matches!(command, AddRole(_) | AddUser(_) | GrantPermission(_) | GrantRole(_))
 }
 
-fn has_put(txn: &TxnRequest) -> bool {
-    let puts = |op: &RequestOp| match &op.request {
-        Some(Request::RequestPut(_)) => true,
-        Some(Request::RequestTxn(nested)) => has_put(nested),
+/// Whether a command has such a put, in any branch.
+pub(crate) fn has_put(command: &CommandKind, is_such: fn(&PutRequest) -> bool) -> bool {
+    fn in_txn(txn: &TxnRequest, is_such: fn(&PutRequest) -> bool) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+            Some(Request::RequestPut(put)) => is_such(put),
+            Some(Request::RequestTxn(nested)) => in_txn(nested, is_such),
+            _ => false,
+        })
+    }
+    match command {
+        CommandKind::Put(put) => is_such(put),
+        CommandKind::Txn(txn) => in_txn(txn, is_such),
         _ => false,
-    };
-    txn.success.iter().chain(&txn.failure).any(puts)
+    }
 }
 
 #[cfg(test)]
