@@ -47,9 +47,9 @@ use crate::runtime::inbox::Inbox;
 use crate::runtime::mailbox::{ActorKind, deliver_fact, offer_or_keep};
 use crate::runtime::next_tick::NextTick;
 
-/// Events that a slow subscriber may fall behind before it is told that it lagged (EV-2).
+/// Events that a slow subscriber may fall behind before it gets `Lagged` (EV-2).
 const EVENTS_BUFFERED: usize = 256;
-/// The same for those who follow all groups of a node.
+/// The same for subscribers to all groups of a node.
 const NODE_EVENTS_BUFFERED: usize = 16_384;
 
 /// The actors of one incarnation of a group.
@@ -122,7 +122,7 @@ pub struct GroupCell {
     is_retired: AtomicBool,
     is_damaged: AtomicBool,
     addrs: RwLock<Option<Arc<GroupAddrs>>>,
-    /// Actors of earlier incarnations that were told to end.
+    /// Actors of earlier incarnations that were asked to stop.
     retired: RwLock<Vec<Arc<GroupAddrs>>>,
     incarnations: AtomicU64,
     /// Nanoseconds that its machine has taken, in all incarnations.
@@ -132,7 +132,7 @@ pub struct GroupCell {
     status: RwLock<GroupStatus>,
     /// A copy of it, once somebody follows it.
     followed: OnceLock<watch::Sender<GroupStatus>>,
-    /// Once somebody follows them: most groups have nobody who does.
+    /// Created for the first subscriber: most groups have none.
     events: OnceLock<broadcast::Sender<GroupEvent>>,
     group: GroupId,
     news: Arc<News>,
@@ -275,7 +275,7 @@ impl GroupCell {
         self.with_status(|status| status.health.is_out())
     }
 
-    /// An actor is gone. The others of its incarnation are then told to end: only the
+    /// An actor is gone. The others of its incarnation are then asked to stop: only the
     /// first is the cause.
     pub(crate) fn note_down(&self, incarnation: Incarnation, actor: ActorKind) {
         let mut first = self.first_down.write().unwrap_or_else(PoisonError::into_inner);

@@ -106,11 +106,11 @@ pub struct GroupPorts {
     pub log_share: LogShare,
     /// Where the group is published.
     pub cell: Arc<GroupCell>,
-    /// Hears who leads.
+    /// Receives leader changes.
     pub leader_changed: Recipient<LeaderChanged>,
     /// Takes back batches that could not be proposed.
     pub refused: Recipient<SubmitRefused>,
-    /// Hears that the group cannot go on.
+    /// Is notified when the group cannot go on.
     pub failed: Recipient<GroupFailed>,
     /// Gets the report that the replica is stale, once.
     pub stale: Option<Recipient<ReplicaStale>>,
@@ -126,7 +126,7 @@ pub struct ReadWaiter {
     asked: Moment,
 }
 
-/// A replica with those who wait for it.
+/// A replica with its waiters.
 pub(crate) type GroupReplica = Replica<BatchWaiters, ReadWaiter>;
 
 thread_local! {

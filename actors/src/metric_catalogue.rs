@@ -519,7 +519,7 @@ pub fn describe_table(table: &[Metric]) {
     }
 }
 
-/// Gauges are left to those who know a value: 0 would say something that may be wrong.
+/// Gauges are left to the code that knows their value: 0 would say something that may be wrong.
 fn register(metric: &Metric) {
     for labels in known_series(metric.labels) {
         match metric.kind {

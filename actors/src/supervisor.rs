@@ -3,14 +3,14 @@
 //! ```text
 //! Down, and every interval → supervise: what should run and does not?
 //!     log writer  → start again on the journal it left, introduce it to every group
-//!     flusher, tick, link, watchdog → start again, introduce it to those who use it
+//!     flusher, tick, link, watchdog → start again, introduce it to its users
 //!     group, batcher or applier → end the other two, rebuild all three (with backoff)
 //! ```
 //!
 //! It is level-triggered: `Down` only triggers a check. A supervisor's own next incarnation
 //! therefore needs to know nothing of the one before, and is started by that one's drop.
 //!
-//! Promise: a group that was told `Faulted` stays out until the node restarts; others never notice.
+//! Promise: a group that was marked `Faulted` stays out until the node restarts; others never notice.
 //! Not here: what a group restores (`rebuild`).
 
 pub mod actor_target;
@@ -60,7 +60,7 @@ struct Check;
 
 /// Deaths in a row, each soon after the last, after which a group is quarantined (RT-5).
 const DEATHS_IN_A_ROW_MAX: u32 = 12;
-/// A death so long after the one before begins a new row. Well above the longest pause: replicas that
+/// A death this long after the one before begins a new row. Well above the longest pause: replicas that
 /// die of the same entry keep each other from electing the leader that makes them apply it again.
 const HEALTHY_UPTIME: Duration = Duration::from_secs(60);
 /// Pause before the second incarnation in a row; doubles up to [`BACKOFF_MAX`].
@@ -264,7 +264,7 @@ impl Supervisor {
         Some(actors)
     }
 
-    /// Makes the new node-wide actors known to those who had something with the old ones.
+    /// Makes the new node-wide actors known to the users of the old ones.
     fn introduce(&self, actors: &NodeActors, is_same_log_writer: bool) {
         for (peer, link) in self.parts.directory.links() {
             deliver_fact(&actors.tick, RegisterLink { peer, to: link.recipient() });
@@ -474,7 +474,7 @@ impl Supervisor {
     fn remove(&mut self, message: RemoveGroup, ctx: &mut Context<Self>) {
         let RemoveGroup { group, replica, done } = message;
         let cell = self.parts.directory.group(group);
-        // 0 if the id cannot be read: who asks for the deletion knows it.
+        // 0 if the id cannot be read: the requester of the deletion knows it.
         let cell =
             cell.filter(|cell| [replica, ReplicaId::new(0)].contains(&cell.status().replica));
         let (Some(cell), Some(actors)) = (cell, self.node_actors()) else { return };

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Both stores are written over a small inner port ([`table`]), so that the same code runs on LMDB and
-//! on a memory disk that fails when told to. FORMAT.md has every record byte by byte.
+//! on a memory disk that fails on request. FORMAT.md has every record byte by byte.
 //!
 //! Promise: `Ok` means durable; default sync flags only (ST-3). Checksums on everything (ST-7).
 //!

@@ -141,7 +141,7 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
                 write.put(tables.generation, BLOCKS, &number_row(blocks))
             });
         match settled {
-            // A full disk can be read, and is emptied by whoever reads it.
+            // A full disk can be read, and is emptied by its reader.
             Err(error) if !is_full(&error) => Err(error),
             _ => Ok(redo),
         }

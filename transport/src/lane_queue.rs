@@ -39,7 +39,7 @@ struct State {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Drained {
     pub(crate) frames: VecDeque<Bytes>,
-    /// A frame was refused since the last drain: the sender waits to hear of room.
+    /// A frame was refused since the last drain: the sender waits to be notified of room.
     pub(crate) was_full: bool,
 }
 

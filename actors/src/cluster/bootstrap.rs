@@ -72,7 +72,7 @@ struct State {
     pending: BTreeMap<GroupId, Pending>,
     /// Created at the next step.
     ready: Vec<CreateAndStart>,
-    /// What each peer was told last on its connection.
+    /// The last status sent to each peer on its connection.
     told: BTreeMap<NodeId, BootstrapStatus>,
     /// Peers without groups that wait for an answer, each with its data.
     asked_by: BTreeMap<NodeId, u64>,
@@ -255,7 +255,7 @@ impl Bootstrapper {
         None
     }
 
-    /// Who is alone agrees with nobody, and writes nothing down unless it was told to leave others out.
+    /// A single node needs no agreement, and stores none unless it was asked to leave others out.
     fn bootstrap_alone(&self, state: &mut State) -> bool {
         let agreement = state.protocol.agreement().clone();
         let record = BootstrapRecord { agreement, wishes: Vec::new() };

@@ -193,7 +193,7 @@ impl Reconciler {
         let parts = self.parts.clone();
         let answered = async move {
             let frame = RegistryFrame { request, body: body.await }.encode();
-            // Who gets no answer asks again.
+            // A peer that gets no answer asks again.
             let _ = timeout(ANSWER_MAX, registry_client::send(&parts, to, frame)).await;
         };
         ctx.spawn(answered.into_actor(self));

@@ -57,7 +57,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(100);
 /// Before a command is repeated whose refusal may pass.
 const REGISTERED_POLL: Duration = Duration::from_millis(100);
 
-/// An objection to a registry that only a person can end. Earlier versions use the same words.
+/// An objection to a registry that only an operator can end. Earlier versions use the same words.
 const FILES_DIFFER: &str = "its configuration lists other nodes";
 
 /// This node's replica of the registry, if it has one.
@@ -179,7 +179,7 @@ async fn wait(answer: oneshot::Receiver<Result<Bytes, ReadError>>) -> Option<Byt
     timeout(ANSWER_MAX, answer).await.ok()?.ok()?.ok()
 }
 
-/// As [`read_here`], from any node. A replica that has left the registry's group may not know, and hears no answer.
+/// As [`read_here`], from any node. A replica that has left the registry's group may not know, and gets no answer.
 pub(crate) async fn read(parts: &NodeParts, since: u64) -> Result<Bytes, String> {
     if Mutation::UnconfirmedRegistry.is_on()
         && since == 0
@@ -229,7 +229,7 @@ pub async fn registry(parts: &NodeParts) -> Result<Option<Registry>, RegistryErr
     Ok((registry.revision() > 0).then_some(registry))
 }
 
-/// An error of the registry's own group, whose id would tell a person nothing.
+/// An error of the registry's own group, whose id would tell an operator nothing.
 fn without_id(error: &impl ToString) -> String {
     error.to_string().replace(&format!("group {REGISTRY_GROUP}: "), "")
 }

@@ -69,7 +69,7 @@ struct Table {
 struct Peer {
     /// The last group that was scanned for a question.
     scanned_to: GroupId,
-    /// To be told with the next heartbeat.
+    /// To be sent with the next heartbeat.
     denied: Vec<Lead>,
     /// What its last heartbeat said: the cluster version that it supports, and its journal's start and position.
     said: Option<(u32, (u64, u64), u64)>,

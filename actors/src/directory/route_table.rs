@@ -24,21 +24,21 @@ use tokio::sync::mpsc;
 /// Calls of one node that may wait for answers.
 const CALLS_MAX: usize = 16_384;
 
-/// A group as the registry places it, and what its answers have told.
+/// A group as the registry places it, and what its answers have reported.
 pub struct RemoteGroup {
-    /// Without what answers have told.
+    /// Without what answers have reported.
     status: GroupStatus,
     /// Of the registry's record.
     generation: u64,
     told: Mutex<Told>,
 }
 
-/// What answers have told of a group.
+/// What answers have reported about a group.
 #[derive(Debug, Clone, Copy, Default)]
 struct Told {
     term: Term,
     leader: Option<NodeId>,
-    /// The last entry that a caller here was told of.
+    /// The last entry that was reported to a caller here.
     applied: LogIndex,
     /// The last node that could not help: while nobody leads, the next one is asked.
     passed: Option<NodeId>,
@@ -76,13 +76,13 @@ impl RemoteGroup {
         self.status.group
     }
 
-    /// What this node knows of the group: where it is, and what answers have told.
+    /// What this node knows of the group: where it is, and what answers have reported.
     pub fn status(&self) -> GroupStatus {
         let Told { term, leader, applied, .. } = *self.told();
         GroupStatus { term, leader, last: applied, commit: applied, applied, ..self.status.clone() }
     }
 
-    /// The last entry that a caller here was told of.
+    /// The last entry that was reported to a caller here.
     pub(crate) fn applied(&self) -> LogIndex {
         self.told().applied
     }
@@ -99,7 +99,7 @@ impl RemoteGroup {
         next.or(connected.first()).copied()
     }
 
-    /// A node has told who leads, or that it knows nobody.
+    /// A node has reported the leader, or that it knows none.
     pub(crate) fn told_leader(&self, by: NodeId, term: Term, leader: Option<NodeId>) {
         let mut told = self.told();
         if term >= told.term && (leader.is_some() || told.leader == Some(by)) {

@@ -59,7 +59,7 @@ enum Found {
     Remote(Arc<RemoteGroup>),
 }
 
-/// Who serves a call.
+/// Where a call is served.
 enum Server {
     Here(Arc<GroupAddrs>),
     Remote(Arc<RemoteGroup>),

@@ -49,7 +49,7 @@ pub struct ApplierPorts {
     pub cell: Arc<GroupCell>,
     /// The group.
     pub applied: Recipient<Applied>,
-    /// Who takes a faulted group out of service.
+    /// Takes a faulted group out of service.
     pub failed: Recipient<ApplyFailed>,
     pub(crate) metrics: Arc<EntryMetrics>,
 }

@@ -73,7 +73,7 @@ pub struct BatcherPorts {
     pub cell: Arc<GroupCell>,
     /// Monotonic and wall time.
     pub clock: Arc<dyn Clock>,
-    /// Where sampled proposals are told of, if anywhere.
+    /// Where sampled proposals are reported, if anywhere.
     pub traces: Option<TraceOutlet>,
     /// When batches are cut, once that has been changed.
     pub batching: watch::Receiver<Option<BatchConfig>>,
@@ -82,7 +82,7 @@ pub struct BatcherPorts {
     pub(crate) metrics: Arc<EntryMetrics>,
 }
 
-/// Someone who waits, and for how long they were ready to.
+/// A waiter and its timeout.
 struct Waiter {
     reply: UnitReply,
     deadline: Duration,

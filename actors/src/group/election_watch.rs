@@ -28,7 +28,7 @@ pub(crate) struct Seen {
     started: bool,
     /// It has won, after a campaign of this length.
     won_after: Option<Duration>,
-    /// It knows a leader again, after so long.
+    /// It knows a leader again, after this time.
     leaderless_for: Option<Duration>,
     /// It has entered a later term.
     term_changed: bool,

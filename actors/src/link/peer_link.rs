@@ -157,7 +157,7 @@ impl PeerLink {
                 (self.connected, self.long) = (false, LongSender::default());
                 metrics::counter!("polyraft_link_dropped_total", "reason" => "disconnected")
                     .increment(1);
-                // The groups were told when the connection went; Raft repeats what matters.
+                // The groups were notified when the connection closed; Raft repeats what matters.
             }
         }
     }

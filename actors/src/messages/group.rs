@@ -129,7 +129,7 @@ pub struct BatchDecided(pub Moment);
 pub struct Submit {
     /// The encoded batch.
     pub batch: Bytes,
-    /// Who waits for it.
+    /// Its waiter.
     pub waiters: BatchWaiters,
 }
 
@@ -212,7 +212,7 @@ pub struct ConfirmIndex {
     pub reply: ReadReplyTo,
 }
 
-/// Command from a handle: propose one unit. Refused when the inbox is full: the caller is told
+/// Command from a handle: propose one unit. Refused when the inbox is full: the caller gets
 /// that the group is overloaded.
 #[derive(Debug)]
 pub struct Propose {
@@ -274,7 +274,7 @@ pub struct LeaderChanged {
 pub struct SubmitRefused {
     /// The batch.
     pub batch: Bytes,
-    /// Who waits for it.
+    /// Its waiter.
     pub waiters: BatchWaiters,
     /// Why.
     pub why: Refusal,

@@ -101,7 +101,7 @@ impl NodeParts {
             (None, Some(fence @ (ReplicaFence::Lost | ReplicaFence::Diverged))) => {
                 self.quarantine(group, fence.to_string(), fence == ReplicaFence::Lost);
             }
-            // The machine may have other storage by now: its applier judges that.
+            // The machine may have other storage by now: its applier checks that.
             (None, Some(ReplicaFence::StorageAhead { .. }) | None) => return false,
         }
         true

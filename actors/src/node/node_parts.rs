@@ -81,7 +81,7 @@ pub type OnStorageFailed = dyn Fn(String) + Send + Sync;
 pub struct NodeSettings {
     /// Length of a tick.
     pub tick: Duration,
-    /// Heartbeats are sent every so many ticks.
+    /// The heartbeat interval, in ticks.
     pub heartbeat_ticks: u64,
     /// Base election timeout in ticks.
     pub election_ticks: u64,
@@ -173,11 +173,11 @@ pub struct NodeParts {
     pub state: Arc<dyn StateStore>,
     /// Makes state machines.
     pub machine: Box<MakeMachine>,
-    /// Told when a store has failed.
+    /// Notified when a store has failed.
     pub on_storage_failed: Box<OnStorageFailed>,
     /// How the log writer is doing, readable without asking it.
     pub log_progress: Arc<LogWriterProgress>,
-    /// Where sampled proposals are told of, if anywhere.
+    /// Where sampled proposals are reported, if anywhere.
     pub traces: Option<Arc<dyn TraceSink>>,
     /// Decides when the first groups may be created; without it they are created as they are asked for.
     pub founder: Option<Arc<Bootstrapper>>,

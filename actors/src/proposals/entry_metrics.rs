@@ -64,7 +64,7 @@ impl EntryMetrics {
         self.batch_wait.record(cut.waited);
     }
 
-    /// A batch that was proposed here has reached `stage`, so long after the one before.
+    /// A batch that was proposed here has reached `stage`, this long after the one before.
     pub fn reached(&self, stage: Stage, took: Duration) {
         if let Some(at) = STAGES.iter().position(|known| *known == stage) {
             self.stages[at].record(took);
@@ -90,7 +90,7 @@ impl EntryMetrics {
         }
     }
 
-    /// A slice of so many entries has ended.
+    /// A slice of this many entries has ended.
     pub fn slice(&self, entries: u64, took: Duration) {
         self.applied_entries.increment(entries);
         self.slice_duration.record(took);

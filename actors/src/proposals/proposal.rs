@@ -50,7 +50,7 @@ impl UnitReply {
     }
 }
 
-/// Someone who waits for one unit of a batch.
+/// A waiter for one unit of a batch.
 #[derive(Debug)]
 pub struct UnitWaiter {
     /// Commands in the unit; its share of the entry's responses.
@@ -93,7 +93,7 @@ impl Drop for BatchCredit {
     }
 }
 
-/// Everyone who waits for one entry, in the order of its units.
+/// All waiters for one entry, in the order of its units.
 #[derive(Debug, Default)]
 pub struct BatchWaiters {
     units: Vec<UnitWaiter>,
@@ -116,7 +116,7 @@ impl BatchWaiters {
         Self { reached: Some(now), ..self }
     }
 
-    /// The same waiters; the stages of those that are sampled are told there, when the batch ends.
+    /// The same waiters; the stages of those that are sampled are reported there, when the batch ends.
     #[must_use]
     pub fn told_to(mut self, outlet: Option<&TraceOutlet>) -> Self {
         let outlet = outlet.filter(|_| self.units.iter().any(|unit| unit.trace.is_some()));
@@ -150,7 +150,7 @@ impl BatchWaiters {
         self.reached.map(|reached| now.since(reached))
     }
 
-    /// The waiters, unanswered; the credit is given back, and nothing is told of any stage.
+    /// The waiters, unanswered; the credit is given back, and no stage is reported.
     pub fn into_units(self) -> Vec<UnitWaiter> {
         self.units
     }
@@ -218,12 +218,12 @@ impl BatchWaiters {
     }
 }
 
-/// An entry that the group has committed, with those who wait for it on this node.
+/// An entry that the group has committed, with its waiters on this node.
 #[derive(Debug)]
 pub struct CommittedEntry {
     /// The entry.
     pub entry: LogEntry,
-    /// Who waits; `None` for entries proposed elsewhere, in an earlier incarnation, or by Raft itself.
+    /// The waiters; `None` for entries proposed elsewhere, in an earlier incarnation, or by Raft itself.
     pub waiters: Option<BatchWaiters>,
 }
 

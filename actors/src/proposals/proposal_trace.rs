@@ -1,4 +1,4 @@
-//! Proposal trace: when a sampled proposal reached which stage, told once its batch has ended.
+//! Proposal trace: when a sampled proposal reached which stage, reported once its batch has ended.
 //!
 //! ```text
 //! call ─proposed→ queue ─submitted→ log, append ─persisted→ ─committed→ applier ─applied→ answer
@@ -12,7 +12,7 @@
 //!
 //! Promise: a batch without a sampled unit carries nothing of this. A unit that goes back in line
 //! tells nothing and keeps its context. What ends before it is in a batch, or with an actor that dies,
-//! is not told.
+//! is not reported.
 //! Not here: who samples, and where traces go; the embedder brings a sink.
 
 use std::fmt;
@@ -103,10 +103,10 @@ impl TracedUnit {
     }
 }
 
-/// Where a group's sampled proposals are told of.
+/// Where a group's sampled proposals are reported.
 #[derive(Clone)]
 pub struct TraceOutlet {
-    /// Who takes them.
+    /// Receives them.
     pub sink: Arc<dyn TraceSink>,
     /// Tells how long ago everything was.
     pub clock: Arc<dyn Clock>,

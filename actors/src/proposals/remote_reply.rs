@@ -48,7 +48,7 @@ pub struct Asked {
     pub group: GroupId,
     /// Its replica here.
     pub replica: ReplicaId,
-    /// Who asked: a node, and its replica, if it has one.
+    /// The requester: a node, and its replica, if it has one.
     pub by: (NodeId, ReplicaId),
     /// The asker's id of the request.
     pub request_id: u64,
@@ -155,7 +155,7 @@ impl From<oneshot::Sender<Result<Bytes, ReadError>>> for ReadReplyTo {
     }
 }
 
-/// Answers a query, and tells who leads.
+/// Answers a query, and names the leader.
 pub struct RemoteReader {
     asked: Option<Asked>,
     applied: LogIndex,

@@ -6,8 +6,8 @@
 //! group 3 ─share 2─┘
 //! ```
 //!
-//! Promise: the gauge is the sum of the shares that live, whoever dies in between. Not here: metrics of
-//! which the largest counts; those are set by whoever sees all of them.
+//! Promise: the gauge is the sum of the shares that live, whichever actor dies in between. Not here: metrics of
+//! which the largest counts; those are set by the code that sees all of them.
 
 use metrics::Gauge;
 

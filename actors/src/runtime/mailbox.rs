@@ -65,7 +65,7 @@ impl ActorKind {
 /// What happens to a message that finds its mailbox full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WhenFull {
-    /// The sender is told and answers its caller `Overloaded`.
+    /// The sender gets an error and answers its caller `Overloaded`.
     Refuse,
     /// It is dropped and counted; its protocol repeats or repairs it.
     Drop,

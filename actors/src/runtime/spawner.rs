@@ -283,7 +283,7 @@ impl Spawner for LocalSpawner {
         Vec::new()
     }
 
-    /// Nothing: the arbiter belongs to whoever runs the system.
+    /// Nothing: the arbiter belongs to the owner of the system.
     fn stop(&self) {}
 }
 

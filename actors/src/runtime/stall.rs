@@ -19,7 +19,7 @@ use crate::runtime::mailbox::messages;
 
 messages!(Stall);
 
-/// Command from chaos to any actor: handle nothing for so long. Offered; a full mailbox drops it.
+/// Command from chaos to any actor: handle nothing for this duration. Offered; a full mailbox drops it.
 #[derive(Debug)]
 pub struct Stall {
     length: Duration,
@@ -69,7 +69,7 @@ impl Stall {
         let Self { length, released, span } = self;
         span.times.began.get_or_init(Instant::now);
         let stalled = async move {
-            // Either outcome ends it: the time has passed, or whoever asked has let go.
+            // Either outcome ends it: the time has passed, or the requester has cancelled it.
             let _ = tokio::time::timeout(length, released).await;
             drop(span);
         };

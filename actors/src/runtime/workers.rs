@@ -13,7 +13,7 @@
 //! while fewer threads work than there are cores; threads whose jobs take long do not count.
 //!
 //! Promise: every job runs, once; [`LocalWorkers`] runs them on the current thread, in order.
-//! A job must not panic: whoever submits it catches its own panics.
+//! A job must not panic: the submitter catches its own panics.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -74,7 +74,7 @@ struct Queue {
     calls: VecDeque<Duty>,
     /// Threads that work, but for those that were given up.
     working: usize,
-    /// Counts how often all who worked were given up, because none had taken a job for [`BLOCKED_AFTER`].
+    /// Counts how often all busy workers were given up, because none had taken a job for [`BLOCKED_AFTER`].
     given_up: u64,
     taken_at: Option<Instant>,
     /// Whether a thread watches or was called to.

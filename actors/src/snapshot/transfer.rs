@@ -42,7 +42,7 @@ const INCOMING_MAX: usize = 8;
 const WAITING_MAX: usize = 4_096;
 /// Between two checks for parts that got lost.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A part that is missing so long is asked for again.
+/// A part that is missing for this long is asked for again.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// A transfer without progress is given up, on either side.
 const IDLE_MAX: Duration = Duration::from_secs(30);

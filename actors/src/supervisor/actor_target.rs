@@ -1,4 +1,4 @@
-//! Actor target: any one actor of a node, named as a person would, for whoever disturbs it.
+//! Actor target: any one actor of a node, by name, for fault injection.
 //!
 //! ```text
 //! kind, group or peer ─→ the current incarnation's address ─message→ actor
@@ -41,7 +41,7 @@ pub enum TargetError {
     Busy,
 }
 
-/// What an actor can be told from outside.
+/// What can be injected into an actor.
 #[derive(Debug)]
 pub enum Disturbance {
     /// End.

@@ -10,7 +10,7 @@
 //! nothing.
 //!
 //! Promise: after a pause each group gets one tick, not one for every interval that was missed, and
-//! is told how long the gap was (TK-8). Ticks are offered: a group that is too busy to take one is
+//! gets the length of the gap (TK-8). Ticks are offered: a group that is too busy to take one is
 //! counted and gets the next.
 //!
 //! Not here: what a tick means (core).
@@ -124,7 +124,7 @@ impl Tick {
             offered != Offer::Closed
         });
         for (group, ticked) in self.awake.extract_if(.., |_, (_, next)| next.falls_asleep()) {
-            // The live nodes may have changed since it read them last, and it would never be told of that.
+            // The live nodes may have changed since it read them last, and it would never be notified of that.
             self.to_tell.push_back(group);
             self.asleep.insert(group, (ticked, now));
         }
@@ -139,13 +139,13 @@ impl Tick {
         }
     }
 
-    /// All that sleep are to be told; first those that have waited since the last time.
+    /// All that sleep are to be notified; first those that have waited since the last time.
     fn tell_sleepers(&mut self) {
         let waiting: BTreeSet<_> = self.to_tell.iter().copied().collect();
         self.to_tell.extend(self.asleep.keys().filter(|group| !waiting.contains(group)));
     }
 
-    /// Groups that are awake, or were a moment ago, are to be told: callers may wait for them.
+    /// Groups that are awake, or were a moment ago, are to be notified: callers may wait for them.
     fn tell_busy(&mut self, now: Moment) {
         let busy_for = BUSY_HEARTBEATS * self.heartbeat_interval;
         let recent = self.asleep.iter().filter(|(_, (_, since))| now.since(*since) < busy_for);
@@ -198,7 +198,7 @@ impl Handler<Fire> for Tick {
             }
             self.tick_groups(now);
             if has_news {
-                // They are told from the next tick on: a group may be handling this one with the earlier news.
+                // They are notified from the next tick on: a group may be handling this one with the earlier news.
                 self.tell_busy(now);
             }
             self.last = now;

@@ -71,7 +71,7 @@ impl AdminError {
         matches!(self.code()?, "409" | "503").then_some(reason)
     }
 
-    /// What a person can do about it, if that is known.
+    /// What an operator can do about it, if that is known.
     pub fn advice(&self) -> Option<&'static str> {
         match self {
             Self::Unreachable { source, .. } if source.kind() == ErrorKind::ConnectionRefused => {

@@ -22,7 +22,7 @@ pub struct LogEntry {
     pub index: LogIndex,
     /// Term of the leader that created it.
     pub term: Term,
-    /// Who reads `data`.
+    /// The consumer of `data`.
     pub kind: EntryKind,
     /// The payload; reference-counted, never copied on the way through.
     pub data: Bytes,

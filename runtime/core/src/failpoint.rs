@@ -79,11 +79,11 @@ steps! {
     SettleCommitted = "settle-committed",
     /// A record is durable, and not in the index.
     JournalAppended = "journal-appended",
-    /// Appends are durable and indexed, and no group has been told.
+    /// Appends are durable and indexed, and no group has been notified.
     AppendTold = "append-told",
-    /// A compaction is durable, and its group has not been told.
+    /// A compaction is durable, and its group has not been notified.
     CompactionTold = "compaction-told",
-    /// A group is being told that an append is durable.
+    /// A group is being notified that an append is durable.
     AppendPersisted = "append-persisted",
     /// Messages are about to go to a link.
     MessageSend = "message-send",
@@ -101,7 +101,7 @@ steps! {
     FlushInside = "flush-inside",
     /// Applied state is durable, and the flusher does not know.
     FlushCommitted = "flush-committed",
-    /// The flusher knows that applied state is durable, and no applier has been told.
+    /// The flusher knows that applied state is durable, and no applier has been notified.
     FlushTold = "flush-told",
     /// It is decided which records of the journal go.
     CollectStart = "collect-start",

@@ -109,7 +109,7 @@ impl GroupStatus {
 pub struct CopyStatus {
     /// The group.
     pub group: GroupId,
-    /// Who gives it.
+    /// The sender.
     pub from: NodeId,
     /// What has arrived, in bytes.
     pub bytes: u64,

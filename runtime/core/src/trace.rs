@@ -5,7 +5,7 @@
 //!         version │                       trace id │        span id │ └ flags: bit 0, sampled
 //! ```
 //!
-//! Promise: whoever holds one has been sampled, and neither id is zero. It says where measurements
+//! Promise: a proposal that carries one has been sampled, and neither id is zero. It says where measurements
 //! go and decides nothing.
 //! Not here: who samples, and what is measured.
 //! Source: W3C Trace Context, Recommendation of 23 November 2021, sections 3.2 and 4.3.

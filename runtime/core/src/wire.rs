@@ -477,7 +477,7 @@ fn result_from_proto(
     Ok(Err(error))
 }
 
-/// What a follower's caller is told is full; which of the leader's queues it was is not sent.
+/// What is reported as full to a follower's caller; which of the leader's queues it was is not sent.
 const LEADER_QUEUE: &str = "a queue at the leader";
 
 fn applied_from_proto(raw: proto::Applied) -> Result<AppliedUnit, WireError> {

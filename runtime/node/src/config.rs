@@ -6,7 +6,7 @@
 //! embedder's code ───────────┴→ NodeConfigBuilder ─build()→ NodeConfig | every error at once
 //! ```
 //!
-//! Promise: whoever holds a [`NodeConfig`] need not check it again. Times are durations, never
+//! Promise: the holder of a [`NodeConfig`] need not check it again. Times are durations, never
 //! ticks; sizes are bytes. Unknown keys are refused, in the file and in the environment (EM-5).
 //! Not here: what the embedder configures for itself; see [`NodeConfig::server_section`].
 
@@ -134,7 +134,7 @@ impl NodeConfig {
     }
 
     /// The same with the file's `[server]` table as a type of the embedder's, so that all errors of a file
-    /// are told at once. The rules for values are those of [`crate::config_text`]. Without such a table,
+    /// are reported at once. The rules for values are those of [`crate::config_text`]. Without such a table,
     /// `T` must accept an empty one.
     ///
     /// # Errors
@@ -237,7 +237,7 @@ impl NodeConfig {
         &self.storage
     }
 
-    /// The same, with logs that leave most of a disk of so many bytes to the state.
+    /// The same, with logs that leave most of a disk of this many bytes to the state.
     pub(crate) fn fitted_to(mut self, disk_bytes: u64) -> Self {
         self.storage.journal_bytes_max = self.storage.journal_bytes_max.min(disk_bytes / 8);
         self.limits.catch_up_bytes = self.limits.catch_up_bytes.min(disk_bytes / 32);
@@ -262,7 +262,7 @@ impl NodeConfig {
     }
 
     /// The same, for a node that tells `sink` of sampled proposals ([`crate::GroupHandle::with_trace`])
-    /// whose batches it led, when they have ended. Default: nobody is told.
+    /// whose batches it led, when they have ended. Default: nothing is reported.
     ///
     /// # Examples
     /// ```
@@ -282,7 +282,7 @@ impl NodeConfig {
         self
     }
 
-    /// Who is told of sampled proposals.
+    /// The receiver of sampled proposals.
     pub fn trace_sink(&self) -> Option<&Arc<dyn TraceSink>> {
         self.trace_sink.as_ref()
     }

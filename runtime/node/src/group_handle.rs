@@ -96,7 +96,7 @@ impl GroupHandle {
     /// The replica as it last published itself. Never waits for the group.
     ///
     /// On a node without a replica: where the registry places the group, and the term, the leader and the last
-    /// entry that answers to this node's calls have told of. The replica is [`ReplicaId::NONE`](crate::ReplicaId::NONE) then.
+    /// entry that answers to this node's calls have reported. The replica is [`ReplicaId::NONE`](crate::ReplicaId::NONE) then.
     pub fn status(&self) -> GroupStatus {
         self.group.status()
     }
@@ -108,7 +108,7 @@ impl GroupHandle {
     }
 
     /// The group's events from now on, those of this node's replica. 256 wait for a slow receiver; one
-    /// that falls further behind hears `Lagged` with how many it missed, and goes on with the oldest
+    /// that falls further behind gets `Lagged` with how many it missed, and goes on with the oldest
     /// that is kept. It slows down neither the group nor other receivers. Closed at once on a node without a
     /// replica.
     ///
@@ -297,7 +297,7 @@ impl GroupHandle {
     }
 
     /// Answers a query from what this node has applied, which may be old; on a node without a replica, from what
-    /// another one has, and never from before a proposal that this node was told of.
+    /// another one has, and never from before a proposal whose result this node has received.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -312,7 +312,7 @@ impl GroupHandle {
     }
 
     /// Answers a query once the entry `index` is applied here, from a state that reflects it; on a node without a
-    /// replica, where it is applied first. Who asks again for the entry behind [`GroupStatus::applied`], read
+    /// replica, where it is applied first. A caller that asks again for the entry behind [`GroupStatus::applied`], read
     /// before the call, follows all changes of the group without polling. Waits for a minute at most.
     ///
     /// # Errors

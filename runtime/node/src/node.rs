@@ -213,7 +213,7 @@ impl Node {
         groups
     }
 
-    /// Follows the events of all groups with a replica here, from now on. Whoever falls 16,384 events behind is told
+    /// Follows the events of all groups with a replica here, from now on. A subscriber that falls 16,384 events behind learns
     /// how many it has missed.
     ///
     /// # Examples
@@ -336,7 +336,7 @@ impl Node {
     }
 
     /// The groups of this node that the cluster leaves alone, ascending: they were bootstrapped apart from it, and it
-    /// has others of the same ids or names. A person decides which data is kept.
+    /// has others of the same ids or names. An operator decides which data is kept.
     pub fn founded_apart(&self) -> Vec<GroupId> {
         self.inner.parts.apart().into_iter().collect()
     }

@@ -57,7 +57,7 @@ impl ReloadError {
         if problems.len() > 1 { Some(Self::Several { problems }) } else { problems.pop() }
     }
 
-    /// The error with its causes, as a person reads it.
+    /// The error with its causes, as readable text.
     pub fn told(&self) -> String {
         with_causes(self)
     }

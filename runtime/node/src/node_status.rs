@@ -40,7 +40,7 @@ pub struct CertificateStatus {
     pub reloads: u64,
     /// How often files were refused since the start.
     pub reloads_failed: u64,
-    /// Why the files that are there now are not in force, in words for a person.
+    /// Why the files that are there now are not in force, as readable text.
     pub last_error: Option<String>,
 }
 

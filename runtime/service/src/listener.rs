@@ -60,7 +60,7 @@ const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// each keep-alive in a frame of 7 to 15 bytes, and a stream's window full of those must fit.
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 const _: () = assert!(STREAM_WINDOW_BYTES / 7 * 256 < CONNECTION_WINDOW_BYTES / 2);
-/// Streams that a connection may spoil in its whole life. Data for a call that was just refused counts.
+/// Streams that a connection may spoil in its lifetime. Data for a call that was just refused counts.
 const STREAM_ERRORS_MAX: usize = 1 << 16;
 /// Bytes of a request's headers, and of a frame: h2's defaults. The longest token takes a quarter.
 const HEADER_BYTES_MAX: u32 = 16 << 10;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Promise: a peer's first mark is durable before it is admitted; without its file a peer is met for
-//! the first time. Removing the file is how a person allows a node to come back with other data: it is
+//! the first time. Removing the file is how an operator allows a node to come back with other data: it is
 //! read at every connection, so no restart is needed. A node without groups depends on nobody's memory: it
 //! holds its peers to nothing, until it bootstraps groups with them.
 //! Not here: what is refused and why (`polyraft_core::cluster::peer_data`).

@@ -10,8 +10,8 @@
 //! are never read as a frame.
 //! Promise: [`recover`] returns every frame that was wholly written, in order, and stops before one
 //! that was cut short. A damaged frame with others behind it was durable once: its value is returned
-//! as it is if header and key can be read, for whoever owns it to find the damage, and left out
-//! otherwise, for whoever owns the keys to find the gap.
+//! as it is if header and key can be read, for its owner to find the damage, and left out
+//! otherwise, for the keys' owner to find the gap.
 //! Not here: the file (`file`), when frames are forgotten (`redo`).
 
 use bytes::Bytes;

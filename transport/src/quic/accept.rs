@@ -69,7 +69,7 @@ async fn accept_one(shared: &Shared, incoming: Incoming) -> Result<(), Refusal> 
         Err(refusal)
     };
     let Some(node) = authenticated_node(&connection) else { return refuse(Refusal::NoNodeUri) };
-    // Half of the time, so that the other end still hears a refusal.
+    // Half of the time, so that the other end still receives a refusal.
     let _ = timeout(limit / 2, shared.peers.named()).await;
     let Some(link) = shared.peers.get(node) else {
         if hear_caller(shared, &connection, node).await {

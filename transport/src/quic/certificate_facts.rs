@@ -1,4 +1,4 @@
-//! What a person or an alert wants to know of a certificate: whose, by whom, until when.
+//! What an operator or an alert wants to know of a certificate: whose, by whom, until when.
 //!
 //! ```text
 //! DER ─→ CertificateFacts { serial, subject, issuer, not_before, not_after }

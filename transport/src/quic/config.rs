@@ -29,7 +29,7 @@ const JUMBO_UDP_PAYLOAD_BYTES: u16 = 6_400;
 const ACK_PACKETS: u32 = 8;
 const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 /// What is assumed before the first answer. A dial that gets none then repeats its first packet every 1.2 s at least, so
-/// that a node which has just started hears it; with QUIC's default there are pauses of 2 s.
+/// that a node which has just started receives it; with QUIC's default there are pauses of 2 s.
 const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// Keepalives per idle timeout: that many may be lost before a healthy link is given up.
 const KEEPALIVES_PER_IDLE_TIMEOUT: u32 = 6;

@@ -127,7 +127,7 @@ pub struct IdentityFiles<'a> {
 }
 
 impl IdentityFiles<'_> {
-    /// Judges the files as those of `node` in `cluster` at this moment: their form, the certificate's
+    /// Checks the files as those of `node` in `cluster` at this moment: their form, the certificate's
     /// name, whether the key belongs to it, and whether peers that trust the same would accept it.
     ///
     /// Returns everything that is wrong, and an identity if chain, key and roots are there and every

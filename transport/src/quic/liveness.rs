@@ -1,4 +1,4 @@
-//! Notices a link on which this side hears but is not heard (TR-8).
+//! Notices a link on which this side receives, but its peer does not (TR-8).
 //!
 //! QUIC's idle timeout sees a silent peer. It does not see one-way loss: what the peer sends keeps
 //! this side's timer running, and its retransmissions repeat old acknowledgements. So each keepalive tells

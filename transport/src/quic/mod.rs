@@ -82,7 +82,7 @@ pub struct QuicTransport {
 /// What the tasks of one endpoint share.
 struct Shared {
     node: NodeId,
-    /// What every peer is told: the boot tells this process from its earlier incarnations.
+    /// Sent to every peer: the boot distinguishes this process from its earlier incarnations.
     own: Hello,
     events: Arc<dyn TransportEvents>,
     register: Option<Arc<dyn PeerRegister>>,
@@ -234,7 +234,7 @@ impl QuicTransport {
     }
 
     /// Replaces certificate, key, roots and revocation lists. New connections use them at once, and
-    /// every peer that is connected is judged by them again: whoever they no longer allow is
+    /// every peer that is connected is checked against them again: a peer that they no longer allow is
     /// disconnected. If this node's own certificate is another one, each connection is made anew in
     /// the background, and the old one is given up only when the new one has taken its place: no link
     /// goes down for it.
@@ -267,7 +267,7 @@ impl QuicTransport {
         self.shared.material().tls.identity().clone()
     }
 
-    /// Waits, after `shutdown`, until every connection has told its peer.
+    /// Waits, after `shutdown`, until every connection has notified its peer.
     pub async fn closed(&self) {
         if let Some(endpoint) = self.shared.endpoint() {
             endpoint.wait_idle().await;

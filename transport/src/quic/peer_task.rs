@@ -1,4 +1,4 @@
-//! One task per peer: dials, judges candidates, watches the connection in use.
+//! One task per peer: dials, checks candidates, watches the connection in use.
 //!
 //! ```text
 //! dial ───────┐
@@ -124,7 +124,7 @@ impl PeerTask {
         task
     }
 
-    /// Runs until the link is told to stop.
+    /// Runs until the link is asked to stop.
     pub(super) async fn run(mut self) {
         let mut followed = self.orders.borrow().clone();
         while !followed.stop {
@@ -340,7 +340,7 @@ impl PeerTask {
         let is_removed = matches!(&end, End::Closed(error) if CloseCode::of_peer(error) == Some(CloseCode::Removed));
         if let End::Closed(error) = &end {
             self.shared.closed_by(self.link.peer, error);
-            // A peer judges this node's data a moment after this node has taken the connection into use.
+            // A peer checks this node's data a moment after this node has taken the connection into use.
             let is_foreign = dial::other_data(error).is_some();
             self.link.set_refusal(if is_foreign { Contact::Foreign } else { Contact::Unreached });
         }
@@ -429,7 +429,7 @@ impl LivenessWatch {
         Self { liveness: Liveness::new(timeout, Instant::now(), Sample::default()), tick }
     }
 
-    /// Completes when the peer no longer hears this side. Cancelling loses nothing.
+    /// Completes when the peer no longer receives from this side. Cancelling loses nothing.
     async fn unheard(&mut self, live: &Live) {
         loop {
             self.tick.tick().await;

@@ -59,7 +59,7 @@ impl Peers {
     }
 }
 
-/// What a peer task is told; only the latest counts.
+/// A command to a peer task; only the latest counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Orders {
     /// `host:port`, resolved on every dial.
@@ -105,7 +105,7 @@ pub(super) struct Live {
 impl Live {
     pub(super) fn new(connection: Connection, version: WireVersion, round: u64) -> Self {
         let queues = std::array::from_fn(|_| Arc::default());
-        // It was judged already: whoever is here has one that can be read.
+        // It was checked already: a peer that gets here has one that can be read.
         let peer = peer_chain(&connection).and_then(|chain| facts(chain.first()?).ok());
         Self { connection, version, queues, keepalives: Keepalives::new(), round, peer }
     }

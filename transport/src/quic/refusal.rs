@@ -145,7 +145,7 @@ impl Refusals {
         self.record_with_advice(refusal, remote, None);
     }
 
-    /// As [`Self::record`], with what a person can do about it.
+    /// As [`Self::record`], with what an operator can do about it.
     pub(super) fn record_with_advice(
         &self,
         refusal: Refusal,

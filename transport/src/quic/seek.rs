@@ -1,6 +1,6 @@
 //! Seek: who answers at an address, for a node that knows no member yet.
 //!
-//! A member shows its certificate before it judges the caller's, so that it is found though it does not list this
+//! A member shows its certificate before it checks the caller's, so that it is found though it does not list this
 //! node yet. Nothing else is said on such a connection.
 
 use std::collections::BTreeMap;

@@ -48,7 +48,7 @@ pub(super) enum Verdict {
     Drain,
 }
 
-/// Judges `new` against `current`, between this node and a peer of which the lower is `lower`.
+/// Checks `new` against `current`, between this node and a peer of which the lower is `lower`.
 /// `dead`: `current` was lost, or nothing was heard on it for longer than keepalives are apart.
 pub(super) fn judge(new: Origin, current: Origin, lower: NodeId, dead: bool) -> Verdict {
     if dead || new.peer_boot != current.peer_boot {

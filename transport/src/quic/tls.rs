@@ -66,7 +66,7 @@ impl Tls {
         &self.identity
     }
 
-    /// Judges a peer that was authenticated before, by what is trusted now.
+    /// Checks a peer that was authenticated before, by what is trusted now.
     ///
     /// # Errors
     /// Why it would be refused.
@@ -118,7 +118,7 @@ impl Tls {
         self.dialling(Expected::Node(peer, objection.clone()))
     }
 
-    /// For dialling whoever answers, except `own`. `met` then says who it is.
+    /// For dialling any node that answers, except `own`. `met` then says who it is.
     ///
     /// # Errors
     /// [`IdentityError::Key`] if the key does not fit the certificate.
@@ -144,7 +144,7 @@ impl Tls {
         Ok(QuicClientConfig::try_from(config).expect("ring has QUIC's initial cipher suite"))
     }
 
-    /// Judges this node's own certificate, as peers with the same roots and lists would.
+    /// Checks this node's own certificate, as peers with the same roots and lists would.
     ///
     /// # Errors
     /// Why they would refuse it.
@@ -188,7 +188,7 @@ enum Expected {
     },
 }
 
-/// Judges the other side's certificate, whichever side dialled.
+/// Checks the other side's certificate, whichever side dialled.
 #[derive(Debug)]
 struct PeerVerifier {
     identity: Arc<Identity>,

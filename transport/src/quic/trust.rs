@@ -103,7 +103,7 @@ impl Trust {
         Ok(self)
     }
 
-    /// Judges a chain, leaf first, for one use.
+    /// Checks a chain, leaf first, for one use.
     ///
     /// # Errors
     /// Why it is refused.

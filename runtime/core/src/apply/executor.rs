@@ -50,7 +50,7 @@ pub enum ApplyFault {
     /// The runtime's own part of the state could not be read or written.
     #[error("the runtime's own state cannot be accessed")]
     State(#[from] StateError),
-    /// The machine's own storage has less than the runtime was told: it was replaced or lost.
+    /// The machine's own storage has less than it reported to the runtime: it was replaced or lost.
     #[error("the machine's own storage ends at {durable}, but entries up to {applied} were in it")]
     OwnStorageBehind {
         /// What the storage has.

@@ -1,7 +1,7 @@
 //! Bootstrap: whether a node without groups may create its first ones.
 //!
 //! ```text
-//! every listed node has answered, and none has other data ─→ Agree: durable, then told
+//! every listed node has answered, and none has other data ─→ Agree: durable, then sent
 //!     every bootstrap node has agreed to the same ─→ Found   else ─→ Wait, and for whom
 //! ```
 //!
@@ -37,9 +37,9 @@ pub type BootstrapNodes = BTreeMap<NodeId, u64>;
 /// What the bootstrap nodes agree to.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Agreement {
-    /// Who takes part; empty if nothing was agreed.
+    /// The participants; empty if nothing was agreed.
     pub founders: BootstrapNodes,
-    /// Listed nodes that are left out because a person said that they will never answer.
+    /// Listed nodes that are left out because an operator said that they will never answer.
     pub without: BTreeSet<NodeId>,
 }
 
@@ -140,7 +140,7 @@ pub enum WaitReason {
     },
     /// It is about to agree.
     Undecided,
-    /// A person told it to bootstrap groups without this node, which answers.
+    /// An operator asked it to bootstrap groups without this node, which answers.
     LeavesOut {
         /// The node that it leaves out.
         node: NodeId,
@@ -323,7 +323,7 @@ impl Bootstrap {
         self.peers.remove(&node);
     }
 
-    /// A person says that `nodes` will never answer. The others are told, and leave out those that do not
+    /// An operator says that `nodes` will never answer. The others are notified, and leave out those that do not
     /// answer them either.
     ///
     /// # Errors
@@ -429,7 +429,7 @@ impl Bootstrap {
         }
     }
 
-    /// Nodes that a person said will never answer: here, which counts for good, for an agreement must not
+    /// Nodes that an operator said will never answer: here, which counts for good, for an agreement must not
     /// come back once it was given up; or at another blank node, if they do not answer here either.
     fn left_out(&self, contact: &dyn Fn(NodeId) -> Contact) -> BTreeSet<NodeId> {
         let blank = self.peers.values().filter(|peer| peer.is_blank());

@@ -48,7 +48,7 @@ impl fmt::Display for NodeFence {
 pub enum ReplicaFence {
     /// Its log lacks entries that it has acknowledged. It is replaced.
     Lost,
-    /// It has committed other entries than its leader. Its data is kept for a person to judge.
+    /// It has committed other entries than its leader. Its data is kept for an operator to inspect.
     Diverged,
     /// Its machine's own storage was ahead of the log. The log may have grown since, so the same storage is
     /// recognised by these numbers.

@@ -168,7 +168,7 @@ impl NodeSupport {
         let echoed =
             heartbeat.heard.filter(|(incarnation, _)| *incarnation == own).map(|(_, sent)| sent);
         known.knows_incarnation |= echoed.is_some();
-        // Who is heard but hears nobody cannot lead.
+        // A node that can send but not receive cannot lead.
         if heartbeat.asks && echoed.is_some_and(|sent| now.since(sent) < timeout * 3 / 4) {
             known.given = Some((now.after(timeout), heartbeat.sent));
             known.is_spared = false;

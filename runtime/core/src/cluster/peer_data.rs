@@ -9,7 +9,7 @@
 //! replaced by an older copy, has forgotten votes and entries that it acknowledged; under its old id it
 //! could help to elect a leader that lacks what was acknowledged. So peers remember which data each of
 //! them showed, and refuse the id with any other (ST-9) until the registry has given up the replicas of the old
-//! data, or a person allows it. The registry takes only an empty directory for a new one.
+//! data, or an operator allows it. The registry takes only an empty directory for a new one.
 //!
 //! A count of starts cannot tell a copy from its original: the copy's own starts raise it. So each start draws a random
 //! number, and a directory shows the numbers of its starts. A copy lacks the start that a peer saw last. A snapshot of a

@@ -50,7 +50,7 @@ impl GroupAppend {
     }
 }
 
-/// Who a group is on this node; written at its creation and never changed.
+/// A group's identity on this node; written at its creation and never changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupIdentity {
     /// The group's name, unique in the cluster: 1 to 255 bytes of UTF-8. Empty: the replica was removed.
@@ -70,7 +70,7 @@ impl GroupIdentity {
 /// Everything a replica needs to start from disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredLog {
-    /// Who it is.
+    /// Its identity.
     pub identity: GroupIdentity,
     /// Term, vote and commit.
     pub hard_state: HardState,

@@ -107,7 +107,7 @@ pub trait GroupState: State + Send {
     /// The applied index that the durable base has reached.
     fn durable_applied(&self) -> LogIndex;
 
-    /// Set from the installation of a snapshot until the next flush: the log may not have been told yet that it
+    /// Set from the installation of a snapshot until the next flush: the log may not have been notified yet that it
     /// begins behind the cut.
     fn cut(&self) -> Option<Cut> {
         None

@@ -176,7 +176,7 @@ pub struct LinkStatus {
     /// How often a connection took the place of one that worked, as when a certificate is renewed. The
     /// link stays up.
     pub takeovers: u64,
-    /// Why the last attempt or connection ended, in words for a person.
+    /// Why the last attempt or connection ended, as readable text.
     pub last_error: Option<String>,
 }
 
@@ -196,7 +196,7 @@ pub struct CertificateFacts {
     pub serial: String,
     /// Whose it is: the common name, or the whole name without one.
     pub subject: String,
-    /// Who signed it, in the same way.
+    /// Its issuer, in the same way.
     pub issuer: String,
     /// When it begins to be valid.
     pub not_before: u64,

@@ -8,7 +8,7 @@
 //!
 //! A queue that is bounded in commands and bytes alone holds minutes of work where each command takes
 //! long. First in, first out then means that whatever is proposed is about to expire: the machine is
-//! busy and nobody hears `Ok`. So work is bounded in time as well: under overload a unit is taken only
+//! busy and no caller gets `Ok`. So work is bounded in time as well: under overload a unit is taken only
 //! if what is ahead of it, queued and in flight, is expected to take no more than half of its
 //! deadline. The other half is for errors of the expectation.
 //!
@@ -41,7 +41,7 @@ const CALM_SHARE: u32 = 8;
 
 const _: () = assert!(CALM_SHARE > 2 * LATE_SHARE, "congestion would come and go with each batch");
 
-/// Who waits longest in a batch.
+/// The waiter that waits longest in a batch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Oldest {
     /// When it was queued.
@@ -109,7 +109,7 @@ impl Admission {
         self.congested
     }
 
-    /// Whether a unit that waits until `deadline` is expected to be decided in time, behind so many
+    /// Whether a unit that waits until `deadline` is expected to be decided in time, behind this many
     /// `queued` commands.
     pub(crate) fn admits(&self, now: Moment, deadline: Option<Moment>, queued: usize) -> bool {
         let Some(deadline) = deadline else { return true };
@@ -124,7 +124,7 @@ impl Admission {
         pace.saturating_mul(ahead) <= deadline.since(now) / LATE_SHARE
     }
 
-    /// Commands ahead of a unit behind so many `queued` ones.
+    /// Commands ahead of a unit behind this many `queued` ones.
     pub(crate) fn ahead(&self, queued: usize) -> usize {
         queued + self.in_flight_commands
     }

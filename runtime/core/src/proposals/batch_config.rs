@@ -1,4 +1,4 @@
-//! What a propose batcher may be told, checked once.
+//! The settings of a propose batcher, checked once.
 
 use std::time::Duration;
 

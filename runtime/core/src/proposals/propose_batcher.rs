@@ -24,7 +24,7 @@
 //!
 //! Cost: constant per unit. Each unit's own deadline is checked when it is cut; the whole queue is
 //! scanned for late ones only when its earliest deadline has passed, and then at most once per
-//! [`SWEEP_INTERVAL`], which is how late a queued waiter may hear of its deadline.
+//! [`SWEEP_INTERVAL`], which is how late a queued waiter may be notified of its deadline.
 //!
 //! Not here: the outcome of what was cut (the replica's pending map); whose turn it is (`priority`).
 
@@ -73,7 +73,7 @@ pub struct Cut<W> {
     pub batch: Bytes,
     /// Commands in the batch.
     pub commands: usize,
-    /// Who waits, in the batch's order, and how many of its commands are theirs.
+    /// The waiters, in the batch's order, and how many of its commands are theirs.
     pub waiters: Vec<(W, usize)>,
     /// Why the batch was cut now.
     pub reason: FlushReason,

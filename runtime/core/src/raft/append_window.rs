@@ -83,7 +83,7 @@ impl AppendWindows {
         self.windows.get(&follower).map_or(0, |window| window.bytes)
     }
 
-    /// An entry of `bytes` data is about to be proposed, and sent to whoever has room.
+    /// An entry of `bytes` data is about to be proposed, and sent to every follower with room.
     pub(crate) fn proposing(&mut self, raft: &mut Raft<LogTail>, bytes: usize) {
         let own = raft.id;
         for (&id, progress) in raft.mut_prs().iter_mut().filter(|(id, _)| **id != own) {

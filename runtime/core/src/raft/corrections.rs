@@ -33,7 +33,7 @@ use crate::raft::log_tail::LogTail;
 
 type Raft = raft::Raft<LogTail>;
 
-/// So many ticks have passed since raft-rs last began to count them anew. It is never ticked itself; it asks only
+/// This many ticks have passed since raft-rs last began to count them anew. It is never ticked itself; it asks only
 /// whether a follower's leader is to be protected from candidates.
 pub(crate) fn tell_elapsed(raft: &mut Raft, ticks: usize) {
     raft.election_elapsed = ticks.max(1);
@@ -61,7 +61,7 @@ pub(crate) fn step_down(raft: &mut Raft) {
     raft.become_follower(raft.term, 0);
 }
 
-/// Everything up to `index` is applied. If this ends a joint configuration, the followers hear it at once, and
+/// Everything up to `index` is applied. If this ends a joint configuration, the followers learn it at once, and
 /// not with the next heartbeat.
 pub(crate) fn applied(node: &mut RawNode<LogTail>, index: LogIndex) {
     let last = node.raft.raft_log.last_index();
@@ -115,7 +115,7 @@ pub(crate) fn forget_commit(raft: &mut Raft, follower: ReplicaId) {
     }
 }
 
-/// Lets at most so many appends be under way to a follower; one in any case.
+/// Lets at most this many appends be under way to a follower; one in any case.
 pub(crate) fn allow_in_flight(progress: &mut Progress, messages: usize) {
     progress.ins.set_cap(messages.clamp(1, APPEND_INFLIGHT_MAX));
 }

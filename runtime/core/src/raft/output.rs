@@ -81,7 +81,7 @@ pub struct Append {
     pub append: GroupAppend,
 }
 
-/// A committed entry, with whoever proposed it here.
+/// A committed entry, with its local proposer.
 #[derive(Debug)]
 pub struct Committed<W> {
     /// The entry.

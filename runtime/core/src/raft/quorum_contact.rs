@@ -1,8 +1,8 @@
 //! Quorum contact: when a leader last heard each voter of its term, and whether that is too long ago.
 //!
-//! Promise: a leader that hears no quorum knows it after one election timeout. raft-rs checks once per
+//! Promise: a leader that has lost its quorum notices that after one election timeout. raft-rs checks once per
 //! election timeout who answered since its last check, which takes up to two of them; meanwhile a leader
-//! that is heard but hears nobody keeps everyone else from campaigning. Not here: stepping down (`replica/fitness.rs`).
+//! that can send but not receive keeps everyone else from campaigning. Not here: stepping down (`replica/fitness.rs`).
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use raft::ProgressTracker;
 pub(crate) struct QuorumContact {
     /// The term that it leads.
     term: u64,
-    /// When that began, in ticks: who was not heard since counts from here.
+    /// When that began, in ticks: a member that has been silent since counts from here.
     since: u64,
     heard: BTreeMap<u64, u64>,
     /// When each was sent an append, which does for a follower what a heartbeat does.
@@ -65,7 +65,7 @@ impl QuorumContact {
         self.heard.get(&peer).is_some_and(|heard| tick.saturating_sub(*heard) <= timeout)
     }
 
-    /// The membership has changed: who is new counts from now.
+    /// The membership has changed: a new member counts from now.
     pub fn joined(&mut self, progress: &ProgressTracker, tick: u64) {
         for (peer, _) in progress.iter() {
             self.heard.entry(*peer).or_insert(tick);

@@ -325,7 +325,7 @@ fn ticks(ticks: u64) -> usize {
     usize::try_from(ticks).expect("a timeout in ticks fits in memory")
 }
 
-/// What raft-rs is told of a replica.
+/// A replica's configuration for raft-rs.
 pub(crate) fn raft_config(config: &ReplicaConfig, id: ReplicaId, applied: LogIndex) -> Config {
     Config {
         id: id.get(),

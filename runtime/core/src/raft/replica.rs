@@ -50,14 +50,14 @@ use crate::wire::message::{Body, Envelope, RaftKind, RaftMessage};
 pub use crate::deprecated::replica::*;
 pub use wake_filter::WakeFilter;
 
-/// What a replica must be told that its log does not say.
+/// The settings of a replica that are not in its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaConfig {
     /// The group.
     pub group: GroupId,
     /// Election timeouts are drawn from `[election_ticks, 2 × election_ticks)`.
     pub election_ticks: u64,
-    /// A leader sends heartbeats every so many ticks; less than `election_ticks`.
+    /// A leader's heartbeat interval, in ticks; less than `election_ticks`.
     pub heartbeat_ticks: u64,
     /// Random, and different in every incarnation: seeds election timeouts and read contexts.
     pub seed: u64,
@@ -77,7 +77,7 @@ pub struct ReplicaConfig {
     /// for each.
     pub read_lease: Duration,
     /// Whether this replica campaigns early when it starts. One of a group's members should, so that a
-    /// new group does not wait for an election timeout. Whoever voted for itself last does so too,
+    /// new group does not wait for an election timeout. A replica that voted for itself last does so too,
     /// and after a restart takes back what it led; the one picked here leaves it the turn. Pre-vote
     /// keeps both from disturbing a leader.
     pub stands_first: bool,
@@ -283,7 +283,7 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// Whether more than so many bytes of entries wait for the disk. A leader sends on to whoever answers
+    /// Whether more than this many bytes of entries wait for the disk. A leader sends on to any follower that answers
     /// its heartbeats, which a follower does while its disk is stalled.
     fn is_disk_behind(&self, bytes_max: usize) -> bool {
         let (tail, persisted) = (self.raft.store(), self.raft.raft.raft_log.persisted);
@@ -380,7 +380,7 @@ impl<W, R> Replica<W, R> {
         tail.evict(self.config.tail_bytes_max, index);
     }
 
-    /// The last index that [`Self::on_applied`] was told.
+    /// The last index passed to [`Self::on_applied`].
     pub fn applied(&self) -> LogIndex {
         self.applying.applied()
     }

@@ -31,7 +31,7 @@ const FIRST_BYTE: u8 = 4 << 3 | 2;
 /// A message about the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryFrame {
-    /// Drawn by who asks, and repeated in the answer.
+    /// Drawn by the requester, and repeated in the answer.
     pub request: u64,
     /// What it says.
     pub body: RegistryBody,

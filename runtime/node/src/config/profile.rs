@@ -211,7 +211,7 @@ pub struct EffectiveTiming {
     pub tick: Duration,
     /// Ticks between two heartbeats.
     pub heartbeat_ticks: u32,
-    /// Raft's election tick: within it a leader must hear a quorum (check-quorum).
+    /// Raft's election tick: within it a leader must hear from a quorum (check-quorum).
     pub election_ticks: u32,
     /// What a randomised election timeout is drawn from, in ticks; the end is excluded.
     pub randomized_election_ticks: Range<u32>,

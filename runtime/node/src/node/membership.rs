@@ -385,7 +385,7 @@ impl Node {
         tokio::spawn(async move {
             let (mut is_told, began) = (false, tokio::time::Instant::now());
             while let Some(parts) = node.upgrade().filter(|parts| !parts.is_stopping()) {
-                // The registry does not hear a question that is sent before there is a link.
+                // The registry does not receive a request that is sent before there is a link.
                 let mut links = parts.transport.link_status().into_iter();
                 if parts.peers().is_empty() || links.any(|link| link.connected) {
                     let asked = registry_client::insist(&parts, command.clone()).await;

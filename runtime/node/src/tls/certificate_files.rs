@@ -23,7 +23,7 @@ use crate::node_error::ReloadError;
 use crate::node_status::CertificateStatus;
 
 impl NodeConfig {
-    /// Judges the certificate files that this configuration names, by the same rules as a start and a
+    /// Checks the certificate files that this configuration names, by the same rules as a start and a
     /// reload: whether each can be read, whether certificate and key are this node's and belong
     /// together, and whether peers that trust the same would accept them now, by authority, purpose,
     /// dates and revocation lists. Reads a few small files.

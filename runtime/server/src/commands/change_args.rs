@@ -99,7 +99,7 @@ impl ChangeArgs {
         Ok(sentences(&self.admin, &answer, "")?)
     }
 
-    /// Sends a change that can cost data, once a person at a terminal has confirmed it. Returns the cluster as it was
+    /// Sends a change that can cost data, once an operator at a terminal has confirmed it. Returns the cluster as it was
     /// before, if there is now something to wait for.
     pub(super) async fn send_confirmed(
         &mut self,
@@ -173,7 +173,7 @@ impl ChangeArgs {
     }
 }
 
-/// Whether a person can be asked.
+/// Whether an operator can be asked.
 pub(super) fn is_terminal() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }

@@ -1,4 +1,4 @@
-//! `polyraft cluster`: the nodes of a running cluster, and a person's word where nodes cannot know.
+//! `polyraft cluster`: the nodes of a running cluster, and the operator's decision where nodes cannot know.
 
 use std::io::Write;
 use std::path::PathBuf;

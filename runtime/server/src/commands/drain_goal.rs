@@ -6,7 +6,7 @@ use polyraft_service::cluster::wording;
 use super::goals::unconfirmed;
 use super::wait::Progress::{self, Blocked, Done, Failed, Working};
 
-/// Why a drain of `node` cannot end unless a person changes something else. Only a current view can tell.
+/// Why a drain of `node` cannot end unless an operator changes something else. Only a current view can tell.
 pub(super) fn obstacle(view: &ClusterView, node: u64) -> Option<String> {
     let health = view.health.as_ref().filter(|health| health.staleness().is_none())?;
     if health.nodes.keys().eq([&node]) {

@@ -166,7 +166,7 @@ pub enum CommandError {
 }
 
 impl CommandError {
-    /// The error for a person: with its causes, outermost first, and what to do about it, if there is
+    /// The error for an operator: with its causes, outermost first, and what to do about it, if there is
     /// something.
     pub fn told(&self) -> String {
         let text = format!("polyraft: {}", with_causes(self));

@@ -1,4 +1,4 @@
-//! Names of keyspaces with `--nodes`, however a person orders and separates them.
+//! Names of keyspaces with `--nodes`, however an operator orders and separates them.
 //!
 //! `c --nodes 1 2 3` names one keyspace and three nodes. `--nodes 1,2,3 c` does too.
 

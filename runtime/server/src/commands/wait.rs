@@ -4,7 +4,7 @@
 //! GET /cluster ─goal→ Done | Failed | Working | Blocked ─pause→ again, until the timeout
 //! ```
 //!
-//! Promise: `--timeout` bounds the whole command, but for the time that a person takes to confirm it. Every wait ends,
+//! Promise: `--timeout` bounds the whole command, but for the time that an operator takes to confirm it. Every wait ends,
 //! and says what it last waited for. Only a view that a quorum confirms ends it with success.
 //! Not here: when each change is done ([`super::goals`]).
 

@@ -29,7 +29,7 @@
 //!
 //! `A` is `group`, `batcher` or `applier`, with `group`; `peer_link`, with `peer`; or `log_writer`,
 //! `state_flusher`, `tick`, `supervisor`, `watchdog`, `copier` or `steward`. What each fault does, and its effects, are
-//! told by [`polyraft::chaos`].
+//! described in [`polyraft::chaos`].
 //!
 //! Not here: the faults themselves.
 

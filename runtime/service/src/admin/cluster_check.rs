@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 200 | yes |
 //! | 503 | not now; the groups at risk follow |
-//! | 409 | the question names no member, or this node cannot judge any more |
+//! | 409 | the question names no member, or this node cannot assess the cluster any more |
 //! | 400 | the question cannot be read |
 //!
 //! Promise: what no quorum confirms is never safe.

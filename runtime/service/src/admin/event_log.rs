@@ -87,7 +87,7 @@ pub struct Happening {
     pub group: Option<u64>,
     /// The peer it is about.
     pub peer: Option<u64>,
-    /// One line for a person.
+    /// One readable line.
     pub text: String,
 }
 
@@ -108,7 +108,7 @@ pub struct Event {
     pub peer: Option<u64>,
     /// How many happenings it counts; 1 for most.
     pub count: u64,
-    /// One line for a person.
+    /// One readable line.
     pub text: String,
 }
 

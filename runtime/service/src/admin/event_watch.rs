@@ -6,7 +6,7 @@
 //! injected faults      ┘
 //! ```
 //!
-//! Nobody who makes events waits for it: groups tell their events to a bounded channel, and what overruns it is counted.
+//! No producer of events waits for it: groups send their events to a bounded channel, and what overruns it is counted.
 //! Not here: what is remembered, and for how long ([`crate::admin::event_log`]).
 
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use polyraft::{
 use crate::cluster::change_request::costs_only_replicas;
 use crate::cluster::wording;
 
-/// Whether the same request may succeed in a moment. Every other error needs another request, or a person.
+/// Whether the same request may succeed in a moment. Every other error needs another request, or an operator.
 pub fn is_passing(error: &RegistryError) -> bool {
     matches!(error, RegistryError::Unavailable(_))
 }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Promise: [`LineWriter::write`] never waits for the file and never fails. A stalled reader, one
-//! that has gone and a full disk cost lines alone; they are counted, and told of once writing works again.
+//! that has gone and a full disk cost lines alone; they are counted, and reported once writing works again.
 //! `tracing-appender` has such a writer too; it panics at the end of a process whose log cannot be written.
 
 use std::io::{self, ErrorKind, Write};

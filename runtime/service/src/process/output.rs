@@ -33,7 +33,7 @@ pub fn stderr() -> &'static LineWriter {
     &STDERR
 }
 
-/// Tells a person something on the standard error stream, in the order of the log.
+/// Prints a message on the standard error stream, in the order of the log.
 pub fn complain(text: &str) {
     STDERR.write(format!("{text}\n").as_bytes());
 }

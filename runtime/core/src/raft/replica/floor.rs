@@ -15,7 +15,7 @@ use crate::ids::LogIndex;
 use crate::ports::GroupAppend;
 
 impl<W, R> Replica<W, R> {
-    /// What another member lacks is kept while the log has at most so many charged bytes, 32 per entry
+    /// What another member lacks is kept while the log has at most this many charged bytes, 32 per entry
     /// included. Beyond that the oldest entries go, and the member will need a snapshot of the state.
     pub fn keep_for_members(&mut self, bytes: u64) {
         self.compaction.keep_for_members(bytes);

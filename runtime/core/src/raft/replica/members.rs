@@ -109,7 +109,7 @@ impl<W, R> Replica<W, R> {
         corrections::step_down(&mut self.raft.raft);
     }
 
-    /// The progress of each member, this leader included; nothing if it does not lead. Who has none of the log yet
+    /// The progress of each member, this leader included; nothing if it does not lead. A member that has none of the log yet
     /// is not active: its node may not have the replica. In a quiesced group, nodes answer for their members.
     pub fn progress(&self) -> BTreeMap<ReplicaId, Progress> {
         let raft = &self.raft.raft;

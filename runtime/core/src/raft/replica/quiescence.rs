@@ -25,7 +25,7 @@ use crate::wire::message::{RaftKind, RaftMessage};
 /// Whether a replica is quiesced, and what that depends on.
 #[derive(Debug, Default)]
 pub(super) struct Quiescence {
-    /// The nodes that are live, as this replica was told.
+    /// The nodes that are live, as reported to this replica.
     live: Arc<LiveNodes>,
     /// Of a leader: it is quiesced. Of a follower: its leader has said that it is.
     pub(super) is_quiesced: bool,
@@ -37,7 +37,7 @@ impl Quiescence {
         self.live.is_new
     }
 
-    /// Whether node heartbeats have come from any peer: then this replica is told when one comes back.
+    /// Whether node heartbeats have come from any peer: then this replica is notified when one comes back.
     pub(super) fn is_told_of_peers(&self) -> bool {
         self.live.restarts > 0
     }

@@ -11,7 +11,7 @@
 //! Promise: a tick before [`Replica::due`] changes nothing, so it may be left out.
 //! Two times are kept apart: a wait *begins* now; whether it *has lasted* is judged at a tick, behind all messages that
 //! came before it. So a replica that was kept from working does not take its leader for silent.
-//! A replica that campaigns in vain does so ever more rarely, but not before it would be told of peers that return.
+//! A replica that campaigns in vain does so ever more rarely, but not before it would be notified of peers that return.
 
 use raft::StateRole;
 
@@ -67,12 +67,12 @@ impl<W, R> Replica<W, R> {
         self.on_tick_at(self.tick + 1);
     }
 
-    /// The ticks that have passed since the replica was made, as far as it was told.
+    /// The ticks that have passed since the replica was made, as last reported to it.
     pub fn ticks(&self) -> u64 {
         self.tick
     }
 
-    /// Judges all waits at `tick`, counted from when the replica was made. What arrived before must have been fed.
+    /// Checks all waits at `tick`, counted from when the replica was made. What arrived before must have been fed.
     pub fn on_tick_at(&mut self, tick: u64) {
         self.set_tick(tick);
         self.waits.judged = tick;

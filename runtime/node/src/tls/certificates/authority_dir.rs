@@ -157,7 +157,7 @@ impl AuthorityDir {
         let old_key = self.dir.join(OLD_CA_KEY_FILE);
         replace(&old_key, &old.key_pem(), KEY_MODE)?;
         self.write_lists(&[self.lists()?, vec![new.list(&[], 1)?]].concat())?;
-        // The key last: whoever it belongs to is the one that issues.
+        // The key last: the authority that it belongs to is the one that issues.
         self.write_bundle(&[new.certificate_pem(), old.certificate_pem()])?;
         replace(&self.dir.join(CA_KEY_FILE), &new.key_pem(), KEY_MODE)
     }
@@ -391,7 +391,7 @@ fn leaf_in(path: &Path) -> Result<CertificateDer<'static>, CertificateError> {
     Ok(read_certificates(path)?.swap_remove(0))
 }
 
-/// The encoded name of who signed it, and the same for a person.
+/// The encoded name of its issuer, and the same as readable text.
 fn issuer_of(
     path: &Path,
     certificate: &CertificateDer<'_>,

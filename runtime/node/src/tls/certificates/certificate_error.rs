@@ -83,7 +83,7 @@ pub enum CertificateError {
     NotIssued {
         /// The certificate.
         path: PathBuf,
-        /// Who signed it.
+        /// Its issuer.
         issuer: String,
         /// The authority's directory.
         dir: PathBuf,

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Promise: a private key is readable by its owner alone from the moment its file exists. What is
-//! replaced is in `backup/` before it is; whoever reads meanwhile sees the old or the new, nothing else.
+//! replaced is in `backup/` before it is; a concurrent reader sees the old or the new, nothing else.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Write};

@@ -29,7 +29,7 @@ pub(super) enum Frames {
 pub(super) struct Walked {
     /// The first bytes that may go on.
     pub passed: usize,
-    /// If not 0, what follows them is the start of a frame, and this many more bytes are needed to judge it.
+    /// If not 0, what follows them is the start of a frame, and this many more bytes are needed to check it.
     pub missing: usize,
 }
 

@@ -14,7 +14,7 @@
 //! reference into that table finds the accepted value. No HPACK table is needed here. Only the start of a
 //! header frame that arrived in part is kept back, at most 16 KiB per connection; other bytes are not copied.
 //!
-//! Not here: validation. HTTP/1.1, and HTTP/2 that does not parse, pass unchanged, and the server judges them.
+//! Not here: validation. HTTP/1.1, and HTTP/2 that does not parse, pass unchanged, and the server checks them.
 //! So does an authority that is empty, or that is split over a HEADERS and a CONTINUATION frame.
 //!
 //! Source: RFC 9113, sections 4.1, 6.2 and 8.3.1; RFC 7541.
