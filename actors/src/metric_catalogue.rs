@@ -294,7 +294,7 @@ table! {
     Histogram "polyraft_arbiter_stall_seconds" Seconds [PLACE] None LOAD
         => "How long a thread of actors kept a ping waiting, by place.";
     Gauge "polyraft_awake_groups" Count [] None "a group that is created"
-        => "Groups that are awake: something happens in them.";
+        => "Groups that are not quiesced.";
     Histogram "polyraft_batch_bytes" Bytes [] Submitted LOAD
         => "Size of one batch.";
     Histogram "polyraft_batch_commands" Count [] Submitted LOAD
@@ -306,15 +306,15 @@ table! {
     Gauge "polyraft_build_info" Count [VERSION] None "a start"
         => "1, with the version that runs.";
     Gauge "polyraft_certificate_expiry_timestamp_seconds" Seconds [CERTIFICATE] None "a start, a rotation"
-        => "When the certificate in use ends, in seconds since 1970; of several, the first to end. `clients` is the one that clients see, if they are served by TLS.";
+        => "When the certificate in use expires, in seconds since 1970; of several, the first to expire. `clients` is the one that clients see, if they are served by TLS.";
     Counter "polyraft_certificate_reloads_total" Count [RELOAD] None "a reload of certificates"
         => "Reloads of the certificate files, by outcome.";
     Gauge "polyraft_changes_open" Count [] None "a node that was added and has not joined"
-        => "Nodes and groups that are not yet as they were asked to be, as this node's view of the registry has it.";
+        => "Nodes and groups that have not reached their desired state, in this node's view of the registry.";
     Counter "polyraft_checksum_failures_total" Count [STORE] None "damaged data"
-        => "Damaged data that was met, by store.";
+        => "Checksum failures, by store.";
     Gauge "polyraft_cluster_groups_lacking_replicas" Count [] None "a node that was added and has not joined"
-        => "Groups of the cluster with fewer live voters than they are to have, as of this node's last survey.";
+        => "Groups of the cluster with fewer live voters than desired, as of this node's last survey.";
     Gauge "polyraft_cluster_groups_without_quorum" Count [] None "the loss of a group's majority"
         => "Groups of the cluster most of whose voters do not serve, as of this node's last survey.";
     Gauge "polyraft_cluster_nodes_down" Count [] None "a node that was added and has not joined"
@@ -322,7 +322,7 @@ table! {
     Gauge "polyraft_cluster_version" Count [] None "a start"
         => "The cluster version: 4 once every node has run this release.";
     Counter "polyraft_compactions_total" Count [] None "load that outgrows the kept tail"
-        => "Logs of groups that were cut at their beginning.";
+        => "Log compactions, of all groups.";
     Gauge "polyraft_config_election_timeout_seconds" Seconds [] None "a start"
         => "The configured election timeout, the shortest that is drawn.";
     Gauge "polyraft_config_heartbeat_interval_seconds" Seconds [] None "a start"
@@ -340,7 +340,7 @@ table! {
     Counter "polyraft_elections_won_total" Count [] None "an election"
         => "Elections won by replicas here.";
     Gauge "polyraft_faults_in_force" Count [] None "an injected fault"
-        => "Injected faults that act now.";
+        => "Injected faults that are active.";
     Counter "polyraft_faults_injected_total" Count [FAULT] None "an injected fault"
         => "Faults that were injected, by kind.";
     Counter "polyraft_group_lives_total" Count [] None "a start, a group's actor's end"
@@ -372,7 +372,7 @@ table! {
     Histogram "polyraft_leaderless_duration_seconds" Seconds [] None "an election"
         => "How long a replica here knew no leader, once it knew one again.";
     Counter "polyraft_link_connects_total" Count [PEER] None "a start, a cut link"
-        => "How often the link to one peer came up; all but the first are reconnects. A connection that takes the place of one that works is none.";
+        => "How often the link to one peer came up; all but the first are reconnects. Replacing a working connection does not count.";
     Counter "polyraft_link_dropped_total" Count [DROP] None "a cut link, a flood"
         => "Messages that found the outbox full, and frames without a connection, by reason.";
     Histogram "polyraft_link_frame_bytes" Bytes [] None LOAD
@@ -436,7 +436,7 @@ table! {
     Gauge "polyraft_process_threads" Count [] None LOAD
         => "Threads of this process.";
     Histogram "polyraft_proposal_duration_seconds" Seconds [] Applied LOAD
-        => "From a caller's proposal to its outcome, whichever.";
+        => "From a caller's proposal to its outcome, failures included.";
     Histogram "polyraft_proposal_stage_duration_seconds" Seconds [STAGE] Applied LOAD
         => "How long a batch that was proposed here took to reach the stage from the one before.";
     Counter "polyraft_proposals_forwarded_total" Count [] Proposed LOAD
@@ -448,7 +448,7 @@ table! {
     Gauge "polyraft_propose_queue_commands" Count [] Proposed LOAD
         => "Commands that wait for a batch, of all groups.";
     Histogram "polyraft_read_duration_seconds" Seconds [CONSISTENCY] Applied LOAD
-        => "From a caller's read to its outcome, whichever.";
+        => "From a caller's read to its outcome, failures included.";
     Histogram "polyraft_read_index_duration_seconds" Seconds [] None LOAD
         => "How long the first of the reads that were confirmed together had waited for it.";
     Counter "polyraft_read_index_rounds_total" Count [] None LOAD

@@ -66,7 +66,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Node {{ $labels.node }} of {{ $labels.cluster }} is fenced'
-          description: 'Its data directory is an older copy, or it founded a second cluster. It serves nothing until an operator acts.'
+          description: 'Its data directory is an older copy, or it bootstrapped a second cluster. It serves nothing until an operator acts.'
           runbook_url: https://runbooks.example/polyraft/PolyraftNodeFenced.md
       - alert: PolyraftReplicaDiverged
         expr: polyraft_replicas_diverged >= 1

@@ -178,7 +178,7 @@ async fn a_blank_node_that_has_bootstrapped_beside_its_cluster_stops_serving() {
     let others =
         [start_with(&cluster, 2, &[1, 2], &[]).await, start_with(&cluster, 3, &[1, 3], &[]).await];
     wait_until(DEADLINE, "a fence", || first.fenced().is_some()).await;
-    assert!(first.unready()[0].contains("founded a second cluster"));
+    assert!(first.unready()[0].contains("bootstrapped a second cluster"));
     assert!(has(&others[0], "early").await);
     first.stop().await;
     let again = start_with(&cluster, 1, &[1], &first_group()).await;

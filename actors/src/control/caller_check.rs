@@ -3,7 +3,7 @@
 //! ```text
 //! "you are an older copy" ──────────────────────────────→ the node is fenced
 //! an unknown node with groups dials ─this node is blank─→ it joins that cluster (`bootstrap`)
-//!                                   ├it has met a later state→ this is a copy from before it came: the node is fenced
+//!                                   ├it has seen a later state→ this is a copy from before it came: the node is fenced
 //!                                   └it has bootstrapped one─→ there are two of one name: the node is fenced
 //! ```
 //!

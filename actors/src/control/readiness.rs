@@ -112,7 +112,7 @@ fn missing(parts: &NodeParts, registry: &Registry) -> Vec<String> {
         .get(&parts.node)
         .is_none_or(|own| own.data != parts.data || !own.has_registered)
     {
-        return vec!["the cluster has not taken this data directory in yet".to_owned()];
+        return vec!["the cluster has not accepted this data directory yet".to_owned()];
     }
     let kept = registry.groups().iter().filter(|(_, record)| !record.is_removed);
     let awaited = kept.filter(|(group, record)| is_awaited(parts, registry, **group, record));

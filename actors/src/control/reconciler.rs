@@ -509,7 +509,7 @@ async fn tell_all(parts: &Arc<NodeParts>, mut commands: Vec<Command>) {
         match outcome {
             Ok(Accepted { conflicts, .. }) => parts.note_apart(conflicts),
             // The registry has moved on: the next pass sees how.
-            Err(error) => tracing::debug!(%error, "the registry was told in vain"),
+            Err(error) => tracing::debug!(%error, "a command to the registry failed"),
         }
     }
 }

@@ -219,7 +219,7 @@ pub async fn registry(parts: &NodeParts) -> Result<Option<Registry>, RegistryErr
         return match knows_cluster(parts) {
             true => Ok(None),
             false => {
-                Err(unavailable("this node has no groups yet, and no other node has told of it"))
+                Err(unavailable("this node has no groups yet, and no other node has reported a registry"))
             }
         };
     }
@@ -365,7 +365,7 @@ async fn propose_unit(parts: &NodeParts, commands: Vec<Bytes>) -> Result<Vec<Res
                 Ok(Ok(Err(error @ ProposeError::Overloaded { .. }))) => without_id(&error),
                 Ok(Ok(Err(error))) => return Err(without_id(&error)),
                 _ if sent != Offer::Queued => "it is busy".to_owned(),
-                _ => return Err("nobody answered".into()),
+                _ => return Err("it did not answer".into()),
             };
         }
         if Instant::now() + BUSY_PAUSE > until {

@@ -42,7 +42,7 @@ impl Callers {
         }
     }
 
-    /// `peer` has met a later state of this node's data.
+    /// `peer` has seen a later state of this node's data.
     pub(crate) fn knows_later(&self, peer: NodeId) {
         self.heard().knows_later.get_or_insert(peer);
     }

@@ -47,7 +47,7 @@ tests:
           - exp_labels: {cluster: 'demo', node: '1', severity: 'critical'}
             exp_annotations:
               summary: 'Node 1 of demo is fenced'
-              description: 'Its data directory is an older copy, or it founded a second cluster. It serves nothing until an operator acts.'
+              description: 'Its data directory is an older copy, or it bootstrapped a second cluster. It serves nothing until an operator acts.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftNodeFenced.md'
   # PolyraftReplicaDiverged: node 1, after five minutes
   - interval: 1m

@@ -52,7 +52,7 @@ table! {
     Gauge "polyraft_keyspaces_nearly_full" Count [] None "a keyspace at its quota"
         => "Keyspaces here that have reached four fifths of their quota, full ones included.";
     Gauge "polyraft_lease_overdue_seconds" Seconds [] None "a keyspace that applies nothing"
-        => "For how long a lease of the keyspaces that are led here has been over without having been ended; the longest.";
+        => "Longest time that an expired lease has waited for its revocation, in the keyspaces that are led here.";
     Gauge "polyraft_leases" Count [] None "leases of etcd clients"
         => "Leases of the keyspaces that are led here.";
     Histogram "polyraft_request_duration_seconds" Seconds [METHOD] None "requests of etcd clients"

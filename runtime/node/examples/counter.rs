@@ -50,14 +50,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .listen(([127, 0, 0, 1], 0).into())
         .tls(TlsPaths::in_dir(dir.path(), id))
         .build()?;
-    for life in 1..=2 {
+    for run in 1..=2 {
         let node = Node::start(config.clone(), |_| Box::new(Counter)).await?;
         let counter = node.group("counter").ok_or("the group is not here")?;
         let applied = counter.propose("add one").await?;
-        println!("life {life}: index {}, answer {:?}", applied.index, applied.response.body());
+        println!("run {run}: index {}, answer {:?}", applied.index, applied.response.body());
         let read = counter.read("").await?;
-        println!("life {life}: read {read:?}");
-        assert_eq!(read, life.to_string());
+        println!("run {run}: read {read:?}");
+        assert_eq!(read, run.to_string());
         node.stop().await;
     }
     Ok(())

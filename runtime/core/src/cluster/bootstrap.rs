@@ -179,12 +179,12 @@ impl fmt::Display for WaitsFor {
             }
             WaitReason::Undecided => write!(f, "node {node} has not agreed yet"),
             WaitReason::LeavesOut { node: out } => {
-                write!(f, "node {node} was told to found groups without node {out}, which answers")
+                write!(f, "node {node} was asked to bootstrap groups without node {out}, which answers")
             }
             WaitReason::Dropped => {
                 write!(
                     f,
-                    "node {node} agreed to found groups with this node, which no longer lists it"
+                    "node {node} agreed to bootstrap groups with this node, which no longer lists it"
                 )
             }
         }

@@ -13,7 +13,7 @@ use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 /// Why a whole node is out of service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeFence {
-    /// A peer has met a later state of this data directory.
+    /// A peer has seen a later state of this data directory.
     OlderCopy {
         /// That peer.
         by: NodeId,
@@ -30,13 +30,13 @@ impl fmt::Display for NodeFence {
         match self {
             Self::OlderCopy { by } => write!(
                 f,
-                "the data directory is an older copy: node {by} has met a later state of it. Bring the newest data \
+                "the data directory is an older copy: node {by} has seen a later state of it. Bring the newest data \
                  back. Or restart this node, if its groups have a quorum without it: it then sets the copy aside and \
                  returns with new replicas"
             ),
             Self::FoundedBeside { by } => write!(
                 f,
-                "this node founded a second cluster: node {by} belongs to an earlier one of the same name, which has \
+                "this node bootstrapped a second cluster: node {by} belongs to an earlier one of the same name, which has \
                  this node as a member. Copy the data directory if what was written here matters, then empty it"
             ),
         }

@@ -28,7 +28,7 @@ pub enum Risk {
         /// The node.
         node: NodeId,
     },
-    /// The node that was asked has not joined its cluster, or is fenced, and cannot judge it.
+    /// The node that was asked has not joined its cluster, or is fenced, and cannot assess it.
     NotJoined {
         /// The node.
         node: NodeId,
@@ -65,7 +65,7 @@ impl fmt::Display for Risk {
                 return write!(f, "node {node} is not dead: it is connected");
             }
             Self::NotJoined { node } => {
-                return write!(f, "node {node} has not joined its cluster, and cannot judge it");
+                return write!(f, "node {node} has not joined its cluster, and cannot assess it");
             }
             Self::Group { group, name, loss, down } => (*group, name, loss, down),
         };

@@ -67,7 +67,7 @@ pub struct Caller {
     pub has_groups: bool,
     /// The data directory that it knows this node by, if it says.
     pub knows: Option<u64>,
-    /// Whether it has met a later state of this node's present directory.
+    /// Whether it has seen a later state of this node's present directory.
     pub knows_later: bool,
 }
 
@@ -148,7 +148,7 @@ pub trait TransportEvents: Send + Sync + 'static {
         false
     }
 
-    /// This node's data directory is an older copy: `peer` has met a later state of it.
+    /// This node's data directory is an older copy: `peer` has seen a later state of it.
     fn on_older_copy(&self, peer: NodeId) {
         let _ = peer;
     }

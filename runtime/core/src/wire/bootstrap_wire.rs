@@ -52,7 +52,7 @@ pub fn encode(status: &BootstrapStatus) -> Bytes {
 /// It is not what a correct peer sends.
 pub fn decode(frame: Bytes) -> Result<BootstrapStatus, WireError> {
     let status = proto::FoundingFrame::decode(frame)?.status;
-    let raw = status.ok_or(WireError::Missing { field: "founding status" })?;
+    let raw = status.ok_or(WireError::Missing { field: "bootstrap status" })?;
     let node = |id: u64| match id {
         0 => Err(WireError::ZeroId { field: "node" }),
         id => Ok(NodeId::new(id)),

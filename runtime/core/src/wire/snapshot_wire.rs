@@ -83,11 +83,11 @@ impl SnapshotFrame {
     pub fn decode(frame: Bytes) -> Result<Self, WireError> {
         use proto::copy_message::Body;
         let raw = proto::CopyFrame::decode(frame)?.message;
-        let raw = raw.ok_or(WireError::Missing { field: "copy message" })?;
+        let raw = raw.ok_or(WireError::Missing { field: "snapshot message" })?;
         if raw.group == 0 {
             return Err(WireError::ZeroId { field: "group" });
         }
-        let body = match raw.body.ok_or(WireError::Missing { field: "copy body" })? {
+        let body = match raw.body.ok_or(WireError::Missing { field: "snapshot body" })? {
             Body::Ask(_) => SnapshotBody::Ask,
             Body::Refused(_) => SnapshotBody::Refused,
             Body::Part(part) if part.chunk_bytes > CHUNK_BYTES_MAX => {

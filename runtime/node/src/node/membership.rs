@@ -90,7 +90,7 @@ impl Node {
         registry_client::bootstrap_early(self.parts()).await
     }
 
-    /// Lets a node join the cluster, or tells where it lives now: `address` is its `host:port` for other nodes. Then
+    /// Lets a node join the cluster, or changes its address: `address` is its `host:port` for other nodes. Then
     /// start it, with a certificate of the cluster and a configuration that lists itself and any one member. Groups
     /// that are meant for every node get a replica there.
     ///

@@ -33,13 +33,13 @@ pub(super) struct AdminArgs {
     /// The node's admin address, or its URL.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = host_port)]
     admin: String,
-    /// The file with a token of the read role, if the node wants to see one.
+    /// The file with a token of the read role, if the node requires one.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Print the node's answer as JSON.
     #[arg(long)]
     json: bool,
-    /// Ask again, every 2 s or as often as told, until interrupted.
+    /// Ask again, every 2 s or at the given interval, until interrupted.
     #[arg(
         long,
         value_name = "INTERVAL",

@@ -34,7 +34,7 @@ pub(super) struct ConfirmArgs {
     /// Say what would happen and change nothing. Fails if the change would be refused.
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask. Only a terminal is asked.
+    /// Skip the confirmation, which is asked for only on a terminal.
     #[arg(long, short)]
     yes: bool,
 }
@@ -48,7 +48,7 @@ pub(super) struct RiskArgs {
     /// Go on though keyspaces are left with fewer live replicas, if each keeps its data and a quorum.
     #[arg(long)]
     accept_fewer_replicas: bool,
-    /// Take back the change that is under way.
+    /// Cancel the change in progress.
     #[arg(long, conflicts_with_all = ["accept_data_loss", "accept_fewer_replicas", "dry_run"])]
     cancel: bool,
 }

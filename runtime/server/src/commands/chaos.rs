@@ -57,7 +57,7 @@ struct RunArgs {
     /// A node of a running cluster, by its admin interface and its etcd API; once per node.
     #[arg(long, value_name = "ADMIN=CLIENT", value_parser = addresses)]
     attach: Vec<(SocketAddr, SocketAddr)>,
-    /// The file with the token that the running cluster's nodes want to see.
+    /// The file with the token that the running cluster's nodes require.
     #[arg(long, value_name = "FILE", requires = "attach")]
     token_file: Option<PathBuf>,
 }

@@ -31,7 +31,7 @@ enum ClusterCommand {
     /// Exit with 0 if every group has all of its replicas, or, with --without, if these nodes may be stopped or wiped
     /// now. Else exit with 1, and name the groups at risk.
     Check(CheckArgs),
-    /// Let a node join, or tell where it lives now.
+    /// Let a node join, or change its address.
     ///
     /// Then start it, with a certificate of the cluster and a configuration that lists itself and any one member.
     /// Keyspaces that are meant for every node get a replica there. Before the first change of a cluster, every
@@ -46,11 +46,11 @@ enum ClusterCommand {
     /// Its id is not used again. Interrupting the command changes nothing: `polyraft cluster status` says how far
     /// it is. Afterwards the node may be stopped, and its data deleted.
     Remove(RemoveArgs),
-    /// Have a node lead nothing: before maintenance. Waits until it is so.
+    /// Transfer all leaderships away from a node before maintenance, and wait for that.
     ///
     /// It is refused if no other node can lead one of its keyspaces. If the wait fails, the node stays draining.
     Drain(DrainArgs),
-    /// Found a new cluster's groups without nodes that are gone for good.
+    /// Bootstrap a new cluster's groups without nodes that are gone for good.
     ///
     /// A node without data creates its first groups only when every node of its configuration has answered:
     /// one that is silent may have the cluster's data. This is the way past a node whose data is lost, or that
@@ -69,7 +69,7 @@ struct AddArgs {
     /// Where other nodes reach it.
     #[arg(value_name = "HOST:PORT", value_parser = host_port)]
     address: String,
-    /// Do not ask. Only a terminal is asked.
+    /// Skip the confirmation, which is asked for only on a terminal.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

@@ -17,14 +17,14 @@ pub(super) struct CheckArgs {
     /// The ids of the nodes that are to be stopped or wiped; `self` is the node that is asked.
     #[arg(long, value_name = "NODES", num_args = 1.., value_delimiter = ',', value_parser = node)]
     without: Vec<String>,
-    /// Ask again until it is safe, for 10 minutes or as long as told, and no longer. The node may still be starting.
+    /// Ask again until it is safe, for at most 10 minutes or the given time. The node may still be starting.
     #[arg(long, visible_alias = "timeout", value_name = "DURATION", num_args = 0..=1,
           default_missing_value = "10m", value_parser = duration)]
     wait: Option<Duration>,
     /// The admin address of any node, or its URL.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = host_port)]
     admin: String,
-    /// The file with a token of the read role, if the node wants to see one.
+    /// The file with a token of the read role, if the node requires one.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }

@@ -73,7 +73,7 @@ pub enum Command {
     Certs(certs::CertsArgs),
     /// Measure the embedding API: how fast do three nodes take proposals on this machine?
     Bench(bench::BenchArgs),
-    /// Put a cluster under load and faults, and judge what it promised.
+    /// Put a cluster under load and faults, and check its guarantees.
     Chaos(chaos::ChaosArgs),
     /// Show a node and its groups.
     Status(status::StatusArgs),
@@ -81,9 +81,9 @@ pub enum Command {
     Cluster(cluster::ClusterArgs),
     /// Show, create, move and remove keyspaces of a running cluster.
     Keyspace(keyspace::KeyspaceArgs),
-    /// Show the groups of a node that matter first: the busiest, or the most behind.
+    /// Show a node's top groups: the busiest, or the most behind.
     Groups(groups::GroupsArgs),
-    /// Print what makes a shell complete this program's arguments.
+    /// Print a shell completion script.
     Completions(man::CompletionsArgs),
     /// Print this program's page for `man`.
     Man(man::ManArgs),

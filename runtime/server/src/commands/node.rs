@@ -29,7 +29,7 @@ pub struct NodeArgs {
     /// The node's TOML file; POLYRAFT_… environment variables override it.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Print the configuration in force, judge its keys and the files that it names, and start nothing.
+    /// Print the configuration in force, check its keys, the files that it names and the data directory, and start nothing.
     #[arg(long)]
     check: bool,
     #[command(flatten)]

@@ -37,7 +37,7 @@ pub struct ChangeOptions {
     /// Answer as if the change were asked for, and change nothing.
     #[serde(skip_serializing_if = "Not::not")]
     pub dry_run: bool,
-    /// Take back the change that is under way. Stands alone.
+    /// Cancel the change in progress. Stands alone.
     #[serde(skip_serializing_if = "Not::not")]
     pub cancel: bool,
     /// Go on whatever is at risk: data, a quorum, or a running node that is called dead.

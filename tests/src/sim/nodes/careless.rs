@@ -264,7 +264,7 @@ impl Careless {
                     NodeFence::FoundedBeside { .. } => {
                         assert!(
                             self.beside.contains(&node),
-                            "node {node} founded a second cluster"
+                            "node {node} bootstrapped a second cluster"
                         );
                         self.wipe(node).await;
                     }

@@ -155,7 +155,7 @@ fn an_agreement_outlives_a_change_of_the_file() {
     let mut one = Bootstrap::new(id(1), 10, [id(1)], agreement(&[1, 2, 3]));
     one.desire_group(GROUP, nodes(&[1]));
     let dropped = |node| {
-        format!("node {node} agreed to found groups with this node, which no longer lists it")
+        format!("node {node} agreed to bootstrap groups with this node, which no longer lists it")
     };
     assert_eq!(waits(one.next(&gone)), [dropped(2), dropped(3)]);
     one.leave_out(&nodes(&[2, 3]), &gone).expect("they are gone");
@@ -236,7 +236,7 @@ fn a_node_that_never_answers_is_left_out_by_all() {
     two.heard(id(1), says(&one));
     two.heard(id(3), says(&blank(3)));
     let waits = waits(two.next(&connected));
-    assert_eq!(waits, ["node 1 was told to found groups without node 3, which answers"]);
+    assert_eq!(waits, ["node 1 was asked to bootstrap groups without node 3, which answers"]);
 }
 
 #[test]
