@@ -14,11 +14,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use polyraft_core::cluster::registry::{
     GroupRecord, Placement, REGISTRY_GROUP, Registry, ReplicaState,
 };
-use polyraft_core::ids::{GroupId, Term};
+use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::ports::Contact;
 use polyraft_core::status::{GroupStatus, Health};
 
 use crate::control::registry_client;
+use crate::directory::Directory;
 use crate::node::node_parts::NodeParts;
 
 /// Why the node is not ready, one line each; empty if it is.
@@ -106,13 +107,13 @@ pub(crate) fn arrive(parts: &NodeParts) -> Vec<String> {
 }
 
 fn missing(parts: &NodeParts, registry: &Registry) -> Vec<String> {
-    // No replica is planned for a node before it has reported what it stores.
-    if registry
-        .nodes()
-        .get(&parts.node)
-        .is_none_or(|own| own.data != parts.data || !own.has_registered)
-    {
+    if registry.nodes().get(&parts.node).is_none_or(|own| own.data != parts.data) {
         return vec!["the cluster has not accepted this data directory yet".to_owned()];
+    }
+    if let Some(node) = blocks_first_replicas(registry, &parts.directory) {
+        return vec![format!(
+            "this node gets no replicas until node {node} has registered its groups"
+        )];
     }
     let kept = registry.groups().iter().filter(|(_, record)| !record.is_removed);
     let awaited = kept.filter(|(group, record)| is_awaited(parts, registry, **group, record));
@@ -120,6 +121,12 @@ fn missing(parts: &NodeParts, registry: &Registry) -> Vec<String> {
         format!("{}: this node's replica does not vote yet", title(*group, &record.name))
     };
     awaited.map(line).collect()
+}
+
+/// The node that a node without replicas waits for. The registry plans no replica until every node has registered its
+/// groups, so until then "none is planned here" does not mean that none will come.
+fn blocks_first_replicas(registry: &Registry, directory: &Directory) -> Option<NodeId> {
+    registry.unregistered().filter(|_| !directory.groups().iter().any(|(_, cell)| cell.is_stored()))
 }
 
 /// Whether a replica that this node had, replaces, or gets as any node does, has yet to vote.
@@ -146,4 +153,45 @@ fn is_awaited(
         && status.configuration.voters_outgoing.is_empty();
     // Of a replica that is out of service, its health says more.
     !(votes || waits_for_others && status.leader.is_some() || status.health.is_out())
+}
+
+#[cfg(test)]
+mod tests {
+    use polyraft_core::cluster::registry::Command;
+    use polyraft_core::entry::Configuration;
+    use polyraft_core::ids::ReplicaId;
+    use polyraft_core::ports::GroupIdentity;
+    use polyraft_core::status::initial_status;
+
+    use super::*;
+
+    /// Goal: a late node is not ready before its replicas are planned. Method: it registers before another node does.
+    #[test]
+    fn a_node_without_replicas_waits_until_all_nodes_have_registered() {
+        let [first, slow, late] = [1, 2, 3].map(NodeId::new);
+        let nodes = [first, slow, late].map(|node| (node, format!("node-{node}:1"))).into();
+        let mut registry = Registry::default();
+        registry.apply(Command::Found { founder: first, nodes }).expect("it is new");
+        let mut register = |node: NodeId| {
+            let join = Command::JoinNode { node, data: node.get(), replaces: 0 };
+            for command in [join, Command::RegisterGroups { node, groups: Vec::new() }] {
+                registry.apply(command).expect("it is a member");
+            }
+            registry.clone()
+        };
+        register(first);
+        let (before, after) = (register(late), register(slow));
+        let is_planned =
+            |registry: &Registry| registry.groups()[&REGISTRY_GROUP].wished_nodes().contains(&late);
+        assert!(!is_planned(&before) && is_planned(&after));
+
+        let (directory, group) = (Directory::default(), GroupId::new(1));
+        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(103) };
+        let status = initial_status(group, &identity, Configuration::default());
+        let (cell, _) = directory.insert_group(group, status);
+        assert_eq!(blocks_first_replicas(&before, &directory), Some(slow));
+        assert_eq!(blocks_first_replicas(&after, &directory), None);
+        cell.mark_stored();
+        assert_eq!(blocks_first_replicas(&before, &directory), None, "it serves what it has");
+    }
 }
