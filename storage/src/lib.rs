@@ -33,7 +33,7 @@ use std::sync::Arc;
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::StorageError;
 
-use crate::data_dir::identity::{DataIdentity, IdentityError};
+use crate::data_dir::identity::{DataIdentity, IdentityError, REDO_FILE};
 use crate::journal::{JOURNAL, Journal, JournalOptions, LOG_TABLES, REDO};
 use crate::redo::memory_file::MemoryFile;
 use crate::redo::{Redo, RedoTables};
@@ -147,6 +147,13 @@ impl Storage<LogTable, LmdbTable> {
         let (log_dir, state_dir) = (dir.join("log"), dir.join("state"));
         let log = environment(&log_dir, &LOG_TABLES, &options.log)?;
         let state = environment(&state_dir, &STATE_TABLES, &options.state)?;
+        if !dir.join(REDO_FILE).exists() {
+            // Once there is a redo file a missing state counts as lost, so its name must be durable first.
+            for path in [state_dir.as_path(), dir] {
+                let synced = std::fs::File::open(path).and_then(|folder| folder.sync_all());
+                synced.map_err(|source| OpenError::Directory { path: path.into(), source })?;
+            }
+        }
         let journal = log_table(&log_dir, log, options)
             .and_then(|table| Journal::open(table, options.journal.clone()))
             .map_err(failed_in(&log_dir))?;

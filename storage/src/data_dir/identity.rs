@@ -31,7 +31,11 @@ pub const FORMAT_WITH_STARTS: u32 = 2;
 const MAGIC: &str = "polyraft data directory";
 const CLUSTER_BYTES_MAX: usize = 255;
 /// The log's data file in the directory.
-const LOG_FILE: &str = "log/data.mdb";
+pub(super) const LOG_FILE: &str = "log/data.mdb";
+/// The state's data file.
+pub(super) const STATE_FILE: &str = "state/data.mdb";
+/// The redo log. It is created after both data files are durable.
+pub(crate) const REDO_FILE: &str = "log/redo";
 
 /// Whose data a directory holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,6 +128,34 @@ pub enum IdentityError {
         #[source]
         source: io::Error,
     },
+    /// There is a log, but the state is gone. A compacted log cannot rebuild it.
+    #[error(
+        "{} is missing or empty: bring it back (is its disk mounted?), or start with an empty directory",
+        path.display()
+    )]
+    StateMissing {
+        /// Where the state should be.
+        path: PathBuf,
+    },
+    /// A store's data file ends before its last page.
+    #[error(
+        "{} was cut short, to {bytes} of {needed} bytes: bring it back whole, or start with an empty directory",
+        path.display()
+    )]
+    Truncated {
+        /// The file.
+        path: PathBuf,
+        /// Its length.
+        bytes: u64,
+        /// The length that its header requires.
+        needed: u64,
+    },
+    /// A store's data file has no valid header.
+    #[error("{} is not an LMDB file: bring the newest data back, or start with an empty directory", path.display())]
+    NotLmdb {
+        /// The file.
+        path: PathBuf,
+    },
 }
 
 /// Exclusive use of a data directory, until dropped.
@@ -163,11 +195,10 @@ pub fn claim(
             ((0, draw_data()), FORMAT_VERSION)
         }
     };
-    // The redo file is made after the log's first commit.
-    let is_cut =
-        |log: fs::Metadata| log.len() == 0 && incarnation > 0 && dir.join("log/redo").exists();
-    if log.metadata().map_or(true, is_cut) {
-        return Err(IdentityError::LogMissing { path: log });
+    if incarnation > 0
+        && let Some(error) = lost_stores(dir).next()
+    {
+        return Err(error);
     }
     let identity =
         DataIdentity { cluster: cluster.into(), node, incarnation: incarnation + 1, data };
@@ -176,6 +207,25 @@ pub fn claim(
         .map_err(|e| io_error(&dir.join("identity"), e))?;
     failpoint::pass(Step::IdentityWritten);
     Ok((lock, identity))
+}
+
+/// The stores that a directory with an identity has lost. Without a redo file its first start was interrupted: the log's
+/// file may then be empty, and the state's absent.
+pub(super) fn lost_stores(dir: &Path) -> impl Iterator<Item = IdentityError> {
+    let is_complete = dir.join(REDO_FILE).exists();
+    let (log, state) = (dir.join(LOG_FILE), dir.join(STATE_FILE));
+    let is_log_lost = is_missing_or_empty(&log) && (is_complete || !log.exists());
+    let is_state_lost = is_complete && is_missing_or_empty(&state);
+    let log = is_log_lost.then_some(IdentityError::LogMissing { path: log });
+    log.into_iter().chain(is_state_lost.then_some(IdentityError::StateMissing { path: state }))
+}
+
+/// A file that this user may not inspect is neither; opening it reports that.
+pub(super) fn is_missing_or_empty(path: &Path) -> bool {
+    match path.metadata() {
+        Ok(file) => file.len() == 0,
+        Err(error) => error.kind() != io::ErrorKind::PermissionDenied,
+    }
 }
 
 /// Gives a directory that this process has claimed [`FORMAT_WITH_STARTS`], durably.
@@ -200,7 +250,7 @@ fn lock(dir: &Path) -> Result<DirectoryLock, IdentityError> {
 }
 
 /// The stored identity and its format; `None` for a directory that holds nothing yet.
-fn read(dir: &Path) -> Result<Option<(DataIdentity, u32)>, IdentityError> {
+pub(super) fn read(dir: &Path) -> Result<Option<(DataIdentity, u32)>, IdentityError> {
     let stored = read_file(dir)?;
     if stored.is_none() && ["log", "state"].iter().any(|sub| holds_data(&dir.join(sub))) {
         return Err(IdentityError::Missing { dir: dir.into() });
@@ -429,8 +479,8 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_the_log_that_was_cut_to_nothing_is_refused() {
-        for file in [LOG_FILE, "log/redo"] {
+    fn a_file_of_a_store_that_was_cut_to_nothing_is_refused() {
+        for file in [LOG_FILE, REDO_FILE, STATE_FILE] {
             let (dir, options) = (tempfile::tempdir().unwrap(), crate::StorageOptions::tiny());
             let open = || crate::Storage::open(dir.path(), &options, "blue", NodeId::new(7));
             drop(open().unwrap());
@@ -438,6 +488,21 @@ mod tests {
             let error = polyraft_core::error::with_causes(&open().map(drop).unwrap_err());
             assert!(error.contains(file) && error.contains("is missing or empty"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_directory_without_its_state_is_refused_unless_its_first_start_was_interrupted() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), crate::StorageOptions::tiny());
+        let open = || crate::Storage::open(dir.path(), &options, "blue", NodeId::new(7)).map(drop);
+        drop(claim(dir.path(), "blue", NodeId::new(7)).unwrap());
+        open().unwrap();
+        let (state, away) = (dir.path().join("state"), dir.path().join("away"));
+        fs::rename(&state, &away).unwrap();
+        let error = open().unwrap_err().to_string();
+        assert!(error.contains("state/data.mdb is missing or empty"), "{error}");
+        assert!(!state.exists());
+        fs::rename(&away, &state).unwrap();
+        open().unwrap();
     }
 
     #[test]

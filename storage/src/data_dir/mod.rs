@@ -15,6 +15,7 @@ pub mod bootstrap_file;
 pub mod cluster_file;
 pub mod fence_file;
 pub mod identity;
+pub mod inspection;
 pub mod peer_register;
 mod set_aside;
 pub(crate) mod starts_file;

@@ -1,11 +1,33 @@
-//! Storage: a node's free space, and its defragmentation on request.
+//! Storage: a node's free space, its defragmentation on request, and the check of its data directory.
 
 use polyraft_actors::messages::store_kind::StoreKind;
 use polyraft_core::ports::StorageError;
+use polyraft_storage::data_dir::identity::IdentityError;
+use polyraft_storage::data_dir::inspection;
 use polyraft_storage::table::lmdb::LmdbTable;
 
+use crate::config::NodeConfig;
 use crate::node::Node;
 use crate::space::{defragment, is_short};
+
+impl NodeConfig {
+    /// Checks the data directory for a lost or damaged identity, and for store files that are missing, truncated or not
+    /// LMDB files. Returns every problem with its path; a directory that does not exist yet has none.
+    ///
+    /// Reads only headers and writes nothing, so the node may be running. Skips files that this user may not read.
+    ///
+    /// # Examples
+    /// ```
+    /// # fn run(config: polyraft::NodeConfig) {
+    /// for problem in config.check_data_dir() {
+    ///     eprintln!("{problem}");
+    /// }
+    /// # }
+    /// ```
+    pub fn check_data_dir(&self) -> Vec<IdentityError> {
+        inspection::inspect(self.data_dir())
+    }
+}
 
 impl Node {
     /// Whether the state has less than 64 MiB of room, on its disk or in its map, or the log less than a quarter of that. On a

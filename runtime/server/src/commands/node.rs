@@ -52,6 +52,7 @@ fn check(
     if let Err(error) = Access::load(&access, server.admin_listen, token) {
         problems.push(with_causes(&error));
     }
+    problems.extend(config.check_data_dir().iter().map(|error| with_causes(error)));
     problems.extend(stop_delay().err());
     for Finding { severity, text } in review(config, server) {
         match severity {

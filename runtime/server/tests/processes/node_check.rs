@@ -126,6 +126,20 @@ fn two_listeners_on_one_port_are_refused_by_the_check_and_by_the_start() {
 }
 
 #[test]
+fn a_lost_state_is_reported_and_not_created_again() {
+    let files = NodeFiles::new(1, "");
+    let mut node = Process::start(&mut files.command());
+    wait_for("a ready node", || get(files.addresses.admin, "/readyz").ok());
+    let (passes, errors) = verdict(files.dir.path(), &[]);
+    assert!(passes, "{errors}");
+    node.stop();
+    std::fs::remove_dir_all(files.path("data/state")).expect("it is there");
+    let (passes, errors) = verdict(files.dir.path(), &[]);
+    assert!(!passes && errors.contains("state/data.mdb is missing"), "{errors}");
+    assert!(!files.path("data/state").exists());
+}
+
+#[test]
 fn an_endpoint_needs_a_keyspace_unless_the_cluster_may_have_it_already() {
     let dir = node();
     let endpoint =

@@ -1,0 +1,145 @@
+//! Inspection: the lost and damaged files of a data directory, found without opening its stores.
+//!
+//! Promise: it writes nothing, maps nothing and takes no lock, so it is safe beside a running node.
+//! Not here: whose directory it is ([`super::identity`]); rows and the redo log's length, which need an open store.
+//! Source: LMDB's `mdb.c`, `MDB_meta` and `mdb_env_read_header`.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use polyraft_core::cluster::fence::NodeFence;
+
+use crate::data_dir::fence_file::FenceFile;
+use crate::data_dir::identity::{self, IdentityError, LOG_FILE, REDO_FILE, STATE_FILE};
+use crate::data_dir::starts_file;
+
+const MAGIC: u32 = 0xBEEF_C0DE;
+// Offsets in a meta page on a 64-bit machine. Numbers are in the machine's byte order.
+const MAGIC_AT: usize = 16;
+const PAGE_BYTES_AT: usize = 40;
+const LAST_PAGE_AT: usize = 136;
+const META_BYTES: usize = 152;
+
+/// The files of `dir` that would make a start fail. Skips those that cannot be read: the node may run as another user.
+pub fn inspect(dir: &Path) -> Vec<IdentityError> {
+    let fence = FenceFile::new(dir).load().ok().and_then(|fences| fences.node);
+    if matches!(fence, Some(NodeFence::OlderCopy { .. })) {
+        // The start sets these files aside.
+        return Vec::new();
+    }
+    match identity::read(dir) {
+        Ok(Some(_)) => {}
+        Ok(None) | Err(IdentityError::Io { .. }) => return Vec::new(),
+        Err(error) => return vec![error],
+    }
+    let mut problems: Vec<_> = identity::lost_stores(dir).collect();
+    // A start is recorded after its stores are open.
+    let (has_started, redo) =
+        (matches!(starts_file::last_boot(dir), Ok(Some(_))), dir.join(REDO_FILE));
+    if has_started && identity::is_missing_or_empty(&redo) {
+        problems.push(IdentityError::LogMissing { path: redo });
+    }
+    problems.extend([LOG_FILE, STATE_FILE].iter().filter_map(|file| damage(dir.join(file))));
+    problems
+}
+
+/// What is wrong with the header or the length of a data file. LMDB takes an empty one for new.
+fn damage(path: PathBuf) -> Option<IdentityError> {
+    let file = File::open(&path).ok().filter(|_| !identity::is_missing_or_empty(&path))?;
+    // The header first: a running node extends the file before it commits.
+    let needed = needed_bytes(&file);
+    // A defragmentation truncates the file that it has replaced.
+    let bytes = file.metadata().ok().filter(|file| file.nlink() > 0)?.len();
+    match needed {
+        Ok(needed) => (bytes < needed).then_some(IdentityError::Truncated { path, bytes, needed }),
+        Err(source) => Some(match source.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
+                IdentityError::NotLmdb { path }
+            }
+            _ => IdentityError::Io { path, source },
+        }),
+    }
+}
+
+/// The end of the last page. Commits alternate between two meta pages, and the last page's number never falls.
+fn needed_bytes(file: &File) -> io::Result<u64> {
+    let (page_bytes, first) = read_meta(file, 0)?;
+    let second = match read_meta(file, page_bytes) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => first,
+        meta => meta?.1,
+    };
+    Ok(first.max(second).saturating_add(1).saturating_mul(page_bytes))
+}
+
+/// The page size and the last page's number, from the meta page at `offset`.
+fn read_meta(file: &File, offset: u64) -> io::Result<(u64, u64)> {
+    let mut meta = [0; META_BYTES];
+    file.read_exact_at(&mut meta, offset)?;
+    let page_bytes = u32::from_ne_bytes(field(&meta, PAGE_BYTES_AT));
+    if u32::from_ne_bytes(field(&meta, MAGIC_AT)) != MAGIC || !page_bytes.is_power_of_two() {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    Ok((page_bytes.into(), u64::from_ne_bytes(field(&meta, LAST_PAGE_AT))))
+}
+
+fn field<const N: usize>(meta: &[u8; META_BYTES], at: usize) -> [u8; N] {
+    std::array::from_fn(|byte| meta[at + byte])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use polyraft_core::ids::NodeId;
+
+    use super::*;
+    use crate::{Storage, StorageOptions};
+
+    const NODE: NodeId = NodeId::new(7);
+
+    fn problems(dir: &Path) -> String {
+        inspect(dir).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn a_new_a_half_created_and_an_open_directory_pass() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("data");
+        assert_eq!(problems(&dir), "");
+        assert!(!dir.exists());
+        drop(identity::claim(&dir, "blue", NODE).unwrap());
+        assert_eq!(problems(&dir), "");
+        let _open = Storage::open(&dir, &StorageOptions::tiny(), "blue", NODE).unwrap();
+        assert_eq!(problems(&dir), "");
+    }
+
+    #[test]
+    fn a_missing_truncated_or_foreign_file_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(Storage::open(dir.path(), &StorageOptions::tiny(), "blue", NODE).unwrap());
+        starts_file::add(dir.path(), 1, 0).unwrap();
+        let is_reported =
+            |file: &str, rule: &str| problems(dir.path()).contains(&format!("{file} {rule}"));
+        for file in [LOG_FILE, STATE_FILE] {
+            let path = dir.path().join(file);
+            let whole = fs::read(&path).unwrap();
+            for (content, rule) in [
+                (&whole[..8192], "was cut short"),
+                (&whole[..200], "was cut short"),
+                (&whole[..20], "is not an LMDB file"),
+                (&[7; 8192][..], "is not an LMDB file"),
+                (&whole[..0], "is missing or empty"),
+            ] {
+                fs::write(&path, content).unwrap();
+                assert!(is_reported(file, rule), "{file} {rule}: {}", problems(dir.path()));
+            }
+            fs::write(&path, whole).unwrap();
+        }
+        for file in [STATE_FILE, REDO_FILE, LOG_FILE] {
+            fs::remove_file(dir.path().join(file)).unwrap();
+            assert!(is_reported(file, "is missing or empty"), "{file}");
+        }
+    }
+}
