@@ -7,11 +7,13 @@
 //! On a terminal each picture replaces the one before; elsewhere they follow each other. While it
 //! watches, a node that does not answer is no reason to give up.
 
+use std::ffi::OsStr;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::builder::TypedValueParser;
+use clap::{Arg, Args, Command};
 use serde::de::DeserializeOwned;
 
 use super::CommandError;
@@ -31,7 +33,7 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 #[derive(Debug, Args)]
 pub(super) struct AdminArgs {
     /// The node's admin address, or its URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = host_port)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
     admin: String,
     /// The file with a token of the read role, if the node requires one.
     #[arg(long, value_name = "FILE")]
@@ -49,6 +51,36 @@ pub(super) struct AdminArgs {
         value_parser = interval
     )]
     watch: Option<Duration>,
+}
+
+/// Wraps the parser of an address, and refuses `user:password@`. clap quotes a refused value, so that part is masked.
+#[derive(Clone)]
+pub(super) struct NoCredentials<P>(pub P);
+
+impl<P: TypedValueParser> TypedValueParser for NoCredentials<P> {
+    type Value = P::Value;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<P::Value, clap::Error> {
+        let text = value.to_string_lossy();
+        let Some((_, host)) = text.rsplit_once('@') else {
+            return self.0.parse_ref(command, arg, value);
+        };
+        let rule = "an address takes no user or password; pass a token with --token-file FILE";
+        let refuse = move |_: &str| Err::<P::Value, _>(rule);
+        refuse.parse_ref(command, arg, OsStr::new(&format!("***@{host}")))
+    }
+}
+
+pub(super) fn admin_address(text: &str) -> Result<String, String> {
+    if text.to_ascii_lowercase().starts_with("https://") {
+        return Err("the admin interface has no TLS; use HOST:PORT or http://HOST:PORT/".to_owned());
+    }
+    host_port(text)
 }
 
 /// An address that may be written as the URL of the status page.
@@ -210,6 +242,27 @@ mod tests {
         assert_eq!(host_port("http://[::1]:2381/").unwrap(), "[::1]:2381");
         for text in ["127.0.0.1", ":2381", "https://node:2381/", "http://node/", "node:99999"] {
             assert!(host_port(text).unwrap_err().contains("http://HOST:PORT/"), "{text}");
+        }
+    }
+
+    #[test]
+    fn https_and_credentials_are_refused_without_showing_the_password() {
+        for command in [
+            "status",
+            "cluster check",
+            "cluster found --without 3 --token-file t",
+            "cluster drain 3 --token-file t",
+        ] {
+            for (address, rule) in [
+                ("https://node:2381", "has no TLS"),
+                ("http://user:secret@node", "no user or password"),
+                ("https://user:secret@node:2381/", "no user or password"),
+                ("user:a@/secret@node:2381", "no user or password"),
+            ] {
+                let line = format!("polyraft {command} --admin {address}");
+                let error = Cli::try_parse_from(line.split(' ')).unwrap_err().to_string();
+                assert!(error.contains(rule) && !error.contains("secret"), "{line}: {error}");
+            }
         }
     }
 

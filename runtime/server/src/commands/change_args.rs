@@ -9,7 +9,9 @@ use polyraft_service::cluster::cluster_view::ClusterView;
 use serde::Serialize;
 
 use super::CommandError;
-use super::admin_args::{TOKEN_ARGUMENT, VIEW_PATH, fetch, host_port, print, sentences};
+use super::admin_args::{
+    NoCredentials, TOKEN_ARGUMENT, VIEW_PATH, admin_address, fetch, print, sentences,
+};
 use super::change_error::ChangeError;
 use super::wait::{Progress, WaitArgs, end_progress};
 use crate::access_token::AccessToken;
@@ -19,7 +21,7 @@ use crate::admin_client::{self, AdminError, Authorized};
 #[derive(Debug, Args)]
 pub(super) struct ChangeArgs {
     /// The admin address of any node, or its URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = host_port)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
     admin: String,
     /// The file with a token: of the role operate, or destroy for what cannot be taken back.
     #[arg(long, value_name = "FILE")]

@@ -17,7 +17,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use polyraft_service::process::output::say;
 
 use super::CommandError;
-use super::admin_args::without_scheme;
+use super::admin_args::{NoCredentials, without_scheme};
 use super::signals::StopSignals;
 use crate::access_token::{printable, read_word};
 use crate::chaos::chaos_report::ChaosReport;
@@ -55,7 +55,7 @@ struct RunArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// A node of a running cluster, by its admin interface and its etcd API; once per node.
-    #[arg(long, value_name = "ADMIN=CLIENT", value_parser = addresses)]
+    #[arg(long, value_name = "ADMIN=CLIENT", value_parser = NoCredentials(addresses))]
     attach: Vec<(SocketAddr, SocketAddr)>,
     /// The file with the token that the running cluster's nodes require.
     #[arg(long, value_name = "FILE", requires = "attach")]

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use clap::{Args, Subcommand};
 use polyraft_service::cluster::cluster_report::{ClusterChange, ClusterRemoval};
 
-use super::admin_args::{AdminArgs, TOKEN_ARGUMENT, VIEW_PATH, host_port, sentences};
+use super::admin_args::{
+    AdminArgs, NoCredentials, TOKEN_ARGUMENT, VIEW_PATH, admin_address, host_port, sentences,
+};
 use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs, is_terminal};
 use super::change_error::ChangeError;
 use super::cluster_check::{self, CheckArgs};
@@ -67,7 +69,7 @@ struct AddArgs {
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
     /// Where other nodes reach it.
-    #[arg(value_name = "HOST:PORT", value_parser = host_port)]
+    #[arg(value_name = "HOST:PORT", value_parser = NoCredentials(host_port))]
     address: String,
     /// Skip the confirmation, which is asked for only on a terminal.
     #[arg(long, short)]
@@ -111,7 +113,7 @@ struct FoundArgs {
           value_parser = clap::value_parser!(u64).range(1..))]
     without: Vec<u64>,
     /// The admin address of one of the nodes that wait, or its URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = host_port)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
     admin: String,
     /// The file with a token of the destroy role.
     #[arg(long, value_name = "FILE")]

@@ -7,7 +7,9 @@ use clap::Args;
 use tokio::time::{sleep, timeout};
 
 use super::CommandError;
-use super::admin_args::{ANSWER_MAX, TOKEN_ARGUMENT, duration, host_port, print, sentences};
+use super::admin_args::{
+    ANSWER_MAX, NoCredentials, TOKEN_ARGUMENT, admin_address, duration, print, sentences,
+};
 use super::wait::{POLL_INTERVAL, end_progress, progress};
 use crate::access_token::AccessToken;
 use crate::admin_client::{self, AdminError};
@@ -22,7 +24,7 @@ pub(super) struct CheckArgs {
           default_missing_value = "10m", value_parser = duration)]
     wait: Option<Duration>,
     /// The admin address of any node, or its URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = host_port)]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
     admin: String,
     /// The file with a token of the read role, if the node requires one.
     #[arg(long, value_name = "FILE")]
