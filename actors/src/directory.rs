@@ -341,6 +341,14 @@ impl GroupCell {
         self.retire();
     }
 
+    /// The cell has left the directory: wakes the callers that wait for it, so that they look the group up again.
+    fn mark_removed(&self) {
+        self.change(|published| {
+            published.health = Health::Stopped;
+            true
+        });
+    }
+
     /// Raises an event; nobody need listen.
     pub fn raise(&self, event: GroupEvent) {
         if let Some(events) = self.events.get() {
@@ -470,14 +478,18 @@ impl Directory {
         groups.names.insert(status.name.clone(), group);
         let cell = Arc::new(GroupCell::with_news(status, self.news.clone()));
         self.news.changed();
-        groups.cells.insert(group, cell.clone());
+        if let Some(replaced) = groups.cells.insert(group, cell.clone()) {
+            replaced.mark_removed();
+        }
         (cell, true)
     }
 
     /// Takes back a group whose creation failed.
     pub fn remove_group(&self, group: GroupId) {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
-        groups.cells.remove(&group);
+        if let Some(removed) = groups.cells.remove(&group) {
+            removed.mark_removed();
+        }
         groups.names.retain(|_, id| *id != group);
         self.news.changed();
     }
@@ -654,6 +666,21 @@ mod tests {
         assert_eq!((named("a"), named("b")), (None, Some(GroupId::new(2))));
         assert!(insert(&directory, 3, "a"));
         assert_eq!(named("a"), Some(GroupId::new(3)));
+    }
+
+    #[test]
+    fn a_cell_that_is_replaced_or_removed_wakes_its_callers() {
+        let (directory, group) = (Directory::default(), GroupId::new(1));
+        let watch = |replica| {
+            let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(replica) };
+            let status = initial_status(group, &identity, Configuration::default());
+            directory.insert_group(group, status).0.watch()
+        };
+        let (first, second) = (watch(1), watch(2));
+        assert_eq!(first.borrow().health, Health::Stopped);
+        assert!(!second.borrow().health.is_out());
+        directory.remove_group(group);
+        assert_eq!(second.borrow().health, Health::Stopped);
     }
 
     /// Goal: callers are served by a replica that is a member again, or that took another one's place.

@@ -154,19 +154,16 @@ impl GroupRouter {
         if let Some(addrs) = self.running() {
             return Ok(Server::Here(addrs));
         }
-        // A cell without a stored replica may be replaced or removed, which wakes no caller.
-        let is_pending =
-            |cell: Arc<GroupCell>| !cell.is_stored() && !cell.is_out() && cell.addrs().is_none();
-        while self.directory.group(self.id).is_some_and(is_pending) && Instant::now() < until {
-            Box::pin(sleep(ASK_PAUSE.min(until - Instant::now()))).await;
-        }
-        let health = match self.directory.group(self.id) {
-            Some(cell) if !cell.has_left() => match Box::pin(rebuilt(&cell, until)).await {
+        let mut health = Health::Stopped;
+        let mut next = self.directory.group(self.id);
+        while let Some(cell) = next.filter(|cell| !cell.has_left()) {
+            health = match Box::pin(rebuilt(&cell, until)).await {
                 Ok(addrs) => return Ok(Server::Here(addrs)),
                 Err(health) => health,
-            },
-            _ => Health::Stopped,
-        };
+            };
+            // Another replica may have taken its place.
+            next = self.directory.group(self.id).filter(|next| !Arc::ptr_eq(next, &cell));
+        }
         let routes = &self.directory.elsewhere;
         let may_ask = health.is_out() && !routes.is_removed();
         routes.group(self.id).filter(|_| may_ask).map(Server::Remote).ok_or(health)
