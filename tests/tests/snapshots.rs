@@ -10,17 +10,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use polyraft::{GroupEvent, GroupId, Health};
-use polyraft_actors::group::log_share::LogShare;
 use polyraft_actors::node::node_parts::NodeSettings;
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance};
-use polyraft_core::raft::compaction::Retention;
 use polyraft_tests::harness::cluster::{self, Cluster, Shape, insist, stale_number};
 use polyraft_tests::harness::ledger::{Outcomes, command, counts};
 use polyraft_tests::harness::machines::{add, count_of};
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
+    MemoryCluster, MemoryOptions, Threads, keep_short_logs, simulate, wait_until,
 };
 use polyraft_tests::sim::core::Dice;
 use tokio::task::JoinSet;
@@ -30,13 +28,9 @@ const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Logs keep 4 KiB for members that are away.
 fn keep_little(settings: &mut NodeSettings) {
-    settings.retention = Retention { keep_entries: 4, keep_bytes: 1 << 10, step_entries: 4 };
-    settings.log_share = LogShare {
-        bytes: 4 << 10,
-        group_bytes_min: 0,
-        group_bytes_max: 4 << 10,
-        catch_up_bytes: 4 << 10,
-    };
+    keep_short_logs(settings, 4 << 10);
+    settings.retention.step_entries = 4;
+    settings.log_share.bytes = 4 << 10;
 }
 
 fn options(seed: u64) -> MemoryOptions {

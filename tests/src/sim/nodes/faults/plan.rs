@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use polyraft_actors::group::log_share::LogShare;
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::raft::compaction::Retention;
 use polyraft_storage::journal::JournalOptions;
 
 use super::adversary::Fault;
 use crate::harness::lossy_transport::NetworkWeather;
-use crate::harness::memory_node::{MemoryOptions, Threads, settings};
+use crate::harness::memory_node::{MemoryOptions, Threads, keep_short_logs, settings};
 use crate::sim::core::Dice;
 
 /// A run's conditions.
@@ -80,15 +79,10 @@ impl Plan {
         if self.is_tiny {
             settings.batch = BatchConfig { queue_commands_max: 64, ..BatchConfig::tiny() };
             settings.batch.queue_bytes_max = 4 << 10;
-            settings.retention =
-                Retention { keep_entries: 4, keep_bytes: 1 << 10, step_entries: 2 };
             // A member that is away for a moment needs a snapshot.
-            settings.log_share = LogShare {
-                bytes: 1 << 10,
-                group_bytes_min: 0,
-                group_bytes_max: 1 << 10,
-                catch_up_bytes: 512,
-            };
+            keep_short_logs(&mut settings, 1 << 10);
+            settings.log_share.bytes = 1 << 10;
+            settings.log_share.catch_up_bytes = 512;
             settings.tail_bytes_max = 256;
             settings.apply_in_flight_bytes_max = 1 << 10;
             settings.append_in_flight_bytes_max = 2 << 10;
