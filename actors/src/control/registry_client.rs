@@ -218,9 +218,9 @@ pub async fn registry(parts: &NodeParts) -> Result<Option<Registry>, RegistryErr
     if !is_in_reach(parts) {
         return match knows_cluster(parts) {
             true => Ok(None),
-            false => {
-                Err(unavailable("this node has no groups yet, and no other node has reported a registry"))
-            }
+            false => Err(unavailable(
+                "this node has no groups yet, and no other node has reported a registry",
+            )),
         };
     }
     let state = read(parts, 0).await.map_err(unavailable)?;

@@ -347,7 +347,9 @@ impl PeerTask {
         let (code, error) = match end {
             End::Closed(error) if CloseCode::is_benign(&error) => (CloseCode::Duplicate, None),
             End::Closed(error) => (CloseCode::Duplicate, Some(dial::told(&error))),
-            End::Unheard => (CloseCode::Unheard, Some("the peer no longer receives from this node".to_owned())),
+            End::Unheard => {
+                (CloseCode::Unheard, Some("the peer no longer receives from this node".to_owned()))
+            }
             End::Violation(refusal) => {
                 let remote = self.current.as_ref().map(|c| c.live.connection.remote_address());
                 self.shared.refusals.record(refusal, remote);

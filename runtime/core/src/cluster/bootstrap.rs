@@ -179,7 +179,10 @@ impl fmt::Display for WaitsFor {
             }
             WaitReason::Undecided => write!(f, "node {node} has not agreed yet"),
             WaitReason::LeavesOut { node: out } => {
-                write!(f, "node {node} was asked to bootstrap groups without node {out}, which answers")
+                write!(
+                    f,
+                    "node {node} was asked to bootstrap groups without node {out}, which answers"
+                )
             }
             WaitReason::Dropped => {
                 write!(

@@ -47,7 +47,10 @@ fn table(StatusReport { report, fenced, unready, .. }: &StatusReport) -> String 
             true => "the registry".to_owned(),
             false => format!("group {group}"),
         };
-        let _ = writeln!(text, "  {group} was bootstrapped separately from the cluster's: both have data");
+        let _ = writeln!(
+            text,
+            "  {group} was bootstrapped separately from the cluster's: both have data"
+        );
     }
     for peer in &report.peers {
         let _ = writeln!(text, "  peer {} at {}: {}", peer.node, peer.address, link(peer));
@@ -134,7 +137,9 @@ default   follower     3    none       9        8  healthy
         let waiting = NodeReport { waits_for: vec!["node 1 has data".into()], ..report.clone() };
         assert!(table(&waiting).contains("\n  no group is bootstrapped yet: node 1 has data\n"));
         let apart = NodeReport { founded_apart: vec![7], ..report.clone() };
-        assert!(table(&apart).contains("\n  group 7 was bootstrapped separately from the cluster's: "));
+        assert!(
+            table(&apart).contains("\n  group 7 was bootstrapped separately from the cluster's: ")
+        );
         let removed = NodeReport { is_removed: true, ..report.clone() };
         assert!(table(&removed).contains("\n  the cluster has removed this node: stop it\n"));
         let (fenced, unready) = (Some("an older copy".into()), vec!["a: no leader".into()]);
