@@ -69,6 +69,7 @@ mod space;
 #[doc(hidden)]
 pub mod test_hooks;
 mod tls;
+mod wrappers;
 
 pub use config::batching::{BatchingConfig, BatchingPreset, UnknownPreset};
 pub use config::cluster::{ClusterConfig, ClusterConfigBuilder, GroupSpec};

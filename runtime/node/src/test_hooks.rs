@@ -16,6 +16,10 @@ use polyraft_core::ports::LogStore;
 
 use crate::config::error::ConfigErrors;
 use crate::config::{NodeConfig, file};
+pub use crate::wrappers::lane::DelayedLane;
+pub use crate::wrappers::stores::{
+    Rows, Step, StoreHooks, Stored, first_group, wrap_log, wrap_state,
+};
 
 /// Puts a store around the journal; called for each incarnation of the log writer.
 pub type WrapLog = dyn Fn(Box<dyn LogStore>) -> Box<dyn LogStore> + Send + Sync;

@@ -252,9 +252,7 @@ impl Cluster {
         let machines = self.machines.clone();
         let id = NodeId::new(node);
         let (disk, settings) = (self.disk(node), self.shape.settings);
-        let log = move |journal| {
-            disk.around_log(journal, Arc::new(())).expect("no test of real disks arms this")
-        };
+        let log = move |journal| disk.around_log(journal).expect("no test of real disks arms this");
         let hooks = TestHooks { log: Arc::new(log), settings: Arc::new(settings) };
         let machine = move |spec: &GroupSpec| machines(id, spec);
         Node::start_with_hooks(self.config(node), machine, hooks).await

@@ -10,18 +10,19 @@
 //! would only be late.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft::test_hooks::DelayedLane;
 use polyraft_actors::runtime::entropy::{Entropy, SeededEntropy};
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::{
     Contact, Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents,
 };
 use polyraft_core::wire::heartbeat_wire;
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 /// Sees every frame that a node hands over: receiver, lane, bytes.
@@ -51,11 +52,8 @@ const RETRY: Duration = Duration::from_millis(5);
 
 /// Frames under way on one lane.
 struct Late {
-    /// Each with its time of arrival.
-    frames: UnboundedSender<(Instant, Bytes)>,
-    waiting: Arc<AtomicUsize>,
+    frames: DelayedLane,
     was_full: Arc<AtomicBool>,
-    last_due: Instant,
 }
 
 /// Directed lanes that deliver nothing for now.
@@ -123,29 +121,22 @@ impl<T: Transport> LossyTransport<T> {
     ) -> Result<(), SendError> {
         let mut late = lock(&self.late);
         let queue = late.entry((peer, lane)).or_insert_with(|| self.open_lane(peer, lane));
-        if queue.waiting.load(Relaxed) >= LATE_FRAMES_MAX {
+        if queue.frames.waiting() >= LATE_FRAMES_MAX {
             queue.was_full.store(true, Relaxed);
             return Err(SendError::Full);
         }
         let jitter = weather.jitter.as_micros() as u64;
         let extra = if jitter == 0 { 0 } else { self.entropy.next_u64() % jitter };
         let due = Instant::now() + weather.delay + Duration::from_micros(extra);
-        queue.last_due = queue.last_due.max(due);
-        queue.waiting.fetch_add(1, Relaxed);
-        // An Err means that the runtime is going down.
-        let _ = queue.frames.send((queue.last_due, frame));
+        queue.frames.push(due, frame);
         Ok(())
     }
 
     fn open_lane(&self, peer: NodeId, lane: Lane) -> Late {
-        let (frames, mut arriving) = unbounded_channel::<(Instant, Bytes)>();
-        let waiting = Arc::<AtomicUsize>::default();
-        let was_full = Arc::<AtomicBool>::default();
-        let (still_waiting, filled) = (waiting.clone(), was_full.clone());
-        let (inner, events) = (self.inner.clone(), self.events.clone());
-        let clogged = self.clogged.clone();
-        tokio::spawn(async move {
-            while let Some((due, frame)) = arriving.recv().await {
+        let shared = (self.inner.clone(), self.clogged.clone());
+        let deliver = move |due, frame: Bytes| {
+            let (inner, clogged) = shared.clone();
+            async move {
                 tokio::time::sleep_until(due).await;
                 while lock(&clogged).contains(&(peer, lane))
                     || inner.try_send(peer, lane, frame.clone()) == Err(SendError::Full)
@@ -153,13 +144,16 @@ impl<T: Transport> LossyTransport<T> {
                     // Any other refusal means that the link went down: the frame is lost on the way.
                     tokio::time::sleep(RETRY).await;
                 }
-                still_waiting.fetch_sub(1, Relaxed);
-                if filled.swap(false, Relaxed) {
-                    events.on_writable(peer, lane);
-                }
             }
-        });
-        Late { frames, waiting, was_full, last_due: Instant::now() }
+        };
+        let was_full = Arc::<AtomicBool>::default();
+        let (filled, events) = (was_full.clone(), self.events.clone());
+        let on_room = move || {
+            if filled.swap(false, Relaxed) {
+                events.on_writable(peer, lane);
+            }
+        };
+        Late { frames: DelayedLane::start(&Handle::current(), deliver, on_room), was_full }
     }
 }
 

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::assembly::{self, Assembly, DiskPorts, NodePorts};
+use polyraft::test_hooks::{StoreHooks, wrap_log, wrap_state};
 use polyraft::{
     Applied, ClusterConfig, CreateGroupError, GroupHandle, GroupId, GroupSpec, GroupStatus, Node,
     NodeConfig, NodeId, ProposeError, ReadError, Role, TlsPaths,
@@ -52,7 +53,6 @@ use crate::harness::lossy_transport::{LossyTransport, NetworkWeather, ObserveFra
 use crate::harness::memory_handshake::Endpoint;
 use crate::harness::memory_records::Kept;
 pub use crate::harness::memory_remains::NodeRemains;
-use crate::harness::store_faults::StoreHooks;
 
 /// How often a waiting test looks.
 const POLL: Duration = Duration::from_millis(5);
@@ -647,10 +647,10 @@ fn disk_ports(
     DiskPorts {
         identity: storage.identity,
         groups: storage.journal.groups(),
-        state: store_faults.around_state(storage.state, hooks.clone()),
+        state: wrap_state(wrap_state(storage.state, hooks.clone()), store_faults.clone()),
         open_log: Box::new(move || {
             let inner = Box::new(Journal::open(disks.log.clone(), journal.clone())?);
-            store_faults.around_log(inner, hooks.clone())
+            store_faults.around_log(wrap_log(inner, hooks.clone()))
         }),
         register: records.clone(),
         cluster: ClusterMemory::new(records.clone(), map),

@@ -1,8 +1,8 @@
 //! Disk faults: commits of the log and of the state that are slow, stall, fail or find no room.
 //!
 //! ```text
-//! log writer ───commit→ FaultyLog ──(delay, stall, eio, full)→ journal
-//! state flusher ─flush→ FaultyState ─(the same)──────────────→ state store
+//! log writer ───commit→ DiskFaults ─(delay, stall, eio, full)→ journal
+//! state flusher ─flush→ DiskFaults ─(the same)──────────────→ state store
 //! ```
 //!
 //! Both stores' threads are meant to block, so that is what a slow disk does here. Promise: a wait ends
@@ -13,15 +13,12 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use polyraft_actors::messages::store_kind::StoreKind;
-use polyraft_core::entry::CompactionPoint;
-use polyraft_core::ids::{GroupId, LogIndex};
-use polyraft_core::ports::{
-    CommitStats, GroupAppend, GroupIdentity, GroupState, LogReader, LogStats, LogStore,
-    RestoredLog, StateFlush, StateSnapshots, StateStore, StorageError,
-};
+use polyraft_core::ids::GroupId;
+use polyraft_core::ports::{CommitStats, GroupAppend, LogStore, StorageError};
 
 use super::fault::{DiskError, DiskFault, Store};
 use super::in_force::InForce;
+use crate::wrappers::stores::{Step, StoreHooks, Stored};
 
 /// One disk fault in force.
 #[derive(Debug)]
@@ -138,76 +135,22 @@ impl DiskFaults {
     }
 }
 
-/// A journal under faults.
-pub(super) struct FaultyLog {
-    pub(super) inner: Box<dyn LogStore>,
-    pub(super) faults: Arc<DiskFaults>,
-}
+impl StoreHooks for DiskFaults {
+    fn before(&self, step: Step, _: &dyn Fn() -> GroupId) -> Stored<()> {
+        match step {
+            Step::Commit | Step::Collect => self.before_commit(StoreKind::Log),
+            Step::Flush => self.before_commit(StoreKind::State),
+            _ => Ok(()),
+        }
+    }
 
-impl LogStore for FaultyLog {
-    fn commit(&mut self, appends: &[GroupAppend]) -> Result<CommitStats, StorageError> {
+    fn commit(&self, log: &mut dyn LogStore, appends: &[GroupAppend]) -> Stored<CommitStats> {
         let started = Instant::now();
-        self.faults.before_commit(StoreKind::Log)?;
+        self.before_commit(StoreKind::Log)?;
         let waited = started.elapsed();
-        let stats = self.inner.commit(appends)?;
+        let stats = log.commit(appends)?;
         // A slow disk is one whose syncs are slow.
         Ok(CommitStats { sync: stats.sync + waited, ..stats })
-    }
-
-    fn compact(&mut self, points: &[(GroupId, CompactionPoint)]) -> Result<(), StorageError> {
-        self.faults.before_commit(StoreKind::Log)?;
-        self.inner.compact(points)
-    }
-
-    fn restore(&self, group: GroupId, applied: LogIndex) -> Result<RestoredLog, StorageError> {
-        self.inner.restore(group, applied)
-    }
-
-    fn groups(&self) -> Vec<(GroupId, GroupIdentity)> {
-        self.inner.groups()
-    }
-
-    fn collect_garbage(&mut self) -> Result<bool, StorageError> {
-        self.faults.before_commit(StoreKind::Log)?;
-        self.inner.collect_garbage()
-    }
-
-    fn reader(&self) -> Arc<dyn LogReader> {
-        self.inner.reader()
-    }
-
-    fn stats(&self) -> LogStats {
-        self.inner.stats()
-    }
-}
-
-/// A state store under faults.
-pub(super) struct FaultyState {
-    pub(super) inner: Arc<dyn StateStore>,
-    pub(super) faults: Arc<DiskFaults>,
-}
-
-impl StateStore for FaultyState {
-    fn open(&self, group: GroupId) -> Result<Box<dyn GroupState>, StorageError> {
-        self.inner.open(group)
-    }
-
-    fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError> {
-        self.faults.before_commit(StoreKind::State)?;
-        self.inner.flush(flushes)
-    }
-
-    fn flush_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
-        self.faults.before_commit(StoreKind::State)?;
-        self.inner.flush_part(flush)
-    }
-
-    fn remove(&self, group: GroupId) -> Result<bool, StorageError> {
-        self.inner.remove(group)
-    }
-
-    fn copies(&self) -> &dyn StateSnapshots {
-        self.inner.copies()
     }
 }
 

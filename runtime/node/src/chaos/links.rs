@@ -24,11 +24,11 @@ use polyraft_core::ports::{
 };
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::in_force::InForce;
 use super::link::{ActiveLink, Passage, Way, judge};
+use crate::wrappers::lane::DelayedLane;
 
 /// After so long the transport gives up a peer that it does not hear.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -164,30 +164,10 @@ impl LinkFaults {
     }
 }
 
-/// A frame on its way.
-struct Late {
-    due: Instant,
-    frame: Bytes,
-}
-
 /// What is under way on one lane to or from one peer.
 struct LateLane {
-    queue: UnboundedSender<Late>,
-    last_due: Instant,
-    progress: Arc<Progress>,
-}
-
-impl LateLane {
-    fn is_empty(&self) -> bool {
-        self.progress.waiting.load(SeqCst) == 0
-    }
-}
-
-/// How far a lane is.
-#[derive(Debug, Default)]
-struct Progress {
-    waiting: AtomicUsize,
-    handed_on: AtomicU64,
+    queue: DelayedLane,
+    handed_on: Arc<AtomicU64>,
 }
 
 /// Every lane of one direction.
@@ -211,7 +191,7 @@ impl Lanes {
         let faults = self.faults.in_force.those(|fault| fault.concerns(self.way, peer, lane));
         let mut late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
         let known = late.get(&(peer, lane));
-        if faults.is_empty() && known.is_none_or(LateLane::is_empty) {
+        if faults.is_empty() && known.is_none_or(|known| known.queue.waiting() == 0) {
             return Some(frame);
         }
         let now = Instant::now();
@@ -220,23 +200,20 @@ impl Lanes {
         else {
             return None;
         };
-        let of_lane = late.entry((peer, lane)).or_insert_with(|| self.start_lane(peer, lane, now));
+        let of_lane = late.entry((peer, lane)).or_insert_with(|| self.start_lane(peer, lane));
         if let Some(fault) = held_by {
-            self.hold_back((peer, lane), Late { due, frame }, &of_lane.progress, fault);
+            self.hold_back((peer, lane), (due, frame), of_lane, fault);
             return None;
         }
-        if due <= now && copies == 1 && of_lane.is_empty() {
-            of_lane.progress.handed_on.fetch_add(1, Relaxed);
+        if due <= now && copies == 1 && of_lane.queue.waiting() == 0 {
+            of_lane.handed_on.fetch_add(1, Relaxed);
             return Some(frame);
         }
-        of_lane.last_due = of_lane.last_due.max(due);
         for _ in 0..copies {
             if !self.take_room(&frame, &faults) {
                 break;
             }
-            of_lane.progress.waiting.fetch_add(1, SeqCst);
-            // An Err means that the runtime is going down.
-            let _ = of_lane.queue.send(Late { due: of_lane.last_due, frame: frame.clone() });
+            of_lane.queue.push(due, frame.clone());
         }
         None
     }
@@ -254,65 +231,44 @@ impl Lanes {
         has_room
     }
 
-    fn start_lane(&self, peer: NodeId, lane: Lane, now: Instant) -> LateLane {
-        let (queue, frames) = unbounded_channel();
-        let progress = Arc::<Progress>::default();
-        let carrier = Carrier {
-            of: (self.way, peer, lane),
-            faults: self.faults.clone(),
-            hand_on: self.hand_on.clone(),
-            progress: progress.clone(),
-            late_bytes: self.late_bytes.clone(),
+    fn start_lane(&self, peer: NodeId, lane: Lane) -> LateLane {
+        let (way, handed_on) = (self.way, Arc::<AtomicU64>::default());
+        let shared =
+            (self.faults.clone(), self.hand_on.clone(), self.late_bytes.clone(), handed_on.clone());
+        let deliver = move |due, frame: Bytes| {
+            let ((faults, hand_on, bytes, handed_on), len) = (shared.clone(), frame.len());
+            async move {
+                faults.until(due, (way, peer, lane)).await;
+                offer_until_taken(&*hand_on, peer, lane, frame).await;
+                handed_on.fetch_add(1, Relaxed);
+                bytes.fetch_sub(len, SeqCst);
+            }
         };
-        self.runtime.spawn(carrier.carry(frames));
-        LateLane { queue, last_due: now, progress }
+        LateLane { queue: DelayedLane::start(&self.runtime, deliver, || {}), handed_on }
     }
 
     /// Lets those behind a frame go first; it counts as reordered once one of them has.
     fn hold_back(
         &self,
         (peer, lane): (NodeId, Lane),
-        Late { due, frame }: Late,
-        progress: &Arc<Progress>,
+        (due, frame): (Instant, Bytes),
+        of_lane: &LateLane,
         fault: Arc<ActiveLink>,
     ) {
         if !self.take_room(&frame, std::slice::from_ref(&fault)) {
             return;
         }
         let (hand_on, bytes) = (self.hand_on.clone(), self.late_bytes.clone());
-        let (progress, len) = (progress.clone(), frame.len());
+        let (handed_on, len) = (of_lane.handed_on.clone(), frame.len());
         let (faults, of) = (self.faults.clone(), (self.way, peer, lane));
-        let ahead = progress.handed_on.load(Relaxed) + progress.waiting.load(SeqCst) as u64;
+        let ahead = handed_on.load(Relaxed) + of_lane.queue.waiting() as u64;
         self.runtime.spawn(async move {
             faults.until(due + HELD_BACK, of).await;
-            let overtaken = progress.handed_on.load(Relaxed) > ahead;
+            let overtaken = handed_on.load(Relaxed) > ahead;
             fault.reordered.fetch_add(u64::from(overtaken), Relaxed);
             offer_until_taken(&*hand_on, peer, lane, frame).await;
             bytes.fetch_sub(len, SeqCst);
         });
-    }
-}
-
-/// Carries one lane's late frames, in order.
-struct Carrier {
-    of: (Way, NodeId, Lane),
-    faults: Arc<LinkFaults>,
-    hand_on: Arc<HandOn>,
-    progress: Arc<Progress>,
-    late_bytes: Arc<AtomicUsize>,
-}
-
-impl Carrier {
-    async fn carry(self, mut frames: UnboundedReceiver<Late>) {
-        let (_, peer, lane) = self.of;
-        while let Some(Late { due, frame }) = frames.recv().await {
-            self.faults.until(due, self.of).await;
-            let len = frame.len();
-            offer_until_taken(&*self.hand_on, peer, lane, frame).await;
-            self.progress.handed_on.fetch_add(1, Relaxed);
-            self.progress.waiting.fetch_sub(1, SeqCst);
-            self.late_bytes.fetch_sub(len, SeqCst);
-        }
     }
 }
 

@@ -7,11 +7,12 @@ use polyraft_core::ports::{LogStore, StateStore, Transport, TransportEvents};
 use tokio::runtime::Handle;
 
 use super::clock::{ActiveClock, FaultyClock};
-use super::disk::{ActiveDisk, DiskFaults, FaultyLog, FaultyState};
+use super::disk::{ActiveDisk, DiskFaults};
 use super::fault::{DiskFault, LinkFault};
 use super::in_force::InForce;
 use super::link::ActiveLink;
 use super::links::LinkFaults;
+use crate::wrappers::stores::{wrap_log, wrap_state};
 
 /// The faults of each port. A cheap clone.
 #[derive(Clone)]
@@ -53,12 +54,12 @@ impl ChaosPorts {
 
     /// The journal, each time that it is opened.
     pub(crate) fn log(&self, inner: Box<dyn LogStore>) -> Box<dyn LogStore> {
-        Box::new(FaultyLog { inner, faults: self.disks.clone() })
+        wrap_log(inner, self.disks.clone())
     }
 
     /// The state store.
     pub(crate) fn state(&self, inner: Arc<dyn StateStore>) -> Arc<dyn StateStore> {
-        Arc::new(FaultyState { inner, faults: self.disks.clone() })
+        wrap_state(inner, self.disks.clone())
     }
 
     pub(super) fn add_link(&self, fault: LinkFault, seed: u64) -> Arc<ActiveLink> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use polyraft::test_hooks::{Rows, StoreHooks, Stored};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
 use polyraft_core::ports::{
     Chunk, CommitStats, Cut, GroupAppend, LogStore, RestoredLog, StateFlush, StateStore,
@@ -11,7 +12,6 @@ use polyraft_core::ports::{
 
 use super::{Run, Sabotage, Workload};
 use crate::harness::memory_node::MemoryOptions;
-use crate::harness::store_faults::{Rows, StoreHooks, Stored};
 
 /// Bytes of rows in a snapshot's chunk: few, so that flushes and faults come between two chunks.
 const CHUNK_BYTES: usize = 64;
@@ -85,6 +85,11 @@ impl<F: Fn(NodeId, Event<'_>) + Send + Sync> StoreHooks for Hooks<F> {
             StateFlush { applied, applied_term, ..flush.clone() }
         });
         state.flush(&late.collect::<Vec<_>>())
+    }
+
+    /// Writes the whole buffer, so that the sabotage of `flush` also acts after a full disk.
+    fn flush_part(&self, state: &dyn StateStore, flush: &StateFlush) -> Stored<bool> {
+        self.flush(state, std::slice::from_ref(flush)).map(|_| false)
     }
 
     fn remove(&self, state: &dyn StateStore, group: GroupId) -> Stored<bool> {
