@@ -10,6 +10,7 @@ use polyraft::{
     Applied, BatcherStats, BatchingConfig, BatchingPreset, Codec, CompressionConfig, FlushReason,
     GroupEvent, GroupHandle, LimitsConfig, ProposeError, limits,
 };
+use polyraft_harness::load::{Caller, Driver, Pace};
 use polyraft_tests::harness::cluster::{
     Cluster, DEADLINE, Shape, insist, stale_number, wait_for, wait_until,
 };
@@ -255,11 +256,10 @@ struct Fates {
 async fn no_proposal_is_lost_or_invented() {
     const CALLERS: u64 = 12;
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
-    let (stop, stopped) = tokio::sync::watch::channel(false);
-    let mut callers = JoinSet::new();
-    for caller in 0..CALLERS {
-        let at = cluster.group(caller % 3 + 1, 1);
-        callers.spawn(call_until(at, caller, stopped.clone()));
+    let mut callers = Driver::new(Pace::Unpaced);
+    for number in 0..CALLERS {
+        let at = cluster.group(number % 3 + 1, 1);
+        callers.spawn(|caller| call_until(caller, at, number));
     }
     for _ in 0..3 {
         let before = cluster.leader(1).await;
@@ -268,10 +268,8 @@ async fn no_proposal_is_lost_or_invented() {
         cluster.start_node(before).await;
         cluster.leader(1).await;
     }
-    stop.send(true).expect("callers wait for it");
     let (mut submitted, mut fates) = (0, Fates::default());
-    while let Some(finished) = callers.join_next().await {
-        let (sent, own) = finished.expect("a caller never panics");
+    for (sent, own) in callers.finish().await {
         submitted += sent;
         fates.acknowledged.extend(own.acknowledged);
         fates.refused.extend(own.refused);
@@ -286,14 +284,10 @@ async fn no_proposal_is_lost_or_invented() {
     cluster.stop_all().await;
 }
 
-async fn call_until(
-    group: GroupHandle,
-    caller: u64,
-    stopped: tokio::sync::watch::Receiver<bool>,
-) -> (usize, Fates) {
+async fn call_until(mut caller: Caller, group: GroupHandle, number: u64) -> (usize, Fates) {
     let (mut sent, mut fates) = (0, Fates::default());
-    while !*stopped.borrow() {
-        let key = format!("{caller}-{sent}");
+    while caller.next().await {
+        let key = format!("{number}-{sent}");
         sent += 1;
         match group.propose(add(&key)).await {
             Ok(_) => fates.acknowledged.push(key),

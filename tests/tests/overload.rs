@@ -14,6 +14,7 @@ use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance};
 use polyraft_core::error::ProposeError;
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::priority::Priority;
+use polyraft_harness::load::OpenLoop;
 use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
@@ -69,23 +70,12 @@ async fn call(
 }
 
 async fn offer(handle: &GroupHandle, rate: u64, time: Duration, priority: Priority) -> Heard {
-    let (mut heard, mut calls, began) = (Heard::default(), JoinSet::new(), Instant::now());
-    while began.elapsed() < time {
-        tokio::time::sleep(STEP).await;
-        while heard.offered < began.elapsed().as_millis() as u64 * rate / 1_000 {
-            calls.spawn(call(handle.clone(), heard.offered, priority));
-            heard.offered += UNIT_COMMANDS;
-        }
-        while let Some(answer) = calls.try_join_next() {
-            let (took, outcome) = answer.expect("a caller never panics");
-            heard.note(took, outcome);
-        }
-    }
-    while let Some(answer) = calls.join_next().await {
-        let (took, outcome) = answer.expect("a caller never panics");
-        heard.note(took, outcome);
-    }
-    heard
+    let (mut heard, rate) = (Heard::default(), (rate, Duration::from_secs(UNIT_COMMANDS)));
+    let unit = |number, _| call(handle.clone(), number * UNIT_COMMANDS, priority);
+    let note = |(took, outcome)| heard.note(took, outcome);
+    let load = OpenLoop { rate, step: STEP, in_flight_max: usize::MAX };
+    let offered = load.run(|elapsed| elapsed >= time, unit, note).await;
+    Heard { offered: offered.calls * UNIT_COMMANDS, ..heard }
 }
 
 /// Three slow nodes with a group.

@@ -14,13 +14,13 @@ use polyraft::{
 };
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_harness::load::{Caller, Driver, Pace};
 use polyraft_tests::harness::actor_kill::{is_whole, kill};
 use polyraft_tests::harness::cluster::{
     Cluster, DEADLINE, Machines, Shape, insist, log_entries, wait_until, write,
 };
 use polyraft_tests::harness::ledger::block_for;
 use polyraft_tests::harness::machines::Ledger;
-use tokio::task::JoinSet;
 
 /// How often each number was applied.
 type Counts = BTreeMap<u64, u64>;
@@ -118,15 +118,14 @@ impl OwnStorage for Numbers {
     }
 }
 
-/// Proposes numbers, each once, until `stop`; returns those that were acknowledged.
-async fn propose(group: GroupHandle, next: Arc<AtomicU64>, stop: Arc<AtomicBool>) -> Vec<u64> {
+/// Proposes numbers, each once; returns those that were acknowledged.
+async fn propose(mut caller: Caller, group: GroupHandle, next: Arc<AtomicU64>) -> Vec<u64> {
     let mut acknowledged = Vec::new();
-    while !stop.load(SeqCst) {
+    while caller.next().await {
         let number = next.fetch_add(1, SeqCst);
-        match group.propose(number.to_be_bytes().to_vec()).await {
-            Ok(_) => acknowledged.push(number),
-            Err(_) => tokio::time::sleep(Duration::from_millis(2)).await,
-        }
+        let is_ok = group.propose(number.to_be_bytes().to_vec()).await.is_ok();
+        caller.record(is_ok);
+        acknowledged.extend(is_ok.then_some(number));
     }
     acknowledged
 }
@@ -154,10 +153,10 @@ async fn own_storage_has_one_user_and_misses_and_repeats_nothing() {
     cluster.start_all().await;
     let group = cluster.leading(1).await;
     directory.slow.store(true, SeqCst);
-    let (next, stop) = (Arc::new(AtomicU64::new(1)), Arc::new(AtomicBool::new(false)));
-    let mut callers = JoinSet::new();
+    let next = Arc::new(AtomicU64::new(1));
+    let mut callers = Driver::new(Pace::Backoff(Duration::from_millis(2)));
     for _ in 0..8 {
-        callers.spawn(propose(group.clone(), next.clone(), stop.clone()));
+        callers.spawn(|caller| propose(caller, group.clone(), next.clone()));
     }
     for death in 0..DEATHS {
         let (before, lives) = (next.load(SeqCst), directory.lives.load(SeqCst));
@@ -168,8 +167,7 @@ async fn own_storage_has_one_user_and_misses_and_repeats_nothing() {
         let is_back = || directory.lives.load(SeqCst) > lives && is_whole(parts);
         wait_until(DEADLINE, "a next incarnation", is_back).await;
     }
-    stop.store(true, SeqCst);
-    let acknowledged: Vec<u64> = callers.join_all().await.into_iter().flatten().collect();
+    let acknowledged = callers.finish().await.concat();
     directory.slow.store(false, SeqCst);
     assert_once(&counts(&group).await, &acknowledged);
     assert!(directory.durable().0 > LogIndex::ZERO, "it was persisted meanwhile");

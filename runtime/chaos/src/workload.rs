@@ -9,15 +9,15 @@
 //! keyspace was back. Promise: every request that was sent is in the history.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use polyraft_api::etcd_words::was_not_done;
 use polyraft_api::proto::etcdserverpb::{PutRequest, RangeRequest};
+use polyraft_harness::load::{Caller, Driver, Pace};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::endpoint::{KeyspaceEndpoint, connection};
 use super::history::{Call, Operation, PutOutcome, Sight, ValueId};
@@ -77,7 +77,6 @@ pub struct LoadPlan {
 /// Counts of answers so far.
 #[derive(Debug, Default)]
 pub struct Counts {
-    stopped: AtomicBool,
     /// Acknowledged puts.
     pub acknowledged: AtomicU64,
     /// Answered reads.
@@ -95,13 +94,15 @@ pub struct Load {
     pub counts: Arc<Counts>,
     /// When they began; times of the history count from here.
     pub began: Instant,
-    clients: JoinSet<Vec<Operation>>,
+    clients: Driver<Vec<Operation>>,
 }
 
 impl Load {
     /// Starts every client.
     pub fn start(plan: &LoadPlan) -> Self {
-        let (counts, began, mut clients) = (Arc::default(), Instant::now(), JoinSet::new());
+        let period = Duration::from_secs_f64(1.0 / f64::from(plan.shape.rate_per_client));
+        let mut clients = Driver::new(Pace::Every { period, backoff: FAIL_OVER_PAUSE });
+        let (counts, began) = (Arc::default(), Instant::now());
         let connections: Vec<_> = plan.nodes.iter().map(|n| (n.node, connection(n))).collect();
         for number in 0..plan.shape.clients {
             let keyspace = number % plan.keyspaces.len();
@@ -123,15 +124,14 @@ impl Load {
                 began,
                 history: Vec::new(),
             };
-            clients.spawn(client.run());
+            clients.spawn(|caller| client.run(caller));
         }
         Self { counts, began, clients }
     }
 
     /// Lets every client finish its request; returns all records.
-    pub async fn finish(self) -> Vec<Operation> {
-        self.counts.stopped.store(true, Ordering::Relaxed);
-        self.clients.join_all().await.concat()
+    pub async fn finish(mut self) -> Vec<Operation> {
+        self.clients.finish().await.concat()
     }
 }
 
@@ -148,13 +148,9 @@ struct LoadClient {
 }
 
 impl LoadClient {
-    async fn run(mut self) -> Vec<Operation> {
-        let rate = f64::from(self.plan.shape.rate_per_client);
-        let mut due = interval(Duration::from_secs_f64(1.0 / rate));
-        due.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    async fn run(mut self, mut caller: Caller) -> Vec<Operation> {
         let mut sequence = 0;
-        while !self.counts.stopped.load(Ordering::Relaxed) {
-            due.tick().await;
+        while caller.next().await {
             let is_read = self.rng.random_bool(self.plan.shape.read_share);
             let key = self.rng.random_range(0..self.plan.shape.keys);
             let value = ValueId((self.number << SEQUENCE_BITS) | sequence);
@@ -164,11 +160,9 @@ impl LoadClient {
             let (keyspace, ended) = (self.keyspace, self.began.elapsed());
             let node = self.endpoints[self.at].node;
             self.history.push(Operation { keyspace, key, node, began, ended, call });
-            if !self.count(&call) {
-                self.at = (self.at + 1) % self.endpoints.len();
-                tokio::time::sleep(FAIL_OVER_PAUSE).await;
-                due.reset_immediately();
-            }
+            let is_answer = self.count(&call);
+            caller.record(is_answer);
+            self.at = (self.at + usize::from(!is_answer)) % self.endpoints.len();
         }
         self.history
     }

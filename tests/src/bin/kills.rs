@@ -17,19 +17,19 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use polyraft::{GroupHandle, ProposeError};
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_harness::load::{Driver, Pace};
 use polyraft_tests::harness::actor_kill::{KINDS, is_whole, kill};
 use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Machines, Shape, wait_until};
 use polyraft_tests::harness::ledger::{Ledger, Outcomes, command, counts};
 use polyraft_tests::perf::report::{Micros, longest, micros, quantile, record};
 use tokio::sync::mpsc;
-use tokio::time::MissedTickBehavior;
 
 const NODES: u64 = 3;
 const GROUPS: u64 = 9;
@@ -48,7 +48,6 @@ const KILLS: usize = 1;
 struct Load {
     began: Instant,
     phase: AtomicUsize,
-    stop: AtomicBool,
     next: AtomicU64,
     /// When the latest acknowledged proposal of each group was due, in µs.
     acknowledged: [AtomicU64; GROUPS as usize],
@@ -70,7 +69,6 @@ impl Load {
         let load = Self {
             began: Instant::now(),
             phase: AtomicUsize::new(QUIET),
-            stop: AtomicBool::new(false),
             next: AtomicU64::new(1),
             acknowledged: Default::default(),
             done,
@@ -80,19 +78,6 @@ impl Load {
 
     fn now_us(&self) -> u64 {
         self.began.elapsed().as_micros() as u64
-    }
-
-    /// Proposes at a fixed rate until told to stop, and waits for the last answer.
-    async fn run(self: Arc<Self>, group: GroupHandle, every: Duration) {
-        let mut due = tokio::time::interval(every);
-        due.set_missed_tick_behavior(MissedTickBehavior::Burst);
-        let mut proposals = tokio::task::JoinSet::new();
-        while !self.stop.load(SeqCst) {
-            let at = due.tick().await.into_std();
-            proposals.spawn(self.clone().propose(group.clone(), at));
-            while proposals.try_join_next().is_some() {}
-        }
-        proposals.join_all().await;
     }
 
     async fn propose(self: Arc<Self>, handle: GroupHandle, due: Instant) {
@@ -165,11 +150,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut cluster = Cluster::prepare(Shape::new(NODES, GROUPS), machines).await;
     cluster.start_all().await;
     let (load, mut done) = Load::start();
-    let mut proposers = Vec::new();
+    let mut proposers = Driver::new(Pace::Unpaced);
     for group in 1..=GROUPS {
         let deadline = if group == VICTIM { VICTIM_DEADLINE } else { OTHERS_DEADLINE };
         let handle = cluster.leading(group).await.with_deadline(deadline);
-        proposers.push(tokio::spawn(load.clone().run(handle, options.every)));
+        let load = load.clone();
+        let propose = move |_, due| load.clone().propose(handle.clone(), Instant::from(due));
+        proposers.spawn(|caller| caller.open_loop(options.every, propose));
     }
     let mut outcomes = BTreeMap::new();
     println!(
@@ -181,10 +168,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let latencies = tally(&mut done, &mut outcomes);
         report(kind, &recoveries, &latencies, options.out.as_deref())?;
     }
-    load.stop.store(true, SeqCst);
-    for proposer in proposers {
-        proposer.await?;
-    }
+    proposers.finish().await;
     tally(&mut done, &mut outcomes);
     check(&cluster, &outcomes).await;
     cluster.stop_all().await;

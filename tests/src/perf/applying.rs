@@ -10,7 +10,7 @@ use polyraft::{
     ApplyContext, ApplyError, GroupHandle, GroupSpec, LogIndex, NodeId, Response, State,
     StateMachine,
 };
-use tokio::task::JoinSet;
+use polyraft_harness::load::{Caller, Driver, Pace};
 
 use super::Plan;
 use super::heartbeats::{report_count, report_intervals};
@@ -159,16 +159,12 @@ pub async fn ap_11(plan: Plan) -> Report {
     cluster.start_all().await;
     let leader = cluster.leader(1).await;
     let group = cluster.group(leader, 1);
-    let until = Instant::now() + plan.time;
-    let mut callers = JoinSet::new();
+    let mut callers = Driver::new(Pace::Unpaced);
     for _ in 0..CALLERS {
         let stamps = stamps[leader as usize - 1].clone();
-        callers.spawn(wakes(group.clone(), stamps, until));
+        callers.spawn(|caller| wakes(caller, group.clone(), stamps));
     }
-    let mut all = micros();
-    while let Some(own) = callers.join_next().await {
-        all.add(own.expect("a caller never panics")).expect("the same bounds");
-    }
+    let all: Micros = callers.finish_after(plan.time).await.into_iter().sum();
     cluster.stop_all().await;
     let mut report = Report::new(format!(
         "3 nodes, 1 group, {CALLERS} callers on the leader's node, one call at a time each"
@@ -178,9 +174,9 @@ pub async fn ap_11(plan: Plan) -> Report {
     report
 }
 
-async fn wakes(group: GroupHandle, stamps: Arc<Stamps>, until: Instant) -> Micros {
+async fn wakes(mut caller: Caller, group: GroupHandle, stamps: Arc<Stamps>) -> Micros {
     let mut own = micros();
-    while Instant::now() < until {
+    while caller.next().await {
         let applied = group.propose(add("one key")).await.expect("a healthy cluster");
         let awake = Instant::now();
         let stamp = stamps.lock().remove(&(applied.index, applied.sub_index));

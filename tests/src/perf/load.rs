@@ -7,16 +7,15 @@
 //! An open loop: a slow answer does not slow the producers down. `Overloaded` is an answer like any
 //! other; what producers would have to hold back themselves counts as offered and shed.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{GroupEvent, GroupHandle, ProposeError, Term};
-use tokio::sync::Semaphore;
+use polyraft_harness::load::{Driver, Offered, OpenLoop, Pace};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use super::report::{Micros, Report, micros, record};
 use crate::harness::cluster::Cluster;
@@ -78,48 +77,22 @@ impl OpenLoad {
         groups: &[GroupHandle],
         is_over: &impl Fn(Duration) -> bool,
     ) -> Tally {
-        let mut tally = Tally::default();
-        let permits = Arc::new(Semaphore::new(OUTSTANDING_MAX));
-        let (mut calls, mut groups) = (JoinSet::new(), groups.iter().cycle());
-        let (began, mut ticks) = (Instant::now(), tokio::time::interval(STEP));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        while !is_over(began.elapsed()) {
-            ticks.tick().await;
-            let due = (began.elapsed().as_secs_f64() * self.rate as f64) as u64;
-            while tally.offered + self.batch <= due {
-                tally.offered += self.batch;
-                let group = groups.next().expect("a load has groups").clone();
-                match permits.clone().try_acquire_owned() {
-                    Ok(permit) => drop(calls.spawn(call(group, self.commands(), permit))),
-                    Err(_) => tally.shed += self.batch,
-                }
+        let (began, mut tally) = (Instant::now(), Tally::default());
+        let call = |number, _| {
+            let group = groups[number as usize % groups.len()].clone();
+            // Each has memory of its own: shared commands would cost a queue nothing.
+            let commands = (0..self.batch).map(|_| weight(self.record_bytes)).collect();
+            async move {
+                let began = Instant::now();
+                group.propose_batch(commands).await.map(|_| began.elapsed())
             }
-            while let Some(answer) = calls.try_join_next() {
-                tally.add_at(began, self.batch, answer.expect("a caller never panics"));
-            }
-        }
-        tally.took = began.elapsed();
-        while let Some(answer) = calls.join_next().await {
-            tally.add_at(began, self.batch, answer.expect("a caller never panics"));
-        }
-        tally
+        };
+        let rate = (self.rate, Duration::from_secs(self.batch));
+        let load = OpenLoop { rate, step: STEP, in_flight_max: OUTSTANDING_MAX };
+        let Offered { calls, shed, took } =
+            load.run(is_over, call, |answer| tally.add_at(began, self.batch, answer)).await;
+        Tally { offered: calls * self.batch, shed: shed * self.batch, took, ..tally }
     }
-}
-
-impl OpenLoad {
-    /// One call's commands, each with memory of its own: shared ones would cost a queue nothing.
-    fn commands(self) -> Vec<Bytes> {
-        (0..self.batch).map(|_| weight(self.record_bytes)).collect()
-    }
-}
-
-async fn call(
-    group: GroupHandle,
-    commands: Vec<Bytes>,
-    _permit: tokio::sync::OwnedSemaphorePermit,
-) -> Result<Duration, ProposeError> {
-    let began = Instant::now();
-    group.propose_batch(commands).await.map(|_| began.elapsed())
 }
 
 impl Default for Tally {
@@ -235,35 +208,22 @@ pub async fn saturate(
     command: Bytes,
     time: Duration,
 ) -> Tally {
-    let until = Instant::now() + time;
-    let mut tasks = JoinSet::new();
+    let mut driver = Driver::new(Pace::Backoff(REFUSED_PAUSE));
+    let failures = Arc::new(Mutex::new(Tally::default()));
     for group in groups.iter().cycle().take(groups.len() * callers) {
-        tasks.spawn(call_until(group.clone(), command.clone(), until));
+        let (group, command, failures) = (group.clone(), command.clone(), failures.clone());
+        driver.spawn(|mut caller| async move {
+            while caller.next().await {
+                let answer = group.propose(command.clone()).await;
+                caller.record(answer.is_ok());
+                if let Err(error) = answer {
+                    failures.lock().expect("no caller panics").add(1, Err(error));
+                }
+            }
+        });
     }
-    let mut all = Tally { took: time, ..Tally::default() };
-    while let Some(own) = tasks.join_next().await {
-        let own = own.expect("a caller never panics");
-        all.offered += own.offered;
-        all.applied += own.applied;
-        all.overloaded += own.overloaded;
-        all.expired += own.expired;
-        all.timed_out += own.timed_out;
-        all.failed += own.failed;
-        all.latency.add(&own.latency).expect("all histograms have the same bounds");
-    }
-    all
-}
-
-async fn call_until(group: GroupHandle, command: Bytes, until: Instant) -> Tally {
-    let mut own = Tally::default();
-    while Instant::now() < until {
-        let began = Instant::now();
-        own.offered += 1;
-        let answer = group.propose(command.clone()).await.map(|_| began.elapsed());
-        if matches!(answer, Err(ProposeError::Overloaded { .. })) {
-            tokio::time::sleep(REFUSED_PAUSE).await;
-        }
-        own.add(1, answer);
-    }
-    own
+    driver.finish_after(time).await;
+    let (applied, latency) = (driver.succeeded(), driver.latencies());
+    let failures = failures.lock().expect("no caller panics").clone();
+    Tally { offered: applied + driver.failed(), applied, latency, took: time, ..failures }
 }

@@ -15,6 +15,7 @@ use polyraft_core::ids::LogIndex;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::wire::message::{Body, Forward, ForwardReply, RaftKind, RaftMessage};
+use polyraft_harness::load::{Driver, Pace};
 use tokio::task::JoinSet;
 
 use super::Plan;
@@ -31,7 +32,7 @@ use crate::harness::machines::{Controls, Ledger, add, total, weight};
 /// largest queue is a batcher's: 64 MiB of commands or 65,536 of them, with who waits for each.
 const FLOOD_BYTES_MAX: u64 = 384 << 20;
 /// RT-2: callers of one flood.
-const FLOODERS: u64 = 2_000;
+const FLOODERS: usize = 2_000;
 /// RT-2: how long a flooding caller waits before it drops its call and makes the next.
 const FLOOD_CALL_TIMEOUT: Duration = Duration::from_millis(10);
 /// RT-3: proposals that wait.
@@ -83,7 +84,8 @@ pub async fn rt_2(plan: Plan) -> Report {
     report.metric("anonymous memory before", mib(before));
     for (name, call) in CALLS {
         let watch = MemoryWatch::start();
-        let (calls, refusals) = flood(&group, call, plan.time).await;
+        let (calls, refusals) =
+            flood(std::slice::from_ref(&group), FLOODERS, call, plan.time).await;
         let name = format!("{name}: {calls} calls, {refusals} refused");
         judge(&mut report, name, watch.stop().peak(), before);
         serve(&mut report, &group, &controls).await;
@@ -128,28 +130,25 @@ fn judge(report: &mut Report, name: String, peak: u64, before: u64) {
     report.check(name, mib(grown), wanted, grown <= FLOOD_BYTES_MAX);
 }
 
-async fn flood(group: &GroupHandle, call: Call, time: Duration) -> (u64, u64) {
-    let until = Instant::now() + time;
-    let mut callers = JoinSet::new();
-    for _ in 0..FLOODERS {
-        let group = group.clone();
-        callers.spawn(async move {
-            let (mut calls, mut refusals) = (0, 0);
-            while Instant::now() < until {
+/// Spreads `callers` over `groups`. Returns their calls, and how many of these were refused.
+async fn flood<F: Future<Output = bool> + Send + 'static>(
+    groups: &[GroupHandle],
+    callers: usize,
+    call: fn(GroupHandle) -> F,
+    time: Duration,
+) -> (u64, u64) {
+    let mut driver = Driver::new(Pace::Unpaced);
+    for group in groups.iter().cycle().take(callers).cloned() {
+        driver.spawn(|mut caller| async move {
+            while caller.next().await {
                 let outcome = tokio::time::timeout(FLOOD_CALL_TIMEOUT, call(group.clone())).await;
-                calls += 1;
-                refusals += u64::from(outcome == Ok(true));
+                caller.record(outcome != Ok(true));
                 tokio::task::yield_now().await;
             }
-            (calls, refusals)
         });
     }
-    let mut all = (0, 0);
-    while let Some(own) = callers.join_next().await {
-        let (calls, refusals) = own.expect("a caller never panics");
-        all = (all.0 + calls, all.1 + refusals);
-    }
-    all
+    driver.finish_after(time).await;
+    (driver.succeeded() + driver.failed(), driver.failed())
 }
 
 /// What a peer can flood, and of which group.
@@ -266,25 +265,8 @@ async fn pending(groups: &[GroupHandle]) -> usize {
 
 /// Calls by 64 callers, one after the other, for `time`.
 async fn attempt(groups: &[GroupHandle], time: Duration) -> u64 {
-    let until = Instant::now() + time;
-    let mut callers = JoinSet::new();
-    for group in groups.iter().cycle().take(64.max(groups.len())) {
-        let group = group.clone();
-        callers.spawn(async move {
-            let mut attempts = 0;
-            while Instant::now() < until {
-                let _ = tokio::time::timeout(FLOOD_CALL_TIMEOUT, group.propose(weight(32))).await;
-                attempts += 1;
-                tokio::task::yield_now().await;
-            }
-            attempts
-        });
-    }
-    let mut all = 0;
-    while let Some(own) = callers.join_next().await {
-        all += own.expect("a caller never panics");
-    }
-    all
+    let propose = |group: GroupHandle| async move { group.propose(weight(32)).await.is_err() };
+    flood(groups, 64.max(groups.len()), propose, time).await.0
 }
 
 /// BP-10: a group that is offered far more than it can apply.

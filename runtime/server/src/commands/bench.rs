@@ -275,11 +275,11 @@ async fn run_one(
     let load = Load::new(scenario, bytes, args.reads);
     let bulk = Load::new(scenario, bytes, 0);
     let priority = if args.bulk > 0 { Priority::High } else { Priority::Normal };
-    let running = load.start(callers, &target.callees(priority), scenario.in_flight);
-    let bulk_running = bulk.start(callers, &target.callees(Priority::Low), args.bulk);
+    let mut load = load.start(callers, &target.callees(priority), scenario.in_flight);
+    let mut bulk = bulk.start(callers, &target.callees(Priority::Low), args.bulk);
     let measured = measure(&target, [&load, &bulk], Duration::from_secs(args.seconds)).await;
-    let error = finish(scenario, &load, running).await;
-    bulk.finish(bulk_running).await;
+    let error = finish(scenario, &mut load).await;
+    bulk.finish().await;
     target.stop().await?;
     let (mut measured, error) = (measured?, error?);
     if let Some(cost) = &mut measured.cost {
@@ -307,13 +307,9 @@ async fn run_one(
 ///
 /// # Errors
 /// Every call has failed.
-async fn finish(
-    scenario: &Scenario,
-    load: &Load,
-    running: Callers,
-) -> Result<Option<CallError>, BenchError> {
-    let error = load.finish(running).await;
-    if !load.latencies().is_empty() {
+async fn finish(scenario: &Scenario, load: &mut Callers) -> Result<Option<CallError>, BenchError> {
+    let error = load.finish().await.into_iter().flatten().next_back();
+    if load.succeeded() > 0 {
         return Ok(error);
     }
     let scenario = scenario.name.clone();
@@ -328,7 +324,7 @@ async fn finish(
 /// Warms up, then measures for `duration`.
 async fn measure(
     target: &Target,
-    loads: [&Load; 2],
+    loads: [&Callers; 2],
     duration: Duration,
 ) -> Result<Measured, BenchError> {
     tokio::time::sleep(WARM_UP).await;

@@ -10,17 +10,15 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use polyraft::REGISTRY_GROUP;
+use polyraft_harness::load::{Driver, Pace};
 use polyraft_server::admin_client::{self, Authorized};
 use polyraft_server::chaos::endpoint::KeyspaceEndpoint;
 use polyraft_server::cluster_report::{ClusterChange, ClusterReport};
 use polyraft_server::proto::etcdserverpb::{PutRequest, RangeRequest};
 use polyraft_server::report::NodeReport;
-use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, TOKEN, output};
 use crate::process::{DEADLINE, POLL, free_address, polyraft};
@@ -38,49 +36,40 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 struct Writer {
     /// The node that it begins with, which names its keys.
     id: u64,
-    written: Arc<AtomicU64>,
-    stop: Arc<AtomicBool>,
-    /// The slowest write, and how many needed more than two tries.
-    task: JoinHandle<(Duration, u64)>,
+    /// Returns how many writes needed more than two tries.
+    driver: Driver<u64>,
 }
 
 impl Writer {
     fn start(mut endpoints: Vec<KeyspaceEndpoint>) -> Self {
-        let (written, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, stopped) = (written.clone(), stop.clone());
-        let id = endpoints[0].node;
-        let task = tokio::spawn(async move {
-            let (mut longest, mut late, mut at) = (Duration::ZERO, 0, 0);
-            while !stopped.load(Ordering::Relaxed) {
-                let began = Instant::now();
-                let number = count.load(Ordering::Relaxed);
-                let mut tries = 1;
+        let (id, mut driver) = (endpoints[0].node, Driver::new(Pace::Unpaced));
+        driver.spawn(|mut caller| async move {
+            let (mut number, mut late, mut at) = (0, 0, 0);
+            while caller.next().await {
+                let (began, mut tries) = (Instant::now(), 1);
                 while let Err(why) = endpoints[at].put(put(id, number), WRITE_TIMEOUT).await {
                     assert!(began.elapsed() < DEADLINE, "nobody takes write {number}: {why}");
                     println!("write {number} of node {id}, try {tries}: {}", why.message());
                     (at, tries) = ((at + 1) % endpoints.len(), tries + 1);
                     tokio::time::sleep(POLL).await;
                 }
-                longest = longest.max(began.elapsed());
+                caller.record(true);
                 late += u64::from(tries > 2);
-                count.store(number + 1, Ordering::Relaxed);
+                number += 1;
             }
-            (longest, late)
+            late
         });
-        Self { id, written, stop, task }
+        Self { id, driver }
     }
 
     fn written(&self) -> Written {
-        Written { by: self.id, count: self.written.load(Ordering::Relaxed), late: 0 }
+        Written { by: self.id, count: self.driver.succeeded(), late: 0 }
     }
 
     /// Ends it.
-    async fn end(self) -> Written {
-        self.stop.store(true, Ordering::Relaxed);
-        let written = self.written.clone();
-        let (longest, late) = self.task.await.expect("it does not panic");
-        let written = Written { by: self.id, count: written.load(Ordering::Relaxed), late };
-        println!("{written:?}, the slowest took {longest:?}");
+    async fn end(mut self) -> Written {
+        let written = Written { late: self.driver.finish().await[0], ..self.written() };
+        println!("{written:?}, the slowest took {:?}", self.driver.latency(1.0));
         written
     }
 }

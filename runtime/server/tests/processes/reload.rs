@@ -10,10 +10,9 @@
 use std::error::Error;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use polyraft_harness::load::{Caller, Driver, Pace};
 use polyraft_server::access_token::AccessToken;
 use polyraft_server::admin_client;
 use polyraft_server::chaos::endpoint::{KeyspaceEndpoint, connection};
@@ -119,13 +118,12 @@ fn put(number: u64) -> PutRequest {
 }
 
 /// Writes one after the other until told to stop, each tried once; returns how many there were.
-async fn write(mut endpoint: KeyspaceEndpoint, stop: Arc<AtomicBool>) -> u64 {
+async fn write(mut caller: Caller, mut endpoint: KeyspaceEndpoint) -> u64 {
     let mut written = 0;
-    while !stop.load(Relaxed) {
+    while caller.next().await {
         let done = endpoint.put(put(written), DEADLINE).await;
         done.unwrap_or_else(|status| panic!("write {written}: {status}"));
         written += 1;
-        tokio::time::sleep(Duration::from_millis(1)).await;
     }
     written
 }
@@ -136,8 +134,9 @@ async fn write(mut endpoint: KeyspaceEndpoint, stop: Arc<AtomicBool>) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hangup_has_new_files_used_and_nonsense_refused() {
     let mut node = Node::start();
-    let stop = Arc::new(AtomicBool::new(false));
-    let writes = tokio::spawn(write(serves(&node).await, stop.clone()));
+    let endpoint = serves(&node).await;
+    let mut writes = Driver::new(Pace::Pause(Duration::from_millis(1)));
+    writes.spawn(|caller| write(caller, endpoint));
     let both = [OLD_TOKEN, NEW_TOKEN];
 
     let first = node.certificates().await;
@@ -170,6 +169,5 @@ async fn a_hangup_has_new_files_used_and_nonsense_refused() {
     node.bring_certificate();
     assert_eq!(node.hang_up(both).await, (3, 1), "each is judged by itself");
     assert_eq!(node.token, NEW_TOKEN, "a token that everybody can read is none");
-    stop.store(true, Relaxed);
-    assert!(writes.await.expect("no write failed") > 0, "there were writes");
+    assert!(writes.finish().await[0] > 0, "there were writes");
 }
