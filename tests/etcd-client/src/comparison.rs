@@ -12,16 +12,17 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error};
+use polyraft_harness::load::{Caller, Driver, Pace};
 
 use crate::endpoints::connect;
 
 /// Load before the measured part.
 const WARM_UP: Duration = Duration::from_secs(1);
+/// A client's pause after a failed call.
+const FAILED_PAUSE: Duration = Duration::from_millis(20);
 /// Clients share connections, this many at the most: a thousand applications would not each have
 /// one core of a laptop for its handshakes.
 const CONNECTIONS_MAX: usize = 32;
@@ -83,36 +84,22 @@ pub async fn measure(
     sync: Duration,
 ) -> Result<Metrics, Error> {
     let connections = connections(endpoints, load.clients).await?;
-    let (measuring, stopped) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let value = vec![b'v'; load.value_bytes];
-    let clients: Vec<_> = (0..load.clients)
-        .map(|number| Caller {
-            client: connections[number % connections.len()].clone(),
-            prefix: format!("cmp/{round}/{}/{number}", load.clients),
-            gets: load.gets,
-            value: value.clone(),
-            measuring: measuring.clone(),
-            stopped: stopped.clone(),
-        })
-        .map(|client| tokio::spawn(client.run()))
-        .collect();
+    let mut clients = Driver::new(Pace::Backoff(FAILED_PAUSE));
+    clients.measure(false);
+    for (number, client) in (0..load.clients).zip(connections.iter().cycle()) {
+        let prefix = format!("cmp/{round}/{}/{number}", load.clients);
+        clients.spawn(|caller| call(caller, client.clone(), prefix, load));
+    }
     tokio::time::sleep(WARM_UP).await;
     let cpu =
         || Ok::<_, Error>([processor_seconds(servers)?, processor_seconds(&[std::process::id()])?]);
     let (began, cpu_before) = (Instant::now(), cpu()?);
-    measuring.store(true, Ordering::Relaxed);
+    clients.measure(true);
     tokio::time::sleep(Duration::from_secs(load.seconds)).await;
-    measuring.store(false, Ordering::Relaxed);
+    clients.measure(false);
     let (took, cpu_after) = (began.elapsed(), cpu()?);
-    stopped.store(true, Ordering::Relaxed);
-    let (mut latencies, mut failed) = (Vec::new(), 0);
-    for client in clients {
-        let (own, own_failed) = client.await.expect("a client never panics");
-        latencies.extend(own);
-        failed += own_failed;
-    }
-    latencies.sort_unstable();
-    let calls = latencies.len();
+    clients.finish().await;
+    let (calls, failed) = (clients.succeeded() as usize, clients.failed() as usize);
     let per_call =
         |at: usize| Duration::from_secs_f64((cpu_after[at] - cpu_before[at]) / calls.max(1) as f64);
     Ok(Metrics {
@@ -122,8 +109,8 @@ pub async fn measure(
         clients: load.clients,
         calls,
         calls_per_second: calls as f64 / took.as_secs_f64(),
-        p50: quantile(&latencies, 0.5),
-        p99: quantile(&latencies, 0.99),
+        p50: clients.latency(0.5),
+        p99: clients.latency(0.99),
         cpu_per_call: per_call(0),
         client_cpu_per_call: per_call(1),
         failed,
@@ -156,45 +143,16 @@ async fn connections(endpoints: &[String], clients: usize) -> Result<Vec<Client>
 }
 
 /// One client of a load.
-struct Caller {
-    client: Client,
-    prefix: String,
-    gets: bool,
-    value: Vec<u8>,
-    measuring: Arc<AtomicBool>,
-    stopped: Arc<AtomicBool>,
-}
-
-impl Caller {
-    /// Calls until stopped; returns the measured latencies, and how many measured calls failed.
-    async fn run(mut self) -> (Vec<Duration>, usize) {
-        let (mut latencies, mut failed, mut sequence) = (Vec::new(), 0, 0_u64);
-        while !self.stopped.load(Ordering::Relaxed) {
-            let key = format!("{}/{sequence}", self.prefix);
-            sequence += u64::from(!self.gets);
-            let began = Instant::now();
-            let outcome = match self.gets {
-                true => self.client.get(key, None).await.map(|got| got.count() == 1),
-                false => self.client.put(key, self.value.clone(), None).await.map(|_| true),
-            };
-            let is_measured = self.measuring.load(Ordering::Relaxed);
-            match outcome {
-                Ok(true) if is_measured => latencies.push(began.elapsed()),
-                Ok(true) => {}
-                Ok(false) | Err(_) => {
-                    failed += usize::from(is_measured);
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-            }
-        }
-        (latencies, failed)
+async fn call(mut caller: Caller, mut client: Client, prefix: String, load: Load) {
+    let (value, mut sequence) = (vec![b'v'; load.value_bytes], 0_u64);
+    while caller.next().await {
+        let key = format!("{prefix}/{sequence}");
+        sequence += u64::from(!load.gets);
+        caller.record(match load.gets {
+            true => client.get(key, None).await.is_ok_and(|got| got.count() == 1),
+            false => client.put(key, value.clone(), None).await.is_ok(),
+        });
     }
-}
-
-/// The value below which the share `q` of `sorted` lies.
-fn quantile(sorted: &[Duration], q: f64) -> Duration {
-    let at = (sorted.len() as f64 * q) as usize;
-    sorted.get(at.min(sorted.len().saturating_sub(1))).copied().unwrap_or_default()
 }
 
 /// The middle one of `values`; the greater one of two.
@@ -339,15 +297,6 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn quantiles_of_few_and_of_none() {
-        let ms = Duration::from_millis;
-        assert_eq!(quantile(&[], 0.5), Duration::ZERO);
-        assert_eq!(quantile(&[ms(7)], 0.99), ms(7));
-        let hundred: Vec<_> = (0..100).map(ms).collect();
-        assert_eq!((quantile(&hundred, 0.5), quantile(&hundred, 0.99)), (ms(50), ms(99)));
-    }
 
     #[test]
     fn ticks_are_found_behind_any_name() {

@@ -2,10 +2,9 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use etcd_client::Error;
+use polyraft_harness::load::{Caller, Driver, Pace};
 use tokio::sync::Mutex;
 
 use crate::endpoints::{Endpoints, REQUEST_TIMEOUT};
@@ -22,26 +21,12 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(20);
 #[error("the load had nothing acknowledged within {PROGRESS_TIMEOUT:?}")]
 pub struct NoProgress;
 
-/// What became of one put.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
-    /// Nothing was sent.
-    NotSent,
-    /// Sent, and nobody told what became of it.
-    Unknown,
-    /// Acknowledged at this revision.
-    Acknowledged(i64),
-}
-
-/// What many clients share.
+/// One run of clients.
 pub struct Load {
-    ledger: Mutex<LedgerWriter>,
-    run: u64,
+    ledger: Arc<Mutex<LedgerWriter>>,
     value_bytes_min: usize,
-    stopped: AtomicBool,
-    acknowledged: AtomicU64,
-    unknown: AtomicU64,
-    refused: AtomicU64,
+    clients: Driver<Result<u64, LedgerError>>,
+    unknown: u64,
 }
 
 impl Load {
@@ -49,7 +34,7 @@ impl Load {
     ///
     /// # Errors
     /// The ledger cannot be used.
-    pub fn open(path: &Path) -> Result<Arc<Self>, LedgerError> {
+    pub fn open(path: &Path) -> Result<Self, LedgerError> {
         Self::of_values(path, 0)
     }
 
@@ -57,37 +42,42 @@ impl Load {
     ///
     /// # Errors
     /// The ledger cannot be used.
-    pub fn of_values(path: &Path, value_bytes_min: usize) -> Result<Arc<Self>, LedgerError> {
-        let ledger = LedgerWriter::open(path)?;
-        Ok(Arc::new(Self {
-            run: ledger.run(),
-            ledger: Mutex::new(ledger),
-            value_bytes_min,
-            stopped: AtomicBool::new(false),
-            acknowledged: AtomicU64::new(0),
-            unknown: AtomicU64::new(0),
-            refused: AtomicU64::new(0),
-        }))
+    pub fn of_values(path: &Path, value_bytes_min: usize) -> Result<Self, LedgerError> {
+        let ledger = Arc::new(Mutex::new(LedgerWriter::open(path)?));
+        let clients = Driver::new(Pace::Backoff(REFUSED_PAUSE));
+        Ok(Self { ledger, value_bytes_min, clients, unknown: 0 })
     }
 
-    /// Lets every client finish the put that it is at.
-    pub fn stop(&self) {
-        self.stopped.store(true, Ordering::Relaxed);
+    /// Starts the clients, each at another one of `addresses`.
+    pub fn start(&mut self, clients: usize, addresses: &[String]) {
+        for number in 0..clients {
+            let (target, ledger) = (Endpoints::new(addresses, number), self.ledger.clone());
+            self.clients.spawn(|it| client(it, number, target, ledger, self.value_bytes_min));
+        }
+    }
+
+    /// Lets every client finish its put.
+    ///
+    /// # Errors
+    /// The ledger could not be written: the run proves nothing.
+    pub async fn finish(&mut self) -> Result<(), LedgerError> {
+        self.unknown += self.clients.finish().await.into_iter().sum::<Result<u64, _>>()?;
+        Ok(())
     }
 
     /// Puts acknowledged so far.
     pub fn acknowledged(&self) -> u64 {
-        self.acknowledged.load(Ordering::Relaxed)
+        self.clients.succeeded()
     }
 
-    /// Puts whose outcome nobody told.
+    /// Puts of unknown outcome, after [`Load::finish`].
     pub fn unknown(&self) -> u64 {
-        self.unknown.load(Ordering::Relaxed)
+        self.unknown
     }
 
-    /// Connections that could not be made: nothing was sent.
+    /// Connections that could not be made, after [`Load::finish`]: nothing was sent.
     pub fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
+        self.clients.failed() - self.unknown
     }
 
     /// Waits until something was acknowledged after this moment.
@@ -104,89 +94,36 @@ impl Load {
         }
         Ok(())
     }
-
-    /// Puts one key after another until [`Load::stop`].
-    ///
-    /// # Errors
-    /// The ledger cannot be written: the run proves nothing any more.
-    pub async fn client(
-        self: Arc<Self>,
-        number: usize,
-        mut target: Endpoints,
-    ) -> Result<(), LedgerError> {
-        let mut sequence = 0_u64;
-        while !self.stopped.load(Ordering::Relaxed) {
-            let key = format!("{KEY_PREFIX}r{}/c{number}/{sequence}", self.run);
-            let more = self.value_bytes_min + usize::from(value_hash(key.as_bytes()) as u8);
-            let value = format!("{key}:{}", "v".repeat(more));
-            let (revision, counter) = match target.put(&key, &value).await {
-                Outcome::NotSent => {
-                    self.refused.fetch_add(1, Ordering::Relaxed);
-                    tokio::time::sleep(REFUSED_PAUSE).await;
-                    continue;
-                }
-                Outcome::Unknown => (None, &self.unknown),
-                Outcome::Acknowledged(revision) => (Some(revision), &self.acknowledged),
-            };
-            let put = Put { value_hash: value_hash(value.as_bytes()), revision };
-            self.ledger.lock().await.record(&key, put)?;
-            counter.fetch_add(1, Ordering::Relaxed);
-            sequence += 1;
-            if revision.is_none() {
-                // A refused connection may show only here, when connecting is put off until then.
-                tokio::time::sleep(REFUSED_PAUSE).await;
-            }
-        }
-        Ok(())
-    }
 }
 
-impl Endpoints {
-    /// Puts one key, once. Unless it is acknowledged, the next put goes to another endpoint.
-    async fn put(&mut self, key: &str, value: &str) -> Outcome {
-        let sent = match self.client().await {
-            Ok(client) => tokio::time::timeout(REQUEST_TIMEOUT, client.put(key, value, None)).await,
-            Err(_) => {
-                self.fail_over();
-                return Outcome::NotSent;
-            }
+/// Puts each key once, and turns to another endpoint after a failure. Returns how many puts have an unknown outcome.
+async fn client(
+    mut caller: Caller,
+    number: usize,
+    mut target: Endpoints,
+    ledger: Arc<Mutex<LedgerWriter>>,
+    value_bytes_min: usize,
+) -> Result<u64, LedgerError> {
+    let (run, mut sequence, mut unknown) = (ledger.lock().await.run(), 0_u64, 0);
+    while caller.next().await {
+        let key = format!("{KEY_PREFIX}r{run}/c{number}/{sequence}");
+        let more = value_bytes_min + usize::from(value_hash(key.as_bytes()) as u8);
+        let value = format!("{key}:{}", "v".repeat(more));
+        let Ok(client) = target.client().await else {
+            target.fail_over();
+            caller.record(false);
+            continue;
         };
-        let outcome: Option<Result<_, Error>> = sent.ok();
-        match outcome.and_then(Result::ok).and_then(|r| Some(r.header()?.revision())) {
-            Some(revision) => Outcome::Acknowledged(revision),
-            None => {
-                self.fail_over();
-                Outcome::Unknown
-            }
+        let sent = tokio::time::timeout(REQUEST_TIMEOUT, client.put(&*key, &*value, None)).await;
+        let revision = sent.ok().and_then(|answer| Some(answer.ok()?.header()?.revision()));
+        if revision.is_none() {
+            target.fail_over();
+            unknown += 1;
         }
+        let put = Put { value_hash: value_hash(value.as_bytes()), revision };
+        ledger.lock().await.record(&key, put)?;
+        caller.record(revision.is_some());
+        sequence += 1;
     }
-}
-
-/// Starts `clients` clients on `load`.
-pub fn start(
-    load: &Arc<Load>,
-    clients: usize,
-    addresses: &[String],
-) -> Vec<tokio::task::JoinHandle<Result<(), LedgerError>>> {
-    let spawn =
-        |number| tokio::spawn(Arc::clone(load).client(number, Endpoints::new(addresses, number)));
-    (0..clients).map(spawn).collect()
-}
-
-/// Waits for every client to end after [`Load::stop`].
-///
-/// # Errors
-/// The ledger could not be written.
-///
-/// # Panics
-/// A client panicked.
-pub async fn finish(
-    load: &Load,
-    clients: Vec<tokio::task::JoinHandle<Result<(), LedgerError>>>,
-) -> Result<(), LedgerError> {
-    load.stop();
-    for client in clients {
-        client.await.expect("a client never panics")?;
-    }
-    Ok(())
+    Ok(unknown)
 }

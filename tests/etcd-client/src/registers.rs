@@ -11,12 +11,13 @@
 //! is paused wait in its sockets, and are the first that it sees when it wakes.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, Error, GetOptions, GetResponse};
 use polyraft_harness::history::AppliedWrites;
+use polyraft_harness::load::{Caller, Driver, Pace};
 use tonic::transport::Endpoint;
 
 use crate::keyspaces;
@@ -102,7 +103,6 @@ pub struct Registers {
     woken: Mutex<Option<(usize, Instant)>>,
     reads: Mutex<ReadCounts>,
     reading: AtomicU64,
-    stopped: AtomicBool,
 }
 
 impl Registers {
@@ -133,26 +133,27 @@ impl Registers {
             woken: Mutex::default(),
             reads: Mutex::default(),
             reading: AtomicU64::new(0),
-            stopped: AtomicBool::new(false),
         }))
     }
 
     /// Starts a writer per keyspace and a reader per node.
-    pub fn start(self: &Arc<Self>) -> Vec<tokio::task::JoinHandle<()>> {
-        let writers = (0..self.registers.len()).map(|at| tokio::spawn(self.clone().write(at)));
-        let readers = (0..self.clients.len()).map(|node| tokio::spawn(self.clone().read(node)));
-        writers.chain(readers).collect()
+    pub fn start(self: &Arc<Self>) -> Driver {
+        let (mut driver, count) = (Driver::new(Pace::Pause(PUT_PAUSE)), self.registers.len());
+        (0..count).for_each(|at| driver.spawn(|caller| self.clone().write(caller, at)));
+        for node in 0..self.clients.len() {
+            let all = self.clone();
+            let read = move |number, _| all.clone().read_once(node, number as usize % count);
+            driver.spawn(|caller| caller.open_loop(READ_PAUSE, read));
+        }
+        driver
     }
 
     /// Ends writers and readers, and waits for every answer that is due.
     ///
     /// # Panics
     /// One of them panicked.
-    pub async fn finish(&self, tasks: Vec<tokio::task::JoinHandle<()>>) {
-        self.stopped.store(true, Ordering::SeqCst);
-        for task in tasks {
-            task.await.expect("writers and readers never panic");
-        }
+    pub async fn finish(&self, mut driver: Driver) {
+        driver.finish().await;
         while self.reading.load(Ordering::SeqCst) > 0 {
             tokio::time::sleep(READ_PAUSE).await;
         }
@@ -234,10 +235,10 @@ impl Registers {
         Ok(FinalCounts { acknowledged: acknowledged.len(), unknown, lost, twice })
     }
 
-    async fn write(self: Arc<Self>, at: usize) {
+    async fn write(self: Arc<Self>, mut caller: Caller, at: usize) {
         let (register, mut node) = (&self.registers[at], at % self.clients.len());
         let mut number = 0_u64;
-        while !self.stopped.load(Ordering::SeqCst) {
+        while caller.next().await {
             while node == self.asleep.load(Ordering::SeqCst) {
                 node = (node + 1) % self.clients.len();
             }
@@ -255,18 +256,6 @@ impl Registers {
                     node = (node + 1) % self.clients.len();
                 }
             }
-            tokio::time::sleep(PUT_PAUSE).await;
-        }
-    }
-
-    async fn read(self: Arc<Self>, node: usize) {
-        let mut ticks = tokio::time::interval(READ_PAUSE);
-        for at in (0..self.registers.len()).cycle() {
-            if self.stopped.load(Ordering::SeqCst) {
-                return;
-            }
-            ticks.tick().await;
-            tokio::spawn(self.clone().read_once(node, at));
         }
     }
 

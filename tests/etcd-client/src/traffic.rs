@@ -7,12 +7,10 @@
 //! Promise: it goes on whatever fails, until it is dropped. Not here: what was acknowledged; see
 //! [`crate::load`] for that.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use etcd_client::{Client, Error, GetOptions, Txn, TxnOp};
-use tokio::task::JoinSet;
+use polyraft_harness::load::{Caller, Driver, Pace};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::keyspaces;
@@ -37,10 +35,7 @@ pub struct Amount {
 }
 
 /// Running clients; they end when this is dropped.
-pub struct Traffic {
-    _clients: JoinSet<()>,
-    answered: Arc<AtomicU64>,
-}
+pub struct Traffic(Driver);
 
 impl Traffic {
     /// Starts clients of `endpoints`, spread over them.
@@ -54,33 +49,32 @@ impl Traffic {
             Ok(endpoint.connect_lazy())
         };
         let connections: Vec<_> = endpoints.iter().map(connect).collect::<Result<_, _>>()?;
-        let (mut clients, answered) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
+        let mut clients = Driver::new(Pace::Pause(amount.pause));
         for number in 0..amount.clients {
             let connection = connections[number % connections.len()].clone();
-            clients.spawn(client(connection, amount, number, Arc::clone(&answered)));
+            clients.spawn(|caller| client(caller, connection, amount, number));
         }
-        Ok(Self { _clients: clients, answered })
+        Ok(Self(clients))
     }
 
     /// Requests that succeeded so far.
     pub fn answered(&self) -> u64 {
-        self.answered.load(Relaxed)
+        self.0.succeeded()
     }
 }
 
-async fn client(connection: Channel, amount: Amount, number: usize, answered: Arc<AtomicU64>) {
+async fn client(mut caller: Caller, connection: Channel, amount: Amount, number: usize) {
     let value = "v".repeat(amount.value_bytes);
     let mut keyspace = number % amount.keyspaces;
     // Each begins elsewhere in the turn of kinds, so that they do not all wait for the same.
-    for request in number as u64.. {
+    let mut request = number as u64;
+    while caller.next().await {
         let name = keyspaces::name(keyspace);
-        if let Ok(mut client) = keyspaces::client(connection.clone(), &name).await
-            && ask(&mut client, number, request, &value).await.is_ok()
-        {
-            answered.fetch_add(1, Relaxed);
+        if let Ok(mut client) = keyspaces::client(connection.clone(), &name).await {
+            caller.record(ask(&mut client, number, request, &value).await.is_ok());
         }
         keyspace = (keyspace + amount.clients) % amount.keyspaces;
-        tokio::time::sleep(amount.pause).await;
+        request += 1;
     }
 }
 

@@ -20,7 +20,7 @@ use polyraft_etcd_client_tests::dice::Dice;
 use polyraft_etcd_client_tests::disk::{DISK_BYTES, Disk, FileSystem};
 use polyraft_etcd_client_tests::etcd_process::EtcdCluster;
 use polyraft_etcd_client_tests::ledger;
-use polyraft_etcd_client_tests::load::{self, Load};
+use polyraft_etcd_client_tests::load::Load;
 use polyraft_etcd_client_tests::node_process::wait_until_serving;
 use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::verify::{Violation, verify};
@@ -161,15 +161,15 @@ impl Rig {
         dice: &mut Dice,
         tally: &mut Tally,
     ) -> Result<(), Box<dyn Error>> {
-        let load = Load::open(&self.ledger)?;
-        let running = load::start(&load, clients, self.etcd.endpoints());
+        let mut load = Load::open(&self.ledger)?;
+        load.start(clients, self.etcd.endpoints());
         while load.acknowledged() < PUTS_BEFORE {
             load.wait_for_progress().await?;
         }
         self.strike(fault, dice)?;
         self.wait_until_serving().await?;
         load.wait_for_progress().await?;
-        load::finish(&load, running).await?;
+        load.finish().await?;
         let verdict = verify(&ledger::read(&self.ledger)?, self.etcd.endpoints()).await?;
         let new = |violation: &&Violation| self.known.insert(violation.to_string());
         let new: Vec<_> = verdict.violations.iter().filter(new).collect();

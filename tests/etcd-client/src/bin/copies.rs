@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::endpoints::connect;
-use polyraft_etcd_client_tests::load::{self, Load, start};
+use polyraft_etcd_client_tests::load::Load;
 use polyraft_etcd_client_tests::node_process::{Cluster, Settings};
 use polyraft_etcd_client_tests::outcome::{self, wait};
 use polyraft_etcd_client_tests::verify::verify;
@@ -222,15 +222,15 @@ impl Rig {
 
     /// Starts the node that is away, and tells what its return costs; then compares everything with the ledger.
     async fn returns(&mut self, what: &str) -> Result<bool, Failure> {
-        let load = Load::open(&self.ledger)?;
-        let running = start(&load, FEW, &self.cluster.endpoints()[..AWAY]);
+        let mut load = Load::open(&self.ledger)?;
+        load.start(FEW, &self.cluster.endpoints()[..AWAY]);
         self.cluster.start(AWAY)?;
         let transfer = self.watch(async |_| self.is_back().await).await?;
         let mib = self.count(AWAY, TAKEN_BYTES).await >> 20;
         println!("{what}, until it is back with {mib} MiB: {transfer}");
         let quiet = self.watch(async |elapsed| elapsed > QUIET).await?;
         println!("{what}, afterwards: {quiet}");
-        load::finish(&load, running).await?;
+        load.finish().await?;
         let verdict = verify(&ledger::read(&self.ledger)?, self.cluster.endpoints()).await?;
         println!("{what}: {verdict}");
         Ok(verdict.violations.is_empty() && transfer.heartbeats.late_per_mille() <= self.late_max)
@@ -265,14 +265,14 @@ impl Rig {
 
 async fn away(mut rig: Rig, puts: u64) -> Result<bool, Failure> {
     rig.cluster.kill(AWAY)?;
-    let load = Load::open(&rig.ledger)?;
-    let running = start(&load, WRITERS, &rig.cluster.endpoints()[..AWAY]);
+    let mut load = Load::open(&rig.ledger)?;
+    load.start(WRITERS, &rig.cluster.endpoints()[..AWAY]);
     let (mut most, limit) = (0, rig.count(0, "polyraft_journal_limit_bytes").await);
     while load.acknowledged() < puts {
         most = most.max(rig.count(0, "polyraft_journal_bytes").await);
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    load::finish(&load, running).await?;
+    load.finish().await?;
     println!("away: the journal had at most {} MiB of {} MiB", most >> 20, limit >> 20);
     // Garbage is collected beyond the limit, a piece at a time.
     Ok(rig.returns("away").await? && most <= limit + limit / 4)
@@ -308,10 +308,10 @@ async fn disturbed(mut rig: Rig, times: usize) -> Result<bool, Failure> {
             "{trouble:?}, {times} times: {median} MiB taken, at most {most}, for {DISTURBED_MIB} MiB"
         );
     }
-    let load = Load::open(&rig.ledger)?;
-    let running = start(&load, FEW, rig.cluster.endpoints());
+    let mut load = Load::open(&rig.ledger)?;
+    load.start(FEW, rig.cluster.endpoints());
     load.wait_for_progress().await?;
-    load::finish(&load, running).await?;
+    load.finish().await?;
     let verdict = verify(&ledger::read(&rig.ledger)?, rig.cluster.endpoints()).await?;
     println!("disturbed: {verdict}");
     Ok(verdict.violations.is_empty())
@@ -319,8 +319,8 @@ async fn disturbed(mut rig: Rig, times: usize) -> Result<bool, Failure> {
 
 /// One transfer with a trouble; returns the bytes that were taken.
 async fn disturb(rig: &mut Rig, trouble: Trouble) -> Result<u64, Failure> {
-    let load = Load::open(&rig.ledger)?;
-    let running = start(&load, FEW, &rig.cluster.endpoints()[..AWAY]);
+    let mut load = Load::open(&rig.ledger)?;
+    load.start(FEW, &rig.cluster.endpoints()[..AWAY]);
     load.wait_for_progress().await?;
     rig.lose()?;
     rig.cluster.start(AWAY)?;
@@ -354,6 +354,6 @@ async fn disturb(rig: &mut Rig, trouble: Trouble) -> Result<u64, Failure> {
         }
     }
     wait("the node to be back", TRANSFER_TIMEOUT, async || rig.is_back().await).await?;
-    load::finish(&load, running).await?;
+    load.finish().await?;
     Ok(forgotten + rig.count(AWAY, TAKEN_BYTES).await)
 }

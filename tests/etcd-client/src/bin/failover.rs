@@ -11,8 +11,6 @@
 use std::error::Error;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use etcd_client::Client;
@@ -20,7 +18,7 @@ use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::comparison::memory_kib;
 use polyraft_etcd_client_tests::node_process::Cluster;
 use polyraft_etcd_client_tests::{admin, keyspaces, outcome};
-use tokio::task::JoinSet;
+use polyraft_harness::load::{Caller, Driver, Pace};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
@@ -51,17 +49,16 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     await_leaders("start", &cluster, count, &[1, 2, 3]).await?;
     sleep(SETTLE).await;
 
-    let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+    let mut writers = Driver::new(Pace::Pause(PAUSE));
     for number in (0..busy).map(|n| n * count / busy) {
-        let (client, stop) = (client_of(&cluster, number).await?, stop.clone());
-        writers.spawn(async move { (number, write(client, &stop).await) });
+        let client = client_of(&cluster, number).await?;
+        writers.spawn(|caller| async move { (number, write(caller, client).await) });
     }
     sleep(10 * PAUSE).await;
     cluster.kill(0)?;
     await_leaders("node 1 killed", &cluster, count, &[2, 3]).await?;
-    stop.store(true, Relaxed);
-    let written = timeout(LEADERS_TIMEOUT, writers.join_all()).await?;
-    let longest = written.iter().map(|(_, (_, longest))| *longest).max().unwrap_or_default();
+    let written = timeout(LEADERS_TIMEOUT, writers.finish()).await?;
+    let longest = writers.latency(1.0);
     println!(
         "{busy} busy keyspaces: the longest wait for a put, with its retries, was {longest:.2?}"
     );
@@ -70,7 +67,7 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     (0..3).try_for_each(|at| cluster.start(at))?;
     await_leaders("all killed and started", &cluster, count, &[1, 2, 3]).await?;
     let mut lost = 0;
-    for (number, (last, _)) in written {
+    for (number, last) in written {
         let found = client_of(&cluster, number).await?.get("counter", None).await?;
         lost += usize::from(found.kvs().first().is_none_or(|kv| kv.value() != last.to_be_bytes()));
     }
@@ -83,19 +80,18 @@ async fn client_of(cluster: &Cluster, number: usize) -> Result<Client, Box<dyn E
     Ok(keyspaces::client(endpoint.connect().await?, &keyspaces::name(number)).await?)
 }
 
-/// Puts each number until it is acknowledged. Returns the last one, and the longest that one took.
-async fn write(mut client: Client, stop: &AtomicBool) -> (u64, Duration) {
-    let (mut counter, mut longest) = (0_u64, Duration::ZERO);
-    while !stop.load(Relaxed) {
+/// Puts each number until it is acknowledged. Returns the last one.
+async fn write(mut caller: Caller, mut client: Client) -> u64 {
+    let mut counter = 0_u64;
+    while caller.next().await {
         counter += 1;
-        let (began, value) = (Instant::now(), counter.to_be_bytes());
+        let value = counter.to_be_bytes();
         while !matches!(timeout(PUT_MAX, client.put("counter", value, None)).await, Ok(Ok(_))) {
             sleep(PAUSE / 10).await;
         }
-        longest = longest.max(began.elapsed());
-        sleep(PAUSE).await;
+        caller.record(true);
     }
-    (counter, longest)
+    counter
 }
 
 /// Waits until node 2 sees every keyspace led by one of `nodes`; prints how long that took, and its memory meanwhile.

@@ -26,8 +26,8 @@ use polyraft_etcd_client_tests::admin;
 use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::dice::Dice;
 use polyraft_etcd_client_tests::failpoints::{Action, Case, Remedy, Role, cases, steps};
-use polyraft_etcd_client_tests::ledger::{self, LedgerError};
-use polyraft_etcd_client_tests::load::{self, Load};
+use polyraft_etcd_client_tests::ledger;
+use polyraft_etcd_client_tests::load::Load;
 use polyraft_etcd_client_tests::node_process::{Cluster, Settings};
 use polyraft_etcd_client_tests::outcome::{self, wait};
 use polyraft_etcd_client_tests::verify::verify_alone;
@@ -185,8 +185,7 @@ struct Rig {
     cluster: Cluster,
     points: PathBuf,
     ledger: PathBuf,
-    load: Arc<Load>,
-    running: Vec<JoinHandle<Result<(), LedgerError>>>,
+    load: Load,
     leaders: Leaders,
 }
 
@@ -201,7 +200,7 @@ impl Rig {
         let ledger = dir.join("ledger");
         let leaders = Leaders::watch(&cluster);
         let load = Load::open(&ledger)?;
-        Ok(Self { cluster, points, ledger, load, running: Vec::new(), leaders })
+        Ok(Self { cluster, points, ledger, load, leaders })
     }
 
     /// Starts a cluster in `dir`, and a load on it.
@@ -213,7 +212,7 @@ impl Rig {
     }
 
     fn start_load(&mut self, clients: usize) {
-        self.running = load::start(&self.load, clients, self.cluster.endpoints());
+        self.load.start(clients, self.cluster.endpoints());
     }
 
     /// The process that has the case's role, once the cluster serves.
@@ -318,7 +317,7 @@ impl Rig {
 
     /// Ends the load, compares, and starts the next one.
     async fn verify(&mut self, counts: &mut Counts, clients: usize) -> Result<(), Box<dyn Error>> {
-        load::finish(&self.load, std::mem::take(&mut self.running)).await?;
+        self.load.finish().await?;
         let verdict = verify_alone(&ledger::read(&self.ledger)?, self.cluster.endpoints()).await?;
         let twice = self.leaders.twice();
         twice.iter().for_each(|twice| println!("TWO LEADERS in {twice}"));

@@ -14,7 +14,6 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use etcd_client::GetOptions;
@@ -23,11 +22,10 @@ use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::disk::{Disk, FileSystem};
 use polyraft_etcd_client_tests::endpoints::connect;
 use polyraft_etcd_client_tests::ledger::{self, LedgerError};
-use polyraft_etcd_client_tests::load::{self, Load};
+use polyraft_etcd_client_tests::load::Load;
 use polyraft_etcd_client_tests::node_process::Cluster;
 use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::verify::verify_alone;
-use tokio::task::JoinHandle;
 
 /// Small enough to be filled in seconds, with room for every file that a node makes at its start.
 const DISK_BYTES: u64 = 768 << 20;
@@ -74,8 +72,6 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     Ok(is_kept)
 }
 
-type Running = Vec<JoinHandle<Result<(), LedgerError>>>;
-
 /// Three nodes, each with a small disk of its own.
 struct Rig {
     // Processes end before their disks are unmounted.
@@ -97,14 +93,14 @@ impl Rig {
         Ok(Self { cluster, disks, ledger: dir.join("ledger"), clients })
     }
 
-    fn start_load(&self) -> Result<(Arc<Load>, Running), LedgerError> {
-        let load = Load::of_values(&self.ledger, VALUE_BYTES)?;
-        let running = load::start(&load, self.clients, self.cluster.endpoints());
-        Ok((load, running))
+    fn start_load(&self) -> Result<Load, LedgerError> {
+        let mut load = Load::of_values(&self.ledger, VALUE_BYTES)?;
+        load.start(self.clients, self.cluster.endpoints());
+        Ok(load)
     }
 
     async fn cycle(&mut self, cycle: usize) -> Result<bool, Box<dyn Error>> {
-        let (load, running) = self.start_load()?;
+        let mut load = self.start_load()?;
         load.wait_for_progress().await?;
         let term = admin::replica(self.cluster.admin(0)).await?.term;
         let ballast = self.disks.iter().map(Disk::fill).collect::<Result<Vec<_>, _>>()?;
@@ -124,10 +120,10 @@ impl Rig {
         load.wait_for_progress().await?;
         let progress_after = room.elapsed();
         self.cluster.wait_until_serving(victim).await?;
-        load::finish(&load, running).await?;
-        let (again, running) = self.start_load()?;
+        load.finish().await?;
+        let mut again = self.start_load()?;
         again.wait_for_progress().await?;
-        load::finish(&again, running).await?;
+        again.finish().await?;
         let verdict = verify_alone(&ledger::read(&self.ledger)?, self.cluster.endpoints()).await?;
         println!(
             "cycle {cycle}: {acknowledged} acknowledged until the disks were full, {:.1} s after \

@@ -21,12 +21,12 @@ use std::time::{Duration, Instant};
 use polyraft_etcd_client_tests::admin;
 use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::dice::Dice;
-use polyraft_etcd_client_tests::load::{self, Load};
+use polyraft_etcd_client_tests::ledger;
+use polyraft_etcd_client_tests::load::Load;
 use polyraft_etcd_client_tests::node_process::Cluster;
 use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::verify::{Verdict, verify_alone};
 use polyraft_etcd_client_tests::watchers::{Watched, Watchers};
-use polyraft_etcd_client_tests::{ledger, load::start};
 
 /// How many victims a cycle has, by lot: one half of the time, then two or all three.
 const VICTIMS: [usize; 4] = [1, 1, 2, 3];
@@ -128,9 +128,9 @@ impl fmt::Display for Counts {
 impl Rig {
     /// Runs a load over some cycles, then compares the cluster with everything acknowledged so far.
     async fn round(&mut self, cycles: u64) -> Result<Verdict, Box<dyn Error>> {
-        let load = Load::open(&self.ledger)?;
+        let mut load = Load::open(&self.ledger)?;
         let watchers = Watchers::start(self.cluster.endpoints(), WATCHERS).await?;
-        let running = start(&load, self.clients, self.cluster.endpoints());
+        load.start(self.clients, self.cluster.endpoints());
         for _ in 0..cycles {
             load.wait_for_progress().await?;
             let kind = if self.cuts { self.dice.roll(3) } else { 0 };
@@ -141,7 +141,7 @@ impl Rig {
             load.wait_for_progress().await?;
             self.counts.cycles += 1;
         }
-        load::finish(&load, running).await?;
+        load.finish().await?;
         let Watched { events, compactions } = watchers.finish().await?;
         self.counts.watched += events;
         self.counts.compactions += compactions;

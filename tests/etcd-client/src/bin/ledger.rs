@@ -124,10 +124,10 @@ async fn put_load(
     clients: usize,
     path: PathBuf,
 ) -> Result<bool, Box<dyn Error>> {
-    let load = load::Load::open(&path)?;
-    let running = load::start(&load, clients, endpoints);
+    let mut load = load::Load::open(&path)?;
+    load.start(clients, endpoints);
     tokio::time::sleep(Duration::from_secs(seconds)).await;
-    load::finish(&load, running).await?;
+    load.finish().await?;
     println!(
         "load: {} acknowledged, {} unknown, {} connections refused",
         load.acknowledged(),

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use polyraft_etcd_client_tests::admin::{self, Keyspace};
 use polyraft_etcd_client_tests::arguments::Arguments;
-use polyraft_etcd_client_tests::load::{self, Load, start};
+use polyraft_etcd_client_tests::load::Load;
 use polyraft_etcd_client_tests::node_process::{Cluster, Stopped};
 use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::verify::verify;
@@ -115,8 +115,8 @@ async fn pause_once(
     keyspaces::visit(cluster.endpoints(), ids.len(), WAIT_TIMEOUT).await?;
     let before = wait_until_led_by(&cluster, 1, ids.len() + 1).await?;
     let path = dir.join("ledger");
-    let load = Load::open(&path)?;
-    let running = start(&load, CLIENTS, cluster.endpoints());
+    let mut load = Load::open(&path)?;
+    load.start(CLIENTS, cluster.endpoints());
     load.wait_for_progress().await?;
 
     let won_before = admin::elections_won(&cluster).await?;
@@ -135,7 +135,7 @@ async fn pause_once(
     let ticks_due = (ran.as_nanos() / TICK.as_nanos()) as u64;
     tokio::time::sleep(SETTLE).await;
 
-    load::finish(&load, running).await?;
+    load.finish().await?;
     let verdict = verify(&ledger::read(&path)?, cluster.endpoints()).await?;
     verdict.violations.iter().for_each(|violation| println!("{violation}"));
     let after = admin::groups(cluster.admin(0)).await?;

@@ -20,7 +20,7 @@ use polyraft_etcd_client_tests::arguments::{ArgumentError, Arguments};
 use polyraft_etcd_client_tests::dice::Dice;
 use polyraft_etcd_client_tests::disk::{DISK_BYTES, Disk, FileSystem};
 use polyraft_etcd_client_tests::ledger;
-use polyraft_etcd_client_tests::load::{self, Load, start};
+use polyraft_etcd_client_tests::load::Load;
 use polyraft_etcd_client_tests::node_process::Cluster;
 use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::verify::{Verdict, Violation, verify_alone};
@@ -150,15 +150,15 @@ impl Rig {
         options: &Options,
         counts: &mut Counts,
     ) -> Result<Verdict, Box<dyn Error>> {
-        let load = Load::open(&self.ledger)?;
-        let running = start(&load, options.clients, self.cluster.endpoints());
+        let mut load = Load::open(&self.ledger)?;
+        load.start(options.clients, self.cluster.endpoints());
         for _ in 0..options.verify_every.min(options.cycles - counts.cycles) {
             load.wait_for_progress().await?;
             self.cut(options.whole).await?;
             load.wait_for_progress().await?;
             counts.cycles += 1;
         }
-        load::finish(&load, running).await?;
+        load.finish().await?;
         counts.acknowledged += load.acknowledged();
         counts.unknown += load.unknown();
         counts.verifications += 1;

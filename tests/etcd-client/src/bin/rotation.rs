@@ -16,9 +16,6 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Output};
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use polyraft_etcd_client_tests::admin;
@@ -26,8 +23,8 @@ use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::endpoints::connect;
 use polyraft_etcd_client_tests::node_process::{Cluster, Settings};
 use polyraft_etcd_client_tests::outcome::{self, wait};
+use polyraft_harness::load::{Caller, Driver, Pace};
 use serde::Deserialize;
-use tokio::task::JoinHandle;
 
 /// How long a step may take until it is in force everywhere.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -379,89 +376,51 @@ fn is_current(peer: &Peer, other: &Status) -> bool {
 }
 
 /// Clients that send one request after another, each once.
-struct Load {
-    tally: Arc<Tally>,
-    clients: Vec<JoinHandle<()>>,
-}
-
-#[derive(Default)]
-struct Tally {
-    stopped: AtomicBool,
-    succeeded: AtomicU64,
-    failed: AtomicU64,
-    slowest_us: AtomicU64,
-    told: Mutex<Vec<String>>,
-}
+struct Load(Driver<Vec<String>>);
 
 impl Load {
     fn start(endpoints: &[String], clients: usize) -> Self {
-        let tally = Arc::new(Tally::default());
-        let client = |number: usize| {
-            let endpoint = endpoints[number % endpoints.len()].clone();
-            tokio::spawn(tally.clone().client(endpoint, number))
-        };
-        let clients = (0..clients).map(client).collect();
-        Self { tally, clients }
+        let mut driver = Driver::new(Pace::Pause(THINK));
+        for (number, endpoint) in (0..clients).zip(endpoints.iter().cycle()) {
+            driver.spawn(|caller| client(caller, endpoint.clone(), number));
+        }
+        Self(driver)
     }
 
     /// Lets it run for a while, and says how it is doing.
     async fn pause(&self, after: &str) {
         tokio::time::sleep(BETWEEN).await;
-        let Tally { succeeded, failed, .. } = &*self.tally;
-        let (good, bad) = (succeeded.load(Relaxed), failed.load(Relaxed));
+        let (good, bad) = (self.0.succeeded(), self.0.failed());
         println!("  after {after}: {good} requests succeeded, {bad} failed");
     }
 
     /// Ends it; whether no request failed.
-    async fn finish(self) -> bool {
-        self.tally.stopped.store(true, Relaxed);
-        for client in self.clients {
-            client.await.expect("a client never panics");
-        }
-        for told in self.tally.told.lock().expect("nobody panicked").iter() {
-            println!("  failed: {told}");
-        }
-        let (good, bad) = (self.tally.succeeded.load(Relaxed), self.tally.failed.load(Relaxed));
-        let slowest = Duration::from_micros(self.tally.slowest_us.load(Relaxed));
+    async fn finish(mut self) -> bool {
+        let failures = self.0.finish().await.concat();
+        failures.iter().take(TOLD_MAX).for_each(|failure| println!("  failed: {failure}"));
+        let (good, bad, slowest) = (self.0.succeeded(), failures.len(), self.0.latency(1.0));
         println!("requests: {good} succeeded at the first try, {bad} failed; slowest {slowest:?}");
         good > 0 && bad == 0
     }
 }
 
-impl Tally {
-    async fn client(self: Arc<Self>, endpoint: String, number: usize) {
-        let mut client = match connect(&endpoint).await {
-            Ok(client) => client,
-            Err(error) => return self.fail(&endpoint, &error.to_string()),
+/// Returns its failures.
+async fn client(mut caller: Caller, endpoint: String, number: usize) -> Vec<String> {
+    let mut client = match connect(&endpoint).await {
+        Ok(client) => client,
+        Err(error) => return vec![format!("{endpoint}: {error}")],
+    };
+    let (mut sequence, mut failures) = (0_u64, Vec::new());
+    while caller.next().await {
+        let key = format!("rotation/{number}/{}", sequence % 100);
+        let outcome = if sequence % 4 == 3 {
+            client.get(key, None).await.map(drop)
+        } else {
+            client.put(key, sequence.to_string(), None).await.map(drop)
         };
-        for sequence in 0_u64.. {
-            if self.stopped.load(Relaxed) {
-                return;
-            }
-            let key = format!("rotation/{number}/{}", sequence % 100);
-            let began = Instant::now();
-            let outcome = if sequence % 4 == 3 {
-                client.get(key, None).await.map(drop)
-            } else {
-                client.put(key, sequence.to_string(), None).await.map(drop)
-            };
-            match outcome {
-                Ok(()) => {
-                    let took = began.elapsed().as_micros() as u64;
-                    self.slowest_us.fetch_max(took, Relaxed);
-                    self.succeeded.fetch_add(1, Relaxed);
-                }
-                Err(error) => self.fail(&endpoint, &error.to_string()),
-            }
-            tokio::time::sleep(THINK).await;
-        }
+        caller.record(outcome.is_ok());
+        failures.extend(outcome.err().map(|error| format!("{endpoint}: {error}")));
+        sequence += 1;
     }
-
-    fn fail(&self, endpoint: &str, error: &str) {
-        self.failed.fetch_add(1, Relaxed);
-        let mut told = self.told.lock().expect("nobody panicked");
-        if told.len() < TOLD_MAX {
-            told.push(format!("{endpoint}: {error}"));
-        }
-    }
+    failures
 }
