@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use polyraft::chaos::{ActorKind, ChaosError, Fault, FaultId, FaultRecord};
-use polyraft::{GroupHandle, Health, ProposeError, Role};
+use polyraft::{GroupHandle, Health, NodeId, ProposeError, Role};
 use polyraft_server::access::{Access, AdminAccessConfig};
 use polyraft_server::access_token::AccessToken;
 use polyraft_server::admin::Admin;
@@ -17,7 +17,7 @@ use polyraft_server::event_log::EventLog;
 use polyraft_server::summary::SummarySource;
 use polyraft_tests::harness::actor_kill::is_whole;
 use polyraft_tests::harness::cluster::{
-    Cluster, DEADLINE, Shape, insist, stale_number, wait_until,
+    Cluster, DEADLINE, Shape, insist, stale_number, wait_for, wait_until,
 };
 use polyraft_tests::harness::machines::{add, total};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -479,5 +479,28 @@ async fn the_routes_are_there_for_the_token_alone_and_only_with_chaos() {
         assert_eq!((status, body.as_str()), expected, "{request}");
     }
     insist(&cluster.group(1, 1), add("unharmed")).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_cannot_persist_is_unready_and_counts_for_no_quorum() {
+    let mut cluster = Cluster::start(Shape::new(3, 1).with_chaos()).await;
+    let is_safe = async |wanted: bool| {
+        let risks = cluster.node(3).health().await.risks_without(&[NodeId::new(2)].into());
+        (risks.is_empty() == wanted).then_some(())
+    };
+    for trouble in ["full", "stall"] {
+        wait_for(DEADLINE, "node 2 to be dispensable", || is_safe(true)).await;
+        let json = format!(r#"{{"kind": "disk", "store": "log", "{trouble}": true}}"#);
+        let fault = Injected::new(&cluster, 1, &json);
+        // Any write shows the fault, whatever becomes of it.
+        let is_reported = || async {
+            let _ = cluster.group(3, 1).propose(add(trouble)).await;
+            cluster.node(1).unready().iter().any(|why| why.contains(trouble)).then_some(())
+        };
+        wait_for(DEADLINE, "node 1 to be unready", is_reported).await;
+        wait_for(DEADLINE, "node 2 to be needed", || is_safe(false)).await;
+        fault.end();
+    }
     cluster.stop_all().await;
 }

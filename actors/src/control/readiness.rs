@@ -20,6 +20,7 @@ use polyraft_core::status::{GroupStatus, Health};
 
 use crate::control::registry_client;
 use crate::directory::Directory;
+use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
 
 /// Why the node is not ready, one line each; empty if it is.
@@ -47,6 +48,9 @@ pub fn unready(parts: &NodeParts) -> Vec<String> {
     ];
     let full = stores.into_iter().filter(|(_, is_full)| *is_full);
     reasons.extend(full.map(|(store, _)| format!("the disk or the map of the {store} is full")));
+    if !parts.log_progress.is_full() && parts.log_progress.is_blocked(parts.clock.now()) {
+        reasons.push(format!("the disk of the log has stalled for more than {STALL_MAX:?}"));
+    }
     reasons.extend(parts.storage_failure().map(str::to_owned));
     reasons
 }

@@ -108,6 +108,9 @@ pub(crate) fn inventory(parts: &NodeParts) -> Inventory {
     let stored = parts.directory.groups().into_iter().filter(|(_, cell)| cell.is_stored());
     let held =
         stored.map(|(group, cell)| (group, cell.with_status(|status| HeldReplica::from(status))));
+    // A replica that cannot persist is healthy and follows the commit index, but is no help to a quorum.
+    let persists = !parts.log_progress.is_blocked(parts.clock.now());
+    let held = held.map(|(group, it)| (group, HeldReplica { serves: it.serves && persists, ..it }));
     Inventory {
         connected: versions(parts).into_keys().filter(|node| *node != parts.node).collect(),
         would_bootstrap: parts.would_bootstrap,

@@ -259,7 +259,7 @@ impl LogWriter {
         if !self.ports.progress.is_full() {
             tracing::error!(
                 what,
-                "the log is full: this node acknowledges nothing until it is not"
+                "the log is full: this node persists no entries until it has room"
             );
         }
         self.mode = Mode::Full;

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use polyraft_core::time::Moment;
 
+/// After a stall this long, a node is unready and its replicas do not count as live.
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(5);
+
 /// Written by the log writer, read without a lock. Each value is exact, but two of them read one
 /// after the other may be of different commits.
 #[derive(Debug, Default)]
@@ -64,7 +67,12 @@ impl LogWriterProgress {
         self.in_commit_for(now).max(since(&self.full_since, now)).unwrap_or_default()
     }
 
-    /// Whether the disk is full: nothing is acknowledged until it is not.
+    /// Whether the disk is full, or has stalled for [`STALL_MAX`].
+    pub(crate) fn is_blocked(&self, now: Moment) -> bool {
+        self.is_full() || self.stalled_for(now) >= STALL_MAX
+    }
+
+    /// Whether the disk is full: nothing is acknowledged until it has room.
     pub fn is_full(&self) -> bool {
         self.full_since.load(Relaxed) != 0
     }
