@@ -209,10 +209,10 @@ pub fn claim(
     Ok((lock, identity))
 }
 
-/// The stores that a directory with an identity has lost. Without a redo file its first start was interrupted: the log's
-/// file may then be empty, and the state's absent.
+/// The stores that a directory with an identity has lost. Without a redo file or a recorded start, its first start was
+/// interrupted: the log's file may then be empty, and the state's absent.
 pub(super) fn lost_stores(dir: &Path) -> impl Iterator<Item = IdentityError> {
-    let is_complete = dir.join(REDO_FILE).exists();
+    let is_complete = dir.join(REDO_FILE).exists() || dir.join("starts").exists();
     let (log, state) = (dir.join(LOG_FILE), dir.join(STATE_FILE));
     let is_log_lost = is_missing_or_empty(&log) && (is_complete || !log.exists());
     let is_state_lost = is_complete && is_missing_or_empty(&state);
@@ -503,6 +503,15 @@ mod tests {
         assert!(!state.exists());
         fs::rename(&away, &state).unwrap();
         open().unwrap();
+    }
+
+    #[test]
+    fn empty_stores_after_a_recorded_start_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || claim(dir.path(), "blue", NodeId::new(7)).map(drop);
+        open().and_then(|()| open()).unwrap();
+        crate::data_dir::starts_file::add(dir.path(), 2, 0).unwrap();
+        assert!(matches!(open(), Err(IdentityError::LogMissing { .. })));
     }
 
     #[test]

@@ -15,6 +15,8 @@ use crate::data_dir::fence_file::FenceFile;
 use crate::data_dir::identity::{self, IdentityError, LOG_FILE, REDO_FILE, STATE_FILE};
 use crate::data_dir::starts_file;
 
+/// Small files that end with their checksum.
+const SUMMED_FILES: [&str; 4] = ["cluster", "fenced", "founding", "starts"];
 const MAGIC: u32 = 0xBEEF_C0DE;
 // Offsets in a meta page on a 64-bit machine. Numbers are in the machine's byte order.
 const MAGIC_AT: usize = 16;
@@ -42,6 +44,10 @@ pub fn inspect(dir: &Path) -> Vec<IdentityError> {
         problems.push(IdentityError::LogMissing { path: redo });
     }
     problems.extend([LOG_FILE, STATE_FILE].iter().filter_map(|file| damage(dir.join(file))));
+    let has_sum = |text: &str| identity::without_sum(text).map(drop);
+    let damaged = SUMMED_FILES.map(|file| identity::load_file(dir, file, has_sum).err());
+    problems
+        .extend(damaged.into_iter().flatten().filter(|it| !matches!(it, IdentityError::Io { .. })));
     problems
 }
 

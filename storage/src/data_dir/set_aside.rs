@@ -77,6 +77,8 @@ mod tests {
     fn fenced(dir: &Path, node: NodeFence) -> u64 {
         let (_lock, identity) = claim(dir, "blue", NodeId::new(7)).unwrap();
         fs::write(dir.join("log/data.mdb"), "entries").unwrap();
+        fs::create_dir_all(dir.join("state")).unwrap();
+        fs::write(dir.join("state/data.mdb"), "rows").unwrap();
         starts_file::add(dir, identity.incarnation, 0).unwrap();
         FenceFile::new(dir).save(&Fences { node: Some(node), ..Fences::default() }).unwrap();
         identity.data
