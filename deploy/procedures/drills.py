@@ -18,7 +18,7 @@ def start_cluster(operator: Operator, count: int, unplugged: int | None = None) 
     for node in NODES[count:]:
         for file in Path("certs").glob(f"node-{node}.*"):
             file.unlink()
-    operator.run("Found a cluster")
+    operator.run("Bootstrap a cluster")
     operator.writer.acknowledged["default"] = set()
 
 
@@ -30,14 +30,14 @@ def create(operator: Operator, node: int, name: str, nodes: list[int]) -> None:
 def founded(operator: Operator) -> None:
     """Three nodes whose files list all three; a keyspace on every node, and one on named nodes."""
     start_cluster(operator, 3)
-    operator.run("Found a cluster", 2)
+    operator.run("Bootstrap a cluster", 2)
     create(operator, 1, "orders", list(NODES))
 
 
 def grown(operator: Operator) -> None:
     """The same from one node, whose file still lists only itself."""
     start_cluster(operator, 1)
-    operator.run("Found a cluster", 2)
+    operator.run("Bootstrap a cluster", 2)
     operator.verify()
     grow(operator, 1)
     grow(operator, 1)
@@ -218,7 +218,7 @@ def found_without(operator: Operator, node: int) -> None:
     start_cluster(operator, 3, unplugged=node)
     operator.machines.destroy(operator.host[node])
     operator.run("Nodes that wait for others", node=node)
-    operator.run("Found a cluster", 2)
+    operator.run("Bootstrap a cluster", 2)
 
 
 Step = Callable[[Operator, int], None]

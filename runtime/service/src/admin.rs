@@ -206,7 +206,12 @@ async fn found_without(
         return (StatusCode::BAD_REQUEST, rule);
     };
     match admin.node.found_without(nodes.into_iter().map(NodeId::new)) {
-        Ok(()) => (StatusCode::OK, format!("groups are bootstrapped without {without}\n")),
+        Ok(()) => (
+            StatusCode::OK,
+            format!(
+                "groups will be bootstrapped without {without} once all other nodes have answered; repeat this if this node restarts before\n"
+            ),
+        ),
         Err(error) => (StatusCode::CONFLICT, format!("{error}\n")),
     }
 }

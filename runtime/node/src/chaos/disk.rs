@@ -94,7 +94,7 @@ impl ActiveDisk {
         }
         if self.fault.full {
             self.refused.fetch_add(1, Relaxed);
-            return Err(StorageError::Full { what: "the disk, as was injected".to_owned() });
+            return Err(StorageError::Full { what: "the disk (injected fault)".to_owned() });
         }
         Ok(())
     }

@@ -127,10 +127,11 @@ pub(super) async fn fetch<T: DeserializeOwned>(
 }
 
 /// A node's answer in words. A proxy or another program may also answer with success, but not with lines that
-/// begin with `start` and a word.
+/// begin with `start` and a word, and speak of a node, a keyspace or a group.
 pub(super) fn sentences(admin: &str, body: &[u8], start: &str) -> Result<String, AdminError> {
     let text = String::from_utf8_lossy(body);
-    match text.strip_prefix(start) {
+    let is_on_topic = ["node", "keyspace", "group"].iter().any(|word| text.contains(word));
+    match text.strip_prefix(start).filter(|_| is_on_topic) {
         Some(rest) if rest.starts_with(char::is_alphanumeric) && rest.contains('\n') => {
             Ok(text.into_owned())
         }
@@ -284,7 +285,8 @@ mod tests {
         for body in ["", "OK", "{}\n", "<html></html>\n"] {
             assert!(sentences("a:1", body.as_bytes(), "").is_err(), "{body}");
         }
-        assert!(sentences("a:1", b"ok\n", "safe: ").is_err());
-        assert_eq!(sentences("a:1", b"safe: all\n", "safe: ").unwrap(), "safe: all\n");
+        assert!(sentences("a:1", b"OK\n", "").is_err());
+        assert!(sentences("a:1", b"node 1\n", "safe: ").is_err());
+        assert_eq!(sentences("a:1", b"safe: node 1\n", "safe: ").unwrap(), "safe: node 1\n");
     }
 }

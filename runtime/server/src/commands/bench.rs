@@ -38,14 +38,14 @@ pub struct BenchArgs {
     /// Run a load of your own instead of the scenarios: this many groups.
     #[arg(long, requires = "in_flight", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub(super) groups: Option<u64>,
-    /// Calls in flight over all groups or servers together, with --groups or --endpoint; each gets an equal share.
+    /// Calls in flight over all groups or servers together, with --groups or --endpoint; they are dealt out in turn.
     #[arg(long, requires = "target", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub(super) in_flight: Option<u64>,
     /// Instead of three nodes in this process: the URL of a server of etcd's API that runs already, etcd's or polyraft's; may
-    /// be repeated. Each caller puts a key of its own, which is deleted afterwards.
+    /// be repeated. Each caller puts a key of its own, which is deleted unless the run is interrupted.
     #[arg(long = "endpoint", value_name = "URL", requires = "in_flight")]
     pub(super) endpoints: Vec<String>,
-    /// So many callers more, with proposals of low priority; the others' have high priority then.
+    /// Additional callers, which propose at low priority. The other callers then have high priority.
     #[arg(long, default_value_t = 0, conflicts_with = "endpoints", value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
     pub(super) bulk: u64,
     /// Seconds that are measured, after one of warm-up.
@@ -58,7 +58,7 @@ pub struct BenchArgs {
     /// Percentage of calls that are linearizable reads.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=100))]
     pub(super) reads: u64,
-    /// Has leaders ask a quorum for every read, as `read_leases = false` does.
+    /// Confirm every read with a quorum, as `read_leases = false` does.
     #[arg(long)]
     pub(super) without_read_leases: bool,
     /// Threads of the callers.
@@ -182,6 +182,9 @@ pub enum BenchError {
 
 pub(super) async fn run(args: BenchArgs) -> Result<(), BenchError> {
     let scenarios = chosen(&args)?;
+    if let Some(out) = &args.out {
+        std::fs::create_dir_all(out).map_err(io(out))?;
+    }
     if args.against.is_none() {
         // Every server has a recorder; without one the results would leave its cost out.
         install_metrics()?;

@@ -33,16 +33,16 @@ pub(super) async fn connect(
     let count = usize::try_from(callers).unwrap_or(usize::MAX).min(CONNECTIONS_MAX);
     let mut connections = Vec::new();
     for address in addresses.iter().cycle().take(count.max(addresses.len())) {
-        let server = || BenchError::Server { address: address.clone(), source: None };
+        let shown =
+            address.rsplit_once('@').map_or(address.clone(), |(_, host)| format!("***@{host}"));
+        let server = || BenchError::Server { address: shown.clone(), source: None };
         if !address.starts_with("http://") {
             return Err(server());
         }
         let endpoint = Endpoint::from_shared(address.clone()).map_err(|_| server())?;
         let connection = endpoint.tcp_nodelay(true).connect_timeout(CALL_MAX).connect().await;
-        let connection = connection.map_err(|error| BenchError::Server {
-            address: address.clone(),
-            source: Some(error),
-        })?;
+        let connection = connection
+            .map_err(|error| BenchError::Server { address: shown, source: Some(error) })?;
         connections.push(KeyspaceEndpoint::new(0, &connection, KEYSPACE));
     }
     Ok(connections)
@@ -58,4 +58,13 @@ pub(super) async fn clean_up(server: &mut KeyspaceEndpoint) -> Result<(), tonic:
     let delete = RequestOp { request: Some(Request::RequestDeleteRange(delete)) };
     let txn = TxnRequest { success: vec![delete], ..TxnRequest::default() };
     server.txn(txn, CALL_MAX).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn a_password_is_not_shown() {
+        let refused = super::connect(&["ftp://user:secret@node".into()], 1).await.err().unwrap();
+        assert!(refused.to_string().starts_with("cannot use ***@node,"), "{refused}");
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use polyraft_service::cluster::keyspace_name::NameError;
 
 /// Why a node may take long to answer.
-const SLOW: &str = "a node takes 5 s over a change with risks, and longer without a quorum: see \
+const SLOW: &str = "the check of a risky change takes 5 s, and longer without a quorum: see \
                     `polyraft cluster status`";
 
 /// Why a change was not asked for, or is not known to be done.

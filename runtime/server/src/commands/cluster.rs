@@ -35,7 +35,7 @@ enum ClusterCommand {
     Check(CheckArgs),
     /// Let a node join, or change its address.
     ///
-    /// Then start it, with a certificate of the cluster and a configuration that lists itself and any one member.
+    /// Then start it, with a certificate of the cluster and a configuration that names members in `cluster.join`.
     /// Keyspaces that are meant for every node get a replica there. Before the first change of a cluster, every
     /// node of its configuration must answer.
     ///
@@ -56,7 +56,7 @@ enum ClusterCommand {
     ///
     /// A node without data creates its first groups only when every node of its configuration has answered:
     /// one that is silent may have the cluster's data. This is the way past a node whose data is lost, or that
-    /// never existed. It is left out of these groups. WHAT ONLY THAT NODE HAS IS LOST FROM VIEW.
+    /// never existed. It is left out of these groups. DATA THAT ONLY THAT NODE HAS IS NO LONGER SERVED.
     ///
     /// Tell one of the nodes that wait (`polyraft status` says for whom); it tells the others. A node that
     /// answers cannot be left out.
@@ -99,7 +99,7 @@ struct DrainArgs {
     /// The node's id.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// It may lead again.
+    /// End the drain: the node may lead again.
     #[arg(long)]
     end: bool,
     #[command(flatten)]
