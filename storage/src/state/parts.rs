@@ -28,6 +28,9 @@ use crate::yielding::yield_core_at;
 /// disk it must be small, too: each row may copy a page, and LMDB keeps the pages of three transactions.
 pub(super) const PART_ROWS: usize = 512;
 const PART_BYTES: usize = 256 << 10;
+/// The same where that finds no room. LMDB needs adjacent pages for a value, and a full file may have only scattered ones. With the
+/// longest key, such a part still fits one page.
+const PAGE_PART_BYTES: usize = 2_000;
 
 /// Group, applied index, and the part's number.
 type PartKey = [u8; 24];
@@ -115,7 +118,10 @@ impl<T: TableStore> TableStateStore<T> {
                 self.move_part(flush.group, index).map(|more| more || index < flush.applied)
             }
             Ok(AppliedRow::Applied { index, .. }) if index >= flush.applied => Ok(false),
-            Ok(_) => self.write_part(flush),
+            Ok(_) => match self.write_part(flush, PART_BYTES) {
+                Err(StorageError::Full { .. }) => self.write_part(flush, PAGE_PART_BYTES),
+                written => written,
+            },
             Err(error) => Err(error),
         };
         match step {
@@ -158,7 +164,7 @@ impl<T: TableStore> TableStateStore<T> {
     }
 
     /// Writes the next part of `flush`, once those are gone that a crash has left of another one.
-    fn write_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
+    fn write_part(&self, flush: &StateFlush, bytes_max: usize) -> Result<bool, StorageError> {
         let StateFlush { group, applied: index, applied_term: term, ref writes } = *flush;
         let last = self.part((group, None), true)?;
         let (mut number, mut after) = (0, Bound::Unbounded);
@@ -173,7 +179,7 @@ impl<T: TableStore> TableStateStore<T> {
         let mut rest = writes.range::<[u8], _>((after, Bound::Unbounded)).peekable();
         let (mut part, mut rows, mut adds) = (vec![0; size_of::<u32>()], 0, false);
         while rows < PART_ROWS
-            && part.len() < PART_BYTES
+            && part.len() < bytes_max
             && let Some((key, value)) = rest.next()
         {
             yield_core_at(rows as u64);

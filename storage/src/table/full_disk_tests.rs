@@ -7,11 +7,13 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use polyraft_core::ports::StorageError;
+use polyraft_core::ids::{GroupId, LogIndex, Term};
+use polyraft_core::ports::{StateStore, StorageError};
 use tempfile::TempDir;
 
 use crate::redo::file::{BlockFile, RedoFile};
 use crate::redo::frame::{BLOCK_BYTES, Block};
+use crate::state::state_store::{STATE_TABLES, TableStateStore};
 use crate::table::lmdb::{LmdbOptions, LmdbTable};
 use crate::table::{TableId, TableRead, TableStore, WriteSize};
 
@@ -190,4 +192,32 @@ fn as_root_a_store_on_a_full_disk_is_emptied_and_returns_its_space() {
     store.defragment().unwrap();
     assert!(!store.is_short_of_space() && store.file_bytes().unwrap() < 4 << 20);
     assert_eq!(keys(&store), [0]);
+}
+
+/// Method: values of one page each, of which every other one is deleted.
+#[test]
+#[ignore = "needs root"]
+fn as_root_a_flush_in_parts_fits_into_scattered_pages() {
+    let disk = SmallDisk::mount(&["-t", "tmpfs", "-o", "size=32m", "tmpfs"]);
+    let table = LmdbTable::open(&disk.folder("state"), &STATE_TABLES, &LmdbOptions::tiny(), None);
+    let store = TableStateStore::new(table.unwrap());
+    let mut state = store.open(GroupId::new(1)).unwrap();
+    for (index, step) in [(1, 1), (2, 2)] {
+        for key in (0..4_000u32).step_by(step).map(u32::to_be_bytes) {
+            match index {
+                1 => state.put(&key, vec![1; 3_000].into()).unwrap(),
+                _ => state.delete(&key).unwrap(),
+            }
+        }
+        state.set_applied(LogIndex::new(index), Term::new(1));
+        let flush = state.freeze().unwrap();
+        while store.flush_part(&flush).unwrap() {}
+        state.flushed();
+    }
+    disk.fill();
+    (0..4_000u32).for_each(|key| state.delete(&key.to_be_bytes().repeat(475)).unwrap());
+    state.set_applied(LogIndex::new(3), Term::new(1));
+    let flush = state.freeze().unwrap();
+    while store.flush_part(&flush).unwrap() {}
+    assert_eq!(store.open(GroupId::new(1)).unwrap().applied().0, LogIndex::new(3));
 }
