@@ -18,7 +18,9 @@ use super::statuses;
 use crate::messages::keyspace::Space;
 
 /// The largest small write.
-const SMALL_BYTES: u64 = 1 << 10;
+pub(super) const SMALL_BYTES: u64 = 1 << 10;
+/// A node does not see what others have proposed for the same disks. It assumes that this many propose as much as it does.
+const NODES: u64 = 5;
 /// Between two polls of the flushes.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -67,7 +69,7 @@ async fn try_admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Option<Propo
     if space.is_short {
         return Err(Limit::Disk.refuse(statuses::NO_SPACE));
     }
-    let before = commons.proposed.fetch_add(bytes, Relaxed) + space.unflushed_bytes;
+    let before = NODES * commons.proposed.fetch_add(bytes, Relaxed) + space.unflushed_bytes;
     let proposed = Proposed(&commons.proposed, bytes);
     let has_room =
         before <= unflushed_max(space) || bytes <= SMALL_BYTES && !keyspace.group().is_flushing();

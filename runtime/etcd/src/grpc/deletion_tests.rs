@@ -8,7 +8,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::api_tests::{Lone, SMALL_MAP_BYTES};
-use super::deletions::{admit_leases, admit_short, flushed};
+use super::deletions::{admit_leases, admit_tight, check_short, flushed};
 use super::keyspaces::KeyspaceHandle;
 use super::size_tests::{DEADLINE, delete_all, filled, op, under_k};
 use super::{Keyspaces, additions};
@@ -91,20 +91,32 @@ async fn on_a_short_disk_a_keyspace_that_has_grown_must_be_compacted() {
     let keyspace = keyspace(&node, "default");
     let short =
         |mebibytes: u64| Space { room_bytes: mebibytes << 20, is_short: true, unflushed_bytes: 0 };
-    assert_refused(admit_short(&keyspace, short(7), false).await.unwrap_err(), "delete a range");
-    admit_short(&keyspace, short(7), true).await.unwrap();
+    assert_refused(check_short(&keyspace, short(7), false).await.unwrap_err(), "delete a range");
+    check_short(&keyspace, short(7), true).await.unwrap();
     filled(&node, 1, 1 << 20).await;
-    assert_refused(admit_short(&keyspace, short(50), false).await.unwrap_err(), "then go on");
-    let first = admit_short(&keyspace, short(50), true).await.unwrap();
-    let mut second = Box::pin(admit_short(&keyspace, short(50), true));
-    assert!(timeout(POLL_INTERVAL, &mut second).await.is_err(), "it must see what the first adds");
+    assert_refused(check_short(&keyspace, short(50), false).await.unwrap_err(), "then go on");
+    check_short(&keyspace, short(50), true).await.unwrap();
     filled(&node, 2, 1 << 20).await;
-    drop(first);
-    assert_refused(second.await.unwrap_err(), "then go on");
+    assert_refused(check_short(&keyspace, short(50), true).await.unwrap_err(), "then go on");
     let deleted = kv.delete_range(delete_all(false)).await.unwrap().into_inner();
     let revision = deleted.header.unwrap().revision;
     kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
-    admit_short(&keyspace, short(50), false).await.unwrap();
+    check_short(&keyspace, short(50), false).await.unwrap();
+    node.instance.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_a_tight_disk_a_deletion_sees_the_room_that_earlier_ones_have_left() {
+    let node = Lone::small().await;
+    filled(&node, 1, 1).await;
+    let keyspace = keyspace(&node, "default");
+    let first = admit_tight(&keyspace).await.unwrap();
+    let deletion = keyspace.write(CommandKind::DeleteRange(delete_all(false)));
+    assert!(timeout(4 * POLL_INTERVAL, deletion).await.is_err(), "it waits for the first");
+    filled(&node, 3, 1 << 20).await;
+    drop(first);
+    let (_, space) = admit_tight(&keyspace).await.unwrap();
+    assert!(space.room_bytes < SMALL_MAP_BYTES - (1 << 20), "{space:?}");
     node.instance.stop().await;
 }
 

@@ -37,6 +37,8 @@ pub(super) const UNITS: (usize, usize) = (PARTS as usize / 2, PARTS as usize / 2
 const KEY_FACTOR: u64 = 3;
 /// The same for the page that it splits, at most. Larger values have pages of their own.
 const PAGE_FACTOR: u64 = 32;
+/// With less room, a keyspace's deletions of many keys go one at a time.
+const TIGHT_BYTES: u64 = 1 << 30;
 /// With less room, a node that is short of space deletes only ranges.
 const NEARLY_FULL_BYTES: u64 = 8 << 20;
 /// Bytes that a keyspace's deletions may add on a node that is short of space, until it is compacted.
@@ -98,26 +100,48 @@ fn check_scattered(space: Space) -> Result<(), Status> {
     }
 }
 
-/// Refuses a deletion on a disk that is short of space, if the keyspace must be compacted first. A keyspace's deletions take
-/// turns there, so that each is checked against what those before it have added.
-pub(super) async fn admit_short(
+/// Whether the room does not yet show writes that may take much of it.
+fn is_outdated(space: Space) -> bool {
+    space.unflushed_bytes > space.room_bytes / 32
+}
+
+/// Whether deletions of many keys must [take turns](admit_tight).
+pub(super) fn is_tight(space: Space) -> bool {
+    space.room_bytes < TIGHT_BYTES || is_outdated(space)
+}
+
+/// Waits for the keyspace's earlier deletions, and returns the room that they have left. Each of them may be too small to be
+/// measured, and together they would fill the disk.
+pub(super) async fn admit_tight(keyspace: &KeyspaceHandle) -> Result<(Turn, Space), Status> {
+    let (shares, group) = (&keyspace.commons().tight_deletions, keyspace.group());
+    let turn = shares.turn_within(group.id(), (1, WAIT_MAX), waited_too_long).await?;
+    let mut space = keyspace.space(u64::MAX).await?;
+    if is_outdated(space) {
+        // Only its own flush: another keyspace's may be waiting for the room that this one makes.
+        settled(group).await;
+        space = keyspace.space(u64::MAX).await?;
+    }
+    Ok((turn, space))
+}
+
+/// Refuses a deletion on a disk that is short of space, if the keyspace must be compacted first.
+pub(super) async fn check_short(
     keyspace: &KeyspaceHandle,
     space: Space,
     has_ranges: bool,
-) -> Result<Turn, Status> {
+) -> Result<(), Status> {
     let mut most = GROWTH_BYTES_MAX;
     if !has_ranges {
         check_scattered(space)?;
         most = most.min(space.room_bytes / SCATTERED_PART);
     }
     let (commons, id) = (keyspace.commons(), keyspace.group().id());
-    let turn = commons.short_deletions.turn_within(id, (1, WAIT_MAX), waited_too_long).await?;
     match commons.growth.of(id, keyspace.extent(false).await?.bytes) > most {
         true => Err(Limit::Disk.refuse(
             "polyraft: the disk is nearly full, and deleted keys take room until they are compacted; compact this keyspace, \
              then go on",
         )),
-        false => Ok(turn),
+        false => Ok(()),
     }
 }
 

@@ -149,12 +149,16 @@ impl KeyspaceHandle {
         let keeps_values = has_put(&kind, |put| put.ignore_value);
         let (mut command, mut room) = (self.checked(kind)?, self.room());
         let bytes = command.encoded_len() as u64;
-        let space = self.space(if grows { 0 } else { bytes }).await?;
-        let mut _short = None;
+        let (mut space, mut _tight) = (self.space(if grows { 0 } else { bytes }).await?, None);
+        let deletes_many = !ranges.is_empty() || !grows && bytes > additions::SMALL_BYTES;
+        if deletes_many && deletions::is_tight(space) || !grows && space.is_short {
+            let (turn, left) = Box::pin(deletions::admit_tight(self)).await?;
+            (_tight, space) = (Some(turn), left);
+        }
         if !space.is_short {
             self.commons.growth.forget(self.group.id());
         } else if !grows {
-            _short = Some(Box::pin(deletions::admit_short(self, space, !ranges.is_empty())).await?);
+            Box::pin(deletions::check_short(self, space, !ranges.is_empty())).await?;
         }
         // Kept values count against the limit of the answer.
         let bytes_max = if keeps_values { additions::unflushed_max(space) } else { u64::MAX };

@@ -108,8 +108,8 @@ pub(super) struct Commons {
     pub defragmentations: Shares,
     /// Deletions that need much of the room on the disk.
     pub deletions: Shares,
-    /// All deletions, while the disk is short of space.
-    pub short_deletions: Shares,
+    /// Deletions while the disk has little room.
+    pub tight_deletions: Shares,
     /// Writes that wait for earlier ones to be flushed.
     pub additions: Shares,
     /// Hashes and checks of passwords, which take a thread for some 50 ms.
@@ -144,7 +144,7 @@ impl Commons {
             memory: Arc::new(Memory::new(bounds.answer_bytes_max)),
             defragmentations: Shares::new(Limit::Disk, "defragmentations", (1, 1), 16),
             deletions: Shares::new(Limit::Disk, "large deletions", deletions::UNITS, 4_096),
-            short_deletions: Shares::new(Limit::Disk, "waiting deletions", (1, 1 << 20), 4_096),
+            tight_deletions: Shares::new(Limit::Disk, "waiting deletions", (1, 32), 4_096),
             additions: Shares::new(Limit::Disk, "waiting writes", (1, 1), 65_536),
             passwords: Shares::new(Limit::Passwords, "password checks", (half, 2 * half), 4_096),
             // The workers take keyspaces in turn, so the node needs no limit of its own.
