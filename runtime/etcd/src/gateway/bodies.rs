@@ -94,8 +94,13 @@ impl Frames {
                 if self.read.len() >= whole {
                     let mut frame = self.read.split_to(whole);
                     frame.advance(PREFIX_BYTES);
+                    if self.read.is_empty() {
+                        // It would keep the memory of the largest message.
+                        self.read = BytesMut::new();
+                    }
                     return Ok(Some(frame.freeze()));
                 }
+                self.read.reserve(whole - self.read.len());
             }
             match self.body.frame().await {
                 None => return Ok(None),

@@ -12,12 +12,12 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use crate::messages::etcdserverpb::response_op::Response;
 use crate::messages::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse,
-    ResponseOp, TxnResponse,
+    ResponseOp, TxnResponse, WatchResponse,
 };
-use crate::messages::mvccpb::KeyValue;
+use crate::messages::mvccpb::{Event, KeyValue};
 
 /// A part ends with the pair that reaches this many bytes, or with this many pairs.
-const PART_BYTES: usize = 96 << 10;
+pub(super) const PART_BYTES: usize = 96 << 10;
 const PART_PAIRS: usize = 1_024;
 
 /// An answer in its parts, in order.
@@ -56,6 +56,14 @@ impl InParts for DeleteRangeResponse {
         let pairs =
             in_runs(prev_kvs, pair_bytes).map(|prev_kvs| Self { prev_kvs, ..Self::default() });
         encoded([Self { header, deleted, prev_kvs: Vec::new() }].into_iter().chain(pairs))
+    }
+}
+
+impl InParts for WatchResponse {
+    fn into_parts(mut self) -> Parts {
+        let bytes_of = |event: &Event| event.kv.iter().chain(&event.prev_kv).map(pair_bytes).sum();
+        let events = in_runs(std::mem::take(&mut self.events), bytes_of);
+        encoded([self].into_iter().chain(events.map(|events| Self { events, ..Self::default() })))
     }
 }
 
@@ -142,6 +150,12 @@ mod tests {
             let keys = kvs.iter().map(|kv| kv.value.clone()).collect();
             let lease = LeaseTimeToLiveResponse { header, id: 1, ttl: 2, granted_ttl: 3, keys };
             assert_eq!(assert_joined(lease), runs + 1);
+            let events = kvs
+                .iter()
+                .map(|kv| Event { prev_kv: Some(kv.clone()), ..Event::default() })
+                .collect();
+            let watch = WatchResponse { header, fragment: true, events, ..Default::default() };
+            assert_eq!(assert_joined(watch), runs + 1);
             let deletion = DeleteRangeResponse { header, deleted: 9, prev_kvs: kvs };
             assert_eq!(assert_joined(deletion.clone()), runs + 1);
             let txn = |responses: [Response; 2]| TxnResponse {

@@ -23,6 +23,8 @@ use super::shares::{Shares, Turn};
 pub(super) const SMALL_BYTES: u64 = 64 << 10;
 /// Longest that the client of a charged answer may read nothing while others wait for its memory.
 const UNREAD_MAX: Duration = Duration::from_secs(5);
+/// Longest that a watcher waits for the memory of one revision.
+const WATCHER_WAIT_MAX: Duration = Duration::from_secs(120);
 /// Bytes of such an answer that go to its connection at once.
 const PIECE_BYTES: usize = 128 << 10;
 /// How much more an answer waits for than it had.
@@ -113,11 +115,26 @@ pub(crate) struct Room {
     tears: u32,
     /// For memory, over all tries.
     waited: Duration,
+    wait_max: Duration,
 }
 
 impl Room {
     pub fn new(memory: Arc<Memory>, keyspace: GroupId) -> Self {
-        Self { memory, keyspace, turn: None, bytes: 0, tears: 0, waited: Duration::ZERO }
+        Self {
+            memory,
+            keyspace,
+            turn: None,
+            bytes: 0,
+            tears: 0,
+            waited: Duration::ZERO,
+            wait_max: WAIT_MAX,
+        }
+    }
+
+    /// The same for a watcher. It waits longer: all watchers of a large revision ask at once, and one that is cancelled must
+    /// list its keys again.
+    pub fn of_watcher(memory: Arc<Memory>, keyspace: GroupId) -> Self {
+        Self { wait_max: WATCHER_WAIT_MAX, ..Self::new(memory, keyspace) }
     }
 
     /// Bytes that the answer may have now.
@@ -185,10 +202,11 @@ impl Room {
         self.check(bytes)?;
         self.shrink_to(0);
         let bytes = bytes.saturating_mul(GROWTH).min(self.memory.answer_bytes_max);
-        let (wait, began) = (WAIT_MAX.saturating_sub(self.waited), Instant::now());
+        let wait_max = self.wait_max;
+        let (wait, began) = (wait_max.saturating_sub(self.waited), Instant::now());
         let turn = self.memory.shares.turn_within(self.keyspace, (kib(bytes), wait), || {
             format!(
-                "polyraft: other large answers have held the memory for {WAIT_MAX:?} (server.answer_bytes_max)"
+                "polyraft: other large answers have held the memory for {wait_max:?} (server.answer_bytes_max)"
             )
         });
         let turn = turn.await;
@@ -236,6 +254,8 @@ mod tests {
         waiting.after(Stop::NoRoom(MIB)).await.unwrap();
         waiting.after(Stop::NoRoom(9 * MIB)).await.unwrap_err();
         assert_eq!(began.elapsed().as_secs(), WAIT_MAX.as_secs());
+        Room::of_watcher(memory, GroupId::new(1)).after(Stop::NoRoom(9 * MIB)).await.unwrap_err();
+        assert_eq!(began.elapsed().as_secs(), (WAIT_MAX + WATCHER_WAIT_MAX).as_secs());
     }
 
     #[tokio::test(start_paused = true)]

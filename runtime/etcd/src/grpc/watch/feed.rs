@@ -296,7 +296,7 @@ impl Feed {
     }
 
     fn room(&self) -> Room {
-        Room::new(self.memory.clone(), self.group.id())
+        Room::of_watcher(self.memory.clone(), self.group.id())
     }
 
     /// Sends a watcher's last notice.

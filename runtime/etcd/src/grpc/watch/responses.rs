@@ -4,27 +4,28 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::{Notice, Notices};
+use crate::grpc::framing::prefix_for;
 use crate::grpc::keyspaces::KeyspaceHandle;
 use crate::grpc::long_polls::NextPoll;
+use crate::grpc::parts::{InParts, PART_BYTES};
 use crate::messages::etcdserverpb::{ResponseHeader, WatchResponse};
 use crate::messages::mvccpb::Event;
 
 /// Bytes of events in one response, unless one revision has more. gRPC's clients take 4 MiB by default.
 const EVENT_BYTES_MAX: usize = 1536 << 10;
-/// More events at once are encoded while another thread serves the other requests.
+/// More events at once are measured while another thread serves the other requests.
 const INLINE_EVENTS_MAX: usize = 4_096;
 
 /// The stream's other end.
 pub(in crate::grpc) struct Responses {
     notices: Notices,
     keyspace: KeyspaceHandle,
-    /// Parts of a response that was cut.
-    rest: VecDeque<WatchResponse>,
     /// A notice that waits for a long poll.
     large: Option<Notice>,
     next: NextPoll,
@@ -33,27 +34,27 @@ pub(in crate::grpc) struct Responses {
 
 impl Responses {
     pub fn respond_with(notices: Notices, keyspace: KeyspaceHandle) -> Response<Self> {
-        let (rest, large, next) = <(_, _, NextPoll)>::default();
-        let mut response = Response::new(Self {
-            notices,
-            keyspace,
-            rest,
-            large,
-            next: next.clone(),
-            is_over: false,
-        });
+        let (large, next) = <(_, NextPoll)>::default();
+        let mut response =
+            Response::new(Self { notices, keyspace, large, next: next.clone(), is_over: false });
         response.extensions_mut().insert(next);
         response
     }
 
-    fn respond(&mut self, notice: Notice) -> Result<WatchResponse, Status> {
-        match notice {
+    fn respond(&mut self, notice: Notice) -> Poll<Result<WatchResponse, Status>> {
+        Poll::Ready(match notice {
             Notice::Events { watch, events, revision, may_be_cut } => {
                 let header = self.keyspace.header_at(revision);
                 let whole = WatchResponse { header, watch_id: watch, events, ..Default::default() };
-                if whole.encoded_len() > EVENT_BYTES_MAX {
-                    self.rest = cut(whole, may_be_cut);
-                    return self.rest.pop_front().ok_or(Status::internal("polyraft: no part"));
+                let bytes = whole.encoded_len();
+                if bytes > PART_BYTES {
+                    let all = if bytes > EVENT_BYTES_MAX {
+                        cut(whole, may_be_cut)
+                    } else {
+                        [whole].into()
+                    };
+                    let framed: Vec<_> = all.into_iter().map(framed).collect();
+                    return self.next.send(Box::new(framed.into_iter().flatten()));
                 }
                 Ok(whole)
             }
@@ -76,8 +77,14 @@ impl Responses {
                 self.is_over = true;
                 Err(status)
             }
-        }
+        })
     }
+}
+
+fn framed(response: WatchResponse) -> impl Iterator<Item = Bytes> {
+    [Bytes::copy_from_slice(&prefix_for(response.encoded_len()))]
+        .into_iter()
+        .chain(response.into_parts())
 }
 
 /// Parts of a response that are small enough. They end between revisions; within one only if it is too large by itself and
@@ -116,14 +123,14 @@ impl Stream for Responses {
     type Item = Result<WatchResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(part) = self.rest.pop_front() {
-            return Poll::Ready(Some(Ok(part)));
+        if self.next.is_sending() {
+            return Poll::Pending;
         }
         if self.is_over {
             return Poll::Ready(None);
         }
         if let Some(notice) = self.large.take() {
-            return Poll::Ready(Some(self.respond(notice)));
+            return self.respond(notice).map(Some);
         }
         let notice = ready!(self.notices.poll_recv(context));
         if matches!(&notice, Some(Notice::Events { events, .. }) if events.len() > INLINE_EVENTS_MAX)
@@ -131,7 +138,7 @@ impl Stream for Responses {
             self.large = notice;
             return self.next.ask_for_long(context);
         }
-        Poll::Ready(notice.map(|notice| self.respond(notice)))
+        notice.map_or(Poll::Ready(None), |notice| self.respond(notice).map(Some))
     }
 }
 
