@@ -21,6 +21,9 @@ pub struct Command {
     /// of a lease keeps to `limits`.
     #[prost(bool, tag = "25")]
     pub is_version_4: bool,
+    /// Set from cluster version 5 on. With it, a command frees few compacted versions, and leaves the rest to `Sweep`.
+    #[prost(bool, tag = "26")]
+    pub is_version_5: bool,
     #[prost(
         oneof = "command::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"

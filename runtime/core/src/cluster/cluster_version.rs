@@ -14,6 +14,7 @@
 //! | 2 | the history of starts, surveys, checked changes that can be forced and cancelled |
 //! | 3 | long keys, long messages, the limits in etcd's commands |
 //! | 4 | etcd's tokens stay out of the log, large values have head rows, very large leases end in steps |
+//! | 5 | etcd's writes leave most compacted versions to the background sweep |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of an earlier one neither start on a member's
 //! data directory nor connect.
@@ -25,4 +26,4 @@ pub const WITH_CHECKS: u32 = 2;
 /// The version that brought long keys and long messages.
 pub const WITH_LONG_KEYS: u32 = 3;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 4;
+pub const NEWEST: u32 = 5;

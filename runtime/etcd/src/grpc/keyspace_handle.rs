@@ -10,7 +10,7 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::additions;
-use super::limits::{Commons, ROWS_WITHOUT_TURN, WAIT_MAX};
+use super::limits::{Commons, ROWS_WITHOUT_TURN, WAIT_MAX, WITH_PACED_SWEEPS};
 use super::reads::{Part, Source};
 use super::room::{Room, SMALL_BYTES, Stop};
 use super::shares::{Turn, blocking};
@@ -229,7 +229,17 @@ impl KeyspaceHandle {
             return Err(statuses::too_large());
         }
         let (kind, quota, is_version_4) = (Some(kind), self.quota, self.commons.has_proofs());
-        Ok(Command { kind, token, proof, certified_user, quota, limits: None, is_version_4 })
+        let is_version_5 = self.commons.version() >= WITH_PACED_SWEEPS;
+        Ok(Command {
+            kind,
+            token,
+            proof,
+            certified_user,
+            quota,
+            limits: None,
+            is_version_4,
+            is_version_5,
+        })
     }
 
     /// Proposes a command, once the disk has room for the bytes that it adds.

@@ -33,6 +33,8 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(20);
 const WITH_LIMITS: u32 = 3;
 /// The one from which they have proofs of tokens: see `Command::is_version_4`.
 const WITH_PROOFS: u32 = 4;
+/// The one from which they sweep little: see `Command::is_version_5`.
+pub(super) const WITH_PACED_SWEEPS: u32 = 5;
 
 /// The limits that are settings. The server's `ServerSettings` describes each under the same name.
 #[derive(Debug, Clone, Copy)]
@@ -161,8 +163,8 @@ impl Commons {
         })
     }
 
-    fn version(&self) -> u32 {
-        if self.version.load(Relaxed) < WITH_PROOFS {
+    pub fn version(&self) -> u32 {
+        if self.version.load(Relaxed) < WITH_PACED_SWEEPS {
             self.version.fetch_max(self.node.cluster_version(), Relaxed);
         }
         self.version.load(Relaxed)

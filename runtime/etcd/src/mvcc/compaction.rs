@@ -22,6 +22,8 @@ use crate::messages::keyspace::Refusal;
 
 /// Events walked by an ordinary command while compacted rows are left.
 pub(super) const SWEEP_EVENTS_PER_COMMAND: usize = 64;
+/// The same from cluster version 5 on. Commands are not paced: with more, small puts fill the write buffer and wait for its flush.
+pub(super) const SWEEP_EVENTS_PER_WRITE: usize = 2;
 /// Events walked by a command that came to compact.
 pub(super) const SWEEP_EVENTS_PER_SWEEP: usize = 1024;
 

@@ -9,7 +9,9 @@ use prost::Message;
 
 use super::auth::{Auth, Caller, Need};
 use super::budget::Budget;
-use super::compaction::{self, SWEEP_EVENTS_PER_COMMAND, SWEEP_EVENTS_PER_SWEEP};
+use super::compaction::{
+    self, SWEEP_EVENTS_PER_COMMAND, SWEEP_EVENTS_PER_SWEEP, SWEEP_EVENTS_PER_WRITE,
+};
 use super::feeds::Feeds;
 use super::reader::Reader;
 use super::refused::Refused;
@@ -212,7 +214,7 @@ impl Keyspace {
         &mut self,
         state: &mut dyn State,
         term: u64,
-        (command, &Command { limits, is_version_4, .. }): (&CommandKind, &Command),
+        (command, &Command { limits, is_version_4, is_version_5, .. }): (&CommandKind, &Command),
         answers: bool,
     ) -> Result<AnswerKind, Refused> {
         if self.auth.change(state, command, is_version_4)? {
@@ -247,7 +249,9 @@ impl Keyspace {
         };
         self.revision = writer.revision();
         let added = writer.added();
-        self.sweep(state, added, SWEEP_EVENTS_PER_COMMAND)?;
+        let events_max =
+            if is_version_5 { SWEEP_EVENTS_PER_WRITE } else { SWEEP_EVENTS_PER_COMMAND };
+        self.sweep(state, added, events_max)?;
         Ok(answer)
     }
 

@@ -107,6 +107,19 @@ mod tests {
         assert_eq!(load(&store.state).unwrap(), counted(&store));
     }
 
+    /// Entries of earlier versions must free what they always did: the size decides about the quota.
+    #[test]
+    fn a_put_frees_few_versions_from_version_5_on() {
+        for (is_old, versions) in [(true, 64), (false, 2)] {
+            let mut store = Store { is_old, ..Store::default() };
+            (0..2_000).for_each(|_| _ = store.put(b"a", b"1"));
+            store.compact(2_000).unwrap();
+            let rows = store.state.0.len();
+            store.put(b"a", b"1");
+            assert_eq!(store.state.0.len(), rows + 2 - 2 * versions);
+        }
+    }
+
     /// Goal: a full keyspace refuses what makes it larger, serves the rest, and takes puts again once there is room.
     #[test]
     fn a_full_keyspace_refuses_puts_until_there_is_room() {

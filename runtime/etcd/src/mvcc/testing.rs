@@ -114,6 +114,7 @@ impl Store {
             limits: self.limits,
             proof: self.proof.clone(),
             is_version_4: !self.is_old,
+            is_version_5: !self.is_old,
         };
         let command = command.encode_to_vec();
         let before = self.state.clone();
