@@ -138,7 +138,8 @@ async fn flood<F: Future<Output = bool> + Send + 'static>(
     time: Duration,
 ) -> (u64, u64) {
     let mut driver = Driver::new(Pace::Unpaced);
-    for group in groups.iter().cycle().take(callers).cloned() {
+    for group in groups.iter().cycle().take(callers) {
+        let group = group.clone();
         driver.spawn(|mut caller| async move {
             while caller.next().await {
                 let outcome = tokio::time::timeout(FLOOD_CALL_TIMEOUT, call(group.clone())).await;
