@@ -78,53 +78,51 @@ impl Objects {
 /// The messages of a gRPC body.
 pub(super) struct Frames {
     body: Body,
-    read: BytesMut,
+    read: Bytes,
 }
 
 impl Frames {
     pub fn new(body: Body) -> Self {
-        Self { body, read: BytesMut::new() }
+        Self { body, read: Bytes::new() }
     }
 
-    /// The next message; `None` at a good end.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
-            if let Some((_, len)) = prefix_of(&self.read) {
-                let whole = PREFIX_BYTES + len;
-                if self.read.len() >= whole {
-                    let mut frame = self.read.split_to(whole);
-                    frame.advance(PREFIX_BYTES);
-                    if self.read.is_empty() {
-                        // It would keep the memory of the largest message.
-                        self.read = BytesMut::new();
-                    }
-                    return Ok(Some(frame.freeze()));
-                }
-                self.read.reserve(whole - self.read.len());
+    /// The length of the next message, which [`Self::take`] must take then; `None` at a good end.
+    pub async fn next_len(&mut self) -> Result<Option<usize>, Status> {
+        if !self.fill().await? {
+            return Ok(None);
+        }
+        Ok(prefix_of(&self.take(PREFIX_BYTES).await?).map(|(_, len)| len))
+    }
+
+    /// The next `len` bytes. They are not copied if they came in one piece.
+    pub async fn take(&mut self, len: usize) -> Result<Bytes, Status> {
+        if self.read.len() >= len {
+            return Ok(self.read.split_to(len));
+        }
+        let mut whole = BytesMut::with_capacity(len);
+        while whole.len() < len {
+            if !self.fill().await? {
+                return Err(Status::internal("polyraft: an answer is cut short"));
             }
-            match self.body.frame().await {
-                None => return Ok(None),
-                Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
-                Some(Ok(frame)) => match frame.into_data() {
-                    // One whole message is not copied.
-                    Ok(data)
-                        if self.read.is_empty()
-                            && prefix_of(&data)
-                                .is_some_and(|(_, len)| PREFIX_BYTES + len == data.len()) =>
-                    {
-                        return Ok(Some(data.slice(PREFIX_BYTES..)));
-                    }
-                    Ok(data) => self.read.extend_from_slice(&data),
-                    Err(frame) => {
-                        let trailers = frame.into_trailers().unwrap_or_default();
-                        match Status::from_header_map(&trailers) {
-                            Some(status) if status.code() != Code::Ok => return Err(status),
-                            _ => {}
-                        }
-                    }
-                },
+            whole.extend_from_slice(&self.read.split_to(self.read.len().min(len - whole.len())));
+        }
+        Ok(whole.freeze())
+    }
+
+    /// Waits for more bytes if there are none. Returns false at a good end.
+    async fn fill(&mut self) -> Result<bool, Status> {
+        while self.read.is_empty() {
+            let Some(frame) = self.body.frame().await else { return Ok(false) };
+            match frame.map_err(|error| Status::unavailable(error.to_string()))?.into_data() {
+                Ok(data) => self.read = data,
+                Err(frame) => {
+                    let status =
+                        Status::from_header_map(&frame.into_trailers().unwrap_or_default());
+                    status.filter(|status| status.code() != Code::Ok).map_or(Ok(()), Err)?;
+                }
             }
         }
+        Ok(true)
     }
 }
 

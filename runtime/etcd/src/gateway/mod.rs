@@ -36,12 +36,13 @@ use tonic::{Code, Status};
 
 use self::bodies::{Frames, Objects, REQUEST_BYTES_MAX};
 use self::json::Translator;
+use crate::grpc::line_room::LineRoom;
 use crate::grpc::received::{Received, produced};
 use crate::grpc::room::{Room, in_pieces};
 use crate::grpc::statuses::{self, http_status};
 
 /// Responses that wait for a client that reads slowly.
-const QUEUE_MAX: usize = 4;
+const QUEUE_MAX: usize = 1;
 
 /// The gateway to `services`, which speak gRPC.
 pub(super) fn gateway(services: Router) -> Router {
@@ -101,22 +102,32 @@ impl Gateway {
         if method.is_server_streaming() {
             // Scripts judge a single keep-alive by the HTTP status. The other streams may have nothing to say for long.
             let is_prompt = method.name() == "LeaseKeepAlive";
-            let mut first = if is_prompt { until(deadline, frames.next()).await? } else { None };
+            let mut first =
+                if is_prompt { until(deadline, frames.next_len()).await? } else { None };
+            let room = head.extensions.remove::<LineRoom>();
             return Ok(Answer::Lines(produced(QUEUE_MAX, |out| {
                 until(deadline, async move {
-                    while let Some(message) = match first.take() {
-                        None => frames.next().await?,
+                    while let Some(len) = match first.take() {
+                        None => frames.next_len().await?,
                         first => first,
                     } {
-                        let around = ["{\"result\":", "}\n"];
-                        out.send(translator.text_of(message, kind.clone(), around).await?).await?;
+                        let line = async {
+                            let around = ["{\"result\":", "}\n"];
+                            translator.text_of(frames.take(len).await?, kind.clone(), around).await
+                        };
+                        let line = match &room {
+                            Some(room) => room.charge(len, line).await?,
+                            None => line.await?,
+                        };
+                        out.send(line).await?;
                     }
                     Ok(())
                 })
             })));
         }
-        let message =
-            frames.next().await?.ok_or_else(|| Status::internal("polyraft: no answer"))?;
+        let len =
+            frames.next_len().await?.ok_or_else(|| Status::internal("polyraft: no answer"))?;
+        let message = frames.take(len).await?;
         let text = translator.text_of(message, kind, ["", ""]).await?;
         Ok(Answer::One(text, head.extensions.remove()))
     }

@@ -100,6 +100,8 @@ async fn serve(
     let (mut pings, mut waiting) = (tokio::time::interval(PING_INTERVAL), None);
     pings.reset();
     let failure = loop {
+        // Keeps the line's room until the socket has sent its copy.
+        let mut line = None;
         let message = tokio::select! {
             message = socket.recv(), if waiting.is_none() => {
                 match message {
@@ -118,7 +120,7 @@ async fn serve(
                 continue;
             }
             answer = answers.0.recv() => match answer {
-                Some(Ok(text)) => text_of(&text),
+                Some(Ok(text)) => text_of(&line.insert(text)[..]),
                 Some(Err(status)) => break Some(status),
                 None => break None,
             },

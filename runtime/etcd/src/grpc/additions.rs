@@ -6,14 +6,15 @@
 //! Promise: a write waits while those before it may take half of the room. Keyspaces that wait take turns. Small writes
 //! wait only for their own keyspace's flush.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::keyspaces::KeyspaceHandle;
-use super::limits::{Limit, WAIT_MAX};
+use super::limits::{Commons, Limit, WAIT_MAX};
 use super::statuses;
 use crate::messages::keyspace::Space;
 
@@ -25,11 +26,11 @@ const NODES: u64 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Counts a write's bytes as proposed on this node, until it is dropped.
-pub(super) struct Proposed<'k>(&'k AtomicU64, u64);
+pub(super) struct Proposed(Arc<Commons>, u64);
 
-impl Drop for Proposed<'_> {
+impl Drop for Proposed {
     fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Relaxed);
+        self.0.proposed.fetch_sub(self.1, Relaxed);
     }
 }
 
@@ -39,7 +40,7 @@ pub(super) fn unflushed_max(space: Space) -> u64 {
 }
 
 /// Waits until the disk has room for `bytes` more. Refuses them on a short disk.
-pub(super) async fn admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed<'_>, Status> {
+pub(super) async fn admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed, Status> {
     if let Some(proposed) = try_admit(keyspace, bytes).await? {
         return Ok(proposed);
     }
@@ -50,10 +51,12 @@ pub(super) async fn admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Propo
     })
 }
 
-async fn admit_in_turn(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed<'_>, Status> {
+async fn admit_in_turn(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed, Status> {
     // Without a replica here it waits for another node's disk, and must not hold up those that wait for this one.
-    let _turn = match bytes > SMALL_BYTES && keyspace.group().is_here() {
-        true => Some(keyspace.commons().additions.turn(keyspace.group().id()).await?),
+    let (commons, group) = (keyspace.commons(), keyspace.group());
+    let queue = if group.is_here() { &commons.additions } else { &commons.remote_additions };
+    let _turn = match bytes > SMALL_BYTES {
+        true => Some(queue.turn(group.id()).await?),
         false => None,
     };
     loop {
@@ -64,13 +67,13 @@ async fn admit_in_turn(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed
     }
 }
 
-async fn try_admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Option<Proposed<'_>>, Status> {
+async fn try_admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Option<Proposed>, Status> {
     let (commons, space) = (keyspace.commons(), keyspace.space(bytes).await?);
     if space.is_short {
         return Err(Limit::Disk.refuse(statuses::NO_SPACE));
     }
     let before = NODES * commons.proposed.fetch_add(bytes, Relaxed) + space.unflushed_bytes;
-    let proposed = Proposed(&commons.proposed, bytes);
+    let proposed = Proposed(commons.clone(), bytes);
     let has_room =
         before <= unflushed_max(space) || bytes <= SMALL_BYTES && !keyspace.group().is_flushing();
     Ok(has_room.then_some(proposed))

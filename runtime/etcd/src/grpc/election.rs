@@ -76,14 +76,17 @@ impl Election for ElectionService {
         let (feed, name) = (self.0.feeds().of(&keyspace), request.into_inner().name);
         // A user who may not read the election is refused before the stream begins.
         range(&keyspace, queue::first_of(&name)).await?;
-        Ok(Response::new(produced(QUEUE_MAX, |out| async move {
+        let room = keyspace.line_room();
+        let mut response = Response::new(produced(QUEUE_MAX, |out| async move {
             let (_turn, mut observer) =
                 (turn, Observer { keyspace, name, out, leader: None, known: 0 });
             tokio::select! {
                 Err(status) = observer.run(feed) => Err(status),
                 status = end => Err(status),
             }
-        })))
+        }));
+        response.extensions_mut().insert(room);
+        Ok(response)
     }
 
     async fn resign(

@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 
 use super::additions;
 use super::limits::{Commons, ROWS_WITHOUT_TURN, WAIT_MAX, WITH_PACED_SWEEPS};
+use super::line_room::LineRoom;
 use super::reads::{Part, Source};
 use super::room::{Room, SMALL_BYTES, Stop};
 use super::shares::{Turn, blocking};
@@ -106,6 +107,11 @@ impl KeyspaceHandle {
     /// For one stream, which keeps it until its end.
     pub fn stream_turn(&self) -> Result<Turn, Status> {
         self.commons.streams.turn_now(self.group.id(), 1)
+    }
+
+    /// For the extensions of a stream's response, where the JSON gateway finds it.
+    pub fn line_room(&self) -> LineRoom {
+        LineRoom::new(self.commons.json_lines.clone(), self.group.id())
     }
 
     /// For one answer.
@@ -209,12 +215,12 @@ impl KeyspaceHandle {
                  {WAIT_MAX:?}; read large ranges in requests of their own"
             )
         });
-        let turn = turn.await?;
+        let turn = (turn.await?, self.admit(added).await?);
         // The turn lasts until the entry is applied, also if the client goes.
         let keyspace = Self { group: self.group.with_deadline(WAIT_MAX), ..self.clone() };
         let applied = tokio::spawn(async move {
             let _turn = turn;
-            keyspace.applied(command, added).await
+            keyspace.applied(command, None).await
         });
         applied.await.map_err(|_| Status::internal("polyraft: the request was interrupted"))?
     }
@@ -242,12 +248,14 @@ impl KeyspaceHandle {
         })
     }
 
+    async fn admit(&self, added: Option<u64>) -> Result<Option<additions::Proposed>, Status> {
+        let Some(bytes) = added else { return Ok(None) };
+        additions::admit(self, bytes).await.map(Some)
+    }
+
     /// Proposes a command, once the disk has room for the bytes that it adds.
     async fn applied(&self, command: Vec<u8>, added: Option<u64>) -> Result<(Bytes, u64), Status> {
-        let _proposed = match added {
-            Some(bytes) => Some(additions::admit(self, bytes).await?),
-            None => None,
-        };
+        let _proposed = self.admit(added).await?;
         let applied = self.group.propose(command).await;
         let applied = applied.map_err(|error| statuses::of_propose(&error))?;
         Ok((applied.response.body().clone(), applied.term.get()))

@@ -9,6 +9,7 @@ use polyraft_service::process::request_threads::half_of_the_cores;
 use tonic::Status;
 
 use super::deletions::{self, Growth};
+use super::line_room;
 use super::page_counts::PageCounts;
 use super::room::Memory;
 use super::shares::Shares;
@@ -114,6 +115,10 @@ pub(super) struct Commons {
     pub tight_deletions: Shares,
     /// Writes that wait for earlier ones to be flushed.
     pub additions: Shares,
+    /// The same for keyspaces on other nodes.
+    pub remote_additions: Shares,
+    /// Large messages of JSON streams, in KiB.
+    pub json_lines: Arc<Shares>,
     /// Hashes and checks of passwords, which take a thread for some 50 ms.
     pub passwords: Shares,
     /// Slices of reads, but for the first one of each.
@@ -148,6 +153,8 @@ impl Commons {
             deletions: Shares::new(Limit::Disk, "large deletions", deletions::UNITS, 4_096),
             tight_deletions: Shares::new(Limit::Disk, "waiting deletions", (1, 32), 4_096),
             additions: Shares::new(Limit::Disk, "waiting writes", (1, 1), 65_536),
+            remote_additions: Shares::new(Limit::Disk, "waiting writes", (1, 1 << 20), 65_536),
+            json_lines: line_room::shares(),
             passwords: Shares::new(Limit::Passwords, "password checks", (half, 2 * half), 4_096),
             // The workers take keyspaces in turn, so the node needs no limit of its own.
             reads: Shares::new(Limit::Reads, "large reads", (1, 1 << 20), 4_096),

@@ -35,6 +35,7 @@ pub(crate) mod kv_calls;
 mod lease;
 mod lessor;
 mod limits;
+pub(crate) mod line_room;
 mod lock;
 mod long_polls;
 mod maintenance;

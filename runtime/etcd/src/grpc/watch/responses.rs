@@ -35,9 +35,11 @@ pub(in crate::grpc) struct Responses {
 impl Responses {
     pub fn respond_with(notices: Notices, keyspace: KeyspaceHandle) -> Response<Self> {
         let (large, next) = <(_, NextPoll)>::default();
+        let room = keyspace.line_room();
         let mut response =
             Response::new(Self { notices, keyspace, large, next: next.clone(), is_over: false });
         response.extensions_mut().insert(next);
+        response.extensions_mut().insert(room);
         response
     }
 

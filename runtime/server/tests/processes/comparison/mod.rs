@@ -61,6 +61,12 @@ impl Pair {
     async fn compare(&mut self, user: &str, mut ask: Ask) {
         settle(&mut ask, self.revision);
         let node = self.calls / TURN % self.ours.len();
+        if self.calls.is_multiple_of(TURN) {
+            // Watches and some headers come from the node's own replica, which may lack the last write of the turn before.
+            let _ = self.ours[node]
+                .ask(ROOT, Ask::Range(RangeRequest { key: "x".into(), ..Default::default() }))
+                .await;
+        }
         let theirs = self.etcd.ask(user, ask.clone()).await;
         let ours = self.ours[node].ask(user, ask.clone()).await;
         let told = |answer: Result<String, tonic::Status>| {
