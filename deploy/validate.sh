@@ -151,17 +151,22 @@ readonly MONITORED='{"serviceMonitor":{"enabled":true},"prometheusRule":{"enable
     "dashboards":{"enabled":true}}'
 readonly ISSUED='{"replicas":5,"firstNode":3,"antiAffinity":"preferred","networkPolicy":{"enabled":false},
     "certificates":{"certManager":{"enabled":true}},"persistence":{"storageClass":"local"},
+    "topology":{"fromKubernetes":true,"nodes":{"3":{"zone":"a"},"4":{"zone":"b"}}},"balance":{"by":"load"},
     "extraConfig":"[limits]\nproposal_deadline = \"2s\"\n"}'
 # Helm reads numbers as floating point.
 readonly LARGE_IDS='{"firstNode":1000000,"certificates":{"certManager":{"enabled":true}},
     "cluster":{"groups":[{"id":1000000,"name":"a","nodes":[1000001]},{"id":9007199254740991,"name":"b"}]}}'
 readonly SERVER='{"server":{"watch_progress_interval":"5s","quota_per_keyspace":2147483648,
-    "operators_keyspace":"default","keyspace_by_user":{"billing":"billing"},"auto_compaction_by_keyspace":{"billing":"off"}}}'
+    "operators_keyspace":"default","keyspace_by_user":{"billing":"billing"},"auto_compaction_by_keyspace":{"billing":"off"}},
+    "topology":{"nodes":{"2":{"zone":"b","rack":3,"weight":200}}},"inSync":{"lag_entries_max":1000000},
+    "balance":{"by":"bytes","interval":"10m","bytes_per_second":33554432}}'
 
 chart() {
     chart_with "$1/defaults" '{}'
     chart_with "$1/monitored" "$MONITORED"
     chart_with "$1/issued" "$ISSUED"
+    grep -x 'zone = "b"' "$1/issued/split/node-4.toml"
+    grep -x 'by = "load"' "$1/issued/split/node-4.toml"
     chart_with "$1/large-ids" "$LARGE_IDS"
     chart_with "$1/single" '{"replicas":1}'
     local values
@@ -177,7 +182,7 @@ chart() {
     done
     for values in '{"replicas":"three"}' '{"replicsa":3}' '{"cluster":{"profile":"fast"}}' \
         '{"terminationGracePeriodSeconds":10}' '{"persistence":{"size":"20GB"}}' \
-        '{"persistence":{"accessMode":"ReadWriteMany"}}'; do
+        '{"persistence":{"accessMode":"ReadWriteMany"}}' '{"topology":{"nodes":{"1":{"room":"a"}}}}'; do
         if helm_install "$values" >"$1/refused.log" 2>&1; then
             echo "accepted: $values"
             return 1
@@ -244,7 +249,7 @@ RUN
 deployed() {
     make_root "$1/root-chart" polyraft
     chart_with "$1/chart" "$SERVER" >/dev/null
-    run_node "$1/root-chart" "$1/chart/split/node.toml" /etc/polyraft/certs "$(<"$1/chart/split/hook")"
+    run_node "$1/root-chart" "$1/chart/split/node-2.toml" /etc/polyraft/certs "$(<"$1/chart/split/hook")"
     make_root "$1/root-compose" compose
     cp -r "$1/root-compose/etc/polyraft/certs" "$1/root-compose/certs"
     cp "$1/root-compose/etc/polyraft/tokens/read" "$1/root-compose/certs/read.token"
@@ -330,6 +335,7 @@ notices chart "$chart_files/statefulset.yaml" 's/add .Values.preStopSeconds 25/a
 notices chart "$chart_files/statefulset.yaml" 's/name: STOP_DELAY/name: DELAY/'
 notices chart "$chart_files/statefulset.yaml" 's/with lookup "apps/with lookup "batch/'
 notices chart "$chart_files/statefulset.yaml" 's/eq .status "True"/eq .status "False"/'
+notices chart "$chart_files/statefulset.yaml" 's/subPathExpr/subPath/'
 notices chart "$chart_files/configmap.yaml" 's/int64 .id/.id/'
 notices chart "$chart_files/configmap.yaml" 's/client_listen = "/client_listen = "0.0.0.0/'
 notices chart "$chart_files/networkpolicy.yaml" 's/protocol: UDP/protocol: TCP/'

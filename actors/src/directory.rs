@@ -12,16 +12,19 @@
 pub mod callers;
 pub mod creation;
 pub mod heartbeats;
+pub mod leaders;
+pub mod policies;
 pub mod route_table;
 pub mod router;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use polyraft_core::cluster::registry::{GroupRecord, Registry, ReplicaState};
+use polyraft_core::cluster::topic::{PartitionName, TopicId};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
 use polyraft_core::prefetch;
 use polyraft_core::status::{GroupEvent, GroupStatus, Health};
@@ -33,6 +36,8 @@ use crate::apply::progress::ApplyProgress;
 use crate::apply::scheduler::{ApplyScheduler, ApplyStatus};
 use crate::directory::callers::Callers;
 use crate::directory::heartbeats::NodeHeartbeats;
+use crate::directory::leaders::Leaders;
+use crate::directory::policies::Policies;
 use crate::directory::route_table::RouteTable;
 use crate::messages::group::{
     ApplierMailbox, BatcherMail, BatcherMailbox, GroupMail, GroupMailbox,
@@ -135,6 +140,10 @@ pub struct GroupCell {
     /// Created for the first subscriber: most groups have none.
     events: OnceLock<broadcast::Sender<GroupEvent>>,
     group: GroupId,
+    /// Of a partition.
+    topic: Option<TopicId>,
+    /// As its machine has said last; `u64::MAX` if it has not.
+    state_bytes: AtomicU64,
     news: Arc<News>,
 }
 
@@ -147,6 +156,8 @@ impl GroupCell {
     fn with_news(status: GroupStatus, news: Arc<News>) -> Self {
         Self {
             group: status.group,
+            topic: PartitionName::parse(&status.name).map(|name| name.topic),
+            state_bytes: AtomicU64::new(u64::MAX),
             news,
             is_stored: AtomicBool::new(false),
             is_claimed: AtomicBool::new(false),
@@ -241,6 +252,11 @@ impl GroupCell {
     /// How long the group's machine has worked on this node, for commands and queries.
     pub fn busy_time(&self) -> Duration {
         Duration::from_nanos(self.busy.load(Ordering::Relaxed))
+    }
+
+    /// The size of the group's state, if its machine says.
+    pub fn state_bytes(&self) -> Option<u64> {
+        Some(self.state_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes != u64::MAX)
     }
 
     /// Follows the status.
@@ -363,6 +379,10 @@ impl ApplyStatus for GroupCell {
         self.change(|published| std::mem::replace(&mut published.applied, applied) != applied);
     }
 
+    fn publish_state_bytes(&self, bytes: Option<u64>) {
+        self.state_bytes.store(bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
     fn add_busy_time(&self, time: Duration) {
         self.busy.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
     }
@@ -384,6 +404,10 @@ pub struct Directory {
     pub beats: NodeHeartbeats,
     /// What nodes without a link have said about this one.
     pub callers: Callers,
+    /// Who leads each group of the cluster.
+    pub leaders: Leaders,
+    /// Labels, and minimums of replicas in sync.
+    pub policies: Policies,
     groups: RwLock<Groups>,
     news: Arc<News>,
     links: RwLock<BTreeMap<NodeId, Address<dyn LinkMailbox>>>,
@@ -407,11 +431,14 @@ impl Directory {
         self.news.events.subscribe()
     }
 
-    /// Takes over where the registry places groups, on this node and elsewhere.
-    pub(crate) fn learn(&self, registry: &Registry) {
-        self.elsewhere.learn(registry);
-        for (group, cell) in self.groups() {
-            if let Some(record) = registry.groups().get(&group) {
+    /// Takes over where the registry places the `changed` groups, or all, on this node and elsewhere.
+    pub(crate) fn learn(&self, registry: &Registry, changed: Option<BTreeSet<GroupId>>) {
+        let changed = changed.unwrap_or_else(|| {
+            registry.groups().keys().copied().chain(self.elsewhere.ids()).collect()
+        });
+        self.elsewhere.learn(registry, &changed);
+        for group in changed {
+            if let Some((cell, record)) = self.group(group).zip(registry.groups().get(&group)) {
                 cell.note_retired(record);
             }
         }
@@ -489,8 +516,11 @@ impl Directory {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(removed) = groups.cells.remove(&group) {
             removed.mark_removed();
+            let name = removed.status().name;
+            if groups.names.get(&name) == Some(&group) {
+                groups.names.remove(&name);
+            }
         }
-        groups.names.retain(|_, id| *id != group);
         self.news.changed();
     }
 
@@ -566,141 +596,4 @@ impl ReplyPort for Directory {
 }
 
 #[cfg(test)]
-mod tests {
-    use polyraft_core::entry::{Configuration, Member};
-    use polyraft_core::ids::ReplicaId;
-    use polyraft_core::ports::GroupIdentity;
-    use polyraft_core::status::initial_status;
-    use tokio::sync::broadcast::error::TryRecvError;
-
-    use super::*;
-
-    /// Goal: a faulted group stays faulted. Method: its last incarnation publishes itself once more.
-    #[test]
-    fn a_dying_incarnation_cannot_undo_a_fault() {
-        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
-        let status = initial_status(GroupId::new(1), &identity, Configuration::default());
-        let cell = GroupCell::new(status.clone());
-        cell.publish(
-            GroupStatus { health: Health::Healthy, ..status.clone() },
-            &ApplyProgress::default(),
-        );
-        assert_eq!(cell.status().health, Health::Healthy);
-        cell.publish_health(Health::Faulted("a reason".into()));
-        cell.publish(GroupStatus { health: Health::Healthy, ..status }, &ApplyProgress::default());
-        assert_eq!(cell.status().health, Health::Faulted("a reason".into()));
-    }
-
-    /// Goal: the published applied index never falls. Method: a worker is faster than the group's turn.
-    #[test]
-    fn a_status_does_not_undo_what_a_worker_has_published() {
-        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
-        let status = initial_status(GroupId::new(1), &identity, Configuration::default());
-        let (cell, progress) = (GroupCell::new(status.clone()), ApplyProgress::default());
-        progress.reach(LogIndex::new(7));
-        cell.publish_applied(LogIndex::new(7));
-        cell.publish(status, &progress);
-        assert_eq!(cell.status().applied, LogIndex::new(7));
-    }
-
-    /// Goal: a restart names the actor that died first. Method: the deaths of one incarnation, in the
-    /// order in which they are reported, and one of the next.
-    #[test]
-    fn a_restart_names_the_actor_that_died_first() {
-        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
-        let cell =
-            GroupCell::new(initial_status(GroupId::new(1), &identity, Configuration::default()));
-        let restarted = |lives: u64| {
-            cell.incarnations.store(lives, Ordering::Relaxed);
-            cell.restarted()
-        };
-        assert_eq!(restarted(1), None, "a first incarnation is no restart");
-        for actor in [ActorKind::Applier, ActorKind::Group, ActorKind::Batcher] {
-            cell.note_down(Incarnation::new(7), actor);
-        }
-        assert_eq!(restarted(2), Some(GroupEvent::ActorRestarted { actor: "applier", lives: 2 }));
-        cell.note_down(Incarnation::new(8), ActorKind::Batcher);
-        assert_eq!(restarted(3), Some(GroupEvent::ActorRestarted { actor: "batcher", lives: 3 }));
-    }
-
-    fn event(term: u64) -> GroupEvent {
-        GroupEvent::BecameLeader { term: Term::new(term) }
-    }
-
-    /// Goal: EV-2. Method: more events than are kept, to one who reads them and one who does not.
-    #[test]
-    fn a_subscriber_that_falls_behind_is_told_how_far_and_holds_nobody_up() {
-        let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
-        let cell =
-            GroupCell::new(initial_status(GroupId::new(1), &identity, Configuration::default()));
-        let (mut prompt, mut late) = (cell.subscribe(), cell.subscribe());
-        let (events, kept) = (1_000, EVENTS_BUFFERED as u64);
-        for term in 1..=events {
-            cell.raise(event(term));
-            assert_eq!(prompt.try_recv(), Ok(event(term)), "who keeps up misses nothing");
-        }
-        assert_eq!(late.try_recv(), Err(TryRecvError::Lagged(events - kept)));
-        for term in events - kept + 1..=events {
-            assert_eq!(late.try_recv(), Ok(event(term)), "what is kept comes in order");
-        }
-        assert_eq!(late.try_recv(), Err(TryRecvError::Empty));
-        cell.raise(event(events + 1));
-        assert_eq!(late.try_recv(), Ok(event(events + 1)), "and then it is like the others");
-    }
-
-    fn insert(directory: &Directory, id: u64, name: &str) -> bool {
-        let identity = GroupIdentity { name: name.to_owned(), replica: ReplicaId::new(101) };
-        let group = GroupId::new(id);
-        let status = initial_status(group, &identity, Configuration::default());
-        directory.insert_group(group, status).1
-    }
-
-    #[test]
-    fn groups_are_found_by_name_until_they_are_removed() {
-        let directory = Directory::default();
-        assert!(insert(&directory, 1, "a") && insert(&directory, 2, "b"));
-        assert!(!insert(&directory, 1, "a"));
-        let named = |name| directory.group_named(name).map(|(id, _)| id);
-        assert_eq!((named("a"), named("b")), (Some(GroupId::new(1)), Some(GroupId::new(2))));
-        directory.remove_group(GroupId::new(1));
-        assert_eq!((named("a"), named("b")), (None, Some(GroupId::new(2))));
-        assert!(insert(&directory, 3, "a"));
-        assert_eq!(named("a"), Some(GroupId::new(3)));
-    }
-
-    #[test]
-    fn a_cell_that_is_replaced_or_removed_wakes_its_callers() {
-        let (directory, group) = (Directory::default(), GroupId::new(1));
-        let watch = |replica| {
-            let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(replica) };
-            let status = initial_status(group, &identity, Configuration::default());
-            directory.insert_group(group, status).0.watch()
-        };
-        let (first, second) = (watch(1), watch(2));
-        assert_eq!(first.borrow().health, Health::Stopped);
-        assert!(!second.borrow().health.is_out());
-        directory.remove_group(group);
-        assert_eq!(second.borrow().health, Health::Stopped);
-    }
-
-    /// Goal: callers are served by a replica that is a member again, or that took another one's place.
-    #[test]
-    fn a_replica_has_left_only_while_it_is_no_member() {
-        let (directory, group) = (Directory::default(), GroupId::new(1));
-        let status = |replica, members: &[u64]| {
-            let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(replica) };
-            let member = |id: &u64| Member { replica: ReplicaId::new(*id), node: NodeId::new(*id) };
-            let configuration = Configuration::initial(members.iter().map(member).collect());
-            initial_status(group, &identity, configuration)
-        };
-        let (cell, _) = directory.insert_group(group, status(3, &[1, 2]));
-        for (members, has_left) in [(&[1, 2][..], true), (&[1, 2, 3], false), (&[1, 2], true)] {
-            cell.publish(status(3, members), &ApplyProgress::default());
-            assert_eq!(cell.has_left(), has_left, "{members:?}");
-        }
-        let (next, is_new) = directory.insert_group(group, status(4, &[1, 2, 4]));
-        assert!(is_new && !next.has_left(), "replica 3 never came to be");
-        next.mark_stored();
-        assert!(!directory.insert_group(group, status(5, &[5])).1);
-    }
-}
+mod tests;

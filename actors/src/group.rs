@@ -14,6 +14,7 @@ pub mod batcher;
 mod commit_linger;
 mod election_watch;
 mod intake;
+mod leading;
 pub mod log_share;
 pub mod members;
 
@@ -47,12 +48,13 @@ use crate::directory::{Directory, GroupCell};
 use crate::disk::log_writer_progress::LogWriterProgress;
 use crate::group::commit_linger::CommitLinger;
 use crate::group::election_watch::ElectionWatch;
+use crate::group::leading::Leading;
 use crate::group::log_share::LogShare;
 use crate::link::outgoing;
 use crate::messages::disk::{Append, Appends};
 use crate::messages::group::{
-    Applied, Campaign, GroupMail, LeaderChanged, LeaderDenied, LogWriterReplaced, PeerUnreachable,
-    Query, SubmitRefused, TransferLeader,
+    Applied, Campaign, GroupMail, InSyncChanged, LeaderChanged, LeaderDenied, LogWriterReplaced,
+    PeerUnreachable, Query, SubmitRefused,
 };
 use crate::messages::snapshot::FetchSnapshot;
 use crate::messages::store_kind::{StoreKind, note_damage};
@@ -108,6 +110,8 @@ pub struct GroupPorts {
     pub cell: Arc<GroupCell>,
     /// Receives leader changes.
     pub leader_changed: Recipient<LeaderChanged>,
+    /// Receives who is in sync.
+    pub in_sync_changed: Recipient<InSyncChanged>,
     /// Takes back batches that could not be proposed.
     pub refused: Recipient<SubmitRefused>,
     /// Is notified when the group cannot go on.
@@ -152,6 +156,7 @@ pub struct Group {
     /// The commit index that waits for an append to travel with, and its timer.
     announcing: Option<(LogIndex, SpawnHandle)>,
     linger: CommitLinger,
+    leading: Leading,
     elections: ElectionWatch,
     stages: StageClock,
     reads_waiting: GaugeShare,
@@ -183,6 +188,7 @@ impl Group {
             dirty: true,
             announcing: None,
             linger: CommitLinger::default(),
+            leading: Leading::default(),
             elections,
             stages: StageClock::default(),
             reads_waiting: GaugeShare::new(metrics::gauge!("polyraft_reads_waiting")),
@@ -263,6 +269,12 @@ impl Group {
         self.ports.cell.publish(status, &self.ports.desk.progress);
         // After the status, which a subscriber reads next.
         self.raise(output.events);
+        if self.has_news() {
+            self.publish_leadership(now);
+        }
+        if !self.leading.held.is_empty() {
+            self.release_held();
+        }
         // After the commit index was published: a worker may publish the entries as applied at once.
         if !entries.is_empty() || !queries.is_empty() {
             self.ports.desk.enqueue(entries, queries);
@@ -368,7 +380,10 @@ impl Group {
             if let Some(took) = waiter.as_ref().and_then(|waiters| waiters.since(now)) {
                 self.linger.committed(now, took);
             }
-            let waiters = waiter.map(|waiters| waiters.committed(durable, now));
+            let mut waiters = waiter.map(|waiters| waiters.committed(durable, now));
+            if let Some(waiters) = waiters.as_mut().filter(|waiters| waiters.has_conditions) {
+                self.hold(entry.index, waiters);
+            }
             entries.push(CommittedEntry { entry, waiters });
         }
         entries
@@ -445,8 +460,14 @@ impl TakesTurns for Group {
             self.flush(now, ctx);
             let (is_awaited, applied) = (self.replica.awaits_apply(), self.replica.applied());
             self.dirty = self.ports.desk.progress.set_awaited(is_awaited, applied);
+            self.dirty |= self.transfer_if_drained(ctx);
         }
-        Some(self.replica.wake_filter())
+        // Any acknowledgement may release a held answer.
+        Some(if self.leading.held.is_empty() {
+            self.replica.wake_filter()
+        } else {
+            WakeFilter::default()
+        })
     }
 }
 
@@ -467,7 +488,7 @@ impl Handler<TickGroup> for Group {
     fn handle(&mut self, tick: TickGroup, _: &mut Self::Context) {
         let tick = self.ports.next_tick.since_began(tick.tick);
         self.replica().on_tick_at(tick);
-        if self.replica.has_output() {
+        if self.replica.has_output() || self.has_news() {
             self.dirty = true;
         } else {
             self.ports.next_tick.set(self.replica.due());
@@ -536,15 +557,6 @@ impl Handler<LeaderDenied> for Group {
 
     fn handle(&mut self, LeaderDenied { term }: LeaderDenied, _: &mut Self::Context) {
         self.replica().on_denied(term);
-        self.dirty = true;
-    }
-}
-
-impl Handler<TransferLeader> for Group {
-    type Result = ();
-
-    fn handle(&mut self, TransferLeader { to }: TransferLeader, _: &mut Self::Context) {
-        self.replica().transfer_leader(to);
         self.dirty = true;
     }
 }

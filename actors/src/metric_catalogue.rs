@@ -100,6 +100,11 @@ pub const fn label(name: &'static str, values: &'static [&'static str]) -> Label
     Label { name, values: Values::Known(values) }
 }
 
+/// A label of this node's configuration.
+const fn own(name: &'static str) -> Label {
+    Label { name, values: Values::Bounded("this node's") }
+}
+
 /// One family.
 #[derive(Debug, Clone, Copy)]
 pub struct Metric {
@@ -184,6 +189,10 @@ const ACTOR: Label = label("actor", &ACTORS);
 const TURN: Label = label("actor", &TURNING_NAMES);
 const CERTIFICATE: Label = label("certificate", &["leaf", "ca", "clients"]);
 const CONSISTENCY: Label = label("consistency", &["linearizable", "stale"]);
+const DATACENTER: Label = Label {
+    name: "peer_datacenter",
+    values: Values::Bounded("datacentres of the nodes; empty if unknown"),
+};
 const DIRECTION: Label = label("direction", &["given", "taken"]);
 const DROP: Label = label("reason", &["outbox", "disconnected"]);
 const FAULT: Label = label("kind", &["kill_actor", "stall_actor", "link", "disk", "clock"]);
@@ -191,13 +200,14 @@ const FLUSH: Label = label("reason", &["count", "bytes", "linger", "idle", "off"
 const HANDSHAKE: Label = label("reason", HANDSHAKE_FAILURE_REASONS);
 const HEALTH: Label = label("health", &["healthy", "restarting", "faulted", "stopped"]);
 const LANE: Label = label("lane", &["control", "append", "request"]);
+const MOVE: Label = label("reason", &["dead_node", "spread", "full_disk", "replicas", "leaders"]);
 const PEER: Label = Label { name: "peer", values: Values::Bounded("node ids of the other nodes") };
 const PLACE: Label = Label { name: "place", values: Values::Bounded("watched kinds of threads") };
 const REFUSED: Label =
     label("reason", &["invalid", "apply_backlog_full", "disk_backlog_full", "raft"]);
 const RELOAD: Label = label("outcome", &["ok", "failed"]);
 const ROLE: Label = label("role", &["follower", "pre_candidate", "candidate", "leader"]);
-const PROPOSED: Label = label("outcome", &PROPOSAL_OUTCOMES);
+const PROPOSED: Label = label("outcome", PROPOSAL_OUTCOME_NAMES);
 const READ: Label = label("outcome", &READ_OUTCOMES);
 const STAGE: Label = label(
     "stage",
@@ -211,7 +221,7 @@ const STAGE: Label = label(
 const STORE: Label = label("store", &["log", "state"]);
 const VERSION: Label = Label { name: "version", values: Values::Bounded("one: the running one's") };
 /// How proposals end, as their callers see it: that of an error is its name.
-pub const PROPOSAL_OUTCOMES: [&str; 11] = [
+pub const PROPOSAL_OUTCOME_NAMES: &[&str] = &[
     "applied",
     "not_leader",
     "overloaded",
@@ -223,7 +233,14 @@ pub const PROPOSAL_OUTCOMES: [&str; 11] = [
     "timed_out",
     "faulted",
     "stopped",
+    "not_enough_replicas",
+    "not_replicated",
+    "older_cluster",
 ];
+/// The first 11 of [`PROPOSAL_OUTCOME_NAMES`]. The length is part of its type, so it cannot grow.
+#[deprecated = "use `PROPOSAL_OUTCOME_NAMES`, which has all"]
+pub const PROPOSAL_OUTCOMES: [&str; 11] =
+    *PROPOSAL_OUTCOME_NAMES.first_chunk().expect("no outcome is ever removed");
 /// How reads end, as their callers see it.
 pub const READ_OUTCOMES: [&str; 6] =
     ["answered", "timed_out", "overloaded", "query_failed", "faulted", "stopped"];
@@ -295,6 +312,18 @@ table! {
         => "How long a thread of actors kept a ping waiting, by place.";
     Gauge "polyraft_awake_groups" Count [] None "a group that is created"
         => "Groups that are not quiesced.";
+    Counter "polyraft_balance_moves_abandoned_total" Count [] None "a move without progress"
+        => "Moves that the balancer here cancelled after `balance.move_timeout`.";
+    Gauge "polyraft_balance_moves_running" Count [] None "balancing"
+        => "Moves of the balancer that are under way. 0 unless this node leads the registry.";
+    Counter "polyraft_balance_moves_total" Count [MOVE] None "balancing"
+        => "Moves of replicas or preferred leaders that the balancer here began, by reason.";
+    Gauge "polyraft_balance_moves_waiting" Count [] None "balancing"
+        => "Planned moves that have not begun. 0 unless this node leads the registry.";
+    Gauge "polyraft_balance_paused" Count [] None "a pause of balancing"
+        => "1 while the balancer is paused, in this node's view of the registry.";
+    Gauge "polyraft_balance_warnings" Count [] None "a node that is away"
+        => "Kinds of problem that the last plan cannot solve. 0 unless this node leads the registry.";
     Histogram "polyraft_batch_bytes" Bytes [] Submitted LOAD
         => "Size of one batch.";
     Histogram "polyraft_batch_commands" Count [] Submitted LOAD
@@ -320,7 +349,7 @@ table! {
     Gauge "polyraft_cluster_nodes_down" Count [] None "a node that was added and has not joined"
         => "Nodes of the cluster that no node is connected to, as of this node's last survey.";
     Gauge "polyraft_cluster_version" Count [] None "a start"
-        => "The cluster version: 5 once every node has run this release.";
+        => "The cluster version: 6 once every node has run this release.";
     Counter "polyraft_compactions_total" Count [] None "load that outgrows the kept tail"
         => "Log compactions, of all groups.";
     Gauge "polyraft_config_election_timeout_seconds" Seconds [] None "a start"
@@ -333,6 +362,14 @@ table! {
         => "Snapshots that replaced a replica's state.";
     Counter "polyraft_copy_bytes_total" Bytes [DIRECTION] None "a replica that was away for too long"
         => "Bytes of snapshots, sent to (`given`) and received from (`taken`) other nodes.";
+    Gauge "polyraft_datacenter_lag_max_entries" Count [DATACENTER] None "a follower that is away"
+        => "Most entries that a replica in the datacentre lacks, in a sample of the groups led here that are furthest behind.";
+    Gauge "polyraft_datacenter_lag_max_seconds" Seconds [DATACENTER] None "a follower that is away"
+        => "Longest that a replica in the datacentre has lacked an entry, in a sample of the groups led here that are furthest behind.";
+    Counter "polyraft_datacenter_received_bytes_total" Bytes [DATACENTER] None LOAD
+        => "Bytes received from the peers in one datacentre, with framing.";
+    Counter "polyraft_datacenter_sent_bytes_total" Bytes [DATACENTER] None LOAD
+        => "Bytes sent to the peers in one datacentre, with framing.";
     Histogram "polyraft_election_duration_seconds" Seconds [] None "an election"
         => "From campaigning to leading, of elections won by replicas here.";
     Counter "polyraft_elections_started_total" Count [] None "an election"
@@ -351,6 +388,10 @@ table! {
         => "Groups with a replica here, by their health on this node.";
     Counter "polyraft_groups_faulted_total" Count [] None "a group that fails"
         => "Groups taken out of service here.";
+    Gauge "polyraft_groups_off_preferred_leader" Count [] None "a preferred leader that is away"
+        => "Groups led here whose preferred leader is another node.";
+    Gauge "polyraft_groups_under_replicated" Count [] None "a follower that is away"
+        => "Groups led here with a voter that is not in sync.";
     Gauge "polyraft_groups_without_leader" Count [] None "a start, a leader's end"
         => "Groups in service here whose replica knows no leader.";
     Counter "polyraft_handshake_failures_total" Count [HANDSHAKE] None "a peer that is refused"
@@ -359,6 +400,8 @@ table! {
         => "Between two node heartbeats from one peer.";
     Histogram "polyraft_heartbeat_sent_interval_seconds" Seconds [PEER] None LOAD
         => "Between two node heartbeats that were sent to one peer.";
+    Counter "polyraft_in_sync_changes_total" Count [] None "a follower that is away"
+        => "Changes of the in-sync voters of groups led here, elections excluded.";
     Gauge "polyraft_journal_bytes" Bytes [] Persisted LOAD
         => "Bytes of the records that the journal holds.";
     Counter "polyraft_journal_collected_bytes_total" Bytes [] None "a journal at its limit"
@@ -371,6 +414,8 @@ table! {
         => "Changes of leader that replicas here saw, to none included.";
     Histogram "polyraft_leaderless_duration_seconds" Seconds [] None "an election"
         => "How long a replica here knew no leader, once it knew one again.";
+    Gauge "polyraft_learners_out_of_sync" Count [] None "a learner that is away"
+        => "Permanent learners of groups led here that are missing or not in sync.";
     Counter "polyraft_link_connects_total" Count [PEER] None "a start, a cut link"
         => "How often the link to one peer came up; all but the first are reconnects. Replacing a working connection does not count.";
     Counter "polyraft_link_dropped_total" Count [DROP] None "a cut link, a flood"
@@ -421,6 +466,12 @@ table! {
         => "Most messages that one actor of the kind took in one turn within the last half minute.";
     Gauge "polyraft_node_fenced" Count [] None "a start on an older copy of the data directory"
         => "1 if this node is out of service because its data is stale, else 0.";
+    Gauge "polyraft_node_info" Count [own("region"), own("datacenter"), own("zone"), own("rack")] None "a start"
+        => "1, with this node's labels.";
+    Gauge "polyraft_partitions" Count [] None "a new topic"
+        => "Partitions of all topics, in this node's view of the registry.";
+    Gauge "polyraft_partitions_below_min_in_sync" Count [] None "a follower that is away"
+        => "Partitions led here with fewer voters in sync than their topic's minimum; they refuse writes.";
     Counter "polyraft_peer_messages_refused_total" Count [REFUSED] None "a faulty or overloaded peer"
         => "Raft messages that a replica refused, by reason.";
     Counter "polyraft_process_cpu_seconds_total" Seconds [] None LOAD
@@ -495,6 +546,8 @@ table! {
         => "The highest term of a replica here.";
     Histogram "polyraft_tick_lateness_seconds" Seconds [] None LOAD
         => "How late the node's one timer fired.";
+    Gauge "polyraft_topics" Count [] None "a new topic"
+        => "Topics of the cluster, in this node's view of the registry.";
     Gauge "polyraft_uncommitted_entries" Count [] Persisted LOAD
         => "Entries in logs here that are not known to be committed, of all groups.";
 }

@@ -39,7 +39,7 @@ use crate::link::peer_link::PeerLink;
 use crate::messages::disk::CreateGroup;
 use crate::messages::group::{FlushTick, FlusherReplaced, LogWriterReplaced};
 use crate::messages::supervisor::{
-    BootstrapDue, InstallGroup, RemoveGroup, StorageFailed, Supervise,
+    BootstrapDue, GroupStored, InstallGroup, RemoveGroup, StorageFailed, Supervise,
 };
 use crate::messages::tick::{RegisterGroup, RegisterLink};
 use crate::node::node_parts::{FaultCollectorMailbox, NodeActors, NodeParts};
@@ -213,7 +213,7 @@ impl Supervisor {
                 failpoint::pass(Step::CreateStored);
                 cell.mark_stored();
                 if let Some(supervisor) = parts.supervisor() {
-                    deliver_fact(&supervisor, Supervise);
+                    deliver_fact(&supervisor, GroupStored(group));
                 }
             } else if !cell.is_stored() {
                 // Else the next log writer found what the one that died had written.
@@ -482,6 +482,7 @@ impl Supervisor {
             return;
         }
         cell.stop();
+        self.rows.remove(&group);
         let parts = self.parts.clone();
         let removed = async move {
             rebuild::remove(&actors, &cell, group, replica).await.map(|()| {
@@ -633,6 +634,19 @@ impl Handler<Supervise> for Supervisor {
     }
 }
 
+impl Handler<GroupStored> for Supervisor {
+    type Result = ();
+
+    fn handle(&mut self, GroupStored(group): GroupStored, ctx: &mut Self::Context) {
+        if !self.parts.is_stopping()
+            && self.parts.storage_failure().is_none()
+            && let Some((cell, actors)) = self.parts.directory.group(group).zip(self.node_actors())
+        {
+            self.check_group(group, &cell, self.parts.clock.now(), &actors, ctx);
+        }
+    }
+}
+
 impl Handler<Check> for Supervisor {
     type Result = ();
 
@@ -650,6 +664,12 @@ impl Handler<Down> for Supervisor {
         let Down { group, panicked, .. } = down;
         tracing::debug!(actor, ?group, panicked, "actor down");
         metrics::counter!("polyraft_actor_down_total", "actor" => actor).increment(1);
+        // Nothing is rebuilt of a deleted group, and thousands may go together.
+        if group
+            .is_some_and(|group| self.parts.directory.group(group).is_none_or(|cell| cell.is_out()))
+        {
+            return;
+        }
         self.check_soon(ctx);
         // The guard reports while the actor is being dropped; its mailbox closes a moment later.
         ctx.notify_later(Supervise, SECOND_CHECK_DELAY);

@@ -45,6 +45,7 @@ services:
       target: node
     environment:
       POLYRAFT_NODE_ID: "1"
+      POLYRAFT_LABELS__ZONE: a
       POLYRAFT_TLS__CERT: /certs/node-1.pem
       POLYRAFT_TLS__KEY: /certs/node-1.key
     ports: ["127.0.0.1:2379:2379", "127.0.0.1:2381:2381"]
@@ -57,6 +58,7 @@ services:
     <<: *node
     environment:
       POLYRAFT_NODE_ID: "2"
+      POLYRAFT_LABELS__ZONE: b
       POLYRAFT_TLS__CERT: /certs/node-2.pem
       POLYRAFT_TLS__KEY: /certs/node-2.key
     ports: ["127.0.0.1:2479:2379", "127.0.0.1:2481:2381"]
@@ -69,6 +71,7 @@ services:
     <<: *node
     environment:
       POLYRAFT_NODE_ID: "3"
+      POLYRAFT_LABELS__ZONE: c
       POLYRAFT_TLS__CERT: /certs/node-3.pem
       POLYRAFT_TLS__KEY: /certs/node-3.key
     ports: ["127.0.0.1:2579:2379", "127.0.0.1:2581:2381"]

@@ -43,6 +43,7 @@ PROSE = {
     "Operating polyraft",
     "The admin interface",
     "The status page",
+    "Zones in Kubernetes",
     "Timing",
     "Sizing",
     "Stopping and draining",

@@ -57,6 +57,8 @@ def facts(objects, grafana):
         spec["ordinals"]["start"] + at for at in range(spec["replicas"])
     ]
     yield from configuration_facts(node)
+    (files,) = [o["data"] for o in of("ConfigMap") if "node.toml" in o["data"]]
+    yield from label_facts(node, files, container)
     issued = {certificate["spec"]["secretName"] for certificate in of("Certificate")}
     sources = [source for volume in pod["volumes"] for source in volume.get("projected", {}).get("sources", [])]
     yield "every certificate that is issued is mounted", issued == {source["secret"]["name"] for source in sources}
@@ -114,6 +116,21 @@ def stop_facts(replicas: int, grace: int, container: dict[str, Any]) -> Iterator
     yield "a node that hangs does not wait", container["livenessProbe"]["terminationGracePeriodSeconds"] <= 60
 
 
+def label_facts(node: dict[str, Any], files: dict[str, str], container: dict[str, Any]) -> Iterator[tuple[str, bool]]:
+    """The same of the nodes' labels."""
+    (mount,) = [m for m in container["volumeMounts"] if m["name"] == "config"]
+    yield "pods mount their own files, if there are any", ("subPathExpr" in mount) == (len(files) > 1)
+    for peer in node["cluster"]["nodes"]:
+        name = mount.get("subPath") or mount["subPathExpr"].replace("$(POLYRAFT_NODE_ID)", str(peer["id"]))
+        own = tomllib.loads(files.get(name, ""))
+        own.pop("labels", None)
+        yield f"the file of node {peer['id']} differs only in its labels", own == node
+    for variable in container["env"]:
+        if label := variable["name"].partition("POLYRAFT_LABELS__")[2].lower():
+            field = variable["valueFrom"]["fieldRef"]["fieldPath"]
+            yield f"the {label} is the machine's", field == f"metadata.labels['topology.kubernetes.io/{label}']"
+
+
 def configuration_facts(node):
     """The same of the nodes' configuration."""
     nodes, groups, server = node["cluster"]["nodes"], node["cluster"]["groups"], node["server"]
@@ -140,7 +157,8 @@ def main(objects, grafana, out):
             hook = o["spec"]["template"]["spec"]["containers"][0]["lifecycle"]["preStop"]
             (out / "hook").write_text(" ".join(hook.get("exec", {}).get("command", [])))
         if o["kind"] == "ConfigMap" and "node.toml" in o["data"]:
-            (out / "node.toml").write_text(o["data"]["node.toml"])
+            for file, text in o["data"].items():
+                (out / file).write_text(text)
     checked = list(facts(objects, pathlib.Path(grafana)))
     wrong = [fact for fact, holds in checked if not holds]
     for fact in wrong:

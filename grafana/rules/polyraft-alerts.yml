@@ -77,6 +77,44 @@ groups:
           summary: '{{ $value }} replicas on node {{ $labels.node }} of {{ $labels.cluster }} have diverged'
           description: 'Their committed logs contradict those of their leaders, so acknowledged writes may be lost. They are out of service and keep their data.'
           runbook_url: https://runbooks.example/polyraft/PolyraftReplicaDiverged.md
+  - name: polyraft-topics
+    rules:
+      - alert: PolyraftPartitionsBelowMinimum
+        expr: sum by (cluster) (polyraft_partitions_below_min_in_sync) >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value }} partitions of {{ $labels.cluster }} refuse writes'
+          description: 'They have fewer voters in sync than the minimum of their topic.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftPartitionsBelowMinimum.md
+      - alert: PolyraftReplicasOutOfSync
+        expr: sum by (cluster) (polyraft_groups_under_replicated + polyraft_learners_out_of_sync) >= 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Replicas of {{ $labels.cluster }} are out of sync'
+          description: 'Voters or permanent learners have been unreachable or too far behind for a quarter of an hour.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftReplicasOutOfSync.md
+      - alert: PolyraftBalancingPaused
+        expr: max by (cluster) (polyraft_balance_paused) >= 1
+        for: 60m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Balancing of {{ $labels.cluster }} has been paused for an hour'
+          description: 'The replicas of a dead node are not replaced, and full disks are not relieved.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftBalancingPaused.md
+      - alert: PolyraftBalancingBlocked
+        expr: max by (cluster) (polyraft_balance_warnings) >= 1
+        for: 60m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The balancer of {{ $labels.cluster }} needs an operator'
+          description: 'For an hour its plans have left a problem unsolved: a node that is down, a full disk, or a spread that cannot be met.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftBalancingBlocked.md
   - name: polyraft-raft
     rules:
       - alert: PolyraftGroupWithoutLeader

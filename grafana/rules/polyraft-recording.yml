@@ -5,7 +5,7 @@ groups:
       # ---- what callers see ----------------------------------------------------------------------
       - record: node:polyraft_proposals:failure_ratio_5m
         expr: |
-          sum by (cluster, node) (rate(polyraft_proposals_total{outcome=~"not_leader|overloaded|expired|superseded|unknown|timed_out|faulted"}[5m]))
+          sum by (cluster, node) (rate(polyraft_proposals_total{outcome=~"not_leader|overloaded|expired|superseded|unknown|timed_out|faulted|not_enough_replicas|not_replicated"}[5m]))
             / clamp_min(sum by (cluster, node) (rate(polyraft_proposals_total[5m])), 0.001)
       - record: node:polyraft_reads:failure_ratio_5m
         expr: |

@@ -11,6 +11,7 @@ pub(crate) mod memory_handshake;
 pub mod memory_node;
 pub(crate) mod memory_records;
 pub(crate) mod memory_remains;
+pub mod memory_rewrite;
 pub mod proxy;
 pub mod stale_disks;
 pub mod store_faults;

@@ -6,6 +6,9 @@
 //! certificates, damaged data, a machine that fails. A family that never moved fails by name, as does one
 //! that the catalogue lacks, and one whose series grow with the groups.
 
+#[path = "metrics/topics.rs"]
+mod topics;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -755,6 +758,7 @@ async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
     disturb(&mut cluster, &mut scraper).await;
     return_by_a_snapshot(&mut scraper).await;
     restore_backups(&mut scraper).await;
+    topics::disturb(&mut scraper).await;
     fill_a_log(&mut scraper).await;
     fill_a_map(&mut scraper).await;
     wear_a_node_out(&mut scraper).await;

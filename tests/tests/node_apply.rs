@@ -121,8 +121,14 @@ async fn propose_at(node: &polyraft::Node, group: u64, time_ms: u64, key: &str) 
     let units = [Unit { atomic: false, commands: vec![add(key)] }];
     let (reply, outcome) = oneshot::channel();
     let (reply, patience) = (UnitReply::Local(reply), (DEADLINE, Moment::START));
-    let waiter =
-        UnitWaiter { commands: 1, reply, patience, trace: None, priority: Priority::Normal };
+    let waiter = UnitWaiter {
+        commands: 1,
+        reply,
+        patience,
+        trace: None,
+        priority: Priority::Normal,
+        condition: Default::default(),
+    };
     let batch = batch::encode(time_ms, units.iter());
     let submit = Submit { batch, waiters: BatchWaiters::new(vec![waiter], None) };
     cell.addrs()

@@ -118,6 +118,24 @@ fn a_careless_operator_loses_nothing() {
     assert_holds(Workload::Careless, 10, &["restored", "wiped", "change at risk"]);
 }
 
+#[test]
+fn topics_keep_their_promises() {
+    let needed = [
+        "not_enough_replicas",
+        "not_replicated",
+        "leader moved",
+        "topics changed",
+        "resumed",
+        "node dead",
+        "upgraded",
+    ];
+    assert_holds(Workload::Topics, 30, &needed);
+    // The seeds that are replayed anyway miss every other scenario.
+    for run in [1, 3, 5].map(|seed| Run::new(Workload::Topics, seed)) {
+        assert_eq!(run.play(), run.play(), "{run:?} does not replay");
+    }
+}
+
 /// Goal: TK-7, TR-8, RD-2. Method: a leader is cut off, silently: it steps down within two election
 /// timeouts and answers neither read nor write after that. A follower is cut off for a minute and comes
 /// back: the term stays.

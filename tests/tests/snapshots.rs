@@ -9,7 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use polyraft::{GroupEvent, GroupId, Health};
+use bytes::Bytes;
+use polyraft::{
+    ApplyContext, ApplyError, GroupEvent, GroupId, Health, Response, State, StateMachine,
+};
 use polyraft_actors::node::node_parts::NodeSettings;
 use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::ActorKind;
@@ -152,6 +155,82 @@ fn a_member_that_was_away_returns_by_a_snapshot() {
         }
         println!("{trouble:?}: {snapshots} snapshots in 12 returns");
         assert!(snapshots >= 6, "{trouble:?}: only {snapshots} snapshots");
+    }
+}
+
+const BLOCK_BYTES: u64 = 64 << 10;
+
+/// Stores a block under each command, and reports the bytes that it has written.
+struct Blocks(u64);
+
+impl StateMachine for Blocks {
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        _: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        state.put(&[b"b", &command[..8]].concat(), vec![1; BLOCK_BYTES as usize].into())?;
+        self.0 += BLOCK_BYTES;
+        Ok(Response::Accepted(Bytes::new()))
+    }
+
+    fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(Bytes::new())
+    }
+
+    fn state_bytes(&self) -> Option<u64> {
+        Some(self.0)
+    }
+}
+
+/// Bytes per virtual second of one snapshot over a round trip of 80 ms, with these rate limits.
+async fn throughput(blocks: u64, sender_rate: u64, receiver_rate: u64) -> u64 {
+    let mut options = options(1);
+    options.machine = Arc::new(|_, _| Box::new(Blocks(0)));
+    options.weather.delay = Duration::from_millis(40);
+    options.settings.balance.bytes_per_second = sender_rate;
+    let mut cluster = MemoryCluster::start(3, options);
+    cluster.create_group(GROUP).await;
+    let leader = cluster.leader(GROUP, DEADLINE).await;
+    let (away, bytes) = (leader % 3 + 1, blocks * BLOCK_BYTES);
+    let remains = cluster.stop_node(away).await;
+    for number in 0..blocks {
+        let long = command(number).repeat(128).into();
+        cluster.node(leader).propose(GROUP, long, DEADLINE).await.expect("a quorum");
+    }
+    let cell = cluster.node(leader).cell(GROUP);
+    wait_until("the size", DEADLINE, || cell.state_bytes() == Some(bytes)).await;
+    wait_until("the log to be cut", DEADLINE, || cell.status().compacted.get() > 10).await;
+
+    cluster.options.settings.balance.bytes_per_second = receiver_rate;
+    cluster.restart(away, remains);
+    let node = cluster.node(away);
+    wait_until("a snapshot", DEADLINE, || !node.parts.incoming_snapshots().is_empty()).await;
+    let began = tokio::time::Instant::now();
+    node.propose(GROUP, command(0), DEADLINE).await.expect("a forwarded proposal");
+    let is_installed = || node.status(GROUP).is_some_and(|status| status.applied.get() >= blocks);
+    assert!(!is_installed(), "the proposal waited for the snapshot");
+    wait_until("the installation", 2 * DEADLINE, is_installed).await;
+    let took = began.elapsed();
+    cluster.stop().await;
+    bytes * 1_000 / took.as_millis() as u64
+}
+
+/// One part per round trip would give 6.5 MB/s.
+#[test]
+fn a_snapshot_fills_a_long_link() {
+    let rate = simulate(throughput(384, 64 << 20, 64 << 20));
+    assert!(rate > 16 << 20, "{rate} bytes per second");
+}
+
+/// Method: a rate at which one chunk takes longer than every idle timeout.
+#[test]
+fn either_side_limits_the_rate_and_a_slow_snapshot_ends() {
+    const LIMIT: u64 = 14 << 10;
+    for (sender, receiver) in [(LIMIT, u64::MAX), (u64::MAX, LIMIT)] {
+        let rate = simulate(throughput(24, sender, receiver));
+        assert!((LIMIT * 3 / 4..LIMIT * 102 / 100).contains(&rate), "{rate} bytes per second");
     }
 }
 

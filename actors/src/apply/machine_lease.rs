@@ -49,6 +49,7 @@ struct Leased {
     _held: Arc<()>,
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a default would hide the machine's own method")]
 impl StateMachine for Leased {
     fn open(&mut self, state: &dyn State) -> Result<(), ApplyError> {
         self.machine.open(state)
@@ -63,8 +64,21 @@ impl StateMachine for Leased {
         self.machine.apply(state, context, command)
     }
 
+    fn apply_unanswered(
+        &mut self,
+        state: &mut dyn State,
+        context: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        self.machine.apply_unanswered(state, context, command)
+    }
+
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
         self.machine.query(state, query)
+    }
+
+    fn state_bytes(&self) -> Option<u64> {
+        self.machine.state_bytes()
     }
 
     fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {

@@ -54,6 +54,9 @@ pub trait ApplyStatus: Send + Sync + 'static {
     /// Publishes an applied index ahead of the group's next turn.
     fn publish_applied(&self, applied: LogIndex);
 
+    /// Publishes the size that the machine reports.
+    fn publish_state_bytes(&self, bytes: Option<u64>);
+
     /// Adds the time of one slice to the machine's busy time.
     fn add_busy_time(&self, time: Duration);
 }
@@ -378,12 +381,15 @@ impl<C: ApplyStatus> Work<C> {
             self.fault(index, reason);
             return take(&mut self.held);
         }
-        let ApplySlice { executor, entries, queries, took, .. } =
+        let ApplySlice { executor, entries, queries, took, open_first, .. } =
             slice.take().expect("it was just seen");
         self.apply_ports.iter().for_each(|apply_ports| apply_ports.cell.add_busy_time(took));
         (self.applied, self.has_own_storage) = (executor.applied(), executor.has_own_storage());
         self.executor = ExecutorSlot::Here(executor);
         self.backlog.put_back(entries, queries);
+        if open_first {
+            self.publish_state_bytes();
+        }
         self.turn_flush();
         self.report(progress);
         self.held.take_applied(self.applied)
@@ -395,6 +401,14 @@ impl<C: ApplyStatus> Work<C> {
             && self.flush.turn(executor, self.config.flush_bytes)
         {
             self.submit_flush();
+            self.publish_state_bytes();
+        }
+    }
+
+    fn publish_state_bytes(&self) {
+        if let (Some(ports), ExecutorSlot::Here(executor)) = (&self.apply_ports, &self.executor) {
+            let bytes = catch_unwind(AssertUnwindSafe(|| executor.state_bytes()));
+            ports.cell.publish_state_bytes(bytes.ok().flatten());
         }
     }
 

@@ -76,7 +76,7 @@ impl ApplySlice {
     }
 
     fn open(&mut self) -> Result<(), ApplyFault> {
-        if std::mem::take(&mut self.open_first) { self.executor.open() } else { Ok(()) }
+        if self.open_first { self.executor.open() } else { Ok(()) }
     }
 
     /// Comes last: readers need not wait for the disk.

@@ -1,11 +1,13 @@
 //! Cluster handle: what a running node has learnt of its cluster, and keeps in memory only.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, RwLock};
+use std::time::Duration;
 
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::PeerAddress;
+use polyraft_core::time::Moment;
 
 use crate::cluster::lost_data::LostData;
 use crate::cluster::registry_calls::RegistryCalls;
@@ -23,4 +25,10 @@ pub(crate) struct ClusterHandle {
     pub lost_data: LostData,
     /// Groups that were bootstrapped here apart from the cluster's.
     pub apart: Mutex<BTreeSet<GroupId>>,
+    /// Held during a change of topics or layouts.
+    pub metadata_calls: tokio::sync::Mutex<()>,
+    /// Of each group: when it was measured last, its busy time then, and its load in microseconds per second.
+    pub loads: Mutex<BTreeMap<GroupId, (Moment, Duration, u64)>>,
+    /// Used and total bytes.
+    pub disk: Mutex<Option<(u64, u64)>>,
 }

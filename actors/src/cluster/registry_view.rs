@@ -1,52 +1,108 @@
-//! Registry view: the newest registry that this node has read, and when a quorum confirmed it.
+//! Registry view: the newest registry that this node has read, its latest changes, and when a quorum confirmed it.
 //!
-//! Promise: its revision never falls.
+//! Promise: its revision never falls. A change copies the registry only if somebody still holds the revision before.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use polyraft_core::cluster::registry::Registry;
+use polyraft_core::cluster::registry::feed::{History, MetadataChange, Update};
+use tokio::sync::watch;
 use tokio::time::Instant;
+
+use crate::directory::Directory;
 
 /// One node's view.
 #[derive(Debug, Default)]
-pub struct RegistryView(Mutex<View>);
+pub struct RegistryView {
+    view: Mutex<View>,
+    changed: watch::Sender<()>,
+}
 
 #[derive(Debug, Default)]
 struct View {
-    registry: Option<Arc<Registry>>,
+    registry: Arc<Registry>,
+    history: History,
     confirmed_at: Option<Instant>,
 }
 
 impl RegistryView {
     fn view(&self) -> MutexGuard<'_, View> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The newest registry, confirmed or not.
     pub fn newest(&self) -> Option<Arc<Registry>> {
-        self.view().registry.clone()
+        Some(self.view().registry.clone()).filter(|registry| registry.revision() > 0)
     }
 
     /// The same, if a quorum has confirmed one since the process started.
     pub fn confirmed(&self) -> Option<Arc<Registry>> {
         let view = self.view();
-        view.confirmed_at.and(view.registry.clone())
+        view.confirmed_at.map(|_| view.registry.clone())
     }
 
     /// The time since then.
-    pub(crate) fn age(&self) -> Option<Duration> {
+    pub fn age(&self) -> Option<Duration> {
         self.view().confirmed_at.map(|at| at.elapsed())
     }
 
-    /// Takes over what was read, if it is newer.
-    pub(crate) fn learn(&self, registry: &Arc<Registry>, is_confirmed: bool) {
-        let mut view = self.view();
-        if registry.revision() > view.registry.as_ref().map_or(0, |known| known.revision()) {
-            view.registry = Some(registry.clone());
+    /// Is notified of each new revision.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    /// The change after `revision`, or the whole registry if that is no longer kept; `None` if there is none yet.
+    pub fn after(&self, revision: u64) -> Option<Result<MetadataChange, Arc<Registry>>> {
+        let view = self.view();
+        let newest = view.registry.revision();
+        let next =
+            view.history.between(revision, newest).and_then(|mut changes| changes.next().cloned());
+        (revision < newest).then(|| next.ok_or_else(|| view.registry.clone()))
+    }
+
+    /// Takes over what is new. Several readers may bring the same changes.
+    pub(crate) fn learn(&self, update: Update, directory: &Directory) {
+        let View { registry, history, confirmed_at } = &mut *self.view();
+        let before = registry.revision();
+        match update {
+            Update::Reset(whole) if whole.revision() > before => {
+                (*registry, *history) = (whole.into(), History::default());
+            }
+            Update::Reset(_) => {}
+            Update::Changes(changes) => {
+                for change in changes.into_iter().filter(|change| change.revision() > before) {
+                    if Arc::make_mut(registry).update(&change) {
+                        history.push(change);
+                    }
+                }
+            }
         }
-        if is_confirmed && view.registry.is_some() {
-            view.confirmed_at = Some(Instant::now());
+        if registry.revision() > before {
+            directory.policies.learn(registry);
+            if confirmed_at.is_some() {
+                route(registry, history, directory);
+            }
+            self.changed.send_replace(());
         }
     }
+
+    /// A quorum has just confirmed that there is nothing newer. Returns the registry.
+    pub(crate) fn confirm(&self, directory: &Directory) -> Arc<Registry> {
+        let View { registry, history, confirmed_at } = &mut *self.view();
+        if registry.revision() > 0 && confirmed_at.replace(Instant::now()).is_none() {
+            directory.policies.confirm();
+            route(registry, history, directory);
+        }
+        registry.clone()
+    }
+}
+
+/// Brings the routes up to date. A replica's own copy may be far too old for that until a quorum has confirmed one.
+fn route(registry: &Registry, history: &History, directory: &Directory) {
+    let changes = history.between(directory.elsewhere.revision(), registry.revision());
+    let groups: Option<BTreeSet<_>> =
+        changes.map(|all| all.flat_map(MetadataChange::groups).collect());
+    directory.learn(registry, groups);
 }

@@ -95,8 +95,8 @@ pub async fn tell_newest(parts: &Arc<NodeParts>, command: Command) -> Result<(),
 
 /// The registry as a quorum confirms it: bootstrapped if there is none, and of the newest version if every member
 /// supports it.
-async fn current(parts: &Arc<NodeParts>) -> Result<Registry, RegistryError> {
-    if let Some(registry) = registry_client::registry(parts).await? {
+pub(super) async fn current(parts: &Arc<NodeParts>) -> Result<Arc<Registry>, RegistryError> {
+    if let Some(registry) = registry_client::confirmed(parts).await? {
         let raise = registry.raise(NEWEST, survey::upgraded(parts)).ok();
         let Some(raise) = raise.filter(|_| registry.version() < NEWEST) else {
             return Ok(registry);
@@ -109,7 +109,7 @@ async fn current(parts: &Arc<NodeParts>) -> Result<Registry, RegistryError> {
     }
     let until = Instant::now() + RISKS_PASS;
     loop {
-        match registry_client::registry(parts).await? {
+        match registry_client::confirmed(parts).await? {
             Some(registry) => return Ok(registry),
             None if Instant::now() < until => sleep(CHECK_AGAIN).await,
             None => return Err(RegistryError::Unavailable("it is being bootstrapped".into())),

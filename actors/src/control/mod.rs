@@ -1,8 +1,12 @@
 //! The control plane: the registry's client, the reconciler, and checks of the cluster's health.
 
+pub mod balancing;
 mod caller_check;
 pub mod checked_change;
+pub mod leader_calls;
+pub mod metadata_calls;
 pub mod readiness;
 pub mod reconciler;
 pub mod registry_client;
+mod steps;
 pub mod survey;

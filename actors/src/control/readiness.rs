@@ -144,6 +144,9 @@ fn is_awaited(
     let Some((replica, _)) = here().find(|(_, r)| r.state == ReplicaState::Wished) else {
         return false;
     };
+    if registry.assignment(group).is_some_and(|it| it.learners.contains(&parts.node)) {
+        return false;
+    }
     let is_replacement = here().count() > 1;
     if !(record.is_settled || is_replacement || record.placement == Placement::Everywhere) {
         return false;

@@ -17,34 +17,29 @@ use std::time::Duration;
 use actix::prelude::*;
 use polyraft_core::cluster::bootstrap::DesiredGroup;
 use polyraft_core::cluster::cluster_map::ClusterMap;
-use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_TOPICS};
 use polyraft_core::cluster::peer_data::Replacement;
 use polyraft_core::cluster::reconciler::{self, LocalNode, LocalReplica, Progress, Step};
 use polyraft_core::cluster::registry::{
-    Accepted, Command, Placement, REGISTRY_GROUP, Registry, RegistryError, StoredGroup, codec,
+    Accepted, Command, LayoutCommand, Registry, RegistryError, codec,
 };
 use polyraft_core::entry::Configuration;
-use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
-use polyraft_core::ports::{Contact, GroupIdentity, Lane, PeerAddress};
+use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
+use polyraft_core::ports::{Contact, Lane, PeerAddress};
 use polyraft_core::status::{Health, Role};
 use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::control::registry_client::{ANSWER_MAX, serving_here};
-use crate::control::{caller_check, readiness, registry_client, survey};
-use crate::directory::GroupCell;
-use crate::directory::router::GroupRouter;
-use crate::messages::group::{
-    ChangeMembers, ConfirmIndex, GetProgress, GroupMailbox, TransferLeader,
-};
+pub use crate::control::steps::placement;
+use crate::control::steps::{carry_out, send};
+use crate::control::{balancing, caller_check, leader_calls, readiness, registry_client, survey};
+use crate::messages::group::GetProgress;
 use crate::messages::reconciler::{Called, RegistryArrived};
-use crate::messages::snapshot::FetchSnapshot;
-use crate::messages::supervisor::RemoveGroup;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::guard::{DownGuard, killable};
-use crate::runtime::mailbox::{ActorKind, Offer, Port, messages, offer};
+use crate::runtime::mailbox::messages;
 
 messages!(Reconcile);
 
@@ -56,10 +51,10 @@ const FULL_PASS_INTERVAL: Duration = Duration::from_secs(5);
 const FULL_PASS_INTERVAL_PER_GROUP: Duration = Duration::from_millis(2);
 /// After a pass that had something to do.
 const BUSY_PASS_INTERVAL: Duration = Duration::from_millis(50);
+/// The same for each group, where that is longer.
+const BUSY_PASS_INTERVAL_PER_GROUP: Duration = Duration::from_micros(20);
 /// A pass that takes longer is given up, and begins anew.
 const PASS_MAX: Duration = Duration::from_secs(60);
-/// Commands that one entry of the registry carries.
-const COMMANDS_MAX: usize = 256;
 
 /// To itself: reconcile now.
 struct Reconcile;
@@ -67,8 +62,8 @@ struct Reconcile;
 /// The actor.
 pub struct Reconciler {
     parts: Arc<NodeParts>,
-    /// As it was read last.
-    registry: Arc<Registry>,
+    /// The registry's, in the last pass.
+    revision: u64,
     /// How often this node's groups had changed when nothing was left to do, and when that was.
     settled: Option<(u64, Instant)>,
     is_reconciling: bool,
@@ -81,7 +76,7 @@ impl Reconciler {
     pub fn new(parts: Arc<NodeParts>, guard: DownGuard) -> Self {
         Self {
             parts,
-            registry: Arc::default(),
+            revision: 0,
             settled: None,
             is_reconciling: false,
             is_listening: false,
@@ -107,23 +102,28 @@ impl Reconciler {
             .max(FULL_PASS_INTERVAL_PER_GROUP * self.parts.directory.groups_len() as u32);
         let is_settled = lost.is_empty()
             && self.settled.is_some_and(|(at, since)| at == changes && since.elapsed() < pause);
-        let pass = reconcile(self.parts.clone(), self.registry.clone(), lost, is_settled);
+        let pass = reconcile(self.parts.clone(), self.revision, lost, is_settled);
         let passed =
             timeout(PASS_MAX, pass).into_actor(self).map(move |passed, reconciler, ctx| {
                 reconciler.is_reconciling = false;
-                if let Ok((registry, is_busy)) = passed {
-                    let is_new = !Arc::ptr_eq(&registry, &reconciler.registry);
+                if let Ok(Some((registry, is_busy))) = passed {
+                    let is_new = registry.revision() != reconciler.revision;
                     if !is_settled || is_new {
                         let is_done = !is_busy && registry.open_changes() == 0;
                         reconciler.settled = is_done.then(|| (changes, Instant::now()));
                     }
-                    reconciler.registry = registry;
+                    reconciler.revision = registry.revision();
                     if is_busy {
-                        ctx.notify_later(Reconcile, BUSY_PASS_INTERVAL);
+                        ctx.notify_later(Reconcile, reconciler.busy_interval());
                     }
                 }
             });
         ctx.spawn(passed);
+    }
+
+    fn busy_interval(&self) -> Duration {
+        BUSY_PASS_INTERVAL
+            .max(BUSY_PASS_INTERVAL_PER_GROUP * self.parts.directory.groups_len() as u32)
     }
 
     /// Fences the node if others have shown that it is stale, and links a blank node to the members that it has met.
@@ -149,7 +149,7 @@ impl Reconciler {
         ctx.spawn(heard.into_actor(self).map(|is_news, reconciler, ctx| {
             reconciler.is_listening = false;
             if is_news {
-                ctx.notify_later(Reconcile, BUSY_PASS_INTERVAL);
+                ctx.notify_later(Reconcile, reconciler.busy_interval());
             }
         }));
     }
@@ -167,11 +167,26 @@ impl Reconciler {
             RegistryBody::State(_)
             | RegistryBody::Outcome(_)
             | RegistryBody::Consented(_)
+            | RegistryBody::Usage(_)
+            | RegistryBody::Replication(_)
             | RegistryBody::Inventory(_) => {
                 parts.slots.cluster.registry_calls.answered(request, frame.body);
             }
             RegistryBody::Read { since } => self.answer(from, request, ctx, async move {
-                RegistryBody::State(registry_client::read_here(&parts, since).await)
+                RegistryBody::State(
+                    registry_client::read_here(&parts, codec::encode_query(since)).await,
+                )
+            }),
+            RegistryBody::Follow(position) => self.answer(from, request, ctx, async move {
+                RegistryBody::State(registry_client::read_here(&parts, position.encode()).await)
+            }),
+            // A node that cannot store anything must not get replicas.
+            RegistryBody::Measure if parts.storage_failure().is_some() => {}
+            RegistryBody::Measure => self.answer(from, request, ctx, async move {
+                RegistryBody::Usage(balancing::usage(&parts))
+            }),
+            RegistryBody::AskLeader(group, to) => self.answer(from, request, ctx, async move {
+                RegistryBody::Replication(leader_calls::ask_here(&parts, group, to).await)
             }),
             RegistryBody::Command(command) => self.answer(from, request, ctx, async move {
                 RegistryBody::Outcome(tell_for_peer(&parts, command).await)
@@ -218,26 +233,27 @@ async fn tell_for_peer(
 /// the registry can make it so.
 async fn reconcile(
     parts: Arc<NodeParts>,
-    known: Arc<Registry>,
+    known: u64,
     lost: Vec<Replacement>,
     is_settled: bool,
-) -> (Arc<Registry>, bool) {
+) -> Option<(Arc<Registry>, bool)> {
     connect(&parts);
-    let Some(registry) = read(&parts, &known).await else { return (known, false) };
+    parts
+        .directory
+        .policies
+        .measure(&parts.settings.profile.labels, &parts.transport.link_status());
+    let registry = read(&parts).await?;
     let raise = registry.raise(NEWEST, survey::upgraded(&parts)).ok();
     let raise = raise.filter(|_| (1..NEWEST).contains(&registry.version()));
-    if is_settled && Arc::ptr_eq(&registry, &known) && raise.is_none() {
-        return (known, false);
-    }
-    if registry.revision() == 0 {
-        return (registry, false);
+    if registry.revision() == 0 || is_settled && registry.revision() == known && raise.is_none() {
+        return Some((registry, false));
     }
     metrics::gauge!("polyraft_changes_open").set(registry.open_changes() as f64);
     let is_remembered = parts.cluster.learn(ClusterMap::of(&registry), &*parts.workers);
     connect(&parts);
     if !is_remembered {
         // A node with groups of a registry that it forgets could bootstrap a second one.
-        return (registry, true);
+        return Some((registry, true));
     }
     let lost = dispensable(&parts, lost).await;
     let mut steps: Vec<Step> = raise.into_iter().map(Step::Tell).collect();
@@ -245,6 +261,7 @@ async fn reconcile(
     if registry.nodes().get(&parts.node).is_some_and(|node| node.data == parts.data) {
         steps.extend(groups_of_file(&parts, &registry).into_iter().map(Step::Tell));
         steps.extend(nodes_of_file(&parts, &registry));
+        steps.extend(profile_of_file(&parts, &registry));
         forget_undesired(&parts, &registry);
     }
     let local = local_node(&parts, &registry).await;
@@ -257,29 +274,26 @@ async fn reconcile(
     steps.extend(next.filter(|step| !matches!(step, Step::Register(groups) if is_told(groups))));
     let is_busy = !steps.is_empty();
     carry_out(&parts, steps).await;
-    (registry, is_busy)
+    Some((registry, is_busy))
 }
 
-/// The registry as a quorum confirms it, which is `known` unless it has changed.
-async fn read(parts: &NodeParts, known: &Arc<Registry>) -> Option<Arc<Registry>> {
-    let registry = match registry_client::read(parts, known.revision()).await {
-        Ok(bytes) if bytes.is_empty() => known.clone(),
-        Ok(bytes) => {
-            let decoded = codec::decode_registry(&bytes);
-            let told = |error: &_| tracing::error!(%error, "the registry cannot be read");
-            let registry = decoded.inspect_err(told).ok()?;
-            parts.directory.learn(&registry);
-            Arc::new(registry)
-        }
-        Err(why) => {
-            tracing::debug!(why, "the registry does not answer");
-            learn_from_own(parts).await;
-            find(parts);
-            return None;
-        }
-    };
-    parts.registry_view().learn(&registry, true);
-    Some(registry)
+/// The registry as a quorum confirms it.
+async fn read(parts: &NodeParts) -> Option<Arc<Registry>> {
+    let followed = registry_client::follow(parts).await;
+    if let Err(why) = &followed {
+        tracing::debug!(why, "the registry does not answer");
+        learn_from_own(parts).await;
+        find(parts);
+    }
+    followed.ok()
+}
+
+/// This node's labels, unless the registry has them.
+fn profile_of_file(parts: &NodeParts, registry: &Registry) -> Option<Step> {
+    let profile = &parts.settings.profile;
+    let is_news =
+        registry.version() >= WITH_TOPICS && registry.profile(parts.node) != Some(profile);
+    is_news.then(|| Step::Tell(LayoutCommand::SetProfile(parts.node, profile.clone()).into()))
 }
 
 /// The lost directories whose groups all have a quorum without them. To give up another one would be final, and its disk
@@ -294,8 +308,9 @@ async fn dispensable(parts: &Arc<NodeParts>, mut lost: Vec<Replacement>) -> Vec<
 
 /// Without the registry's quorum, this node's replica of it may still know a node that the quorum needs.
 async fn learn_from_own(parts: &NodeParts) {
-    let state = registry_client::read_stale(parts).await;
-    if let Some(registry) = state.and_then(|state| codec::decode_registry(&state).ok()) {
+    if let Some(registry) =
+        registry_client::follow_own(parts).await.and(parts.registry_view().newest())
+    {
         parts.cluster.learn(ClusterMap::of(&registry), &*parts.workers);
         connect(parts);
     }
@@ -375,12 +390,6 @@ fn nodes_of_file(parts: &NodeParts, registry: &Registry) -> impl Iterator<Item =
     })
 }
 
-/// A group with a replica on each node of the configuration is meant for every node.
-pub fn placement(parts: &NodeParts, nodes: std::collections::BTreeSet<NodeId>) -> Placement {
-    let is_everywhere = parts.listed.iter().all(|peer| nodes.contains(&peer.node));
-    if is_everywhere { Placement::Everywhere } else { Placement::Nodes(nodes) }
-}
-
 /// What is on this node. For groups that are led here and have an open change, also their members' progress.
 async fn local_node(parts: &NodeParts, registry: &Registry) -> LocalNode {
     let mut replicas = BTreeMap::new();
@@ -417,150 +426,12 @@ fn note_absent(
     }
 }
 
-/// Offers a message to a group's actor; false if it was not taken.
-fn send<M>(cell: &GroupCell, message: M) -> bool
-where
-    M: Message,
-    dyn GroupMailbox: Port<M>,
-{
-    let addrs = cell.addrs();
-    addrs.is_some_and(|addrs| offer(&addrs.group, ActorKind::Group, message) == Offer::Queued)
-}
-
-/// Carries steps out, deletions last: they cannot be taken back.
-async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
-    let (mut commands, mut damaged, mut deletions) = (Vec::new(), Vec::new(), Vec::new());
-    for step in steps {
-        tracing::debug!(?step, "step towards the desired state");
-        match step {
-            Step::Tell(command) => commands.push(command),
-            Step::Register(groups) => commands.extend(registration(parts, &groups)),
-            Step::Settle { group, seen, generation } => {
-                if is_in_force(parts, group, seen).await {
-                    commands.push(Command::Settle { group, generation });
-                }
-            }
-            Step::Create { group, name, members, .. } => {
-                if let Err(why) = registry_client::create(parts, group, &name, members).await {
-                    tracing::warn!(%group, why, "a replica is not created yet");
-                }
-            }
-            Step::Fetch { group, name, replica, from } => {
-                let create = Some(GroupIdentity { name, replica });
-                // It may have been installed since the node was surveyed.
-                let is_stored = parts.directory.group(group).is_some_and(|cell| cell.is_stored());
-                if let Some(transfer) = parts.directory.snapshot_transfer().filter(|_| !is_stored) {
-                    let take = FetchSnapshot { group, from, create };
-                    let _ = offer(&transfer, ActorKind::Copier, take);
-                }
-            }
-            Step::Change { group, seen, change } => {
-                let cell = parts.directory.group(group);
-                cell.map(|cell| send(&cell, ChangeMembers { seen, change }));
-            }
-            Step::HandOver { group, to } => {
-                let cell = parts.directory.group(group);
-                cell.map(|cell| send(&cell, TransferLeader { to }));
-            }
-            Step::Replace { group, replica } => damaged.push((group, replica)),
-            Step::Delete { group, replica } => deletions.push((group, replica)),
-        }
-    }
-    commands.extend(replacements(parts, damaged).await);
-    tell_all(parts, commands).await;
-    for (group, replica) in deletions {
-        delete(parts, group, replica).await;
-    }
-}
-
-/// Asks the registry to replace damaged replicas, but only those whose groups are served by others: what is left of
-/// the other groups may be needed yet.
-async fn replacements(
-    parts: &Arc<NodeParts>,
-    damaged: Vec<(GroupId, ReplicaId)>,
-) -> impl Iterator<Item = Command> {
-    let mut asked = JoinSet::new();
-    for (group, replica) in damaged {
-        let Some(cell) = parts.directory.group(group) else { continue };
-        let any = GroupRouter::here(group, cell, parts.directory.clone(), parts.clock.clone());
-        asked.spawn(async move {
-            // The registry itself has just answered.
-            let is_served = group == REGISTRY_GROUP || any.is_served(ANSWER_MAX).await;
-            is_served.then_some(Command::ReplaceReplica { group, replica })
-        });
-    }
-    asked.join_all().await.into_iter().flatten()
-}
-
-async fn tell_all(parts: &Arc<NodeParts>, mut commands: Vec<Command>) {
-    let mut outcomes = Vec::new();
-    while !commands.is_empty() {
-        let rest = commands.split_off(commands.len().min(COMMANDS_MAX));
-        if serving_here(parts).is_some() {
-            outcomes.extend(registry_client::propose(parts, commands).await);
-        } else {
-            for command in commands {
-                outcomes.push(registry_client::tell(parts, command).await);
-            }
-        }
-        commands = rest;
-    }
-    for outcome in outcomes {
-        match outcome {
-            Ok(Accepted { conflicts, .. }) => parts.note_apart(conflicts),
-            // The registry has moved on: the next pass sees how.
-            Err(error) => tracing::debug!(%error, "a command to the registry failed"),
-        }
-    }
-}
-
-/// The command that tells the registry of groups on this node; none while one of them is still being read.
-fn registration(parts: &NodeParts, groups: &[GroupId]) -> Option<Command> {
-    let mut stored = Vec::new();
-    for group in groups {
-        let status = parts.directory.group(*group)?.status();
-        let members = status.configuration.members.clone();
-        if members.is_empty() && !status.health.is_out() {
-            return None;
-        }
-        let nodes = members.iter().map(|member| member.node).collect();
-        let is_everywhere =
-            parts.everywhere.contains(group) || placement(parts, nodes) == Placement::Everywhere;
-        let name = status.name.to_string();
-        if name.is_empty() {
-            // Its identity cannot be read: its peers tell of it.
-            continue;
-        }
-        stored.push(StoredGroup { group: *group, name, members, is_everywhere });
-    }
-    Some(Command::RegisterGroups { node: parts.node, groups: stored })
-}
-
-/// Whether the configuration that this node saw is still the group's latest: a leader that was deposed does not
-/// know.
-async fn is_in_force(parts: &NodeParts, group: GroupId, seen: LogIndex) -> bool {
-    let Some(cell) = parts.directory.group(group) else { return false };
-    let confirmed = registry_client::ask(&cell, |reply| ConfirmIndex { reply }).await;
-    let index = confirmed.and_then(|bytes| Some(u64::from_be_bytes(bytes[..].try_into().ok()?)));
-    let status = cell.status();
-    index.is_some_and(|index| status.applied.get() >= index && status.configuration.index == seen)
-}
-
-async fn delete(parts: &NodeParts, group: GroupId, replica: ReplicaId) {
-    let (done, deleted) = oneshot::channel();
-    let Some(supervisor) = parts.supervisor() else { return };
-    let remove = RemoveGroup { group, replica, done };
-    if offer(&supervisor, ActorKind::Supervisor, remove) == Offer::Queued {
-        // A longer deletion goes on, and a later pass sees its end.
-        let _ = timeout(ANSWER_MAX, deleted).await;
-    }
-}
-
 impl Actor for Reconciler {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(PASS_INTERVAL, |reconciler, ctx| reconciler.reconcile(ctx));
+        ctx.spawn(balancing::run(self.parts.clone()).into_actor(self));
     }
 }
 

@@ -15,8 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft_core::cluster::ack::Condition;
 use polyraft_core::cluster::bootstrap::WaitReason;
 use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::registry::feed::{Position, Reader};
 use polyraft_core::cluster::registry::{
     Accepted, Command, FIRST_REPLICA, REGISTRY_GROUP, REGISTRY_NAME, Refusal, Registry,
     RegistryError, codec,
@@ -156,22 +158,48 @@ fn unavailable(why: impl Into<String>) -> RegistryError {
     RegistryError::Unavailable(why.into())
 }
 
-/// The registry's bytes, or none if its revision is still `since`, from this node's replica.
-pub(crate) async fn read_here(parts: &NodeParts, since: u64) -> Result<Bytes, String> {
+/// The answer of this node's replica, confirmed by a quorum.
+pub(crate) async fn read_here(parts: &NodeParts, query: Bytes) -> Result<Bytes, String> {
     let cell = serving_here(parts).ok_or("it has no leader")?;
-    let query = codec::encode_query(since);
     ask(&cell, |reply| Read { query, of_leader: false, reply })
         .await
         .ok_or("its leader does not answer".into())
 }
 
-/// The registry as this node's replica has it, however old that is.
-pub(crate) async fn read_stale(parts: &NodeParts) -> Option<Bytes> {
-    let addrs = registry_here(parts)?.addrs()?;
-    let (reply, answer) = oneshot::channel();
-    let (query, at_least) = (codec::encode_query(0), LogIndex::ZERO);
-    addrs.desk.ask(Query { query, at_least, reply: reply.into() });
-    wait(answer).await
+/// Brings this node's view as far as its own replica, however old that is.
+pub(crate) async fn follow_own(parts: &NodeParts) -> Option<()> {
+    let (view, addrs) = (parts.registry_view(), registry_here(parts)?.addrs()?);
+    let mut reader = Reader::new(view.newest().map_or(0, |known| known.revision()));
+    while let Some(position) = reader.position() {
+        let (reply, answer) = oneshot::channel();
+        addrs.desk.ask(Query {
+            query: position.encode(),
+            at_least: LogIndex::ZERO,
+            reply: reply.into(),
+        });
+        view.learn(reader.take(wait(answer).await?).ok()?, &parts.directory);
+    }
+    Some(())
+}
+
+/// Brings this node's view up to date, and returns the registry as a quorum has confirmed it.
+pub(crate) async fn follow(parts: &NodeParts) -> Result<Arc<Registry>, String> {
+    let view = parts.registry_view();
+    if Mutation::UnconfirmedRegistry.is_on()
+        && view.age().is_none()
+        && follow_own(parts).await.is_some()
+    {
+        return Ok(view.confirm(&parts.directory));
+    }
+    let mut reader = Reader::new(view.newest().map_or(0, |known| known.revision()));
+    while let Some(position) = reader.position() {
+        let update = reader.take(read(parts, position).await?);
+        view.learn(
+            update.map_err(|error| format!("its answer is invalid: {error}"))?,
+            &parts.directory,
+        );
+    }
+    Ok(view.confirm(&parts.directory))
 }
 
 /// The answer to a question. One that was refused has dropped its sender.
@@ -180,16 +208,10 @@ async fn wait(answer: oneshot::Receiver<Result<Bytes, ReadError>>) -> Option<Byt
 }
 
 /// As [`read_here`], from any node. A replica that has left the registry's group may not know, and gets no answer.
-pub(crate) async fn read(parts: &NodeParts, since: u64) -> Result<Bytes, String> {
-    if Mutation::UnconfirmedRegistry.is_on()
-        && since == 0
-        && let Some(own) = read_stale(parts).await
-    {
-        return Ok(own);
-    }
-    let here = read_here(parts, since).await;
+async fn read(parts: &NodeParts, position: Position) -> Result<Bytes, String> {
+    let here = read_here(parts, position.encode()).await;
     let Some(holder) = holder(parts).filter(|_| here.is_err()) else { return here };
-    match call_holder(parts, holder, RegistryBody::Read { since }).await? {
+    match call_holder(parts, holder, RegistryBody::Follow(position)).await? {
         RegistryBody::State(state) => state,
         _ => Err(format!("node {holder} answers something else")),
     }
@@ -214,6 +236,14 @@ pub(crate) async fn ask<M: actix::Message + Into<GroupMail>>(
 /// # Cancellation
 /// Dropping the future is safe.
 pub async fn registry(parts: &NodeParts) -> Result<Option<Registry>, RegistryError> {
+    Ok(confirmed(parts).await?.map(Arc::unwrap_or_clone))
+}
+
+/// As [`registry`], without a copy.
+///
+/// # Errors
+/// As for [`registry`].
+pub async fn confirmed(parts: &NodeParts) -> Result<Option<Arc<Registry>>, RegistryError> {
     check_member(parts)?;
     if !is_in_reach(parts) {
         return match knows_cluster(parts) {
@@ -223,9 +253,7 @@ pub async fn registry(parts: &NodeParts) -> Result<Option<Registry>, RegistryErr
             )),
         };
     }
-    let state = read(parts, 0).await.map_err(unavailable)?;
-    let registry =
-        codec::decode_registry(&state).map_err(|error| unavailable(error.to_string()))?;
+    let registry = follow(parts).await.map_err(unavailable)?;
     Ok((registry.revision() > 0).then_some(registry))
 }
 
@@ -246,16 +274,7 @@ pub async fn catch_up(parts: &NodeParts, wait_max: Duration) -> Result<(), Regis
     if !knows_cluster(parts) {
         return Err(unavailable("this node has not joined its cluster yet"));
     }
-    let caught_up = async {
-        let known = || parts.directory.elsewhere.revision();
-        let news = read(parts, known()).await.map_err(unavailable)?;
-        let revision =
-            codec::decode_revision(&news).map_err(|error| unavailable(error.to_string()))?;
-        while known() < revision {
-            sleep(LEADS_POLL).await;
-        }
-        Ok(())
-    };
+    let caught_up = async { follow(parts).await.map(drop).map_err(unavailable) };
     match is_in_reach(parts) {
         true => timeout(wait_max, caught_up).await.map_err(|_| unavailable("it has no quorum"))?,
         false => Ok(()),
@@ -356,6 +375,7 @@ async fn propose_unit(parts: &NodeParts, commands: Vec<Bytes>) -> Result<Vec<Res
                 deadline: until - Instant::now(),
                 trace: None,
                 priority: Priority::Normal,
+                condition: Condition::default(),
                 reply: UnitReply::Local(reply),
             };
             let sent = offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose);

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use polyraft_core::cluster::cluster_version::{NEWEST, WITH_CHECKS};
 use polyraft_core::cluster::health::{ClusterHealth, HeldReplica, Inventory, Survey};
-use polyraft_core::cluster::registry::codec;
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::Contact;
 use polyraft_core::wire::registry_wire::RegistryBody;
@@ -67,23 +66,11 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
 
 /// Brings this node's view of the registry up to date. Returns whether a quorum has confirmed it.
 async fn refresh(parts: &NodeParts) -> bool {
-    let view = parts.registry_view();
-    let known = view.newest().unwrap_or_default();
-    let read = timeout(ANSWER_MAX, registry_client::read(parts, known.revision())).await;
-    let (bytes, is_confirmed) = match read {
-        Ok(Ok(bytes)) => (Some(bytes), true),
-        _ => {
-            let own = timeout(SURVEY_MAX - ANSWER_MAX, registry_client::read_stale(parts)).await;
-            (own.ok().flatten(), false)
-        }
-    };
-    let registry = match bytes.filter(|bytes| !bytes.is_empty()) {
-        Some(bytes) => codec::decode_registry(&bytes).ok().map(Arc::new),
-        None => Some(known),
-    };
-    let Some(registry) = registry.filter(|registry| registry.revision() > 0) else { return false };
-    view.learn(&registry, is_confirmed);
-    is_confirmed
+    if let Ok(Ok(registry)) = timeout(ANSWER_MAX, registry_client::follow(parts)).await {
+        return registry.revision() > 0;
+    }
+    let _ = timeout(SURVEY_MAX - ANSWER_MAX, registry_client::follow_own(parts)).await;
+    false
 }
 
 /// This node and the connected ones, each with the cluster version that it supports, once it has said.

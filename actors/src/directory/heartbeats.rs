@@ -8,7 +8,8 @@
 //! Node heartbeats pass no group, disk or mailbox, so that a busy node answers them too.
 //!
 //! A quiesced group would not notice that its leader's replica is gone while the node runs. So each heartbeat asks
-//! about some of the groups that the peer is believed to lead, and the next one back denies those that it does not.
+//! about some of the groups that the peer is believed to lead, and the next one back denies those that it does not. The
+//! same scan names the faulted replicas that the peer still reports in sync.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -22,12 +23,12 @@ use polyraft_core::cluster::node_support::{LiveNodes, NodeSupport};
 use polyraft_core::cluster::peer_data::PeerRegister;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::{Lane, Transport};
-use polyraft_core::status::Role;
+use polyraft_core::status::{Health, Role};
 use polyraft_core::time::Moment;
 use polyraft_core::wire::heartbeat_wire::{HeartbeatFrame, Lead};
 
 use crate::directory::Directory;
-use crate::messages::group::LeaderDenied;
+use crate::messages::group::{LeaderDenied, MemberOut};
 use crate::runtime::mailbox::{ActorKind, offer};
 
 /// Groups that one heartbeat asks about, and that are scanned for it: 10,000 take seconds, and fit datagrams.
@@ -205,6 +206,12 @@ impl NodeHeartbeats {
         let asked = frame.asked.into_iter().take(ASKED_MAX);
         peer.denied = asked.filter(|lead| !leads(lead)).collect();
         drop(table);
+        directory.leaders.on_status(from, &frame.reports, now);
+        for group in frame.reports.out.into_iter().take(SCANNED_MAX) {
+            if let Some(addrs) = directory.group(group).and_then(|cell| cell.addrs()) {
+                let _ = offer(&addrs.group, ActorKind::Group, MemberOut { node: from });
+            }
+        }
         for (group, term) in frame.denied {
             if let Some(addrs) = directory.group(group).and_then(|cell| cell.addrs()) {
                 let _ = offer(&addrs.group, ActorKind::Group, LeaderDenied { term });
@@ -222,13 +229,14 @@ impl Table {
         known.retain(|peer, _| peers.contains(peer));
         for peer in peers {
             let known = known.entry(peer).or_insert_with(|| Peer::of(peer));
-            let asked = known.questions(directory, peer);
+            let mut reports = directory.leaders.status(peer, now);
+            let asked = known.questions(directory, peer, &mut reports.out);
             let beat = support.heartbeat(peer, now, can_lead);
             if let Some((_, start, sequence)) = known.said {
                 register.note_sequence(peer, start, sequence);
             }
             let denied = take(&mut known.denied);
-            let frame = HeartbeatFrame { beat, asked, denied, version: NEWEST, sequence };
+            let frame = HeartbeatFrame { beat, asked, denied, version: NEWEST, sequence, reports };
             if transport.try_send(peer, Lane::Control, frame.encode()).is_ok() {
                 known.sent.ends(now);
             }
@@ -237,13 +245,23 @@ impl Table {
 }
 
 impl Peer {
-    /// The next groups that follow a leader on `peer`.
-    fn questions(&mut self, directory: &Directory, peer: NodeId) -> Vec<Lead> {
+    /// The next groups that follow a leader on `peer`. Adds to `out` those that it wrongly takes to follow.
+    fn questions(
+        &mut self,
+        directory: &Directory,
+        peer: NodeId,
+        out: &mut Vec<GroupId>,
+    ) -> Vec<Lead> {
         let cells = directory.groups_after(self.scanned_to, SCANNED_MAX);
         let mut asked = Vec::new();
         self.scanned_to = GroupId::new(0); // Unless there are more.
         for (at, (group, cell)) in cells.iter().enumerate() {
             asked.extend(cell.with_status(|status| {
+                if matches!(status.health, Health::Faulted(_))
+                    && directory.leaders.is_counted_by(*group, peer)
+                {
+                    out.push(*group);
+                }
                 let follows = status.role == Role::Follower && status.leader == Some(peer);
                 follows.then_some((*group, status.term))
             }));

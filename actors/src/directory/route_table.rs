@@ -11,9 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
+use polyraft_core::cluster::leadership::Leadership;
 use polyraft_core::cluster::registry::{
     GroupRecord, NodeRecord, NodeState, REGISTRY_GROUP, Registry, ReplicaState,
 };
+use polyraft_core::cluster::topic::{PartitionName, TopicId};
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::ports::GroupIdentity;
@@ -80,6 +82,19 @@ impl RemoteGroup {
     pub fn status(&self) -> GroupStatus {
         let Told { term, leader, applied, .. } = *self.told();
         GroupStatus { term, leader, last: applied, commit: applied, applied, ..self.status.clone() }
+    }
+
+    /// Of a partition.
+    pub(super) fn topic(&self) -> Option<TopicId> {
+        PartitionName::parse(&self.status.name).map(|name| name.topic)
+    }
+
+    /// Takes over a leader's report, unless answers have told of its term.
+    pub(super) fn reported(&self, led: &Leadership) {
+        let mut told = self.told();
+        if led.term > told.term {
+            (told.term, told.leader) = (led.term, Some(led.leader));
+        }
     }
 
     /// The last entry that was reported to a caller here.
@@ -224,30 +239,31 @@ impl RouteTable {
         self.table.read().unwrap_or_else(PoisonError::into_inner).revision
     }
 
-    /// Takes over where the registry places groups. Those that were added since it was read stay.
-    pub(crate) fn learn(&self, registry: &Registry) {
+    pub(super) fn ids(&self) -> Vec<GroupId> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner).groups.keys().copied().collect()
+    }
+
+    /// Takes over where the registry places the `changed` groups. Those that were added since it was read stay.
+    pub(crate) fn learn(&self, registry: &Registry, changed: &BTreeSet<GroupId>) {
+        let summary = (registry.nodes().clone(), registry.open_changes(), registry.revision());
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         if table.is_closed {
             return;
         }
-        let mut known = std::mem::take(&mut *table);
-        table.nodes = registry.nodes().clone();
-        (table.open_changes, table.revision) = (registry.open_changes(), registry.revision());
-        let placed = registry.groups().iter().filter(|(id, _)| **id != REGISTRY_GROUP);
-        for (id, record) in placed.filter(|(_, record)| !record.is_removed) {
-            let group = known.groups.remove(id);
-            let group = match group.filter(|group| group.generation == record.generation) {
-                Some(group) => group,
-                earlier => {
-                    let told = earlier.map_or_else(Told::default, |group| *group.told());
-                    Arc::new(RemoteGroup::of(*id, record, told))
+        (table.nodes, table.open_changes, table.revision) = summary;
+        for id in changed.iter().filter(|id| **id != REGISTRY_GROUP) {
+            let known = table.groups.get(id).cloned();
+            if let Some(record) = registry.groups().get(id).filter(|record| !record.is_removed) {
+                let told = known.map_or_else(Told::default, |group| *group.told());
+                let is_member = |node: &NodeId| record.wished_nodes().contains(node);
+                let told = Told { leader: told.leader.filter(is_member), ..told };
+                table.insert(Arc::new(RemoteGroup::of(*id, record, told)));
+            } else if let Some(gone) = known.filter(|group| group.generation <= registry.revision())
+            {
+                table.groups.remove(id);
+                if table.names.get(&gone.status.name) == Some(id) {
+                    table.names.remove(&gone.status.name);
                 }
-            };
-            table.insert(group);
-        }
-        for group in known.groups.into_values() {
-            if group.generation > registry.revision() {
-                table.insert(group);
             }
         }
     }
@@ -257,7 +273,7 @@ impl RouteTable {
         let members = nodes.iter().map(|node| Member { replica: ReplicaId::NONE, node: *node });
         let added = RemoteGroup::new(group, name, generation, members.collect(), Told::default());
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
-        if !table.is_closed && !table.groups.contains_key(&group) {
+        if !table.is_closed && generation > table.revision && !table.groups.contains_key(&group) {
             table.insert(Arc::new(added));
         }
     }
@@ -271,8 +287,14 @@ impl RouteTable {
     /// Begins a call at a node that has a replica of the group, as far as is known; `None` if there is no
     /// connection to any, or too many calls wait.
     pub(crate) fn call(&self, group: &RemoteGroup) -> Option<Call<'_>> {
+        self.call_near(group, None)
+    }
+
+    /// The same, at `near` if that is connected.
+    pub(crate) fn call_near(&self, group: &RemoteGroup, near: Option<NodeId>) -> Option<Call<'_>> {
         let mut calls = self.calls();
-        let at = group.candidate(|node| calls.connected.contains(node))?;
+        let is_connected = |node: &NodeId| calls.connected.contains(node);
+        let at = near.filter(is_connected).or_else(|| group.candidate(is_connected))?;
         if calls.waiting.len() >= CALLS_MAX {
             return None;
         }
@@ -419,7 +441,7 @@ mod tests {
     #[test]
     fn a_group_that_was_just_added_outlives_an_older_view_of_the_registry() {
         let (routes, _) = placed();
-        routes.learn(&Registry::default());
+        routes.learn(&Registry::default(), &[GROUP].into());
         assert!(routes.group(GROUP).is_some());
         routes.close();
         routes.add(GROUP, "g", 5, &BTreeSet::new());

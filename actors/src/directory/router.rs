@@ -14,8 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use polyraft_core::cluster::ack::Condition;
+use polyraft_core::cluster::cluster_version::WITH_TOPICS;
 use polyraft_core::error::{ProposeError, ReadError};
-use polyraft_core::ids::{GroupId, ReplicaId};
+use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::proposals::propose_batcher::encoded_bytes_within_limits;
@@ -25,6 +27,7 @@ use polyraft_core::wire::message::{AppliedUnit, Body, Envelope, Forward, Freshne
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::directory::leaders::Leaders;
 use crate::directory::route_table::{Call, RemoteGroup};
 use crate::directory::{Directory, GroupAddrs, GroupCell};
 use crate::messages::group::{Propose, Read};
@@ -40,6 +43,8 @@ use crate::runtime::mailbox::{ActorKind, Offer, offer};
 const ANSWER_GRACE: Duration = Duration::from_millis(50);
 /// Before the next node is asked, once two have refused.
 const ASK_PAUSE: Duration = Duration::from_millis(10);
+/// How long a node that has just started may take to learn its cluster's version.
+const VERSION_WAIT: Duration = Duration::from_secs(2);
 /// Longer deadlines are cut to ten years, which clocks can still add.
 const DEADLINE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
@@ -48,6 +53,8 @@ const DEADLINE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 pub struct GroupRouter {
     id: GroupId,
     found: Found,
+    /// What its proposals ask for, beside their topic's minimum.
+    pub condition: Condition,
     directory: Arc<Directory>,
     clock: Arc<dyn Clock>,
 }
@@ -73,6 +80,7 @@ struct Proposal {
     deadline: Duration,
     trace: Option<TracedUnit>,
     priority: Priority,
+    condition: Condition,
 }
 
 /// How long a caller waits.
@@ -101,7 +109,7 @@ impl GroupRouter {
         directory: Arc<Directory>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        Self { id, found: Found::Here(cell), directory, clock }
+        Self { id, found: Found::Here(cell), condition: Condition::default(), directory, clock }
     }
 
     /// The group with this name, with a replica here or, once this node knows the registry, anywhere.
@@ -113,12 +121,17 @@ impl GroupRouter {
                 (remote.id(), Found::Remote(remote))
             }
         };
-        Some(Self { id, found, directory, clock })
+        Some(Self { id, found, condition: Condition::default(), directory, clock })
     }
 
     /// The group's id.
     pub fn id(&self) -> GroupId {
         self.id
+    }
+
+    /// This node's table of leaders.
+    pub fn leaders(&self) -> &Leaders {
+        &self.directory.leaders
     }
 
     /// This node's replica, if it has one.
@@ -166,7 +179,43 @@ impl GroupRouter {
         }
         let routes = &self.directory.elsewhere;
         let may_ask = health.is_out() && !routes.is_removed();
-        routes.group(self.id).filter(|_| may_ask).map(Server::Remote).ok_or(health)
+        let remote = routes.group(self.id).filter(|_| may_ask).ok_or(health)?;
+        self.leaders().of(self.id).inspect(|led| remote.reported(led));
+        Ok(Server::Remote(remote))
+    }
+
+    /// What a proposal asks for now, or its error if this node never learns more.
+    fn full_condition(&self, deadline: Duration) -> Result<Condition, ProposeError> {
+        let (group, condition) = (self.id, self.condition);
+        let topic = match &self.found {
+            Found::Here(cell) => cell.topic,
+            Found::Remote(remote) => remote.topic(),
+        };
+        if let Some(topic) = topic {
+            let minimum = self.directory.policies.min_in_sync(topic);
+            let minimum = minimum.ok_or(ProposeError::Expired { group, deadline })?;
+            return Ok(Condition { min_in_sync: condition.min_in_sync.max(minimum), ..condition });
+        }
+        match (!condition.is_none()).then(|| self.directory.beats.cluster_version()) {
+            Some(version) if version < WITH_TOPICS => {
+                Err(ProposeError::OlderCluster { group, version })
+            }
+            _ => Ok(condition),
+        }
+    }
+
+    /// The same on a node that has just started.
+    async fn await_condition(&self, wait: Wait) -> Result<Condition, ProposeError> {
+        loop {
+            let (found, waited) =
+                (self.full_condition(wait.deadline), wait.deadline.saturating_sub(wait.left()));
+            let is_final =
+                matches!(found, Err(ProposeError::OlderCluster { .. })) && waited > VERSION_WAIT;
+            if found.is_ok() || is_final || wait.left() <= ASK_PAUSE {
+                return found;
+            }
+            sleep(ASK_PAUSE).await;
+        }
     }
 
     /// Proposes a unit, and waits until it is applied.
@@ -185,8 +234,15 @@ impl GroupRouter {
     ) -> Result<AppliedUnit, ProposeError> {
         let wait = Wait::new(deadline);
         let trace = trace.map(|trace| TracedUnit::new(trace, self.clock.now()));
-        let proposal = Proposal { unit, deadline: wait.deadline, trace, priority };
-        match self.running() {
+        let found = self.full_condition(wait.deadline).ok();
+        let proposal = Proposal {
+            unit,
+            deadline: wait.deadline,
+            trace,
+            priority,
+            condition: found.unwrap_or_default(),
+        };
+        match found.and_then(|_| self.running()) {
             Some(addrs) => self.propose_here(&addrs, proposal, wait)?.await,
             None => Box::pin(self.propose_anywhere(proposal, wait)).await,
         }
@@ -197,6 +253,7 @@ impl GroupRouter {
         proposal: Proposal,
         wait: Wait,
     ) -> Result<AppliedUnit, ProposeError> {
+        let proposal = Proposal { condition: self.await_condition(wait).await?, ..proposal };
         let deadline = wait.deadline;
         // A peer would refuse the whole frame, with the calls of other groups in it.
         encoded_bytes_within_limits(&proposal.unit)
@@ -225,12 +282,13 @@ impl GroupRouter {
     fn propose_here(
         &self,
         addrs: &GroupAddrs,
-        Proposal { unit, deadline, trace, priority }: Proposal,
+        Proposal { unit, deadline, trace, priority, condition }: Proposal,
         wait: Wait,
     ) -> Result<impl Future<Output = Result<AppliedUnit, ProposeError>> + use<>, ProposeError> {
         let group = self.id;
         let (reply, answer) = reply_slots::slot(wait.until + ANSWER_GRACE);
-        let propose = Propose { unit, deadline, trace, priority, reply: UnitReply::Caller(reply) };
+        let propose =
+            Propose { unit, deadline, trace, priority, condition, reply: UnitReply::Caller(reply) };
         match offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose) {
             Offer::Queued => {}
             Offer::Dropped => {
@@ -252,14 +310,15 @@ impl GroupRouter {
     async fn propose_there(
         &self,
         remote: &RemoteGroup,
-        Proposal { unit, trace, priority, .. }: Proposal,
+        Proposal { unit, trace, priority, condition, .. }: Proposal,
         wait: Wait,
     ) -> Option<Result<AppliedUnit, ProposeError>> {
         let (group, deadline) = (self.id, wait.deadline);
         let mut call = self.directory.elsewhere.call(remote)?;
         let (request_id, timeout) = (call.id, wait.left());
         let trace = trace.map(|trace| trace.context());
-        let forward = Forward { request_id, units: vec![unit], timeout, trace, priority };
+        let forward =
+            Forward { request_id, units: vec![unit], timeout, trace, priority, condition };
         metrics::counter!("polyraft_proposals_forwarded_total").increment(1);
         if !self.send(&call, Body::Forward(forward)) {
             return None;
@@ -316,9 +375,12 @@ impl GroupRouter {
                     }
                 }
                 Server::Remote(remote) => {
-                    let query = query.clone();
+                    let is_near = asked == 0 && matches!(freshness, Freshness::AtLeast(_));
+                    let led = is_near.then(|| self.leaders().of(self.id)).flatten();
+                    let (query, near) =
+                        (query.clone(), led.and_then(|led| self.directory.policies.nearest(&led)));
                     if let Some(answer) =
-                        Box::pin(self.read_there(&remote, query, freshness, wait)).await
+                        Box::pin(self.read_there((&remote, near), query, freshness, wait)).await
                     {
                         return answer;
                     }
@@ -382,12 +444,12 @@ impl GroupRouter {
     /// `None` if another node may be asked. One that does not answer gets half of the time that is left.
     async fn read_there(
         &self,
-        remote: &RemoteGroup,
+        (remote, near): (&RemoteGroup, Option<NodeId>),
         query: Bytes,
         freshness: Freshness,
         wait: Wait,
     ) -> Option<Result<Bytes, ReadError>> {
-        let mut call = self.directory.elsewhere.call(remote)?;
+        let mut call = self.directory.elsewhere.call_near(remote, near)?;
         let mut is_awaited = false;
         let freshness = match freshness {
             Freshness::AtLeast(index) => {

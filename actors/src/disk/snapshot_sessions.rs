@@ -17,9 +17,9 @@ use polyraft_core::ports::{Chunk, StateFlush, StateSnapshots, StorageError};
 use polyraft_core::snapshot::sender::SnapshotSender;
 use polyraft_core::time::Moment;
 
-use crate::messages::snapshot::{ReadChunk, SnapshotId};
+use crate::messages::snapshot::{ReadChunk, RenewSnapshots, SnapshotId};
 
-/// A snapshot that is not asked for within this time is forgotten.
+/// A snapshot that is neither used nor renewed within this time is forgotten.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -69,6 +69,16 @@ impl SnapshotSessions {
             self.given.remove(&snapshot);
         }
         read
+    }
+
+    /// Restarts the idle time of sessions. One that has ended stays ended.
+    pub fn renew(&mut self, live: &RenewSnapshots, now: Moment) {
+        for snapshot in &live.outgoing {
+            self.given.entry(*snapshot).and_modify(|given| given.asked = now);
+        }
+        for group in &live.incoming {
+            self.taken.entry(*group).and_modify(|(_, since)| *since = now);
+        }
     }
 
     /// Whether all that has come of this snapshot lies beside the group's state. What an earlier flusher received may

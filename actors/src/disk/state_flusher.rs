@@ -30,7 +30,9 @@ use crate::disk::handle::DiskHandle;
 use crate::disk::panic_limit::PanicLimit;
 use crate::disk::snapshot_sessions::SnapshotSessions;
 use crate::messages::disk::{Flush, Flushed, OpenState, RemoveState};
-use crate::messages::snapshot::{EndSnapshot, InstallSnapshot, ReadSnapshot, ReceiveSnapshot};
+use crate::messages::snapshot::{
+    EndSnapshot, InstallSnapshot, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
+};
 use crate::messages::store_kind::{StoreKind, count_damage, note_damage, record_failed};
 use crate::messages::supervisor::StorageFailed;
 use crate::runtime::clock::Clock;
@@ -480,6 +482,14 @@ impl Handler<EndSnapshot> for StateFlusher {
 
     fn handle(&mut self, EndSnapshot(group): EndSnapshot, _: &mut Self::Context) {
         self.snapshots.ended(group);
+    }
+}
+
+impl Handler<RenewSnapshots> for StateFlusher {
+    type Result = ();
+
+    fn handle(&mut self, message: RenewSnapshots, _: &mut Self::Context) {
+        self.snapshots.renew(&message, self.clock.now());
     }
 }
 

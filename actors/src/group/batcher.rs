@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use polyraft_core::cluster::ack::{Condition, Verdict};
 use polyraft_core::cluster::cluster_version::{WITH_LONG_KEYS, WITH_REGISTRY};
+use polyraft_core::cluster::leadership::Leadership;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::prefetch;
@@ -35,7 +37,8 @@ use crate::directory::{Directory, GroupCell};
 use crate::link::outgoing;
 use crate::messages::group::{
     BatchDecided, BatcherMail, CommitLearned, ForwardOutcome, Forwarded, ForwardsLost,
-    GetBatcherStats, GroupMail, HoldAnswers, LeaderChanged, Propose, Submit, SubmitRefused,
+    GetBatcherStats, GroupMail, HoldAnswers, InSyncChanged, LeaderChanged, Propose, Submit,
+    SubmitRefused,
 };
 use crate::proposals::entry_metrics::EntryMetrics;
 use crate::proposals::held_answers::HeldAnswer;
@@ -90,6 +93,7 @@ struct Waiter {
     /// Boxed, as few have one and waiters are moved several times.
     trace: Option<Box<TracedUnit>>,
     priority: Priority,
+    condition: Condition,
 }
 
 /// A unit on another node.
@@ -117,6 +121,10 @@ pub struct Batcher {
     batcher: ProposeBatcher<Waiter>,
     ports: BatcherPorts,
     leader: LeaderChanged,
+    /// Who was in sync when this replica led last.
+    led: Option<Arc<Leadership>>,
+    /// Those of the queued units, each with its last deadline.
+    conditions: Vec<(Condition, Moment)>,
     forwards: BTreeMap<u64, Outstanding>,
     next_request: u64,
     /// Applied elsewhere, and not yet handed to the applier.
@@ -148,6 +156,8 @@ impl Batcher {
             batcher: ProposeBatcher::new(batching).expect(VALID),
             ports,
             leader: LeaderChanged { term: Term::default(), leader: None, leads: false },
+            led: None,
+            conditions: Vec::new(),
             forwards: BTreeMap::new(),
             next_request: first_request,
             held: Vec::new(),
@@ -171,6 +181,12 @@ impl Batcher {
         if let Some(trace) = &mut waiter.trace {
             **trace = trace.queued(now);
         }
+        if !waiter.condition.is_none() {
+            match self.conditions.iter_mut().find(|(known, _)| *known == waiter.condition) {
+                Some((_, until)) => *until = expires.max(*until),
+                None => self.conditions.push((waiter.condition, expires)),
+            }
+        }
         let pushed = self.batcher.push_with(waiter.priority, now, unit, Some(expires), waiter);
         if let Err(Refused { waiter, reason }) = pushed {
             let error = refusal(self.group, reason, waiter.deadline);
@@ -190,10 +206,21 @@ impl Batcher {
         }
         for mail in mail.drain(..) {
             match mail {
-                BatcherMail::Propose(Propose { unit, deadline, trace, priority, reply }) => {
+                BatcherMail::Propose(Propose {
+                    unit,
+                    deadline,
+                    trace,
+                    priority,
+                    condition,
+                    reply,
+                }) => {
                     let expires = now.after(deadline);
                     let trace = trace.map(Box::new);
-                    self.push(now, unit, Waiter { reply, deadline, expires, trace, priority });
+                    self.push(
+                        now,
+                        unit,
+                        Waiter { reply, deadline, expires, trace, priority, condition },
+                    );
                 }
                 BatcherMail::Forwarded(forwarded) => self.on_forwarded(now, forwarded),
                 BatcherMail::ForwardOutcome(outcome) => self.on_outcome(now, outcome),
@@ -206,7 +233,7 @@ impl Batcher {
 
     fn on_forwarded(&mut self, now: Moment, forwarded: Forwarded) {
         let Forwarded { peer, from, forward, trace } = forwarded;
-        let Forward { request_id, units, timeout, priority, .. } = forward;
+        let Forward { request_id, units, timeout, priority, condition, .. } = forward;
         let expires = now.after(timeout);
         for unit in units {
             let reply = UnitReply::Remote(RemoteReply::new(Asked {
@@ -218,7 +245,11 @@ impl Batcher {
             }));
             if self.leader.leads {
                 let trace = trace.map(Box::new);
-                self.push(now, unit, Waiter { reply, deadline: timeout, expires, trace, priority });
+                self.push(
+                    now,
+                    unit,
+                    Waiter { reply, deadline: timeout, expires, trace, priority, condition },
+                );
             } else {
                 reply.send(Err(self.not_leader()));
             }
@@ -266,6 +297,10 @@ impl Batcher {
         if now < self.hold_until {
             return;
         }
+        if !self.conditions.is_empty() && !self.check_conditions(now) {
+            self.hold_until = now.after(REFORWARD_PAUSE);
+            return;
+        }
         self.ports.group.prefetch();
         if self.ports.directory.beats.cluster_version() >= WITH_LONG_KEYS {
             self.batcher.allow_long_keys();
@@ -279,6 +314,7 @@ impl Batcher {
                 patience: (waiter.deadline, waiter.expires),
                 trace: waiter.trace.map(|trace| *trace),
                 priority: waiter.priority,
+                condition: waiter.condition,
             });
             let credit = BatchCredit::new(self.credits.clone());
             let waiters = BatchWaiters::new(units.collect(), Some(credit))
@@ -286,6 +322,26 @@ impl Batcher {
                 .told_to(self.ports.traces.as_ref());
             deliver_fact(&*self.ports.group, Submit { batch: self.compressed(cut.batch), waiters });
         }
+    }
+
+    /// Refuses the queued units whose conditions the replicas in sync cannot meet. Returns false while one of them waits for a
+    /// replica that is joining; the others wait with it, and keep their order.
+    fn check_conditions(&mut self, now: Moment) -> bool {
+        let Some(led) = self.led.as_ref().filter(|led| led.term == self.leader.term) else {
+            return false;
+        };
+        let (topology, mut may_cut) = (self.ports.directory.policies.topology(), true);
+        self.conditions.retain(|&(condition, until)| {
+            let verdict = condition.before_append(led, &topology);
+            if verdict == Verdict::Unmet {
+                let error = condition.refusal(self.group, led, &topology);
+                let refused = self.batcher.fail_if(|waiter| waiter.condition == condition);
+                refused.into_iter().for_each(|waiter| waiter.reply.send(Err(error.clone())));
+            }
+            may_cut &= verdict != Verdict::Pending;
+            verdict != Verdict::Unmet && now <= until
+        });
+        may_cut
     }
 
     fn compressed(&self, batch: Bytes) -> Bytes {
@@ -322,10 +378,11 @@ impl Batcher {
         let request_id = self.next_request;
         self.next_request += 1;
         let timeout = waiter.expires.since(now);
-        let units = vec![unit.clone()];
+        let (units, condition) = (vec![unit.clone()], waiter.condition);
         let (trace, priority) = (waiter.trace.as_deref().map(TracedUnit::context), waiter.priority);
         self.forwards.insert(request_id, Outstanding { peer, unit, waiter });
-        let body = Body::Forward(Forward { request_id, units, timeout, trace, priority });
+        let body =
+            Body::Forward(Forward { request_id, units, timeout, trace, priority, condition });
         Some(Envelope { group: self.group, from, to, to_node: peer, body })
     }
 
@@ -437,6 +494,9 @@ impl TakesTurns for Batcher {
         self.schedule(now, ctx);
         let queued = self.batcher.stats().pending_commands;
         self.queued.set(queued as u64);
+        if queued == 0 {
+            self.conditions.clear();
+        }
         Some(queued == 0)
     }
 }
@@ -457,6 +517,14 @@ impl Handler<LeaderChanged> for Batcher {
         self.leader = changed;
         (self.hold_until, self.sweep_at) = (Moment::START, Moment::START);
         self.dirty = true;
+    }
+}
+
+impl Handler<InSyncChanged> for Batcher {
+    type Result = ();
+
+    fn handle(&mut self, InSyncChanged(led): InSyncChanged, _: &mut Self::Context) {
+        (self.led, self.hold_until, self.dirty) = (Some(led), Moment::START, true);
     }
 }
 
@@ -491,9 +559,13 @@ impl Batcher {
         let batch = batch::decode(batch).expect("it was encoded here");
         for (unit, waiter) in batch.units.into_iter().zip(waiters.into_units()) {
             let (deadline, expires) = waiter.patience;
-            let UnitWaiter { reply, trace, priority, .. } = waiter;
+            let UnitWaiter { reply, trace, priority, condition, .. } = waiter;
             let trace = trace.map(Box::new);
-            self.push(self.now(), unit, Waiter { reply, deadline, expires, trace, priority });
+            self.push(
+                self.now(),
+                unit,
+                Waiter { reply, deadline, expires, trace, priority, condition },
+            );
         }
     }
 }

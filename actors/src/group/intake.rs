@@ -2,7 +2,7 @@
 
 use polyraft_core::error::ReadError;
 use polyraft_core::failpoint::{self, Step};
-use polyraft_core::raft::output::{Refused, StepError};
+use polyraft_core::raft::output::{Refusal, Refused, StepError};
 use polyraft_core::status::Role;
 use polyraft_core::time::Moment;
 
@@ -69,6 +69,12 @@ impl Group {
     }
 
     fn on_submit(&mut self, now: Moment, Submit { batch, mut waiters }: Submit) {
+        if self.leading.transfer.is_some() {
+            return deliver_fact(
+                &self.ports.refused,
+                SubmitRefused { batch, waiters, why: Refusal::NotLeader },
+            );
+        }
         let waited = waiters.since(now);
         waiters.submitted(now);
         self.linger.submitted(now);

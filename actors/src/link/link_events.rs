@@ -29,6 +29,7 @@ use polyraft_core::wire::heartbeat_wire::{self, HeartbeatFrame};
 use polyraft_core::wire::long_wire::{self, LongReceiver};
 use polyraft_core::wire::message::{Body, Envelope, Forward, ForwardReply, Freshness, Query};
 use polyraft_core::wire::registry_wire::{self, RegistryFrame};
+use polyraft_core::wire::report_wire;
 use polyraft_core::wire::snapshot_wire::{self, SnapshotFrame};
 
 use crate::cluster::bootstrap::Bootstrapper;
@@ -88,6 +89,12 @@ impl LinkEvents {
                     let now = self.clock.now();
                     self.directory.beats.heard(&self.directory, from, heartbeat, now);
                 }
+                Err(error) => self.refuse(from, &error),
+            };
+        }
+        if report_wire::is_report_frame(&frame) {
+            return match report_wire::decode(frame, from) {
+                Ok(report) => self.directory.leaders.on_report(from, report),
                 Err(error) => self.refuse(from, &error),
             };
         }
@@ -365,8 +372,14 @@ mod tests {
     fn a_proposal_for_a_restarting_group_is_refused_at_once() {
         let units = vec![unit(false, &["a"]), unit(false, &["b"])];
         let timeout = Duration::from_secs(1);
-        let forward =
-            Forward { request_id: 7, units, timeout, trace: None, priority: Priority::Normal };
+        let forward = Forward {
+            request_id: 7,
+            units,
+            timeout,
+            trace: None,
+            priority: Priority::Normal,
+            condition: Default::default(),
+        };
         let answer = answer_while_restarting(Body::Forward(forward));
         let refused =
             Err(ProposeError::NotLeader { group: GROUP, term: Term::default(), leader: None });

@@ -7,7 +7,9 @@ use std::time::Duration;
 use actix::Recipient;
 use bytes::Bytes;
 use polyraft_core::apply::executor::ApplyFault;
+use polyraft_core::cluster::ack::Condition;
 use polyraft_core::cluster::conf_change::ConfChange;
+use polyraft_core::cluster::leadership::{Leadership, Replication};
 use polyraft_core::cluster::reconciler::Progress;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Term};
@@ -58,13 +60,16 @@ messages!(
     Applied,
     ApplyFailed,
     FlushTick,
-    FlusherReplaced
+    FlusherReplaced,
+    AskLeader,
+    MemberOut,
+    InSyncChanged
 );
 
 mailbox! {
     /// The mailbox of a group's own actor.
-    GroupMailbox: Applied, Campaign, ChangeMembers, GetProgress, Kill, LeaderDenied, LogWriterReplaced,
-        PeerUnreachable, Stall, TickGroup, TransferLeader
+    GroupMailbox: Applied, AskLeader, Campaign, ChangeMembers, GetProgress, Kill, LeaderDenied, LogWriterReplaced,
+        MemberOut, PeerUnreachable, Stall, TickGroup, TransferLeader
 }
 
 mail! {
@@ -87,7 +92,7 @@ impl Mail for GroupMail {
 
 mailbox! {
     /// The mailbox of a batcher.
-    BatcherMailbox: ForwardsLost, GetBatcherStats, Kill, LeaderChanged, Stall, SubmitRefused
+    BatcherMailbox: ForwardsLost, GetBatcherStats, InSyncChanged, Kill, LeaderChanged, Stall, SubmitRefused
 }
 
 mail! {
@@ -169,6 +174,26 @@ pub struct TransferLeader {
     pub to: NodeId,
 }
 
+/// Question of a caller on any node: how far the members are. Offered; the caller asks again.
+#[derive(Debug)]
+pub struct AskLeader {
+    /// The node to transfer leadership to, if it has a voter that is in sync.
+    pub transfer_to: Option<NodeId>,
+    /// Answered at once; with `None` if this replica does not lead.
+    pub reply: oneshot::Sender<Option<Replication>>,
+}
+
+/// Fact from a peer: its replica is out of service. Offered; its heartbeats repeat it.
+#[derive(Debug, Clone, Copy)]
+pub struct MemberOut {
+    /// The peer.
+    pub node: NodeId,
+}
+
+/// Fact from a group that leads, to its batcher: who is in sync. One per change.
+#[derive(Debug)]
+pub struct InSyncChanged(pub Arc<Leadership>);
+
 /// Command from the supervisor: campaign now. Offered.
 #[derive(Debug, Clone, Copy)]
 pub struct Campaign;
@@ -224,6 +249,8 @@ pub struct Propose {
     pub trace: Option<TracedUnit>,
     /// The priority in the queue.
     pub priority: Priority,
+    /// When it is acknowledged.
+    pub condition: Condition,
     /// Where the outcome goes.
     pub reply: UnitReply,
 }

@@ -13,6 +13,7 @@ use crate::runtime::stall::Stall;
 messages!(
     InstallSnapshot,
     EndSnapshot,
+    RenewSnapshots,
     ReadSnapshot,
     ReceiveSnapshot,
     FetchSnapshot,
@@ -42,6 +43,16 @@ pub struct InstallSnapshot {
 /// Fact from the transfer actor: nobody continues the snapshot that this group was receiving.
 #[derive(Debug, Clone, Copy)]
 pub struct EndSnapshot(pub GroupId);
+
+/// Command from the transfer actor, every ten seconds: keep these sessions, however long their chunks take.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RenewSnapshots {
+    /// The snapshots that this node sends.
+    pub outgoing: Vec<SnapshotId>,
+    /// The groups that receive one.
+    pub incoming: Vec<GroupId>,
+}
 
 /// A snapshot, by the node that receives it and the number that this node has drawn.
 pub type SnapshotId = (NodeId, u64);

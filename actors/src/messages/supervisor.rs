@@ -9,6 +9,7 @@ use crate::messages::store_kind::StoreKind;
 use crate::runtime::mailbox::messages;
 
 messages!(
+    GroupStored,
     StorageFailed,
     GroupRefused,
     InstallGroup,
@@ -90,3 +91,7 @@ pub struct ReplicaStale {
     /// What is wrong with it.
     pub fence: ReplicaFence,
 }
+
+/// Fact: a new group is durable, and can be started without a check of all others. One per creation.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupStored(pub GroupId);

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use polyraft_core::cluster::leader_reports::LeaderReports;
 use polyraft_core::cluster::node_support::NodeSupport;
 use polyraft_core::ids::NodeId;
+use polyraft_core::split_mix::mix;
 use polyraft_core::time::Moment;
 
 use crate::directory::heartbeats::Round;
@@ -14,6 +16,9 @@ impl NodeParts {
     pub(crate) fn begin_heartbeats(&self) {
         let now = self.clock.now();
         self.directory.beats.begin(now, || {
+            self.directory
+                .leaders
+                .begin(LeaderReports::new(self.node, mix(mix(self.data) ^ self.incarnation)));
             let mut support =
                 NodeSupport::new(self.data, self.incarnation, self.election_timeout(), now);
             support.set_peers(acquaintances(self));
@@ -32,6 +37,7 @@ impl NodeParts {
         if is_heartbeat {
             self.note_cluster_version();
         }
+        self.directory.leaders.pulse(now, self.election_timeout(), &*self.transport);
         let round = is_heartbeat.then(|| Round {
             peers: self.peers(),
             acquaintances: acquaintances(self),

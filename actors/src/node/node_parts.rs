@@ -6,8 +6,11 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use actix::Addr;
+use polyraft_core::cluster::balancer::BalanceConfig;
 use polyraft_core::cluster::cluster_version;
+use polyraft_core::cluster::leadership::InSyncConfig;
 use polyraft_core::cluster::peer_data::{PeerRegister, Replacement};
+use polyraft_core::cluster::registry::NodeProfile;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::state_machine::StateMachine;
 use polyraft_core::ports::{
@@ -38,7 +41,8 @@ use crate::group::log_share::LogShare;
 use crate::messages::disk::Appends;
 use crate::messages::group::ApplyFailed;
 use crate::messages::supervisor::{
-    GroupFailed, GroupRefused, InstallGroup, RemoveGroup, ReplicaStale, StorageFailed, Supervise,
+    GroupFailed, GroupRefused, GroupStored, InstallGroup, RemoveGroup, ReplicaStale, StorageFailed,
+    Supervise,
 };
 use crate::node::fencing::Fencing;
 use crate::proposals::entry_metrics::EntryMetrics;
@@ -56,7 +60,7 @@ use crate::timer::watchdog::{ArbiterStalls, Watchdog};
 
 mailbox! {
     /// The mailbox of the supervisor.
-    SupervisorMailbox: CreateAndStart, Down, InstallGroup, Kill, Supervise, RemoveGroup, Stall
+    SupervisorMailbox: CreateAndStart, Down, GroupStored, InstallGroup, Kill, Supervise, RemoveGroup, Stall
 }
 
 mailbox! {
@@ -115,6 +119,12 @@ pub struct NodeSettings {
     pub state_flusher: StateFlusherConfig,
     /// How often applied state is made durable, and how often the supervisor checks its actors.
     pub flush_interval: Duration,
+    /// Where the node is, and how many replicas it takes.
+    pub profile: NodeProfile,
+    /// When a replica is in sync.
+    pub in_sync: InSyncConfig,
+    /// How replicas and leaders are moved.
+    pub balance: BalanceConfig,
 }
 
 /// The actors that serve the whole node, in their current incarnations.
@@ -276,6 +286,12 @@ impl NodeParts {
     /// The registry as this node has read it last.
     pub fn registry_view(&self) -> &RegistryView {
         &self.slots.cluster.registry_view
+    }
+
+    /// Tells the balancer how many bytes of this node's disk are in use, and how many it has.
+    pub fn note_disk(&self, used: u64, total: u64) {
+        *self.slots.cluster.disk.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((used, total));
     }
 
     /// Whether the cluster goes on without this node.

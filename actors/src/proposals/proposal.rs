@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
+use polyraft_core::cluster::ack::Condition;
 use polyraft_core::entry::LogEntry;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
@@ -63,6 +64,32 @@ pub struct UnitWaiter {
     pub trace: Option<TracedUnit>,
     /// For a unit that goes back in line.
     pub priority: Priority,
+    /// When it is acknowledged.
+    pub condition: Condition,
+}
+
+/// Units of a committed entry whose answers wait for one condition.
+pub(crate) struct HeldUnits {
+    pub condition: Condition,
+    /// Each caller, and what the state machine has for it.
+    replies: Vec<(UnitReply, oneshot::Receiver<Result<AppliedUnit, ProposeError>>)>,
+    /// So that held answers count against the batches in flight.
+    _credit: Arc<Option<BatchCredit>>,
+}
+
+impl HeldUnits {
+    /// Answers once the entry is applied.
+    pub async fn release(self) {
+        for (reply, applied) in self.replies {
+            if let Ok(outcome) = applied.await {
+                reply.send(outcome);
+            }
+        }
+    }
+
+    pub fn fail(self, error: &ProposeError) {
+        self.replies.into_iter().for_each(|(reply, _)| reply.send(Err(error.clone())));
+    }
 }
 
 /// Takes back the credit of a batch that has ended.
@@ -102,12 +129,36 @@ pub struct BatchWaiters {
     /// If one of the units is sampled, and somebody wants to know.
     traced: Option<Box<TracedBatch>>,
     credit: Option<BatchCredit>,
+    /// Whether a unit asks for more than the commit.
+    pub(crate) has_conditions: bool,
 }
 
 impl BatchWaiters {
     /// Waiters in the order of the batch's units.
     pub fn new(units: Vec<UnitWaiter>, credit: Option<BatchCredit>) -> Self {
-        Self { units, reached: None, traced: None, credit }
+        let has_conditions = units.iter().any(|unit| !unit.condition.is_none());
+        Self { units, reached: None, traced: None, credit, has_conditions }
+    }
+
+    /// Diverts the answers of the units whose conditions must wait.
+    pub(crate) fn hold(&mut self, must_wait: impl Fn(Condition) -> bool) -> Vec<HeldUnits> {
+        let (mut held, mut credit) = (Vec::new(), None);
+        for run in self.units.chunk_by_mut(|one, next| one.condition == next.condition) {
+            let condition = run[0].condition;
+            if must_wait(condition) {
+                let replies = run.iter_mut().map(|unit| {
+                    let (apply, applied) = oneshot::channel();
+                    (std::mem::replace(&mut unit.reply, UnitReply::Local(apply)), applied)
+                });
+                let credit = credit.get_or_insert_with(|| Arc::new(self.credit.take()));
+                held.push(HeldUnits {
+                    condition,
+                    replies: replies.collect(),
+                    _credit: credit.clone(),
+                });
+            }
+        }
+        held
     }
 
     /// The same waiters, whose batch has reached its next stage.
@@ -258,7 +309,17 @@ mod tests {
                 let (reply, receiver) = oneshot::channel();
                 let (reply, patience) = (UnitReply::Local(reply), (Duration::ZERO, Moment::START));
                 let priority = Priority::Normal;
-                (UnitWaiter { commands, reply, patience, trace: None, priority }, receiver)
+                (
+                    UnitWaiter {
+                        commands,
+                        reply,
+                        patience,
+                        trace: None,
+                        priority,
+                        condition: Default::default(),
+                    },
+                    receiver,
+                )
             })
             .unzip();
         (BatchWaiters::new(units, None), replies)

@@ -6,30 +6,34 @@
 //!                                    └ whole chunk ─ReceiveSnapshot→ StateFlusher; the last ─→ Supervisor installs
 //! ```
 //!
-//! The receiver pulls, one part after the other, and takes the next chunk when it has made the one before
-//! durable: the slower of both disks sets the pace, and at most one part is on its way. A lost part is asked for
+//! Each ask acknowledges a position and grants a window beyond it. A chunk's end is acknowledged once it is durable, so
+//! the slower disk sets the pace. The rate limit delays the sender's parts and the receiver's asks. A lost part is asked for
 //! again; a sender that has forgotten the snapshot refuses it, and the transfer begins anew.
 //!
 //! Only a leader sends snapshots: it keeps the log behind the cut for its members.
 //! Not here: what is read and in which order ([`polyraft_core::snapshot`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
 use polyraft_core::ids::{GroupId, NodeId};
-use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Lane};
+use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Lane, SendError};
 use polyraft_core::snapshot::assembly::Assembly;
+use polyraft_core::snapshot::pace::{PAUSE_MAX, Pace};
+use polyraft_core::snapshot::window::{Part, SendWindow};
 use polyraft_core::status::{CopyStatus, Role};
 use polyraft_core::time::Moment;
-use polyraft_core::wire::snapshot_wire::{PART_BYTES_MAX, SnapshotBody, SnapshotFrame};
+use polyraft_core::wire::snapshot_wire::{
+    CHUNK_BYTES_MAX, PART_BYTES_MAX, SnapshotBody, SnapshotFrame, WINDOW_BYTES_MAX,
+};
 use tokio::sync::oneshot;
 
 use crate::messages::snapshot::{
-    EndSnapshot, FetchSnapshot, ReadChunk, ReadSnapshot, ReceiveSnapshot, SnapshotArrived,
-    SnapshotId,
+    EndSnapshot, FetchSnapshot, ReadChunk, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
+    SnapshotArrived, SnapshotId,
 };
 use crate::messages::supervisor::InstallGroup;
 use crate::node::node_parts::NodeParts;
@@ -38,6 +42,16 @@ use crate::runtime::mailbox::deliver_fact;
 
 /// Snapshots that a node receives at once.
 const INCOMING_MAX: usize = 8;
+/// Snapshots that a node sends at once; the receivers of more ask again.
+const OUTGOING_MAX: usize = 32;
+/// Received chunks that wait for the disk, per snapshot. A correct sender's window holds fewer.
+const UNWRITTEN_MAX: usize = WINDOW_BYTES_MAX / PART_BYTES_MAX + 2;
+/// Until a full lane or the rate limit is tried again. Appends get a lane's room first: their link is woken at once.
+const RETRY_AFTER: Duration = Duration::from_millis(5);
+/// Between two renewals of the flusher's sessions.
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// Log lines of each level per [`RENEW_INTERVAL`]; the metrics count every snapshot.
+const LINES_MAX: usize = 16;
 /// Snapshots that wait for their turn; more are asked for again.
 const WAITING_MAX: usize = 4_096;
 /// Between two checks for parts that got lost.
@@ -50,9 +64,10 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 /// A snapshot that this node sends.
 struct Outgoing {
     group: GroupId,
-    chunk: u64,
-    /// The chunk's; `None` while it is being read.
-    bytes: Option<Bytes>,
+    window: SendWindow,
+    is_reading: bool,
+    /// When it last sent a part, or began.
+    served: Moment,
     asked: Moment,
 }
 
@@ -66,8 +81,31 @@ struct Incoming {
     began: Moment,
     heard: Moment,
     asked: Moment,
-    /// While a chunk is being made durable, nothing is asked for.
+    /// Whether the flusher or the supervisor works on it.
     is_busy: bool,
+    unwritten: VecDeque<Chunk>,
+    /// The number of durable chunks; `None` until there is room for the first.
+    durable: Option<u64>,
+    acknowledged: Option<(u64, u64)>,
+    /// What arrived in about the last quarter of a second. As a window, it bounds the queue that appends wait in.
+    recent_bytes: usize,
+}
+
+impl Incoming {
+    /// The position to acknowledge: never beyond a chunk that is not durable.
+    fn position(&self) -> Option<(u64, u64)> {
+        self.durable.map(|chunk| if self.is_busy { (chunk, 0) } else { self.assembly.next() })
+    }
+
+    fn owes_ask(&self) -> bool {
+        self.position() > self.acknowledged
+    }
+}
+
+/// Counts a log line, and returns whether to write it.
+fn may_log(lines: &mut usize) -> bool {
+    *lines += 1;
+    *lines <= LINES_MAX
 }
 
 /// The actor.
@@ -76,6 +114,11 @@ pub struct SnapshotTransfer {
     given: BTreeMap<SnapshotId, Outgoing>,
     taken: BTreeMap<GroupId, Incoming>,
     waiting: BTreeMap<GroupId, FetchSnapshot>,
+    sending: Pace,
+    receiving: Pace,
+    is_retry_set: bool,
+    infos: usize,
+    warnings: usize,
     _guard: DownGuard,
 }
 
@@ -83,7 +126,19 @@ impl SnapshotTransfer {
     /// A node's snapshot transfer actor.
     pub fn new(parts: Arc<NodeParts>, guard: DownGuard) -> Self {
         let (given, taken, waiting) = Default::default();
-        Self { parts, given, taken, waiting, _guard: guard }
+        let rate = parts.settings.balance.bytes_per_second;
+        Self {
+            parts,
+            given,
+            taken,
+            waiting,
+            sending: Pace::new(rate),
+            receiving: Pace::new(rate),
+            is_retry_set: false,
+            infos: 0,
+            warnings: 0,
+            _guard: guard,
+        }
     }
 
     fn send(&self, to: NodeId, frame: SnapshotFrame) {
@@ -91,29 +146,58 @@ impl SnapshotTransfer {
         let _ = self.parts.transport.try_send(to, Lane::Append, frame.encode());
     }
 
+    fn retry_soon(&mut self, ctx: &mut Context<Self>) {
+        if !std::mem::replace(&mut self.is_retry_set, true) {
+            ctx.run_later(RETRY_AFTER, |transfer, ctx| {
+                transfer.is_retry_set = false;
+                transfer.acknowledge(ctx);
+                transfer.send_parts(ctx);
+            });
+        }
+    }
+
     // ---- sending ----------------------------------------------------------------------------
 
-    fn asked(&mut self, from: NodeId, ask: SnapshotFrame, ctx: &mut Context<Self>) {
+    fn asked(
+        &mut self,
+        from: NodeId,
+        ask: SnapshotFrame,
+        window_bytes: Option<u32>,
+        ctx: &mut Context<Self>,
+    ) {
         let (id, now) = ((from, ask.copy), self.parts.clock.now());
-        let is_first = (ask.chunk, ask.offset) == (0, 0) && !self.given.contains_key(&id);
-        let begins = is_first && self.may_give(ask.group);
-        match self.given.get_mut(&id) {
-            Some(given) if given.chunk == ask.chunk => {
-                given.asked = now;
-                self.send_part(id, ask.offset);
+        let (group, at) = (ask.group, (ask.chunk, ask.offset));
+        let wait = SnapshotBody::Part { chunk_bytes: CHUNK_BYTES_MAX, data: Bytes::new() };
+        if !self.given.contains_key(&id) {
+            if at != (0, 0) || !self.may_give(group) {
+                return self.send(from, SnapshotFrame { body: SnapshotBody::Refused, ..ask });
             }
-            Some(given) if given.chunk + 1 == ask.chunk => {
-                if given.bytes.take().is_some() {
-                    (given.chunk, given.asked) = (ask.chunk, now);
-                    self.read(id, ask.group, false, ctx);
-                }
+            let is_active =
+                |it: &&Outgoing| !it.window.is_sent() && now.since(it.asked) < 2 * PAUSE_MAX;
+            if self.given.values().filter(is_active).count() >= OUTGOING_MAX {
+                return self.send(from, SnapshotFrame { body: wait, ..ask });
             }
-            None if begins => {
-                let given = Outgoing { group: ask.group, chunk: 0, bytes: None, asked: now };
-                self.given.insert(id, given);
-                self.read(id, ask.group, true, ctx);
-            }
-            _ => self.send(from, SnapshotFrame { body: SnapshotBody::Refused, ..ask }),
+            let window = SendWindow::default();
+            self.given
+                .insert(id, Outgoing { group, window, is_reading: true, served: now, asked: now });
+            self.read(id, group, true, ctx);
+        }
+        let Some(given) = self.given.get_mut(&id) else { return };
+        given.asked = now;
+        given.window.ask(at, window_bytes, now);
+        if !given.is_reading && now.since(given.served) >= PAUSE_MAX {
+            self.send(from, SnapshotFrame { body: wait, ..ask });
+        }
+        self.read_ahead(id, ctx);
+        self.send_parts(ctx);
+    }
+
+    fn read_ahead(&mut self, id: SnapshotId, ctx: &mut Context<Self>) {
+        let Some(given) = self.given.get_mut(&id) else { return };
+        if !given.is_reading && given.window.wants_chunk() {
+            given.is_reading = true;
+            let group = given.group;
+            self.read(id, group, false, ctx);
         }
     }
 
@@ -126,14 +210,14 @@ impl SnapshotTransfer {
         let Some(actors) = self.parts.actors() else { return };
         let (reply, read) = oneshot::channel();
         deliver_fact(&actors.flusher, ReadSnapshot { copy, group, is_first, reply });
-        let read = read.into_actor(self).map(move |read, transfer, _| match read {
-            Ok(read) => transfer.was_read(copy, read),
+        let read = read.into_actor(self).map(move |read, transfer, ctx| match read {
+            Ok(read) => transfer.was_read(copy, read, ctx),
             Err(_) => drop(transfer.given.remove(&copy)), // The flusher has died, and forgotten the snapshot.
         });
         ctx.spawn(read);
     }
 
-    fn was_read(&mut self, id: SnapshotId, read: ReadChunk) {
+    fn was_read(&mut self, id: SnapshotId, read: ReadChunk, ctx: &mut Context<Self>) {
         let Some(given) = self.given.get_mut(&id) else { return };
         // After the cut: the configuration of every entry up to it has been published.
         let cell = self.parts.directory.group(given.group);
@@ -141,29 +225,54 @@ impl SnapshotTransfer {
         match (read, configuration) {
             (Ok((chunk, cut)), Some(configuration)) => {
                 let cut = cut.map(|(applied, term)| Cut { applied, term, configuration });
-                given.bytes = Some(Chunk { cut, ..chunk }.encode());
-                self.send_part(id, 0);
+                let is_last = cut.is_some();
+                given.window.push(Chunk { cut, ..chunk }.encode(), is_last);
+                given.is_reading = false;
+                self.send_parts(ctx);
             }
             (read, _) => {
-                let (group, chunk) = (given.group, given.chunk);
-                tracing::warn!(%group, to = %id.0, error = ?read.err(), "a snapshot cannot be sent");
+                let group = given.group;
+                if may_log(&mut self.warnings) {
+                    tracing::warn!(%group, to = %id.0, error = ?read.err(), "a snapshot cannot be sent");
+                }
                 self.given.remove(&id);
                 let body = SnapshotBody::Refused;
-                self.send(id.0, SnapshotFrame { group, copy: id.1, chunk, offset: 0, body });
+                self.send(id.0, SnapshotFrame { group, copy: id.1, chunk: 0, offset: 0, body });
             }
         }
     }
 
-    fn send_part(&self, id: SnapshotId, offset: u64) {
-        let Some(given) = self.given.get(&id) else { return };
-        let Some(bytes) = &given.bytes else { return };
-        let from = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
-        let data = bytes.slice(from..bytes.len().min(from + PART_BYTES_MAX));
-        metrics::counter!("polyraft_copy_bytes_total", "direction" => "given")
-            .increment(data.len() as u64);
-        let (group, chunk) = (given.group, given.chunk);
-        let body = SnapshotBody::Part { chunk_bytes: bytes.len() as u64, data };
-        self.send(id.0, SnapshotFrame { group, copy: id.1, chunk, offset, body });
+    /// Sends what windows, lanes and the rate allow: a part of each snapshot in turn, the longest waiting first.
+    fn send_parts(&mut self, ctx: &mut Context<Self>) {
+        let (now, bytes_max) = (self.parts.clock.now(), self.sending.share(OUTGOING_MAX));
+        let unsent = self.given.iter().filter(|(_, given)| !given.window.is_sent());
+        let mut turns: VecDeque<_> = unsent.map(|(id, given)| (given.served, *id)).collect();
+        turns.make_contiguous().sort_unstable();
+        while let Some((_, id)) = turns.pop_front() {
+            let Some(given) = self.given.get_mut(&id) else { continue };
+            let Some(part) = given.window.part(bytes_max) else { continue };
+            if !self.sending.is_open(now) {
+                return self.retry_soon(ctx);
+            }
+            let Part { at: (chunk, offset), chunk_bytes, data, .. } = part;
+            let (bytes, body) = (data.len(), SnapshotBody::Part { chunk_bytes, data });
+            let frame = SnapshotFrame { group: given.group, copy: id.1, chunk, offset, body };
+            // After any other error the part counts as lost.
+            if self.parts.transport.try_send(id.0, Lane::Append, frame.encode())
+                == Err(SendError::Full)
+            {
+                turns.retain(|(_, other)| other.0 != id.0);
+                self.retry_soon(ctx);
+                continue;
+            }
+            given.window.advance(bytes, now);
+            given.served = now;
+            self.sending.charge(bytes, now);
+            metrics::counter!("polyraft_copy_bytes_total", "direction" => "given")
+                .increment(bytes as u64);
+            self.read_ahead(id, ctx);
+            turns.push_back((now, id));
+        }
     }
 
     // ---- receiving --------------------------------------------------------------------------
@@ -179,8 +288,11 @@ impl SnapshotTransfer {
             }
             return;
         }
+        self.waiting.remove(&group);
         let is_new = create.is_some();
-        tracing::info!(%group, %from, is_new, "receiving a snapshot of a group's state");
+        if may_log(&mut self.infos) {
+            tracing::info!(%group, %from, is_new, "receiving a snapshot of a group's state");
+        }
         let now = self.parts.clock.now();
         let taken = Incoming {
             copy: self.parts.entropy.next_u64(),
@@ -192,6 +304,10 @@ impl SnapshotTransfer {
             heard: now,
             asked: now,
             is_busy: true,
+            unwritten: VecDeque::new(),
+            durable: None,
+            acknowledged: None,
+            recent_bytes: 0,
         };
         self.taken.insert(group, taken);
         self.tell();
@@ -208,7 +324,8 @@ impl SnapshotTransfer {
         let (reply, kept) = oneshot::channel();
         deliver_fact(&actors.flusher, ReceiveSnapshot { group, copy, chunk, reply });
         let kept = kept.into_actor(self).map(move |kept, transfer, ctx| match (kept, cut) {
-            (Ok(Ok(())), None) => transfer.ask(group),
+            _ if transfer.taken.get(&group).is_none_or(|taken| taken.copy != copy) => {}
+            (Ok(Ok(())), None) => transfer.was_kept(group, ctx),
             (Ok(Ok(())), Some(cut)) => transfer.install(group, cut, ctx),
             (Ok(Err(error)), _) => transfer.give_up(group, &error),
             (Err(_), _) => transfer.give_up(group, &"the state flusher has died"),
@@ -216,41 +333,86 @@ impl SnapshotTransfer {
         ctx.spawn(kept);
     }
 
-    fn ask(&mut self, group: GroupId) {
-        let now = self.parts.clock.now();
+    fn was_kept(&mut self, group: GroupId, ctx: &mut Context<Self>) {
         let Some(taken) = self.taken.get_mut(&group) else { return };
-        (taken.is_busy, taken.asked) = (false, now);
-        let ((chunk, offset), from, copy) = (taken.assembly.next(), taken.from, taken.copy);
-        self.send(from, SnapshotFrame { group, copy, chunk, offset, body: SnapshotBody::Ask });
+        taken.durable = Some(taken.durable.map_or(0, |chunks| chunks + 1));
+        (taken.is_busy, taken.heard) = (false, self.parts.clock.now());
+        self.go_on(group, ctx);
+    }
+
+    /// Writes the next chunk if the flusher is free, and acknowledges the progress.
+    fn go_on(&mut self, group: GroupId, ctx: &mut Context<Self>) {
+        if let Some(taken) = self.taken.get_mut(&group).filter(|taken| !taken.is_busy)
+            && let Some(chunk) = taken.unwritten.pop_front()
+        {
+            taken.is_busy = true;
+            self.keep(group, Some(chunk), ctx);
+        }
+        self.acknowledge(ctx);
+    }
+
+    /// Sends the asks that are due, once the rate allows more bytes.
+    fn acknowledge(&mut self, ctx: &mut Context<Self>) {
+        let due = self.taken.iter().filter(|(_, taken)| taken.owes_ask());
+        let due: Vec<_> = due.map(|(group, _)| *group).collect();
+        if !due.is_empty() && !self.receiving.is_open(self.parts.clock.now()) {
+            return self.retry_soon(ctx);
+        }
+        due.into_iter().for_each(|group| self.ask(group));
+    }
+
+    fn ask(&mut self, group: GroupId) {
+        let Some(from) = self.taken.get(&group).map(|taken| taken.from) else { return };
+        // Snapshots from one peer share its lane, and all share a quarter of a second of the rate.
+        let on_lane = self.taken.values().filter(|taken| taken.from == from).count();
+        let share = (WINDOW_BYTES_MAX / on_lane).min(self.receiving.share(4 * self.taken.len()));
+        let Some(taken) = self.taken.get_mut(&group) else { return };
+        let Some((chunk, offset)) = taken.position() else { return };
+        (taken.acknowledged, taken.asked) = (Some((chunk, offset)), self.parts.clock.now());
+        let window_bytes = (PART_BYTES_MAX + taken.recent_bytes).min(share) as u32;
+        let (copy, body) = (taken.copy, SnapshotBody::AskAhead { window_bytes });
+        self.send(from, SnapshotFrame { group, copy, chunk, offset, body });
     }
 
     fn arrived(&mut self, from: NodeId, frame: SnapshotFrame, ctx: &mut Context<Self>) {
         let (group, now) = (frame.group, self.parts.clock.now());
-        let taken = self.taken.get_mut(&group);
         let is_wanted = |taken: &&mut Incoming| {
-            taken.copy == frame.copy && taken.from == from && !taken.is_busy
+            taken.copy == frame.copy && taken.from == from && taken.unwritten.len() < UNWRITTEN_MAX
         };
-        let Some(taken) = taken.filter(is_wanted) else { return };
+        let Some(taken) = self.taken.get_mut(&group).filter(is_wanted) else { return };
         let SnapshotBody::Part { chunk_bytes, data } = frame.body else {
-            return self.give_up(group, &"the leader does not give it");
+            // The last chunk may be here already. If not, the next ask is refused too.
+            if !taken.is_busy {
+                self.give_up(group, &"the leader does not give it");
+            }
+            return;
         };
+        taken.heard = now;
+        self.receiving.charge(data.len(), now);
         let before = taken.assembly.next();
         let added = taken.assembly.add((frame.chunk, frame.offset), chunk_bytes, &data);
         if taken.assembly.next() == before {
-            return; // It came twice.
+            return; // It is empty, came twice, or follows a lost one.
         }
-        taken.heard = now;
         taken.bytes += data.len() as u64;
+        taken.recent_bytes += data.len();
         metrics::counter!("polyraft_copy_bytes_total", "direction" => "taken")
             .increment(data.len() as u64);
         match added {
-            Ok(None) => self.ask(group),
-            Ok(Some(chunk)) => {
-                taken.is_busy = true;
-                self.keep(group, Some(chunk), ctx);
+            Ok(chunk) => {
+                taken.unwritten.extend(chunk);
+                self.go_on(group, ctx);
             }
             Err(error) => self.give_up(group, &error),
         }
+    }
+
+    /// Forgets an incoming snapshot, and lets its sender free the chunks.
+    fn end(&mut self, group: GroupId) -> Option<Incoming> {
+        let taken = self.taken.remove(&group)?;
+        let (copy, body) = (taken.copy, SnapshotBody::Refused);
+        self.send(taken.from, SnapshotFrame { group, copy, chunk: 0, offset: 0, body });
+        Some(taken)
     }
 
     fn install(&mut self, group: GroupId, cut: Cut, ctx: &mut Context<Self>) {
@@ -261,20 +423,25 @@ impl SnapshotTransfer {
         let took = self.parts.clock.now().since(taken.began);
         let (done, installed) = oneshot::channel();
         deliver_fact(&supervisor, InstallGroup { group, copy, cut, create, done });
-        let installed = installed.into_actor(self).map(move |installed, transfer, _| {
-            transfer.taken.remove(&group);
+        let installed = installed.into_actor(self).map(move |installed, transfer, ctx| {
+            transfer.end(group);
+            transfer.begin_waiting(ctx);
             if matches!(installed, Ok(true)) {
                 metrics::counter!("polyraft_copies_installed_total").increment(1);
-                tracing::info!(%group, %applied, bytes, ?took, "snapshot installed");
+                if may_log(&mut transfer.infos) {
+                    tracing::info!(%group, %applied, bytes, ?took, "snapshot installed");
+                }
             }
         });
         ctx.spawn(installed);
     }
 
     fn give_up(&mut self, group: GroupId, why: &dyn std::fmt::Display) {
-        let Some(taken) = self.taken.remove(&group) else { return };
+        let Some(taken) = self.end(group) else { return };
         metrics::counter!("polyraft_copies_given_up_total").increment(1);
-        tracing::warn!(%group, from = %taken.from, bytes = taken.bytes, %why, "snapshot given up: it begins anew");
+        if may_log(&mut self.warnings) {
+            tracing::warn!(%group, from = %taken.from, bytes = taken.bytes, %why, "snapshot given up: it begins anew");
+        }
         if let Some(actors) = self.parts.actors() {
             deliver_fact(&actors.flusher, EndSnapshot(group));
         }
@@ -284,7 +451,8 @@ impl SnapshotTransfer {
     fn check_transfers(&mut self, ctx: &mut Context<Self>) {
         let now = self.parts.clock.now();
         self.given.retain(|_, given| now.since(given.asked) < IDLE_MAX);
-        let waiting = self.taken.iter().filter(|(_, taken)| !taken.is_busy);
+        self.taken.values_mut().for_each(|taken| taken.recent_bytes -= taken.recent_bytes / 3);
+        let waiting = self.taken.iter().filter(|(_, taken)| !taken.is_busy && !taken.owes_ask());
         let late = waiting.filter(|(_, taken)| now.since(taken.asked) >= ASK_AGAIN);
         let late: Vec<_> =
             late.map(|(group, taken)| (*group, now.since(taken.heard) >= IDLE_MAX)).collect();
@@ -295,12 +463,27 @@ impl SnapshotTransfer {
                 self.ask(group);
             }
         }
+        self.begin_waiting(ctx);
+        self.tell();
+    }
+
+    fn begin_waiting(&mut self, ctx: &mut Context<Self>) {
         while self.taken.len() < INCOMING_MAX
             && let Some((_, take)) = self.waiting.pop_first()
         {
             self.begin(take, ctx);
         }
-        self.tell();
+    }
+
+    /// Renews the flusher's sessions, and the allowance of log lines.
+    fn renew(&mut self) {
+        (self.infos, self.warnings) = (0, 0);
+        let is_idle = self.given.is_empty() && self.taken.is_empty();
+        if let Some(actors) = self.parts.actors().filter(|_| !is_idle) {
+            let outgoing = self.given.keys().copied().collect();
+            let incoming = self.taken.keys().copied().collect();
+            deliver_fact(&actors.flusher, RenewSnapshots { outgoing, incoming });
+        }
     }
 
     /// Publishes the progress of the snapshots that this node receives.
@@ -319,6 +502,7 @@ impl Actor for SnapshotTransfer {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(CHECK_INTERVAL, |transfer, ctx| transfer.check_transfers(ctx));
+        ctx.run_interval(RENEW_INTERVAL, |transfer, _| transfer.renew());
     }
 }
 
@@ -341,7 +525,18 @@ impl Handler<SnapshotArrived> for SnapshotTransfer {
         ctx: &mut Self::Context,
     ) {
         match frame.body {
-            SnapshotBody::Ask => self.asked(from, frame, ctx),
+            SnapshotBody::Ask => self.asked(from, frame, None, ctx),
+            SnapshotBody::AskAhead { window_bytes } => {
+                self.asked(from, frame, Some(window_bytes), ctx)
+            }
+            SnapshotBody::Refused
+                if self
+                    .given
+                    .get(&(from, frame.copy))
+                    .is_some_and(|it| it.group == frame.group) =>
+            {
+                self.given.remove(&(from, frame.copy));
+            }
             SnapshotBody::Part { .. } | SnapshotBody::Refused => self.arrived(from, frame, ctx),
         }
     }

@@ -119,6 +119,7 @@ pub(crate) async fn rebuild(
     let restored = restore(&actors, group, &*state).await?;
     failpoint::pass(Step::GroupRestored);
     let mut replica = replica(&parts, group, restored, &*state)?;
+    replica.track_in_sync(parts.settings.in_sync, parts.settings.tick);
     if cell.has_run() {
         replica.resume(&cell.status());
     }
@@ -236,7 +237,7 @@ fn replica(
         .map_err(|error| RebuildError::Inconsistent(error.to_string()))
 }
 
-/// Spreads first leaders over the members: the group's id picks one.
+/// Spreads first leaders over the members: the group's id picks one. The registry gives a preferred leader that place.
 fn campaigns_first(restored: &RestoredLog, group: GroupId) -> bool {
     let voters = &restored.configuration.voters;
     let len = voters.len().max(1) as u64;
@@ -373,6 +374,7 @@ impl GroupStart {
             log_share: parts.settings.log_share,
             cell: self.cell.clone(),
             leader_changed: addrs.batcher.recipient(),
+            in_sync_changed: addrs.batcher.recipient(),
             refused: addrs.batcher.recipient(),
             failed: self.collector.recipient(),
             stale: Some(self.collector.recipient()),

@@ -32,6 +32,18 @@ server:
   # Certificates count only in their users' keyspaces, and `etcdctl member` needs an admin token.
   isolate_keyspaces: true
 
+# The nodes' [labels], by which replicas are spread: deploy/README.md, "Zones in Kubernetes".
+topology:
+  # Take region and zone from each pod's machine. Needs Kubernetes 1.35.
+  fromKubernetes: false
+  # region, datacenter, zone, rack and weight by node id, such as { "1": { zone: a }, "2": { zone: b } }.
+  nodes: {}
+
+# As [in_sync] of deploy/node.example.toml: lag_entries_max, lag_time_max.
+inSync: {}
+# As [balance] there: by, interval, replace_after, leader_delay, moves_max, move_timeout, bytes_per_second, check_disk.
+balance: {}
+
 # Further tables of the nodes' configuration file, as TOML: [batching], [compression], [limits], [storage], [threads].
 extraConfig: ""
 

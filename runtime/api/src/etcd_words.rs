@@ -17,7 +17,7 @@ pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 pub const NO_LEADER: &str = "etcdserver: no leader";
 /// Nothing was done: another leads now.
 pub const LEADER_CHANGED: &str = "etcdserver: leader changed";
-/// Nothing was done: the keyspace is faulted here.
+/// Nothing was done: the keyspace is faulted here, or has too few replicas in sync.
 pub const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 /// Nothing was done: the node stops.
 pub const STOPPED: &str = "etcdserver: server stopped";

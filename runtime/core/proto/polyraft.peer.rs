@@ -85,7 +85,11 @@ pub mod copy_message {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CopyAsk {}
+pub struct CopyAsk {
+    /// that may be in flight; 0 asks for one part
+    #[prost(uint32, tag = "1")]
+    pub window_bytes: u32,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CopyPart {
     /// of the whole chunk
@@ -195,6 +199,51 @@ pub struct Beat {
     /// the last durable record of the sender's journal
     #[prost(uint64, tag = "13")]
     pub sequence: u64,
+    /// the number of the sender's last report
+    #[prost(fixed64, tag = "14")]
+    pub report_sent: u64,
+    /// where the sender has found a gap in the receiver's reports
+    #[prost(fixed64, tag = "15")]
+    pub report_missed: u64,
+    /// groups whose replicas on the sender are out of service, but reported in sync
+    #[prost(uint64, repeated, tag = "16")]
+    pub out: ::prost::alloc::vec::Vec<u64>,
+}
+/// Changes of the groups that the sender leads. Its field has a number of its own within frames, as that of
+/// `FoundingFrame`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportFrame {
+    #[prost(message, optional, tag = "7")]
+    pub report: ::core::option::Option<Report>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Report {
+    #[prost(fixed64, tag = "1")]
+    pub number: u64,
+    #[prost(bool, tag = "2")]
+    pub is_reset: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub groups: ::prost::alloc::vec::Vec<LedGroup>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LedGroup {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// 0: the sender no longer leads it
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaSync>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaSync {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(bool, tag = "2")]
+    pub is_voter: bool,
+    /// 0 unreachable, 1 catching up, 2 joining, 3 in sync
+    #[prost(uint32, tag = "3")]
+    pub state: u32,
 }
 /// A piece of a query or an answer that is too long for one frame. From cluster version 3 on; its field has a number of
 /// its own within frames, as that of `FoundingFrame`.
@@ -347,6 +396,13 @@ pub struct Forward {
     pub trace: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(enumeration = "Priority", tag = "5")]
     pub priority: i32,
+    /// From cluster version 6 on.
+    #[prost(uint32, tag = "6")]
+    pub min_in_sync: u32,
+    #[prost(bool, tag = "7")]
+    pub all_in_sync: bool,
+    #[prost(uint32, optional, tag = "8")]
+    pub datacenters: ::core::option::Option<u32>,
 }
 /// One result per unit of the request, in order.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -360,7 +416,7 @@ pub struct ForwardReply {
 pub struct ForwardResult {
     #[prost(
         oneof = "forward_result::Result",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub result: ::core::option::Option<forward_result::Result>,
 }
@@ -390,6 +446,11 @@ pub mod forward_result {
         Faulted(super::Faulted),
         #[prost(message, tag = "11")]
         Stopped(super::Stopped),
+        #[prost(message, tag = "12")]
+        NotEnoughReplicas(super::NotEnoughReplicas),
+        /// the entry
+        #[prost(uint64, tag = "13")]
+        NotReplicated(u64),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -452,6 +513,16 @@ pub struct TimedOut {
 pub struct Faulted {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Stopped {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NotEnoughReplicas {
+    /// else of voters
+    #[prost(bool, tag = "1")]
+    pub of_datacenters: bool,
+    #[prost(uint32, tag = "2")]
+    pub in_sync: u32,
+    #[prost(uint32, tag = "3")]
+    pub needed: u32,
+}
 /// A question to the group's state machine.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Query {

@@ -4,7 +4,7 @@
 pub struct Command {
     #[prost(
         oneof = "command::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -47,6 +47,13 @@ pub mod command {
         CancelRemoval(super::CancelRemoval),
         #[prost(message, tag = "17")]
         CancelMove(super::CancelMove),
+        /// From cluster version 6 on.
+        #[prost(message, tag = "18")]
+        PutTopics(super::PutTopics),
+        #[prost(message, tag = "19")]
+        DeleteTopic(super::DeleteTopic),
+        #[prost(message, tag = "20")]
+        ChangeLayout(super::ChangeLayout),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -259,6 +266,9 @@ pub mod refusal {
         OlderCluster = 21,
         BeingDeleted = 22,
         ZeroId = 23,
+        Partition = 24,
+        NotJoined = 25,
+        BelowMinimum = 26,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -291,6 +301,9 @@ pub mod refusal {
                 Self::OlderCluster => "KIND_OLDER_CLUSTER",
                 Self::BeingDeleted => "KIND_BEING_DELETED",
                 Self::ZeroId => "KIND_ZERO_ID",
+                Self::Partition => "KIND_PARTITION",
+                Self::NotJoined => "KIND_NOT_JOINED",
+                Self::BelowMinimum => "KIND_BELOW_MINIMUM",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -320,6 +333,9 @@ pub mod refusal {
                 "KIND_OLDER_CLUSTER" => Some(Self::OlderCluster),
                 "KIND_BEING_DELETED" => Some(Self::BeingDeleted),
                 "KIND_ZERO_ID" => Some(Self::ZeroId),
+                "KIND_PARTITION" => Some(Self::Partition),
+                "KIND_NOT_JOINED" => Some(Self::NotJoined),
+                "KIND_BELOW_MINIMUM" => Some(Self::BelowMinimum),
                 _ => None,
             }
         }
@@ -349,7 +365,10 @@ pub struct Message {
     /// drawn by who asks, and repeated in the answer
     #[prost(uint64, tag = "1")]
     pub request: u64,
-    #[prost(oneof = "message::Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "message::Body",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+    )]
     pub body: ::core::option::Option<message::Body>,
 }
 /// Nested message and enum types in `Message`.
@@ -378,6 +397,15 @@ pub mod message {
         Survey(super::Survey),
         #[prost(message, tag = "11")]
         Inventory(super::Inventory),
+        /// Only to nodes that have announced cluster version 6.
+        #[prost(message, tag = "12")]
+        Measure(super::Survey),
+        #[prost(message, tag = "13")]
+        Usage(super::Usage),
+        #[prost(message, tag = "14")]
+        AskLeader(super::AskLeader),
+        #[prost(message, tag = "15")]
+        Replication(super::Replication),
     }
 }
 /// Asks a node what it has.
@@ -482,11 +510,17 @@ pub struct Consented {
     #[prost(string, tag = "1")]
     pub objection: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Query {
     /// answered with nothing if this revision is the current one
     #[prost(uint64, tag = "1")]
     pub since: u64,
+    /// nodes before cluster version 6 ignore it, and send the whole registry
+    #[prost(bool, tag = "2")]
+    pub takes_news: bool,
+    /// the last key of the pages so far
+    #[prost(bytes = "bytes", tag = "3")]
+    pub after: ::prost::bytes::Bytes,
 }
 /// The whole registry.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -499,6 +533,11 @@ pub struct Snapshot {
     pub groups: ::prost::alloc::vec::Vec<Group>,
     #[prost(uint64, repeated, tag = "4")]
     pub forgotten: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "5")]
+    pub topics: ::prost::alloc::vec::Vec<Topic>,
+    /// in place of all other fields
+    #[prost(message, optional, tag = "6")]
+    pub news: ::core::option::Option<News>,
 }
 /// The beginning of a Snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -517,6 +556,15 @@ pub struct Counts {
     /// of the cluster; 0 stands for 1
     #[prost(uint32, tag = "4")]
     pub version: u32,
+    /// the balancer
+    #[prost(bool, tag = "5")]
+    pub is_paused: bool,
+    /// the last revision that asked the balancer for a new plan
+    #[prost(uint64, tag = "6")]
+    pub replan: u64,
+    /// the highest of any deleted topic
+    #[prost(uint64, tag = "7")]
+    pub deleted_epoch: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
@@ -532,6 +580,9 @@ pub struct Node {
     pub has_registered: bool,
     #[prost(uint64, tag = "6")]
     pub generation: u64,
+    /// from cluster version 6 on
+    #[prost(message, optional, tag = "7")]
+    pub profile: ::core::option::Option<Profile>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replica {
@@ -568,9 +619,12 @@ pub struct Group {
     /// from cluster version 2 on
     #[prost(message, optional, tag = "9")]
     pub change: ::core::option::Option<OpenChange>,
+    /// from cluster version 6 on
+    #[prost(message, optional, tag = "10")]
+    pub layout: ::core::option::Option<Layout>,
 }
 /// The last change of a group, until it is carried out.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OpenChange {
     #[prost(message, optional, tag = "1")]
     pub before: ::core::option::Option<Placement>,
@@ -579,6 +633,319 @@ pub struct OpenChange {
     pub removal: u64,
     #[prost(bool, tag = "3")]
     pub is_forced: bool,
+    /// before the change
+    #[prost(message, optional, tag = "4")]
+    pub layout: ::core::option::Option<Layout>,
+    #[prost(bool, tag = "5")]
+    pub is_balancing: bool,
+}
+/// The changes since a reader's revision, then the next page of rows if it needs one.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct News {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// the reader drops what it has; the rows begin with the first
+    #[prost(bool, tag = "2")]
+    pub is_reset: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub deltas: ::prost::alloc::vec::Vec<Delta>,
+    #[prost(message, repeated, tag = "4")]
+    pub rows: ::prost::alloc::vec::Vec<Row>,
+    #[prost(bool, tag = "5")]
+    pub has_more: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Delta {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<Row>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Row {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// absent: deleted
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Profile {
+    #[prost(string, tag = "1")]
+    pub region: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub datacenter: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub zone: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub rack: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "5")]
+    pub weight: u32,
+    #[prost(uint64, tag = "6")]
+    pub replicas_max: u64,
+}
+/// Lists instead of maps, ascending by key: every replica must write the same bytes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Spread {
+    #[prost(uint32, tag = "1")]
+    pub voters: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub voters_in: ::prost::alloc::vec::Vec<InDatacenter>,
+    #[prost(message, repeated, tag = "3")]
+    pub learners_in: ::prost::alloc::vec::Vec<InDatacenter>,
+    /// 0 region, 1 datacenter, 2 zone, 3 rack
+    #[prost(uint32, optional, tag = "4")]
+    pub distinct: ::core::option::Option<u32>,
+    #[prost(string, optional, tag = "5")]
+    pub leader_in: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InDatacenter {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Assignment {
+    /// nodes
+    #[prost(uint64, repeated, tag = "1")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub learners: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "3")]
+    pub leader: u64,
+    #[prost(bool, tag = "4")]
+    pub is_pinned: bool,
+}
+/// With neither of the first two fields, the group stays on its nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Layout {
+    #[prost(bool, tag = "1")]
+    pub follows_topic: bool,
+    #[prost(message, optional, tag = "2")]
+    pub spread: ::core::option::Option<Spread>,
+    /// nodes
+    #[prost(uint64, repeated, tag = "3")]
+    pub learners: ::prost::alloc::vec::Vec<u64>,
+    /// replica
+    #[prost(uint64, tag = "4")]
+    pub first_new_learner: u64,
+    #[prost(uint64, tag = "5")]
+    pub leader: u64,
+    #[prost(bool, tag = "6")]
+    pub is_leader_pinned: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Topic {
+    /// 16 bytes, big-endian
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub epoch: u64,
+    #[prost(uint32, tag = "5")]
+    pub partitions: u32,
+    #[prost(message, optional, tag = "6")]
+    pub spread: ::core::option::Option<Spread>,
+    #[prost(uint32, optional, tag = "7")]
+    pub min_in_sync: ::core::option::Option<u32>,
+    #[prost(message, repeated, tag = "8")]
+    pub settings: ::prost::alloc::vec::Vec<Setting>,
+    #[prost(bytes = "bytes", tag = "9")]
+    pub metadata: ::prost::bytes::Bytes,
+    /// of the last change
+    #[prost(fixed64, tag = "10")]
+    pub request: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Setting {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PutTopics {
+    #[prost(message, repeated, tag = "1")]
+    pub updates: ::prost::alloc::vec::Vec<TopicUpdate>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicUpdate {
+    /// with the expected epoch; 0 for a new topic
+    #[prost(message, optional, tag = "1")]
+    pub topic: ::core::option::Option<Topic>,
+    #[prost(message, repeated, tag = "2")]
+    pub added: ::prost::alloc::vec::Vec<Assignment>,
+    /// the revision that the caller has read
+    #[prost(uint64, tag = "3")]
+    pub seen: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteTopic {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeLayout {
+    #[prost(enumeration = "change_layout::Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    #[prost(uint64, tag = "3")]
+    pub group: u64,
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
+    #[prost(string, tag = "5")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6")]
+    pub profile: ::core::option::Option<Profile>,
+    #[prost(message, optional, tag = "7")]
+    pub spread: ::core::option::Option<Spread>,
+    #[prost(message, optional, tag = "8")]
+    pub assignment: ::core::option::Option<Assignment>,
+}
+/// Nested message and enum types in `ChangeLayout`.
+pub mod change_layout {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Unspecified = 0,
+        /// node, profile
+        SetProfile = 1,
+        /// name, spread, assignment
+        AddGroup = 2,
+        /// group, spread
+        SetSpread = 3,
+        /// group, node
+        SetLeader = 4,
+        /// group, generation, assignment
+        Move = 5,
+        /// group, generation
+        Abandon = 6,
+        Resume = 7,
+        Pause = 8,
+        Cancel = 9,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "KIND_UNSPECIFIED",
+                Self::SetProfile => "KIND_SET_PROFILE",
+                Self::AddGroup => "KIND_ADD_GROUP",
+                Self::SetSpread => "KIND_SET_SPREAD",
+                Self::SetLeader => "KIND_SET_LEADER",
+                Self::Move => "KIND_MOVE",
+                Self::Abandon => "KIND_ABANDON",
+                Self::Resume => "KIND_RESUME",
+                Self::Pause => "KIND_PAUSE",
+                Self::Cancel => "KIND_CANCEL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_UNSPECIFIED" => Some(Self::Unspecified),
+                "KIND_SET_PROFILE" => Some(Self::SetProfile),
+                "KIND_ADD_GROUP" => Some(Self::AddGroup),
+                "KIND_SET_SPREAD" => Some(Self::SetSpread),
+                "KIND_SET_LEADER" => Some(Self::SetLeader),
+                "KIND_MOVE" => Some(Self::Move),
+                "KIND_ABANDON" => Some(Self::Abandon),
+                "KIND_RESUME" => Some(Self::Resume),
+                "KIND_PAUSE" => Some(Self::Pause),
+                "KIND_CANCEL" => Some(Self::Cancel),
+                _ => None,
+            }
+        }
+    }
+}
+/// What the balancer needs to know of a node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Usage {
+    /// bytes
+    #[prost(uint64, tag = "1")]
+    pub disk_used: u64,
+    /// 0: unknown
+    #[prost(uint64, tag = "2")]
+    pub disk_total: u64,
+    /// nodes that it has not heard for long
+    #[prost(uint64, repeated, tag = "3")]
+    pub dead: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "4")]
+    pub led: ::prost::alloc::vec::Vec<GroupUsage>,
+    /// snapshots, with the bytes so far
+    #[prost(message, repeated, tag = "5")]
+    pub receiving: ::prost::alloc::vec::Vec<GroupUsage>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupUsage {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, optional, tag = "2")]
+    pub bytes: ::core::option::Option<u64>,
+    /// microseconds per second
+    #[prost(uint64, tag = "3")]
+    pub load: u64,
+    /// it has no snapshots
+    #[prost(bool, tag = "4")]
+    pub is_fixed: bool,
+}
+/// Answered with a Replication.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AskLeader {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// node; 0: only answer
+    #[prost(uint64, tag = "2")]
+    pub transfer_to: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Replication {
+    /// 0: the sender does not lead
+    #[prost(uint64, tag = "1")]
+    pub leader: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    #[prost(uint64, tag = "3")]
+    pub last: u64,
+    #[prost(uint64, tag = "4")]
+    pub commit: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaLag>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaLag {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(bool, tag = "2")]
+    pub is_voter: bool,
+    /// as in peer.proto's ReplicaSync
+    #[prost(uint32, tag = "3")]
+    pub state: u32,
+    #[prost(uint64, tag = "4")]
+    pub durable: u64,
+    #[prost(uint64, tag = "5")]
+    pub behind_ms: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -6,7 +6,7 @@ use std::error::Error;
 use std::iter::successors;
 use std::time::Duration;
 
-use crate::ids::{GroupId, NodeId, Term};
+use crate::ids::{GroupId, LogIndex, NodeId, Term};
 
 /// Why a proposal has no result.
 ///
@@ -106,12 +106,43 @@ pub enum ProposeError {
         /// The group.
         group: GroupId,
     },
+    /// Not proposed: the replicas that are in sync cannot meet the minimum or the acknowledgement mode. Retry after a pause.
+    #[error("group {group}: {what} in sync: {in_sync}, but {needed} are needed")]
+    NotEnoughReplicas {
+        /// The group.
+        group: GroupId,
+        /// `"voters"` or `"datacenters"`.
+        what: &'static str,
+        /// How many of them are in sync.
+        in_sync: u8,
+        /// How many the proposal needs.
+        needed: u8,
+    },
+    /// **Committed**, but not known to be on all the replicas that were asked for. A retry applies the command again.
+    #[error("group {group}: entry {index} is committed, but on fewer replicas than requested")]
+    NotReplicated {
+        /// The group.
+        group: GroupId,
+        /// The entry.
+        index: LogIndex,
+    },
+    /// Not proposed: a leader of an earlier release would ignore the minimum or the acknowledgement mode. Retry once every
+    /// node is upgraded and has run.
+    #[error(
+        "group {group}: acknowledgement modes need cluster version 6, and the cluster has {version}"
+    )]
+    OlderCluster {
+        /// The group.
+        group: GroupId,
+        /// The cluster version, as far as this node knows.
+        version: u32,
+    },
 }
 
 impl ProposeError {
     /// Whether the proposal may still commit, now or later. `false` makes a plain retry safe.
     pub fn may_have_committed(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::TimedOut { .. })
+        matches!(self, Self::Unknown { .. } | Self::TimedOut { .. } | Self::NotReplicated { .. })
     }
 
     /// Its name in metrics.
@@ -127,12 +158,21 @@ impl ProposeError {
             Self::TimedOut { .. } => "timed_out",
             Self::Faulted { .. } => "faulted",
             Self::Stopped { .. } => "stopped",
+            Self::NotEnoughReplicas { .. } => "not_enough_replicas",
+            Self::NotReplicated { .. } => "not_replicated",
+            Self::OlderCluster { .. } => "older_cluster",
         }
     }
 
-    /// Whether the same proposal can succeed when tried again.
+    /// Whether the same proposal can succeed when tried again. False for one that is known to be committed.
     pub fn is_retryable(&self) -> bool {
-        !matches!(self, Self::TooLarge { .. } | Self::BatchLength { .. })
+        !matches!(
+            self,
+            Self::TooLarge { .. }
+                | Self::BatchLength { .. }
+                | Self::OlderCluster { .. }
+                | Self::NotReplicated { .. }
+        )
     }
 }
 

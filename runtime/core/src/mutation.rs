@@ -33,6 +33,40 @@ pub enum Mutation {
     OldSnapshotInstalled,
     /// The log is dropped before the snapshot is the group's state.
     LogDroppedFirst,
+    /// An acknowledgement counts entries that were only sent.
+    SentCountsAsDurable,
+    /// A learner counts towards the minimum of voters in sync.
+    LearnerCountsAsVoter,
+    /// Two replicas in one datacentre count as two datacentres.
+    DatacenterCountedTwice,
+    /// Too few replicas in sync are found, and reported as a refusal, only after the append.
+    RefusedAfterAppend,
+    /// A new leader takes all members to be in sync, as they were in the term before.
+    InSyncInherited,
+    /// An idle leader keeps a replica in sync whose node is dead.
+    IdleKeepsDeadReplica,
+    /// An idle leader keeps a replica in sync that is out of service.
+    IdleKeepsFaultedReplica,
+    /// Of two reports about a group, that of the older term counts.
+    OlderTermWins,
+    /// A node never asks again after it has missed a report.
+    LostReportIgnored,
+    /// Nodes repeat their reports although nothing has changed.
+    PeriodicReports,
+    /// A batch of topics is not checked against itself.
+    DuplicatesInBatch,
+    /// A topic is changed whichever epoch the caller expects.
+    EpochIgnored,
+    /// The cluster version is raised before every member supports it.
+    VersionRaisedEarly,
+    /// The registry's changes leave out deleted rows.
+    DeletionOmitted,
+    /// A replica leaves before its successor has caught up.
+    OldReplicaRemovedEarly,
+    /// A replica that should stay a learner gets a vote.
+    RemoteLearnerPromoted,
+    /// The planner makes moves that gain nothing, so replicas go back and forth.
+    MovesWithoutGain,
 }
 
 thread_local! {

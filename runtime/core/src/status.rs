@@ -183,6 +183,13 @@ pub enum GroupEvent {
         /// Why.
         reason: String,
     },
+    /// A voter has left or rejoined the in-sync replicas of this leader. Not raised while a new leader's followers first answer.
+    IsrChanged {
+        /// The leader's term.
+        term: Term,
+        /// The nodes of the voters that are in sync now, ascending.
+        in_sync: Vec<NodeId>,
+    },
 }
 
 #[cfg(test)]

@@ -22,7 +22,9 @@ pub mod message;
 pub mod outbox;
 mod query_wire;
 pub mod registry_wire;
+pub mod report_wire;
 pub mod snapshot_wire;
+mod usage_wire;
 
 use std::num::{NonZeroU64, NonZeroU128};
 use std::time::Duration;
@@ -30,6 +32,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use prost::encoding;
 
+use crate::cluster::ack::{self, Ack, Condition};
 use crate::entry::{EntryKind, LogEntry};
 use crate::error::ProposeError;
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
@@ -332,6 +335,12 @@ fn forward_to_proto(forward: Forward) -> proto::Forward {
             Priority::Low => proto::Priority::Low,
         }
         .into(),
+        min_in_sync: forward.condition.min_in_sync.into(),
+        all_in_sync: forward.condition.ack == Ack::AllInSync,
+        datacenters: match forward.condition.ack {
+            Ack::Datacenters(count) => Some(count.into()),
+            Ack::Quorum | Ack::AllInSync => None,
+        },
     }
 }
 
@@ -347,12 +356,18 @@ fn forward_from_proto(raw: proto::Forward) -> Result<Forward, WireError> {
         proto::Priority::Low => Priority::Low,
     };
     let units = raw.units.into_iter().map(unit_from_proto).collect::<Result<_, _>>()?;
+    let ack = match raw.datacenters {
+        Some(datacenters) => Ack::Datacenters(count(datacenters)),
+        None if raw.all_in_sync => Ack::AllInSync,
+        None => Ack::Quorum,
+    };
     Ok(Forward {
         request_id: raw.request_id,
         units,
         timeout: Duration::from_millis(raw.timeout_ms),
         trace: raw.trace.as_deref().map(trace_from_proto).transpose()?,
         priority,
+        condition: Condition { ack, min_in_sync: count(raw.min_in_sync) },
     })
 }
 
@@ -426,7 +441,16 @@ fn result_to_proto(result: Result<AppliedUnit, ProposeError>) -> proto::ForwardR
             Proto::TimedOut(proto::TimedOut { deadline_ms: millis(deadline) })
         }
         Err(ProposeError::Faulted { .. }) => Proto::Faulted(proto::Faulted {}),
-        Err(ProposeError::Stopped { .. }) => Proto::Stopped(proto::Stopped {}),
+        // The caller's own node checks the version.
+        Err(ProposeError::Stopped { .. } | ProposeError::OlderCluster { .. }) => {
+            Proto::Stopped(proto::Stopped {})
+        }
+        Err(ProposeError::NotEnoughReplicas { what, in_sync, needed, .. }) => {
+            let (of_datacenters, in_sync, needed) =
+                (what == ack::DATACENTERS, in_sync.into(), needed.into());
+            Proto::NotEnoughReplicas(proto::NotEnoughReplicas { of_datacenters, in_sync, needed })
+        }
+        Err(ProposeError::NotReplicated { index, .. }) => Proto::NotReplicated(index.get()),
     };
     proto::ForwardResult { result: Some(result) }
 }
@@ -473,6 +497,15 @@ fn result_from_proto(
         }
         Proto::Faulted(_) => ProposeError::Faulted { group },
         Proto::Stopped(_) => ProposeError::Stopped { group },
+        Proto::NotEnoughReplicas(raw) => ProposeError::NotEnoughReplicas {
+            group,
+            what: if raw.of_datacenters { ack::DATACENTERS } else { ack::VOTERS },
+            in_sync: count(raw.in_sync),
+            needed: count(raw.needed),
+        },
+        Proto::NotReplicated(raw) => {
+            ProposeError::NotReplicated { group, index: index("index", raw)? }
+        }
     };
     Ok(Err(error))
 }
@@ -515,6 +548,10 @@ fn term(field: &'static str, value: u64) -> Result<Term, WireError> {
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn count(value: u32) -> u8 {
+    u8::try_from(value).unwrap_or(u8::MAX)
 }
 
 fn size(value: u64) -> usize {

@@ -1,4 +1,4 @@
-//! A partitioned log: every partition is a group of its own, with its leader on a node of its own.
+//! A partitioned log: a topic whose partitions the cluster places, with acknowledgement modes.
 //!
 //! ```text
 //! producer ─key→ partition ─append→ offset        consumer ─from OFFSET→ records
@@ -10,14 +10,12 @@ mod three_nodes;
 
 use std::error::Error;
 use std::ops::Bound;
-use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{ApplyContext, ApplyError, NodeId, Response, State, StateMachine};
+use polyraft::{
+    Ack, ApplyContext, ApplyError, NodeId, ProposeError, Response, State, StateMachine, TopicSpec,
+};
 use three_nodes::ThreeNodes;
-
-const PARTITIONS: [&str; 3] = ["events-0", "events-1", "events-2"];
-const RECORDS: usize = 60;
 
 /// A command is a record and answers its offset. A query is an offset, in decimal: it answers the
 /// records from there on, a line each. The next offset is kept in memory and found again in `open`.
@@ -67,60 +65,40 @@ fn row(offset: u64) -> Vec<u8> {
     [b"r", &offset.to_be_bytes()[..]].concat()
 }
 
-fn lines(records: &[u8]) -> Vec<String> {
-    String::from_utf8_lossy(records).lines().map(str::to_owned).collect()
-}
-
-/// Gives each partition its own leader, so that all nodes share the work.
-async fn spread(cluster: &ThreeNodes) {
-    for (node, partition) in (1..).map(NodeId::new).zip(PARTITIONS) {
-        let wanted = cluster.group(node, partition);
-        while wanted.status().leader != Some(node) {
-            if let Some(leader) = wanted.status().leader {
-                cluster.group(leader, partition).transfer_leader(node);
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        println!("{partition} is led by node {node}");
-    }
-}
-
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let mut cluster = ThreeNodes::start(&PARTITIONS, || Box::<Partition>::default()).await?;
-    let [one, two, three] = [1, 2, 3].map(NodeId::new);
-    spread(&cluster).await;
+    let mut cluster = ThreeNodes::start(&[], || Box::<Partition>::default()).await?;
+    let [one, three] = [1, 3].map(NodeId::new);
+    let spec = TopicSpec::new("events", "log").partitions(3).voters(3).min_in_sync(2);
+    let topic = cluster.node(one).create_topic(spec).await?;
 
-    // A producer anywhere: the key picks the partition, the answer is the record's offset there.
-    for n in 0..RECORDS {
-        let partition = PARTITIONS[n % PARTITIONS.len()];
-        let applied = cluster.group(one, partition).propose(format!("record {n}")).await?;
-        assert_eq!(applied.response.body(), &(n / PARTITIONS.len()).to_string());
+    // A producer on any node: the key picks the partition, and the answer is the record's offset.
+    for key in 0..9 {
+        let partition = cluster.node(one).partition(&topic, key % 3).ok_or("no such partition")?;
+        let applied = partition.with_ack(Ack::AllInSync).propose(format!("record {key}")).await?;
+        assert_eq!(applied.response.body(), &(key / 3).to_string());
     }
-    // Many at once are one entry of the log, with offsets in a row.
-    let many = (0..10).map(|n| Bytes::from(format!("bulk {n}"))).collect();
-    let applied = cluster.group(two, PARTITIONS[0]).propose_batch(many).await?;
-    let offsets: Vec<_> = applied.responses.iter().map(|r| r.body().clone()).collect();
-    println!("ten at once got offsets {offsets:?}");
-    assert_eq!((&offsets[0][..], &offsets[9][..]), (&b"20"[..], &b"29"[..]));
 
-    // A node goes; its partition gets another leader, and a consumer goes on from its offset.
-    cluster.stop_node(one).await;
-    let after = cluster.group(two, PARTITIONS[0]).propose("after").await?;
-    assert_eq!(after.response.body(), "30");
-    let rest = lines(&cluster.group(three, PARTITIONS[0]).read("25").await?);
-    println!("events-0 from offset 25: {rest:?}");
-    assert_eq!(rest, ["bulk 5", "bulk 6", "bulk 7", "bulk 8", "bulk 9", "after"]);
+    // A node stops, and leaves the replicas in sync.
+    cluster.stop_node(three).await;
+    let partition = cluster.group(one, &topic.group_name(0));
+    let mut led = partition.leadership();
+    while led.as_ref().is_none_or(|led| led.is_in_sync(three) || led.in_sync().count() < 2) {
+        led = partition.leadership_changed(led.as_deref()).await;
+    }
+    println!("partition 0 without node 3: {led:?}");
 
-    // Back again, it may be behind: what it says without asking the others is a part of the log from
-    // its beginning on, and a linearizable read waits until it has all of it.
-    cluster.start_node(one).await?;
-    let back = cluster.group(one, PARTITIONS[0]);
-    let stale = lines(&back.read_stale("0").await?);
-    let all = lines(&back.read("0").await?);
-    println!("node 1 had {} records and has {}", stale.len(), all.len());
-    assert!(all.starts_with(&stale));
-    assert_eq!(all.len(), RECORDS / PARTITIONS.len() + 11);
+    // Two replicas meet the topic's minimum. A record that needs three gets into no log.
+    let refused = partition.with_min_in_sync(3).propose("needs three").await;
+    assert!(matches!(refused, Err(ProposeError::NotEnoughReplicas { .. })), "{refused:?}");
+    partition.with_ack(Ack::AllInSync).propose("needs two").await?;
+
+    // The node returns. A consumer there goes on from its offset, and misses nothing.
+    cluster.start_node(three).await?;
+    cluster.node(three).read_metadata().await?;
+    let records = cluster.group(three, &topic.group_name(0)).read("2").await?;
+    println!("node 3 reads from offset 2: {records:?}");
+    assert_eq!(records, "record 6\nneeds two\n");
     cluster.stop().await;
     Ok(())
 }

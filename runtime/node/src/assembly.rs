@@ -28,6 +28,7 @@ use polyraft_actors::runtime::workers::Workers;
 use polyraft_actors::supervisor::start_supervisor;
 use polyraft_core::cluster::bootstrap::{Bootstrap, BootstrapRecord, BootstrapStore, DesiredGroup};
 use polyraft_core::cluster::peer_data::PeerRegister;
+use polyraft_core::cluster::registry::NodeProfile;
 use polyraft_core::entry::Configuration;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::GroupId;
@@ -236,5 +237,11 @@ pub fn settings(config: &NodeConfig) -> NodeSettings {
         log_writer: LogWriterConfig::default(),
         state_flusher: StateFlusherConfig::default(),
         flush_interval: FLUSH_INTERVAL,
+        profile: NodeProfile {
+            labels: config.labels().clone(),
+            replicas_max: limits.groups_max as u64,
+        },
+        in_sync: *config.in_sync(),
+        balance: *config.balance(),
     }
 }

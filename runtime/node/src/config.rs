@@ -15,6 +15,7 @@ pub(crate) mod cluster;
 pub(crate) mod error;
 pub(crate) mod file;
 pub(crate) mod limits;
+mod placement;
 pub(crate) mod print;
 pub(crate) mod profile;
 pub(crate) mod section;
@@ -30,6 +31,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_actors::proposals::proposal_trace::TraceSink;
+use polyraft_core::cluster::balancer::BalanceConfig;
+use polyraft_core::cluster::leadership::InSyncConfig;
+use polyraft_core::cluster::placement::NodeLabels;
 use polyraft_core::ids::NodeId;
 use polyraft_core::proposals::compression::CompressionConfig;
 use serde::Serialize;
@@ -61,6 +65,9 @@ pub struct NodeConfig {
     limits: LimitsConfig,
     storage: StorageConfig,
     threads: ThreadsConfig,
+    labels: NodeLabels,
+    in_sync: InSyncConfig,
+    balance: BalanceConfig,
     server: Value,
     variables: BTreeMap<String, String>,
     has_chaos: bool,
@@ -249,6 +256,21 @@ impl NodeConfig {
         &self.threads
     }
 
+    /// Where this node is, and its weight.
+    pub fn labels(&self) -> &NodeLabels {
+        &self.labels
+    }
+
+    /// When a replica counts as in sync.
+    pub fn in_sync(&self) -> &InSyncConfig {
+        &self.in_sync
+    }
+
+    /// How the cluster repairs and balances itself.
+    pub fn balance(&self) -> &BalanceConfig {
+        &self.balance
+    }
+
     /// The same, for a node into which faults can be injected ([`crate::chaos`]): its clock, stores
     /// and transport are wrapped, which costs a little even without a fault. Said in code alone: no
     /// file and no variable of the environment enables it.
@@ -328,6 +350,9 @@ pub struct NodeConfigBuilder {
     pub(crate) limits: LimitsConfig,
     pub(crate) storage: StorageConfig,
     pub(crate) threads: ThreadsConfig,
+    pub(crate) labels: NodeLabels,
+    pub(crate) in_sync: InSyncConfig,
+    pub(crate) balance: BalanceConfig,
     pub(crate) server: Option<Value>,
     /// Key → the environment variable that set it.
     pub(crate) variables: BTreeMap<String, String>,
@@ -453,6 +478,48 @@ impl NodeConfigBuilder {
         self
     }
 
+    /// Says where this node is. By default it has no labels, and the weight 100.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::{BalanceConfig, InSyncConfig, Measure, NodeLabels};
+    /// # async fn run(builder: polyraft::NodeConfigBuilder) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut labels = NodeLabels::default();
+    /// labels.zone = "fra-a".into();
+    /// let mut in_sync = InSyncConfig::default();
+    /// in_sync.lag_entries_max = 1_000;
+    /// let mut balance = BalanceConfig::default();
+    /// balance.by = Measure::Bytes;
+    /// let config = builder.labels(labels).in_sync(in_sync).balance(balance).build()?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn labels(mut self, labels: NodeLabels) -> Self {
+        self.labels = labels;
+        self
+    }
+
+    /// Replaces the limits within which a replica is in sync. `lag_time_max` is 100 ms to 24 h.
+    ///
+    /// # Examples
+    /// See [`NodeConfigBuilder::labels`].
+    #[must_use]
+    pub fn in_sync(mut self, in_sync: InSyncConfig) -> Self {
+        self.in_sync = in_sync;
+        self
+    }
+
+    /// Replaces the balancer's settings. `interval` is 100 ms to 24 h, and the other times are at most 365 days.
+    /// `replace_after` is at least 1 s, and `bytes_per_second` at least 64 KiB.
+    ///
+    /// # Examples
+    /// See [`NodeConfigBuilder::labels`].
+    #[must_use]
+    pub fn balance(mut self, balance: BalanceConfig) -> Self {
+        self.balance = balance;
+        self
+    }
+
     /// Checks everything.
     ///
     /// # Errors
@@ -507,6 +574,9 @@ impl NodeConfigBuilder {
         self.limits.check(findings);
         self.storage.check(&self.limits, findings);
         self.threads.check(findings);
+        placement::check_labels(&self.labels, findings);
+        placement::check_in_sync(&self.in_sync, findings);
+        placement::check_balance(&self.balance, findings);
         let groups = self.cluster.groups.len();
         findings.relate(
             groups <= self.limits.groups_max,
@@ -543,6 +613,9 @@ impl NodeConfigBuilder {
             limits: self.limits,
             storage: self.storage,
             threads: self.threads,
+            labels: self.labels,
+            in_sync: self.in_sync,
+            balance: self.balance,
             has_chaos: false,
             trace_sink: None,
         }
@@ -617,6 +690,15 @@ mod tests {
             assert!(shown.contains("tls.key") && shown.contains("must name a file"), "{shown}");
             assert!(!shown.contains("MC4CAQAw"), "{shown}");
         }
+    }
+
+    #[test]
+    fn a_long_interval_names_the_timeout_that_must_follow() {
+        let mut balance = BalanceConfig::default();
+        balance.interval = Duration::from_secs(600);
+        let text = good().balance(balance).build().unwrap_err().to_string();
+        let wanted = "balance.move_timeout = 5m: must be at least twice balance.interval = 10m";
+        assert!(text.contains(wanted), "{text}");
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! itself runs on threads of its own.
 
 mod durability;
+mod replication;
 pub(crate) mod slices;
 
 use std::sync::Arc;
@@ -297,7 +298,7 @@ impl GroupHandle {
     }
 
     /// Answers a query from what this node has applied, which may be old; on a node without a replica, from what
-    /// another one has, and never from before a proposal whose result this node has received.
+    /// the nearest one in sync has, and never from before a proposal whose result this node has received.
     ///
     /// # Errors
     /// See [`ReadError`].

@@ -61,6 +61,7 @@ pub mod chaos;
 mod config;
 mod deprecated;
 mod group_handle;
+mod metadata_watch;
 mod metrics;
 mod node;
 mod node_error;
@@ -83,18 +84,32 @@ pub use config::{NodeConfig, NodeConfigBuilder, TlsPaths};
 pub use deprecated::*;
 pub use group_handle::slices::{Slice, Slices};
 pub use group_handle::{Applied, AppliedBatch, GroupHandle};
+pub use metadata_watch::{MetadataEvent, MetadataWatch};
 pub use node::Node;
 pub use node_error::{CreateGroupError, ReloadError, StartError};
 pub use node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
 pub use polyraft_actors::metric_catalogue::{self, Stage};
 pub use polyraft_actors::proposals::proposal_trace::{ProposalTrace, StageSpan, TraceSink};
+pub use polyraft_core::cluster::ack::Ack;
+pub use polyraft_core::cluster::balancer::BalanceConfig;
 pub use polyraft_core::cluster::bootstrap::{LeaveOutError, WaitReason, WaitsFor};
 pub use polyraft_core::cluster::health::{ClusterHealth, GroupHealth, NodeHealth};
+pub use polyraft_core::cluster::leadership::{
+    InSyncConfig, LeaderError, Leadership, ReplicaLag, ReplicaSync, Replication, SyncState,
+};
+pub use polyraft_core::cluster::placement::{
+    Assignment, Domain, NodeLabels, PlacementError, Spread,
+};
+pub use polyraft_core::cluster::planner::{Measure, Move, MoveReason, Plan};
+pub use polyraft_core::cluster::registry::feed::MetadataChange;
 pub use polyraft_core::cluster::registry::{
-    Change, GroupRecord, NodeRecord, NodeState, Placement, REGISTRY_GROUP,
+    Change, GroupRecord, MetadataError, NodeRecord, NodeState, Placement, REGISTRY_GROUP,
     Refusal as RegistryRefusal, Registry, RegistryError, ReplicaRecord, ReplicaState,
 };
 pub use polyraft_core::cluster::risk::{Loss, Risk};
+pub use polyraft_core::cluster::topic::{
+    PartitionName, PartitionSpec, Topic, TopicConfig, TopicId, TopicSpec,
+};
 pub use polyraft_core::entry::{Configuration, Member};
 pub use polyraft_core::error::{ProposeError, ReadError, with_causes};
 #[doc(hidden)]
@@ -145,8 +160,9 @@ pub use polyraft_transport::{
 #[doc(inline)]
 pub use tls::certificates;
 
-/// The examples of both READMEs compile too.
+/// The examples of the documents compile too.
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 #[doc = include_str!("../README.md")]
+#[doc = include_str!("../docs/topics.md")]
 struct Readme;

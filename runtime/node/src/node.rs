@@ -13,7 +13,9 @@ mod adapters;
 mod health;
 mod joining;
 mod membership;
+mod placement;
 mod storage;
+mod topics;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -157,7 +157,8 @@ fn unknown_keyspaces(config: &NodeConfig, server: &ServerSettings) -> Vec<Findin
         if cluster.groups().iter().any(|group| group.name() == name) {
             continue;
         }
-        let (severity, rule) = if name.is_empty() || name.starts_with("__") {
+        let is_reserved = name.starts_with("__") && polyraft::PartitionName::parse(name).is_none();
+        let (severity, rule) = if name.is_empty() || is_reserved {
             (Severity::Error, "a keyspace's name is not empty and does not begin with __")
         } else if has_registry {
             (

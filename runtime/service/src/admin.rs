@@ -14,13 +14,16 @@
 //! | `/cluster`, `POST /cluster/changes`, `POST /cluster/removals` | read, operate, destroy | nodes and keyspaces of the running cluster: see `cluster_routes` |
 //! | `/cluster/check?without=3,4` | read | 200 if these nodes may be stopped now, 503 and the groups at risk if not: see `cluster_check` |
 //! | `POST /cluster/found?without=3,4` | destroy | 200 once the node bootstraps its first groups without these nodes, 409 and why if it cannot |
+//! | `/topics/…` | read, operate, destroy | topics and their partitions: see `topic_routes` |
+//! | `/balance/…`, `POST /cluster/spreads` | read, operate | placement and the balancer: see `balance_routes` |
 //! | `/chaos/…` | destroy | fault injection, if it is enabled: see [`crate::admin::chaos_routes`] |
 //!
 //! Roles, their tokens and the audit log are described in [`crate::access`].
 //!
-//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, which
-//! asks the other nodes for some seconds at most.
+//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, `/topics` and `/balance`.
+//! Those ask other nodes for some seconds at most, or half a minute for a plan.
 
+mod balance_routes;
 pub mod chaos_routes;
 mod cluster_check;
 mod cluster_routes;
@@ -31,9 +34,11 @@ pub mod group_ranking;
 mod group_rates;
 mod health_summary;
 pub mod latency;
+mod metadata;
 pub mod page;
 pub mod status_report;
 pub mod summary;
+mod topic_routes;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -121,7 +126,9 @@ impl Admin {
             .route("/certificates/reload", post(reload_certificates))
             .route("/batching", post(set_batching));
         let found = Router::new().route("/cluster/found", post(found_without));
-        let cluster = cluster_routes::routes(self.node.clone(), kinds, &access);
+        let cluster = cluster_routes::routes(self.node.clone(), kinds.clone(), &access)
+            .merge(topic_routes::routes(self.node.clone(), kinds, &access))
+            .merge(balance_routes::routes(self.node.clone(), &access));
         let destroy = self.node.chaos().map(|c| chaos_routes::routes(c.clone(), &access));
         let routes = open
             .merge(page::open_routes())

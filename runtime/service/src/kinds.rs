@@ -39,6 +39,10 @@ impl Kinds {
         self.of(name) == KEYSPACE
     }
 
+    pub(crate) fn all(&self) -> Vec<&str> {
+        [KEYSPACE].into_iter().chain(self.others.iter().map(String::as_str)).collect()
+    }
+
     pub(crate) fn has_only_keyspaces(&self) -> bool {
         self.others.is_empty()
     }

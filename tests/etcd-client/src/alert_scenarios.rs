@@ -4,6 +4,7 @@
 //! stage "processes"  dead, restarted, in turn         stage "disks"    slow, still, full, broken
 //! stage "identity"   certificates, data                stage "entries"  one keyspace: lag, actors
 //! stage "room"       maps that are nearly full         stage "history"  one keyspace: no compaction
+//! stage "topics"     minimum in sync, balancer
 //! ```
 //!
 //! Promise: troubles on one stage follow each other, so that none masks another; stages play at the same
@@ -39,9 +40,10 @@ const fn layout(name: &'static str, tables: &'static str) -> Layout {
 }
 
 /// The stages.
-pub const LAYOUTS: [Layout; 6] = [
+pub const LAYOUTS: [Layout; 7] = [
     layout("processes", ""),
     layout("disks", ""),
+    layout("topics", ""),
     layout("identity", "quota_per_keyspace = \"2MiB\"\n"),
     Layout {
         keyspaces: 1,
@@ -66,12 +68,17 @@ const fn scenario(
 }
 
 /// Every scenario, in the order of its stage.
-pub const SCENARIOS: [Scenario; 29] = [
+pub const SCENARIOS: [Scenario; 31] = [
     scenario(
         "processes",
         "a node is dead",
         Killed(&[2]),
-        &["PolyraftNodeDown", "PolyraftLinkDown", "PolyraftGroupsLackReplicas"],
+        &[
+            "PolyraftNodeDown",
+            "PolyraftLinkDown",
+            "PolyraftGroupsLackReplicas",
+            "PolyraftReplicasOutOfSync",
+        ],
     ),
     scenario(
         "processes",
@@ -256,4 +263,19 @@ pub const SCENARIOS: [Scenario; 29] = [
         ],
     ),
     scenario("history", "nobody compacts", Uncompacted, &["PolyraftHistoryNotCompacted"]),
+    scenario(
+        "topics",
+        "a topic needs all voters, and one is dead",
+        Together(&[
+            Operated("topic create strict --partitions 1 --voters 3 --min-in-sync 3", None),
+            Killed(&[2]),
+        ]),
+        &["PolyraftPartitionsBelowMinimum", "PolyraftBalancingBlocked"],
+    ),
+    scenario(
+        "topics",
+        "balancing is paused",
+        Operated("balance --pause", Some("balance --apply")),
+        &["PolyraftBalancingPaused"],
+    ),
 ];

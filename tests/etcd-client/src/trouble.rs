@@ -87,6 +87,8 @@ pub enum Trouble {
     Damaged(usize),
     /// A node was added and does not start. Its end removes it.
     Expected,
+    /// An operator runs `polyraft` with the first arguments, and at the end with the second, if there are any.
+    Operated(&'static str, Option<&'static str>),
     /// Several at the same time.
     Together(&'static [Trouble]),
 }
@@ -144,6 +146,7 @@ impl Trouble {
             Self::Rewound(at) => rewind(stage, at).await?,
             Self::Forked => fork(stage).await?,
             Self::Damaged(at) => damage(stage, at).await?,
+            Self::Operated(arguments, _) => operate(stage, arguments).await?,
             Self::Expected => stage.expect_node().await?,
             Self::Together(troubles) => {
                 for trouble in troubles {
@@ -168,7 +171,8 @@ impl Trouble {
 
     async fn undo(self, stage: &mut Stage) -> Result<(), Box<dyn Error>> {
         match self {
-            Self::Calm | Self::Restarted(..) | Self::Leased => {}
+            Self::Calm | Self::Restarted(..) | Self::Leased | Self::Operated(_, None) => {}
+            Self::Operated(_, Some(arguments)) => operate(stage, arguments).await?,
             Self::Unread(_) => stage.unread = None,
             Self::Killed(nodes) => {
                 for at in nodes {
@@ -223,6 +227,14 @@ impl Trouble {
         }
         Ok(())
     }
+}
+
+async fn operate(stage: &Stage, arguments: &str) -> Result<(), Box<dyn Error>> {
+    let mut command = Command::new(&stage.binary);
+    command.args(arguments.split(' ')).args(["--admin", stage.cluster.admin(0)]);
+    command.arg("--token-file").arg(stage.dir.join("chaos-token"));
+    let done = tokio::task::spawn_blocking(move || run(&mut command).map_err(|e| e.to_string()));
+    Ok(done.await??)
 }
 
 fn flood(

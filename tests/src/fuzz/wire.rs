@@ -143,7 +143,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let trace =
         TraceContext::from_traceparent("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01");
     let timeout = Duration::from_millis(250);
-    let forward = Forward { request_id: 77, units, timeout, trace, priority: Priority::Low };
+    let forward = Forward {
+        request_id: 77,
+        units,
+        timeout,
+        trace,
+        priority: Priority::Low,
+        condition: Default::default(),
+    };
     let reply = ForwardReply { request_id: 77, results: results() };
     let mut bodies: Vec<_> = messages().into_iter().map(Body::Raft).collect();
     bodies.extend([Body::Forward(forward), Body::ForwardReply(reply), Body::UnknownGroup]);

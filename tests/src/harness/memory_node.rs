@@ -42,7 +42,7 @@ use polyraft_storage::Storage;
 use polyraft_storage::data_dir::identity::DataIdentity;
 use polyraft_storage::journal::{Journal, JournalOptions};
 use polyraft_storage::table::memory::MemoryTable;
-use polyraft_transport::{MemoryNetwork, MemoryTransport};
+use polyraft_transport::MemoryNetwork;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -53,6 +53,7 @@ use crate::harness::lossy_transport::{LossyTransport, NetworkWeather, ObserveFra
 use crate::harness::memory_handshake::Endpoint;
 use crate::harness::memory_records::Kept;
 pub use crate::harness::memory_remains::NodeRemains;
+use crate::harness::memory_rewrite::{Rewrite, RewritingTransport};
 
 /// How often a waiting test looks.
 const POLL: Duration = Duration::from_millis(5);
@@ -85,6 +86,8 @@ pub struct MemoryOptions {
     pub machine: Arc<dyn Fn(NodeId, GroupId) -> Box<dyn polyraft::StateMachine> + Send + Sync>,
     /// Sees every frame: sender, receiver, lane, bytes.
     pub observe: Arc<ObserveAll>,
+    /// Changes or drops frames as they arrive.
+    pub rewrite: Arc<Rewrite>,
     /// The limits of every journal.
     pub journal: JournalOptions,
     /// Makes the hooks of a node's stores, at each start.
@@ -136,6 +139,7 @@ impl MemoryOptions {
             slice_takes: Duration::ZERO,
             machine: Arc::new(|_, _| Box::new(Ledger::default())),
             observe: Arc::new(|_, _, _, _| {}),
+            rewrite: Arc::new(|_, _, frame| Some(frame)),
             journal: JournalOptions::default(),
             stores: Arc::new(|_| Arc::new(())),
             refuses_foreign_data: true,
@@ -211,7 +215,7 @@ pub struct MemoryNode {
     /// Its disks and their faults.
     pub remains: NodeRemains,
     /// Its transport, for changes of the weather.
-    pub transport: Arc<LossyTransport<MemoryTransport>>,
+    pub transport: Arc<LossyTransport<RewritingTransport>>,
     /// Between it and its thread. Without effect with [`Threads::Own`].
     pub gate: Arc<Gate>,
     /// Its clock, with [`Threads::One`].
@@ -592,8 +596,9 @@ fn transport(
     options: &MemoryOptions,
     events: Arc<dyn TransportEvents>,
     seed: u64,
-) -> LossyTransport<MemoryTransport> {
+) -> LossyTransport<RewritingTransport> {
     let inner = network.join(id, events.clone(), Handle::current());
+    let inner = RewritingTransport { node: id, inner, rewrite: options.rewrite.clone() };
     let all = options.observe.clone();
     let observe: Arc<ObserveFrame> = Arc::new(move |to, lane, frame| all(id, to, lane, frame));
     LossyTransport::new(inner, events, options.weather, seed, observe)

@@ -176,6 +176,7 @@ fn of_peers(group: &GroupHandle) -> Vec<(&'static str, GroupId, Body)> {
             "forwards: batcher",
             here,
             Body::Forward(Forward {
+                condition: Default::default(),
                 request_id: 1,
                 units,
                 timeout,

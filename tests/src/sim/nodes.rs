@@ -19,6 +19,7 @@ mod network;
 mod sabotage;
 mod snapshots;
 mod stores;
+mod topics;
 mod world;
 
 use std::cell::RefCell;
@@ -46,12 +47,20 @@ pub enum Workload {
     Members,
     /// An operator's mistakes.
     Careless,
+    /// Topics: acknowledgements, in-sync replicas, metadata and balancing.
+    Topics,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 5] =
-        [Self::Faults, Self::Bootstrap, Self::Snapshots, Self::Members, Self::Careless];
+    pub const ALL: [Self; 6] = [
+        Self::Faults,
+        Self::Bootstrap,
+        Self::Snapshots,
+        Self::Members,
+        Self::Careless,
+        Self::Topics,
+    ];
 
     /// Its name on the command line.
     pub fn name(self) -> String {
@@ -132,6 +141,7 @@ impl Run {
                 Workload::Snapshots => Box::pin(snapshots::play(self)).await,
                 Workload::Members => Box::pin(members::play(self)).await,
                 Workload::Careless => Box::pin(careless::play(self)).await,
+                Workload::Topics => Box::pin(topics::play(self)).await,
             }
         };
         let panicked = |_| Report { failure: Some("a panic".to_owned()), ..Report::default() };

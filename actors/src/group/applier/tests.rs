@@ -148,8 +148,14 @@ fn bare(entry: LogEntry) -> CommittedEntry {
 fn awaited(index: u64, command: &str) -> (CommittedEntry, Outcome) {
     let (reply, outcome) = oneshot::channel();
     let (reply, patience) = (UnitReply::Local(reply), (Duration::ZERO, Moment::START));
-    let waiter =
-        UnitWaiter { commands: 1, reply, patience, trace: None, priority: Priority::Normal };
+    let waiter = UnitWaiter {
+        commands: 1,
+        reply,
+        patience,
+        trace: None,
+        priority: Priority::Normal,
+        condition: Default::default(),
+    };
     let waiters = Some(BatchWaiters::new(vec![waiter], None));
     (
         CommittedEntry { entry: batch_entry(index, index, &[unit(false, &[command])]), waiters },

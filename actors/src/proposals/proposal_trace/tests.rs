@@ -81,7 +81,7 @@ fn waiter(trace: Option<TracedUnit>) -> UnitWaiter {
     let (reply, _) = oneshot::channel();
     let patience = (Duration::ZERO, Moment::START);
     let (reply, priority) = (UnitReply::Local(reply), Priority::Normal);
-    UnitWaiter { commands: 1, reply, patience, trace, priority }
+    UnitWaiter { commands: 1, reply, patience, trace, priority, condition: Default::default() }
 }
 
 fn traced(n: u64, called: u64, queued: u64) -> UnitWaiter {
@@ -204,6 +204,7 @@ impl Rig {
     async fn propose(&self) {
         let (reply, _) = oneshot::channel();
         let propose = Propose {
+            condition: Default::default(),
             unit: Unit::single(Bytes::from_static(b"a")),
             deadline: Duration::from_secs(60),
             trace: Some(TracedUnit::new(context(4), Moment::START)),

@@ -5,6 +5,28 @@ metadata:
   labels: {{- include "polyraft.labels" . | nindent 4 }}
 data:
   node.toml: |
+    {{- include "polyraft.config" . }}
+  {{- /* The pods of a StatefulSet are alike, but each can mount the file that has its id in the name. */}}
+  {{- with $nodes := (.Values.topology).nodes }}
+  {{- range $id := include "polyraft.ids" $ | splitList "," }}
+  node-{{ $id }}.toml: |
+    {{- include "polyraft.config" $ }}
+    {{- include "polyraft.table" (list "labels" (get $nodes $id)) }}
+  {{- end }}
+  {{- end }}
+
+{{- /* A table of the file: list NAME PAIRS. An empty one is left out, because earlier releases refuse its name. */}}
+{{- define "polyraft.table" }}
+    {{- with last . }}
+
+    [{{ first $ }}]
+    {{- range $key, $value := . }}
+    {{ $key }} = {{ toJson $value }}
+    {{- end }}
+    {{- end }}
+{{- end }}
+
+{{- define "polyraft.config" }}
     # The same on every node; what differs comes from the pod's environment.
     node_id = 1
     data_dir = "/var/lib/polyraft/data"
@@ -31,6 +53,8 @@ data:
       { id = {{ int64 .id }}, name = {{ .name | quote }}{{ with .nodes }}, nodes = {{ toJson . }}{{ end }} },
     {{- end }}
     ]
+    {{- include "polyraft.table" (list "in_sync" .Values.inSync) }}
+    {{- include "polyraft.table" (list "balance" .Values.balance) }}
 
     [server]
     client_listen = ":2379"
@@ -59,3 +83,4 @@ data:
 
     {{- . | nindent 4 }}
     {{- end }}
+{{- end }}

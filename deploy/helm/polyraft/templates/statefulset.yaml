@@ -105,6 +105,13 @@ spec:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
             - { name: POLYRAFT_TLS__CERT, value: /etc/polyraft/certs/node-$(POLYRAFT_NODE_ID).pem }
             - { name: POLYRAFT_TLS__KEY, value: /etc/polyraft/certs/node-$(POLYRAFT_NODE_ID).key }
+            {{- if (.Values.topology).fromKubernetes }}
+            {{- range list "region" "zone" }}
+            - name: POLYRAFT_LABELS__{{ upper . }}
+              valueFrom:
+                fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/{{ . }}']" }
+            {{- end }}
+            {{- end }}
             {{- if $checks }}
             # A container has one hook, and the image no shell: the node itself waits for its address to disappear.
             - { name: STOP_DELAY, value: "{{ int64 .Values.preStopSeconds }}s" }
@@ -151,7 +158,11 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/polyraft }
+            {{- if (.Values.topology).nodes }}
+            - { name: config, mountPath: /etc/polyraft/node.toml, subPathExpr: node-$(POLYRAFT_NODE_ID).toml, readOnly: true }
+            {{- else }}
             - { name: config, mountPath: /etc/polyraft/node.toml, subPath: node.toml, readOnly: true }
+            {{- end }}
             - { name: certs, mountPath: /etc/polyraft/certs, readOnly: true }
             - { name: tokens, mountPath: /etc/polyraft/tokens, readOnly: true }
       volumes:

@@ -177,6 +177,11 @@ impl Executor {
         prefetch::value(&*self.state.state);
     }
 
+    /// The size of the state, if the machine reports it.
+    pub fn state_bytes(&self) -> Option<u64> {
+        self.machine.state_bytes()
+    }
+
     /// Whether the machine keeps its state in storage of its own.
     pub fn has_own_storage(&self) -> bool {
         self.own_durable.is_some()

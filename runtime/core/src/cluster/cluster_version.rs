@@ -15,6 +15,7 @@
 //! | 3 | long keys, long messages, the limits in etcd's commands |
 //! | 4 | etcd's tokens stay out of the log, large values have head rows, very large leases end in steps |
 //! | 5 | etcd's writes leave most compacted versions to the background sweep |
+//! | 6 | topics, labels, learners, preferred leaders, balancing, acknowledgement modes |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of an earlier one neither start on a member's
 //! data directory nor connect.
@@ -25,5 +26,7 @@ pub const WITH_REGISTRY: u32 = 1;
 pub const WITH_CHECKS: u32 = 2;
 /// The version that brought long keys and long messages.
 pub const WITH_LONG_KEYS: u32 = 3;
+/// The version that brought topics, placement and acknowledgement modes.
+pub const WITH_TOPICS: u32 = 6;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 5;
+pub const NEWEST: u32 = 6;

@@ -142,7 +142,7 @@ pub struct GroupHealth {
     pub name: String,
     /// The node that leads it, if one of those that have answered does.
     pub leader: Option<NodeId>,
-    /// The nodes that it is to be on.
+    /// The nodes that are to have its voters.
     pub asked: BTreeSet<NodeId>,
     /// The nodes whose replicas vote.
     pub voters: BTreeSet<NodeId>,
@@ -150,6 +150,8 @@ pub struct GroupHealth {
     pub live: BTreeSet<NodeId>,
     /// Whether most voters serve.
     pub has_quorum: bool,
+    /// Of its topic; 0 if it is no partition.
+    pub(super) min_in_sync: usize,
     /// Each set of replicas of which a majority is needed now, with whether each is live.
     pub(super) quorums: Vec<Vec<(NodeId, bool)>>,
     /// The same of the replicas that an open change makes the voters, which it may do at any moment.
@@ -237,10 +239,16 @@ impl Survey {
         let held = self.held(group, record);
         let told = held.values().filter(|held| !held.voters.is_empty());
         let newest = told.max_by_key(|held| held.configuration);
-        let desired = members(record, |state| state == ReplicaState::Wished);
+        let assignment =
+            self.registry.as_ref().zip(record).and_then(|(all, _)| all.assignment(group));
+        let voting = |mut members: Vec<Member>| {
+            members.retain(|m| assignment.as_ref().is_none_or(|it| !it.learners.contains(&m.node)));
+            members
+        };
+        let desired = voting(members(record, |state| state == ReplicaState::Wished));
         let sets = match newest {
             Some(newest) => vec![newest.voters.clone(), newest.voters_outgoing.clone()],
-            None => vec![members(record, |state| state != ReplicaState::Retired)],
+            None => vec![voting(members(record, |state| state != ReplicaState::Retired))],
         };
         let commit = held.values().map(|held| held.commit.get()).max().unwrap_or(0);
         let serving = |member: &Member| {
@@ -260,9 +268,11 @@ impl Survey {
         let sets = || sets.iter().filter(|set| !set.is_empty());
         let voters: BTreeSet<NodeId> = sets().flatten().map(|member| member.node).collect();
         let leaders = held.iter().filter_map(|(node, held)| Some((held.leads_in?, *node)));
-        let asked = self.registry.as_ref().zip(record).map(|(all, record)| all.nodes_of(record));
+        let asked = assignment.map(|assignment| assignment.voters);
         let is_changing = record.is_some_and(|record| !record.is_settled);
+        let partition = self.registry.as_ref().and_then(|all| all.partition_of(group));
         GroupHealth {
+            min_in_sync: partition.map_or(0, |(topic, _)| topic.min_in_sync().into()),
             name: self.name(group, record),
             leader: leaders.max().map(|(_, node)| node),
             asked: asked.unwrap_or_else(|| voters.clone()),

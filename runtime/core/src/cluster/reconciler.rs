@@ -14,7 +14,7 @@
 //! dropped before the next one.
 //! Not here: who votes, which the group's own log decides; the order of a change within Raft.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::cluster::conf_change::ConfChange;
@@ -151,10 +151,11 @@ pub fn has_pending_change(
     configuration: &Configuration,
 ) -> bool {
     let Some(record) = registry.groups().get(&group) else { return false };
+    let members = [&configuration.voters, &configuration.learners];
     let is_settled = record.is_settled
-        && configuration.learners.is_empty()
         && configuration.voters_outgoing.is_empty()
-        && record.wished() == configuration.voters.iter().copied().collect();
+        && registry.desired(group, record)
+            == members.map(|ids| ids.iter().copied().collect::<BTreeSet<_>>());
     let is_member = |node: &NodeRecord| node.state == NodeState::Member;
     !is_settled || !registry.nodes().get(&leader).is_some_and(is_member)
 }

@@ -14,13 +14,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::cluster_version::{WITH_CHECKS, WITH_REGISTRY};
-use crate::cluster::risk::{self, Risk};
+use crate::cluster::cluster_version::{WITH_CHECKS, WITH_REGISTRY, WITH_TOPICS};
+use crate::cluster::topic::{Topic, TopicId};
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::mutation::Mutation;
 
 pub mod codec;
+pub mod feed;
 pub mod machine;
+
+pub use crate::cluster::placement::REPLICAS_MAX;
+use index::{Index, Touched};
+use layouts::{Layout, Rule};
+pub use layouts::{LayoutCommand, NodeProfile};
+pub use metadata_error::MetadataError;
+pub use refusal::{Refusal, RegistryError};
+pub use topics::{TopicDraft, TopicUpdate};
 
 /// The registry's own group.
 pub const REGISTRY_GROUP: GroupId = GroupId::new(u64::MAX);
@@ -30,8 +40,6 @@ pub const REGISTRY_NAME: &str = "__meta";
 pub const FIRST_REPLICA: ReplicaId = ReplicaId::new(1_001);
 /// The first group that the registry numbers itself: far from what people write in files.
 pub const FIRST_GROUP: GroupId = GroupId::new(1 << 32);
-/// Most replicas that one group may have.
-pub const REPLICAS_MAX: usize = 7;
 /// Longest address of a node, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 261;
 /// Longest name of a group, in bytes.
@@ -91,7 +99,7 @@ impl NodeRecord {
 /// The desired state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// It is to vote.
+    /// It is to vote, unless it is one of the [assignment](Registry::assignment)'s learners.
     Wished,
     /// It is to leave its group's configuration.
     Leaving,
@@ -132,7 +140,7 @@ pub struct GroupRecord {
 }
 
 impl GroupRecord {
-    /// The replicas that are to vote.
+    /// The replicas that are to be members: voters, and learners if the group has any.
     pub fn wished(&self) -> BTreeSet<ReplicaId> {
         let desired = self.replicas.iter().filter(|(_, r)| r.state == ReplicaState::Wished);
         desired.map(|(id, _)| *id).collect()
@@ -187,6 +195,10 @@ pub(crate) struct OpenChange {
     pub(crate) removal: Option<NodeId>,
     /// Whether it may leave the group with fewer live voters than are asked for.
     pub(crate) is_forced: bool,
+    /// The group's layout before.
+    pub(crate) layout: Layout,
+    /// Whether the balancer began it.
+    pub(crate) is_balancing: bool,
 }
 
 /// A change of the registry.
@@ -314,6 +326,18 @@ pub enum Command {
         /// The group.
         group: GroupId,
     },
+    /// Creates, alters or extends topics, all or none. A retry gets the first answer. Needs cluster version 6.
+    PutTopics(Vec<TopicUpdate>),
+    /// Deletes a topic that has this epoch. Needs cluster version 6.
+    DeleteTopic(TopicId, u64),
+    /// Needs cluster version 6.
+    Layout(Box<LayoutCommand>),
+}
+
+impl From<LayoutCommand> for Command {
+    fn from(command: LayoutCommand) -> Self {
+        Self::Layout(Box::new(command))
+    }
 }
 
 impl Command {
@@ -323,6 +347,7 @@ impl Command {
             Self::Checked { .. } | Self::CancelRemoval { .. } | Self::CancelMove { .. } => {
                 WITH_CHECKS
             }
+            Self::PutTopics(_) | Self::DeleteTopic(..) | Self::Layout(_) => WITH_TOPICS,
             _ => WITH_REGISTRY,
         }
     }
@@ -339,106 +364,6 @@ pub struct Accepted {
     pub revision: u64,
 }
 
-/// Why a command changed nothing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum Refusal {
-    /// There is a registry already.
-    #[error("the cluster has a registry")]
-    Founded,
-    /// There is none yet.
-    #[error("the cluster has no registry yet")]
-    NotFounded,
-    /// A node has not said which groups it stores.
-    #[error("node {0} has not said yet which groups it stores")]
-    NotRegistered(NodeId),
-    /// There is no such node.
-    #[error("node {0} is not part of the cluster")]
-    UnknownNode(NodeId),
-    /// The node was removed, or is leaving; its id does not return.
-    #[error("node {0} was removed; its id is not used again")]
-    RemovedNode(NodeId),
-    /// The node is known by another data directory.
-    #[error("node {0} is known by another data directory")]
-    OtherData(NodeId),
-    /// There is no such group.
-    #[error("there is no group {0}")]
-    UnknownGroup(GroupId),
-    /// Another group has the name.
-    #[error("group {0} has this name")]
-    NameTaken(GroupId),
-    /// The id has another name.
-    #[error("group {0} has another name")]
-    IdTaken(GroupId),
-    /// The group was removed; its id does not return.
-    #[error("group {0} was removed; its id is not used again")]
-    RemovedGroup(GroupId),
-    /// The name is empty, too long or reserved.
-    #[error("a group's name has 1 to {NAME_BYTES_MAX} bytes and does not start with __")]
-    BadName,
-    /// A node cannot be reached there.
-    #[error("a node's address is host:port, with at most {ADDRESS_BYTES_MAX} bytes and no space")]
-    BadAddress,
-    /// A group would be left without a node.
-    #[error("{} would be on no node", group_title(*.0))]
-    NoNodes(GroupId),
-    /// Too many nodes for one group.
-    #[error("a group has replicas on at most {REPLICAS_MAX} nodes")]
-    TooManyNodes,
-    /// The registry's own group cannot be moved or removed.
-    #[error("the registry's own group stays where it is")]
-    ReservedGroup,
-    /// The registry has changed since; look again.
-    #[error("the registry has changed since")]
-    Outdated,
-    /// Another node of the cluster is reached there.
-    #[error("node {0} has this address")]
-    AddressTaken(NodeId),
-    /// The change needs a cluster version that a member has not announced.
-    #[error(
-        "node {0} is down or runs an earlier version; this needs all nodes upgraded and running once"
-    )]
-    OlderNode(NodeId),
-    /// The command needs a later cluster version.
-    #[error("the cluster's version is too low for this")]
-    OlderCluster,
-    /// No such change is under way, or it is past the point where it can be taken back.
-    #[error("there is nothing to cancel: the change is complete, final, or was never made")]
-    NothingToCancel,
-    /// The cluster cannot get a registry while its nodes' configurations differ.
-    #[error("the configuration of node {0} lists other nodes; all must list the same")]
-    FilesDiffer(NodeId),
-    /// A removed group of this name could still serve: most of its replicas are not deleted.
-    #[error(
-        "node {0} has not deleted its replica of an earlier group of this name, and could take writes for it: \
-         start the node, remove it as dead, or choose another name"
-    )]
-    BeingDeleted(NodeId),
-    /// The command names node 0 or group 0.
-    #[error("0 is no id: those of nodes and groups begin at 1")]
-    ZeroId,
-}
-
-/// How messages call a group.
-pub(crate) fn group_title(group: GroupId) -> String {
-    if group == REGISTRY_GROUP { "the registry".to_owned() } else { format!("group {group}") }
-}
-
-/// Why a change did not become part of the registry, as far as is known.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum RegistryError {
-    /// The registry refuses it; nothing has changed.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
-    /// The registry did not answer. The change may still be carried out; to repeat it is safe.
-    #[error("the registry does not answer: {0}")]
-    Unavailable(String),
-    /// The change could cost data, a quorum or replicas; nothing has changed.
-    #[error("{}", risk::summary(.0))]
-    AtRisk(Vec<Risk>),
-}
-
 /// The cluster as the registry knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Registry {
@@ -453,6 +378,17 @@ pub struct Registry {
     /// 0 until it is raised for the first time.
     pub(crate) raised_to: u32,
     pub(crate) changes: BTreeMap<GroupId, OpenChange>,
+    topics: BTreeMap<TopicId, Topic>,
+    layouts: BTreeMap<GroupId, Layout>,
+    profiles: BTreeMap<NodeId, NodeProfile>,
+    /// Of the balancer.
+    is_paused: bool,
+    /// The last revision that asked the balancer for a new plan.
+    pub(crate) replan: u64,
+    /// The highest epoch of any deleted topic.
+    deleted_epoch: u64,
+    index: Index,
+    touched: Touched,
 }
 
 impl Registry {
@@ -478,7 +414,10 @@ impl Registry {
     /// # Errors
     /// A member has not.
     pub fn raise(&self, version: u32, nodes: BTreeSet<NodeId>) -> Result<Command, Refusal> {
-        match self.version_holders().find(|node| !nodes.contains(node)) {
+        match self
+            .version_holders()
+            .find(|node| !nodes.contains(node) && !Mutation::VersionRaisedEarly.is_on())
+        {
             Some(node) => Err(Refusal::OlderNode(node)),
             None => Ok(Command::RaiseVersion { version, nodes }),
         }
@@ -501,13 +440,13 @@ impl Registry {
 
     /// The group with this name, unless it is being deleted.
     pub fn group_named(&self, name: &str) -> Option<GroupId> {
-        let named = self.groups.iter().find(|(_, g)| g.name == name && !g.is_removed);
-        named.map(|(id, _)| *id)
+        self.index.groups_named(name).find(|group| !self.groups[group].is_removed)
     }
 
     /// A node of a removed group of this name, while its remaining replicas could be a quorum.
     fn still_serves(&self, name: &str) -> Option<NodeId> {
-        let removed = self.groups.values().filter(|g| g.is_removed && g.name == name);
+        let removed =
+            self.index.groups_named(name).map(|id| &self.groups[&id]).filter(|g| g.is_removed);
         let mut most = removed.filter(|g| g.replicas.len() * 2 > self.nodes_of(g).len());
         most.next()?.replicas.values().next().map(|replica| replica.node)
     }
@@ -573,6 +512,18 @@ impl Registry {
     /// # Errors
     /// It is refused, and nothing has changed.
     pub fn apply(&mut self, command: Command) -> Result<Accepted, Refusal> {
+        let outcome = self.apply_touching(command);
+        self.touched = Touched::default();
+        outcome
+    }
+
+    /// The same, but the caller must take `touched`.
+    fn apply_touching(&mut self, command: Command) -> Result<Accepted, Refusal> {
+        if let Command::PutTopics(updates) = &command
+            && let Some(revision) = self.accepted_before(updates)
+        {
+            return Ok(Accepted { revision, ..Accepted::default() });
+        }
         let is_bootstrap = matches!(command, Command::Found { .. });
         match (self.revision, is_bootstrap) {
             (0, false) => return Err(Refusal::NotFounded),
@@ -613,6 +564,9 @@ impl Registry {
             Command::RaiseVersion { version, nodes } => {
                 self.raise(version, nodes)?;
                 self.raised_to = self.raised_to.max(version);
+                if version >= WITH_TOPICS {
+                    self.plan_all();
+                }
             }
             Command::Checked { change, running, is_forced } => match change {
                 Change::RemoveNode { node, is_dead } => {
@@ -624,6 +578,14 @@ impl Registry {
             },
             Command::CancelRemoval { node } => self.cancel_removal(node)?,
             Command::CancelMove { group } => self.cancel_move(group)?,
+            Command::PutTopics(updates) => self.put_topics(updates)?,
+            Command::DeleteTopic(topic, epoch) => self.delete_topic(topic, epoch)?,
+            Command::Layout(command) => {
+                return Ok(Accepted {
+                    group: self.carry_out_layout(*command)?,
+                    ..Accepted::default()
+                });
+            }
         }
         Ok(Accepted::default())
     }
@@ -647,14 +609,20 @@ impl Registry {
             is_settled: true,
             generation,
         };
-        self.groups.insert(REGISTRY_GROUP, registry);
+        self.set_group(REGISTRY_GROUP, Some(registry));
         Ok(())
     }
 }
 
 mod changes;
 mod groups;
+mod index;
+mod layouts;
+mod metadata_error;
 mod nodes;
+mod refusal;
+mod rows;
+mod topics;
 
 #[cfg(test)]
 mod tests;

@@ -56,6 +56,8 @@ pub enum Loss {
     Quorum,
     /// Live voters: it would have fewer than are asked for.
     Redundancy,
+    /// Its topic's minimum of voters in sync: it would refuse proposals. Last only so that the others keep their values.
+    Writes,
 }
 
 impl fmt::Display for Risk {
@@ -76,6 +78,7 @@ impl fmt::Display for Risk {
         f.write_str(match loss {
             Loss::Data => " would lose its only copy",
             Loss::Quorum => " would have no quorum",
+            Loss::Writes => " would refuse writes, with fewer voters than its topic's min_in_sync",
             Loss::Redundancy => " would have fewer live voters than it should",
         })?;
         let nodes: Vec<String> = down.iter().map(NodeId::to_string).collect();
@@ -98,13 +101,15 @@ pub(super) fn summary(risks: &[Risk]) -> String {
 
 impl ClusterHealth {
     /// What speaks against stopping or wiping `nodes` now: the groups that have replicas there and no live majority
-    /// elsewhere, the worst first. Empty if it is safe. Where the cluster has a registry, trust that only if
+    /// elsewhere, or not their topic's minimum, the worst first. Empty if it is safe. Where the cluster has a registry, trust that only if
     /// [`Self::is_confirmed`]: a node that is cut off may not know the newest replicas.
     pub fn risks_without(&self, nodes: &BTreeSet<NodeId>) -> Vec<Risk> {
         // A node that has not joined has nothing to lose itself.
         let outsider = self.outsider.filter(|own| nodes.iter().any(|node| node != own));
         let is_any_up = nodes.iter().any(|node| self.nodes.get(node).is_some_and(|n| n.is_up));
-        let risks = self.group_risks(|_, group| group.loss_without(nodes, is_any_up));
+        let risks = self.group_risks(|_, group| {
+            group.loss_without(nodes, is_any_up).or_else(|| group.writes_without(nodes))
+        });
         outsider.map(|node| Risk::NotJoined { node }).into_iter().chain(risks).collect()
     }
 
@@ -133,7 +138,7 @@ impl ClusterHealth {
         }
         let running = self.running(registry);
         Ok(self.group_risks(|id, group| {
-            let next = after.nodes_of(after.groups().get(&id)?);
+            let next = after.assignment(id)?.voters;
             let is_affected = match change {
                 Change::RemoveNode { node, .. } => group.voters.contains(node),
                 Change::MoveGroup { group, .. } => *group == id,
@@ -186,6 +191,12 @@ impl GroupHealth {
         Some((loss, down.map(|(node, _)| *node).collect()))
     }
 
+    fn writes_without(&self, nodes: &BTreeSet<NodeId>) -> Option<(Loss, BTreeSet<NodeId>)> {
+        let left = self.live.difference(nodes).count();
+        (left < self.min_in_sync.min(self.live.len()))
+            .then(|| (Loss::Writes, &(&self.voters - &self.live) - nodes))
+    }
+
     /// What the group would lose on the nodes `next`. Those that have never started get no vote.
     fn loss_on(
         &self,
@@ -200,6 +211,9 @@ impl GroupHealth {
         }
         if up * 2 <= next.iter().filter(|node| has_started(node)).count() {
             return Some((Loss::Quorum, down));
+        }
+        if next.len() < self.min_in_sync {
+            return Some((Loss::Writes, down));
         }
         let is_short = !down.is_empty() && up < self.live.len() || !down.is_subset(&self.asked);
         is_short.then_some((Loss::Redundancy, down))

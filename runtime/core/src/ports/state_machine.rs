@@ -134,6 +134,13 @@ pub trait StateMachine: Send + 'static {
     /// that was met faults the group, whatever is returned.
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError>;
 
+    /// About how many bytes the state has, for balancing by size; `None`, the default, if unknown.
+    ///
+    /// Called after [`Self::open`] and at each flush. Return a counter: it must not block or scan. A panic counts as `None`.
+    fn state_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// The storage of its own, if the machine has one; always, or never. Without one all of its state
     /// is in [`State`], which is what most machines want.
     fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {

@@ -112,15 +112,20 @@ impl<W> Line<W> {
 
     /// Takes every expired unit out.
     pub(crate) fn take_expired(&mut self, now: Moment) -> Vec<Queued<W>> {
-        let mut expired = Vec::new();
+        self.take_if(|queued| queued.is_expired(now))
+    }
+
+    /// Takes out some units; the others keep their order.
+    pub(crate) fn take_if(&mut self, is_taken: impl Fn(&Queued<W>) -> bool) -> Vec<Queued<W>> {
+        let mut taken = Vec::new();
         for _ in 0..self.len() {
             match self.pop() {
-                Some(queued) if queued.is_expired(now) => expired.push(queued),
+                Some(queued) if is_taken(&queued) => taken.push(queued),
                 Some(queued) => self.push(queued),
                 None => {}
             }
         }
-        expired
+        taken
     }
 
     /// The earliest deadline of those that wait.

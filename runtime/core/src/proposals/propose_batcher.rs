@@ -373,6 +373,15 @@ impl<W> ProposeBatcher<W> {
         Some((unit, waiter))
     }
 
+    /// Hands back some of the queued waiters; the others keep their order.
+    pub fn fail_if(&mut self, fails: impl Fn(&W) -> bool) -> Vec<W> {
+        let failed = self.lines.iter_mut().flat_map(|line| line.take_if(|it| fails(&it.waiter)));
+        let waiters: Vec<W> = failed.map(|queued| queued.waiter).collect();
+        self.stats.failed_units += waiters.len() as u64;
+        self.forget_deadlines();
+        waiters
+    }
+
     /// Hands back every waiter that is queued, the expired included: leadership was lost, say. What
     /// was cut is not affected; new units are welcome.
     pub fn fail_all(&mut self) -> Vec<W> {

@@ -5,6 +5,7 @@ pub mod compaction;
 mod corrections;
 mod disk_stall;
 pub mod election_timer;
+mod in_sync;
 pub mod log_tail;
 pub mod output;
 mod quorum_contact;

@@ -100,6 +100,7 @@ pub struct Replica<W, R> {
     early_campaign: Option<EarlyCampaign>,
     stall: DiskStall,
     contact: QuorumContact,
+    tracking: replication::Tracking,
     /// Questions for a read index that this leader was asked by others.
     asked: u64,
     tick: u64,
@@ -174,6 +175,7 @@ impl<W, R> Replica<W, R> {
             early_campaign: None,
             stall: DiskStall::default(),
             contact: QuorumContact::default(),
+            tracking: replication::Tracking::default(),
             asked: 0,
             tick: 0,
             now: Moment::START,
@@ -195,11 +197,7 @@ impl<W, R> Replica<W, R> {
             config,
             raft,
         };
-        let voted = replica.saved_hard_state.vote;
-        if voted == Some(id) || replica.config.stands_first {
-            let turn = if voted.is_none_or(|candidate| candidate == id) { 1 } else { 3 };
-            replica.campaign_early(turn);
-        }
+        replica.plan_first_campaign();
         replica.heed_resets();
         Ok(replica)
     }
@@ -311,6 +309,7 @@ impl<W, R> Replica<W, R> {
         }
         self.contact.leads(raft.term, self.tick);
         self.contact.heard(follower.get(), self.tick);
+        self.tracking.heard(follower, self.tick);
         match message.kind {
             RaftKind::AppendResponse if !message.reject => {
                 self.windows.acknowledging(raft, follower.get(), message.index.get());
@@ -506,6 +505,7 @@ impl<W, R> Replica<W, R> {
             self.process_ready();
         }
         self.heed_resets();
+        self.review_members(false);
         self.compact();
         self.output.fetches = self.raft.mut_store().take_fetches();
         std::mem::take(&mut self.output)
@@ -729,6 +729,7 @@ mod members;
 mod outgoing;
 mod quiescence;
 mod reads;
+mod replication;
 mod staleness;
 mod stickiness;
 mod time;

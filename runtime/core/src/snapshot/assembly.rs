@@ -18,7 +18,7 @@ impl Assembly {
         (self.chunk, self.bytes.len() as u64)
     }
 
-    /// Takes the part that was asked for; returns the chunk once it is whole. Any other part is ignored.
+    /// Takes a part that holds the next byte; returns the chunk once it is whole. Any other part is ignored.
     ///
     /// # Errors
     /// The chunk is not what a correct peer sends: the snapshot must begin anew.
@@ -28,10 +28,11 @@ impl Assembly {
         chunk_bytes: u64,
         data: &Bytes,
     ) -> Result<Option<Chunk>, WireError> {
-        if at != self.next() {
-            return Ok(None);
-        }
-        self.bytes.extend_from_slice(data);
+        // A part that is sent again may have other bounds.
+        let (chunk, offset) = self.next();
+        let known = offset.checked_sub(at.1).filter(|known| *known < data.len() as u64);
+        let Some(known) = known.filter(|_| at.0 == chunk) else { return Ok(None) };
+        self.bytes.extend_from_slice(&data[known as usize..]);
         if (self.bytes.len() as u64) < chunk_bytes {
             return Ok(None);
         }

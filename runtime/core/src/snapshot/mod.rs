@@ -1,7 +1,7 @@
 //! Snapshots: the state of a group, for a replica that the log cannot bring up to date any more.
 //!
 //! ```text
-//! sender:   StateSnapshots ─read→ SnapshotSender ─Chunk→ encode ─parts→
+//! sender:   StateSnapshots ─read→ SnapshotSender ─Chunk→ SendWindow ─parts→
 //! receiver: ─parts→ Assembly ─Chunk→ StateSnapshots::receive … install: log and state begin at the cut
 //! ```
 //!
@@ -14,4 +14,6 @@
 //! ([`crate::raft::compaction`]).
 
 pub mod assembly;
+pub mod pace;
 pub mod sender;
+pub mod window;

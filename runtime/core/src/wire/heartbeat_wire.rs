@@ -14,6 +14,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::cluster::cluster_version::WITH_REGISTRY;
+use crate::cluster::leader_reports::ReportStatus;
 use crate::cluster::node_support::{Epoch, NodeHeartbeat};
 use crate::ids::{GroupId, Term};
 use crate::time::Moment;
@@ -38,6 +39,8 @@ pub struct HeartbeatFrame {
     pub version: u32,
     /// The last durable record of its journal; 0 if it does not say.
     pub sequence: u64,
+    /// How far the leader reports between the two nodes are.
+    pub reports: ReportStatus,
 }
 
 /// Whether a frame holds a node heartbeat.
@@ -72,6 +75,9 @@ impl HeartbeatFrame {
             decompresses: self.version >= WITH_REGISTRY,
             version: self.version,
             sequence: self.sequence,
+            report_sent: self.reports.sent,
+            report_missed: self.reports.missed,
+            out: self.reports.out.iter().map(|group| group.get()).collect(),
         };
         proto::BeatFrame { beat: Some(beat) }.encode_to_vec().into()
     }
@@ -93,7 +99,9 @@ impl HeartbeatFrame {
         let beat = NodeHeartbeat { data, life, sent, heard, support, asks, patience, is_stalled };
         let (asked, denied) = (leads_from_proto(raw.asked)?, leads_from_proto(raw.denied)?);
         let version = raw.version.max(if raw.decompresses { WITH_REGISTRY } else { 0 });
-        Ok(Self { beat, asked, denied, version, sequence: raw.sequence })
+        let out = raw.out.into_iter().map(GroupId::new).collect();
+        let reports = ReportStatus { sent: raw.report_sent, missed: raw.report_missed, out };
+        Ok(Self { beat, asked, denied, version, sequence: raw.sequence, reports })
     }
 }
 
@@ -135,14 +143,21 @@ mod tests {
             denied: vec![lead(7, 1)],
             version: 2,
             sequence: 8,
+            reports: ReportStatus { sent: 4, missed: 5, out: vec![GroupId::new(6)] },
         }
     }
 
     #[test]
     fn a_node_heartbeat_arrives_as_it_left() {
         let silent = NodeHeartbeat { heard: None, support: None, asks: false, ..frame().beat };
-        let silent =
-            HeartbeatFrame { beat: silent, asked: vec![], denied: vec![], version: 0, sequence: 0 };
+        let silent = HeartbeatFrame {
+            beat: silent,
+            asked: vec![],
+            denied: vec![],
+            version: 0,
+            sequence: 0,
+            reports: ReportStatus::default(),
+        };
         for frame in [frame(), silent] {
             let bytes = frame.encode();
             assert!(is_heartbeat_frame(&bytes));

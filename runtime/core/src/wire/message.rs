@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::cluster::ack::Condition;
 use crate::entry::LogEntry;
 use crate::error::{ProposeError, ReadError};
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
@@ -159,6 +160,8 @@ pub struct Forward {
     pub trace: Option<TraceContext>,
     /// The priority in the leader's queue. Earlier versions ignore it.
     pub priority: Priority,
+    /// When the leader answers. Anything but the default needs cluster version 6.
+    pub condition: Condition,
 }
 
 /// How forwarded proposals ended.

@@ -4,7 +4,8 @@
 //! node that does not know where the registry is ─Find→ any peer ─Map→
 //! node without a replica ─Read, Command→ node with a replica ─State, Outcome→
 //! bootstrapping node ─Consent→ every node of its file ─Consented→
-//! any node ─Survey→ every connected peer ─Inventory→
+//! any node ─Survey, Measure→ every connected peer ─Inventory, Usage→
+//! any node ─AskLeader→ a group's leader ─Replication→
 //! ```
 //!
 //! A node that knows nothing of the registry skips such a frame as an unknown field, and is asked in vain.
@@ -14,13 +15,17 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::usage_wire;
+use crate::cluster::balancer::Usage;
 use crate::cluster::cluster_map::{ClusterMap, MappedNode};
 use crate::cluster::cluster_version::WITH_REGISTRY;
 use crate::cluster::health::{HeldReplica, Inventory};
+use crate::cluster::leadership::Replication;
 use crate::cluster::registry::codec::{
     self, CodecError, accepted_from_proto, accepted_to_proto, proto, refusal_from_proto,
     refusal_to_proto,
 };
+use crate::cluster::registry::feed::Position;
 use crate::cluster::registry::{Accepted, Command, RegistryError};
 use crate::entry::Member;
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
@@ -66,6 +71,16 @@ pub enum RegistryBody {
     Survey,
     /// What it has.
     Inventory(Inventory),
+    /// Asks for what a [reader](crate::cluster::registry::feed) lacks. Earlier versions take it for a `Read`.
+    Follow(Position),
+    /// Asks a node for its usage. Needs cluster version 6 of the receiver.
+    Measure,
+    /// Its usage.
+    Usage(Usage),
+    /// Asks a group's leader about its members, and to transfer leadership to this node if it is in sync.
+    AskLeader(GroupId, Option<NodeId>),
+    /// The members; `None` if the sender does not lead.
+    Replication(Option<Replication>),
 }
 
 /// Whether a frame is about the registry.
@@ -78,9 +93,13 @@ impl RegistryFrame {
     pub fn encode(self) -> Bytes {
         use proto::message::Body;
         let body = match self.body {
-            RegistryBody::Find { since } => Body::Find(proto::Query { since }),
+            RegistryBody::Find { since } => {
+                Body::Find(proto::Query { since, ..Default::default() })
+            }
             RegistryBody::Map(map) => Body::Map(map_to_proto(map)),
-            RegistryBody::Read { since } => Body::Read(proto::Query { since }),
+            RegistryBody::Read { since } => {
+                Body::Read(proto::Query { since, ..Default::default() })
+            }
             RegistryBody::State(result) => {
                 use proto::state::Result::{Failed, Snapshot};
                 let result = result.map_or_else(Failed, Snapshot);
@@ -96,6 +115,16 @@ impl RegistryFrame {
             }
             RegistryBody::Survey => Body::Survey(proto::Survey {}),
             RegistryBody::Inventory(inventory) => Body::Inventory(inventory_to_proto(inventory)),
+            RegistryBody::Follow(position) => Body::Read(position.to_proto()),
+            RegistryBody::Measure => Body::Measure(proto::Survey {}),
+            RegistryBody::Usage(usage) => Body::Usage(usage_wire::usage_to_proto(usage)),
+            RegistryBody::AskLeader(group, to) => Body::AskLeader(proto::AskLeader {
+                group: group.get(),
+                transfer_to: to.map_or(0, NodeId::get),
+            }),
+            RegistryBody::Replication(led) => {
+                Body::Replication(led.map(usage_wire::replication_to_proto).unwrap_or_default())
+            }
         };
         let message = proto::Message { request: self.request, body: Some(body) };
         proto::Frame { message: Some(message) }.encode_to_vec().into()
@@ -111,6 +140,9 @@ impl RegistryFrame {
         let body = match raw.body.ok_or(CodecError::Missing("body"))? {
             Body::Find(query) => RegistryBody::Find { since: query.since },
             Body::Map(map) => RegistryBody::Map(map_from_proto(map)),
+            Body::Read(proto::Query { since, takes_news: true, after }) => {
+                RegistryBody::Follow(Position { since, after })
+            }
             Body::Read(query) => RegistryBody::Read { since: query.since },
             Body::State(state) => {
                 use proto::state::Result::{Failed, Snapshot};
@@ -130,6 +162,15 @@ impl RegistryFrame {
             }
             Body::Survey(_) => RegistryBody::Survey,
             Body::Inventory(inventory) => RegistryBody::Inventory(inventory_from_proto(inventory)?),
+            Body::Measure(_) => RegistryBody::Measure,
+            Body::Usage(usage) => RegistryBody::Usage(usage_wire::usage_from_proto(usage)),
+            Body::AskLeader(ask) => RegistryBody::AskLeader(
+                GroupId::new(ask.group),
+                super::leader_from_proto(ask.transfer_to),
+            ),
+            Body::Replication(led) => {
+                RegistryBody::Replication(usage_wire::replication_from_proto(&led))
+            }
         };
         Ok(Self { request: raw.request, body })
     }
@@ -254,6 +295,16 @@ mod tests {
             RegistryBody::Consented(None),
             RegistryBody::Consented(Some("it has one".into())),
             RegistryBody::Survey,
+            RegistryBody::Follow(Position { since: 7, after: "g".into() }),
+            RegistryBody::Measure,
+            RegistryBody::Usage(Usage {
+                disk: Some((1, 2)),
+                dead: [NodeId::new(3)].into(),
+                led: [(GroupId::new(4), Default::default())].into(),
+                receiving: [(GroupId::new(5), 6)].into(),
+            }),
+            RegistryBody::AskLeader(GroupId::new(3), Some(NodeId::new(2))),
+            RegistryBody::Replication(None),
             RegistryBody::Inventory(Inventory { connected, would_bootstrap: true, replicas }),
         ];
         for body in bodies {

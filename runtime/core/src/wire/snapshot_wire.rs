@@ -16,6 +16,8 @@ use crate::wire::{WireError, proto};
 const FIRST_BYTE: u8 = 3 << 3 | 2;
 /// Most bytes of a chunk in one frame. Less delays other messages less, more is faster over long distances.
 pub const PART_BYTES_MAX: usize = 512 << 10;
+/// Most bytes of snapshots in flight from one node to another.
+pub const WINDOW_BYTES_MAX: usize = 8 * PART_BYTES_MAX;
 /// Most bytes of a chunk: the largest row, beside what a chunk may hold without it, and keys.
 pub const CHUNK_BYTES_MAX: u64 = 64 << 20;
 
@@ -39,14 +41,19 @@ pub struct SnapshotFrame {
 pub enum SnapshotBody {
     /// Asks for the part that begins there. Asking for the next chunk says that the one before has arrived.
     Ask,
-    /// The part.
+    /// Acknowledges everything before, and asks for what follows. Earlier releases read it as [`Self::Ask`].
+    AskAhead {
+        /// Bytes that may be in flight, across chunks. Not 0.
+        window_bytes: u32,
+    },
+    /// The part. An empty one says that the transfer waits for its turn.
     Part {
         /// Bytes of the whole chunk.
         chunk_bytes: u64,
         /// At most [`PART_BYTES_MAX`].
         data: Bytes,
     },
-    /// The sender does not have the group, or has forgotten this transfer.
+    /// The sender does not have the group, or has forgotten this transfer. From the receiver: it needs no more.
     Refused,
 }
 
@@ -60,7 +67,8 @@ impl SnapshotFrame {
     pub fn encode(self) -> Bytes {
         use proto::copy_message::Body;
         let body = match self.body {
-            SnapshotBody::Ask => Body::Ask(proto::CopyAsk {}),
+            SnapshotBody::Ask => Body::Ask(proto::CopyAsk { window_bytes: 0 }),
+            SnapshotBody::AskAhead { window_bytes } => Body::Ask(proto::CopyAsk { window_bytes }),
             SnapshotBody::Part { chunk_bytes, data } => {
                 Body::Part(proto::CopyPart { chunk_bytes, data })
             }
@@ -88,7 +96,8 @@ impl SnapshotFrame {
             return Err(WireError::ZeroId { field: "group" });
         }
         let body = match raw.body.ok_or(WireError::Missing { field: "snapshot body" })? {
-            Body::Ask(_) => SnapshotBody::Ask,
+            Body::Ask(proto::CopyAsk { window_bytes: 0 }) => SnapshotBody::Ask,
+            Body::Ask(proto::CopyAsk { window_bytes }) => SnapshotBody::AskAhead { window_bytes },
             Body::Refused(_) => SnapshotBody::Refused,
             Body::Part(part) if part.chunk_bytes > CHUNK_BYTES_MAX => {
                 let (field, value, max) = ("chunk_bytes", part.chunk_bytes, CHUNK_BYTES_MAX);
@@ -112,7 +121,8 @@ mod tests {
     #[test]
     fn frames_arrive_as_they_were_sent_and_older_nodes_skip_them() {
         let part = SnapshotBody::Part { chunk_bytes: 9, data: "abc".into() };
-        for body in [SnapshotBody::Ask, part, SnapshotBody::Refused] {
+        let ahead = SnapshotBody::AskAhead { window_bytes: 7 };
+        for body in [SnapshotBody::Ask, ahead, part, SnapshotBody::Refused] {
             let sent =
                 SnapshotFrame { group: GroupId::new(1), copy: u64::MAX, chunk: 2, offset: 3, body };
             let frame = sent.clone().encode();

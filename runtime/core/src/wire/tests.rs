@@ -88,7 +88,14 @@ fn forward() -> Forward {
         Unit::single(Bytes::from_static(b"b")),
     ];
     let (timeout, trace) = (Duration::from_millis(250), Some(trace()));
-    Forward { request_id: 77, units, timeout, trace, priority: Priority::Normal }
+    Forward {
+        request_id: 77,
+        units,
+        timeout,
+        trace,
+        priority: Priority::Normal,
+        condition: Default::default(),
+    }
 }
 
 fn trace() -> TraceContext {

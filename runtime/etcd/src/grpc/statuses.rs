@@ -92,10 +92,12 @@ fn of_limit(refusal: Refusal) -> Status {
 
 /// A write without a result.
 pub(super) fn of_propose(error: &ProposeError) -> Status {
-    if error.may_have_committed() {
-        return Status::unavailable(OUTCOME_UNKNOWN);
-    }
     match error {
+        // Not `Unavailable`, which clients and proxies retry.
+        ProposeError::NotReplicated { .. } => Status::unknown(
+            "polyraft: the write took effect, but on fewer replicas than min_in_sync; do not repeat it",
+        ),
+        _ if error.may_have_committed() => Status::unavailable(OUTCOME_UNKNOWN),
         ProposeError::NotLeader { leader: None, .. } => no_leader(),
         ProposeError::NotLeader { .. } | ProposeError::Superseded { .. } => {
             Status::unavailable(LEADER_CHANGED)
@@ -103,7 +105,9 @@ pub(super) fn of_propose(error: &ProposeError) -> Status {
         ProposeError::Overloaded { .. } => Status::resource_exhausted(TOO_MANY_REQUESTS),
         ProposeError::Expired { .. } => Status::unavailable(TIMED_OUT),
         ProposeError::TooLarge { .. } | ProposeError::BatchLength { .. } => too_large(),
-        ProposeError::Faulted { .. } => Status::unavailable(UNHEALTHY),
+        ProposeError::Faulted { .. }
+        | ProposeError::NotEnoughReplicas { .. }
+        | ProposeError::OlderCluster { .. } => Status::unavailable(UNHEALTHY),
         ProposeError::Stopped { .. } => Status::unavailable(STOPPED),
         other => Status::unavailable(other.to_string()),
     }
@@ -196,7 +200,11 @@ mod tests {
             assert_eq!(of_propose(&error).message(), OUTCOME_UNKNOWN);
             assert!(!was_not_done(&of_propose(&error)));
         }
+        let committed = ProposeError::NotReplicated { group, index: polyraft::LogIndex::new(7) };
+        assert_eq!(of_propose(&committed).code(), Code::Unknown);
         let known = [
+            ProposeError::NotEnoughReplicas { group, what: "voters", in_sync: 1, needed: 2 },
+            ProposeError::OlderCluster { group, version: 5 },
             ProposeError::Superseded { group },
             ProposeError::Expired { group, deadline },
             ProposeError::Stopped { group },

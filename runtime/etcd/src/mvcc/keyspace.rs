@@ -97,6 +97,10 @@ impl StateMachine for Keyspace {
         self.apply_command(state, context, command, false)
     }
 
+    fn state_bytes(&self) -> Option<u64> {
+        Some(self.size())
+    }
+
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
         let query = Query::decode(query)
             .map_err(|error| ApplyError::Decode { what: format!("a query: {error}") })?;

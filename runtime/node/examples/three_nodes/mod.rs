@@ -61,11 +61,14 @@ impl ThreeNodes {
         Ok(three)
     }
 
+    /// A node that runs.
+    pub fn node(&self, node: NodeId) -> &Node {
+        self.nodes[place(node)].1.as_ref().expect("the node runs")
+    }
+
     /// A group's handle on a node that runs.
     pub fn group(&self, node: NodeId, name: &str) -> GroupHandle {
-        let (_, node) = &self.nodes[place(node)];
-        let group = node.as_ref().expect("the node runs").group(name);
-        group.expect("every group is on every node").with_deadline(DEADLINE)
+        self.node(node).group(name).expect("the node knows the group").with_deadline(DEADLINE)
     }
 
     /// Starts a node that does not run, over the data that it left.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::PeerAddress;
 
@@ -106,6 +107,11 @@ impl GroupSpec {
     pub fn on(mut self, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         self.nodes = nodes.into_iter().collect();
         self
+    }
+
+    /// Its kind, topic and index, if it is a partition. Choose the state machine by that kind.
+    pub fn partition(&self) -> Option<PartitionName<'_>> {
+        PartitionName::parse(&self.name)
     }
 
     /// Its id, unique in the cluster.

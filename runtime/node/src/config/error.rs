@@ -250,14 +250,22 @@ impl Findings {
             }
             _ => return String::new(),
         };
-        match (self.variable(key), likely) {
+        // Other systems take any label, so an unknown one need not be a misspelling.
+        let known = match error {
+            ConfigError::UnknownKey { key } if is_within(key, "labels") => {
+                "; the labels are region, datacenter, zone, rack and weight"
+            }
+            _ => "",
+        };
+        let hint = match (self.variable(key), likely) {
             (Some(variable), Some(likely)) => {
                 format!(" (set by {variable}; did you mean {}?)", variable_for(likely))
             }
             (Some(variable), None) => format!(" (set by {variable})"),
             (None, Some(likely)) => format!("; did you mean {likely}?"),
             (None, None) => String::new(),
-        }
+        };
+        format!("{known}{hint}")
     }
 
     /// The key that was probably meant by an unknown one: that begins like it, or is spelt nearly so.

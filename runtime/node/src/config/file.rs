@@ -9,6 +9,9 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use polyraft_core::cluster::balancer::BalanceConfig;
+use polyraft_core::cluster::leadership::InSyncConfig;
+use polyraft_core::cluster::placement::NodeLabels;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::PeerAddress;
 use polyraft_core::proposals::compression::CompressionConfig;
@@ -19,6 +22,7 @@ use crate::config::batching::{BatchingConfig, BatchingPreset};
 use crate::config::cluster::{ClusterConfigBuilder, GroupSpec};
 use crate::config::error::{ConfigError, ConfigErrors, Findings};
 use crate::config::limits::{LimitsConfig, StorageConfig, ThreadsConfig};
+use crate::config::placement::INTERVAL_MAX;
 use crate::config::profile::{Profile, TimingConfig};
 use crate::config::table::ConfigTable;
 use crate::config::{NodeConfig, NodeConfigBuilder, section, text_file, variables};
@@ -105,6 +109,9 @@ fn read_node(root: &Table, findings: &mut Findings) -> NodeConfigBuilder {
         limits: read_limits(limits, findings),
         storage: read_storage(storage, findings),
         threads: read_threads(table.table("threads", findings), findings),
+        labels: read_labels(table.table("labels", findings), findings),
+        in_sync: read_in_sync(table.table("in_sync", findings), findings),
+        balance: read_balance(table.table("balance", findings), findings),
         server: table.take(SERVER).cloned(),
         ..NodeConfigBuilder::default()
     };
@@ -228,9 +235,49 @@ fn read_threads(mut table: ConfigTable<'_>, findings: &mut Findings) -> ThreadsC
     threads
 }
 
+/// Reads `[labels]`.
+fn read_labels(mut table: ConfigTable<'_>, findings: &mut Findings) -> NodeLabels {
+    let mut labels = NodeLabels::default();
+    table.set("region", &mut labels.region, findings);
+    table.set("datacenter", &mut labels.datacenter, findings);
+    table.set("zone", &mut labels.zone, findings);
+    table.set("rack", &mut labels.rack, findings);
+    table.set("weight", &mut labels.weight, findings);
+    table.refuse_the_rest(findings);
+    labels
+}
+
+/// Reads `[in_sync]`.
+fn read_in_sync(mut table: ConfigTable<'_>, findings: &mut Findings) -> InSyncConfig {
+    let mut in_sync = InSyncConfig::default();
+    table.set("lag_entries_max", &mut in_sync.lag_entries_max, findings);
+    table.set("lag_time_max", &mut in_sync.lag_time_max, findings);
+    table.refuse_the_rest(findings);
+    in_sync
+}
+
+/// Reads `[balance]`.
+fn read_balance(mut table: ConfigTable<'_>, findings: &mut Findings) -> BalanceConfig {
+    let mut balance = BalanceConfig::default();
+    table.set("by", &mut balance.by, findings);
+    table.set("interval", &mut balance.interval, findings);
+    table.set("replace_after", &mut balance.replace_after, findings);
+    table.set("check_disk", &mut balance.check_disk, findings);
+    table.set("leader_delay", &mut balance.leader_delay, findings);
+    table.set("moves_max", &mut balance.moves_max, findings);
+    // The default follows a long interval, so that no error names a key that nobody wrote.
+    balance.move_timeout = balance.move_timeout.max(balance.interval.min(INTERVAL_MAX) * 2);
+    table.set("move_timeout", &mut balance.move_timeout, findings);
+    table.set_bytes("bytes_per_second", &mut balance.bytes_per_second, findings);
+    table.refuse_the_rest(findings);
+    balance
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use polyraft_core::cluster::planner::Measure;
 
     use super::*;
 
@@ -280,6 +327,68 @@ mod tests {
         assert_eq!(config.cluster().groups()[0].nodes(), [NodeId::new(1), NodeId::new(2)]);
         let server: Server = config.server_section().unwrap();
         assert_eq!((server.client_listen.as_str(), server.keyspaces), ("127.0.0.1:2379", 0));
+    }
+
+    #[test]
+    fn placement_settings_are_read_and_printed() {
+        let tables = r#"
+            labels = { region = "", datacenter = "fra", rack = 3, weight = 10000 }
+            in_sync = { lag_entries_max = 1, lag_time_max = "2s" }
+            balance = { by = "Load", interval = "1s", replace_after = "3s", leader_delay = "0s" }
+        "#;
+        let vars = [
+            ("POLYRAFT_LABELS__ZONE", "07"),
+            ("POLYRAFT_BALANCE", "{moves_max=64, move_timeout=2s, bytes_per_second=1MiB}"),
+        ];
+        let read = load_text(&format!("{tables}{GOOD}"), &vars).unwrap();
+        let printed = load_text(&read.to_toml(&Table::new()), &[]).unwrap();
+        for config in [read, printed] {
+            let NodeLabels { region, datacenter, zone, rack, weight, .. } = config.labels().clone();
+            assert_eq!([region, datacenter, zone, rack], ["", "fra", "07", "3"]);
+            let (in_sync, it) = (config.in_sync(), config.balance());
+            assert_eq!(
+                (weight, in_sync.lag_entries_max, in_sync.lag_time_max.as_secs()),
+                (10_000, 1, 2)
+            );
+            let times = [it.interval, it.replace_after, it.leader_delay, it.move_timeout];
+            assert_eq!(times, [1, 3, 0, 2].map(Duration::from_secs));
+            assert_eq!((it.by, it.moves_max, it.bytes_per_second), (Measure::Load, 64, 1 << 20));
+        }
+    }
+
+    #[test]
+    fn the_default_move_timeout_follows_a_long_interval() {
+        for (interval, seconds) in [("1s", 300), ("10m", 1_200)] {
+            let config = load_text(GOOD, &[("POLYRAFT_BALANCE__INTERVAL", interval)]).unwrap();
+            assert_eq!(config.balance().move_timeout.as_secs(), seconds);
+        }
+    }
+
+    #[test]
+    fn a_bad_placement_setting_is_one_error_with_its_rule() {
+        for (key, value, wanted) in [
+            ("labels.room", "a", "the labels are region, datacenter, zone, rack and weight"),
+            ("labels.datacentre", "a", "did you mean labels.datacenter?"),
+            ("labels.zone", "eu west", "= eu west: must be up to 63 ASCII"),
+            ("labels.rack", "r".repeat(64).as_str(), "must be up to 63 ASCII"),
+            ("labels.weight", "0", "= 0: must be 1 to 10000"),
+            ("labels.weight", "10001", "must be 1 to 10000"),
+            ("in_sync.lag_entries_max", "0", "must be at least 1"),
+            ("in_sync.lag_time_max", "0s", "must be 100ms to 24h"),
+            ("balance.by", "size", "expected count, bytes or load"),
+            ("balance.interval", "0s", "must be 100ms to 24h"),
+            ("balance.interval", "10000000000000000000s", "must be 100ms to 24h"),
+            ("balance.replace_after", "0s", "must be 1s to 365d"),
+            ("balance.leader_delay", "366d", "must be at most 365d"),
+            ("balance.moves_max", "65", "must be 1 to 64"),
+            ("balance.move_timeout", "119s", "must be at least twice balance.interval = 1m"),
+            ("balance.bytes_per_second", "64", "must be at least 64KiB"),
+        ] {
+            let errors = load_text(&format!("{key} = {value:?}{GOOD}"), &[]).unwrap_err();
+            let text = errors.to_string();
+            assert!(text.contains(key) && text.contains(wanted), "{text}");
+            assert_eq!(errors.as_slice().len(), 1, "{text}");
+        }
     }
 
     #[test]

@@ -5,6 +5,9 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
+use polyraft_core::cluster::balancer::BalanceConfig;
+use polyraft_core::cluster::leadership::InSyncConfig;
+use polyraft_core::cluster::placement::NodeLabels;
 use polyraft_core::proposals::compression::CompressionConfig;
 use serde::Serialize;
 use toml::{Table, Value};
@@ -14,6 +17,7 @@ use crate::config::batching::BatchingConfig;
 use crate::config::cluster::ClusterConfig;
 use crate::config::error::is_within;
 use crate::config::limits::{LimitsConfig, StorageConfig};
+use crate::config::placement::MEASURES;
 use crate::config::section::join;
 
 /// Prints every key of `config`, with `server` as its table of that name. `variables` have set keys.
@@ -40,6 +44,9 @@ pub(crate) fn print<T: Serialize>(
                 ("apply_workers", number(threads.apply_workers())),
             ]),
         ),
+        ("labels", labels(config.labels())),
+        ("in_sync", in_sync(config.in_sync())),
+        ("balance", balance(config.balance())),
         ("server", Value::try_from(server).ok()),
     ]);
     let mut page = Page { text: String::new(), variables };
@@ -99,6 +106,37 @@ fn storage(storage: &StorageConfig) -> Option<Value> {
         ("log_map_bytes", bytes(storage.log_map_bytes)),
         ("state_map_bytes", bytes(storage.state_map_bytes)),
         ("journal_bytes_max", bytes(storage.journal_bytes_max)),
+    ])
+}
+
+fn labels(labels: &NodeLabels) -> Option<Value> {
+    table([
+        ("region", text(&labels.region)),
+        ("datacenter", text(&labels.datacenter)),
+        ("zone", text(&labels.zone)),
+        ("rack", text(&labels.rack)),
+        ("weight", number(labels.weight)),
+    ])
+}
+
+fn in_sync(in_sync: &InSyncConfig) -> Option<Value> {
+    table([
+        ("lag_entries_max", number(in_sync.lag_entries_max)),
+        ("lag_time_max", duration(in_sync.lag_time_max)),
+    ])
+}
+
+fn balance(balance: &BalanceConfig) -> Option<Value> {
+    let measure = MEASURES.into_iter().find(|(_, by)| *by == balance.by);
+    table([
+        ("by", measure.and_then(|(name, _)| text(name))),
+        ("interval", duration(balance.interval)),
+        ("replace_after", duration(balance.replace_after)),
+        ("check_disk", Some(balance.check_disk.into())),
+        ("leader_delay", duration(balance.leader_delay)),
+        ("moves_max", number(balance.moves_max)),
+        ("move_timeout", duration(balance.move_timeout)),
+        ("bytes_per_second", bytes(balance.bytes_per_second)),
     ])
 }
 

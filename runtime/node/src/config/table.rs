@@ -6,12 +6,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use polyraft_core::cluster::planner::Measure;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::proposals::compression::Codec;
 use toml::{Table, Value};
 
 use crate::config::batching::BatchingPreset;
 use crate::config::error::{ConfigError, Findings, render};
+use crate::config::placement::MEASURES;
 use crate::config::profile::Profile;
 use crate::config::section::join;
 use crate::config::text::{
@@ -171,6 +173,7 @@ struct ByteSize(u64);
 from_value!(String, "a string", |v| Some(text(v)?.into_owned()));
 from_value!(PathBuf, text::PATH, |v| parse_path(&text(v)?));
 from_value!(bool, "true or false", |v: &Value| v.as_bool().or_else(|| parse_bool(v.as_str()?)));
+from_value!(u32, "a whole number, 0 to 4294967295", |v| parse_whole(&text(v)?));
 from_value!(u64, "a whole number, 0 or more", |v| parse_whole(&text(v)?));
 from_value!(usize, "a whole number, 0 or more", |v| parse_whole(&text(v)?));
 from_value!(NodeId, "a node id", |v| u64::from_value(v).map(NodeId::new));
@@ -184,6 +187,10 @@ from_value!(BatchingPreset, "default, low_latency, balanced or high_throughput",
 from_value!(Codec, "none, lz4 or zstd", |v| {
     let name = text(v)?;
     Codec::ALL.iter().copied().find(|codec| text::is_same_name(codec.as_str(), &name))
+});
+from_value!(Measure, "count, bytes or load", |v| {
+    let name = text(v)?;
+    MEASURES.into_iter().find_map(|(known, by)| text::is_same_name(known, &name).then_some(by))
 });
 from_value!(ByteSize, text::BYTES, |v| parse_bytes(&text(v)?).map(ByteSize));
 from_value!(Vec<NodeId>, "a list of node ids", |v: &Value| {

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use metrics::{Counter, Gauge, Histogram};
-use polyraft_actors::metric_catalogue::{PROPOSAL_OUTCOMES, READ_OUTCOMES};
+use polyraft_actors::metric_catalogue::{PROPOSAL_OUTCOME_NAMES, READ_OUTCOMES};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::wire::message::AppliedUnit;
 
@@ -19,7 +19,7 @@ use polyraft_core::wire::message::AppliedUnit;
 #[derive(Debug)]
 pub(crate) struct CallMetrics {
     pending: Gauge,
-    proposals: [Counter; PROPOSAL_OUTCOMES.len()],
+    proposals: [Counter; PROPOSAL_OUTCOME_NAMES.len()],
     proposal_duration: Histogram,
     linearizable: ReadMetrics,
     stale: ReadMetrics,
@@ -54,8 +54,9 @@ impl CallMetrics {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             pending: metrics::gauge!("polyraft_proposals_pending"),
-            proposals: PROPOSAL_OUTCOMES
-                .map(|outcome| metrics::counter!("polyraft_proposals_total", "outcome" => outcome)),
+            proposals: std::array::from_fn(
+                |at| metrics::counter!("polyraft_proposals_total", "outcome" => PROPOSAL_OUTCOME_NAMES[at]),
+            ),
             proposal_duration: metrics::histogram!("polyraft_proposal_duration_seconds"),
             linearizable: ReadMetrics::of("linearizable"),
             stale: ReadMetrics::of("stale"),
@@ -92,7 +93,7 @@ impl Proposing<'_> {
     /// The outcome is there.
     pub(crate) fn end(self, outcome: &Result<AppliedUnit, ProposeError>) {
         let outcome = outcome.as_ref().map_or_else(ProposeError::as_str, |_| "applied");
-        count(&PROPOSAL_OUTCOMES, &self.metrics.proposals, outcome);
+        count(PROPOSAL_OUTCOME_NAMES, &self.metrics.proposals, outcome);
         self.metrics.proposal_duration.record(self.started.elapsed());
     }
 }
@@ -135,8 +136,11 @@ mod tests {
             ProposeError::TimedOut { group, deadline },
             ProposeError::Faulted { group },
             ProposeError::Stopped { group },
+            ProposeError::NotEnoughReplicas { group, what, in_sync: 1, needed: 2 },
+            ProposeError::NotReplicated { group, index: Default::default() },
+            ProposeError::OlderCluster { group, version: 5 },
         ];
-        assert_eq!(proposals.map(|error| error.as_str()), PROPOSAL_OUTCOMES[1..]);
+        assert_eq!(proposals.map(|error| error.as_str()), PROPOSAL_OUTCOME_NAMES[1..]);
         let reads = [
             ReadError::TimedOut { group, deadline },
             ReadError::Overloaded { group, what },

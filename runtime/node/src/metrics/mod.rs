@@ -4,4 +4,5 @@ pub(crate) mod calls;
 mod groups;
 pub(crate) mod observer;
 mod process;
+mod replication;
 pub(crate) mod surveyor;

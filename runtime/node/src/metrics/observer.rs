@@ -9,17 +9,20 @@
 //! Not here: what is recorded where it happens (actors, storage).
 
 use std::collections::{BTreeMap, VecDeque};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use metrics::Counter;
+use metrics::{Counter, Label};
 use polyraft_actors::messages::store_kind::StoreKind;
 use polyraft_actors::metric_catalogue::TURNING;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_actors::runtime::gauge_share::GaugeShare;
 use polyraft_actors::runtime::mailbox::{capacity, take_high_water};
+use polyraft_core::cluster::placement::Domain;
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::{LinkStatus, LinkTraffic};
 use polyraft_storage::table::lmdb::LmdbTable;
@@ -30,6 +33,7 @@ use tokio::runtime::Handle;
 use crate::config::NodeConfig;
 use crate::metrics::groups::GroupGauges;
 use crate::metrics::process::ProcessMetrics;
+use crate::metrics::replication::datacenter;
 use crate::space::Defragmenter;
 
 /// Between two samples.
@@ -91,9 +95,11 @@ impl Grown {
         Self { counter, last: 0 }
     }
 
-    fn to(&mut self, now: u64) {
-        self.counter.increment(now.saturating_sub(self.last));
-        self.last = now;
+    /// Returns by how much it has grown.
+    fn to(&mut self, now: u64) -> u64 {
+        let growth = now.saturating_sub(std::mem::replace(&mut self.last, now));
+        self.counter.increment(growth);
+        growth
     }
 }
 
@@ -153,6 +159,10 @@ impl Sampler {
     /// What does not change while the node runs.
     fn record_settings(&self) {
         metrics::gauge!("polyraft_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
+        let labels = &self.observed.parts.settings.profile.labels;
+        let domains =
+            Domain::ALL.iter().map(|it| Label::new(it.as_str(), labels.get(*it).to_owned()));
+        metrics::gauge!("polyraft_node_info", domains.collect::<Vec<_>>()).set(1.0);
         let timing = self.observed.config.cluster().effective_timing();
         metrics::gauge!("polyraft_config_heartbeat_interval_seconds")
             .set(timing.heartbeat_interval);
@@ -187,6 +197,9 @@ impl Sampler {
             metrics.sample(table, &self.observed.config);
         }
         let [_, state] = &self.observed.tables;
+        if let Some((used, total)) = disk_usage(self.observed.config.data_dir(), state) {
+            parts.note_disk(used, total);
+        }
         self.defragmenter.poll(state);
         if let Some(file) = self.observed.files.replaced() {
             let file = file.display();
@@ -198,9 +211,10 @@ impl Sampler {
 
     fn sample_links(&mut self) {
         let (parts, transport) = (&self.observed.parts, &self.observed.transport);
+        let topology = parts.directory.policies.topology();
         for link in parts.transport.link_status() {
             let metrics = self.links.entry(link.peer).or_insert_with(|| LinkMetrics::of(link.peer));
-            metrics.record(&link);
+            metrics.record(&link, datacenter(&topology, link.peer));
         }
         for (grown, (_, count)) in self.refusals.iter_mut().zip(transport.handshake_failures()) {
             grown.to(count);
@@ -238,6 +252,18 @@ impl Sampler {
     }
 }
 
+/// Used and total bytes of the state's disk. As in `df`, blocks reserved for root are in neither. Free pages of the
+/// state's file count as free, so the balancer sees the room that a removed replica leaves. May block.
+fn disk_usage(data_dir: &Path, state: &LmdbTable) -> Option<(u64, u64)> {
+    let path = data_dir.join("state/data.mdb");
+    let (disk, file) = (rustix::fs::statvfs(&path).ok()?, path.metadata().ok()?);
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    let used = bytes(disk.f_blocks.saturating_sub(disk.f_bfree));
+    let total = used.saturating_add(bytes(disk.f_bavail));
+    let reusable = file.len().min(512 * file.blocks()).saturating_sub(state.used_bytes().ok()?);
+    (total > 0).then_some((used.saturating_sub(reusable), total))
+}
+
 /// Where the metrics of one link go.
 struct LinkMetrics {
     up: GaugeShare,
@@ -270,13 +296,16 @@ impl LinkMetrics {
         }
     }
 
-    fn record(&mut self, link: &LinkStatus) {
+    fn record(&mut self, link: &LinkStatus, datacenter: &str) {
         let LinkTraffic { frames_out, bytes_out, frames_in, bytes_in } = link.traffic;
         self.up.set(u64::from(link.connected));
         self.connects.to(link.connects);
-        self.sent_bytes.to(bytes_out);
+        let label = [("peer_datacenter", datacenter.to_owned())];
+        metrics::counter!("polyraft_datacenter_sent_bytes_total", &label)
+            .increment(self.sent_bytes.to(bytes_out));
         self.sent_frames.to(frames_out);
-        self.received_bytes.to(bytes_in);
+        metrics::counter!("polyraft_datacenter_received_bytes_total", &label)
+            .increment(self.received_bytes.to(bytes_in));
         self.received_frames.to(frames_in);
         let round_trip = Duration::from_micros(link.round_trip_us.unwrap_or(0));
         metrics::gauge!("polyraft_link_round_trip_seconds", "peer" => self.peer.clone())

@@ -13,6 +13,8 @@ use polyraft_core::cluster::health::ClusterHealth;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use crate::metrics::replication;
+
 /// Between two surveys.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The same for each group, where that is longer: surveys then cost a fixed share of the time.
@@ -40,6 +42,7 @@ impl Surveyor {
         let thread = builder.spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_time().build() {
                 Ok(runtime) => {
+                    runtime.spawn(replication::run(parts.clone()));
                     runtime.spawn(run(parts, last));
                     let _ = runtime.block_on(stopped);
                 }

@@ -26,6 +26,8 @@ pub(super) const TOKEN_ARGUMENT: &str = "--token-file";
 pub(super) const VIEW_PATH: &str = "/cluster?stale=true";
 /// Longest wait for a node that asks others first. One of an older version waits 10 s for a quorum.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(25);
+/// The same for topics and balancing: a plan waits 30 s for the registry.
+const METADATA_ANSWER_MAX: Duration = Duration::from_secs(45);
 /// Clears a terminal, and goes to its first line.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
@@ -34,10 +36,10 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 pub(super) struct AdminArgs {
     /// The node's admin address, or its URL.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:2381", value_parser = NoCredentials(admin_address))]
-    admin: String,
+    pub admin: String,
     /// The file with a token of the read role, if the node requires one.
     #[arg(long, value_name = "FILE")]
-    token_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
     /// Print the node's answer as JSON.
     #[arg(long)]
     json: bool,
@@ -117,9 +119,12 @@ pub(super) async fn fetch<T: DeserializeOwned>(
     path: &str,
     token: Option<&AccessToken>,
 ) -> Result<(T, Vec<u8>), CommandError> {
-    let body = match path == VIEW_PATH {
-        true => admin_client::get_within(admin, path, token, ANSWER_MAX).await?,
-        false => admin_client::get_as(admin, path, token).await?,
+    let body = match path {
+        VIEW_PATH => admin_client::get_within(admin, path, token, ANSWER_MAX).await?,
+        _ if path.starts_with("/topics") || path.starts_with("/balance") => {
+            admin_client::get_within(admin, path, token, METADATA_ANSWER_MAX).await?
+        }
+        _ => admin_client::get_as(admin, path, token).await?,
     };
     let answer = serde_json::from_slice(&body)
         .map_err(|source| CommandError::Answer { address: admin.to_owned(), source })?;
@@ -127,10 +132,12 @@ pub(super) async fn fetch<T: DeserializeOwned>(
 }
 
 /// A node's answer in words. A proxy or another program may also answer with success, but not with lines that
-/// begin with `start` and a word, and speak of a node, a keyspace or a group.
+/// begin with `start` and a word, and speak of a node, a keyspace, a group, a topic or the balancer.
 pub(super) fn sentences(admin: &str, body: &[u8], start: &str) -> Result<String, AdminError> {
     let text = String::from_utf8_lossy(body);
-    let is_on_topic = ["node", "keyspace", "group"].iter().any(|word| text.contains(word));
+    let is_on_topic = ["node", "keyspace", "group", "topic", "the balancer"]
+        .iter()
+        .any(|word| text.contains(word));
     match text.strip_prefix(start).filter(|_| is_on_topic) {
         Some(rest) if rest.starts_with(char::is_alphanumeric) && rest.contains('\n') => {
             Ok(text.into_owned())

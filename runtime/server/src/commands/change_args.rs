@@ -7,6 +7,7 @@ use clap::Args;
 use polyraft_service::cluster::change_request::{ChangeOptions, ChangeRequest};
 use polyraft_service::cluster::cluster_view::ClusterView;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::CommandError;
 use super::admin_args::{
@@ -66,6 +67,10 @@ impl RiskArgs {
 }
 
 impl ChangeArgs {
+    pub(super) fn new(admin: String, token_file: PathBuf, wait: WaitArgs) -> Self {
+        Self { admin, token_file, wait }
+    }
+
     /// Sends a change, and prints what the node answers.
     pub(super) async fn send(
         &self,
@@ -86,7 +91,7 @@ impl ChangeArgs {
     }
 
     /// The outcome of a request that changes nothing.
-    async fn query<T>(
+    pub(super) async fn query<T>(
         &self,
         request: impl Future<Output = Result<T, CommandError>>,
     ) -> Result<T, CommandError> {
@@ -139,6 +144,20 @@ impl ChangeArgs {
         Ok((!options.cancel).then_some(before))
     }
 
+    /// Whether to make a change with this effect. A dry run only prints that, and an operator at a terminal is asked.
+    pub(super) async fn goes_on(
+        &mut self,
+        confirm: &ConfirmArgs,
+        effect: &str,
+    ) -> Result<bool, CommandError> {
+        if confirm.dry_run {
+            print(effect)?;
+        } else if is_terminal() && !confirm.yes {
+            self.confirm(effect).await?;
+        }
+        Ok(!confirm.dry_run)
+    }
+
     /// Tells the person at the terminal what would happen, and fails unless the answer is yes.
     pub(super) async fn confirm(&mut self, effect: &str) -> Result<(), ChangeError> {
         tell(effect);
@@ -147,12 +166,13 @@ impl ChangeArgs {
 
     /// The cluster as the node sees it before the change.
     pub(super) async fn view(&self) -> Result<ClusterView, CommandError> {
-        self.query(self.fetch_view()).await
+        self.query(self.get(VIEW_PATH)).await
     }
 
-    async fn fetch_view(&self) -> Result<ClusterView, CommandError> {
+    /// The JSON at `path`.
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CommandError> {
         let token = AccessToken::from_file(TOKEN_ARGUMENT, &self.token_file)?;
-        Ok(fetch(&self.admin, VIEW_PATH, Some(&token)).await?.0)
+        Ok(fetch(&self.admin, path, Some(&token)).await?.0)
     }
 
     /// Waits until `goal` is reached, and says meanwhile what is left. Interrupting it changes nothing.
@@ -160,14 +180,21 @@ impl ChangeArgs {
         &self,
         goal: impl Fn(&ClusterView) -> Progress,
     ) -> Result<(), CommandError> {
-        let poll = async || match self.fetch_view().await {
-            Ok(view) => Ok(goal(&view)),
+        self.follow(|| async { self.get(VIEW_PATH).await.map(|view| goal(&view)) }).await
+    }
+
+    /// As [`Self::until`], for a goal that makes its own requests.
+    pub(super) async fn follow<F: Future<Output = Result<Progress, CommandError>>>(
+        &self,
+        goal: impl Fn() -> F,
+    ) -> Result<(), CommandError> {
+        let poll = async || match goal().await {
             Err(CommandError::Admin(error))
                 if error.is_passing() || matches!(error, AdminError::TimedOut { .. }) =>
             {
                 Ok(Progress::Blocked(error.reason().map_or_else(|| error.to_string(), Into::into)))
             }
-            Err(error) => Err(error),
+            outcome => outcome,
         };
         let outcome = self.wait.follow(poll).await;
         end_progress();

@@ -35,6 +35,14 @@ pub enum ChangeError {
         /// How many are needed.
         rule: &'static str,
     },
+    /// Nothing was asked for: a key has two values.
+    #[error("{flag}: {key:?} is given twice")]
+    Repeated {
+        /// The flag.
+        flag: &'static str,
+        /// The key.
+        key: String,
+    },
     /// Nothing was asked for: the node does not know an option.
     #[error(
         "{address} runs an older version, which cannot check, force or cancel a change: nothing has changed; \

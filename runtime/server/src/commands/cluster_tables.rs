@@ -82,16 +82,16 @@ fn state_of(keyspace: &KeyspaceReport, group: Option<&GroupView>) -> &'static st
 }
 
 /// A name in quotes where it would not show as it is.
-fn shown(name: &str) -> String {
+pub(super) fn shown(name: &str) -> String {
     let is_plain = name.trim() == name && !name.contains(char::is_control);
     if is_plain { name.to_owned() } else { format!("{name:?}") }
 }
 
-fn or_unknown(value: Option<impl ToString>) -> String {
+pub(super) fn or_unknown(value: Option<impl ToString>) -> String {
     value.map_or_else(|| UNKNOWN.to_owned(), |value| value.to_string())
 }
 
-fn with_notes(table: String, notes: &str) -> String {
+pub(super) fn with_notes(table: String, notes: &str) -> String {
     if notes.is_empty() { table } else { format!("{table}\n{notes}") }
 }
 

@@ -95,13 +95,24 @@ pub(super) fn keyspace_moved(
 
 /// No running node has a replica of `groups`, which had the name `name`. The others delete theirs when they return.
 pub(super) fn keyspace_deleted(view: &ClusterView, name: &str, groups: &[u64]) -> Progress {
+    groups_deleted(view, &format!("keyspace {name:?}"), &groups.iter().copied().collect())
+}
+
+/// The same for a topic, whose groups' names begin with `prefix`.
+pub(super) fn topic_deleted(view: &ClusterView, name: &str, prefix: &str) -> Progress {
+    let left = view.report.keyspaces.iter().filter(|it| it.name.starts_with(prefix));
+    let left: BTreeSet<_> = left.map(|it| it.group).collect();
+    groups_deleted(view, &format!("{} partitions of topic {name:?}", left.len()), &left)
+}
+
+fn groups_deleted(view: &ClusterView, title: &str, groups: &BTreeSet<u64>) -> Progress {
     if let Some(progress) = unconfirmed(view) {
         return progress;
     }
     if !view.report.keyspaces.iter().any(|keyspace| groups.contains(&keyspace.group)) {
         return Done(String::new());
     }
-    let text = format!("keyspace {name:?}: being deleted");
+    let text = format!("{title}: being deleted");
     let Some(health) = &view.health else { return Blocked(text) };
     let holders = groups.iter().filter_map(|group| health.deleting.get(group)).flatten();
     let (up, down): (BTreeSet<u64>, BTreeSet<u64>) = holders.partition(|node| health.is_up(**node));

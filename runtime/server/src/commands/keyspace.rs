@@ -3,20 +3,24 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
+use polyraft_service::cluster::balance_view::BalanceView;
 use polyraft_service::cluster::change_request::ChangeOptions;
 use polyraft_service::cluster::cluster_report::{ClusterChange, ClusterRemoval};
 use polyraft_service::cluster::keyspace_name;
+use polyraft_service::cluster::topic_request::{KeyspaceSpread, SpreadChange};
 use polyraft_service::cluster::wording;
 
 use super::admin_args::{AdminArgs, VIEW_PATH, print};
 use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs, tell};
 use super::change_error::ChangeError;
 use super::placed_names::PlacedNames;
+use super::spread_args::{SPREAD_FLAGS, SpreadArgs, flags};
 use super::wait::{end_progress, progress};
-use super::{CommandError, cluster_tables, goals};
+use super::{CommandError, cluster_tables, goals, placement_goals};
 
 /// Keyspaces of one request, which is answered within seconds.
 const CREATED_AT_ONCE: usize = 250;
+const SPREADS_PATH: &str = "/cluster/spreads";
 
 /// Arguments of `polyraft keyspace`.
 #[derive(Debug, Args)]
@@ -34,24 +38,32 @@ enum KeyspaceCommand {
     /// Move a keyspace to other nodes, and wait until it votes there. It serves meanwhile.
     ///
     /// It is refused if it would cost the keyspace its data, its quorum or live replicas.
+    ///
+    /// With --voters or another flag of a spread, the balancer chooses its nodes from then on.
     Move(MoveArgs),
     /// DELETE a keyspace with all that it holds.
     Remove(RemoveArgs),
 }
 
 #[derive(Debug, Args)]
+#[command(mut_group(SPREAD_FLAGS, |flags| flags.conflicts_with("nodes")))]
 struct CreateArgs {
     #[command(flatten)]
     placed: PlacedNames,
+    #[command(flatten)]
+    spread: SpreadArgs,
     #[command(flatten)]
     change: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(mut_arg("cancel", |cancel| cancel.conflicts_with("nodes")))]
+#[command(mut_group(SPREAD_FLAGS, |flags| flags.conflicts_with_all(["nodes", "dry_run", "cancel", "accept_data_loss", "accept_fewer_replicas"])))]
 struct MoveArgs {
     #[command(flatten)]
     placed: PlacedNames,
+    #[command(flatten)]
+    spread: SpreadArgs,
     #[command(flatten)]
     risk: RiskArgs,
     #[command(flatten)]
@@ -79,12 +91,17 @@ pub(super) async fn run(args: KeyspaceArgs) -> Result<(), CommandError> {
     }
 }
 
-async fn create(CreateArgs { placed, change }: CreateArgs) -> Result<(), CommandError> {
-    let (names, nodes) = placed.split()?;
+async fn create(CreateArgs { placed, spread, change }: CreateArgs) -> Result<(), CommandError> {
+    let ((names, nodes), spread) = (placed.split()?, spread.change()?);
     names.iter().try_for_each(|name| keyspace_name::check(name)).map_err(ChangeError::Name)?;
-    let [name] = &names[..] else { return create_all(&change, names, &nodes).await };
-    let create = ClusterChange::CreateKeyspace { name: name.clone(), nodes };
-    change.send("/cluster/changes", &create).await?;
+    let [name] = &names[..] else { return create_all(&change, names, &nodes, &spread).await };
+    if spread.is_empty() {
+        let create = ClusterChange::CreateKeyspace { name: name.clone(), nodes };
+        change.send("/cluster/changes", &create).await?;
+    } else {
+        let create = KeyspaceSpread::CreateKeyspace { name: name.clone(), spread };
+        change.send(SPREADS_PATH, &create).await?;
+    }
     change.until(|view| goals::keyspaces_served(view, &names)).await?;
     // Scripts take the group's id from the end of the standard output.
     tell(&format!("keyspace {name:?} serves\n"));
@@ -96,6 +113,7 @@ async fn create_all(
     change: &ChangeArgs,
     mut names: Vec<String>,
     nodes: &[u64],
+    spread: &SpreadChange,
 ) -> Result<(), CommandError> {
     let mut distinct = BTreeSet::new();
     names.retain(|name| distinct.insert(name.clone()));
@@ -107,7 +125,10 @@ async fn create_all(
     for (at, some) in names.chunks(CREATED_AT_ONCE).enumerate() {
         progress(&format!("{} of {} keyspaces asked for", at * CREATED_AT_ONCE, names.len()));
         let create = ClusterChange::CreateKeyspaces { names: some.to_vec(), nodes: nodes.to_vec() };
-        let created = change.ask("/cluster/changes", &create).await;
+        let created = match spread.is_empty() {
+            true => change.ask("/cluster/changes", &create).await.map(drop),
+            false => create_spread(change, some, &existing, spread).await,
+        };
         end_progress();
         created?;
     }
@@ -119,9 +140,51 @@ async fn create_all(
     })
 }
 
+/// One at a time, so that each is placed with the earlier ones in view.
+async fn create_spread(
+    change: &ChangeArgs,
+    names: &[String],
+    existing: &BTreeSet<&str>,
+    spread: &SpreadChange,
+) -> Result<(), CommandError> {
+    for name in names {
+        if !existing.contains(name.as_str()) {
+            let (name, spread) = (name.clone(), spread.clone());
+            change.ask(SPREADS_PATH, &KeyspaceSpread::CreateKeyspace { name, spread }).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn move_spread(
+    mut change: ChangeArgs,
+    confirm: &ConfirmArgs,
+    name: &str,
+    spread: SpreadChange,
+) -> Result<(), CommandError> {
+    let effect = format!("the balancer would place keyspace {name:?} by {}\n", flags(&spread));
+    if !change.goes_on(confirm, &effect).await? {
+        return Ok(());
+    }
+    change.send(SPREADS_PATH, &KeyspaceSpread::MoveKeyspace { name: name.into(), spread }).await?;
+    let placed = || async {
+        let view = change.get(VIEW_PATH).await?;
+        if let Some(progress) = goals::unconfirmed(&view) {
+            return Ok(progress);
+        }
+        let group = goals::by_name(&view).get(name).map_or(0, |keyspace| keyspace.group);
+        let view: BalanceView = change.get(&format!("/balance?group={group}")).await?;
+        Ok(placement_goals::placed(&view.conditions, &view.counts))
+    };
+    change.follow(placed).await
+}
+
 async fn move_to(args: MoveArgs) -> Result<(), CommandError> {
-    let MoveArgs { placed, risk, confirm, mut change } = args;
-    let (name, nodes) = placed.split_one()?;
+    let MoveArgs { placed, spread, risk, confirm, mut change } = args;
+    let ((name, nodes), spread) = (placed.split_one()?, spread.change()?);
+    if !spread.is_empty() {
+        return move_spread(change, &confirm, &name, spread).await;
+    }
     let moved = ClusterChange::MoveKeyspace { name: name.clone(), nodes: nodes.clone() };
     let sent = change.send_confirmed("/cluster/changes", &moved, risk.options(), &confirm).await?;
     let Some(before) = sent else { return Ok(()) };
@@ -149,6 +212,16 @@ mod tests {
     use clap::Parser;
 
     use crate::commands::Cli;
+
+    #[test]
+    fn a_spread_goes_with_no_option_that_it_would_ignore() {
+        let line = "polyraft keyspace move a --token-file t --voters 3 --distinct zone";
+        let parses = |other| Cli::try_parse_from(line.split(' ').chain([other])).is_ok();
+        assert!(parses("--yes"));
+        for other in ["--nodes=1", "--cancel", "--dry-run", "--accept-data-loss"] {
+            assert!(!parses(other), "{other}");
+        }
+    }
 
     #[test]
     fn a_cancel_goes_with_nothing_that_asks_for_a_change() {

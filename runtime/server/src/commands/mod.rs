@@ -1,6 +1,7 @@
 //! The command line.
 
 mod admin_args;
+mod balance;
 mod bench;
 mod bench_cluster;
 mod bench_compare;
@@ -17,6 +18,7 @@ mod chaos;
 mod chaos_args;
 mod cluster;
 mod cluster_check;
+mod cluster_commands;
 mod cluster_tables;
 mod dev;
 mod dev_data;
@@ -27,8 +29,12 @@ mod keyspace;
 mod man;
 mod node;
 mod placed_names;
+mod placement_goals;
+mod placement_tables;
 mod signals;
+mod spread_args;
 mod status;
+mod topic;
 mod wait;
 
 use std::net::SocketAddr;
@@ -77,8 +83,9 @@ pub enum Command {
     Chaos(chaos::ChaosArgs),
     /// Show a node and its groups.
     Status(status::StatusArgs),
-    /// Show and change the nodes of a running cluster.
-    Cluster(cluster::ClusterArgs),
+    /// `cluster`, `topic` and `balance`.
+    #[command(flatten)]
+    Cluster(cluster_commands::ClusterCommands),
     /// Show, create, move and remove keyspaces of a running cluster.
     Keyspace(keyspace::KeyspaceArgs),
     /// Show a node's top groups: the busiest, or the most behind.
@@ -210,7 +217,7 @@ impl Cli {
             Command::Bench(args) => bench::run(args).await?,
             Command::Chaos(args) => return chaos::run(args).await,
             Command::Status(args) => status::run(args).await?,
-            Command::Cluster(args) => cluster::run(args).await?,
+            Command::Cluster(args) => cluster_commands::run(args).await?,
             Command::Keyspace(args) => keyspace::run(args).await?,
             Command::Groups(args) => groups::run(args).await?,
             Command::Completions(args) => man::completions(args)?,

@@ -49,7 +49,7 @@ impl PlacedNames {
 }
 
 /// The ids in `1,2`, or in `1,` of `1, 2`.
-fn ids_in(word: &str) -> Result<Vec<u64>, ChangeError> {
+pub(super) fn ids_in(word: &str) -> Result<Vec<u64>, ChangeError> {
     let id = |text: &str| text.trim().parse().ok().filter(|id| *id > 0);
     let ids = word.strip_suffix(',').unwrap_or(word).split(',').map(id).collect::<Option<_>>();
     ids.ok_or_else(|| ChangeError::NodeId { value: word.to_owned() })

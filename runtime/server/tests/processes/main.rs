@@ -18,4 +18,5 @@ mod refusals;
 mod reload;
 mod stop;
 mod systemd;
+mod topics;
 mod upgrade;

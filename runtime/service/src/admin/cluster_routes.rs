@@ -18,8 +18,8 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use polyraft::{
-    Change, ClusterHealth, GroupId, Node, NodeId, NodeState, Placement, REGISTRY_GROUP, Registry,
-    RegistryError, RegistryRefusal, Risk,
+    Change, ClusterHealth, GroupId, Node, NodeId, NodeState, PartitionName, Placement,
+    REGISTRY_GROUP, Registry, RegistryError, RegistryRefusal, Risk,
 };
 use serde::Deserialize;
 
@@ -34,9 +34,13 @@ use crate::cluster::peer_address;
 use crate::cluster::wording;
 use crate::kinds::Kinds;
 
+/// For the move of a keyspace whose nodes the cluster has chosen so far.
+const PINS: &str =
+    "warning: this pins it: it keeps no learners, and the balancer neither moves nor repairs it\n";
+
 pub(crate) type Answer = (StatusCode, String);
 /// What was done, or why not.
-type Outcome = Result<String, Answer>;
+pub(super) type Outcome = Result<String, Answer>;
 
 pub(crate) fn routes(node: Node, kinds: Kinds, access: &Access) -> Router {
     let read = Router::new()
@@ -118,7 +122,7 @@ async fn remove(
 }
 
 /// `?dry_run=true` must not be taken for the real change.
-fn refuse_query(RawQuery(query): RawQuery) -> Result<(), Answer> {
+pub(super) fn refuse_query(RawQuery(query): RawQuery) -> Result<(), Answer> {
     match query.filter(|query| !query.is_empty()) {
         Some(query) => {
             Err(bad_request(&format!("{query:?}: options go into the body, not the URL")))
@@ -182,8 +186,9 @@ async fn move_keyspace(node: &Node, name: &str, nodes: &[u64], options: ChangeOp
             wording::nodes(nodes),
         ),
     };
+    let pins = node.metadata().spread(group).map_or("", |_| PINS);
     let accepted = checked(node, Change::MoveGroup { group, placement }, options).await;
-    let accepted = accepting(&decided(node, &about(name), accepted).await?);
+    let accepted = accepting(&decided(node, &about(name), accepted).await?) + pins;
     Ok(match options.dry_run {
         true => format!("keyspace {name:?} would move to {to}\n{accepted}"),
         false => format!("keyspace {name:?} moves\n{accepted}"),
@@ -247,7 +252,7 @@ fn shrunk(before: &Registry, health: &ClusterHealth, removal: Change, is_forced:
         "" => String::new(),
         lines => format!(
             "warning: no spare node takes its place, so these keep fewer replicas until you move them with \
-             `polyraft keyspace move`:\n{lines}"
+             `polyraft keyspace move`, or add a node for those with a spread:\n{lines}"
         ),
     }
 }
@@ -261,6 +266,9 @@ async fn remove_keyspace(node: &Node, name: &str, options: ChangeOptions) -> Out
     let Some(group) = group_of(node, name).await? else {
         return Ok(format!("there is no keyspace {name:?}: nothing to delete\n"));
     };
+    if options.dry_run && PartitionName::parse(name).is_some() {
+        return decided(node, &about(name), Err(RegistryRefusal::Partition(group).into())).await;
+    }
     if options.dry_run {
         return Ok(format!("keyspace {name:?} would be deleted, with all that it holds\n"));
     }
@@ -309,7 +317,7 @@ fn is_cancel(options: ChangeOptions) -> Result<bool, Answer> {
 }
 
 /// A node that is out of service will never reach the registry.
-fn in_service(node: &Node) -> Result<(), Answer> {
+pub(super) fn in_service(node: &Node) -> Result<(), Answer> {
     out_of_service(node).map_or(Ok(()), |why| Err(conflict(format!("{why}: ask another node"))))
 }
 
@@ -325,12 +333,12 @@ async fn group_of(node: &Node, name: &str) -> Result<Option<GroupId>, Answer> {
 }
 
 /// What begins a refusal that concerns one keyspace.
-fn about(name: &str) -> String {
+pub(super) fn about(name: &str) -> String {
     format!("keyspace {name:?}: ")
 }
 
 /// What the registry has decided; its error as an answer that begins with `about`.
-async fn decided<T>(
+pub(super) async fn decided<T>(
     node: &Node,
     about: &str,
     result: Result<T, RegistryError>,
@@ -347,10 +355,10 @@ async fn decided<T>(
     })
 }
 
-fn conflict(why: impl std::fmt::Display) -> Answer {
+pub(super) fn conflict(why: impl std::fmt::Display) -> Answer {
     (StatusCode::CONFLICT, format!("{why}\n"))
 }
 
-fn bad_request(rule: &str) -> Answer {
+pub(super) fn bad_request(rule: &str) -> Answer {
     (StatusCode::BAD_REQUEST, format!("{rule}\n"))
 }

@@ -3,7 +3,7 @@
 //! | path | answers |
 //! |---|---|
 //! | `/` | the page: one file that needs nothing else, readable without a token because it holds no data |
-//! | `/summary` | what the page shows, as JSON: see [`crate::admin::summary`]; with the cluster's `health`, and why the node is `fenced` |
+//! | `/summary` | what the page shows, as JSON: see [`crate::admin::summary`]; with the cluster's `health` and `placement`, and why the node is `fenced` |
 //! | `/events?after=SEQ` | rows of the event log after a number, ascending: see [`crate::admin::event_log`] |
 //!
 //! ```text
@@ -21,18 +21,23 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use polyraft::Node;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::Admin;
 use crate::admin::event_log::Event;
 use crate::admin::health_summary::HealthSummary;
 use crate::admin::summary::Summary;
+use crate::cluster::balance_view::{BalanceView, VERSION_WITH_BALANCING};
+use crate::cluster::group_state::Conditions;
 
 const PAGE: &str = include_str!("page.html");
 /// What stands in the page for the nonce of one answer.
 const NONCE: &str = "{nonce}";
 /// Rows in one answer.
 const EVENTS_MAX: usize = 200;
+/// Groups that are named as under-replicated or moving.
+const GROUPS_LISTED_MAX: usize = 5;
 
 /// The page itself.
 pub(crate) fn open_routes() -> Router<Admin> {
@@ -72,16 +77,28 @@ struct Shown {
     summary: Summary,
     /// None until the node's first survey has ended.
     health: Option<HealthSummary>,
+    /// None until the cluster has labels and reports of leaders.
+    placement: Option<BalanceView>,
     fenced: Option<String>,
 }
 
 async fn summary(State(admin): State<Admin>) -> Json<Shown> {
     let Admin { node, metrics, groups_expected, summary, .. } = &admin;
+    let placement = placement(node.clone()).await;
     Json(Shown {
+        placement,
         summary: summary.look(node, metrics, *groups_expected),
         health: node.last_health().as_deref().map(|health| HealthSummary::of(node, health)),
         fenced: node.fenced(),
     })
+}
+
+/// Made on request from the node's memory, so it costs nothing while nobody looks. No quorum confirms it.
+async fn placement(node: Node) -> Option<BalanceView> {
+    let registry = Some(node.metadata()).filter(|it| it.version() >= VERSION_WITH_BALANCING)?;
+    let conditions = Conditions::of(&node, &registry, false);
+    let view = move || BalanceView::of(&node, &registry, conditions, None, GROUPS_LISTED_MAX);
+    tokio::task::spawn_blocking(view).await.ok()
 }
 
 #[derive(Deserialize)]

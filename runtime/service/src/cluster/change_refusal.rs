@@ -35,7 +35,7 @@ pub async fn explain(node: &Node, error: &RegistryError) -> String {
 }
 
 /// The members without a link. An error of the registry names only the one that was asked.
-fn unconnected(node: &Node) -> Vec<u64> {
+pub(crate) fn unconnected(node: &Node) -> Vec<u64> {
     let known = node.known_nodes();
     let is_removed = |peer| known.get(&peer).is_some_and(|n| n.state == NodeState::Removed);
     let links = node.links().into_iter().filter(|link| !link.connected && !is_removed(link.peer));
@@ -78,6 +78,12 @@ fn words(error: &RegistryError, name_of: impl FnOnce(GroupId) -> Option<String>)
         },
         RegistryError::Refused(RegistryRefusal::NameTaken(_)) => "it exists already".to_owned(),
         RegistryError::Refused(RegistryRefusal::UnknownGroup(_)) => "it was deleted".to_owned(),
+        RegistryError::Refused(RegistryRefusal::Partition(_)) => {
+            "it is a partition: use `polyraft topic alter` or `polyraft topic delete`".to_owned()
+        }
+        RegistryError::Refused(RegistryRefusal::BelowMinimum(_)) => {
+            "it would have fewer voters than its topic's min_in_sync".to_owned()
+        }
         // A node of an earlier version names the registry by its id.
         other => other.to_string().replace(&format!("group {REGISTRY_GROUP}"), "the registry"),
     }

@@ -62,7 +62,7 @@ impl ChangeOptions {
 
 /// Whether data and quorum stay.
 pub(crate) fn costs_only_replicas(risk: &Risk) -> bool {
-    matches!(risk, Risk::Group { loss: Loss::Redundancy, .. })
+    matches!(risk, Risk::Group { loss: Loss::Redundancy | Loss::Writes, .. })
 }
 
 #[cfg(test)]

@@ -72,6 +72,7 @@ impl Heartbeats {
             denied,
             version: cluster_version::NEWEST,
             sequence: 0,
+            reports: Default::default(),
         }
     }
 

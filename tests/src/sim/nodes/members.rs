@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use judge::Judge;
+pub(super) use judge::registry_of;
 use polyraft::{GroupId, Health, NodeId, NodeState, REGISTRY_GROUP, Registry, ReplicaState};
 use polyraft_actors::messages::supervisor::RemoveGroup;
 use polyraft_actors::runtime::guard::KillMode;

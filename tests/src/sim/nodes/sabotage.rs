@@ -2,7 +2,7 @@
 
 use polyraft_core::mutation::Mutation;
 
-use super::{Run, Workload};
+use super::{Run, Workload, topics};
 
 /// Seeds within which each variant must be caught.
 const SEEDS_MAX: u64 = 200;
@@ -67,6 +67,26 @@ pub enum Sabotage {
 }
 
 impl Sabotage {
+    const OF_TOPICS: &[Self] = &[
+        Self::Code(Mutation::SentCountsAsDurable),
+        Self::Code(Mutation::LearnerCountsAsVoter),
+        Self::Code(Mutation::DatacenterCountedTwice),
+        Self::Code(Mutation::RefusedAfterAppend),
+        Self::Code(Mutation::InSyncInherited),
+        Self::Code(Mutation::IdleKeepsDeadReplica),
+        Self::Code(Mutation::IdleKeepsFaultedReplica),
+        Self::Code(Mutation::OlderTermWins),
+        Self::Code(Mutation::LostReportIgnored),
+        Self::Code(Mutation::PeriodicReports),
+        Self::Code(Mutation::DuplicatesInBatch),
+        Self::Code(Mutation::EpochIgnored),
+        Self::Code(Mutation::VersionRaisedEarly),
+        Self::Code(Mutation::DeletionOmitted),
+        Self::Code(Mutation::OldReplicaRemovedEarly),
+        Self::Code(Mutation::RemoteLearnerPromoted),
+        Self::Code(Mutation::MovesWithoutGain),
+    ];
+
     /// The variants that a workload must catch.
     pub fn of(workload: Workload) -> &'static [Self] {
         use Sabotage::*;
@@ -120,21 +140,29 @@ impl Sabotage {
                 VotersNotKept,
                 FencesForgotten,
             ],
+            Workload::Topics => Self::OF_TOPICS,
         }
     }
 
     /// The first seed that fails with this variant, and its failure.
     ///
     /// # Errors
-    /// No seed fails, or the same seed also fails without the variant.
+    /// No seed fails, or the first one fails for another reason or also without the variant.
     pub fn catch(self, workload: Workload) -> Result<(u64, String), String> {
         for run in (1..=SEEDS_MAX).map(|seed| Run::new(workload, seed)) {
+            let symptom = if workload == Workload::Topics {
+                topics::symptom(self, run.seed)
+            } else {
+                Some("")
+            };
+            let Some(symptom) = symptom else { continue };
             let Some(failure) = Run { sabotage: Some(self), ..run }.play().failure else {
                 continue;
             };
             return match run.play().failure {
                 Some(failure) => Err(format!("{failure}\n  {}", run.command())),
-                None => Ok((run.seed, failure)),
+                None if failure.contains(symptom) => Ok((run.seed, failure)),
+                None => Err(format!("seed {} fails for another reason: {failure}", run.seed)),
             };
         }
         Err(format!("not caught within {SEEDS_MAX} seeds"))

@@ -44,7 +44,7 @@ impl Led<'_> {
         let is_new =
             |r: &ReplicaRecord| r.state == ReplicaState::Wished && r.donor != Some(self.node);
         let waits = |replica: &&ReplicaId| {
-            self.record.replicas.get(replica).is_some_and(is_new) && !self.has_caught_up(**replica)
+            self.record.replicas.get(replica).is_some_and(is_new) && !self.has_snapshot(**replica)
         };
         let offer = |replica: &ReplicaId| {
             let (group, replica, donor) = (self.group, *replica, self.node);
@@ -60,12 +60,13 @@ impl Led<'_> {
             return (!Mutation::JointNeverLeft.is_on()).then(|| self.change(Vec::new()));
         }
         let voters: BTreeSet<ReplicaId> = voters.iter().copied().collect();
-        let desired = self.record.wished();
-        if voters == desired && learners.is_empty() {
-            return self.settle().or_else(|| self.spare());
+        let [desired, copies] = self.registry.desired(self.group, self.record);
+        let has_copies = copies.iter().all(|replica| self.has_snapshot(*replica));
+        if voters == desired && copies == learners.iter().copied().collect() {
+            return self.settle().filter(|_| has_copies).or_else(|| self.spare());
         }
         let is_member = |replica: &ReplicaId| self.configuration().node_of(*replica).is_some();
-        let missing = desired.iter().filter(|replica| !is_member(replica));
+        let missing = desired.union(&copies).filter(|replica| !is_member(replica));
         let missing: Vec<_> = missing.map(|r| (ConfChangeKind::AddLearner, *r)).collect();
         if !missing.is_empty() {
             return Some(self.change(missing));
@@ -79,7 +80,14 @@ impl Led<'_> {
         let new = target.difference(&voters).map(|r| (ConfChangeKind::AddVoter, *r));
         let old =
             voters.iter().chain(learners).filter(|r| !target.contains(r) && !desired.contains(r));
-        let changes: Vec<_> = new.chain(old.map(|r| (ConfChangeKind::Remove, *r))).collect();
+        let old =
+            old.filter_map(|replica| match (copies.contains(replica), voters.contains(replica)) {
+                (true, votes) => votes.then_some((ConfChangeKind::AddLearner, *replica)),
+                (false, votes) => {
+                    (votes || has_copies).then_some((ConfChangeKind::Remove, *replica))
+                }
+            });
+        let changes: Vec<_> = new.chain(old).collect();
         let is_safe = self.is_quorum(&target) && self.keeps_voters(&voters, &target);
         (!changes.is_empty() && is_safe).then(|| self.change(changes))
     }
@@ -100,13 +108,16 @@ impl Led<'_> {
             desired.iter().filter(is_new).copied().filter(|r| self.has_caught_up(*r)).collect();
         let missing = desired.iter().filter(is_new).count() - ready.len();
         let is_growing = voters.is_subset(desired);
-        let is_complete = desired.len() == self.registry.nodes_of(self.record).len();
+        let is_complete = desired.len() == self.voters_asked();
         if missing == 0 && (is_complete || !is_growing) {
-            let unstarted = self.registry.nodes_of(self.record).len().saturating_sub(desired.len());
+            let unstarted = self.voters_asked().saturating_sub(desired.len());
             let places = if self.registry.is_forced(self.group) { 0 } else { unstarted };
             let stay = voters.difference(desired).filter(|r| self.has_data(r)).take(places);
             // A leader that nobody can succeed yet stays until the next change.
             return desired.iter().chain(stay).copied().chain([self.replica.replica]).collect();
+        }
+        if !is_growing && Mutation::OldReplicaRemovedEarly.is_on() {
+            return voters.intersection(desired).copied().chain([self.replica.replica]).collect();
         }
         if !is_growing {
             let node_of = |replica: &ReplicaId| self.configuration().node_of(*replica);
@@ -130,10 +141,10 @@ impl Led<'_> {
     /// Whether `target` has as many voters as are asked for or as there are now: those that answer, and those that have
     /// their data. A forced change only needs somewhere to go.
     fn keeps_voters(&self, voters: &BTreeSet<ReplicaId>, target: &BTreeSet<ReplicaId>) -> bool {
-        if self.registry.is_forced(self.group) {
+        if self.registry.is_forced(self.group) || Mutation::OldReplicaRemovedEarly.is_on() {
             return !self.record.wished().is_empty();
         }
-        let asked = self.registry.nodes_of(self.record).len();
+        let asked = self.voters_asked();
         self.live(target) >= self.live(voters).min(asked)
             && target.len() >= voters.iter().filter(|r| self.has_data(r)).count().min(asked)
     }
@@ -146,16 +157,27 @@ impl Led<'_> {
         })
     }
 
+    fn voters_asked(&self) -> usize {
+        self.registry.assignment(self.group).map_or(0, |assignment| assignment.voters.len())
+    }
+
+    /// Whether a learner has caught up now, or had before an earlier change was settled.
+    fn has_snapshot(&self, replica: ReplicaId) -> bool {
+        self.has_caught_up(replica) || replica < self.registry.layout(self.group).first_new_learner
+    }
+
     fn has_caught_up(&self, replica: ReplicaId) -> bool {
         self.progress.get(&replica).is_some_and(|progress| progress.has_caught_up())
     }
 
-    /// The node of another voter that could lead at once, with the least to catch up.
+    /// The node of another voter that could lead at once: the preferred one, or that with the least to catch up.
     fn successor(&self, may_lead: impl Fn(ReplicaId) -> bool) -> Option<NodeId> {
         let own = self.replica.replica;
         let others = self.configuration().voters.iter().copied().filter(|r| *r != own);
         let fit = others.filter(|r| self.has_caught_up(*r) && may_lead(*r));
-        let best = fit.min_by_key(|r| (self.progress.get(r).map(|p| p.lag), *r))?;
+        let preferred = self.registry.layout(self.group).leader;
+        let is_other = |replica: &ReplicaId| self.configuration().node_of(*replica) != preferred;
+        let best = fit.min_by_key(|r| (is_other(r), self.progress.get(r).map(|p| p.lag), *r))?;
         self.configuration().node_of(best)
     }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{NodeState, OpenChange, Placement, Refusal, Registry};
+use super::{NodeState, OpenChange, Placement, Refusal, Registry, Rule};
 use crate::cluster::cluster_version::WITH_CHECKS;
 use crate::ids::{GroupId, NodeId};
 
@@ -21,19 +21,22 @@ impl Registry {
             let open = self.changes.get(&group);
             let same = open.filter(|open| open.removal == removal && record.placement == placement);
             let before = same.map_or(&record.placement, |open| &open.before).clone();
-            self.set_change(group, Some(OpenChange { before, removal, is_forced }));
+            let layout = same.map_or_else(|| self.layout(group), |open| open.layout.clone());
+            self.set_change(
+                group,
+                Some(OpenChange { before, removal, is_forced, layout, is_balancing: false }),
+            );
         }
         self.change_group(group, |record| record.placement = placement);
     }
 
-    /// It is stored in the group's row, which is written when its generation grows.
     fn set_change(&mut self, group: GroupId, change: Option<OpenChange>) {
         let before = match change.clone() {
             Some(change) => self.changes.insert(group, change),
             None => self.changes.remove(&group),
         };
-        if let Some(record) = self.groups.get_mut(&group).filter(|_| before != change) {
-            record.generation = self.revision + 1;
+        if before != change {
+            self.touch(group);
         }
     }
 
@@ -57,7 +60,18 @@ impl Registry {
     }
 
     fn undo(&mut self, group: GroupId) -> Option<()> {
-        let before = self.before(group)?;
+        let (before, open) = (self.before(group)?, self.changes.get(&group)?.clone());
+        // What a caller has chosen since then stays.
+        self.change_layout(group, |layout| {
+            layout.learners = open.layout.learners;
+            if layout.rule == Rule::Pinned || before == Placement::Everywhere {
+                layout.rule = open.layout.rule;
+            }
+            if !layout.is_leader_pinned {
+                (layout.leader, layout.is_leader_pinned) =
+                    (open.layout.leader, open.layout.is_leader_pinned);
+            }
+        });
         self.set_change(group, None);
         self.change_group(group, |record| record.placement = before);
         Some(())

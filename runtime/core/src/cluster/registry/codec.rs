@@ -21,6 +21,8 @@ pub(crate) mod proto {
     include!("../../../proto/polyraft.registry.rs");
 }
 
+pub(super) mod layouts;
+
 use proto::command::Kind;
 
 /// Why bytes are none of the registry's.
@@ -121,6 +123,14 @@ fn command_to_proto(command: &Command) -> Kind {
             Kind::CancelRemoval(proto::CancelRemoval { node: node.get() })
         }
         Command::CancelMove { group } => Kind::CancelMove(proto::CancelMove { group: group.get() }),
+        Command::PutTopics(updates) => Kind::PutTopics(proto::PutTopics {
+            updates: updates.iter().map(layouts::update_to_proto).collect(),
+        }),
+        Command::DeleteTopic(topic, epoch) => Kind::DeleteTopic(proto::DeleteTopic {
+            id: layouts::topic_id_to_proto(*topic),
+            epoch: *epoch,
+        }),
+        Command::Layout(command) => Kind::ChangeLayout(layouts::command_to_proto(command)),
     }
 }
 
@@ -233,6 +243,13 @@ fn group_command(kind: Kind) -> Result<Command, CodecError> {
             replica: id(raw.replica, ReplicaId::new)?,
         },
         Kind::CancelMove(raw) => Command::CancelMove { group: id(raw.group, GroupId::new)? },
+        Kind::PutTopics(raw) => Command::PutTopics(
+            raw.updates.into_iter().map(layouts::update_from_proto).collect::<Result<_, _>>()?,
+        ),
+        Kind::DeleteTopic(raw) => {
+            Command::DeleteTopic(layouts::topic_id_from_proto(&raw.id)?, raw.epoch)
+        }
+        Kind::ChangeLayout(raw) => layouts::command_from_proto(raw)?.into(),
         _ => return Err(CodecError::Missing("kind")),
     })
 }
@@ -342,6 +359,9 @@ pub(crate) fn refusal_to_proto(refusal: Refusal) -> proto::Refusal {
         Refusal::FilesDiffer(node) => (Kind::FilesDiffer, node, no_group),
         Refusal::BeingDeleted(node) => (Kind::BeingDeleted, node, no_group),
         Refusal::ZeroId => (Kind::ZeroId, none, no_group),
+        Refusal::Partition(group) => (Kind::Partition, none, group),
+        Refusal::NotJoined(node) => (Kind::NotJoined, node, no_group),
+        Refusal::BelowMinimum(group) => (Kind::BelowMinimum, none, group),
     };
     proto::Refusal { kind: kind.into(), node: node.get(), group: group.get() }
 }
@@ -381,6 +401,9 @@ pub(crate) fn refusal_from_proto(raw: proto::Refusal) -> Result<Refusal, CodecEr
         Ok(Kind::FilesDiffer) => Refusal::FilesDiffer(node),
         Ok(Kind::BeingDeleted) => Refusal::BeingDeleted(node),
         Ok(Kind::ZeroId) => Refusal::ZeroId,
+        Ok(Kind::Partition) => Refusal::Partition(group),
+        Ok(Kind::NotJoined) => Refusal::NotJoined(node),
+        Ok(Kind::BelowMinimum) => Refusal::BelowMinimum(group),
         Ok(Kind::Unspecified) | Err(_) => {
             return Err(CodecError::Unknown { field: "refusal", value: raw.kind });
         }
@@ -389,7 +412,7 @@ pub(crate) fn refusal_from_proto(raw: proto::Refusal) -> Result<Refusal, CodecEr
 
 /// Asks for the registry, unless its revision is still `since`.
 pub fn encode_query(since: u64) -> Bytes {
-    bytes(&proto::Query { since })
+    bytes(&proto::Query { since, ..Default::default() })
 }
 
 /// The revision that an asker has.
@@ -406,6 +429,9 @@ fn counts(registry: &Registry) -> proto::Counts {
         next_group: registry.next_group.get(),
         next_replica: registry.next_replica.get(),
         version: registry.raised_to,
+        is_paused: registry.is_paused,
+        replan: registry.replan,
+        deleted_epoch: registry.deleted_epoch,
     }
 }
 
@@ -414,6 +440,8 @@ fn set_counts(registry: &mut Registry, raw: proto::Counts) {
     registry.next_group = GroupId::new(raw.next_group);
     registry.next_replica = ReplicaId::new(raw.next_replica);
     registry.raised_to = raw.version;
+    (registry.is_paused, registry.replan) = (raw.is_paused, raw.replan);
+    registry.deleted_epoch = raw.deleted_epoch;
 }
 
 pub(super) fn encode_counts(registry: &Registry) -> Bytes {
@@ -429,9 +457,15 @@ pub(super) fn decode_counts(registry: &mut Registry, row: Bytes) -> Result<(), C
 pub fn encode_registry(registry: &Registry) -> Bytes {
     bytes(&proto::Snapshot {
         counts: Some(counts(registry)),
-        nodes: registry.nodes.iter().map(|(node, record)| node_to_proto(*node, record)).collect(),
+        nodes: registry
+            .nodes
+            .iter()
+            .map(|(node, record)| node_to_proto(registry, *node, record))
+            .collect(),
         groups: registry.groups.iter().map(|(id, g)| group_to_proto(registry, *id, g)).collect(),
         forgotten: registry.forgotten.iter().map(|group| group.get()).collect(),
+        topics: registry.topics.values().map(layouts::topic_to_proto).collect(),
+        news: None,
     })
 }
 
@@ -440,15 +474,25 @@ pub fn encode_registry(registry: &Registry) -> Bytes {
 /// # Errors
 /// See [`CodecError`].
 pub fn decode_registry(snapshot: &[u8]) -> Result<Registry, CodecError> {
-    let raw = proto::Snapshot::decode(snapshot)?;
+    registry_from_proto(proto::Snapshot::decode(snapshot)?)
+}
+
+pub(super) fn registry_from_proto(raw: proto::Snapshot) -> Result<Registry, CodecError> {
     let mut registry = Registry::default();
     set_counts(&mut registry, raw.counts.ok_or(CodecError::Missing("counts"))?);
-    registry.nodes = raw.nodes.into_iter().map(node_from_proto).collect::<Result<_, _>>()?;
+    for node in raw.nodes {
+        read_node(&mut registry, node)?;
+    }
+    for topic in raw.topics {
+        let topic = layouts::topic_from_proto(topic)?;
+        registry.set_topic(topic.id, Some(topic));
+    }
     for group in raw.groups {
         add_group(&mut registry, group)?;
     }
     let forgotten = raw.forgotten.into_iter().map(|group| id(group, GroupId::new));
     registry.forgotten = forgotten.collect::<Result<_, _>>()?;
+    registry.touched = Default::default();
     Ok(registry)
 }
 
@@ -460,15 +504,15 @@ pub fn decode_revision(snapshot: &[u8]) -> Result<u64, CodecError> {
     Ok(proto::SnapshotHead::decode(snapshot)?.counts.map_or(0, |counts| counts.revision))
 }
 
-pub(super) fn encode_node(node: NodeId, record: &NodeRecord) -> Bytes {
-    bytes(&node_to_proto(node, record))
+pub(super) fn encode_node(registry: &Registry, node: NodeId, record: &NodeRecord) -> Bytes {
+    bytes(&node_to_proto(registry, node, record))
 }
 
-pub(super) fn decode_node(row: Bytes) -> Result<(NodeId, NodeRecord), CodecError> {
-    node_from_proto(proto::Node::decode(row)?)
+pub(super) fn decode_node(registry: &mut Registry, row: Bytes) -> Result<NodeId, CodecError> {
+    read_node(registry, proto::Node::decode(row)?)
 }
 
-fn node_to_proto(node: NodeId, record: &NodeRecord) -> proto::Node {
+fn node_to_proto(registry: &Registry, node: NodeId, record: &NodeRecord) -> proto::Node {
     let state = match record.state {
         NodeState::Member => proto::NodeState::Member,
         NodeState::Draining => proto::NodeState::Draining,
@@ -482,10 +526,11 @@ fn node_to_proto(node: NodeId, record: &NodeRecord) -> proto::Node {
         state: state.into(),
         has_registered: record.has_registered,
         generation: record.generation,
+        profile: registry.profiles.get(&node).map(layouts::profile_to_proto),
     }
 }
 
-fn node_from_proto(raw: proto::Node) -> Result<(NodeId, NodeRecord), CodecError> {
+fn read_node(registry: &mut Registry, raw: proto::Node) -> Result<NodeId, CodecError> {
     let state = match proto::NodeState::try_from(raw.state) {
         Ok(proto::NodeState::Member) => NodeState::Member,
         Ok(proto::NodeState::Draining) => NodeState::Draining,
@@ -497,7 +542,10 @@ fn node_from_proto(raw: proto::Node) -> Result<(NodeId, NodeRecord), CodecError>
     };
     let proto::Node { address, data, has_registered, generation, .. } = raw;
     let record = NodeRecord { address, data, state, has_registered, generation };
-    Ok((id(raw.node, NodeId::new)?, record))
+    let node = id(raw.node, NodeId::new)?;
+    registry.nodes.insert(node, record);
+    registry.profiles.extend(raw.profile.map(|raw| (node, layouts::profile_from_proto(raw))));
+    Ok(node)
 }
 
 pub(super) fn encode_group(registry: &Registry, group: GroupId, record: &GroupRecord) -> Bytes {
@@ -514,6 +562,8 @@ fn group_to_proto(registry: &Registry, group: GroupId, record: &GroupRecord) -> 
         before: Some(placement_to_proto(&change.before)),
         removal: change.removal.map_or(0, NodeId::get),
         is_forced: change.is_forced,
+        layout: layouts::layout_to_proto(&change.layout),
+        is_balancing: change.is_balancing,
     });
     let replicas = record.replicas.iter().map(|(id, r)| replica_to_proto(*id, r));
     proto::Group {
@@ -526,16 +576,12 @@ fn group_to_proto(registry: &Registry, group: GroupId, record: &GroupRecord) -> 
         is_settled: record.is_settled,
         generation: record.generation,
         change,
+        layout: registry.layouts.get(&group).and_then(layouts::layout_to_proto),
     }
 }
 
 fn add_group(registry: &mut Registry, raw: proto::Group) -> Result<GroupId, CodecError> {
     let group = id(raw.group, GroupId::new)?;
-    if let Some(proto::OpenChange { before, removal, is_forced }) = raw.change {
-        let removal = (removal != 0).then(|| NodeId::new(removal));
-        let before = placement_from_proto(before)?;
-        registry.changes.insert(group, OpenChange { before, removal, is_forced });
-    }
     let record = GroupRecord {
         name: raw.name,
         placement: placement_from_proto(raw.placement)?,
@@ -545,7 +591,19 @@ fn add_group(registry: &mut Registry, raw: proto::Group) -> Result<GroupId, Code
         is_settled: raw.is_settled,
         generation: raw.generation,
     };
-    registry.groups.insert(group, record);
+    registry.set_group(group, Some(record));
+    if let Some(proto::OpenChange { before, removal, is_forced, layout, is_balancing }) = raw.change
+    {
+        let removal = (removal != 0).then(|| NodeId::new(removal));
+        let before = placement_from_proto(before)?;
+        let layout = layouts::layout_from_proto(layout.unwrap_or_default())?;
+        registry
+            .changes
+            .insert(group, OpenChange { before, removal, is_forced, layout, is_balancing });
+    }
+    if let Some(layout) = raw.layout {
+        registry.layouts.insert(group, layouts::layout_from_proto(layout)?);
+    }
     Ok(group)
 }
 

@@ -4,28 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     FIRST_REPLICA, GroupRecord, NAME_BYTES_MAX, NodeRecord, Placement, REGISTRY_GROUP,
-    REPLICAS_MAX, Refusal, Registry, ReplicaRecord, ReplicaState, StoredGroup,
+    REPLICAS_MAX, Refusal, Registry, ReplicaRecord, ReplicaState, Rule, StoredGroup,
 };
-use crate::cluster::cluster_version::WITH_CHECKS;
+use crate::cluster::cluster_version::{WITH_CHECKS, WITH_TOPICS};
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::mutation::Mutation;
 
 impl Registry {
-    /// Changes a group's record, and notes that if anything is different afterwards.
-    pub(super) fn change_group(&mut self, group: GroupId, change: impl FnOnce(&mut GroupRecord)) {
-        let Some(record) = self.groups.get_mut(&group) else { return };
-        let before = record.clone();
-        change(record);
-        if *record != before {
-            record.generation = self.revision + 1;
-        }
-    }
-
     /// Checks every group again: nodes have changed.
     pub(super) fn plan_all(&mut self) {
         let groups: Vec<GroupId> = self.groups.keys().copied().collect();
         groups.into_iter().for_each(|group| self.plan(group));
+        self.finish_leaving();
+    }
+
+    /// Checks one group that has changed. Earlier versions checked all, and a replay must do what they did.
+    fn plan_changed(&mut self, group: GroupId) {
+        if self.version() < WITH_TOPICS {
+            return self.plan_all();
+        }
+        self.plan(group);
         self.finish_leaving();
     }
 
@@ -39,9 +38,10 @@ impl Registry {
         let (is_removed, wanted) = (record.is_removed, self.nodes_of(record));
         // A node that leaves without a directory has none for good.
         let has_data = |record: &NodeRecord| record.is_member() || record.data != 0;
-        let nodes = self.nodes.iter().filter(|(_, record)| has_data(record));
-        let data: BTreeMap<NodeId, u64> =
-            nodes.map(|(node, record)| (*node, record.data)).collect();
+        let nodes = record.replicas.values().map(|replica| &replica.node).chain(&wanted);
+        let data =
+            |node: &NodeId| Some((*node, self.nodes.get(node).filter(|it| has_data(it))?.data));
+        let data: BTreeMap<NodeId, u64> = nodes.filter_map(data).collect();
         let mut next = self.next_replica;
         self.change_group(group, |record| {
             let is_lost = |r: &ReplicaRecord| data.get(&r.node) != Some(&r.data);
@@ -80,8 +80,7 @@ impl Registry {
     /// The record of a removed group goes with its last replica. Ids from files stay known.
     fn forget_if_gone(&mut self, group: GroupId) {
         if self.groups.get(&group).is_some_and(|g| g.is_removed && g.replicas.is_empty()) {
-            self.groups.remove(&group);
-            self.changes.remove(&group);
+            self.set_group(group, None);
             if !self.has_numbered_group(group) {
                 self.forgotten.extend((!Mutation::RemovalsForgotten.is_on()).then_some(group));
             }
@@ -160,12 +159,12 @@ impl Registry {
             is_settled: true,
             generation,
         };
-        self.groups.insert(group, record);
+        self.set_group(group, Some(record));
         true
     }
 
     /// The next id that nobody has picked.
-    fn free_id(&self) -> GroupId {
+    pub(super) fn free_id(&self) -> GroupId {
         let mut group = self.next_group;
         while self.groups.contains_key(&group) || self.forgotten.contains(&group) {
             group = group.next();
@@ -174,7 +173,7 @@ impl Registry {
     }
 
     /// Refuses a placement on nodes that are no members, on none, and on too many.
-    fn check(&self, group: GroupId, placement: &Placement) -> Result<(), Refusal> {
+    pub(super) fn check(&self, group: GroupId, placement: &Placement) -> Result<(), Refusal> {
         let Placement::Nodes(nodes) = placement else { return Ok(()) };
         for node in nodes {
             let record = self.nodes.get(node).ok_or(Refusal::UnknownNode(*node))?;
@@ -187,6 +186,22 @@ impl Registry {
             1..=REPLICAS_MAX => Ok(()),
             _ => Err(Refusal::TooManyNodes),
         }
+    }
+
+    pub(super) fn check_new_name(&self, name: &str) -> Result<(), Refusal> {
+        if let Some(node) = self.unregistered() {
+            return Err(Refusal::NotRegistered(node));
+        }
+        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.starts_with("__") {
+            return Err(Refusal::BadName);
+        }
+        if let Some(group) = self.group_named(name) {
+            return Err(Refusal::NameTaken(group));
+        }
+        if let Some(node) = self.still_serves(name).filter(|_| self.version() >= WITH_CHECKS) {
+            return Err(Refusal::BeingDeleted(node));
+        }
+        Ok(())
     }
 
     pub(super) fn add_group(
@@ -204,18 +219,7 @@ impl Registry {
                 None => {}
             }
         }
-        if let Some(node) = self.unregistered() {
-            return Err(Refusal::NotRegistered(node));
-        }
-        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.starts_with("__") {
-            return Err(Refusal::BadName);
-        }
-        if let Some(group) = self.group_named(&name) {
-            return Err(Refusal::NameTaken(group));
-        }
-        if let Some(node) = self.still_serves(&name).filter(|_| self.version() >= WITH_CHECKS) {
-            return Err(Refusal::BeingDeleted(node));
-        }
+        self.check_new_name(&name)?;
         let group = asked.unwrap_or_else(|| self.free_id());
         self.check(group, &placement)?;
         let record = GroupRecord {
@@ -234,7 +238,7 @@ impl Registry {
         if asked.is_none() {
             self.next_group = group.next();
         }
-        self.groups.insert(group, record);
+        self.set_group(group, Some(record));
         self.plan(group);
         self.change_group(group, |record| {
             let member =
@@ -262,7 +266,16 @@ impl Registry {
     ) -> Result<(), Refusal> {
         self.find(group)?;
         self.check(group, &placement)?;
+        let moved = || GroupRecord { placement: placement.clone(), ..self.groups[&group].clone() };
+        if let Some((topic, _)) = self.partition_of(group)
+            && self.nodes_of(&moved()).len() < topic.min_in_sync().into()
+        {
+            return Err(Refusal::BelowMinimum(group));
+        }
         self.place(group, placement, None, is_forced);
+        self.change_layout(group, |layout| {
+            (layout.rule, layout.learners) = (Rule::Pinned, BTreeSet::new())
+        });
         self.plan(group);
         Ok(())
     }
@@ -272,8 +285,11 @@ impl Registry {
         if let Some(node) = self.unregistered() {
             return Err(Refusal::NotRegistered(node));
         }
+        if self.partition_of(group).is_some() {
+            return Err(Refusal::Partition(group));
+        }
         self.change_group(group, |record| record.is_removed = true);
-        self.plan_all();
+        self.plan_changed(group);
         Ok(())
     }
 
@@ -306,7 +322,13 @@ impl Registry {
             leaving.for_each(|replica| replica.state = ReplicaState::Retired);
             record.is_settled = true;
         });
-        self.plan_all();
+        let next = self.next_replica;
+        self.change_layout(group, |layout| {
+            if !layout.learners.is_empty() {
+                layout.first_new_learner = next;
+            }
+        });
+        self.plan_changed(group);
         Ok(())
     }
 

@@ -1,12 +1,12 @@
 //! The registry's commands about nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     ADDRESS_BYTES_MAX, GroupRecord, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Refusal,
-    Registry, ReplicaState,
+    Registry,
 };
-use crate::cluster::cluster_version::WITH_CHECKS;
+use crate::cluster::cluster_version::{WITH_CHECKS, WITH_TOPICS};
 use crate::ids::{GroupId, NodeId};
 
 /// The nodes that ran when a removal was checked, and whether it was forced.
@@ -125,8 +125,11 @@ impl Registry {
         if !self.nodes.keys().any(stays) {
             return Err(Refusal::NoNodes(REGISTRY_GROUP));
         }
-        let moved =
-            |(id, group): (&GroupId, &GroupRecord)| Some((*id, self.without(group, node, check)?));
+        let mut replicas =
+            self.index.replicas.iter().map(|(node, counts)| (*node, counts.1)).collect();
+        let moved = |(id, group): (&GroupId, &GroupRecord)| {
+            Some((*id, self.without((*id, group), node, check, &mut replicas)?))
+        };
         let moved: Vec<(GroupId, Placement)> = self.groups.iter().filter_map(moved).collect();
         let is_nowhere = |placement: &Placement| *placement == Placement::Nodes(BTreeSet::new());
         if let Some((group, _)) = moved.iter().find(|(_, placement)| is_nowhere(placement)) {
@@ -139,19 +142,27 @@ impl Registry {
             }
         });
         for (group, placement) in moved {
+            let stay = self.nodes_of(&self.groups[&group]);
             self.place(group, placement, Some(node), check.is_some_and(|(_, is_forced)| is_forced));
+            let successor = &self.nodes_of(&self.groups[&group]) - &stay;
+            self.change_layout(group, |layout| {
+                if layout.learners.remove(&node) {
+                    layout.learners.extend(successor);
+                }
+            });
         }
         self.plan_all();
         Ok(())
     }
 
-    /// Where a group goes that is on a node which leaves: to the running node with the fewest replicas instead, if there
-    /// is another one. A forced removal does not wait for one that is down.
+    /// Where a group goes that is on a node which leaves: to a running node instead, if there is one. That shares the fewest
+    /// failure domains with the group's other nodes, and then has the fewest `replicas`. A forced removal does not wait for one that is down.
     fn without(
         &self,
-        group: &GroupRecord,
+        (id, group): (GroupId, &GroupRecord),
         node: NodeId,
         check: Option<Check<'_>>,
+        replicas: &mut BTreeMap<NodeId, usize>,
     ) -> Option<Placement> {
         let is_there = || group.replicas.values().any(|replica| replica.node == node);
         let mut nodes = match &group.placement {
@@ -166,25 +177,29 @@ impl Registry {
             None => self.version() >= WITH_CHECKS && self.nodes[&other].data == 0,
         };
         let is_forced = check.is_some_and(|(_, is_forced)| is_forced);
-        let replicas = |node: NodeId| {
-            let all = self.groups.values().flat_map(|group| group.replicas.values());
-            all.filter(|r| r.node == node && r.state == ReplicaState::Wished).count()
-        };
         let is_free = |(other, record): &(&NodeId, &NodeRecord)| {
             **other != node && !nodes.contains(other) && record.state == NodeState::Member
         };
         let free = self.nodes.iter().filter(is_free).map(|(other, _)| *other);
-        let free = free.filter(|other| !(is_forced && is_down(*other)));
-        nodes.extend(free.min_by_key(|other| (is_down(*other), replicas(*other), *other)));
+        // The balancer replaces a learner once it can.
+        let waits_for_none = is_forced || self.layout(id).learners.contains(&node);
+        let free = free.filter(|other| !(waits_for_none && is_down(*other)));
+        let rank = |other: NodeId| {
+            let misfit = self.misfit(id, (node, other), &nodes)?;
+            Some((is_down(other), misfit, replicas.get(&other).copied().unwrap_or(0), other))
+        };
+        if let Some((.., successor)) = free.filter_map(rank).min() {
+            nodes.insert(successor);
+            // Earlier versions gave every group to the same node.
+            *replicas.entry(successor).or_default() += usize::from(self.version() >= WITH_TOPICS);
+        }
         Some(Placement::Nodes(nodes))
     }
 
     /// Nodes that leave are removed once they have no replica left.
     pub(super) fn finish_leaving(&mut self) {
-        let used: BTreeSet<NodeId> =
-            self.groups.values().flat_map(|g| g.replicas.values()).map(|r| r.node).collect();
         let is_done = |(node, record): &(&NodeId, &NodeRecord)| {
-            record.state == NodeState::Leaving && !used.contains(node)
+            record.state == NodeState::Leaving && !self.index.replicas.contains_key(node)
         };
         let done: Vec<NodeId> = self.nodes.iter().filter(is_done).map(|(node, _)| *node).collect();
         for node in done {

@@ -1,5 +1,7 @@
 //! The registry against what it promises, for any order of commands; and its bytes.
 
+mod topics;
+
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -7,6 +9,7 @@ use proptest::prelude::*;
 
 use super::machine::RegistryMachine;
 use super::*;
+use crate::cluster::placement::{Assignment, Spread};
 use crate::ids::{LogIndex, Term};
 use crate::ports::state_machine::{ApplyContext, Response, State, StateError, StateMachine};
 
@@ -31,12 +34,12 @@ impl State for Rows {
 
     fn scan(
         &self,
-        _: Bound<&[u8]>,
-        _: Bound<&[u8]>,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
         _: bool,
         visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
     ) -> Result<(), StateError> {
-        let _ = self.0.iter().all(|(key, value)| visit(key, value));
+        let _ = self.0.range::<[u8], _>((from, to)).all(|(key, value)| visit(key, value));
         Ok(())
     }
 }
@@ -489,6 +492,29 @@ fn any_stored() -> impl Strategy<Value = StoredGroup> {
     })
 }
 
+fn any_layout_command() -> impl Strategy<Value = LayoutCommand> {
+    let nodes = |len| prop::collection::btree_set((1..4_u64).prop_map(NodeId::new), len);
+    let to = || {
+        (nodes(1..3), nodes(0..2)).prop_map(|(voters, learners)| Assignment {
+            leader: voters.first().copied(),
+            voters,
+            learners,
+        })
+    };
+    let spread = || Spread::voters(2).learners_in("far", 1);
+    prop_oneof![
+        (0..5_u8, to()).prop_map(move |(n, to)| LayoutCommand::AddGroup(
+            format!("g{n}"),
+            spread(),
+            to
+        )),
+        any_group().prop_map(move |group| LayoutCommand::SetSpread(group, spread())),
+        any_group().prop_map(|group| LayoutCommand::SetLeader(group, Some(node(1)))),
+        (any_group(), to()).prop_map(|(group, to)| LayoutCommand::Move(group, 0, to)),
+        prop_oneof![3 => Just(LayoutCommand::Resume), 1 => Just(LayoutCommand::Cancel)],
+    ]
+}
+
 fn any_command() -> impl Strategy<Value = Command> {
     let id = || (1..6_u64).prop_map(NodeId::new);
     let replica = || (1_001..1_030_u64).prop_map(ReplicaId::new);
@@ -498,6 +524,8 @@ fn any_command() -> impl Strategy<Value = Command> {
         .prop_map(|(group, placement)| Change::MoveGroup { group, placement });
     prop_oneof![
         2 => Just(raise(&[1, 2, 3, 4, 5])),
+        1 => Just(Command::RaiseVersion { version: WITH_TOPICS, nodes: ids(&[1, 2, 3, 4, 5]) }),
+        6 => any_layout_command().prop_map(Command::from),
         3 => (prop_oneof![removal, moved], prop::collection::btree_set(id(), 0..5), any::<bool>())
             .prop_map(|(change, running, is_forced)| Command::Checked { change, running, is_forced }),
         1 => id().prop_map(|node| Command::CancelRemoval { node }),
@@ -567,11 +595,15 @@ proptest! {
             if let Command::Settle { group, generation } = &mut command {
                 *generation = log.registry().groups.get(group).map_or(0, |g| g.generation);
             }
+            if let Command::Layout(layout) = &mut command && let LayoutCommand::Move(group, generation, _) = &mut **layout {
+                *generation = log.registry().groups.get(group).map_or(0, |g| g.generation);
+            }
             prop_assert_eq!(codec::decode_command(&codec::encode_command(&command)), Ok(command.clone()));
-            let (before, rows) = (log.registry().clone(), log.rows.clone());
+            let (mut before, rows) = (log.registry().clone(), log.rows.clone());
             if log.apply(&command).is_err() {
                 prop_assert_eq!((log.registry(), &log.rows), (&before, &rows), "{:?}", command);
             }
+            topics::follow(&mut log, &mut before, |_| ());
             check_replicas(&mut seen, log.registry());
             let mut opened = RegistryMachine::default();
             opened.open(&log.rows).expect("rows of its own");

@@ -67,6 +67,20 @@ fn lines(risks: &[Risk]) -> Vec<String> {
     risks.iter().map(Risk::to_string).collect()
 }
 
+#[test]
+fn a_topics_minimum_counts_for_stops_and_removals() {
+    let mut health = ClusterHealth::from(survey(&registry(&[1, 2, 3, 4, 5]), &[1, 2, 3, 4, 5]));
+    let removal = Change::RemoveNode { node: NodeId::new(5), is_dead: false };
+    let mut five = registry(&[1, 2, 3, 4, 5]);
+    five.apply(Command::RemoveNode { node: NodeId::new(6), is_dead: true }).unwrap();
+    let refused = "\"a\" would refuse writes, with fewer voters than its topic's min_in_sync";
+    for (minimum, wanted) in [(4, vec![]), (5, vec![refused])] {
+        health.groups.get_mut(&FIRST_GROUP).unwrap().min_in_sync = minimum;
+        assert_eq!(lines(&health.risks_without(&ids(&[5]))), wanted);
+        assert_eq!(lines(&health.risks_of(&five, &removal).unwrap()), wanted);
+    }
+}
+
 fn risks_of(on: &[u64], up: &[u64], change: &Change) -> Vec<String> {
     let registry = registry(on);
     let health = ClusterHealth::from(survey(&registry, up));

@@ -17,7 +17,7 @@ use raft::StateRole;
 use super::Replica;
 use crate::cluster::node_support::LiveNodes;
 use crate::entry::Member;
-use crate::ids::{ReplicaId, Term};
+use crate::ids::{NodeId, ReplicaId, Term};
 use crate::raft::corrections;
 use crate::raft::election_timer::EarlyCampaign;
 use crate::wire::message::{RaftKind, RaftMessage};
@@ -35,6 +35,11 @@ impl Quiescence {
     /// Whether this replica's node has just started, so that others may count on its earlier incarnation.
     pub(super) fn is_node_new(&self) -> bool {
         self.live.is_new
+    }
+
+    /// Whether a node's heartbeats have stopped.
+    pub(super) fn is_away(&self, node: NodeId) -> bool {
+        self.live.away.contains(&node)
     }
 
     /// Whether node heartbeats have come from any peer: then this replica is notified when one comes back.

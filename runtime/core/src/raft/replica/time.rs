@@ -80,6 +80,7 @@ impl<W, R> Replica<W, R> {
         if corrections::would_win_unpersisted(&self.raft.raft) {
             return;
         }
+        self.review_members(true);
         self.probe_others_disks();
         self.wake_if_unsettled();
         if self.is_quiesced() {
@@ -122,7 +123,9 @@ impl<W, R> Replica<W, R> {
             _ => u64::MAX,
         };
         let early = self.early_campaign.map(|campaign| campaign.due);
-        let others = [early, self.reads.due(), self.stall.due(waits.judged, timeout)];
+        let joining =
+            self.tracking.has_joining.then_some(waits.judged + self.config.heartbeat_ticks);
+        let others = [early, joining, self.reads.due(), self.stall.due(waits.judged, timeout)];
         others.into_iter().flatten().fold(role, u64::min)
     }
 
@@ -206,6 +209,15 @@ impl<W, R> Replica<W, R> {
     /// This replica's place among the voters, so that replicas that campaign for one reason do so one by one.
     pub(super) fn turn(&self) -> u64 {
         self.configuration.voters.iter().position(|voter| *voter == self.id).unwrap_or(0) as u64
+    }
+
+    /// See [`stands_first`](super::ReplicaConfig::stands_first).
+    pub(super) fn plan_first_campaign(&mut self) {
+        let voted = self.saved_hard_state.vote;
+        if voted == Some(self.id) || self.config.stands_first {
+            let turn = if voted.is_none_or(|candidate| candidate == self.id) { 1 } else { 3 };
+            self.campaign_early(turn);
+        }
     }
 
     /// Plans to campaign after twice `turn` heartbeat intervals, unless there is a leader by then.

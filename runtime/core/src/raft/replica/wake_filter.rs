@@ -42,6 +42,7 @@ impl<W, R> Replica<W, R> {
         let is_steady = raft.state == StateRole::Leader
             && raft.lead_transferee.is_none()
             && self.promised.max(self.configured) <= self.persisted
+            && !self.tracking.has_joining
             && !self.is_quiesced();
         if !is_steady {
             return WakeFilter::default();

@@ -23,7 +23,14 @@ fn lane(kind: RaftKind) -> Lane {
 
 fn forward(units: Vec<Unit>) -> Body {
     let (timeout, priority) = (Duration::ZERO, Priority::Normal);
-    Body::Forward(Forward { request_id: 1, units, timeout, trace: None, priority })
+    Body::Forward(Forward {
+        request_id: 1,
+        units,
+        timeout,
+        trace: None,
+        priority,
+        condition: Default::default(),
+    })
 }
 
 fn reply(results: Vec<Result<AppliedUnit, ProposeError>>) -> Body {

@@ -210,7 +210,7 @@ fn is_retired(registry: &Registry, group: GroupId, replica: ReplicaId) -> bool {
 }
 
 /// The registry as a node has applied it, if that is another revision than `since`.
-async fn registry_of(node: &MemoryNode, since: u64) -> Option<Registry> {
+pub async fn registry_of(node: &MemoryNode, since: u64) -> Option<Registry> {
     let (directory, clock) = (node.parts.directory.clone(), node.parts.clock.clone());
     let cell = directory.group(REGISTRY_GROUP).filter(|cell| cell.addrs().is_some())?;
     let own = GroupRouter::here(REGISTRY_GROUP, cell, directory, clock);

@@ -1,0 +1,217 @@
+//! Steps: carries out what one pass of the reconciler has found.
+//!
+//! Steps of one kind run together, so that many replicas share one sync.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::Message;
+use polyraft_core::cluster::reconciler::Step;
+use polyraft_core::cluster::registry::{Accepted, Command, Placement, REGISTRY_GROUP, StoredGroup};
+use polyraft_core::entry::Member;
+use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+use polyraft_core::ports::GroupIdentity;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::control::registry_client::{self, ANSWER_MAX, serving_here};
+use crate::directory::GroupCell;
+use crate::directory::router::GroupRouter;
+use crate::messages::group::{ChangeMembers, ConfirmIndex, GroupMailbox, TransferLeader};
+use crate::messages::snapshot::FetchSnapshot;
+use crate::messages::supervisor::RemoveGroup;
+use crate::node::node_parts::NodeParts;
+use crate::runtime::mailbox::{ActorKind, Offer, Port, offer};
+
+/// Commands that one entry of the registry carries.
+const COMMANDS_MAX: usize = 256;
+/// Steps that run together.
+const BATCH_MAX: usize = 128;
+/// New groups without a committed entry, beyond which no further batch is created.
+const ELECTING_MAX: usize = 384;
+/// How long one pass creates replicas.
+const CREATING_MAX: Duration = Duration::from_secs(2);
+
+/// A group with a replica on each node of the configuration is meant for every node.
+pub fn placement(parts: &NodeParts, nodes: std::collections::BTreeSet<NodeId>) -> Placement {
+    let is_everywhere = parts.listed.iter().all(|peer| nodes.contains(&peer.node));
+    if is_everywhere { Placement::Everywhere } else { Placement::Nodes(nodes) }
+}
+
+/// Offers a message to a group's actor; false if it was not taken.
+pub(super) fn send<M>(cell: &GroupCell, message: M) -> bool
+where
+    M: Message,
+    dyn GroupMailbox: Port<M>,
+{
+    let addrs = cell.addrs();
+    addrs.is_some_and(|addrs| offer(&addrs.group, ActorKind::Group, message) == Offer::Queued)
+}
+
+/// Carries steps out, deletions last: they cannot be taken back.
+pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
+    let (mut commands, mut damaged, mut deletions) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut settled, mut creations) = (Vec::new(), Vec::new());
+    for step in steps {
+        tracing::debug!(?step, "step towards the desired state");
+        match step {
+            Step::Tell(command) => commands.push(command),
+            Step::Register(groups) => commands.extend(registration(parts, &groups)),
+            Step::Settle { group, seen, generation } => settled.push((group, seen, generation)),
+            Step::Create { group, name, members, .. } => creations.push((group, name, members)),
+            Step::Fetch { group, name, replica, from } => {
+                let create = Some(GroupIdentity { name, replica });
+                // It may have been installed since the node was surveyed.
+                let is_stored = parts.directory.group(group).is_some_and(|cell| cell.is_stored());
+                if let Some(transfer) = parts.directory.snapshot_transfer().filter(|_| !is_stored) {
+                    let take = FetchSnapshot { group, from, create };
+                    let _ = offer(&transfer, ActorKind::Copier, take);
+                }
+            }
+            Step::Change { group, seen, change } => {
+                let cell = parts.directory.group(group);
+                cell.map(|cell| send(&cell, ChangeMembers { seen, change }));
+            }
+            Step::HandOver { group, to } => {
+                let cell = parts.directory.group(group);
+                cell.map(|cell| send(&cell, TransferLeader { to }));
+            }
+            Step::Replace { group, replica } => damaged.push((group, replica)),
+            Step::Delete { group, replica } => deletions.push((group, replica)),
+        }
+    }
+    create_paced(parts, creations).await;
+    let settled = in_batches(parts, settled, |parts, (group, seen, generation)| async move {
+        is_in_force(&parts, group, seen).await.then_some(Command::Settle { group, generation })
+    });
+    commands.extend(settled.await.into_iter().flatten());
+    commands.extend(replacements(parts, damaged).await);
+    tell_all(parts, commands).await;
+    in_batches(parts, deletions, delete).await;
+}
+
+/// Creates replicas no faster than their groups elect leaders: thousands of elections at once time out, and begin again. All nodes
+/// go in the same order, so this also keeps them in step. The next pass creates what is left.
+async fn create_paced(parts: &Arc<NodeParts>, mut creations: Vec<(GroupId, String, Vec<Member>)>) {
+    let until = Instant::now() + CREATING_MAX;
+    let mut electing =
+        if creations.len() > BATCH_MAX { parts.directory.groups() } else { Vec::new() };
+    while !creations.is_empty() && Instant::now() < until {
+        let batch = creations.drain(..creations.len().min(BATCH_MAX)).collect();
+        let created = in_batches(parts, batch, |parts, (group, name, members)| async move {
+            if let Err(why) = registry_client::create(&parts, group, &name, members).await {
+                tracing::warn!(%group, why, "a replica is not created yet");
+            }
+            Some((group, parts.directory.group(group)?))
+        });
+        electing.extend(created.await.into_iter().flatten());
+        while !creations.is_empty() && Instant::now() < until {
+            electing.retain(|(_, cell)| {
+                cell.with_status(|it| it.commit == LogIndex::ZERO && !it.health.is_out())
+            });
+            if electing.len() <= ELECTING_MAX {
+                break;
+            }
+            sleep(parts.settings.tick).await;
+        }
+    }
+}
+
+/// Asks the registry to replace damaged replicas, but only those whose groups are served by others: what is left of
+/// the other groups may be needed yet.
+async fn replacements(
+    parts: &Arc<NodeParts>,
+    damaged: Vec<(GroupId, ReplicaId)>,
+) -> impl Iterator<Item = Command> {
+    let mut asked = JoinSet::new();
+    for (group, replica) in damaged {
+        let Some(cell) = parts.directory.group(group) else { continue };
+        let any = GroupRouter::here(group, cell, parts.directory.clone(), parts.clock.clone());
+        asked.spawn(async move {
+            // The registry itself has just answered.
+            let is_served = group == REGISTRY_GROUP || any.is_served(ANSWER_MAX).await;
+            is_served.then_some(Command::ReplaceReplica { group, replica })
+        });
+    }
+    asked.join_all().await.into_iter().flatten()
+}
+
+async fn tell_all(parts: &Arc<NodeParts>, mut commands: Vec<Command>) {
+    let mut outcomes = Vec::new();
+    while !commands.is_empty() {
+        let rest = commands.split_off(commands.len().min(COMMANDS_MAX));
+        if serving_here(parts).is_some() {
+            outcomes.extend(registry_client::propose(parts, commands).await);
+        } else {
+            // They leave in order. One that overtakes another is at worst refused, and repeated by the next pass.
+            let tell = |parts, command| async move { registry_client::tell(&parts, command).await };
+            outcomes.extend(in_batches(parts, commands, tell).await);
+        }
+        commands = rest;
+    }
+    for outcome in outcomes {
+        match outcome {
+            Ok(Accepted { conflicts, .. }) => parts.note_apart(conflicts),
+            // The registry has moved on: the next pass sees how.
+            Err(error) => tracing::debug!(%error, "a command to the registry failed"),
+        }
+    }
+}
+
+/// The command that tells the registry of groups on this node; none while one of them is still being read.
+fn registration(parts: &NodeParts, groups: &[GroupId]) -> Option<Command> {
+    let mut stored = Vec::new();
+    for group in groups {
+        let status = parts.directory.group(*group)?.status();
+        let members = status.configuration.members.clone();
+        if members.is_empty() && !status.health.is_out() {
+            return None;
+        }
+        let nodes = members.iter().map(|member| member.node).collect();
+        let is_everywhere =
+            parts.everywhere.contains(group) || placement(parts, nodes) == Placement::Everywhere;
+        let name = status.name.to_string();
+        if name.is_empty() {
+            // Its identity cannot be read: its peers tell of it.
+            continue;
+        }
+        stored.push(StoredGroup { group: *group, name, members, is_everywhere });
+    }
+    Some(Command::RegisterGroups { node: parts.node, groups: stored })
+}
+
+/// Whether the configuration that this node saw is still the group's latest: a leader that was deposed does not
+/// know.
+async fn is_in_force(parts: &NodeParts, group: GroupId, seen: LogIndex) -> bool {
+    let Some(cell) = parts.directory.group(group) else { return false };
+    let confirmed = registry_client::ask(&cell, |reply| ConfirmIndex { reply }).await;
+    let index = confirmed.and_then(|bytes| Some(u64::from_be_bytes(bytes[..].try_into().ok()?)));
+    let status = cell.status();
+    index.is_some_and(|index| status.applied.get() >= index && status.configuration.index == seen)
+}
+
+async fn delete(parts: Arc<NodeParts>, (group, replica): (GroupId, ReplicaId)) {
+    let (done, deleted) = oneshot::channel();
+    let Some(supervisor) = parts.supervisor() else { return };
+    let remove = RemoveGroup { group, replica, done };
+    if offer(&supervisor, ActorKind::Supervisor, remove) == Offer::Queued {
+        // A longer deletion goes on, and a later pass sees its end.
+        let _ = timeout(ANSWER_MAX, deleted).await;
+    }
+}
+
+/// Runs `step` for each item, a batch at a time.
+async fn in_batches<I, T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    parts: &Arc<NodeParts>,
+    items: Vec<I>,
+    step: impl Fn(Arc<NodeParts>, I) -> F,
+) -> Vec<T> {
+    let (mut items, mut done) = (items.into_iter(), Vec::new());
+    while items.len() > 0 {
+        let batch: JoinSet<T> =
+            items.by_ref().take(BATCH_MAX).map(|item| step(parts.clone(), item)).collect();
+        done.extend(batch.join_all().await);
+    }
+    done
+}

@@ -1,0 +1,96 @@
+//! Policies: what proposals and reads need of the registry, kept apart so that they never wait for it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use polyraft_core::cluster::ack::Topology;
+use polyraft_core::cluster::leadership::{Leadership, SyncState};
+use polyraft_core::cluster::placement::NodeLabels;
+use polyraft_core::cluster::registry::Registry;
+use polyraft_core::cluster::topic::TopicId;
+use polyraft_core::ids::NodeId;
+use polyraft_core::ports::LinkStatus;
+
+/// Round trips that differ by less count as equal, so that noise does not move readers about.
+const ROUND_TRIP_STEP_US: u64 = 10_000;
+
+/// The nodes' labels and distances, and each topic's minimum of replicas in sync.
+#[derive(Default)]
+pub struct Policies(RwLock<Known>);
+
+#[derive(Default)]
+struct Known {
+    topology: Arc<Topology>,
+    minimums: BTreeMap<TopicId, u8>,
+    /// Until a quorum has confirmed the registry, a topic that it lacks may be newer than it.
+    is_confirmed: bool,
+    /// Of connected peers: the failure domains not shared with this node, then the round trip.
+    distances: BTreeMap<NodeId, (usize, u64)>,
+}
+
+impl Policies {
+    fn read(&self) -> RwLockReadGuard<'_, Known> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Known> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn learn(&self, registry: &Registry) {
+        let labelled = |node: &NodeId| Some((*node, registry.labels(*node)?.clone()));
+        let topology = Arc::new(registry.nodes().keys().filter_map(labelled).collect());
+        let minimums = registry.topics().map(|it| (it.id(), it.min_in_sync())).collect();
+        let mut known = self.write();
+        (known.topology, known.minimums) = (topology, minimums);
+    }
+
+    pub(crate) fn confirm(&self) {
+        self.write().is_confirmed = true;
+    }
+
+    /// Measures the distances from a node with the labels `own`.
+    pub(crate) fn measure(&self, own: &NodeLabels, links: &[LinkStatus]) {
+        let topology = self.topology();
+        let distance = |link: &LinkStatus| {
+            let shared = topology.get(&link.peer).map_or(0, |labels| labels.shared_with(own));
+            (link.peer, (usize::MAX - shared, link.round_trip_us.unwrap_or(0) / ROUND_TRIP_STEP_US))
+        };
+        self.write().distances = links.iter().filter(|link| link.connected).map(distance).collect();
+    }
+
+    /// The labels of all nodes.
+    pub fn topology(&self) -> Arc<Topology> {
+        self.read().topology.clone()
+    }
+
+    /// `None` until this node has read of the topic; 0 for a deleted topic.
+    pub(crate) fn min_in_sync(&self, topic: TopicId) -> Option<u8> {
+        let known = self.read();
+        known.minimums.get(&topic).copied().or(known.is_confirmed.then_some(0))
+    }
+
+    /// The nearest other node whose replica is in sync; of equally near ones, the leader.
+    pub(crate) fn nearest(&self, led: &Leadership) -> Option<NodeId> {
+        let known = self.read();
+        let in_sync = led.replicas.iter().filter(|it| it.state == SyncState::InSync);
+        let ranked = in_sync.filter_map(|it| {
+            Some((known.distances.get(&it.node)?, it.node != led.leader, it.node))
+        });
+        ranked.min().map(|(.., node)| node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_copy_of_the_registry_does_not_drop_a_newer_topics_minimum() {
+        let (policies, topic) = (Policies::default(), TopicId::new(1));
+        policies.learn(&Registry::default());
+        assert_eq!(policies.min_in_sync(topic), None);
+        policies.confirm();
+        assert_eq!(policies.min_in_sync(topic), Some(0));
+    }
+}

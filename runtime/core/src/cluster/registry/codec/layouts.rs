@@ -1,0 +1,236 @@
+//! The bytes of what cluster version 6 adds to the registry: topics, layouts and nodes' profiles.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::{CodecError, bytes, id, nodes, proto, raw_nodes};
+use crate::cluster::placement::{Assignment, Domain, NodeLabels, Spread};
+use crate::cluster::registry::{Layout, LayoutCommand, NodeProfile, Rule, TopicUpdate};
+use crate::cluster::topic::{Topic, TopicConfig, TopicId};
+use crate::ids::{GroupId, NodeId, ReplicaId};
+
+fn count(raw: u32) -> Result<u8, CodecError> {
+    u8::try_from(raw).map_err(|_| CodecError::Unknown { field: "count", value: raw as i32 })
+}
+
+fn some_node(raw: u64) -> Option<NodeId> {
+    (raw != 0).then(|| NodeId::new(raw))
+}
+
+fn spread_to_proto(spread: &Spread) -> proto::Spread {
+    let counts = |counts: &BTreeMap<String, u8>| {
+        let pairs = counts.clone().into_iter();
+        pairs.map(|(name, count)| proto::InDatacenter { name, count: count.into() }).collect()
+    };
+    proto::Spread {
+        voters: spread.voters.into(),
+        voters_in: counts(&spread.voters_in),
+        learners_in: counts(&spread.learners_in),
+        distinct: spread.distinct.map(|domain| domain as u32),
+        leader_in: spread.leader_in.clone(),
+    }
+}
+
+fn spread_from_proto(raw: Option<proto::Spread>) -> Result<Spread, CodecError> {
+    let raw = raw.ok_or(CodecError::Missing("spread"))?;
+    let counts = |raw: Vec<proto::InDatacenter>| -> Result<_, CodecError> {
+        raw.into_iter().map(|it| Ok((it.name, count(it.count)?))).collect()
+    };
+    let domain = |raw: u32| {
+        Domain::ALL
+            .get(raw as usize)
+            .copied()
+            .ok_or(CodecError::Unknown { field: "domain", value: raw as i32 })
+    };
+    Ok(Spread {
+        voters: count(raw.voters)?,
+        voters_in: counts(raw.voters_in)?,
+        learners_in: counts(raw.learners_in)?,
+        distinct: raw.distinct.map(domain).transpose()?,
+        leader_in: raw.leader_in,
+    })
+}
+
+fn assignment_to_proto(assignment: &Assignment, is_pinned: bool) -> proto::Assignment {
+    let (voters, learners) = (raw_nodes(&assignment.voters), raw_nodes(&assignment.learners));
+    proto::Assignment {
+        voters,
+        learners,
+        leader: assignment.leader.map_or(0, NodeId::get),
+        is_pinned,
+    }
+}
+
+fn assignment_from_proto(raw: proto::Assignment) -> Result<(Assignment, bool), CodecError> {
+    let (voters, learners) = (nodes(raw.voters)?, nodes(raw.learners)?);
+    Ok((Assignment { voters, learners, leader: some_node(raw.leader) }, raw.is_pinned))
+}
+
+/// The default has no bytes, so that earlier rows keep theirs.
+pub(super) fn layout_to_proto(layout: &Layout) -> Option<proto::Layout> {
+    (*layout != Layout::default()).then(|| proto::Layout {
+        follows_topic: layout.rule == Rule::Topic,
+        spread: if let Rule::Own(spread) = &layout.rule {
+            Some(spread_to_proto(spread))
+        } else {
+            None
+        },
+        learners: raw_nodes(&layout.learners),
+        first_new_learner: layout.first_new_learner.get(),
+        leader: layout.leader.map_or(0, NodeId::get),
+        is_leader_pinned: layout.is_leader_pinned,
+    })
+}
+
+pub(super) fn layout_from_proto(raw: proto::Layout) -> Result<Layout, CodecError> {
+    Ok(Layout {
+        rule: match raw.spread {
+            None if raw.follows_topic => Rule::Topic,
+            None => Rule::Pinned,
+            spread => Rule::Own(Box::new(spread_from_proto(spread)?)),
+        },
+        learners: nodes(raw.learners)?,
+        first_new_learner: ReplicaId::new(raw.first_new_learner),
+        leader: some_node(raw.leader),
+        is_leader_pinned: raw.is_leader_pinned,
+    })
+}
+
+pub(super) fn profile_to_proto(profile: &NodeProfile) -> proto::Profile {
+    let NodeLabels { region, datacenter, zone, rack, weight } = profile.labels.clone();
+    proto::Profile { region, datacenter, zone, rack, weight, replicas_max: profile.replicas_max }
+}
+
+pub(super) fn profile_from_proto(raw: proto::Profile) -> NodeProfile {
+    let proto::Profile { region, datacenter, zone, rack, weight, replicas_max } = raw;
+    NodeProfile { labels: NodeLabels { region, datacenter, zone, rack, weight }, replicas_max }
+}
+
+pub(super) fn topic_id_to_proto(id: TopicId) -> Bytes {
+    Bytes::copy_from_slice(&id.get().to_be_bytes())
+}
+
+pub(super) fn topic_id_from_proto(raw: &[u8]) -> Result<TopicId, CodecError> {
+    let raw = raw.try_into().map_err(|_| CodecError::Missing("topic id"))?;
+    Ok(TopicId::new(u128::from_be_bytes(raw)))
+}
+
+pub(super) fn topic_to_proto(topic: &Topic) -> proto::Topic {
+    let Topic { id, name, kind, epoch, partitions, config, request } = topic.clone();
+    proto::Topic {
+        id: topic_id_to_proto(id),
+        name,
+        kind,
+        epoch,
+        partitions,
+        spread: Some(spread_to_proto(&config.spread)),
+        min_in_sync: config.min_in_sync.map(u32::from),
+        settings: config
+            .settings
+            .into_iter()
+            .map(|(key, value)| proto::Setting { key, value })
+            .collect(),
+        metadata: config.metadata,
+        request,
+    }
+}
+
+pub(super) fn topic_from_proto(raw: proto::Topic) -> Result<Topic, CodecError> {
+    let config = TopicConfig {
+        spread: spread_from_proto(raw.spread)?,
+        min_in_sync: raw.min_in_sync.map(count).transpose()?,
+        settings: raw.settings.into_iter().map(|it| (it.key, it.value)).collect(),
+        // A slice would keep the whole frame in memory.
+        metadata: Bytes::copy_from_slice(&raw.metadata),
+    };
+    let proto::Topic { id, name, kind, epoch, partitions, request, .. } = raw;
+    Ok(Topic { id: topic_id_from_proto(&id)?, name, kind, epoch, partitions, config, request })
+}
+
+pub(crate) fn encode_topic(topic: &Topic) -> Bytes {
+    bytes(&topic_to_proto(topic))
+}
+
+pub(crate) fn decode_topic(row: Bytes) -> Result<Topic, CodecError> {
+    topic_from_proto(proto::Topic::decode(row)?)
+}
+
+pub(super) fn update_to_proto(update: &TopicUpdate) -> proto::TopicUpdate {
+    let added = update.added.iter().map(|(it, is_pinned)| assignment_to_proto(it, *is_pinned));
+    proto::TopicUpdate {
+        topic: Some(topic_to_proto(&update.topic)),
+        added: added.collect(),
+        seen: update.seen,
+    }
+}
+
+pub(super) fn update_from_proto(raw: proto::TopicUpdate) -> Result<TopicUpdate, CodecError> {
+    Ok(TopicUpdate {
+        seen: raw.seen,
+        topic: topic_from_proto(raw.topic.ok_or(CodecError::Missing("topic"))?)?,
+        added: raw.added.into_iter().map(assignment_from_proto).collect::<Result<_, _>>()?,
+    })
+}
+
+pub(super) fn command_to_proto(command: &LayoutCommand) -> proto::ChangeLayout {
+    use proto::change_layout::Kind;
+    let mut raw = proto::ChangeLayout::default();
+    let kind = match command {
+        LayoutCommand::SetProfile(node, profile) => {
+            (raw.node, raw.profile) = (node.get(), Some(profile_to_proto(profile)));
+            Kind::SetProfile
+        }
+        LayoutCommand::AddGroup(name, spread, to) => {
+            (raw.name, raw.spread) = (name.clone(), Some(spread_to_proto(spread)));
+            raw.assignment = Some(assignment_to_proto(to, false));
+            Kind::AddGroup
+        }
+        LayoutCommand::SetSpread(group, spread) => {
+            (raw.group, raw.spread) = (group.get(), Some(spread_to_proto(spread)));
+            Kind::SetSpread
+        }
+        LayoutCommand::SetLeader(group, leader) => {
+            (raw.group, raw.node) = (group.get(), leader.map_or(0, NodeId::get));
+            Kind::SetLeader
+        }
+        LayoutCommand::Move(group, generation, to) => {
+            (raw.group, raw.generation) = (group.get(), *generation);
+            raw.assignment = Some(assignment_to_proto(to, false));
+            Kind::Move
+        }
+        LayoutCommand::Abandon(group, generation) => {
+            (raw.group, raw.generation) = (group.get(), *generation);
+            Kind::Abandon
+        }
+        LayoutCommand::Resume => Kind::Resume,
+        LayoutCommand::Pause => Kind::Pause,
+        LayoutCommand::Cancel => Kind::Cancel,
+    };
+    proto::ChangeLayout { kind: kind.into(), ..raw }
+}
+
+pub(super) fn command_from_proto(raw: proto::ChangeLayout) -> Result<LayoutCommand, CodecError> {
+    use proto::change_layout::Kind;
+    let (kind, group, spread) =
+        (raw.kind(), id(raw.group, GroupId::new), spread_from_proto(raw.spread));
+    let to = assignment_from_proto(raw.assignment.unwrap_or_default())?.0;
+    Ok(match kind {
+        Kind::SetProfile => {
+            let profile = raw.profile.ok_or(CodecError::Missing("profile"))?;
+            LayoutCommand::SetProfile(id(raw.node, NodeId::new)?, profile_from_proto(profile))
+        }
+        Kind::AddGroup => LayoutCommand::AddGroup(raw.name, spread?, to),
+        Kind::SetSpread => LayoutCommand::SetSpread(group?, spread?),
+        Kind::SetLeader => LayoutCommand::SetLeader(group?, some_node(raw.node)),
+        Kind::Move => LayoutCommand::Move(group?, raw.generation, to),
+        Kind::Abandon => LayoutCommand::Abandon(group?, raw.generation),
+        Kind::Resume => LayoutCommand::Resume,
+        Kind::Pause => LayoutCommand::Pause,
+        Kind::Cancel => LayoutCommand::Cancel,
+        Kind::Unspecified => {
+            return Err(CodecError::Unknown { field: "layout command", value: raw.kind });
+        }
+    })
+}

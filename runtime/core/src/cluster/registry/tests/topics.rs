@@ -1,0 +1,241 @@
+//! Topics, layouts, the feed and the balancer, on a registry of cluster version 6.
+
+use std::time::Duration;
+
+use super::*;
+use crate::cluster::balancer::{self, BalanceConfig, Balancer, GroupUsage, Usage};
+use crate::cluster::placement::{Assignment, Domain, NodeLabels, Spread};
+use crate::cluster::planner::{self, Measure};
+use crate::cluster::registry::feed::{Reader, Update};
+use crate::cluster::topic::TopicSpec;
+use crate::time::Moment;
+
+/// A node in each of these datacentres.
+fn labelled(datacenters: &[&str]) -> Log {
+    let mut log = bootstrapped(datacenters.len() as u64);
+    let nodes = log.registry().nodes().keys().copied().collect();
+    log.apply(&Command::RaiseVersion { version: WITH_TOPICS, nodes }).unwrap();
+    for (id, name) in (1..).zip(datacenters) {
+        let labels = NodeLabels { datacenter: (*name).into(), ..NodeLabels::default() };
+        let profile = NodeProfile { labels, replicas_max: 1_000 };
+        log.apply(&LayoutCommand::SetProfile(node(id), profile).into()).unwrap();
+    }
+    log
+}
+
+/// Of nodes 1 to `up`, each of which leads what it should.
+fn usages(registry: &Registry, up: u64) -> BTreeMap<NodeId, Usage> {
+    let usage = |node| {
+        let led = registry.groups().keys().filter(|id| registry.layout(**id).leader == Some(node));
+        (
+            node,
+            Usage { led: led.map(|id| (*id, GroupUsage::default())).collect(), ..Usage::default() },
+        )
+    };
+    (1..=up).map(node).map(usage).collect()
+}
+
+fn command(log: &Log, drafts: &[TopicDraft], up: u64) -> Result<Command, MetadataError> {
+    let cluster = balancer::cluster(log.registry(), &usages(log.registry(), up));
+    log.registry().place_drafts(drafts, &cluster).map(Command::PutTopics)
+}
+
+fn creation(log: &Log, specs: &[TopicSpec], up: u64) -> Result<Command, MetadataError> {
+    let mut ids = (u128::from(log.registry().revision()) << 8..).map(TopicId::new);
+    command(log, &TopicDraft::create(specs.to_vec(), 1, || ids.next().unwrap())?, up)
+}
+
+fn create(log: &mut Log, spec: TopicSpec, up: u64) -> Topic {
+    log.apply(&creation(log, std::slice::from_ref(&spec), up).unwrap()).unwrap();
+    log.registry().topic(&spec.name).unwrap().clone()
+}
+
+fn spec(name: &str) -> TopicSpec {
+    TopicSpec::new(name, "log")
+}
+
+#[test]
+fn bad_topics_are_refused_by_value_and_rule() {
+    let mut log = labelled(&["a"; 3]);
+    let topic = create(&mut log, spec("old").partitions(2), 3);
+    let all = [1, 2, 3].map(node);
+    for (bad, why) in [
+        (spec("good"), "\"good\" appears twice"),
+        (spec("old"), "\"old\" exists already"),
+        (spec(".."), "topic name \"..\""),
+        (TopicSpec::new("t", "a/b"), "kind \"a/b\""),
+        (spec("t").partitions(0), "0 partitions"),
+        (spec("t").partitions(10_000), "10001 partitions"),
+        (spec("t").voters(8), "8 voters"),
+        (spec("t").min_in_sync(4), "min_in_sync is 4"),
+        (spec("t").metadata(vec![0; 16_385]), "metadata: 16385 bytes"),
+        (spec("t").pin(0, all).pin(0, all), "partition 0 exists already or appears twice"),
+        (spec("t").pin(1, all), "partition 1 is out of range"),
+        (spec("t").pin(0, [1, 1, 2].map(node)), "pinned to 2 different nodes"),
+        (spec("t").pin(0, [1, 2, 9].map(node)), "node 9"),
+    ] {
+        let error = creation(&log, &[spec("good"), bad], 3).unwrap_err().to_string();
+        assert!(error.contains(why), "{error}");
+    }
+    let grow =
+        |indexes: [u32; 2]| TopicDraft::grow(&topic, indexes.map(Into::into).into(), 2).err();
+    assert_eq!(grow([3, 2]), None);
+    assert_eq!(
+        [[1, 2], [3, 3]].map(grow),
+        [1, 3].map(|it| Some(MetadataError::DuplicatePartition(it)))
+    );
+    assert_eq!(grow([2, 4]), Some(MetadataError::PartitionIndex { index: 4, partitions: 4 }));
+}
+
+#[test]
+fn of_two_racing_changes_one_wins_whole_and_its_retry_gets_the_same_answer() {
+    let mut log = labelled(&["a"; 3]);
+    let late = creation(&log, &[spec("other"), spec("t")], 3).unwrap();
+    log.apply(&LayoutCommand::Resume.into()).unwrap();
+    let topic = create(&mut log, spec("t"), 3);
+    let grow = |request| {
+        command(&log, &[TopicDraft::grow(&topic, vec![1.into()], request).unwrap()], 3).unwrap()
+    };
+    let [first, second] = [7, 8].map(grow);
+    let (answer, rows) = (log.apply(&first).unwrap(), log.rows.clone());
+    assert_eq!(log.apply(&first), Ok(answer));
+    for lost in [second, late, Command::DeleteTopic(topic.id(), topic.epoch())] {
+        assert_eq!(log.apply(&lost), Err(Refusal::Outdated));
+    }
+    let group = FIRST_GROUP;
+    assert_eq!(log.apply(&Command::RemoveGroup { group }), Err(Refusal::Partition(group)));
+    assert_eq!(
+        log.apply(&Command::MoveGroup { group, placement: on(&[1]) }),
+        Err(Refusal::BelowMinimum(group))
+    );
+    assert_eq!(log.rows, rows);
+}
+
+#[test]
+fn a_late_retry_does_not_bring_a_deleted_topic_back() {
+    let mut log = labelled(&["a"]);
+    let retry = creation(&log, &[spec("t").voters(1)], 1).unwrap();
+    let topic = create(&mut log, spec("t").voters(1), 1);
+    let replica = log.group(FIRST_GROUP).first[0].replica;
+    log.apply(&Command::DeleteTopic(topic.id(), topic.epoch())).unwrap();
+    log.apply(&Command::ReplicaGone { group: FIRST_GROUP, replica }).unwrap();
+    assert_eq!(log.apply(&retry), Err(Refusal::Outdated));
+}
+
+#[test]
+fn the_minimum_never_rises_before_the_voters_are_there() {
+    let mut log = labelled(&["a"; 3]);
+    let topic = create(&mut log, spec("t").voters(1), 3);
+    let alter = |spec: TopicSpec| command(&log, &[TopicDraft::alter(&topic, spec.config, 2)], 3);
+    assert_eq!(
+        alter(spec("t").min_in_sync(2)),
+        Err(MetadataError::MinInSync { min_in_sync: 2, voters: 1 })
+    );
+    log.apply(&alter(spec("t")).unwrap()).unwrap();
+    assert_eq!(log.registry().topic("t").unwrap().min_in_sync(), 1);
+}
+
+/// Brings `copy` up to date, while `between` runs after each answer but the last. Returns the bytes of all answers.
+pub(super) fn follow(
+    log: &mut Log,
+    copy: &mut Registry,
+    mut between: impl FnMut(&mut Log),
+) -> usize {
+    let (mut reader, mut bytes) = (Reader::new(copy.revision()), 0);
+    while let Some(position) = reader.position() {
+        let answer = log.machine.query(&log.rows, &position.encode()).unwrap();
+        bytes += answer.len();
+        match reader.take(answer).unwrap() {
+            Update::Reset(whole) => *copy = *whole,
+            Update::Changes(changes) => assert!(changes.iter().all(|change| copy.update(change))),
+        }
+        reader.position().inspect(|_| between(log));
+    }
+    assert_eq!(copy, log.registry());
+    bytes
+}
+
+#[test]
+fn pages_add_up_to_the_registry_although_it_changes_and_restarts_between_them() {
+    let (mut log, mut pages) = (labelled(&["a"; 3]), 0);
+    let mut topic = create(&mut log, spec("t").partitions(30), 3);
+    follow(&mut log, &mut Registry::default(), |log| {
+        pages += 1;
+        if pages < 40 && pages % 4 == 0 {
+            log.apply(&Command::DeleteTopic(topic.id(), topic.epoch())).unwrap();
+            topic = create(log, spec("t").setting("page", pages.to_string()), 3);
+        }
+        if pages == 8 {
+            log.machine.open(&log.rows).unwrap();
+        }
+    });
+    assert!(pages > 20);
+    let whole = Reader::new(3).take(codec::encode_registry(log.registry()));
+    assert!(
+        matches!(whole, Ok(Update::Reset(it)) if *it == *log.registry()),
+        "as an earlier version answers"
+    );
+}
+
+#[test]
+fn the_bytes_of_one_change_do_not_grow_with_the_partitions() {
+    let [few, many] = [1, 900].map(|partitions| {
+        let mut log = labelled(&["a"; 3]);
+        create(&mut log, spec("t").partitions(partitions), 3);
+        let mut copy = log.registry().clone();
+        log.apply(&LayoutCommand::SetLeader(FIRST_GROUP, Some(node(2))).into()).unwrap();
+        follow(&mut log, &mut copy, |_| ())
+    });
+    assert_eq!(few, many);
+}
+
+#[test]
+fn a_removed_nodes_replicas_keep_their_datacenter_and_role() {
+    let mut log = labelled(&["a", "b", "c", "a", "b", "c"]);
+    let spread =
+        Spread::voters(2).voters_in("c", 0).distinct(Domain::Datacenter).learners_in("c", 1);
+    create(&mut log, spec("t").spread(spread), 3);
+    for leaving in [2, 3] {
+        log.apply(&removal(leaving, &[1, 2, 3, 4, 5, 6], false)).unwrap();
+    }
+    let Assignment { voters, learners, .. } = log.registry().assignment(FIRST_GROUP).unwrap();
+    assert_eq!((voters, learners), (ids(&[1, 5]), ids(&[6])));
+    log.apply(&Command::CancelRemoval { node: node(3) }).unwrap();
+    assert_eq!(log.registry().assignment(FIRST_GROUP).unwrap().learners, ids(&[3]));
+    log.apply(&removal(3, &[1, 2, 3, 4, 5], false)).unwrap();
+    assert_eq!(
+        log.registry().assignment(FIRST_GROUP).unwrap().learners,
+        ids(&[]),
+        "node 6 is down"
+    );
+}
+
+#[test]
+fn the_balancer_keeps_its_limit_and_moves_end_by_settling_timeout_or_cancellation() {
+    let (mut log, config) = (labelled(&["a"; 4]), BalanceConfig::default());
+    create(&mut log, spec("t").partitions(24), 3);
+    let mut balancer = Balancer::new(config);
+    let cluster = balancer::cluster(log.registry(), &usages(log.registry(), 4));
+    balancer.on_plan(log.registry(), planner::plan(&cluster, Measure::Count));
+    let step = |log: &mut Log, balancer: &mut Balancer, seconds| {
+        for (command, _) in balancer.step(log.registry(), Moment::new(Duration::from_secs(seconds)))
+        {
+            log.apply(&command).unwrap();
+        }
+        log.registry().balancing().collect::<Vec<_>>()
+    };
+    let first = step(&mut log, &mut balancer, 0);
+    assert_eq!((first.len(), &first), (config.moves_max, &step(&mut log, &mut balancer, 1)));
+    log.settle(first[0]).unwrap();
+    assert_eq!(step(&mut log, &mut balancer, 2).len(), 3);
+    let mut successor = Balancer::new(config);
+    assert_eq!([3, 303, 304].map(|at| step(&mut log, &mut successor, at).len()), [3, 3, 0]);
+    assert_eq!(step(&mut log, &mut balancer, 305).len(), 3);
+    successor.is_due(log.registry(), ids(&[1, 2, 3]), ids(&[4]), Moment::START);
+    assert_eq!(step(&mut log, &mut successor, 305), [], "their target is dead");
+    assert_eq!(step(&mut log, &mut balancer, 306).len(), 3);
+    log.apply(&LayoutCommand::Cancel.into()).unwrap();
+    let on_new =
+        log.registry().groups().iter().filter(|(_, it)| it.wished_nodes().contains(&node(4)));
+    assert_eq!(on_new.map(|(id, _)| *id).collect::<Vec<_>>(), [first[0], REGISTRY_GROUP]);
+}

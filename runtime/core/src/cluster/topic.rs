@@ -1,0 +1,254 @@
+//! Topics: named sets of partitions, each of which is an ordinary group.
+//!
+//! A partition's group is named `__t/KIND/ID/INDEX`. So the name alone selects the state machine, and a topic that is created
+//! again shares nothing with its predecessor.
+//! Not here: how the registry changes them ([`super::registry`]).
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::cluster::placement::Spread;
+use crate::ids::NodeId;
+
+/// Longest name of a topic, in bytes.
+pub const TOPIC_NAME_BYTES_MAX: usize = 249;
+/// Longest kind, in bytes.
+pub const KIND_BYTES_MAX: usize = 32;
+/// Largest metadata of a topic, and the most that its settings take together, in bytes.
+pub const METADATA_BYTES_MAX: usize = 16 << 10;
+/// Most partitions that one call creates.
+pub const BATCH_PARTITIONS_MAX: usize = 10_000;
+
+const PREFIX: &str = "__t/";
+
+/// A topic's random id. It prints as 32 hexadecimal digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TopicId(u128);
+
+impl TopicId {
+    /// Wraps a raw value.
+    pub const fn new(raw: u128) -> Self {
+        Self(raw)
+    }
+
+    /// The raw value.
+    pub const fn get(self) -> u128 {
+        self.0
+    }
+}
+
+impl fmt::Display for TopicId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+/// What the name of a partition's group says. It prints as that name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionName<'a> {
+    /// Its topic's kind.
+    pub kind: &'a str,
+    /// Its topic.
+    pub topic: TopicId,
+    /// Its index, from 0.
+    pub index: u32,
+}
+
+impl<'a> PartitionName<'a> {
+    /// `None` for the name of any other group.
+    pub fn parse(name: &'a str) -> Option<Self> {
+        let (kind, rest) = name.strip_prefix(PREFIX)?.split_once('/')?;
+        let (topic, index) = rest.split_once('/').filter(|(topic, _)| topic.len() == 32)?;
+        let topic = TopicId(u128::from_str_radix(topic, 16).ok()?);
+        Some(Self { kind, topic, index: index.parse().ok()? })
+    }
+}
+
+impl fmt::Display for PartitionName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PREFIX}{}/{}/{}", self.kind, self.topic, self.index)
+    }
+}
+
+/// What can be altered of a topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicConfig {
+    /// The replicas of each partition. Default: three voters.
+    pub spread: Spread,
+    /// Voters that must have a proposal before it is acknowledged, from 1 to all. `None`: 2, or 1 with a single voter.
+    /// It can be raised only as far as every partition has voters, so a topic that grows from one voter keeps 1.
+    pub min_in_sync: Option<u8>,
+    /// The embedder's own, up to 16 KiB together. Keys have 1 to 249 ASCII letters, digits, `.`, `_` and `-`.
+    pub settings: BTreeMap<String, String>,
+    /// The embedder's own, up to 16 KiB.
+    pub metadata: Bytes,
+}
+
+impl Default for TopicConfig {
+    fn default() -> Self {
+        let (settings, metadata) = Default::default();
+        Self { spread: Spread::voters(3), min_in_sync: None, settings, metadata }
+    }
+}
+
+/// A topic as of one epoch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Topic {
+    pub(crate) id: TopicId,
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) epoch: u64,
+    pub(crate) partitions: u32,
+    pub(crate) config: TopicConfig,
+    /// The random number of the call that changed it last, by which a retry is recognised.
+    pub(crate) request: u64,
+}
+
+impl Topic {
+    /// Its id.
+    pub fn id(&self) -> TopicId {
+        self.id
+    }
+
+    /// Its name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Its kind, which selects the state machine.
+    pub fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    /// The registry's revision that changed it last. Moves of its partitions do not count.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// How many partitions it has. Their indexes count from 0.
+    pub fn partitions(&self) -> u32 {
+        self.partitions
+    }
+
+    /// Its replication, settings and metadata.
+    pub fn config(&self) -> &TopicConfig {
+        &self.config
+    }
+
+    /// [`TopicConfig::min_in_sync`], or its default.
+    pub fn min_in_sync(&self) -> u8 {
+        self.config.min_in_sync.unwrap_or(self.config.spread.voters.min(2))
+    }
+
+    /// The name of a partition's group, whether that exists or not.
+    pub fn group_name(&self, index: u32) -> String {
+        PartitionName { kind: &self.kind, topic: self.id, index }.to_string()
+    }
+}
+
+/// A topic to create. It has one partition with three voters unless told otherwise.
+///
+/// # Examples
+/// ```
+/// # use polyraft_core::cluster::topic::TopicSpec;
+/// let spec = TopicSpec::new("orders", "log").partitions(12).voters(3).min_in_sync(2).setting("retention", "7d");
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct TopicSpec {
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) partitions: u32,
+    pub(crate) config: TopicConfig,
+    pub(crate) pinned: Vec<PartitionSpec>,
+}
+
+impl TopicSpec {
+    /// `name` has up to 249 and `kind` up to 32 ASCII letters, digits, `.`, `_` and `-`. Every node must have a state machine
+    /// for the kind.
+    pub fn new(name: impl Into<String>, kind: impl Into<String>) -> Self {
+        let (config, pinned) = Default::default();
+        Self { name: name.into(), kind: kind.into(), partitions: 1, config, pinned }
+    }
+
+    /// Sets the number of partitions, 1 to 10,000.
+    pub fn partitions(self, partitions: u32) -> Self {
+        Self { partitions, ..self }
+    }
+
+    /// Sets the voters of each partition, 1 to 7.
+    pub fn voters(mut self, voters: u8) -> Self {
+        self.config.spread.voters = voters;
+        self
+    }
+
+    /// Sets [`TopicConfig::spread`].
+    pub fn spread(mut self, spread: Spread) -> Self {
+        self.config.spread = spread;
+        self
+    }
+
+    /// Sets [`TopicConfig::min_in_sync`].
+    pub fn min_in_sync(mut self, voters: u8) -> Self {
+        self.config.min_in_sync = Some(voters);
+        self
+    }
+
+    /// Adds to [`TopicConfig::settings`].
+    pub fn setting(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.config.settings.insert(key.into(), value.into());
+        self
+    }
+
+    /// Sets [`TopicConfig::metadata`].
+    pub fn metadata(mut self, metadata: impl Into<Bytes>) -> Self {
+        self.config.metadata = metadata.into();
+        self
+    }
+
+    /// Pins one of the partitions, as [`PartitionSpec::on`] does.
+    pub fn pin(mut self, index: u32, nodes: impl IntoIterator<Item = NodeId>) -> Self {
+        self.pinned.push(PartitionSpec::on(index, nodes));
+        self
+    }
+}
+
+/// A partition to add. An index converts into one whose nodes the cluster chooses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionSpec {
+    pub(crate) index: u32,
+    pub(crate) nodes: Option<Vec<NodeId>>,
+}
+
+impl PartitionSpec {
+    /// A partition that stays on these nodes, as many as its topic has voters. The first is its preferred leader. It has no
+    /// learners, and the balancer neither moves nor repairs it.
+    pub fn on(index: u32, nodes: impl IntoIterator<Item = NodeId>) -> Self {
+        Self { index, nodes: Some(nodes.into_iter().collect()) }
+    }
+}
+
+impl From<u32> for PartitionSpec {
+    fn from(index: u32) -> Self {
+        Self { index, nodes: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_partitions_name_is_parsed() {
+        let name = PartitionName { kind: "log", topic: TopicId::new(0xab), index: 7 };
+        assert_eq!(name.to_string(), "__t/log/000000000000000000000000000000ab/7");
+        assert_eq!(PartitionName::parse(&name.to_string()), Some(name));
+        for other in ["orders", "__t/log/ab/7", "__t/log", &format!("{name}/1")] {
+            assert_eq!(PartitionName::parse(other), None, "{other}");
+        }
+    }
+}

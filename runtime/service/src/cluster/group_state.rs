@@ -1,0 +1,161 @@
+//! A group's state as JSON: where the registry wants it, and what its leader has reported.
+//!
+//! Promise: it is made from the node's memory, and asks nobody.
+
+use std::collections::BTreeSet;
+
+use polyraft::{Assignment, GroupId, Node, NodeId, NodeLabels, Registry, Spread, SyncState};
+use serde::{Deserialize, Serialize};
+
+/// Most rows of a list in one answer.
+pub(crate) const ROWS_MAX: usize = 10_000;
+
+/// The desired nodes of a group.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AssignmentView {
+    /// Those that vote.
+    pub voters: Vec<u64>,
+    /// Those that only follow.
+    pub learners: Vec<u64>,
+    /// The one that should lead.
+    pub preferred_leader: Option<u64>,
+}
+
+/// One group.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupState {
+    /// Its id.
+    pub group: u64,
+    /// `TOPIC/INDEX` for a partition, else its name.
+    pub title: String,
+    /// Where it should be.
+    #[serde(flatten)]
+    pub desired: AssignmentView,
+    /// Whether the balancer leaves its replicas alone.
+    pub is_pinned: bool,
+    /// Whether an operator has chosen its preferred leader.
+    pub is_leader_pinned: bool,
+    /// Its leader, if one reports.
+    pub leader: Option<u64>,
+    /// That leader's term.
+    pub term: Option<u64>,
+    /// The voters and learners that are in sync.
+    pub in_sync: Vec<u64>,
+    /// Whether its leader reports a voter that is not in sync.
+    pub is_under_replicated: bool,
+    /// Whether replicas are being added or removed.
+    pub is_moving: bool,
+    /// Whether its desired nodes break its spread.
+    pub is_misplaced: bool,
+}
+
+/// How many groups are in each state. A group may count in several.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Counts {
+    /// All of them.
+    pub groups: usize,
+    /// Those without a known leader.
+    pub leaderless: usize,
+    /// See [`GroupState::is_under_replicated`].
+    pub under_replicated: usize,
+    /// See [`GroupState::is_moving`].
+    pub moving: usize,
+    /// See [`GroupState::is_misplaced`].
+    pub misplaced: usize,
+}
+
+/// What may make a view outdated, or block a change.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Conditions {
+    /// Whether a quorum has just confirmed the registry.
+    pub is_confirmed: bool,
+    /// Whether the balancer is paused.
+    pub is_paused: bool,
+    /// The members that this node is not connected to.
+    pub unconnected: Vec<u64>,
+}
+
+impl AssignmentView {
+    pub(crate) fn of(assignment: &Assignment) -> Self {
+        let [voters, learners] = [&assignment.voters, &assignment.learners]
+            .map(|nodes| nodes.iter().map(|node| node.get()).collect());
+        Self { voters, learners, preferred_leader: assignment.leader.map(NodeId::get) }
+    }
+}
+
+impl GroupState {
+    /// `None` if the group is unknown or removed.
+    pub(crate) fn of(node: &Node, registry: &Registry, group: GroupId) -> Option<Self> {
+        let assignment = registry.assignment(group)?;
+        let (led, spread) = (node.leadership(group), registry.spread(group));
+        let replicas = led.iter().flat_map(|led| &led.replicas);
+        let in_sync = replicas.filter(|it| it.state == SyncState::InSync).map(|it| it.node.get());
+        Some(Self {
+            group: group.get(),
+            title: title(registry, group),
+            desired: AssignmentView::of(&assignment),
+            is_pinned: spread.is_none(),
+            is_leader_pinned: registry.is_leader_pinned(group),
+            leader: led.as_ref().map(|led| led.leader.get()),
+            term: led.as_ref().map(|led| led.term.get()),
+            in_sync: in_sync.collect(),
+            is_under_replicated: led.as_ref().is_some_and(|led| led.is_under_replicated()),
+            is_moving: !registry.groups().get(&group)?.is_settled,
+            is_misplaced: spread.is_some_and(|spread| !meets(registry, &assignment, spread)),
+        })
+    }
+
+    /// Whether it is leaderless, under-replicated, moving and misplaced: the worst first.
+    pub fn troubles(&self) -> [bool; 4] {
+        [self.leader.is_none(), self.is_under_replicated, self.is_moving, self.is_misplaced]
+    }
+}
+
+impl Counts {
+    pub(crate) fn add(&mut self, state: &GroupState) {
+        self.groups += 1;
+        self.leaderless += usize::from(state.leader.is_none());
+        self.under_replicated += usize::from(state.is_under_replicated);
+        self.moving += usize::from(state.is_moving);
+        self.misplaced += usize::from(state.is_misplaced);
+    }
+}
+
+impl Conditions {
+    pub(crate) fn of(node: &Node, registry: &Registry, is_confirmed: bool) -> Self {
+        let unconnected = super::change_refusal::unconnected(node);
+        Self { is_confirmed, is_paused: registry.is_balancing_paused(), unconnected }
+    }
+}
+
+/// See [`GroupState::title`].
+pub(crate) fn title(registry: &Registry, group: GroupId) -> String {
+    match registry.partition_of(group) {
+        Some((topic, index)) => format!("{}/{index}", topic.name()),
+        None => {
+            registry.groups().get(&group).map_or_else(|| group.to_string(), |it| it.name.clone())
+        }
+    }
+}
+
+/// Whether the replicas are where a spread demands. Who leads does not count.
+fn meets(registry: &Registry, assignment: &Assignment, spread: &Spread) -> bool {
+    let (Assignment { voters, learners, .. }, unlabelled) = (assignment, NodeLabels::default());
+    let labels = |node: &NodeId| registry.labels(*node).unwrap_or(&unlabelled);
+    let within = |nodes: &BTreeSet<NodeId>, name: &str| {
+        nodes.iter().filter(|node| labels(node).datacenter == name).count()
+    };
+    let mut pairs = voters.iter().flat_map(|a| voters.range(..*a).map(move |b| (a, b)));
+    voters.len() == usize::from(spread.voters)
+        && voters.len() + learners.len() == spread.replicas()
+        && spread.voters_in.iter().all(|(name, due)| within(voters, name) == usize::from(*due))
+        && spread.learners_in.iter().all(|(name, due)| within(learners, name) == usize::from(*due))
+        && spread.leader_in.iter().all(|name| within(voters, name) > 0)
+        && spread.distinct.is_none_or(|domain| {
+            pairs.all(|(a, b)| labels(a).shared_with(labels(b)) <= domain as usize)
+        })
+}
