@@ -539,12 +539,6 @@ pub struct Snapshot {
     #[prost(message, optional, tag = "6")]
     pub news: ::core::option::Option<News>,
 }
-/// The beginning of a Snapshot.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SnapshotHead {
-    #[prost(message, optional, tag = "1")]
-    pub counts: ::core::option::Option<Counts>,
-}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Counts {
     #[prost(uint64, tag = "1")]

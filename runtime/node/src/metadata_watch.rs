@@ -12,7 +12,7 @@ use polyraft_core::cluster::registry::{Registry, RegistryError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// How long the registry may be out of reach before a watcher is told.
+/// How long the registry may be unreachable before a watch returns an error.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Between two checks for that, and for the node's end.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -47,7 +47,7 @@ struct Peer {
     sent: u64,
     /// The number of the last reset. It answers every gap before it.
     reset: u64,
-    /// What it has not been sent. `None` until it has asked.
+    /// Groups with changes that the peer has not been sent. `None` until it has asked.
     unsent: Option<BTreeSet<GroupId>>,
     /// The last number that it has named, and whether all reports up to there have arrived.
     received: u64,

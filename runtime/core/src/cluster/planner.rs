@@ -58,7 +58,7 @@ pub enum Liveness {
     Up,
     /// It does not answer, and may return.
     Silent,
-    /// It has been silent for so long that its replicas are replaced.
+    /// The node has been silent for so long that its replicas are replaced.
     Dead,
 }
 

@@ -61,7 +61,7 @@ impl Registry {
 
     fn undo(&mut self, group: GroupId) -> Option<()> {
         let (before, open) = (self.before(group)?, self.changes.get(&group)?.clone());
-        // What a caller has chosen since then stays.
+        // A rule or leader that a caller has chosen since then stays.
         self.change_layout(group, |layout| {
             layout.learners = open.layout.learners;
             if layout.rule == Rule::Pinned || before == Placement::Everywhere {

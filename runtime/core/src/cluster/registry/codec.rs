@@ -496,14 +496,6 @@ pub(super) fn registry_from_proto(raw: proto::Snapshot) -> Result<Registry, Code
     Ok(registry)
 }
 
-/// The revision of a whole registry, whose records are skipped; 0 for no bytes.
-///
-/// # Errors
-/// See [`CodecError`].
-pub fn decode_revision(snapshot: &[u8]) -> Result<u64, CodecError> {
-    Ok(proto::SnapshotHead::decode(snapshot)?.counts.map_or(0, |counts| counts.revision))
-}
-
 pub(super) fn encode_node(registry: &Registry, node: NodeId, record: &NodeRecord) -> Bytes {
     bytes(&node_to_proto(registry, node, record))
 }

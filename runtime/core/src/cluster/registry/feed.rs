@@ -31,7 +31,7 @@ const PAGE_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 /// A larger change might not fit a frame. Its readers begin again.
 const CHANGE_BYTES_MAX: usize = 6 << 20;
 
-/// What one revision of the registry has changed. A cheap clone.
+/// The changes of one revision of the registry. A cheap clone.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MetadataChange(Arc<proto::Delta>);
 
@@ -164,7 +164,7 @@ impl Position {
     }
 }
 
-/// What one answer has brought.
+/// The changes, or the whole registry, in one answer.
 #[derive(Debug)]
 pub enum Update {
     /// The next revisions, if any.

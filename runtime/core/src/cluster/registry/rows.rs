@@ -14,7 +14,7 @@ use super::index::Touched;
 use crate::cluster::topic::TopicId;
 use crate::ids::{GroupId, NodeId};
 
-/// What a row is about.
+/// The subject of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Key {
     Counts,
