@@ -16,6 +16,7 @@
 //! | 4 | etcd's tokens stay out of the log, large values have head rows, very large leases end in steps |
 //! | 5 | etcd's writes leave most compacted versions to the background sweep |
 //! | 6 | topics, labels, learners, preferred leaders, balancing, acknowledgement modes |
+//! | 7 | sessions, the change feed, snapshots of own storage, machine versions, skipped commands |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of an earlier one neither start on a member's
 //! data directory nor connect.
@@ -28,5 +29,7 @@ pub const WITH_CHECKS: u32 = 2;
 pub const WITH_LONG_KEYS: u32 = 3;
 /// The version that brought topics, placement and acknowledgement modes.
 pub const WITH_TOPICS: u32 = 6;
+/// The version that brought sessions, the change feed, snapshots of own storage and skipped commands.
+pub const WITH_SESSIONS: u32 = 7;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 6;
+pub const NEWEST: u32 = 7;
