@@ -11,11 +11,13 @@
 
 pub mod callers;
 pub mod creation;
+mod events;
 pub mod heartbeats;
 pub mod leaders;
 pub mod policies;
 pub mod route_table;
 pub mod router;
+mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -27,7 +29,7 @@ use polyraft_core::cluster::registry::{GroupRecord, Registry, ReplicaState};
 use polyraft_core::cluster::topic::{PartitionName, TopicId};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
 use polyraft_core::prefetch;
-use polyraft_core::status::{GroupEvent, GroupStatus, Health};
+use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
 use polyraft_core::wire::message::Envelope;
 use tokio::sync::{broadcast, watch};
 
@@ -35,10 +37,12 @@ use crate::apply::machine_lease::MachineLease;
 use crate::apply::progress::ApplyProgress;
 use crate::apply::scheduler::{ApplyScheduler, ApplyStatus};
 use crate::directory::callers::Callers;
+use crate::directory::events::Events;
 use crate::directory::heartbeats::NodeHeartbeats;
 use crate::directory::leaders::Leaders;
 use crate::directory::policies::Policies;
-use crate::directory::route_table::RouteTable;
+use crate::directory::route_table::{RemoteGroup, RouteTable};
+use crate::directory::session::NodeSession;
 use crate::messages::group::{
     ApplierMailbox, BatcherMail, BatcherMailbox, GroupMail, GroupMailbox,
 };
@@ -51,11 +55,6 @@ use crate::runtime::guard::{Kill, KillMode};
 use crate::runtime::inbox::Inbox;
 use crate::runtime::mailbox::{ActorKind, deliver_fact, offer_or_keep};
 use crate::runtime::next_tick::NextTick;
-
-/// Events that a slow subscriber may fall behind before it gets `Lagged` (EV-2).
-const EVENTS_BUFFERED: usize = 256;
-/// The same for subscribers to all groups of a node.
-const NODE_EVENTS_BUFFERED: usize = 16_384;
 
 /// The actors of one incarnation of a group.
 pub struct GroupAddrs {
@@ -99,17 +98,11 @@ impl GroupAddrs {
 }
 
 /// What concerns all groups of a node together.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct News {
     /// Counts what has changed in any of them.
     changes: AtomicU64,
-    events: broadcast::Sender<(GroupId, GroupEvent)>,
-}
-
-impl Default for News {
-    fn default() -> Self {
-        Self { changes: AtomicU64::new(0), events: broadcast::Sender::new(NODE_EVENTS_BUFFERED) }
-    }
+    events: Events,
 }
 
 impl News {
@@ -137,8 +130,9 @@ pub struct GroupCell {
     status: RwLock<GroupStatus>,
     /// A copy of it, once somebody follows it.
     followed: OnceLock<watch::Sender<GroupStatus>>,
-    /// Created for the first subscriber: most groups have none.
-    events: OnceLock<broadcast::Sender<GroupEvent>>,
+    /// The last term in which an incarnation ended as the leader.
+    led: AtomicU64,
+    session: NodeSession,
     group: GroupId,
     /// Of a partition.
     topic: Option<TopicId>,
@@ -150,7 +144,9 @@ pub struct GroupCell {
 impl GroupCell {
     /// A cell for a group that has not started.
     pub fn new(status: GroupStatus) -> Self {
-        Self::with_news(status, Arc::default())
+        let news = Arc::<News>::default();
+        news.events.add(status.group, &status.name);
+        Self::with_news(status, news)
     }
 
     fn with_news(status: GroupStatus, news: Arc<News>) -> Self {
@@ -172,7 +168,8 @@ impl GroupCell {
             first_down: RwLock::default(),
             status: RwLock::new(status),
             followed: OnceLock::new(),
-            events: OnceLock::new(),
+            led: AtomicU64::new(0),
+            session: NodeSession::default(),
         }
     }
 
@@ -268,7 +265,7 @@ impl GroupCell {
 
     /// Follows the events, from now on.
     pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
-        self.events.get_or_init(|| broadcast::Sender::new(EVENTS_BUFFERED)).subscribe()
+        self.news.events.of_group(self.group)
     }
 
     /// Ends the current incarnation, if any, and waits for nobody.
@@ -343,12 +340,40 @@ impl GroupCell {
         }
     }
 
-    /// Publishes the health alone.
+    /// Publishes the health. A replica that is out of service does not lead.
     pub fn publish_health(&self, health: Health) {
         self.write(|published| {
+            if health.is_out() {
+                self.end_leadership(published);
+            }
             published.health = health;
             true
         });
+    }
+
+    /// The replica's actor has ended.
+    pub(crate) fn step_down(&self) {
+        self.write(|published| self.end_leadership(published));
+    }
+
+    fn end_leadership(&self, status: &mut GroupStatus) -> bool {
+        let (term, has_led) = (status.term, status.role == Role::Leader);
+        if has_led {
+            (status.role, status.leader) = (Role::Follower, None);
+            self.led.store(term.get(), Ordering::Relaxed);
+            self.raise(GroupEvent::BecameFollower { term });
+            self.raise(GroupEvent::LeaderChanged { term, leader: None });
+        }
+        has_led
+    }
+
+    /// The status with which the last incarnation on `node` ended: a leader's successor campaigns at once.
+    pub(crate) fn status_to_resume(&self, node: NodeId) -> GroupStatus {
+        let (status, led) = (self.status(), self.led.load(Ordering::Relaxed));
+        match led != 0 && led == status.term.get() {
+            true => GroupStatus { role: Role::Leader, leader: Some(node), ..status },
+            false => status,
+        }
     }
 
     /// Ends the group's actors for good: calls from now on fail as stopped.
@@ -367,10 +392,7 @@ impl GroupCell {
 
     /// Raises an event; nobody need listen.
     pub fn raise(&self, event: GroupEvent) {
-        if let Some(events) = self.events.get() {
-            let _ = events.send(event.clone());
-        }
-        let _ = self.news.events.send((self.group, event));
+        self.news.events.raise(self.group, event);
     }
 }
 
@@ -428,7 +450,14 @@ impl Directory {
 
     /// Follows the events of all groups on this node, from now on.
     pub fn subscribe(&self) -> broadcast::Receiver<(GroupId, GroupEvent)> {
-        self.news.events.subscribe()
+        self.news.events.of_all()
+    }
+
+    /// The node ends: its groups stop, and so do calls and subscriptions.
+    pub fn close(&self) {
+        self.elsewhere.close();
+        self.groups().iter().for_each(|(_, cell)| cell.stop());
+        self.news.events.close();
     }
 
     /// Takes over where the registry places the `changed` groups, or all, on this node and elsewhere.
@@ -436,12 +465,18 @@ impl Directory {
         let changed = changed.unwrap_or_else(|| {
             registry.groups().keys().copied().chain(self.elsewhere.ids()).collect()
         });
-        self.elsewhere.learn(registry, &changed);
+        let events = &self.news.events;
+        self.elsewhere.learn(registry, &changed, events);
         for group in changed {
             if let Some((cell, record)) = self.group(group).zip(registry.groups().get(&group)) {
                 cell.note_retired(record);
             }
         }
+    }
+
+    /// Knows a group that the registry has added with `generation`, and whose replicas are to be on `nodes`.
+    pub fn add_route(&self, group: GroupId, name: &str, generation: u64, nodes: &BTreeSet<NodeId>) {
+        self.elsewhere.add(RemoteGroup::added(group, name, generation, nodes), &self.news.events);
     }
 
     /// The cell of a group on this node.
@@ -502,6 +537,7 @@ impl Directory {
         if let Some(cell) = groups.cells.get(&group).filter(is_there) {
             return (cell.clone(), false);
         }
+        self.news.events.add(group, &status.name);
         groups.names.insert(status.name.clone(), group);
         let cell = Arc::new(GroupCell::with_news(status, self.news.clone()));
         self.news.changed();
@@ -520,6 +556,10 @@ impl Directory {
             if groups.names.get(&name) == Some(&group) {
                 groups.names.remove(&name);
             }
+        }
+        drop(groups);
+        if self.elsewhere.group(group).is_none() {
+            self.news.events.remove(group);
         }
         self.news.changed();
     }

@@ -289,8 +289,12 @@ impl Group {
         for (ReadWaiter { query, of_leader, reply, .. }, at_least) in reads {
             match query {
                 _ if of_leader && !leads => reply.send(Err(ReadError::Stopped { group: self.id })),
-                Some(query) if of_leader => queries.urgent.push(Query { query, at_least, reply }),
-                Some(query) => queries.others.push(Query { query, at_least, reply }),
+                Some(query) if of_leader => {
+                    queries.urgent.push(Query { query, at_least, of_feed: false, reply })
+                }
+                Some(query) => {
+                    queries.others.push(Query { query, at_least, of_feed: false, reply })
+                }
                 None => reply.send(Ok(at_least.get().to_be_bytes().to_vec().into())),
             }
         }

@@ -236,6 +236,9 @@ pub const PROPOSAL_OUTCOME_NAMES: &[&str] = &[
     "not_enough_replicas",
     "not_replicated",
     "older_cluster",
+    "answer_lost",
+    "session_refused",
+    "deposed",
 ];
 /// The first 11 of [`PROPOSAL_OUTCOME_NAMES`]. The length is part of its type, so it cannot grow.
 #[deprecated = "use `PROPOSAL_OUTCOME_NAMES`, which has all"]

@@ -3,6 +3,9 @@
 //! Method: whole nodes in virtual time; callers on all of them, who try again once. The network's frames are read to
 //! count how far a call goes.
 
+#[path = "everywhere/embedding.rs"]
+mod embedding;
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -119,6 +119,12 @@ fn a_careless_operator_loses_nothing() {
 }
 
 #[test]
+fn retries_duties_and_feeds_repeat_nothing() {
+    let needed = ["timed out", "in the log again", "deposed", "expired", "snapshot", "term led"];
+    assert_holds(Workload::Sessions, 10, &needed);
+}
+
+#[test]
 fn topics_keep_their_promises() {
     let needed = [
         "not_enough_replicas",

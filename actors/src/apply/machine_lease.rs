@@ -69,8 +69,12 @@ impl StateMachine for Leased {
         state: &mut dyn State,
         context: &ApplyContext,
         command: &[u8],
-    ) -> Result<Response, ApplyError> {
+    ) -> Result<Option<Response>, ApplyError> {
         self.machine.apply_unanswered(state, context, command)
+    }
+
+    fn feed_bytes_max(&self) -> u64 {
+        self.machine.feed_bytes_max()
     }
 
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {

@@ -92,13 +92,18 @@ impl ApplySlice {
     fn apply(&mut self, committed: CommittedEntry) {
         let CommittedEntry { entry, waiters } = committed;
         match self.executor.apply_for(&entry, waiters.is_some()) {
-            Ok(responses) => {
+            Ok((responses, not_applied)) => {
                 failpoint::pass(Step::ApplyDone);
                 self.metrics.applied(&responses);
                 if let Some(waiters) = waiters {
                     let now = self.clock.now();
                     let took = waiters.since(now);
-                    waiters.reached(now).resolve(entry.index, entry.term, responses);
+                    waiters.reached(now).resolve_all(
+                        entry.index,
+                        entry.term,
+                        responses,
+                        not_applied,
+                    );
                     failpoint::pass(Step::ReplySent);
                     if let Some(took) = took {
                         self.metrics.reached(Stage::Applied, took);
@@ -125,7 +130,7 @@ impl ApplySlice {
             if !is_urgent && query.reply.is_abandoned() {
                 continue;
             }
-            let answer = self.answer(&query.query);
+            let answer = self.answer(&query);
             query.reply.send(answer);
             *now = self.clock.now();
             if *now >= until {
@@ -135,19 +140,21 @@ impl ApplySlice {
         queries
     }
 
-    fn answer(&mut self, query: &[u8]) -> Result<Bytes, ReadError> {
+    fn answer(&mut self, query: &Query) -> Result<Bytes, ReadError> {
         let group = self.group;
         if self.fault.is_some() {
             return Err(ReadError::Faulted { group });
         }
+        let ask = if query.of_feed { Executor::read_feed } else { Executor::query };
         // A query changes no state, so its panic is that caller's error, and the replica goes on.
-        let answer =
-            catch_unwind(AssertUnwindSafe(|| self.executor.query(query))).map_err(|panic| {
+        let answer = catch_unwind(AssertUnwindSafe(|| ask(&self.executor, &query.query))).map_err(
+            |panic| {
                 let text = panic.downcast_ref::<String>().map(String::as_str);
                 let text =
                     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
                 ReadError::Query { group, what: format!("the state machine panicked: {text:.200}") }
-            })?;
+            },
+        )?;
         answer.map_err(|error| match error {
             QueryError::Machine(error) => ReadError::Query { group, what: error.to_string() },
             QueryError::Damaged(damage) => {

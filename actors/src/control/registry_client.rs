@@ -175,6 +175,7 @@ pub(crate) async fn follow_own(parts: &NodeParts) -> Option<()> {
         addrs.desk.ask(Query {
             query: position.encode(),
             at_least: LogIndex::ZERO,
+            of_feed: false,
             reply: reply.into(),
         });
         view.learn(reader.take(wait(answer).await?).ok()?, &parts.directory);
@@ -376,6 +377,7 @@ async fn propose_unit(parts: &NodeParts, commands: Vec<Bytes>) -> Result<Vec<Res
                 trace: None,
                 priority: Priority::Normal,
                 condition: Condition::default(),
+                stamp: None,
                 reply: UnitReply::Local(reply),
             };
             let sent = offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose);

@@ -9,7 +9,7 @@
 //! Not here: what a caller does with an answer (`router`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use polyraft_core::cluster::leadership::Leadership;
 use polyraft_core::cluster::registry::{
@@ -23,6 +23,9 @@ use polyraft_core::status::{GroupStatus, Health, initial_status};
 use polyraft_core::wire::message::{Body, Envelope};
 use tokio::sync::mpsc;
 
+use crate::directory::events::Events;
+use crate::directory::session::NodeSession;
+
 /// Calls of one node that may wait for answers.
 const CALLS_MAX: usize = 16_384;
 
@@ -33,6 +36,10 @@ pub struct RemoteGroup {
     /// Of the registry's record.
     generation: u64,
     told: Mutex<Told>,
+    /// Of a partition.
+    pub(super) topic: Option<TopicId>,
+    /// Boxed for the first call: a node calls few of a large cluster's groups.
+    session: OnceLock<Box<NodeSession>>,
 }
 
 /// What answers have reported about a group.
@@ -51,7 +58,19 @@ impl RemoteGroup {
         let identity = GroupIdentity { name: name.to_owned(), replica: ReplicaId::NONE };
         let status = initial_status(id, &identity, Configuration::initial(members));
         let status = GroupStatus { health: Health::Healthy, ..status };
-        Self { status, generation, told: Mutex::new(told) }
+        let topic = PartitionName::parse(name).map(|name| name.topic);
+        Self { status, generation, told: Mutex::new(told), topic, session: OnceLock::new() }
+    }
+
+    /// One whose replicas are to be on `nodes`.
+    pub(super) fn added(
+        id: GroupId,
+        name: &str,
+        generation: u64,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Self {
+        let members = nodes.iter().map(|node| Member { replica: ReplicaId::NONE, node: *node });
+        Self::new(id, name, generation, members.collect(), Told::default())
     }
 
     fn of(id: GroupId, record: &GroupRecord, told: Told) -> Self {
@@ -66,7 +85,13 @@ impl RemoteGroup {
     pub(crate) fn beside(status: GroupStatus) -> Self {
         let GroupStatus { term, leader, applied, .. } = status;
         let told = Told { term, leader, applied, passed: None };
-        Self { status, generation: 0, told: Mutex::new(told) }
+        Self {
+            status,
+            generation: 0,
+            told: Mutex::new(told),
+            topic: None,
+            session: OnceLock::new(),
+        }
     }
 
     fn told(&self) -> MutexGuard<'_, Told> {
@@ -84,9 +109,8 @@ impl RemoteGroup {
         GroupStatus { term, leader, last: applied, commit: applied, applied, ..self.status.clone() }
     }
 
-    /// Of a partition.
-    pub(super) fn topic(&self) -> Option<TopicId> {
-        PartitionName::parse(&self.status.name).map(|name| name.topic)
+    pub(super) fn session(&self) -> &NodeSession {
+        self.session.get_or_init(Box::default)
     }
 
     /// Takes over a leader's report, unless answers have told of its term.
@@ -158,7 +182,8 @@ struct Table {
 }
 
 impl Table {
-    fn insert(&mut self, group: Arc<RemoteGroup>) {
+    fn insert(&mut self, group: Arc<RemoteGroup>, events: &Events) {
+        events.add(group.id(), &group.status.name);
         self.names.insert(group.status.name.clone(), group.id());
         self.groups.insert(group.id(), group);
     }
@@ -244,7 +269,7 @@ impl RouteTable {
     }
 
     /// Takes over where the registry places the `changed` groups. Those that were added since it was read stay.
-    pub(crate) fn learn(&self, registry: &Registry, changed: &BTreeSet<GroupId>) {
+    pub(super) fn learn(&self, registry: &Registry, changed: &BTreeSet<GroupId>, events: &Events) {
         let summary = (registry.nodes().clone(), registry.open_changes(), registry.revision());
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         if table.is_closed {
@@ -257,10 +282,11 @@ impl RouteTable {
                 let told = known.map_or_else(Told::default, |group| *group.told());
                 let is_member = |node: &NodeId| record.wished_nodes().contains(node);
                 let told = Told { leader: told.leader.filter(is_member), ..told };
-                table.insert(Arc::new(RemoteGroup::of(*id, record, told)));
+                table.insert(Arc::new(RemoteGroup::of(*id, record, told)), events);
             } else if let Some(gone) = known.filter(|group| group.generation <= registry.revision())
             {
                 table.groups.remove(id);
+                events.remove(*id);
                 if table.names.get(&gone.status.name) == Some(id) {
                     table.names.remove(&gone.status.name);
                 }
@@ -268,13 +294,12 @@ impl RouteTable {
         }
     }
 
-    /// Knows a group that the registry has added with `generation`, and whose replicas are to be on `nodes`.
-    pub fn add(&self, group: GroupId, name: &str, generation: u64, nodes: &BTreeSet<NodeId>) {
-        let members = nodes.iter().map(|node| Member { replica: ReplicaId::NONE, node: *node });
-        let added = RemoteGroup::new(group, name, generation, members.collect(), Told::default());
+    /// Knows a group ahead of the registry's next revision.
+    pub(super) fn add(&self, added: RemoteGroup, events: &Events) {
+        let (group, generation) = (added.id(), added.generation);
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         if !table.is_closed && generation > table.revision && !table.groups.contains_key(&group) {
-            table.insert(Arc::new(added));
+            table.insert(Arc::new(added), events);
         }
     }
 
@@ -282,6 +307,14 @@ impl RouteTable {
     pub fn close(&self) {
         let table = Table { is_closed: true, ..Table::default() };
         *self.table.write().unwrap_or_else(PoisonError::into_inner) = table;
+        self.calls().waiting.clear();
+    }
+
+    /// A number that no other call or session of any node has, since each process counts from a random one.
+    pub(super) fn unique_id(&self) -> u64 {
+        let mut calls = self.calls();
+        calls.next += 1;
+        calls.next - 1
     }
 
     /// Begins a call at a node that has a replica of the group, as far as is known; `None` if there is no
@@ -366,7 +399,10 @@ mod tests {
     /// A group on nodes 1 to 3, all connected.
     fn placed() -> (RouteTable, Arc<RemoteGroup>) {
         let routes = RouteTable::new(100);
-        routes.add(GROUP, "g", 5, &[1, 2, 3].map(node).into());
+        routes.add(
+            RemoteGroup::added(GROUP, "g", 5, &[1, 2, 3].map(node).into()),
+            &Events::default(),
+        );
         (1..=3).for_each(|id| routes.connected(node(id), true));
         let group = routes.group_named("g").expect("it was added");
         (routes, group)
@@ -441,10 +477,10 @@ mod tests {
     #[test]
     fn a_group_that_was_just_added_outlives_an_older_view_of_the_registry() {
         let (routes, _) = placed();
-        routes.learn(&Registry::default(), &[GROUP].into());
+        routes.learn(&Registry::default(), &[GROUP].into(), &Events::default());
         assert!(routes.group(GROUP).is_some());
         routes.close();
-        routes.add(GROUP, "g", 5, &BTreeSet::new());
+        routes.add(RemoteGroup::added(GROUP, "g", 5, &BTreeSet::new()), &Events::default());
         assert!(routes.group(GROUP).is_none() && routes.group_named("g").is_none());
     }
 }

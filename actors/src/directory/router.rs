@@ -5,46 +5,34 @@
 //! without one:          Forward, Query ═link═→ the leader's node, one hop; answers tell when it is another
 //! ```
 //!
-//! Promise: each call looks the group up again, so that it goes on while replicas move. A proposal is sent to a
-//! second node only if the first one has not proposed it.
+//! Promise: each call looks the group up again, so that it goes on while replicas move.
 //! The rarer paths are boxed, which keeps the future of every call small.
 //! Not here: where replicas are (`route_table`).
+
+mod proposals;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use polyraft_core::cluster::ack::Condition;
-use polyraft_core::cluster::cluster_version::WITH_TOPICS;
-use polyraft_core::error::{ProposeError, ReadError};
-use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
-use polyraft_core::proposals::batch::Unit;
-use polyraft_core::proposals::priority::Priority;
-use polyraft_core::proposals::propose_batcher::encoded_bytes_within_limits;
-use polyraft_core::status::{GroupStatus, Health, Role};
-use polyraft_core::trace::TraceContext;
-use polyraft_core::wire::message::{AppliedUnit, Body, Envelope, Forward, Freshness, Query};
-use tokio::sync::oneshot;
+use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
+use polyraft_core::error::ReadError;
+use polyraft_core::ids::{GroupId, NodeId, ReplicaId, Term};
+use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
+use polyraft_core::wire::message::{Body, Envelope, Freshness, Query};
+use tokio::sync::{broadcast, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::directory::leaders::Leaders;
 use crate::directory::route_table::{Call, RemoteGroup};
 use crate::directory::{Directory, GroupAddrs, GroupCell};
-use crate::messages::group::{Propose, Read};
-use crate::proposals::proposal::{UnitReply, refusal};
-use crate::proposals::proposal_trace::TracedUnit;
-use crate::proposals::reply_slots;
-use crate::proposals::reply_slots::NoAnswer;
+use crate::messages::group::Read;
 use crate::runtime::clock::Clock;
 use crate::runtime::mailbox::{ActorKind, Offer, offer};
 
-/// Time that the outcome of a proposal may take beyond its deadline to reach the caller, so that the
-/// batcher's own, more precise answer comes first.
-const ANSWER_GRACE: Duration = Duration::from_millis(50);
 /// Before the next node is asked, once two have refused.
 const ASK_PAUSE: Duration = Duration::from_millis(10);
-/// How long a node that has just started may take to learn its cluster's version.
-const VERSION_WAIT: Duration = Duration::from_secs(2);
 /// Longer deadlines are cut to ten years, which clocks can still add.
 const DEADLINE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
@@ -55,6 +43,10 @@ pub struct GroupRouter {
     found: Found,
     /// What its proposals ask for, beside their topic's minimum.
     pub condition: Condition,
+    /// A caller's own session and sequence, in the place of the node's. Without a sequence, a proposal opens the session.
+    pub session: Option<(Arc<str>, Option<u64>)>,
+    /// The only term in which its proposals count.
+    pub term: Option<Term>,
     directory: Arc<Directory>,
     clock: Arc<dyn Clock>,
 }
@@ -70,17 +62,6 @@ enum Found {
 enum Server {
     Here(Arc<GroupAddrs>),
     Remote(Arc<RemoteGroup>),
-}
-
-/// What a caller proposes.
-#[derive(Clone)]
-struct Proposal {
-    unit: Unit,
-    /// How long it may wait before it is proposed.
-    deadline: Duration,
-    trace: Option<TracedUnit>,
-    priority: Priority,
-    condition: Condition,
 }
 
 /// How long a caller waits.
@@ -109,7 +90,12 @@ impl GroupRouter {
         directory: Arc<Directory>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        Self { id, found: Found::Here(cell), condition: Condition::default(), directory, clock }
+        Self::new(id, Found::Here(cell), directory, clock)
+    }
+
+    fn new(id: GroupId, found: Found, directory: Arc<Directory>, clock: Arc<dyn Clock>) -> Self {
+        let (condition, session, term) = Default::default();
+        Self { id, found, condition, session, term, directory, clock }
     }
 
     /// The group with this name, with a replica here or, once this node knows the registry, anywhere.
@@ -121,7 +107,7 @@ impl GroupRouter {
                 (remote.id(), Found::Remote(remote))
             }
         };
-        Some(Self { id, found, condition: Condition::default(), directory, clock })
+        Some(Self::new(id, found, directory, clock))
     }
 
     /// The group's id.
@@ -132,6 +118,18 @@ impl GroupRouter {
     /// This node's table of leaders.
     pub fn leaders(&self) -> &Leaders {
         &self.directory.leaders
+    }
+
+    /// The group's events on this node, until it is removed or the node stops.
+    pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
+        self.directory.news.events.of_group(self.id)
+    }
+
+    /// Whether this node serves the group no more, neither itself nor through others.
+    pub fn is_gone(&self) -> bool {
+        let routes = &self.directory.elsewhere;
+        self.cell().is_none_or(|cell| cell.is_out() || cell.has_left())
+            && (routes.group(self.id).is_none() || routes.is_removed())
     }
 
     /// This node's replica, if it has one.
@@ -184,169 +182,6 @@ impl GroupRouter {
         Ok(Server::Remote(remote))
     }
 
-    /// What a proposal asks for now, or its error if this node never learns more.
-    fn full_condition(&self, deadline: Duration) -> Result<Condition, ProposeError> {
-        let (group, condition) = (self.id, self.condition);
-        let topic = match &self.found {
-            Found::Here(cell) => cell.topic,
-            Found::Remote(remote) => remote.topic(),
-        };
-        if let Some(topic) = topic {
-            let minimum = self.directory.policies.min_in_sync(topic);
-            let minimum = minimum.ok_or(ProposeError::Expired { group, deadline })?;
-            return Ok(Condition { min_in_sync: condition.min_in_sync.max(minimum), ..condition });
-        }
-        match (!condition.is_none()).then(|| self.directory.beats.cluster_version()) {
-            Some(version) if version < WITH_TOPICS => {
-                Err(ProposeError::OlderCluster { group, version })
-            }
-            _ => Ok(condition),
-        }
-    }
-
-    /// The same on a node that has just started.
-    async fn await_condition(&self, wait: Wait) -> Result<Condition, ProposeError> {
-        loop {
-            let (found, waited) =
-                (self.full_condition(wait.deadline), wait.deadline.saturating_sub(wait.left()));
-            let is_final =
-                matches!(found, Err(ProposeError::OlderCluster { .. })) && waited > VERSION_WAIT;
-            if found.is_ok() || is_final || wait.left() <= ASK_PAUSE {
-                return found;
-            }
-            sleep(ASK_PAUSE).await;
-        }
-    }
-
-    /// Proposes a unit, and waits until it is applied.
-    ///
-    /// # Errors
-    /// See [`ProposeError`].
-    ///
-    /// # Cancellation
-    /// Dropping the future is safe. The unit may still be proposed, commit and apply.
-    pub async fn propose(
-        &self,
-        unit: Unit,
-        deadline: Duration,
-        trace: Option<TraceContext>,
-        priority: Priority,
-    ) -> Result<AppliedUnit, ProposeError> {
-        let wait = Wait::new(deadline);
-        let trace = trace.map(|trace| TracedUnit::new(trace, self.clock.now()));
-        let found = self.full_condition(wait.deadline).ok();
-        let proposal = Proposal {
-            unit,
-            deadline: wait.deadline,
-            trace,
-            priority,
-            condition: found.unwrap_or_default(),
-        };
-        match found.and_then(|_| self.running()) {
-            Some(addrs) => self.propose_here(&addrs, proposal, wait)?.await,
-            None => Box::pin(self.propose_anywhere(proposal, wait)).await,
-        }
-    }
-
-    async fn propose_anywhere(
-        &self,
-        proposal: Proposal,
-        wait: Wait,
-    ) -> Result<AppliedUnit, ProposeError> {
-        let proposal = Proposal { condition: self.await_condition(wait).await?, ..proposal };
-        let deadline = wait.deadline;
-        // A peer would refuse the whole frame, with the calls of other groups in it.
-        encoded_bytes_within_limits(&proposal.unit)
-            .map_err(|reason| refusal(self.id, reason, deadline))?;
-        let mut asked = 0;
-        loop {
-            match self.server(wait.until).await.map_err(|h| self.propose_error(h, deadline))? {
-                Server::Here(addrs) => {
-                    let proposal = Proposal { deadline: wait.left(), ..proposal };
-                    return self.propose_here(&addrs, proposal, wait)?.await;
-                }
-                Server::Remote(remote) => {
-                    let there = self.propose_there(&remote, proposal.clone(), wait);
-                    if let Some(outcome) = there.await {
-                        return outcome;
-                    }
-                }
-            }
-            if !next_turn(&mut asked, wait).await {
-                return Err(ProposeError::Expired { group: self.id, deadline });
-            }
-        }
-    }
-
-    /// Offers the unit at once; the future keeps only what the wait needs.
-    fn propose_here(
-        &self,
-        addrs: &GroupAddrs,
-        Proposal { unit, deadline, trace, priority, condition }: Proposal,
-        wait: Wait,
-    ) -> Result<impl Future<Output = Result<AppliedUnit, ProposeError>> + use<>, ProposeError> {
-        let group = self.id;
-        let (reply, answer) = reply_slots::slot(wait.until + ANSWER_GRACE);
-        let propose =
-            Propose { unit, deadline, trace, priority, condition, reply: UnitReply::Caller(reply) };
-        match offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose) {
-            Offer::Queued => {}
-            Offer::Dropped => {
-                return Err(ProposeError::Overloaded { group, what: "the batcher's mailbox" });
-            }
-            Offer::Closed => return Err(ProposeError::Stopped { group }),
-        }
-        let deadline = wait.deadline;
-        Ok(async move {
-            answer.await.map_err(|why| match why {
-                // The actor that held the waiter died: nobody knows.
-                NoAnswer::Dropped => ProposeError::Unknown { group },
-                NoAnswer::TimedOut => ProposeError::TimedOut { group, deadline },
-            })?
-        })
-    }
-
-    /// `None` if nothing was proposed, and another node may be asked.
-    async fn propose_there(
-        &self,
-        remote: &RemoteGroup,
-        Proposal { unit, trace, priority, condition, .. }: Proposal,
-        wait: Wait,
-    ) -> Option<Result<AppliedUnit, ProposeError>> {
-        let (group, deadline) = (self.id, wait.deadline);
-        let mut call = self.directory.elsewhere.call(remote)?;
-        let (request_id, timeout) = (call.id, wait.left());
-        let trace = trace.map(|trace| trace.context());
-        let forward =
-            Forward { request_id, units: vec![unit], timeout, trace, priority, condition };
-        metrics::counter!("polyraft_proposals_forwarded_total").increment(1);
-        if !self.send(&call, Body::Forward(forward)) {
-            return None;
-        }
-        let outcome = match timeout_at(wait.until + ANSWER_GRACE, call.answers.recv()).await {
-            Ok(Some(Body::ForwardReply(mut reply))) => reply.results.pop()?,
-            Ok(Some(_)) => Err(ProposeError::Stopped { group }),
-            Ok(None) => Err(ProposeError::Unknown { group }),
-            Err(_) => Err(ProposeError::TimedOut { group, deadline }),
-        };
-        match &outcome {
-            Ok(applied) => {
-                remote.told_leader(call.at, applied.term, Some(call.at));
-                remote.reached(applied.index);
-            }
-            Err(ProposeError::NotLeader { term, leader, .. }) => {
-                remote.told_leader(call.at, *term, *leader);
-                return None;
-            }
-            Err(ProposeError::Stopped { .. } | ProposeError::Faulted { .. }) => {
-                remote.refused(call.at);
-                return None;
-            }
-            Err(_) => {}
-        }
-        Some(outcome)
-    }
-
     /// Answers a query from a state as new as `freshness` says. An entry that is not applied yet is waited for,
     /// a minute at most.
     ///
@@ -375,7 +210,7 @@ impl GroupRouter {
                     }
                 }
                 Server::Remote(remote) => {
-                    let is_near = asked == 0 && matches!(freshness, Freshness::AtLeast(_));
+                    let is_near = asked == 0 && freshness.at_least().is_some();
                     let led = is_near.then(|| self.leaders().of(self.id)).flatten();
                     let (query, near) =
                         (query.clone(), led.and_then(|led| self.directory.policies.nearest(&led)));
@@ -421,8 +256,9 @@ impl GroupRouter {
         let (group, deadline) = (self.id, wait.deadline);
         let (reader, answer) = oneshot::channel();
         let reply = reader.into();
-        let sent = if let Freshness::AtLeast(at_least) = freshness {
-            let query = crate::messages::group::Query { query, at_least, reply };
+        let sent = if let Some(at_least) = freshness.at_least() {
+            let of_feed = matches!(freshness, Freshness::Feed(_));
+            let query = crate::messages::group::Query { query, at_least, of_feed, reply };
             addrs.desk.ask(query);
             Offer::Queued
         } else {
@@ -450,11 +286,13 @@ impl GroupRouter {
         wait: Wait,
     ) -> Option<Result<Bytes, ReadError>> {
         let mut call = self.directory.elsewhere.call_near(remote, near)?;
-        let mut is_awaited = false;
+        let is_awaited = freshness.at_least().is_some_and(|index| index > remote.applied());
         let freshness = match freshness {
-            Freshness::AtLeast(index) => {
-                is_awaited = index > remote.applied();
-                Freshness::AtLeast(index.max(remote.applied()))
+            Freshness::AtLeast(index) => Freshness::AtLeast(index.max(remote.applied())),
+            // An older node would pass the cursor to its machine.
+            Freshness::Feed(_) if self.directory.beats.cluster_version() < WITH_SESSIONS => {
+                let what = "a feed on a node without a replica needs cluster version 7".to_owned();
+                return Some(Err(ReadError::Query { group: self.id, what }));
             }
             other => other,
         };
@@ -484,15 +322,6 @@ impl GroupRouter {
         let (group, to_node) = (self.id, call.at);
         let (from, to) = (ReplicaId::NONE, ReplicaId::NONE);
         self.directory.send(to_node, vec![Envelope { group, from, to, to_node, body }]).is_ok()
-    }
-
-    fn propose_error(&self, health: Health, deadline: Duration) -> ProposeError {
-        let group = self.id;
-        match health {
-            Health::Faulted(_) => ProposeError::Faulted { group },
-            Health::Stopped => ProposeError::Stopped { group },
-            _ => ProposeError::Expired { group, deadline },
-        }
     }
 
     fn read_error(&self, health: Health, deadline: Duration) -> ReadError {

@@ -65,7 +65,7 @@ fn a_subscriber_that_falls_behind_is_told_how_far_and_holds_nobody_up() {
     let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(101) };
     let cell = GroupCell::new(initial_status(GroupId::new(1), &identity, Configuration::default()));
     let (mut prompt, mut late) = (cell.subscribe(), cell.subscribe());
-    let (events, kept) = (1_000, EVENTS_BUFFERED as u64);
+    let (events, kept) = (1_000, events::EVENTS_BUFFERED as u64);
     for term in 1..=events {
         cell.raise(event(term));
         assert_eq!(prompt.try_recv(), Ok(event(term)), "who keeps up misses nothing");

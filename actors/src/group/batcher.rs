@@ -28,6 +28,7 @@ use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::compression::CompressionConfig;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::proposals::propose_batcher::{ProposeBatcher, Refused};
+use polyraft_core::proposals::stamp::Stamp;
 use polyraft_core::raft::output::Refusal;
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::{Body, Envelope, Forward};
@@ -94,6 +95,7 @@ struct Waiter {
     trace: Option<Box<TracedUnit>>,
     priority: Priority,
     condition: Condition,
+    stamp: Option<Stamp>,
 }
 
 /// A unit on another node.
@@ -212,6 +214,7 @@ impl Batcher {
                     trace,
                     priority,
                     condition,
+                    stamp,
                     reply,
                 }) => {
                     let expires = now.after(deadline);
@@ -219,7 +222,7 @@ impl Batcher {
                     self.push(
                         now,
                         unit,
-                        Waiter { reply, deadline, expires, trace, priority, condition },
+                        Waiter { reply, deadline, expires, trace, priority, condition, stamp },
                     );
                 }
                 BatcherMail::Forwarded(forwarded) => self.on_forwarded(now, forwarded),
@@ -233,7 +236,7 @@ impl Batcher {
 
     fn on_forwarded(&mut self, now: Moment, forwarded: Forwarded) {
         let Forwarded { peer, from, forward, trace } = forwarded;
-        let Forward { request_id, units, timeout, priority, condition, .. } = forward;
+        let Forward { request_id, units, timeout, priority, condition, mut stamp, .. } = forward;
         let expires = now.after(timeout);
         for unit in units {
             let reply = UnitReply::Remote(RemoteReply::new(Asked {
@@ -248,7 +251,15 @@ impl Batcher {
                 self.push(
                     now,
                     unit,
-                    Waiter { reply, deadline: timeout, expires, trace, priority, condition },
+                    Waiter {
+                        reply,
+                        deadline: timeout,
+                        expires,
+                        trace,
+                        priority,
+                        condition,
+                        stamp: stamp.take(),
+                    },
                 );
             } else {
                 reply.send(Err(self.not_leader()));
@@ -306,7 +317,9 @@ impl Batcher {
             self.batcher.allow_long_keys();
         }
         let time_ms = self.ports.clock.wall_ms();
-        while let Some(cut) = self.batcher.poll(now, time_ms) {
+        while let Some(cut) =
+            self.batcher.poll_stamped(now, time_ms, |waiter| waiter.stamp.as_ref())
+        {
             self.ports.metrics.cut(&cut);
             let units = cut.waiters.into_iter().map(|(waiter, commands)| UnitWaiter {
                 commands: u32::try_from(commands).expect("a unit's commands are capped"),
@@ -378,11 +391,19 @@ impl Batcher {
         let request_id = self.next_request;
         self.next_request += 1;
         let timeout = waiter.expires.since(now);
-        let (units, condition) = (vec![unit.clone()], waiter.condition);
+        let (units, condition, stamp) =
+            (vec![unit.clone()], waiter.condition, waiter.stamp.clone());
         let (trace, priority) = (waiter.trace.as_deref().map(TracedUnit::context), waiter.priority);
         self.forwards.insert(request_id, Outstanding { peer, unit, waiter });
-        let body =
-            Body::Forward(Forward { request_id, units, timeout, trace, priority, condition });
+        let body = Body::Forward(Forward {
+            request_id,
+            units,
+            timeout,
+            trace,
+            priority,
+            condition,
+            stamp,
+        });
         Some(Envelope { group: self.group, from, to, to_node: peer, body })
     }
 
@@ -556,15 +577,16 @@ impl Batcher {
     /// Leadership went elsewhere before the batch was proposed: its units go back in line, with the
     /// deadlines that they came with.
     fn requeue(&mut self, batch: Bytes, waiters: BatchWaiters) {
-        let batch = batch::decode(batch).expect("it was encoded here");
-        for (unit, waiter) in batch.units.into_iter().zip(waiters.into_units()) {
+        let (batch, stamps) = batch::decode_stamped(batch).expect("it was encoded here");
+        for ((unit, stamp), waiter) in batch.units.into_iter().zip(stamps).zip(waiters.into_units())
+        {
             let (deadline, expires) = waiter.patience;
             let UnitWaiter { reply, trace, priority, condition, .. } = waiter;
             let trace = trace.map(Box::new);
             self.push(
                 self.now(),
                 unit,
-                Waiter { reply, deadline, expires, trace, priority, condition },
+                Waiter { reply, deadline, expires, trace, priority, condition, stamp },
             );
         }
     }

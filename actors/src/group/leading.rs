@@ -14,7 +14,6 @@ use std::time::Duration;
 use actix::prelude::*;
 use polyraft_core::cluster::ack::Verdict;
 use polyraft_core::cluster::leadership::{Leadership, SyncState};
-use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{LogIndex, NodeId};
 use polyraft_core::mutation::Mutation;
 use polyraft_core::status::{GroupEvent, Role};
@@ -85,11 +84,10 @@ impl Group {
                 self.replica.leadership(),
             ) {
                 (Verdict::Pending, _) => self.leading.held.push((index, units)),
-                (Verdict::Met, _) => drop(actix::spawn(units.release())),
                 (Verdict::Unmet, Some(led)) if Mutation::RefusedAfterAppend.is_on() => {
                     units.fail(&condition.refusal(group, led, &topology));
                 }
-                (Verdict::Unmet, _) => units.fail(&ProposeError::NotReplicated { group, index }),
+                (verdict, _) => drop(actix::spawn(units.release(group, verdict == Verdict::Met))),
             }
         }
     }
@@ -124,15 +122,13 @@ impl Group {
     }
 }
 
-/// Also after a panic.
+/// Also after a panic. The outcomes of held answers are unknown.
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(led) = &self.leading.published {
             self.ports.directory.leaders.resign(self.id, led);
         }
-        for (index, units) in self.leading.held.drain(..) {
-            units.fail(&ProposeError::NotReplicated { group: self.id, index });
-        }
+        self.ports.cell.step_down();
     }
 }
 

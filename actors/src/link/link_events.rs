@@ -253,8 +253,7 @@ impl LinkEvents {
     fn deliver_query(&self, from: NodeId, cell: &GroupCell, envelope: &Envelope, query: Query) {
         let Query { query, freshness, request_id } = query;
         let status = cell.status();
-        let awaited =
-            if let Freshness::AtLeast(index) = freshness { index } else { LogIndex::ZERO };
+        let awaited = freshness.at_least().unwrap_or(LogIndex::ZERO);
         let asked = Asked {
             port: self.directory.clone(),
             group: envelope.group,
@@ -269,8 +268,9 @@ impl LinkEvents {
                 let read = Read { query, of_leader: freshness == Freshness::OfLeader, reply };
                 let _ = offer(&*addrs.group_inbox, ActorKind::Group, read);
             }
-            Freshness::AtLeast(at_least) => {
-                addrs.desk.ask(crate::messages::group::Query { query, at_least, reply });
+            Freshness::AtLeast(at_least) | Freshness::Feed(at_least) => {
+                let of_feed = matches!(freshness, Freshness::Feed(_));
+                addrs.desk.ask(crate::messages::group::Query { query, at_least, of_feed, reply });
             }
         }
     }
@@ -379,6 +379,7 @@ mod tests {
             trace: None,
             priority: Priority::Normal,
             condition: Default::default(),
+            stamp: None,
         };
         let answer = answer_while_restarting(Body::Forward(forward));
         let refused =

@@ -17,6 +17,7 @@ use polyraft_core::ports::LogReader;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::proposals::propose_batcher::BatcherStats;
+use polyraft_core::proposals::stamp::Stamp;
 use polyraft_core::raft::output::Refusal;
 use polyraft_core::raft::replica::WakeFilter;
 use polyraft_core::time::Moment;
@@ -251,6 +252,8 @@ pub struct Propose {
     pub priority: Priority,
     /// When it is acknowledged.
     pub condition: Condition,
+    /// Its identity in a session.
+    pub stamp: Option<Stamp>,
     /// Where the outcome goes.
     pub reply: UnitReply,
 }
@@ -359,6 +362,8 @@ pub struct Query {
     pub query: Bytes,
     /// Answered once this index is applied, by event.
     pub at_least: LogIndex,
+    /// Whether it is a cursor of the feed instead.
+    pub of_feed: bool,
     /// Where the answer goes. Dropped if the applier dies first; a read may be repeated.
     pub reply: ReadReplyTo,
 }

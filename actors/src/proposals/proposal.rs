@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
+use polyraft_core::apply::executor::NotApplied;
 use polyraft_core::cluster::ack::Condition;
 use polyraft_core::entry::LogEntry;
 use polyraft_core::error::ProposeError;
@@ -78,11 +79,13 @@ pub(crate) struct HeldUnits {
 }
 
 impl HeldUnits {
-    /// Answers once the entry is applied.
-    pub async fn release(self) {
+    /// Answers once the entry is applied: only then is it known what became of each unit.
+    pub async fn release(self, group: GroupId, is_met: bool) {
+        let unmet =
+            |unit: AppliedUnit| Err(ProposeError::NotReplicated { group, index: unit.index });
         for (reply, applied) in self.replies {
             if let Ok(outcome) = applied.await {
-                reply.send(outcome);
+                reply.send(if is_met { outcome } else { outcome.and_then(unmet) });
             }
         }
     }
@@ -211,10 +214,21 @@ impl BatchWaiters {
     ///
     /// # Panics
     /// If the units' commands are not as many as the responses: callers would get each other's.
-    pub fn resolve(mut self, index: LogIndex, term: Term, responses: Vec<Response>) {
-        let expected: usize = self.units.iter().map(|u| u.commands as usize).sum();
-        let got = responses.len();
+    pub fn resolve(self, index: LogIndex, term: Term, responses: Vec<Response>) {
+        self.resolve_all(index, term, responses, Vec::new());
+    }
+
+    /// As [`Self::resolve`], where some units were not applied, and have no responses.
+    pub(crate) fn resolve_all(
+        mut self,
+        index: LogIndex,
+        term: Term,
+        responses: Vec<Response>,
+        not_applied: NotApplied,
+    ) {
+        let (expected, got) = (self.applied_commands(&not_applied), responses.len());
         assert!(expected == got, "entry {index}: {got} responses for {expected} commands");
+        let mut not_applied = not_applied.into_iter().peekable();
         let trace = self.trace();
         let mut responses = responses.into_iter();
         let (mut first_sub_index, mut remote) = (0, RemoteReplies::default());
@@ -225,6 +239,11 @@ impl BatchWaiters {
             }
         }
         for UnitWaiter { commands, reply, .. } in self.units {
+            if let Some((_, outcome)) = not_applied.next_if(|(at, _)| *at == first_sub_index) {
+                reply.send(outcome);
+                first_sub_index += commands;
+                continue;
+            }
             let mut own = responses.by_ref().take(commands as usize);
             let applied = |responses| AppliedUnit { index, term, first_sub_index, responses };
             match reply {
@@ -249,6 +268,17 @@ impl BatchWaiters {
         if let (Some((traced, units)), Some(applied)) = (trace, self.reached) {
             traced.applied(&units, applied, index);
         }
+    }
+
+    fn applied_commands(&self, not_applied: &NotApplied) -> usize {
+        let (mut position, mut applied) = (0, 0);
+        for unit in &self.units {
+            if not_applied.binary_search_by_key(&position, |(at, _)| *at).is_err() {
+                applied += unit.commands as usize;
+            }
+            position += unit.commands;
+        }
+        applied
     }
 
     /// Answers every waiter with `error`.

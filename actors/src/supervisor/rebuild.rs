@@ -121,7 +121,7 @@ pub(crate) async fn rebuild(
     let mut replica = replica(&parts, group, restored, &*state)?;
     replica.track_in_sync(parts.settings.in_sync, parts.settings.tick);
     if cell.has_run() {
-        replica.resume(&cell.status());
+        replica.resume(&cell.status_to_resume(parts.node));
     }
     // Those that die after this will find the new incarnation in its cell, and be replaced there.
     if !actors.are_all_alive() {

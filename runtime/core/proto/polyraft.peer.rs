@@ -403,6 +403,9 @@ pub struct Forward {
     pub all_in_sync: bool,
     #[prost(uint32, optional, tag = "8")]
     pub datacenters: ::core::option::Option<u32>,
+    /// From cluster version 7 on: of the only unit, encoded as in a batch.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub stamp: ::prost::bytes::Bytes,
 }
 /// One result per unit of the request, in order.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -416,7 +419,7 @@ pub struct ForwardReply {
 pub struct ForwardResult {
     #[prost(
         oneof = "forward_result::Result",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub result: ::core::option::Option<forward_result::Result>,
 }
@@ -451,6 +454,17 @@ pub mod forward_result {
         /// the entry
         #[prost(uint64, tag = "13")]
         NotReplicated(u64),
+        /// the entry
+        #[prost(uint64, tag = "14")]
+        AnswerLost(u64),
+        /// the entry
+        #[prost(uint64, tag = "15")]
+        SessionExpired(u64),
+        #[prost(message, tag = "16")]
+        StaleSequence(super::StaleSequence),
+        /// the term
+        #[prost(uint64, tag = "17")]
+        Deposed(u64),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -501,6 +515,13 @@ pub struct BatchLength {
     pub max: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StaleSequence {
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Superseded {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Unknown {}
@@ -539,6 +560,9 @@ pub struct Query {
     /// only the leader's own replica may answer
     #[prost(bool, tag = "5")]
     pub of_leader: bool,
+    /// from cluster version 7 on: a stale query for a page of the feed
+    #[prost(bool, tag = "6")]
+    pub of_feed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueryReply {

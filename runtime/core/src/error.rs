@@ -16,11 +16,11 @@ use crate::ids::{GroupId, LogIndex, NodeId, Term};
 /// # fn next_step(error: ProposeError) -> &'static str {
 /// match error {
 ///     // Check this first: `is_retryable` is also true when the outcome is unknown.
-///     _ if error.may_have_committed() => "retry only if the command is idempotent",
+///     _ if error.may_have_committed() => "retry only with the same session and sequence",
 ///     ProposeError::Overloaded { .. } => "back off, then retry",
 ///     ProposeError::Faulted { .. } | ProposeError::Stopped { .. } => "retry on another node",
 ///     _ if error.is_retryable() => "retry",
-///     _ => "fail: the proposal is empty or too large",
+///     _ => "fail: the same call cannot succeed",
 /// }
 /// # }
 /// ```
@@ -80,7 +80,7 @@ pub enum ProposeError {
         /// The group.
         group: GroupId,
     },
-    /// Unknown: leadership or the group's actor was lost while waiting; it may still commit.
+    /// Unknown: leadership or the group's actor was lost while waiting, and the runtime cannot retry; it may still commit.
     #[error("group {group}: leadership lost while waiting; the outcome is unknown")]
     Unknown {
         /// The group.
@@ -126,10 +126,10 @@ pub enum ProposeError {
         /// The entry.
         index: LogIndex,
     },
-    /// Not proposed: a leader of an earlier release would ignore the minimum or the acknowledgement mode. Retry once every
+    /// Not proposed: a leader of an earlier release would ignore the acknowledgement mode, the session or the term. Retry once every
     /// node is upgraded and has run.
     #[error(
-        "group {group}: acknowledgement modes need cluster version 6, and the cluster has {version}"
+        "group {group}: acknowledgement modes need cluster version 6, sessions and leader guards 7; the cluster has {version}"
     )]
     OlderCluster {
         /// The group.
@@ -137,12 +137,66 @@ pub enum ProposeError {
         /// The cluster version, as far as this node knows.
         version: u32,
     },
+    /// **Applied** by an earlier attempt, whose answer was not kept. Do not repeat it.
+    #[error("group {group}: it was applied at entry {index}, but its answer was not kept")]
+    AnswerLost {
+        /// The group.
+        group: GroupId,
+        /// The entry.
+        index: LogIndex,
+    },
+    /// Not applied by this call: the session was never opened, or has expired. Whether earlier calls were applied is
+    /// no longer known.
+    #[error("group {group}: the session was never opened, or has expired; see open_session")]
+    SessionExpired {
+        /// The group.
+        group: GroupId,
+        /// The entry at which it was refused.
+        index: LogIndex,
+    },
+    /// Not applied by this call: the session has applied a higher sequence, or this one with other commands.
+    #[error("group {group}: sequence {sequence} is used up; the session goes on from {next}")]
+    StaleSequence {
+        /// The group.
+        group: GroupId,
+        /// The call's sequence.
+        sequence: u64,
+        /// The lowest that the session accepts for new commands.
+        next: u64,
+    },
+    /// Not proposed: the session's name or sequence is out of range. Retrying cannot help.
+    #[error(
+        "group {group}: a session's name of {name_bytes} bytes with sequence {sequence}; names have 1 to {max} bytes, and sequences are below 2^64 - 1",
+        max = crate::limits::SESSION_NAME_BYTES_MAX
+    )]
+    InvalidSession {
+        /// The group.
+        group: GroupId,
+        /// The name's length.
+        name_bytes: usize,
+        /// The call's sequence.
+        sequence: u64,
+    },
+    /// Not applied, now or later: it counts only in a term that has ended.
+    #[error("group {group}: the leadership of term {term} has ended")]
+    Deposed {
+        /// The group.
+        group: GroupId,
+        /// That term.
+        term: Term,
+    },
 }
 
 impl ProposeError {
     /// Whether the proposal may still commit, now or later. `false` makes a plain retry safe.
     pub fn may_have_committed(&self) -> bool {
-        matches!(self, Self::Unknown { .. } | Self::TimedOut { .. } | Self::NotReplicated { .. })
+        matches!(
+            self,
+            Self::Unknown { .. }
+                | Self::TimedOut { .. }
+                | Self::NotReplicated { .. }
+                | Self::AnswerLost { .. }
+        )
     }
 
     /// Its name in metrics.
@@ -161,6 +215,11 @@ impl ProposeError {
             Self::NotEnoughReplicas { .. } => "not_enough_replicas",
             Self::NotReplicated { .. } => "not_replicated",
             Self::OlderCluster { .. } => "older_cluster",
+            Self::AnswerLost { .. } => "answer_lost",
+            Self::SessionExpired { .. }
+            | Self::StaleSequence { .. }
+            | Self::InvalidSession { .. } => "session_refused",
+            Self::Deposed { .. } => "deposed",
         }
     }
 
@@ -172,6 +231,11 @@ impl ProposeError {
                 | Self::BatchLength { .. }
                 | Self::OlderCluster { .. }
                 | Self::NotReplicated { .. }
+                | Self::AnswerLost { .. }
+                | Self::SessionExpired { .. }
+                | Self::StaleSequence { .. }
+                | Self::InvalidSession { .. }
+                | Self::Deposed { .. }
         )
     }
 }

@@ -30,6 +30,14 @@ pub const STATE_KEY_BYTES_MAX_BEFORE_3: usize = 480;
 pub const STATE_KEY_RESERVED: u8 = 0;
 /// Largest value of a state machine's state.
 pub const STATE_VALUE_BYTES_MAX: usize = 16 << 20;
+/// Longest name of a client session.
+pub const SESSION_NAME_BYTES_MAX: usize = 255;
+/// Named sessions of one group. One more expires the one that has been unused for longest.
+pub const NAMED_SESSIONS_MAX: usize = 10_000;
+/// Largest answer to one proposal that is kept for a retry.
+pub const SESSION_ANSWER_BYTES_MAX: usize = 64 << 10;
+/// What a group keeps of its feed, unless its machine says otherwise.
+pub const FEED_BYTES_DEFAULT: u64 = 16 << 20;
 
 const _: () = assert!(ENTRY_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(FRAME_BYTES_TARGET < FRAME_BYTES_MAX);

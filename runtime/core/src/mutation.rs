@@ -67,6 +67,14 @@ pub enum Mutation {
     RemoteLearnerPromoted,
     /// The planner makes moves that gain nothing, so replicas go back and forth.
     MovesWithoutGain,
+    /// A unit is applied although its session has its sequence.
+    DuplicatesApplied,
+    /// A session that has expired begins anew with a retry.
+    ExpiredSessionAccepted,
+    /// A leader's proposal counts in a later term too.
+    TermIgnored,
+    /// A rejected command's changes stay in the feed.
+    RejectedChangesKept,
 }
 
 thread_local! {

@@ -18,6 +18,8 @@ mod state;
 pub mod state_machine;
 mod storage_error;
 #[cfg(test)]
+pub(crate) mod test_rows;
+#[cfg(test)]
 mod tests;
 mod transport;
 

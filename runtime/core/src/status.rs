@@ -148,7 +148,7 @@ pub enum GroupEvent {
         /// The term it leads.
         term: Term,
     },
-    /// This replica stopped leading or campaigning.
+    /// This replica stopped leading or campaigning. A leader also raises it when it faults, is rebuilt or stops.
     BecameFollower {
         /// The term it follows in.
         term: Term,
@@ -190,6 +190,14 @@ pub enum GroupEvent {
         /// The nodes of the voters that are in sync now, ascending.
         in_sync: Vec<NodeId>,
     },
+    /// This node has learnt of the group, whether or not it has a replica. After a start, also of groups on other nodes
+    /// that existed before.
+    GroupCreated {
+        /// Its name.
+        name: String,
+    },
+    /// The cluster has removed the group. It is the last event of a subscription to this group.
+    GroupRemoved,
 }
 
 #[cfg(test)]

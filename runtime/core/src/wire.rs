@@ -40,6 +40,8 @@ use crate::limits::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX, ENTRY_BYTES_MAX, FRAM
 use crate::ports::state_machine::Response;
 use crate::proposals::batch::Unit;
 use crate::proposals::priority::Priority;
+use crate::proposals::propose_batcher::STAMPED_UNIT_BYTES_MAX;
+use crate::proposals::stamp::{self, Stamp};
 use crate::proto;
 use crate::trace::TraceContext;
 use crate::wire::message::{
@@ -335,6 +337,7 @@ fn forward_to_proto(forward: Forward) -> proto::Forward {
             Priority::Low => proto::Priority::Low,
         }
         .into(),
+        stamp: forward.stamp.map_or_else(Bytes::new, |it| stamp::encode([Some(&it)]).into()),
         min_in_sync: forward.condition.min_in_sync.into(),
         all_in_sync: forward.condition.ack == Ack::AllInSync,
         datacenters: match forward.condition.ack {
@@ -355,7 +358,7 @@ fn forward_from_proto(raw: proto::Forward) -> Result<Forward, WireError> {
         proto::Priority::High => Priority::High,
         proto::Priority::Low => Priority::Low,
     };
-    let units = raw.units.into_iter().map(unit_from_proto).collect::<Result<_, _>>()?;
+    let units: Vec<_> = raw.units.into_iter().map(unit_from_proto).collect::<Result<_, _>>()?;
     let ack = match raw.datacenters {
         Some(datacenters) => Ack::Datacenters(count(datacenters)),
         None if raw.all_in_sync => Ack::AllInSync,
@@ -363,12 +366,25 @@ fn forward_from_proto(raw: proto::Forward) -> Result<Forward, WireError> {
     };
     Ok(Forward {
         request_id: raw.request_id,
+        stamp: stamp_from_proto(&raw.stamp, &units)?,
         units,
         timeout: Duration::from_millis(raw.timeout_ms),
         trace: raw.trace.as_deref().map(trace_from_proto).transpose()?,
         priority,
         condition: Condition { ack, min_in_sync: count(raw.min_in_sync) },
     })
+}
+
+fn stamp_from_proto(mut raw: &[u8], units: &[Unit]) -> Result<Option<Stamp>, WireError> {
+    if raw.is_empty() {
+        return Ok(None);
+    }
+    at_most("units with a stamp", units.len() as u64, 1)?;
+    at_most("stamped unit length", units[0].encoded_len() as u64, STAMPED_UNIT_BYTES_MAX as u64)?;
+    let mut stamp = Stamp::default();
+    let is_there =
+        stamp.decode_next(&mut raw).ok_or(WireError::Missing { field: "a valid stamp" })?;
+    Ok(is_there.then_some(stamp))
 }
 
 fn trace_to_proto(trace: TraceContext) -> Bytes {
@@ -441,16 +457,24 @@ fn result_to_proto(result: Result<AppliedUnit, ProposeError>) -> proto::ForwardR
             Proto::TimedOut(proto::TimedOut { deadline_ms: millis(deadline) })
         }
         Err(ProposeError::Faulted { .. }) => Proto::Faulted(proto::Faulted {}),
-        // The caller's own node checks the version.
-        Err(ProposeError::Stopped { .. } | ProposeError::OlderCluster { .. }) => {
-            Proto::Stopped(proto::Stopped {})
-        }
+        // The caller's own node checks the version and the session.
+        Err(
+            ProposeError::Stopped { .. }
+            | ProposeError::OlderCluster { .. }
+            | ProposeError::InvalidSession { .. },
+        ) => Proto::Stopped(proto::Stopped {}),
         Err(ProposeError::NotEnoughReplicas { what, in_sync, needed, .. }) => {
             let (of_datacenters, in_sync, needed) =
                 (what == ack::DATACENTERS, in_sync.into(), needed.into());
             Proto::NotEnoughReplicas(proto::NotEnoughReplicas { of_datacenters, in_sync, needed })
         }
         Err(ProposeError::NotReplicated { index, .. }) => Proto::NotReplicated(index.get()),
+        Err(ProposeError::AnswerLost { index, .. }) => Proto::AnswerLost(index.get()),
+        Err(ProposeError::SessionExpired { index, .. }) => Proto::SessionExpired(index.get()),
+        Err(ProposeError::StaleSequence { sequence, next, .. }) => {
+            Proto::StaleSequence(proto::StaleSequence { sequence, next })
+        }
+        Err(ProposeError::Deposed { term, .. }) => Proto::Deposed(term.get()),
     };
     proto::ForwardResult { result: Some(result) }
 }
@@ -503,6 +527,14 @@ fn result_from_proto(
             in_sync: count(raw.in_sync),
             needed: count(raw.needed),
         },
+        Proto::AnswerLost(raw) => ProposeError::AnswerLost { group, index: index("index", raw)? },
+        Proto::SessionExpired(raw) => {
+            ProposeError::SessionExpired { group, index: index("index", raw)? }
+        }
+        Proto::StaleSequence(proto::StaleSequence { sequence, next }) => {
+            ProposeError::StaleSequence { group, sequence, next }
+        }
+        Proto::Deposed(raw) => ProposeError::Deposed { group, term: term("term", raw)? },
         Proto::NotReplicated(raw) => {
             ProposeError::NotReplicated { group, index: index("index", raw)? }
         }

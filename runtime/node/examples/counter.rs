@@ -1,4 +1,4 @@
-//! One process, one group: a counter that survives restarts.
+//! One process, one group: a counter that survives restarts, on a node that is configured as in production.
 //!
 //! ```text
 //! cargo run -p polyraft --example counter
@@ -6,8 +6,8 @@
 
 use polyraft::certificates::{CertificateAuthority, Validity};
 use polyraft::{
-    ApplyContext, ApplyError, ClusterConfig, GroupId, GroupSpec, Node, NodeConfig, NodeId,
-    Response, State, StateMachine, TlsPaths,
+    ApplyContext, ApplyError, Bytes, ClusterConfig, Node, NodeConfig, NodeId, Response, State,
+    StateMachine, TlsPaths,
 };
 
 /// Every command adds one; every query, and every response, is the count in decimal.
@@ -25,7 +25,7 @@ impl StateMachine for Counter {
         Ok(Response::Accepted(count.to_string().into()))
     }
 
-    fn query(&self, state: &dyn State, _: &[u8]) -> Result<bytes::Bytes, ApplyError> {
+    fn query(&self, state: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
         Ok(count(state)?.to_string().into())
     }
 }
@@ -42,9 +42,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let authority = CertificateAuthority::create("demo", Validity::default())?;
     authority.save(dir.path())?;
     authority.issue(id)?.save(dir.path())?;
-    let group = GroupSpec::new(GroupId::new(1), "counter");
     let config = NodeConfig::builder()
-        .cluster(ClusterConfig::builder("demo").node(id, "127.0.0.1:7400").group(group))
+        .cluster(ClusterConfig::builder("demo").node(id, "127.0.0.1:7400"))
         .node_id(id)
         .data_dir(dir.path().join("data"))
         .listen(([127, 0, 0, 1], 0).into())
@@ -52,7 +51,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build()?;
     for run in 1..=2 {
         let node = Node::start(config.clone(), |_| Box::new(Counter)).await?;
-        let counter = node.group("counter").ok_or("the group is not here")?;
+        node.ready(std::time::Duration::from_secs(60)).await?;
+        let counter = node.ensure_group("counter").await?;
         let applied = counter.propose("add one").await?;
         println!("run {run}: index {}, answer {:?}", applied.index, applied.response.body());
         let read = counter.read("").await?;

@@ -4,13 +4,9 @@
 //! cargo run -p polyraft --example kv
 //! ```
 
-mod three_nodes;
-
 use std::error::Error;
 
-use bytes::Bytes;
-use polyraft::{ApplyContext, ApplyError, NodeId, Response, State, StateMachine};
-use three_nodes::ThreeNodes;
+use polyraft::{ApplyContext, ApplyError, Bytes, LocalCluster, Response, State, StateMachine};
 
 /// A command is `key=value` and answers the value before it; a query is a key.
 struct KeyValue;
@@ -38,30 +34,31 @@ impl StateMachine for KeyValue {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let mut cluster = ThreeNodes::start(&["kv"], || Box::new(KeyValue)).await?;
-    let [one, two, three] = [1, 2, 3].map(NodeId::new);
+    let mut cluster = LocalCluster::start(3, || KeyValue).await?;
+    let kv = cluster.node(1).ensure_group("kv").await?;
 
-    let applied = cluster.group(one, "kv").propose("colour=blue").await?;
+    let applied = kv.propose("colour=blue").await?;
     println!("put on node 1: committed at index {}, term {}", applied.index, applied.term);
-    let read = cluster.group(three, "kv").read("colour").await?;
+    let read = cluster.node(3).ensure_group("kv").await?.read("colour").await?;
     println!("read on node 3: {read:?}");
     assert_eq!(read, "blue");
-    let refused = cluster.group(two, "kv").propose("colour").await?;
+    let refused = kv.propose("colour").await?;
     println!("a command without a value: {:?}", refused.response);
     assert!(!refused.response.is_accepted());
 
-    let leader = cluster.group(one, "kv").status().leader.ok_or("it has just committed")?;
-    cluster.stop_node(leader).await;
+    let leader = kv.status().leader.ok_or("it has just committed")?.get();
+    cluster.node(leader).stop().await;
     println!("stopped node {leader}, the leader");
-    let left = [one, two, three].into_iter().filter(|node| *node != leader);
+    let left = (1..=3).filter(|node| *node != leader);
     for (node, (before, after)) in left.zip([("blue", "green"), ("green", "red")]) {
-        let applied = cluster.group(node, "kv").propose(format!("colour={after}")).await?;
+        let applied =
+            cluster.node(node).ensure_group("kv").await?.propose(format!("colour={after}")).await?;
         println!("put on node {node}: it was {:?}", applied.response.body());
         assert_eq!(applied.response.body(), before);
     }
 
-    cluster.start_node(leader).await?;
-    let read = cluster.group(leader, "kv").read("colour").await?;
+    cluster.restart(leader).await?;
+    let read = cluster.node(leader).ensure_group("kv").await?.read("colour").await?;
     println!("read on node {leader}, which missed both: {read:?}");
     assert_eq!(read, "red");
     cluster.stop().await;

@@ -8,16 +8,12 @@
 //! ```
 
 #[allow(dead_code, reason = "this example proposes to no group")]
-mod three_nodes;
-
 use std::error::Error;
 
-use bytes::Bytes;
 use polyraft::{
-    ApplyContext, ApplyError, MetadataError, MetadataEvent, NodeId, Registry, Response, State,
-    StateMachine, TopicSpec,
+    ApplyContext, ApplyError, Bytes, LocalCluster, MetadataError, MetadataEvent, Registry,
+    Response, State, StateMachine, TopicSpec,
 };
-use three_nodes::ThreeNodes;
 
 /// Stands in for a table's partition. The example `partitioned_log` has one with data.
 struct Empty;
@@ -39,8 +35,8 @@ impl StateMachine for Empty {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let cluster = ThreeNodes::start(&[], || Box::new(Empty)).await?;
-    let [one, two, three] = [1, 2, 3].map(|id| cluster.node(NodeId::new(id)));
+    let cluster = LocalCluster::start(3, || Empty).await?;
+    let [one, two, three] = [1, 2, 3].map(|id| cluster.node(id));
     let mut cache = Registry::clone(&*three.read_metadata().await?);
     let mut watch = three.watch_metadata(cache.revision());
 

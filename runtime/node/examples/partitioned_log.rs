@@ -6,16 +6,13 @@
 //! cargo run -p polyraft --example partitioned_log
 //! ```
 
-mod three_nodes;
-
 use std::error::Error;
 use std::ops::Bound;
 
-use bytes::Bytes;
 use polyraft::{
-    Ack, ApplyContext, ApplyError, NodeId, ProposeError, Response, State, StateMachine, TopicSpec,
+    Ack, ApplyContext, ApplyError, Bytes, LocalCluster, ProposeError, Response, State,
+    StateMachine, TopicSpec,
 };
-use three_nodes::ThreeNodes;
 
 /// A command is a record and answers its offset. A query is an offset, in decimal: it answers the
 /// records from there on, a line each. The next offset is kept in memory and found again in `open`.
@@ -67,23 +64,22 @@ fn row(offset: u64) -> Vec<u8> {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let mut cluster = ThreeNodes::start(&[], || Box::<Partition>::default()).await?;
-    let [one, three] = [1, 3].map(NodeId::new);
+    let mut cluster = LocalCluster::start(3, Partition::default).await?;
     let spec = TopicSpec::new("events", "log").partitions(3).voters(3).min_in_sync(2);
-    let topic = cluster.node(one).create_topic(spec).await?;
+    let topic = cluster.node(1).create_topic(spec).await?;
 
     // A producer on any node: the key picks the partition, and the answer is the record's offset.
     for key in 0..9 {
-        let partition = cluster.node(one).partition(&topic, key % 3).ok_or("no such partition")?;
+        let partition = cluster.node(1).partition(&topic, key % 3).ok_or("no such partition")?;
         let applied = partition.with_ack(Ack::AllInSync).propose(format!("record {key}")).await?;
         assert_eq!(applied.response.body(), &(key / 3).to_string());
     }
 
     // A node stops, and leaves the replicas in sync.
-    cluster.stop_node(three).await;
-    let partition = cluster.group(one, &topic.group_name(0));
+    cluster.node(3).stop().await;
+    let partition = cluster.node(1).partition(&topic, 0).ok_or("no such partition")?;
     let mut led = partition.leadership();
-    while led.as_ref().is_none_or(|led| led.is_in_sync(three) || led.in_sync().count() < 2) {
+    while led.as_ref().is_none_or(|led| led.is_in_sync(polyraft::NodeId::new(3)) || led.in_sync().count() < 2) {
         led = partition.leadership_changed(led.as_deref()).await;
     }
     println!("partition 0 without node 3: {led:?}");
@@ -94,9 +90,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     partition.with_ack(Ack::AllInSync).propose("needs two").await?;
 
     // The node returns. A consumer there goes on from its offset, and misses nothing.
-    cluster.start_node(three).await?;
-    cluster.node(three).read_metadata().await?;
-    let records = cluster.group(three, &topic.group_name(0)).read("2").await?;
+    cluster.restart(3).await?;
+    cluster.node(3).read_metadata().await?;
+    let partition = cluster.node(3).partition(&topic, 0).ok_or("no such partition")?;
+    let records = partition.read("2").await?;
     println!("node 3 reads from offset 2: {records:?}");
     assert_eq!(records, "record 6\nneeds two\n");
     cluster.stop().await;

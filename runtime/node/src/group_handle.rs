@@ -11,7 +11,10 @@
 //! itself runs on threads of its own.
 
 mod durability;
+pub(crate) mod feed;
+pub(crate) mod leader_guard;
 mod replication;
+mod session;
 pub(crate) mod slices;
 
 use std::sync::Arc;
@@ -110,8 +113,8 @@ impl GroupHandle {
 
     /// The group's events from now on, those of this node's replica. 256 wait for a slow receiver; one
     /// that falls further behind gets `Lagged` with how many it missed, and goes on with the oldest
-    /// that is kept. It slows down neither the group nor other receivers. Closed at once on a node without a
-    /// replica.
+    /// that is kept. It slows down neither the group nor other receivers. It lasts while replicas come
+    /// and go, and is closed when the group is removed or the node stops.
     ///
     /// # Examples
     /// ```
@@ -131,8 +134,7 @@ impl GroupHandle {
     /// # Ok(()) }
     /// ```
     pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
-        let cell = self.group.cell();
-        cell.map_or_else(|| broadcast::channel(1).1, |cell| cell.subscribe())
+        self.group.subscribe()
     }
 
     /// The same handle with another deadline for its calls; the default is the configured one. It
@@ -192,6 +194,9 @@ impl GroupHandle {
     /// committed **and** applied by the leader, and by this node's replica: a [`GroupHandle::read_stale`]
     /// that follows finds it.
     ///
+    /// It is applied at most once. If the leader changes or fails, the runtime retries until the deadline, and a retry
+    /// gets the first answer. To retry beyond the deadline, use [`GroupHandle::with_session`].
+    ///
     /// Where another node leads, a replica that is behind is waited for during half of the time that is
     /// left until the deadline; one that fails or is rebuilt is not waited for. The answer is `Ok` then,
     /// too, because the command is committed.
@@ -208,7 +213,7 @@ impl GroupHandle {
     /// match group.propose("withdraw 10").await {
     ///     Ok(applied) if applied.response.is_accepted() => println!("applied at index {}", applied.index),
     ///     Ok(applied) => println!("rejected by the state machine: {:?}", applied.response.body()),
-    ///     // A retry could withdraw twice, unless the state machine detects duplicates.
+    ///     // A second call could withdraw twice, unless both have the same session and sequence.
     ///     Err(error) if error.may_have_committed() => println!("outcome unknown: {error}"),
     ///     Err(error) if error.is_retryable() => println!("not committed, safe to retry: {error}"),
     ///     Err(error) => return Err(error.into()),
@@ -418,6 +423,12 @@ impl GroupHandle {
         let outcome = self.group.read(query, freshness, self.deadline).await;
         self.metrics.read(is_stale, started, &outcome);
         outcome
+    }
+}
+
+impl std::fmt::Debug for GroupHandle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("GroupHandle").field(&self.id()).finish()
     }
 }
 

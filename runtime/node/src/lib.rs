@@ -12,8 +12,7 @@
 //! # Example
 //!
 //! ```no_run
-//! use bytes::Bytes;
-//! use polyraft::{ApplyContext, ApplyError, Node, NodeConfig, Response, State, StateMachine};
+//! use polyraft::{ApplyContext, ApplyError, Bytes, LocalCluster, Response, State, StateMachine};
 //!
 //! struct Register; // A command replaces the value and answers the one before it.
 //!
@@ -32,17 +31,16 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let node = Node::start(NodeConfig::from_toml_file("node.toml")?, |_| Box::new(Register)).await?;
-//!     let group = node.group("default").ok_or("not on this node")?;
-//!     let applied = group.propose("hello").await?; // Ok: committed, and applied by its leader
+//!     let cluster = LocalCluster::start(3, || Register).await?; // temporary data and certificates
+//!     let group = cluster.node(1).ensure_group("register").await?;
+//!     let applied = group.propose("hello").await?; // Ok: committed, and applied exactly once
 //!     println!("{} {:?}", applied.index, group.read("").await?); // linearizable, on any node
-//!     node.stop().await;
 //!     Ok(())
 //! }
 //! ```
 //!
-//! The examples `counter`, `kv`, `metadata_control_plane`, `partitioned_log` and `own_storage` run as
-//! they are: they make their own certificates ([`certificates`]) and build their [`NodeConfig`] in code.
+//! In production each process calls [`Node::start`] and [`Node::ready`] in the place of [`LocalCluster`]. The example
+//! `job_queue` adds [typed] commands, a [leader's duty](GroupHandle::lead), a [feed](GroupHandle::feed) and a fault test.
 //!
 //! # Threads
 //!
@@ -61,6 +59,7 @@ pub mod chaos;
 mod config;
 mod deprecated;
 mod group_handle;
+mod local_cluster;
 mod metadata_watch;
 mod metrics;
 mod node;
@@ -70,8 +69,11 @@ mod space;
 #[doc(hidden)]
 pub mod test_hooks;
 mod tls;
+pub mod typed;
 mod wrappers;
 
+#[doc(no_inline)]
+pub use bytes::Bytes;
 pub use config::batching::{BatchingConfig, BatchingPreset, UnknownPreset};
 pub use config::cluster::{ClusterConfig, ClusterConfigBuilder, GroupSpec};
 pub use config::error::{ConfigError, ConfigErrors};
@@ -82,11 +84,14 @@ pub use config::text as config_text;
 pub use config::{NodeConfig, NodeConfigBuilder, TlsPaths};
 #[doc(hidden)]
 pub use deprecated::*;
+pub use group_handle::feed::{Feed, FeedEntry, FeedError};
+pub use group_handle::leader_guard::LeaderGuard;
 pub use group_handle::slices::{Slice, Slices};
 pub use group_handle::{Applied, AppliedBatch, GroupHandle};
+pub use local_cluster::{LocalCluster, LocalClusterError};
 pub use metadata_watch::{MetadataEvent, MetadataWatch};
 pub use node::Node;
-pub use node_error::{CreateGroupError, ReloadError, StartError};
+pub use node_error::{CreateGroupError, NotReady, ReloadError, StartError};
 pub use node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
 pub use polyraft_actors::metric_catalogue::{self, Stage};
 pub use polyraft_actors::proposals::proposal_trace::{ProposalTrace, StageSpan, TraceSink};

@@ -10,6 +10,7 @@
 //! Nor wiring the actors (`assembly`).
 
 mod adapters;
+mod first_steps;
 mod health;
 mod joining;
 mod membership;
@@ -73,6 +74,14 @@ struct Inner {
     chaos: Option<Chaos>,
     metrics: Arc<CallMetrics>,
     creating: Mutex<()>,
+}
+
+/// Handles outlive their node, and must not wait for it.
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.parts.stop_supervision();
+        self.parts.directory.close();
+    }
 }
 
 impl Node {
@@ -215,7 +224,8 @@ impl Node {
         groups
     }
 
-    /// Follows the events of all groups with a replica here, from now on. A subscriber that falls 16,384 events behind learns
+    /// Follows the events of all groups with a replica here, and the creation and removal of any group, until the node
+    /// stops. A subscriber that falls 16,384 events behind learns
     /// how many it has missed.
     ///
     /// # Examples
@@ -258,8 +268,7 @@ impl Node {
     /// it has no other data ([`Node::waits_for`]). `Ok` then means that the request is durable; calls on the
     /// handle wait as for a group without a leader.
     ///
-    /// Once the cluster's nodes or groups were changed while it ran, one call on any node is enough: see
-    /// [`Node::add_group`], which also picks the id.
+    /// New programs use [`Node::ensure_group`], which needs no id and one call on any node.
     ///
     /// # Errors
     /// See [`CreateGroupError`].
@@ -528,10 +537,7 @@ impl Node {
         self.hand_over().await;
         let parts = &self.inner.parts;
         parts.stop_supervision();
-        parts.directory.elsewhere.close();
-        for (_, cell) in parts.directory.groups() {
-            cell.stop();
-        }
+        parts.directory.close();
         if let Some(adapters) = self.adapters() {
             adapters.stop().await;
         }

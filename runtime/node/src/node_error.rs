@@ -11,6 +11,17 @@ use polyraft_transport::{IdentityError, IdentityPart};
 
 use crate::config::TlsPaths;
 
+/// A node that does not serve yet.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("node {node} is not ready: {}", reasons[..reasons.len().min(10)].join("; "))]
+#[non_exhaustive]
+pub struct NotReady {
+    /// The node.
+    pub node: NodeId,
+    /// What it lacks, one line each. The message has the first ten.
+    pub reasons: Vec<String>,
+}
+
 /// Why certificate files are not in force.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

@@ -1,7 +1,7 @@
 //! Runs seeds of the simulator, and the negative controls.
 //!
 //! ```text
-//! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless|topics]
+//! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless|topics|sessions]
 //! sim --controls [--jobs J] [--workload …]
 //! ```
 //!

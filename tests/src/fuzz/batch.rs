@@ -25,7 +25,7 @@ pub fn run(data: &[u8]) {
 fn decode(data: &[u8]) {
     let Ok(batch) = batch::decode(Bytes::copy_from_slice(data)) else { return };
     let plain = batch::encode(batch.time_ms, batch.units.iter());
-    assert!(data[1] != batch::CODEC_NONE || plain == data);
+    assert!(data[1] != batch::CODEC_NONE || data[TIME_OFFSET..].starts_with(&plain[TIME_OFFSET..]));
     for codec in Codec::ALL {
         assert_eq!(batch::decode(batch::compress(plain.clone(), *codec)).as_ref(), Ok(&batch));
     }

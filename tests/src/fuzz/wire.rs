@@ -150,6 +150,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         trace,
         priority: Priority::Low,
         condition: Default::default(),
+        stamp: None,
     };
     let reply = ForwardReply { request_id: 77, results: results() };
     let mut bodies: Vec<_> = messages().into_iter().map(Body::Raft).collect();

@@ -177,6 +177,7 @@ fn of_peers(group: &GroupHandle) -> Vec<(&'static str, GroupId, Body)> {
             here,
             Body::Forward(Forward {
                 condition: Default::default(),
+                stamp: None,
                 request_id: 1,
                 units,
                 timeout,

@@ -17,6 +17,7 @@ mod faults;
 mod members;
 mod network;
 mod sabotage;
+mod sessions;
 mod snapshots;
 mod stores;
 mod topics;
@@ -49,17 +50,20 @@ pub enum Workload {
     Careless,
     /// Topics: acknowledgements, in-sync replicas, metadata and balancing.
     Topics,
+    /// Retries, leaders' duties and feeds.
+    Sessions,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
         Self::Members,
         Self::Careless,
         Self::Topics,
+        Self::Sessions,
     ];
 
     /// Its name on the command line.
@@ -142,6 +146,7 @@ impl Run {
                 Workload::Members => Box::pin(members::play(self)).await,
                 Workload::Careless => Box::pin(careless::play(self)).await,
                 Workload::Topics => Box::pin(topics::play(self)).await,
+                Workload::Sessions => Box::pin(sessions::play(self)).await,
             }
         };
         let panicked = |_| Report { failure: Some("a panic".to_owned()), ..Report::default() };

@@ -112,8 +112,12 @@ impl Rig {
     ) -> oneshot::Receiver<Result<Bytes, ReadError>> {
         let (reply, answer) = oneshot::channel();
         let at_least = LogIndex::new(at_least);
-        let message =
-            Query { query: Bytes::from_static(query.as_bytes()), at_least, reply: reply.into() };
+        let message = Query {
+            query: Bytes::from_static(query.as_bytes()),
+            at_least,
+            of_feed: false,
+            reply: reply.into(),
+        };
         self.scheduler.ask(message);
         answer
     }

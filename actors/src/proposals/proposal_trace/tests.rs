@@ -205,6 +205,7 @@ impl Rig {
         let (reply, _) = oneshot::channel();
         let propose = Propose {
             condition: Default::default(),
+            stamp: None,
             unit: Unit::single(Bytes::from_static(b"a")),
             deadline: Duration::from_secs(60),
             trace: Some(TracedUnit::new(context(4), Moment::START)),

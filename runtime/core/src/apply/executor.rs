@@ -1,8 +1,8 @@
 //! Executor: one group's machine and state, and what it takes to apply an entry to them.
 //!
 //! ```text
-//! entry → batch → units → StateMachine::apply → responses
-//!                   └ rejected → rollback
+//! entry → batch → units → sessions → StateMachine::apply → responses, changes → feed
+//!                                    └ rejected → rollback
 //! ```
 //!
 //! This is the applier's work without its actor: it blocks, it is deterministic, and it moves to a
@@ -17,9 +17,12 @@
 //! The time that a machine sees never falls (AP-3): the last one is part of the state, under a key
 //! that the machine cannot reach, so that replicas, replays and restarts agree on it.
 
+use crate::apply::feed::{Cursor, Feed};
 use crate::apply::machine_state::MachineState;
+use crate::apply::sessions::{Outcome, Sessions};
 use crate::cluster::fence::ReplicaFence;
 use crate::entry::{EntryKind, LogEntry};
+use crate::error::ProposeError;
 use crate::failpoint::{self, Step};
 use crate::ids::{GroupId, LogIndex};
 use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED};
@@ -27,7 +30,10 @@ use crate::ports::state_machine::{ApplyContext, ApplyError, Response, StateError
 use crate::ports::{GroupState, StorageError};
 use crate::prefetch;
 use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
+use crate::proposals::stamp::Stamp;
+use crate::wire::message::AppliedUnit;
 use bytes::Bytes;
+use prost::Message;
 
 /// Holds the last entry's time, in milliseconds, big-endian.
 const TIME_KEY: &[u8] = &[STATE_KEY_RESERVED, b't'];
@@ -93,6 +99,9 @@ pub enum QueryError {
     Damaged(#[source] StorageError),
 }
 
+/// The units of an entry that their sessions kept from the machine: each one's first position, and what its caller gets.
+pub type NotApplied = Vec<(u32, Result<AppliedUnit, ProposeError>)>;
+
 /// One group's machine over its state.
 pub struct Executor {
     group: GroupId,
@@ -100,6 +109,10 @@ pub struct Executor {
     state: MachineState,
     /// Whether somebody waits for the entry that is being applied.
     is_awaited: bool,
+    /// Whether the machine has left out a response of the unit that is being applied.
+    lacks_answer: bool,
+    sessions: Sessions,
+    feed: Feed,
     time_ms: u64,
     /// Whether the state has an earlier time. It is written for a flush, not with each entry.
     is_time_new: bool,
@@ -117,6 +130,9 @@ impl Executor {
             machine,
             state: MachineState::new(state),
             is_awaited: true,
+            lacks_answer: false,
+            sessions: Sessions::default(),
+            feed: Feed::default(),
             time_ms: 0,
             is_time_new: false,
             own_durable: None,
@@ -147,6 +163,7 @@ impl Executor {
         if self.state.noted(self.state.state.get(LONG_KEYS_KEY))?.is_some() {
             self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
         }
+        self.feed = self.state.reserved(|state| Feed::load(state))?;
         self.machine.open(&self.state).map_err(ApplyFault::Open)?;
         let applied = self.applied();
         self.own_durable = self.machine.own_storage().map(|own| own.durable());
@@ -221,16 +238,17 @@ impl Executor {
     /// The group's state, for flushing.
     pub fn state(&mut self) -> &mut dyn GroupState {
         let state = &mut *self.state.state;
-        if std::mem::take(&mut self.is_time_new) {
+        if std::mem::take(&mut self.is_time_new) || !self.sessions.is_stored() {
             let (index, term) = state.applied();
             let time = Bytes::copy_from_slice(&self.time_ms.to_be_bytes());
-            state.put(TIME_KEY, time).expect("only sizes are refused, and these are small");
+            let stored = state.put(TIME_KEY, time).and_then(|()| self.sessions.store(state));
+            stored.expect("only sizes are refused, and these are bounded");
             state.set_applied(index, term);
         }
         state
     }
 
-    /// Applies one entry and returns one response per command, in order.
+    /// Applies one entry and returns one response per applied command, in order.
     ///
     /// # Errors
     /// The group must be faulted and this executor dropped.
@@ -238,7 +256,7 @@ impl Executor {
     /// # Panics
     /// If `entry` is not the next one: applying it would corrupt the state.
     pub fn apply(&mut self, entry: &LogEntry) -> Result<Vec<Response>, ApplyFault> {
-        self.apply_for(entry, true)
+        Ok(self.apply_for(entry, true)?.0)
     }
 
     /// As [`Self::apply`]. Unless the entry `is_awaited`, the bodies of the responses may be empty.
@@ -249,7 +267,7 @@ impl Executor {
         &mut self,
         entry: &LogEntry,
         is_awaited: bool,
-    ) -> Result<Vec<Response>, ApplyFault> {
+    ) -> Result<(Vec<Response>, NotApplied), ApplyFault> {
         self.is_awaited = is_awaited;
         let (group, applied) = (self.group, self.applied());
         assert!(
@@ -261,7 +279,7 @@ impl Executor {
         // Ends the unit of work before, so that no rollback reaches behind this entry.
         self.begin();
         let is_batch = entry.kind == EntryKind::Normal && !entry.data.is_empty();
-        let responses = if is_batch { self.apply_batch(entry) } else { Ok(Vec::new()) };
+        let responses = if is_batch { self.apply_batch(entry) } else { Ok(Default::default()) };
         let responses = self.unless_damaged(responses)?;
         self.state.state.set_applied(entry.index, entry.term);
         Ok(responses)
@@ -272,7 +290,21 @@ impl Executor {
     /// # Errors
     /// The machine's own, or damage that it met.
     pub fn query(&self, query: &[u8]) -> Result<Bytes, QueryError> {
-        let answer = self.machine.query(&self.state, query);
+        self.answered(self.machine.query(&self.state, query))
+    }
+
+    /// Answers an encoded [`Cursor`] with a page of the feed.
+    ///
+    /// # Errors
+    /// It is no cursor, or the state cannot be read.
+    pub fn read_feed(&self, cursor: &[u8]) -> Result<Bytes, QueryError> {
+        self.answered(Cursor::decode(cursor).map_err(ApplyError::other).and_then(|cursor| {
+            let page = self.state.noted(self.feed.page(&*self.state.state, cursor, self.applied()));
+            Ok(page?.encode_to_vec().into())
+        }))
+    }
+
+    fn answered(&self, answer: Result<Bytes, ApplyError>) -> Result<Bytes, QueryError> {
         match self.state.damage.take() {
             Some(damage) => Err(QueryError::Damaged(damage)),
             None => answer.map_err(QueryError::Machine),
@@ -284,39 +316,74 @@ impl Executor {
         self.state.damage.take().map_or(result, |damage| Err(ApplyFault::Damaged(damage)))
     }
 
-    fn apply_batch(&mut self, entry: &LogEntry) -> Result<Vec<Response>, ApplyFault> {
+    fn apply_batch(&mut self, entry: &LogEntry) -> Result<(Vec<Response>, NotApplied), ApplyFault> {
         let batch = CheckedBatch::new(entry.data.clone())?;
         let commands = batch.parse()?;
-        let mut responses = Vec::with_capacity(commands.all.len());
         self.advance_time(batch.time_ms);
         if batch.has_long_keys && self.state.key_bytes_max < STATE_KEY_BYTES_MAX {
             self.state.state.put(LONG_KEYS_KEY, Bytes::new())?;
             self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
         }
-        if self.own_durable.is_some_and(|durable| entry.index <= durable) {
-            // Answered in an earlier incarnation.
-            return Ok(responses);
-        }
-        let mut context = ApplyContext {
-            group: self.group,
-            index: entry.index,
-            term: entry.term,
-            sub_index: 0,
-            time_ms: self.time_ms,
-        };
-        for (is_atomic, unit) in commands.units() {
-            context.sub_index = responses.len() as u32;
-            if is_atomic {
-                self.apply_together(&context, unit, &mut responses)?;
-            } else {
-                self.apply_each(&context, unit, &mut responses)?;
+        let (group, time_ms, LogEntry { index, term, .. }) = (self.group, self.time_ms, entry);
+        let mut at = ApplyContext { group, index: *index, term: *term, sub_index: 0, time_ms };
+        let (mut responses, mut not_applied) = (Vec::with_capacity(commands.all.len()), Vec::new());
+        let mut stamps = commands.stamps();
+        for unit in commands.units() {
+            if let Some(outcome) = self.apply_once(stamps.next()?, &at, unit, &mut responses)? {
+                not_applied.push((at.sub_index, outcome));
             }
+            at.sub_index += unit.1.len() as u32;
         }
-        Ok(responses)
+        stamps.end()?;
+        self.extend_feed(at.index)?;
+        Ok((responses, not_applied))
+    }
+
+    /// Applies a unit, unless its session has another outcome for it.
+    fn apply_once(
+        &mut self,
+        stamp: Option<&Stamp>,
+        at: &ApplyContext,
+        (is_atomic, unit): (bool, &[&[u8]]),
+        responses: &mut Vec<Response>,
+    ) -> Result<Option<Outcome>, ApplyFault> {
+        if let Some(stamp) = stamp
+            && let Some(outcome) =
+                self.state.reserved(|state| self.sessions.admit(state, stamp, at, unit))?
+        {
+            return Ok(Some(outcome));
+        }
+        let start = responses.len();
+        self.lacks_answer = false;
+        match is_atomic {
+            _ if self.is_in_own_storage(at.index) => {}
+            true => self.apply_together(at, unit, responses)?,
+            false => self.apply_each(at, unit, responses)?,
+        }
+        if let Some(stamp) = stamp {
+            self.sessions.record(stamp, if self.lacks_answer { &[] } else { &responses[start..] });
+        }
+        Ok(None)
+    }
+
+    /// Whether an earlier incarnation has applied and persisted the entry.
+    fn is_in_own_storage(&self, index: LogIndex) -> bool {
+        self.own_durable.is_some_and(|durable| index <= durable)
+    }
+
+    fn extend_feed(&mut self, index: LogIndex) -> Result<(), StateError> {
+        if self.is_in_own_storage(index) {
+            self.state.reserved(|state| self.feed.miss(state, index))?;
+        } else if !self.state.emitted.is_empty() {
+            let (changes, max) =
+                (std::mem::take(&mut self.state.emitted), self.machine.feed_bytes_max());
+            self.state.reserved(|state| self.feed.append(state, index, changes, max))?;
+        }
+        Ok(())
     }
 
     fn begin(&mut self) {
-        self.state.state.begin();
+        self.state.begin();
         if let Some(own) = self.machine.own_storage() {
             own.begin();
         }
@@ -379,11 +446,16 @@ impl Executor {
     ) -> Result<(Response, bool), ApplyFault> {
         use StateError::{KeySize, ReservedKey, ValueSize};
         let applied = match self.is_awaited {
-            true => self.machine.apply(&mut self.state, context, command),
+            true => self.machine.apply(&mut self.state, context, command).map(Some),
             false => self.machine.apply_unanswered(&mut self.state, context, command),
         };
         match applied {
-            Ok(response) => Ok((response, false)),
+            Ok(Some(response)) => Ok((response, false)),
+            Ok(None) => {
+                self.lacks_answer = true;
+                Ok((Response::Accepted(Bytes::new()), false))
+            }
+            Err(ApplyError::Rejected { reason }) => Ok((Response::Rejected(reason.into()), false)),
             // Every replica meets these alike, so a fault would stop all of them for good.
             Err(ApplyError::State(error @ (KeySize { .. } | ValueSize { .. } | ReservedKey))) => {
                 Ok((Response::Rejected(error.to_string().into()), true))
@@ -394,7 +466,7 @@ impl Executor {
 
     /// Rolls the unit of work back. `has_derived`: the machine's memory may hold what never happened.
     fn undo(&mut self, has_derived: bool) -> Result<(), ApplyFault> {
-        self.state.state.rollback();
+        self.state.rollback();
         match self.machine.own_storage() {
             Some(own) => own.rollback(),
             None if has_derived => self.machine.open(&self.state).map_err(ApplyFault::Open)?,

@@ -5,7 +5,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::limits::{STATE_KEY_BYTES_MAX_BEFORE_3, STATE_KEY_RESERVED};
+use crate::limits::{STATE_KEY_BYTES_MAX_BEFORE_3, STATE_KEY_RESERVED, STATE_VALUE_BYTES_MAX};
+use crate::mutation::Mutation;
 use crate::ports::state_machine::{State, StateError};
 use crate::ports::{GroupState, StorageError};
 
@@ -16,12 +17,38 @@ pub(super) struct MachineState {
     pub key_bytes_max: usize,
     /// What a read met, as the machine may not pass it on.
     pub damage: RefCell<Option<StorageError>>,
+    /// The changes of the entry that is being applied.
+    pub emitted: Vec<Bytes>,
+    /// How many there were when the unit of work began.
+    emitted_before: usize,
 }
 
 impl MachineState {
     pub fn new(state: Box<dyn GroupState>) -> Self {
         let key_bytes_max = STATE_KEY_BYTES_MAX_BEFORE_3;
-        Self { state, is_read_only: false, key_bytes_max, damage: RefCell::default() }
+        let (damage, emitted, emitted_before) = Default::default();
+        Self { state, is_read_only: false, key_bytes_max, damage, emitted, emitted_before }
+    }
+
+    pub fn begin(&mut self) {
+        self.state.begin();
+        self.emitted_before = self.emitted.len();
+    }
+
+    pub fn rollback(&mut self) {
+        self.state.rollback();
+        if !Mutation::RejectedChangesKept.is_on() {
+            self.emitted.truncate(self.emitted_before);
+        }
+    }
+
+    /// Works on the runtime's own rows.
+    pub fn reserved<T>(
+        &mut self,
+        work: impl FnOnce(&mut dyn State) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
+        let done = work(&mut *self.state);
+        self.noted(done)
     }
 
     /// Remembers the damage that a read met, if any.
@@ -92,6 +119,14 @@ impl State for MachineState {
     ) -> Result<(), StateError> {
         let visit = &mut |key: &[u8], bytes| is_reserved(key) || visit(key, bytes);
         self.noted(self.state.scan_keys(from, to, reverse, visit))
+    }
+
+    fn emit(&mut self, change: Bytes) -> Result<(), StateError> {
+        if change.len() > STATE_VALUE_BYTES_MAX {
+            return Err(StateError::ValueSize { bytes: change.len() });
+        }
+        self.emitted.push(change);
+        Ok(())
     }
 
     fn key_bytes_max(&self) -> usize {

@@ -2,7 +2,10 @@
 
 pub mod apply_queue;
 pub mod executor;
+pub mod feed;
 mod machine_state;
+mod rows;
+mod sessions;
 
 #[doc(hidden)]
 pub use crate::deprecated::apply::*;

@@ -100,7 +100,7 @@ pub trait StateMachine: Send + 'static {
     /// order, no I/O.
     ///
     /// # Errors
-    /// A key or a value that [`State`] has refused rejects the command, with the error's text as the body; the machine
+    /// [`ApplyError::Rejected`] rejects the command. So does a key or a value that [`State`] has refused, with the error's text as the body; the machine
     /// is then [opened](Self::open) again, unless it has storage of its own. Any other error faults the group, and its
     /// applied index does not advance. That includes [`ApplyError::Decode`], since a newer replica may understand the
     /// command: answer a client's malformed command with [`Response::Rejected`].
@@ -112,8 +112,8 @@ pub trait StateMachine: Send + 'static {
     ) -> Result<Response, ApplyError>;
 
     /// Applies a command whose response nobody waits for: on a follower, and in a replay. It must change the state
-    /// exactly as [`Self::apply`] does, and accept or reject alike, but the body may be empty. Worth overriding where
-    /// responses are costly.
+    /// exactly as [`Self::apply`] does, and answer alike: a retry may get this response. But for an
+    /// accepted command it may return `None` in the place of a body above [`crate::limits::SESSION_ANSWER_BYTES_MAX`].
     ///
     /// # Errors
     /// As for [`Self::apply`].
@@ -122,8 +122,8 @@ pub trait StateMachine: Send + 'static {
         state: &mut dyn State,
         context: &ApplyContext,
         command: &[u8],
-    ) -> Result<Response, ApplyError> {
-        self.apply(state, context, command)
+    ) -> Result<Option<Response>, ApplyError> {
+        self.apply(state, context, command).map(Some)
     }
 
     /// Answers a query from the applied state, between two entries. The group applies nothing meanwhile: cut
@@ -139,6 +139,12 @@ pub trait StateMachine: Send + 'static {
     /// Called after [`Self::open`] and at each flush. Return a counter: it must not block or scan. A panic counts as `None`.
     fn state_bytes(&self) -> Option<u64> {
         None
+    }
+
+    /// How many bytes of [emitted](State::emit) changes the group keeps, with 64 more counted for each; 16 MiB by default.
+    /// Those of the latest entry are always kept.
+    fn feed_bytes_max(&self) -> u64 {
+        crate::limits::FEED_BYTES_DEFAULT
     }
 
     /// The storage of its own, if the machine has one; always, or never. Without one all of its state
@@ -217,6 +223,16 @@ pub trait State {
         self.scan(from, to, reverse, &mut |key, value| visit(key, value.len()))
     }
 
+    /// Adds a change to the group's feed, which any node can follow by `GroupHandle::feed`. It is rolled back with a
+    /// rejected command. Machines with their own storage may emit too. The default, for states without a feed, drops it.
+    ///
+    /// # Errors
+    /// The change is larger than a value may be.
+    fn emit(&mut self, change: Bytes) -> Result<(), StateError> {
+        drop(change);
+        Ok(())
+    }
+
     /// Bytes of the longest key: 480 until every node of the cluster runs a version with long keys, and 1,960 from
     /// then on. It changes at the same entry on every replica.
     fn key_bytes_max(&self) -> usize {
@@ -280,6 +296,27 @@ pub enum ApplyError {
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
+    /// The machine's rules refuse the command: the same as [`Response::Rejected`] with this text. It faults nothing.
+    #[error("{reason}")]
+    Rejected {
+        /// For the caller.
+        reason: String,
+    },
+    /// Any other error of the machine. In `apply` it faults the group on this node.
+    #[error(transparent)]
+    Other(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl ApplyError {
+    /// For errors that every replica meets alike, such as a client's bad input: `.map_err(ApplyError::reject)?`.
+    pub fn reject(reason: impl std::fmt::Display) -> Self {
+        Self::Rejected { reason: reason.to_string() }
+    }
+
+    /// For errors after which this replica must not go on: `.map_err(ApplyError::other)?`.
+    pub fn other(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Other(error.into())
+    }
 }
 
 #[cfg(test)]

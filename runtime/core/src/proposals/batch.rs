@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! offset  bytes  field
-//! 0       1      version, 1 or 2. Laid out alike; from a group's first batch of version 2 on, its keys may be long
+//! 0       1      version, 1 to 3. From a group's first batch of version 2 or 3 on, its keys may be long
 //! 1       1      codec of everything from offset 14 on: 0 = stored as is, 1 = LZ4 block, 2 = Zstandard frame
 //! 2       4      CRC32C (little endian) of bytes 0..2 followed by bytes 6..end
 //! 6       8      proposer's time, milliseconds since the Unix epoch (little endian)
@@ -12,14 +12,15 @@
 //!         then for every command, in order:
 //!         1–4    its length (varint)
 //!         …      its bytes
+//! then, in version 3, for every unit its stamp (`stamp`)
 //! ```
 //!
 //! A compressed batch has at offset 14 the length of all that (4 bytes, little endian), and then its compressed form.
 //!
 //! A varint is LEB128: seven bits per byte, low bits first, the top bit set on all but the last
-//! byte, and never longer than needed. Nothing may follow the last command.
+//! byte, and never longer than needed. Nothing else may follow.
 //!
-//! Promise: a batch has exactly one uncompressed encoding, and every byte is under the checksum, so a
+//! Promise: units have exactly one uncompressed encoding, and every byte is under the checksum, so a
 //! payload can look like anything, another batch included, without being mistaken for framing
 //! (BP-2). Decoding slices the input and copies nothing; it allocates in proportion to the input
 //! and never trusts a count before checking it. A compressed batch takes one buffer more, of at most
@@ -35,11 +36,14 @@ use smallvec::SmallVec;
 
 use crate::limits::{BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
 use crate::proposals::compression::Codec;
+use crate::proposals::stamp::Stamp;
 
 /// The version that every build reads.
 pub const BATCH_VERSION: u8 = 1;
 /// The version that is written from cluster version 3 on.
 pub const BATCH_VERSION_LONG_KEYS: u8 = 2;
+/// The version of batches with stamps, from cluster version 7 on.
+pub const BATCH_VERSION_STAMPS: u8 = 3;
 /// The codec byte of a batch that is stored as is.
 pub const CODEC_NONE: u8 = Codec::None as u8;
 /// Most bytes that a batch has beside its units.
@@ -109,9 +113,7 @@ pub enum BatchDecodeError {
         bytes: usize,
     },
     /// Written by a version that this build does not read.
-    #[error(
-        "batch version {version}; this build reads {BATCH_VERSION} and {BATCH_VERSION_LONG_KEYS}"
-    )]
+    #[error("batch version {version}; this build reads {BATCH_VERSION} to {BATCH_VERSION_STAMPS}")]
     UnknownVersion {
         /// The version found.
         version: u8,
@@ -157,6 +159,9 @@ pub enum BatchDecodeError {
     /// More commands than a batch may hold.
     #[error("batch of more than {BATCH_COMMANDS_MAX} commands")]
     TooManyCommands,
+    /// A unit's stamp is missing or malformed.
+    #[error("batch has a malformed stamp")]
+    Stamp,
     /// Bytes follow the last command.
     #[error("{bytes} bytes follow the batch")]
     Trailing {
@@ -174,18 +179,18 @@ pub fn encode<'a, I>(time_ms: u64, units: I) -> Bytes
 where
     I: Iterator<Item = &'a Unit> + Clone,
 {
-    encode_as(BATCH_VERSION, time_ms, units)
+    encode_as(BATCH_VERSION, time_ms, units, &[])
 }
 
-/// As [`encode`], in one of the two versions.
-pub(crate) fn encode_as<'a, I>(version: u8, time_ms: u64, units: I) -> Bytes
+/// As [`encode`], in any version. `stamps` is empty before version 3.
+pub(crate) fn encode_as<'a, I>(version: u8, time_ms: u64, units: I, stamps: &[u8]) -> Bytes
 where
     I: Iterator<Item = &'a Unit> + Clone,
 {
     let (count, unit_bytes) =
         units.clone().fold((0, 0), |(n, bytes), unit| (n + 1, bytes + unit.encoded_len()));
     assert!(count > 0, "a batch has at least one unit");
-    let len = UNITS_OFFSET + varint_len(count) + unit_bytes;
+    let len = UNITS_OFFSET + varint_len(count) + unit_bytes + stamps.len();
     let mut out = BytesMut::with_capacity(len);
     out.put_u8(version);
     out.put_u8(CODEC_NONE);
@@ -200,6 +205,7 @@ where
             out.put_slice(command);
         }
     }
+    out.put_slice(stamps);
     debug_assert_eq!(out.len(), len, "the size is computed as it is written");
     seal(out)
 }
@@ -226,13 +232,24 @@ fn seal(mut out: BytesMut) -> Bytes {
 /// # Errors
 /// The bytes are not exactly one batch of this version, undamaged.
 pub fn decode(data: Bytes) -> Result<Batch, BatchDecodeError> {
+    Ok(decode_stamped(data)?.0)
+}
+
+/// As [`decode`], with each unit's stamp.
+///
+/// # Errors
+/// As there.
+pub fn decode_stamped(data: Bytes) -> Result<(Batch, Vec<Option<Stamp>>), BatchDecodeError> {
     let checked = CheckedBatch::new(data)?;
     let unit = |(atomic, commands): (bool, &[&[u8]])| Unit {
         atomic,
         commands: commands.iter().map(|command| checked.plain.slice_ref(command)).collect(),
     };
-    let units = checked.parse()?.units().map(unit).collect();
-    Ok(Batch { time_ms: checked.time_ms, units })
+    let commands = checked.parse()?;
+    let mut reader = commands.stamps();
+    let stamps = commands.units().map(|_| Ok(reader.next()?.cloned())).collect::<Result<_, _>>()?;
+    reader.end()?;
+    Ok((Batch { time_ms: checked.time_ms, units: commands.units().map(unit).collect() }, stamps))
 }
 
 /// The bytes of a batch, undamaged and decompressed.
@@ -241,6 +258,7 @@ pub(crate) struct CheckedBatch {
     pub time_ms: u64,
     /// Whether it has the version that brings long keys.
     pub has_long_keys: bool,
+    has_stamps: bool,
     plain: Bytes,
 }
 
@@ -249,15 +267,38 @@ pub(crate) struct Commands<'a> {
     /// Of all units, in order.
     pub all: SmallVec<[&'a [u8]; 4]>,
     units: SmallVec<[(bool, Range<usize>); 4]>,
+    stamps: Option<&'a [u8]>,
+}
+
+/// Reads one stamp per unit.
+pub(crate) struct Stamps<'a> {
+    /// `None` before version 3.
+    rest: Option<&'a [u8]>,
+    last: Stamp,
+}
+
+impl Stamps<'_> {
+    pub fn next(&mut self) -> Result<Option<&Stamp>, BatchDecodeError> {
+        let Some(rest) = &mut self.rest else { return Ok(None) };
+        Ok(self.last.decode_next(rest).ok_or(BatchDecodeError::Stamp)?.then_some(&self.last))
+    }
+
+    pub fn end(self) -> Result<(), BatchDecodeError> {
+        match self.rest.unwrap_or_default().len() {
+            0 => Ok(()),
+            bytes => Err(BatchDecodeError::Trailing { bytes }),
+        }
+    }
 }
 
 impl CheckedBatch {
     /// Checks the header, and decompresses.
     pub fn new(data: Bytes) -> Result<Self, BatchDecodeError> {
         let (codec, time_ms) = check_header(&data)?;
-        let has_long_keys = data[0] == BATCH_VERSION_LONG_KEYS;
+        let has_long_keys = data[0] >= BATCH_VERSION_LONG_KEYS;
+        let has_stamps = data[0] == BATCH_VERSION_STAMPS;
         let plain = if codec == Codec::None { data } else { decompress(&data, codec)? };
-        Ok(Self { time_ms, has_long_keys, plain })
+        Ok(Self { time_ms, has_long_keys, has_stamps, plain })
     }
 
     /// Finds the commands.
@@ -267,12 +308,18 @@ impl CheckedBatch {
         reader.require_nonzero(count)?;
         reader.require_room(count, UNIT_BYTES_MIN)?;
         let room = count.min(BATCH_COMMANDS_MAX);
-        let mut commands =
-            Commands { all: SmallVec::with_capacity(room), units: SmallVec::with_capacity(room) };
+        let mut commands = Commands {
+            all: SmallVec::with_capacity(room),
+            units: SmallVec::with_capacity(room),
+            stamps: None,
+        };
         for _ in 0..count {
             reader.unit(&mut commands)?;
         }
         match reader.remaining() {
+            _ if self.has_stamps => {
+                Ok(Commands { stamps: Some(&self.plain[reader.at..]), ..commands })
+            }
             0 => Ok(commands),
             bytes => Err(BatchDecodeError::Trailing { bytes }),
         }
@@ -280,6 +327,10 @@ impl CheckedBatch {
 }
 
 impl<'a> Commands<'a> {
+    pub fn stamps(&self) -> Stamps<'a> {
+        Stamps { rest: self.stamps, last: Stamp::default() }
+    }
+
     /// Whether each unit is atomic, and its commands.
     pub fn units(&self) -> impl Iterator<Item = (bool, &[&'a [u8]])> {
         self.units.iter().map(|(atomic, range)| (*atomic, &self.all[range.clone()]))
@@ -309,7 +360,7 @@ fn check_header(data: &[u8]) -> Result<(Codec, u64), BatchDecodeError> {
         return Err(truncated);
     };
     let [version, codec, c0, c1, c2, c3, time @ ..] = *header;
-    if !matches!(version, BATCH_VERSION | BATCH_VERSION_LONG_KEYS) {
+    if !matches!(version, BATCH_VERSION..=BATCH_VERSION_STAMPS) {
         return Err(BatchDecodeError::UnknownVersion { version });
     }
     let known = Codec::ALL.iter().find(|known| **known as u8 == codec);

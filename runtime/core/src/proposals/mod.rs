@@ -9,3 +9,4 @@ pub mod compression;
 pub mod pending;
 pub mod priority;
 pub mod propose_batcher;
+pub mod stamp;

@@ -39,10 +39,15 @@ use crate::proposals::admission::{Admission, Oldest};
 use crate::proposals::batch::{self, BATCH_OVERHEAD_BYTES_MAX, Unit};
 use crate::proposals::batch_config::{BatchConfig, BatchConfigError};
 use crate::proposals::priority::{Line, Lines, Priority, Queued};
+use crate::proposals::stamp::{self, STAMP_BYTES_MAX, Stamp};
 use crate::time::Moment;
 
 /// Least time between two scans of the queue for expired units.
 pub const SWEEP_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Largest encoded unit that leaves room for its stamp.
+pub const STAMPED_UNIT_BYTES_MAX: usize =
+    ENTRY_BYTES_MAX - BATCH_OVERHEAD_BYTES_MAX - STAMP_BYTES_MAX;
 
 /// Queues units and cuts them into batches. `W` is what the caller waits with: a channel, an id.
 #[derive(Debug)]
@@ -301,17 +306,32 @@ impl<W> ProposeBatcher<W> {
     /// flight until `on_decided`. `time_ms` is the wall clock, raised to the previous batch's time if
     /// it is below.
     pub fn poll(&mut self, now: Moment, time_ms: u64) -> Option<Cut<W>> {
+        self.poll_stamped(now, time_ms, |_| None)
+    }
+
+    /// As [`Self::poll`], with the stamp that each waiter has. Such a unit has at most [`STAMPED_UNIT_BYTES_MAX`].
+    pub fn poll_stamped(
+        &mut self,
+        now: Moment,
+        time_ms: u64,
+        stamp_of: impl Fn(&W) -> Option<&Stamp>,
+    ) -> Option<Cut<W>> {
         Priority::ALL.into_iter().for_each(|priority| self.drop_expired_front(priority, now));
         let (priority, reason) = self.next(now)?;
         let line = self.lines.of(priority);
         let Queued { pushed, deadline, .. } = *line.front()?;
         let (queued, wait) = (line.commands, self.adaptive_linger(priority, now));
         self.lines.of_mut(priority).linger.on_cut(now, queued, wait);
-        let (units, waiters) = self.take(priority, now, reason);
+        let (units, waiters) = self.take(priority, now, reason, &stamp_of);
         self.lines.on_cut(priority);
         self.in_flight.push_back(priority);
         self.time_ms = self.time_ms.max(time_ms);
-        let batch = batch::encode_as(self.version, self.time_ms, units.iter());
+        let stamps = || waiters.iter().map(|(waiter, _)| stamp_of(waiter));
+        let (version, stamps) = match stamps().any(|stamp| stamp.is_some()) {
+            true => (batch::BATCH_VERSION_STAMPS, stamp::encode(stamps())),
+            false => (self.version, Vec::new()),
+        };
+        let batch = batch::encode_as(version, self.time_ms, units.iter(), &stamps);
         let waited = now.since(pushed);
         let commands = waiters.iter().map(|(_, commands)| commands).sum();
         self.admission.on_cut(now, commands, Oldest { pushed, deadline });
@@ -521,16 +541,19 @@ impl<W> ProposeBatcher<W> {
         priority: Priority,
         now: Moment,
         reason: FlushReason,
+        stamp_of: impl Fn(&W) -> Option<&Stamp>,
     ) -> (Vec<Unit>, Vec<(W, usize)>) {
         let units_max = if reason == FlushReason::Off { 1 } else { usize::MAX };
-        let bytes_max = self.config.bytes_max.min(ENTRY_BYTES_MAX - BATCH_OVERHEAD_BYTES_MAX);
         let room = self.lines.of(priority).len().min(self.config.commands_max).min(units_max);
         let (mut units, mut waiters) = (Vec::with_capacity(room), Vec::with_capacity(room));
-        let (mut commands, mut bytes) = (0, 0);
+        let (mut commands, mut bytes, mut framing) = (0, 0, BATCH_OVERHEAD_BYTES_MAX);
         while let Some(next) = self.lines.of(priority).front() {
             commands += next.unit.commands.len();
             bytes += next.encoded_bytes;
-            let fits = commands <= self.config.commands_max && bytes <= bytes_max;
+            framing += stamp::encoded_len_max(stamp_of(&next.waiter));
+            let fits = commands <= self.config.commands_max
+                && bytes <= self.config.bytes_max
+                && bytes + framing <= ENTRY_BYTES_MAX;
             if !units.is_empty() && !fits || units.len() == units_max {
                 break;
             }
@@ -614,7 +637,7 @@ fn earlier(a: Option<Moment>, b: Option<Moment>) -> Option<Moment> {
 }
 
 // A unit of one largest command always fits an entry.
-const _: () = assert!(COMMAND_BYTES_MAX + BATCH_OVERHEAD_BYTES_MAX + 16 <= ENTRY_BYTES_MAX);
+const _: () = assert!(COMMAND_BYTES_MAX + 16 <= STAMPED_UNIT_BYTES_MAX);
 
 #[cfg(test)]
 mod tests;

@@ -19,6 +19,7 @@ use crate::ports::Lane;
 use crate::ports::state_machine::Response;
 use crate::proposals::batch::Unit;
 use crate::proposals::priority::Priority;
+use crate::proposals::stamp::Stamp;
 use crate::trace::TraceContext;
 
 /// One message of one group, from a replica to another.
@@ -162,6 +163,8 @@ pub struct Forward {
     pub priority: Priority,
     /// When the leader answers. Anything but the default needs cluster version 6.
     pub condition: Condition,
+    /// Of the only unit. It needs cluster version 7.
+    pub stamp: Option<Stamp>,
 }
 
 /// How forwarded proposals ended.
@@ -206,6 +209,15 @@ pub enum Freshness {
     AtLeast(LogIndex),
     /// As the latest, and of the replica that leads.
     OfLeader,
+    /// As `AtLeast`, but the query is a cursor of the feed, which the runtime answers.
+    Feed(LogIndex),
+}
+
+impl Freshness {
+    /// The entry that must be applied, if any replica may answer.
+    pub fn at_least(self) -> Option<LogIndex> {
+        if let Self::AtLeast(index) | Self::Feed(index) = self { Some(index) } else { None }
+    }
 }
 
 /// An answer, or part of it, with who leads the group as far as the answering node knows.

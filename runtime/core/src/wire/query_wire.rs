@@ -14,12 +14,12 @@ const REMOTE_QUEUE: &str = "a queue at another node";
 
 pub(super) fn query_to_proto(query: Query) -> proto::Query {
     let Query { request_id, query, freshness } = query;
-    let at_least = if let Freshness::AtLeast(index) = freshness { index } else { LogIndex::ZERO };
     proto::Query {
         request_id,
         query,
-        is_stale: matches!(freshness, Freshness::AtLeast(_)),
-        at_least: at_least.get(),
+        is_stale: freshness.at_least().is_some(),
+        of_feed: matches!(freshness, Freshness::Feed(_)),
+        at_least: freshness.at_least().map_or(0, LogIndex::get),
         of_leader: freshness == Freshness::OfLeader,
     }
 }
@@ -28,6 +28,7 @@ pub(super) fn query_from_proto(raw: proto::Query) -> Result<Query, WireError> {
     at_most("query length", raw.query.len() as u64, COMMAND_BYTES_MAX as u64)?;
     let at_least = index("at_least", raw.at_least)?;
     let freshness = match (raw.is_stale, raw.of_leader) {
+        (true, _) if raw.of_feed => Freshness::Feed(at_least),
         (true, _) => Freshness::AtLeast(at_least),
         (false, true) => Freshness::OfLeader,
         (false, false) => Freshness::Latest,
@@ -112,7 +113,9 @@ mod tests {
     #[test]
     fn queries_survive_the_way() {
         let later = Freshness::AtLeast(LogIndex::new(1 << 60));
-        for freshness in [Freshness::Latest, Freshness::OfLeader, later] {
+        for freshness in
+            [Freshness::Latest, Freshness::OfLeader, later, Freshness::Feed(LogIndex::new(7))]
+        {
             let query = Bytes::from_static(b"key");
             survives(Body::Query(Query { request_id: u64::MAX, query, freshness }));
         }

@@ -95,6 +95,7 @@ fn forward() -> Forward {
         trace,
         priority: Priority::Normal,
         condition: Default::default(),
+        stamp: None,
     }
 }
 

@@ -97,6 +97,9 @@ pub(super) fn of_propose(error: &ProposeError) -> Status {
         ProposeError::NotReplicated { .. } => Status::unknown(
             "polyraft: the write took effect, but on fewer replicas than min_in_sync; do not repeat it",
         ),
+        ProposeError::AnswerLost { .. } => Status::unknown(
+            "polyraft: the request was applied, but its large answer was lost with the leader; do not repeat it",
+        ),
         _ if error.may_have_committed() => Status::unavailable(OUTCOME_UNKNOWN),
         ProposeError::NotLeader { leader: None, .. } => no_leader(),
         ProposeError::NotLeader { .. } | ProposeError::Superseded { .. } => {

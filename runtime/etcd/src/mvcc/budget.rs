@@ -108,6 +108,11 @@ impl Budget {
         self.bytes.get()
     }
 
+    /// Whether the answer so far is small enough to be kept for a retry. Every replica builds such answers.
+    pub fn is_kept(&self) -> bool {
+        self.held() <= polyraft::limits::SESSION_ANSWER_BYTES_MAX as u64
+    }
+
     /// Names the limit that was passed, if one was.
     pub fn check(&self) -> Result<(), Refusal> {
         let Limits { answer_bytes, deleted_keys, rows } = self.limits;

@@ -133,7 +133,7 @@ fn the_slices_of_a_hash_add_up() {
     assert_eq!(slices.last(), Some(&AnswerKind::Hash(store.hash(5).unwrap())));
 }
 
-/// The leader builds the answer, a follower does not.
+/// A follower builds only the answers that a retry may get.
 #[test]
 fn a_command_beyond_its_limits_is_refused_alike_on_every_replica() {
     let range = |request| op(Request::RequestRange(request));
@@ -159,14 +159,18 @@ fn a_command_beyond_its_limits_is_refused_alike_on_every_replica() {
         (vec![delete], Limits { deleted_keys: KEYS as u64 - 100, ..WIDE }, None),
     ];
     let (mut leader, mut follower) = (filled(), Store { is_unanswered: true, ..filled() });
+    let large = CommandKind::Txn(TxnRequest { success: vec![range(all())], ..Default::default() });
+    READ.set(0);
+    assert!(matches!(follower.command(large), Ok(AnswerKind::Done(_))) && READ.get() == 0);
     for (ops, limits, refusal) in cases {
         let success = [vec![op(Request::RequestPut(put_request(b"a", b"")))], ops].concat();
         let command = CommandKind::Txn(TxnRequest { success, ..TxnRequest::default() });
         (leader.limits, follower.limits) = (Some(limits), Some(limits));
-        assert_eq!(leader.command(command.clone()).err(), refusal);
+        let answer = leader.command(command.clone());
+        assert_eq!(answer.as_ref().err(), refusal.as_ref());
         READ.set(0);
-        assert_eq!(follower.command(command).is_err(), refusal.is_some());
-        assert!(READ.get() < VALUE_BYTES && leader.state.0 == follower.state.0);
+        assert_eq!(follower.command(command), answer);
+        assert!(READ.get() < 10 * VALUE_BYTES && leader.state.0 == follower.state.0);
     }
 }
 

@@ -85,7 +85,7 @@ impl StateMachine for Keyspace {
         context: &ApplyContext,
         command: &[u8],
     ) -> Result<Response, ApplyError> {
-        self.apply_command(state, context, command, true)
+        Ok(self.apply_command(state, context, command, true)?.expect("it was asked for"))
     }
 
     fn apply_unanswered(
@@ -93,7 +93,7 @@ impl StateMachine for Keyspace {
         state: &mut dyn State,
         context: &ApplyContext,
         command: &[u8],
-    ) -> Result<Response, ApplyError> {
+    ) -> Result<Option<Response>, ApplyError> {
         self.apply_command(state, context, command, false)
     }
 
@@ -149,7 +149,7 @@ impl Keyspace {
         context: &ApplyContext,
         command: &[u8],
         answers: bool,
-    ) -> Result<Response, ApplyError> {
+    ) -> Result<Option<Response>, ApplyError> {
         let command = Command::decode(command)
             .map_err(|error| ApplyError::Decode { what: format!("a command: {error}") })?;
         let kind = command.kind.as_ref();
@@ -158,15 +158,17 @@ impl Keyspace {
         let proof = command.proof.as_ref();
         let caller = Caller { token: &command.token, proof, user: &command.certified_user };
         let checked = self.check_command(state, caller, context.time_ms, kind);
+        let budget = Budget::within(command.limits);
         let carried_out = checked.and_then(|()| match self.lacks_space(&command, kind) {
             true => self.refuse_for_space(state),
-            false => self.carry_out(state, context.term.get(), (kind, &command), answers),
+            false => self.carry_out(state, context.term.get(), (kind, &command), &budget, answers),
         });
-        let body = |kind| if answers { encode(kind) } else { Bytes::new() };
         match carried_out {
-            Ok(answer) => Ok(Response::Accepted(body(answer))),
+            Ok(answer) => {
+                Ok((answers || budget.is_kept()).then(|| Response::Accepted(encode(answer))))
+            }
             Err(Refused::ByRule(refusal)) => {
-                Ok(Response::Rejected(body(AnswerKind::Refusal(refusal.into()))))
+                Ok(Some(Response::Rejected(encode(AnswerKind::Refusal(refusal.into())))))
             }
             Err(Refused::Failed(error)) => Err(error),
         }
@@ -219,15 +221,16 @@ impl Keyspace {
         state: &mut dyn State,
         term: u64,
         (command, &Command { limits, is_version_4, is_version_5, .. }): (&CommandKind, &Command),
+        budget: &Budget,
         answers: bool,
     ) -> Result<AnswerKind, Refused> {
         if self.auth.change(state, command, is_version_4)? {
             self.tell_vitals();
             return Ok(AnswerKind::Done(header(self.revision).unwrap_or_default()));
         }
-        let (budget, leases) = (Budget::within(limits), self.vitals.leases.count());
+        let leases = self.vitals.leases.count();
         let mut writer =
-            Writer::new(state, (self.revision, self.compacted), leases, &budget, answers);
+            Writer::new(state, (self.revision, self.compacted), leases, budget, answers);
         writer.is_version_4 = is_version_4;
         let answer = match command {
             CommandKind::Put(request) => put(&mut writer, request)?,

@@ -180,7 +180,8 @@ fn select(
     if is_ranked {
         rank(&mut found);
     }
-    for Candidate { kv, sub, bytes, .. } in found.into_iter().filter(|_| reader.answers) {
+    let is_built = reader.answers || reader.budget.is_kept();
+    for Candidate { kv, sub, bytes, .. } in found.into_iter().filter(|_| is_built) {
         reader.budget.step();
         let revision = Revision { main: kv.mod_revision, sub };
         response.kvs.push(match values {

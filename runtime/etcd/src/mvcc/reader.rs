@@ -24,7 +24,7 @@ pub(super) struct Reader<'a> {
     /// Reads below this are refused.
     pub compacted: i64,
     pub budget: &'a Budget,
-    /// Whether somebody waits for the answer. Otherwise only its size matters.
+    /// Whether somebody waits for the answer. Otherwise it is built only while it is small.
     pub answers: bool,
 }
 

@@ -118,8 +118,13 @@ impl Store {
         };
         let command = command.encode_to_vec();
         let before = self.state.clone();
-        let apply = if self.is_unanswered { Keyspace::apply_unanswered } else { Keyspace::apply };
-        let response = apply(&mut self.keyspace, &mut self.state, &context, &command).unwrap();
+        let response = match self.is_unanswered {
+            true => self.keyspace.apply_unanswered(&mut self.state, &context, &command),
+            false => self.keyspace.apply(&mut self.state, &context, &command).map(Some),
+        };
+        let Some(response) = response.unwrap() else {
+            return Ok(AnswerKind::Done(Default::default()));
+        };
         if !response.is_accepted() {
             assert!(
                 self.limits.is_some() || before.0 == self.state.0,
@@ -127,11 +132,7 @@ impl Store {
             );
             self.state = before;
         }
-        match response {
-            Response::Accepted(body) if body.is_empty() => Ok(AnswerKind::Done(Default::default())),
-            Response::Rejected(body) if body.is_empty() => Err(Refusal::Unspecified),
-            response => opened(response.body().clone()),
-        }
+        opened(response.body().clone())
     }
 
     pub fn query(&self, kind: QueryKind) -> Result<AnswerKind, Refusal> {

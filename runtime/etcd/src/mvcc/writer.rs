@@ -105,10 +105,7 @@ impl<'a> Writer<'a> {
         }
         self.write(&request.key, row.into())?;
         self.attach(&request.key, before, lease)?;
-        Ok(PutResponse {
-            header: header(main),
-            prev_kv: previous.filter(|_| request.prev_kv && self.answers),
-        })
+        Ok(PutResponse { header: header(main), prev_kv: previous.filter(|_| request.prev_kv) })
     }
 
     /// Deletes the range's keys; none is fine.
@@ -130,7 +127,8 @@ impl<'a> Writer<'a> {
             reader.budget.step();
             reader.load(key.clone(), *revision)
         };
-        let answered = found.iter().filter(|_| request.prev_kv && reader.answers);
+        let is_built = request.prev_kv && (reader.answers || reader.budget.is_kept());
+        let answered = found.iter().filter(|_| is_built);
         let prev_kvs = answered.map(load).collect::<Result<_, _>>()?;
         // A key's lease is part of its value. Many keys are cheaper to look for in each lease.
         let mut leased = Vec::new();

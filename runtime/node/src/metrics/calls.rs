@@ -139,6 +139,9 @@ mod tests {
             ProposeError::NotEnoughReplicas { group, what, in_sync: 1, needed: 2 },
             ProposeError::NotReplicated { group, index: Default::default() },
             ProposeError::OlderCluster { group, version: 5 },
+            ProposeError::AnswerLost { group, index: Default::default() },
+            ProposeError::SessionExpired { group, index: Default::default() },
+            ProposeError::Deposed { group, term: Term::default() },
         ];
         assert_eq!(proposals.map(|error| error.as_str()), PROPOSAL_OUTCOME_NAMES[1..]);
         let reads = [

@@ -18,7 +18,7 @@ pub enum Sabotage {
     ForgottenVotes,
     /// State is made durable under the applied index of the flush before.
     StateWithoutIndex,
-    /// The network repeats requests.
+    /// The network repeats requests, and sessions do not notice.
     RepeatedRequests,
     /// State machines read their own replica's clock.
     OwnClock,
@@ -64,6 +64,10 @@ pub enum Sabotage {
     VotersNotKept,
     /// A fence is not written down.
     FencesForgotten,
+    /// Snapshots lack the rows of sessions.
+    SessionsNotSent,
+    /// Snapshots lack the changes of the feed.
+    FeedNotSent,
 }
 
 impl Sabotage {
@@ -141,6 +145,14 @@ impl Sabotage {
                 FencesForgotten,
             ],
             Workload::Topics => Self::OF_TOPICS,
+            Workload::Sessions => &[
+                Code(Mutation::DuplicatesApplied),
+                Code(Mutation::ExpiredSessionAccepted),
+                Code(Mutation::TermIgnored),
+                Code(Mutation::RejectedChangesKept),
+                SessionsNotSent,
+                FeedNotSent,
+            ],
         }
     }
 
@@ -169,6 +181,10 @@ impl Sabotage {
     }
 
     pub(super) fn mutation(self) -> Option<Mutation> {
-        if let Self::Code(mutation) = self { Some(mutation) } else { None }
+        match self {
+            Self::Code(mutation) => Some(mutation),
+            Self::RepeatedRequests => Some(Mutation::DuplicatesApplied),
+            _ => None,
+        }
     }
 }

@@ -132,7 +132,13 @@ impl<F: Fn(NodeId, Event<'_>) + Send + Sync> StoreHooks for Hooks<F> {
                 writes: Arc::new(rows.collect()),
             }])?;
         }
-        state.copies().receive(group, chunk)
+        let mut chunk = chunk.clone();
+        for (sabotage, prefix) in
+            [(Sabotage::SessionsNotSent, b"\0s"), (Sabotage::FeedNotSent, b"\0f")]
+        {
+            chunk.rows.retain(|(key, _)| !self.run.is(sabotage) || !key.starts_with(prefix));
+        }
+        state.copies().receive(group, &chunk)
     }
 
     fn install(&self, state: &dyn StateStore, group: GroupId, cut: &Cut) -> Stored<()> {

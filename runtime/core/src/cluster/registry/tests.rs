@@ -2,8 +2,6 @@
 
 mod topics;
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -11,38 +9,8 @@ use super::machine::RegistryMachine;
 use super::*;
 use crate::cluster::placement::{Assignment, Spread};
 use crate::ids::{LogIndex, Term};
-use crate::ports::state_machine::{ApplyContext, Response, State, StateError, StateMachine};
-
-/// State in a map.
-#[derive(Debug, Default, Clone, PartialEq)]
-struct Rows(BTreeMap<Vec<u8>, Bytes>);
-
-impl State for Rows {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        Ok(self.0.get(key).cloned())
-    }
-
-    fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), StateError> {
-        self.0.insert(key.to_vec(), value);
-        Ok(())
-    }
-
-    fn delete(&mut self, key: &[u8]) -> Result<(), StateError> {
-        self.0.remove(key);
-        Ok(())
-    }
-
-    fn scan(
-        &self,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-        _: bool,
-        visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
-    ) -> Result<(), StateError> {
-        let _ = self.0.range::<[u8], _>((from, to)).all(|(key, value)| visit(key, value));
-        Ok(())
-    }
-}
+use crate::ports::state_machine::{ApplyContext, Response, StateMachine};
+use crate::ports::test_rows::Rows;
 
 /// The machine over its rows.
 #[derive(Default)]

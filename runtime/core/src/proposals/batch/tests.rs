@@ -233,15 +233,15 @@ fn an_unknown_codec_is_named() {
 #[test]
 fn an_unknown_version_is_named_before_all_else() {
     let mut raw = encoded(&sample()).to_vec();
-    (raw[0], raw[1]) = (3, 9);
-    assert_eq!(decode(Bytes::from(raw)), Err(BatchDecodeError::UnknownVersion { version: 3 }));
+    (raw[0], raw[1]) = (4, 9);
+    assert_eq!(decode(Bytes::from(raw)), Err(BatchDecodeError::UnknownVersion { version: 4 }));
 }
 
 #[test]
 fn each_refusal_says_what_it_found() {
     let texts = [
         BatchDecodeError::Truncated { bytes: 5 },
-        BatchDecodeError::UnknownVersion { version: 3 },
+        BatchDecodeError::UnknownVersion { version: 4 },
         BatchDecodeError::UnknownCodec { codec: 3 },
         BatchDecodeError::Checksum { stored: 1, computed: 0xabc },
         BatchDecodeError::Varint { offset: 7 },
@@ -252,7 +252,7 @@ fn each_refusal_says_what_it_found() {
     .map(|error| error.to_string());
     let expected = [
         "batch ends at byte 5, in the middle of a field",
-        "batch version 3; this build reads 1 and 2",
+        "batch version 4; this build reads 1 to 3",
         "batch codec 3 is unknown",
         "batch checksum 0x00000001 does not match its bytes, 0x00000abc",
         "batch has a malformed number before byte 7",

@@ -30,6 +30,7 @@ fn forward(units: Vec<Unit>) -> Body {
         trace: None,
         priority,
         condition: Default::default(),
+        stamp: None,
     })
 }
 

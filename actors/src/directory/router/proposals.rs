@@ -1,0 +1,375 @@
+//! Proposals: a unit's way to its leader, as often as it takes.
+//!
+//! ```text
+//! stamp → attempt ─┬ applied, or refused for good → the caller
+//!           ↑      └ leader changed, actor died, link lost
+//!           └────────── the same stamp, until the deadline
+//! ```
+//!
+//! Promise: a unit without a stamp is sent to a second node only if the first has not proposed it. Once an attempt may have
+//! been applied, no error says otherwise.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use polyraft_core::cluster::ack::Condition;
+use polyraft_core::cluster::cluster_version::{WITH_SESSIONS, WITH_TOPICS};
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
+use polyraft_core::error::ProposeError;
+use polyraft_core::ids::LogIndex;
+use polyraft_core::limits::SESSION_NAME_BYTES_MAX;
+use polyraft_core::proposals::batch::Unit;
+use polyraft_core::proposals::priority::Priority;
+use polyraft_core::proposals::propose_batcher::{
+    STAMPED_UNIT_BYTES_MAX, encoded_bytes_within_limits,
+};
+use polyraft_core::proposals::stamp::{Client, Stamp};
+use polyraft_core::status::Health;
+use polyraft_core::trace::TraceContext;
+use polyraft_core::wire::message::{AppliedUnit, Body, Forward};
+use tokio::time::{sleep, timeout, timeout_at};
+
+use super::{ASK_PAUSE, Found, GroupRouter, Server, Wait, next_turn};
+use crate::directory::GroupAddrs;
+use crate::directory::route_table::{Call, RemoteGroup};
+use crate::directory::session::Ticket;
+use crate::messages::group::Propose;
+use crate::proposals::proposal::{UnitReply, refusal};
+use crate::proposals::proposal_trace::TracedUnit;
+use crate::proposals::reply_slots::{self, NoAnswer};
+use crate::runtime::mailbox::{ActorKind, Offer, offer};
+
+/// Time that the outcome of a proposal may take beyond its deadline to reach the caller, so that the
+/// batcher's own, more precise answer comes first.
+const ANSWER_GRACE: Duration = Duration::from_millis(50);
+/// How long a node that has just started may take to learn its cluster's version.
+const VERSION_WAIT: Duration = Duration::from_secs(2);
+/// Longest pause between two attempts.
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// How often a call to another node checks whether that was replaced as the leader.
+const LEADER_POLL: Duration = Duration::from_millis(100);
+
+/// What a caller proposes.
+#[derive(Clone)]
+struct Proposal {
+    unit: Unit,
+    /// How long it may wait before it is proposed.
+    deadline: Duration,
+    trace: Option<TracedUnit>,
+    priority: Priority,
+    condition: Condition,
+    stamp: Option<Stamp>,
+}
+
+/// A unit that is kept for a retry. Most have one command, and need no allocation.
+enum Kept {
+    One(Bytes),
+    Many(Unit),
+}
+
+impl Kept {
+    fn of(unit: &Unit) -> Self {
+        match &unit.commands[..] {
+            [command] => Self::One(command.clone()),
+            _ => Self::Many(unit.clone()),
+        }
+    }
+
+    fn into_unit(self) -> Unit {
+        match self {
+            Self::One(command) => Unit::single(command),
+            Self::Many(unit) => unit,
+        }
+    }
+}
+
+impl GroupRouter {
+    /// What a proposal asks for now, or its error if this node never learns more.
+    fn full_condition(&self, deadline: Duration) -> Result<Condition, ProposeError> {
+        let (group, condition) = (self.id, self.condition);
+        let version = self.directory.beats.cluster_version();
+        if self.needs_stamp() && version < WITH_SESSIONS {
+            return Err(ProposeError::OlderCluster { group, version });
+        }
+        let topic = match &self.found {
+            Found::Here(cell) => cell.topic,
+            Found::Remote(remote) => remote.topic,
+        };
+        if let Some(topic) = topic {
+            let minimum = self.directory.policies.min_in_sync(topic);
+            let minimum = minimum.ok_or(ProposeError::Expired { group, deadline })?;
+            return Ok(Condition { min_in_sync: condition.min_in_sync.max(minimum), ..condition });
+        }
+        if !condition.is_none() && version < WITH_TOPICS {
+            return Err(ProposeError::OlderCluster { group, version });
+        }
+        Ok(condition)
+    }
+
+    fn needs_stamp(&self) -> bool {
+        self.session.is_some() || self.term.is_some()
+    }
+
+    /// The same on a node that has just started.
+    async fn await_condition(&self, wait: Wait) -> Result<Condition, ProposeError> {
+        loop {
+            let (found, waited) =
+                (self.full_condition(wait.deadline), wait.deadline.saturating_sub(wait.left()));
+            let is_final =
+                matches!(found, Err(ProposeError::OlderCluster { .. })) && waited > VERSION_WAIT;
+            if found.is_ok() || is_final || wait.left() <= ASK_PAUSE {
+                return found;
+            }
+            sleep(ASK_PAUSE).await;
+        }
+    }
+
+    /// Proposes a unit, and waits until it is applied. It is applied at most once.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe. The unit may still be proposed, commit and apply.
+    pub async fn propose(
+        &self,
+        unit: Unit,
+        deadline: Duration,
+        trace: Option<TraceContext>,
+        priority: Priority,
+    ) -> Result<AppliedUnit, ProposeError> {
+        let wait = Wait::new(deadline);
+        let trace = trace.map(|trace| TracedUnit::new(trace, self.clock.now()));
+        let (condition, deadline) = match self.full_condition(wait.deadline).ok() {
+            Some(condition) => (condition, wait.deadline),
+            None => (Box::pin(self.await_condition(wait)).await?, wait.left()),
+        };
+        let kept = self.ticket(&unit)?.map(|ticket| (ticket, Kept::of(&unit)));
+        let stamp = kept.as_ref().map(|(ticket, _)| ticket.stamp.clone());
+        let proposal = |unit, stamp| Proposal { unit, deadline, trace, priority, condition, stamp };
+        let outcome = match self.running() {
+            Some(addrs) => self.propose_here(&addrs, proposal(unit, stamp), wait).await,
+            None => Box::pin(self.propose_anywhere(proposal(unit, stamp), wait)).await,
+        };
+        match (outcome, kept) {
+            (Err(error), Some((ticket, kept))) => {
+                Box::pin(self.retry(proposal(kept.into_unit(), None), ticket, error, wait)).await
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    /// The identity of a call; `None` for one that gets a single attempt.
+    fn ticket(&self, unit: &Unit) -> Result<Option<Ticket<'_>>, ProposeError> {
+        let (group, term) = (self.id, self.term.unwrap_or_default());
+        let (bytes, max) = (unit.encoded_len(), STAMPED_UNIT_BYTES_MAX);
+        if self.needs_stamp() && bytes > max {
+            return Err(ProposeError::TooLarge { group, bytes, max });
+        }
+        if let Some((name, asked)) = &self.session {
+            let (name_bytes, sequence) = (name.len(), asked.unwrap_or(0));
+            if !(1..=SESSION_NAME_BYTES_MAX).contains(&name_bytes) || sequence == u64::MAX {
+                return Err(ProposeError::InvalidSession { group, name_bytes, sequence });
+            }
+            let (client, sequence) = (Client::Named(name.clone()), asked.map_or(0, |it| it + 1));
+            let stamp = Stamp { client, slot: 0, sequence, since: self.applied(), term };
+            return Ok(Some(Ticket { stamp, session: None }));
+        }
+        let is_older = self.directory.beats.cluster_version() < WITH_SESSIONS;
+        if !self.needs_stamp() && (is_older || bytes > max || group == REGISTRY_GROUP) {
+            return Ok(None);
+        }
+        let session = match &self.found {
+            Found::Here(cell) => &cell.session,
+            Found::Remote(remote) => remote.session(),
+        };
+        let ticket = session.take(term, || self.applied(), || self.directory.elsewhere.unique_id());
+        ticket.map(Some).ok_or(ProposeError::Overloaded { group, what: "the node's session" })
+    }
+
+    fn applied(&self) -> LogIndex {
+        match &self.found {
+            Found::Here(cell) => cell.with_status(|status| status.applied),
+            Found::Remote(_) => self.status().applied,
+        }
+    }
+
+    /// Repeats a proposal whose first attempt has ended with `error`.
+    async fn retry(
+        &self,
+        proposal: Proposal,
+        mut ticket: Ticket<'_>,
+        mut error: ProposeError,
+        wait: Wait,
+    ) -> Result<AppliedUnit, ProposeError> {
+        use ProposeError::*;
+        let (group, deadline) = (self.id, wait.deadline);
+        let mut is_renewed = false;
+        // The error of an attempt that may have been applied.
+        let (mut doubt, mut pause) = (None, Duration::from_millis(1));
+        loop {
+            match error {
+                AnswerLost { .. } | Deposed { .. } => return Err(error),
+                Unknown { .. } => doubt = doubt.or(Some(error)),
+                NotReplicated { .. } => doubt = Some(error),
+                TimedOut { .. } | Expired { .. } => {
+                    doubt = doubt.or(error.may_have_committed().then_some(error));
+                    break;
+                }
+                // This node may just have known too old an entry.
+                SessionExpired { index, .. } if doubt.is_none() && !is_renewed => {
+                    is_renewed = ticket.session.is_none() && ticket.stamp.sequence > 0;
+                    ticket.renew(index);
+                }
+                Overloaded { .. } if doubt.is_some() => {}
+                NotLeader { .. } | Superseded { .. } => {}
+                Stopped { .. } | Faulted { .. } if !self.is_gone() => {}
+                _ => return Err(doubt.unwrap_or(error)),
+            }
+            sleep(pause.min(wait.left())).await;
+            pause = (2 * pause).min(RETRY_PAUSE_MAX);
+            if wait.left().is_zero() {
+                break;
+            }
+            let again = Proposal { stamp: Some(ticket.stamp.clone()), ..proposal.clone() };
+            error = match self.propose_anywhere(again, wait).await {
+                Ok(applied) => return Ok(applied),
+                Err(error) => error,
+            };
+        }
+        Err(match doubt {
+            Some(committed @ NotReplicated { .. }) => committed,
+            Some(_) => TimedOut { group, deadline },
+            None => Expired { group, deadline },
+        })
+    }
+
+    async fn propose_anywhere(
+        &self,
+        proposal: Proposal,
+        wait: Wait,
+    ) -> Result<AppliedUnit, ProposeError> {
+        let deadline = wait.deadline;
+        // A peer would refuse the whole frame, with the calls of other groups in it.
+        encoded_bytes_within_limits(&proposal.unit)
+            .map_err(|reason| refusal(self.id, reason, deadline))?;
+        let mut asked = 0;
+        loop {
+            match self.server(wait.until).await.map_err(|h| self.propose_error(h, deadline))? {
+                Server::Here(addrs) => {
+                    let proposal = Proposal { deadline: wait.left(), ..proposal };
+                    return self.propose_here(&addrs, proposal, wait).await;
+                }
+                Server::Remote(remote) => {
+                    let there = self.propose_there(&remote, proposal.clone(), wait);
+                    if let Some(outcome) = there.await {
+                        return outcome;
+                    }
+                }
+            }
+            if !next_turn(&mut asked, wait).await {
+                return Err(ProposeError::Expired { group: self.id, deadline });
+            }
+        }
+    }
+
+    /// Offers the unit at once; the future keeps only what the wait needs.
+    fn propose_here(
+        &self,
+        addrs: &GroupAddrs,
+        Proposal { unit, deadline, trace, priority, condition, stamp }: Proposal,
+        wait: Wait,
+    ) -> impl Future<Output = Result<AppliedUnit, ProposeError>> + use<> {
+        let group = self.id;
+        let (reply, answer) = reply_slots::slot(wait.until + ANSWER_GRACE);
+        let propose = Propose {
+            unit,
+            deadline,
+            trace,
+            priority,
+            condition,
+            stamp,
+            reply: UnitReply::Caller(reply),
+        };
+        let offered = offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose);
+        let deadline = wait.deadline;
+        async move {
+            match offered {
+                Offer::Queued => {}
+                Offer::Dropped => {
+                    return Err(ProposeError::Overloaded { group, what: "the batcher's mailbox" });
+                }
+                Offer::Closed => return Err(ProposeError::Stopped { group }),
+            }
+            answer.await.map_err(|why| match why {
+                // The actor that held the waiter died: nobody knows.
+                NoAnswer::Dropped => ProposeError::Unknown { group },
+                NoAnswer::TimedOut => ProposeError::TimedOut { group, deadline },
+            })?
+        }
+    }
+
+    /// `None` if nothing was proposed, and another node may be asked.
+    async fn propose_there(
+        &self,
+        remote: &RemoteGroup,
+        Proposal { unit, trace, priority, condition, stamp, .. }: Proposal,
+        wait: Wait,
+    ) -> Option<Result<AppliedUnit, ProposeError>> {
+        let (group, deadline) = (self.id, wait.deadline);
+        let mut call = self.directory.elsewhere.call(remote)?;
+        let (request_id, timeout) = (call.id, wait.left());
+        let trace = trace.map(|trace| trace.context());
+        let forward =
+            Forward { request_id, units: vec![unit], timeout, trace, priority, condition, stamp };
+        metrics::counter!("polyraft_proposals_forwarded_total").increment(1);
+        if !self.send(&call, Body::Forward(forward)) {
+            return None;
+        }
+        let outcome = match timeout_at(wait.until + ANSWER_GRACE, self.answer_to(&mut call)).await {
+            Ok(Some(Body::ForwardReply(mut reply))) => reply.results.pop()?,
+            Ok(Some(_)) => Err(ProposeError::Stopped { group }),
+            Ok(None) => Err(ProposeError::Unknown { group }),
+            Err(_) => Err(ProposeError::TimedOut { group, deadline }),
+        };
+        match &outcome {
+            Ok(applied) => {
+                remote.told_leader(call.at, applied.term, Some(call.at));
+                remote.reached(applied.index);
+            }
+            Err(ProposeError::NotLeader { term, leader, .. }) => {
+                remote.told_leader(call.at, *term, *leader);
+                return None;
+            }
+            Err(ProposeError::Stopped { .. } | ProposeError::Faulted { .. }) => {
+                remote.refused(call.at);
+                return None;
+            }
+            Err(_) => {}
+        }
+        Some(outcome)
+    }
+
+    /// `None` once the node that was asked is silent and another one leads: its connection would take seconds more to close.
+    async fn answer_to(&self, call: &mut Call<'_>) -> Option<Body> {
+        loop {
+            if let Ok(answer) = timeout(LEADER_POLL, call.answers.recv()).await {
+                return answer;
+            }
+            if self.directory.beats.is_away(call.at)
+                && self.leaders().of(self.id).is_some_and(|led| led.leader != call.at)
+            {
+                return None;
+            }
+        }
+    }
+
+    fn propose_error(&self, health: Health, deadline: Duration) -> ProposeError {
+        let group = self.id;
+        match health {
+            Health::Faulted(_) => ProposeError::Faulted { group },
+            Health::Stopped => ProposeError::Stopped { group },
+            _ => ProposeError::Expired { group, deadline },
+        }
+    }
+}

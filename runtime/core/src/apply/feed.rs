@@ -1,0 +1,139 @@
+//! Feed: the changes that a machine has emitted, as rows of its state.
+//!
+//! ```text
+//! State::emit → a row under (entry, position) → the oldest rows are trimmed      Cursor → Page
+//! ```
+//!
+//! Promise: a page has every change from its cursor up to its end, or says that some are gone. The rows are part of the
+//! state, so flushes and snapshots have them.
+
+use std::ops::Bound::{Excluded, Included};
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::apply::rows::{self, Kind};
+use crate::ids::LogIndex;
+use crate::ports::state_machine::{State, StateError};
+
+/// Charged for a change beside its bytes.
+const ROW_BYTES: u64 = 64;
+/// A page ends with the change that reaches this size.
+const PAGE_BYTES: u64 = 256 << 10;
+/// What one entry trims at most beyond what it adds, after the limit was lowered.
+const TRIM_BYTES: u64 = 256 << 10;
+
+/// Where a reader goes on.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Cursor {
+    /// The first entry of which it lacks changes.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// How many of that entry's changes it has.
+    #[prost(uint64, tag = "2")]
+    pub position: u64,
+}
+
+/// The answer to a [`Cursor`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Page {
+    /// The changes, in order.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub changes: Vec<Bytes>,
+    /// The entry of each.
+    #[prost(uint64, repeated, tag = "2")]
+    pub indexes: Vec<u64>,
+    /// `None` if changes at the cursor are gone.
+    #[prost(message, optional, tag = "3")]
+    pub next: Option<Cursor>,
+    /// Changes after this entry are kept.
+    #[prost(uint64, tag = "4")]
+    pub floor: u64,
+}
+
+/// The row that describes a group's feed.
+#[derive(Message)]
+pub(super) struct Feed {
+    #[prost(uint64, tag = "1")]
+    bytes: u64,
+    /// The entry of the last row that was trimmed.
+    #[prost(uint64, tag = "2")]
+    trimmed: u64,
+    /// The last entry whose changes this replica may lack.
+    #[prost(uint64, tag = "3")]
+    missed: u64,
+}
+
+impl Feed {
+    pub fn load(state: &dyn State) -> Result<Self, StateError> {
+        Ok(rows::get(state, &rows::key(Kind::Feed, &[]))?.unwrap_or_default())
+    }
+
+    /// Adds an entry's changes, and trims earlier ones down to `bytes_max`.
+    pub fn append(
+        &mut self,
+        state: &mut dyn State,
+        index: LogIndex,
+        changes: Vec<Bytes>,
+        bytes_max: u64,
+    ) -> Result<(), StateError> {
+        let bytes_max = bytes_max.max(self.bytes.saturating_sub(TRIM_BYTES));
+        for (position, change) in (0..).zip(changes) {
+            self.bytes += change.len() as u64 + ROW_BYTES;
+            state.put(&key(index.get(), position), change)?;
+        }
+        if self.bytes > bytes_max {
+            let (from, to, mut old) = (key(self.trimmed, 0), key(index.get(), 0), Vec::new());
+            state.scan_keys(Included(&from), Excluded(&to), false, &mut |key, bytes| {
+                old.push(key.to_vec());
+                self.trimmed = cursor_of(key).index;
+                self.bytes -= bytes as u64 + ROW_BYTES;
+                self.bytes > bytes_max
+            })?;
+            old.iter().try_for_each(|key| state.delete(key))?;
+        }
+        rows::put(state, &rows::key(Kind::Feed, &[]), self)
+    }
+
+    /// The machine's own storage has this entry already, so that it does not emit its changes again.
+    pub fn miss(&mut self, state: &mut dyn State, index: LogIndex) -> Result<(), StateError> {
+        self.missed = index.get();
+        rows::put(state, &rows::key(Kind::Feed, &[]), self)
+    }
+
+    pub fn page(
+        &self,
+        state: &dyn State,
+        at: Cursor,
+        applied: LogIndex,
+    ) -> Result<Page, StateError> {
+        let mut page = Page { floor: self.trimmed.max(self.missed), ..Page::default() };
+        if at.index <= page.floor {
+            return Ok(page);
+        }
+        if at.index > applied.get() {
+            return Ok(Page { next: Some(at), ..page });
+        }
+        let (mut next, mut bytes) = (Cursor { index: applied.next().get(), position: 0 }, 0);
+        let (from, to) = (key(at.index, at.position), key(next.index, 0));
+        state.scan(Included(&from), Excluded(&to), false, &mut |key, change| {
+            if bytes >= PAGE_BYTES {
+                next = cursor_of(key);
+                return false;
+            }
+            bytes += change.len() as u64 + ROW_BYTES;
+            page.changes.push(change.clone());
+            page.indexes.push(cursor_of(key).index);
+            true
+        })?;
+        Ok(Page { next: Some(next), ..page })
+    }
+}
+
+fn key(index: u64, position: u64) -> Vec<u8> {
+    rows::key(Kind::Change, &[&index.to_be_bytes(), &position.to_be_bytes()])
+}
+
+fn cursor_of(key: &[u8]) -> Cursor {
+    Cursor { index: rows::number_at(key, 2), position: rows::number_at(key, 10) }
+}

@@ -1,0 +1,102 @@
+//! Leader guard: one term of this node's leadership of a group.
+
+use polyraft_core::ids::Term;
+use polyraft_core::status::Role;
+use tokio::sync::broadcast::error::RecvError;
+
+use crate::group_handle::GroupHandle;
+
+/// Held while this node leads a group in one term. It ends with a new term, a lost quorum, a fault or rebuild of the
+/// replica, the group's removal and the node's stop. Dropping it changes nothing.
+///
+/// A node that is paused or cut off learns of that late, so two guards may be held for a moment. Proposals through
+/// [`LeaderGuard::group`] are safe all the same. For other systems, use [`LeaderGuard::term`] as a fencing token.
+#[derive(Debug, Clone)]
+pub struct LeaderGuard {
+    group: GroupHandle,
+    term: Term,
+}
+
+impl GroupHandle {
+    /// Waits, without a deadline, until this node leads the group and has applied all that earlier leaders committed. It
+    /// starts no election. `None` once the group is removed or this node serves it no more.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// Run this on every node:
+    ///
+    /// ```
+    /// # async fn run(group: polyraft::GroupHandle) {
+    /// while let Some(leader) = group.lead().await {
+    ///     let duty = async {
+    ///         loop {
+    ///             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    ///             if let Err(error) = leader.group().propose("expire old jobs").await {
+    ///                 eprintln!("{error}");
+    ///             }
+    ///         }
+    ///     };
+    ///     leader.run(duty).await;
+    /// }
+    /// # }
+    /// ```
+    pub async fn lead(&self) -> Option<LeaderGuard> {
+        let mut events = self.subscribe();
+        while !self.group.is_gone() && !events.is_closed() {
+            let status = self.status();
+            if status.role != Role::Leader {
+                let _ = events.recv().await; // The status says what was missed.
+                continue;
+            }
+            let mut guard = LeaderGuard { group: self.clone(), term: status.term };
+            guard.group.group.term = Some(status.term);
+            if guard.run(self.await_applied(status.last)).await.is_some() {
+                return Some(guard);
+            }
+        }
+        None
+    }
+}
+
+impl LeaderGuard {
+    /// The term. Each later leader of the group has a higher one.
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
+    /// A handle whose proposals count only in this term: each is applied before anything that a later leader proposes, or
+    /// never. They then get [`ProposeError::Deposed`](crate::ProposeError::Deposed).
+    pub fn group(&self) -> &GroupHandle {
+        &self.group
+    }
+
+    /// Whether this node still leads in this term, as far as it knows. Never waits.
+    pub fn is_held(&self) -> bool {
+        let status = self.group.status();
+        (status.role, status.term) == (Role::Leader, self.term)
+            && !self.group.subscribe().is_closed()
+    }
+
+    /// Waits until the leadership has ended.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe.
+    pub async fn ended(&self) {
+        let mut events = self.group.subscribe();
+        while self.is_held() && events.recv().await != Err(RecvError::Closed) {}
+    }
+
+    /// Runs `duty` to its end, or drops it and returns `None` when the leadership ends first.
+    ///
+    /// # Cancellation
+    /// Dropping the future drops `duty`.
+    pub async fn run<T>(&self, duty: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.ended() => None,
+            done = duty => Some(done),
+        }
+    }
+}

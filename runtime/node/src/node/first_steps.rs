@@ -1,0 +1,89 @@
+//! First steps: what a program does between the start of its node and its first proposal.
+
+use std::time::Duration;
+
+use polyraft_actors::control::registry_client;
+use polyraft_core::cluster::registry::{Refusal, RegistryError};
+use tokio::time::{sleep, timeout};
+
+use crate::group_handle::GroupHandle;
+use crate::node::Node;
+use crate::node_error::NotReady;
+
+const READY_POLL: Duration = Duration::from_millis(50);
+/// Longest that a known group waits for the registry to confirm it.
+const CONFIRM_MAX: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Waits until the node serves: its cluster has a registry, which this call bootstraps, and its replicas vote and have
+    /// leaders. Call it on every node after [`Node::start`]. A new cluster needs all its nodes, later a majority is enough.
+    ///
+    /// # Errors
+    /// What is still missing after `within`; at once if the node is stopped, fenced or removed, or its disk has failed.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// See [`Node::ensure_group`].
+    pub async fn ready(&self, within: Duration) -> Result<(), NotReady> {
+        let mut reasons = vec!["the registry is being bootstrapped".to_owned()];
+        let wait = async {
+            loop {
+                reasons = self.obstacles().await;
+                let is_out =
+                    self.fenced().or(self.storage_failure()).is_some() || self.is_removed();
+                if reasons.is_empty() || is_out || self.parts().is_stopping() {
+                    return;
+                }
+                sleep(READY_POLL).await;
+            }
+        };
+        let _ = timeout(within, wait).await; // The reasons say how it ended.
+        if reasons.is_empty() { Ok(()) } else { Err(NotReady { node: self.id(), reasons }) }
+    }
+
+    async fn obstacles(&self) -> Vec<String> {
+        if self.parts().is_stopping() {
+            return vec!["it was stopped".to_owned()];
+        }
+        let founded = self.found_registry().await;
+        let mut reasons = self.unready();
+        reasons.extend(founded.err().map(|error| error.to_string()));
+        if reasons.is_empty() && self.parts().registry_view().confirmed().is_none() {
+            reasons.push("the registry has not answered yet".to_owned());
+        }
+        reasons
+    }
+
+    /// The group with this name, which is created if it is missing: with a replica on every node, up to seven. Any number of
+    /// nodes may call it at once, at every start. To choose a group's nodes, see [`Node::add_spread_group`].
+    ///
+    /// # Errors
+    /// See [`RegistryError`]. A group that this node knows needs no registry.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe; the group may be created all the same.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// node.ready(std::time::Duration::from_secs(60)).await?;
+    /// node.ensure_group("orders").await?.propose("add apple").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn ensure_group(&self, name: &str) -> Result<GroupHandle, RegistryError> {
+        if let Some(group) = self.group(name) {
+            // It may have been removed a moment ago. Without a quorum, what this node knows stands.
+            let _ = registry_client::catch_up(self.parts(), CONFIRM_MAX).await;
+            if !group.subscribe().is_closed() {
+                return Ok(group);
+            }
+        }
+        let id = match self.add_group(name, []).await {
+            Err(RegistryError::Refused(Refusal::NameTaken(id))) => id,
+            added => added?,
+        };
+        Ok(self.find_group(name).await?.ok_or(Refusal::RemovedGroup(id))?)
+    }
+}

@@ -1,0 +1,210 @@
+//! Typed commands and answers, by serde or prost: a thin layer over [`StateMachine`] and [`GroupHandle`].
+//!
+//! Implement [`Machine`], give the node a [`Typed`] of it, and call it through [`GroupHandle::typed`]. The example
+//! `job_queue` is a whole program. For batches, stale reads or your own storage, use the byte API with [`Format`].
+
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use polyraft_core::error::{ProposeError, ReadError};
+use polyraft_core::limits::FEED_BYTES_DEFAULT;
+use polyraft_core::ports::state_machine::{
+    ApplyContext, ApplyError, Response, State, StateMachine,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::group_handle::GroupHandle;
+
+/// An encoding of `T`. Logs keep commands, so later versions of a program must read earlier ones.
+pub trait Format<T> {
+    /// Encodes a value.
+    ///
+    /// # Errors
+    /// [`ApplyError::Rejected`]: the format cannot hold it.
+    fn encode(value: &T) -> Result<Bytes, ApplyError>;
+
+    /// Decodes a value.
+    ///
+    /// # Errors
+    /// [`ApplyError::Decode`].
+    fn decode(bytes: &[u8]) -> Result<T, ApplyError>;
+}
+
+/// JSON, for serde's types.
+#[derive(Debug)]
+pub struct Json;
+
+impl<T: Serialize + DeserializeOwned> Format<T> for Json {
+    fn encode(value: &T) -> Result<Bytes, ApplyError> {
+        serde_json::to_vec(value).map(Bytes::from).map_err(ApplyError::reject)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<T, ApplyError> {
+        serde_json::from_slice(bytes)
+            .map_err(|error| ApplyError::Decode { what: error.to_string() })
+    }
+}
+
+/// Protocol buffers, for messages of prost 0.14.
+#[derive(Debug)]
+pub struct Prost;
+
+impl<T: prost::Message + Default> Format<T> for Prost {
+    fn encode(value: &T) -> Result<Bytes, ApplyError> {
+        Ok(value.encode_to_vec().into())
+    }
+
+    fn decode(bytes: &[u8]) -> Result<T, ApplyError> {
+        T::decode(bytes).map_err(|error| ApplyError::Decode { what: error.to_string() })
+    }
+}
+
+/// A [`StateMachine`] with types. Each method has the rules and the errors of its namesake there.
+pub trait Machine: Send + 'static {
+    /// [`Json`], [`Prost`], or your own.
+    type Format: Format<Self::Command>
+        + Format<Self::Output>
+        + Format<Self::Query>
+        + Format<Self::Answer>;
+    /// What callers propose. Bytes that are not one fault the replica, since a newer one may understand them.
+    type Command;
+    /// What an accepted command returns.
+    type Output;
+    /// What callers ask.
+    type Query;
+    /// What a query returns.
+    type Answer;
+
+    /// Applies a command. To refuse it, return [`ApplyError::reject`].
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+        command: Self::Command,
+    ) -> Result<Self::Output, ApplyError>;
+
+    /// Answers a query.
+    fn query(&self, state: &dyn State, query: Self::Query) -> Result<Self::Answer, ApplyError>;
+
+    /// Builds derived data from scratch.
+    fn open(&mut self, _state: &dyn State) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    /// About how large the state is, for balancing.
+    fn state_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// How much of the feed is kept.
+    fn feed_bytes_max(&self) -> u64 {
+        FEED_BYTES_DEFAULT
+    }
+}
+
+/// Makes a [`StateMachine`] of a [`Machine`].
+#[derive(Debug)]
+pub struct Typed<M>(pub M);
+
+impl<M: Machine> StateMachine for Typed<M> {
+    fn open(&mut self, state: &dyn State) -> Result<(), ApplyError> {
+        self.0.open(state)
+    }
+
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        let output = self.0.apply(state, at, M::Format::decode(command)?)?;
+        // The machine has accepted it, and may have changed derived data. The caller will fail to decode this text.
+        Ok(Response::Accepted(
+            M::Format::encode(&output).unwrap_or_else(|why| why.to_string().into()),
+        ))
+    }
+
+    fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
+        M::Format::encode(&self.0.query(state, M::Format::decode(query)?)?)
+    }
+
+    fn state_bytes(&self) -> Option<u64> {
+        self.0.state_bytes()
+    }
+
+    fn feed_bytes_max(&self) -> u64 {
+        self.0.feed_bytes_max()
+    }
+}
+
+/// Why a typed call has no result.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CallError {
+    /// The machine refused the command, and nothing has changed.
+    #[error("rejected: {reason}")]
+    Rejected {
+        /// What it said.
+        reason: String,
+    },
+    /// Not sent: the format cannot hold the command or query, as JSON cannot hold NaN.
+    #[error("the request cannot be encoded")]
+    Request(#[source] ApplyError),
+    /// The answer is not of its type. A command **was applied**.
+    #[error("the request was carried out, but its answer cannot be decoded")]
+    Answer(#[source] ApplyError),
+    /// The proposal failed.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// The read failed.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
+
+/// A group whose machine is an `M`. A cheap clone.
+#[derive(Debug)]
+pub struct TypedGroup<M> {
+    group: GroupHandle,
+    machine: PhantomData<fn(M)>,
+}
+
+impl GroupHandle {
+    /// The same handle with the types of `M`. Set deadline, session and the like before.
+    pub fn typed<M: Machine>(&self) -> TypedGroup<M> {
+        TypedGroup { group: self.clone(), machine: PhantomData }
+    }
+}
+
+impl<M: Machine> Clone for TypedGroup<M> {
+    fn clone(&self) -> Self {
+        self.group.typed()
+    }
+}
+
+impl<M: Machine> TypedGroup<M> {
+    /// As [`GroupHandle::propose`].
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    pub async fn propose(&self, command: &M::Command) -> Result<M::Output, CallError> {
+        let command = M::Format::encode(command).map_err(CallError::Request)?;
+        // What cannot be read back would fault every replica.
+        <M::Format as Format<M::Command>>::decode(&command).map_err(CallError::Request)?;
+        match self.group.propose(command).await?.response {
+            Response::Accepted(output) => M::Format::decode(&output).map_err(CallError::Answer),
+            Response::Rejected(why) => {
+                Err(CallError::Rejected { reason: String::from_utf8_lossy(&why).into() })
+            }
+        }
+    }
+
+    /// As [`GroupHandle::read`].
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    pub async fn read(&self, query: &M::Query) -> Result<M::Answer, CallError> {
+        let query = M::Format::encode(query).map_err(CallError::Request)?;
+        M::Format::decode(&self.group.read(query).await?).map_err(CallError::Answer)
+    }
+}
