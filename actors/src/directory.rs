@@ -41,7 +41,7 @@ use crate::directory::events::Events;
 use crate::directory::heartbeats::NodeHeartbeats;
 use crate::directory::leaders::Leaders;
 use crate::directory::policies::Policies;
-use crate::directory::route_table::{RemoteGroup, RouteTable};
+use crate::directory::route_table::RouteTable;
 use crate::directory::session::NodeSession;
 use crate::messages::group::{
     ApplierMailbox, BatcherMail, BatcherMailbox, GroupMail, GroupMailbox,
@@ -53,7 +53,7 @@ use crate::proposals::remote_reply::ReplyPort;
 use crate::runtime::address::{Address, Mailbox};
 use crate::runtime::guard::{Kill, KillMode};
 use crate::runtime::inbox::Inbox;
-use crate::runtime::mailbox::{ActorKind, deliver_fact, offer_or_keep};
+use crate::runtime::mailbox::{ActorKind, Offer, Port, deliver_fact, offer, offer_or_keep};
 use crate::runtime::next_tick::NextTick;
 
 /// The actors of one incarnation of a group.
@@ -463,7 +463,8 @@ impl Directory {
     /// Takes over where the registry places the `changed` groups, or all, on this node and elsewhere.
     pub(crate) fn learn(&self, registry: &Registry, changed: Option<BTreeSet<GroupId>>) {
         let changed = changed.unwrap_or_else(|| {
-            registry.groups().keys().copied().chain(self.elsewhere.ids()).collect()
+            let known = self.elsewhere.ids().into_iter().chain(self.news.events.groups());
+            registry.groups().keys().copied().chain(known).collect()
         });
         let events = &self.news.events;
         self.elsewhere.learn(registry, &changed, events);
@@ -474,14 +475,18 @@ impl Directory {
         }
     }
 
-    /// Knows a group that the registry has added with `generation`, and whose replicas are to be on `nodes`.
-    pub fn add_route(&self, group: GroupId, name: &str, generation: u64, nodes: &BTreeSet<NodeId>) {
-        self.elsewhere.add(RemoteGroup::added(group, name, generation, nodes), &self.news.events);
-    }
-
     /// The cell of a group on this node.
     pub fn group(&self, group: GroupId) -> Option<Arc<GroupCell>> {
         self.groups.read().unwrap_or_else(PoisonError::into_inner).cells.get(&group).cloned()
+    }
+
+    /// Offers a message to a group's actor; false if it was not taken.
+    pub(crate) fn tell<M: actix::Message>(&self, group: GroupId, message: M) -> bool
+    where
+        dyn GroupMailbox: Port<M>,
+    {
+        let addrs = self.group(group).and_then(|cell| cell.addrs());
+        addrs.is_some_and(|addrs| offer(&addrs.group, ActorKind::Group, message) == Offer::Queued)
     }
 
     /// Prefetches the cells, addresses and inboxes of many groups, one level of pointers at a time.

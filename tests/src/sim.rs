@@ -5,10 +5,12 @@
 //!                    ├─→ host: the production replica over the production journal ─→ invariants
 //! seed ─────→ core ──┘
 //! seed ─────→ nodes ───→ `polyraft::Node` on disks, a network and a clock in memory
+//! sizes ────→ scale ───→ many such nodes, and the bytes that one change costs them
 //! ```
 
 pub mod core;
 pub mod host;
 pub mod invariants;
 pub mod nodes;
+pub mod scale;
 pub mod trace;

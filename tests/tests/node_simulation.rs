@@ -3,6 +3,8 @@
 //! Method: seeds of each workload of `sim::nodes`. The histories of concurrent clients also go to a search that trusts no log.
 //! Broken variants show that the checks would notice.
 
+#[path = "node_simulation/placement.rs"]
+mod placement;
 #[path = "node_simulation/second_opinion.rs"]
 mod second_opinion;
 

@@ -5,4 +5,5 @@ pub mod cluster_memory;
 pub(crate) mod handle;
 pub mod lost_data;
 pub mod registry_calls;
+pub mod registry_pool;
 pub mod registry_view;

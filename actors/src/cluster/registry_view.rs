@@ -11,6 +11,7 @@ use polyraft_core::cluster::registry::feed::{History, MetadataChange, Update};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::cluster::registry_pool::RegistryPool;
 use crate::directory::Directory;
 
 /// One node's view.
@@ -25,11 +26,34 @@ struct View {
     registry: Arc<Registry>,
     history: History,
     confirmed_at: Option<Instant>,
+    pool: Option<Arc<Mutex<RegistryPool>>>,
+}
+
+impl View {
+    fn apply(&mut self, mut changes: Vec<MetadataChange>) {
+        changes.retain(|change| change.revision() > self.registry.revision());
+        let mut pool = self.pool.as_ref().and_then(|pool| pool.lock().ok());
+        let shared = pool.as_mut().and_then(|pool| pool.share(&mut changes));
+        for change in changes {
+            if shared.is_some() || Arc::make_mut(&mut self.registry).update(&change) {
+                self.history.push(change);
+            }
+        }
+        match shared {
+            Some(shared) => self.registry = shared,
+            None => pool.iter_mut().for_each(|pool| pool.add(&self.registry)),
+        }
+    }
 }
 
 impl RegistryView {
     fn view(&self) -> MutexGuard<'_, View> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// For simulations: shares memory with the other nodes of `pool` from now on.
+    pub fn join_pool(&self, pool: Arc<Mutex<RegistryPool>>) {
+        self.view().pool = Some(pool);
     }
 
     /// The newest registry, confirmed or not.
@@ -64,23 +88,27 @@ impl RegistryView {
 
     /// Takes over what is new. Several readers may bring the same changes.
     pub(crate) fn learn(&self, update: Update, directory: &Directory) {
-        let View { registry, history, confirmed_at } = &mut *self.view();
-        let before = registry.revision();
-        match update {
-            Update::Reset(whole) if whole.revision() > before => {
-                (*registry, *history) = (whole.into(), History::default());
-            }
-            Update::Reset(_) => {}
-            Update::Changes(changes) => {
-                for change in changes.into_iter().filter(|change| change.revision() > before) {
-                    if Arc::make_mut(registry).update(&change) {
-                        history.push(change);
-                    }
+        let view = &mut *self.view();
+        let before = view.registry.revision();
+        directory.elsewhere.replace_registry(|| {
+            match update {
+                Update::Reset(whole) if whole.revision() > before => {
+                    (view.registry, view.history) = (whole.into(), History::default());
                 }
+                Update::Reset(_) => {}
+                Update::Changes(changes) => view.apply(changes),
             }
-        }
+            // Before any route: a new partition must not be reachable without its minimum.
+            match view.history.between(before, view.registry.revision()) {
+                Some(changes) => {
+                    changes.for_each(|it| directory.policies.update(&view.registry, it))
+                }
+                None => directory.policies.learn(&view.registry),
+            }
+            view.registry.clone()
+        });
+        let View { registry, history, confirmed_at, .. } = view;
         if registry.revision() > before {
-            directory.policies.learn(registry);
             if confirmed_at.is_some() {
                 route(registry, history, directory);
             }
@@ -90,7 +118,7 @@ impl RegistryView {
 
     /// A quorum has just confirmed that there is nothing newer. Returns the registry.
     pub(crate) fn confirm(&self, directory: &Directory) -> Arc<Registry> {
-        let View { registry, history, confirmed_at } = &mut *self.view();
+        let View { registry, history, confirmed_at, .. } = &mut *self.view();
         if registry.revision() > 0 && confirmed_at.replace(Instant::now()).is_none() {
             directory.policies.confirm();
             route(registry, history, directory);

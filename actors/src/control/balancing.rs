@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use polyraft_core::cluster::balancer::{self, Balancer, GroupUsage, Usage};
 use polyraft_core::cluster::cluster_version::WITH_TOPICS;
-use polyraft_core::cluster::planner::{self, Plan};
+use polyraft_core::cluster::planner::Plan;
 use polyraft_core::cluster::registry::{REGISTRY_GROUP, Registry, RegistryError};
 use polyraft_core::ids::NodeId;
 use polyraft_core::wire::registry_wire::RegistryBody;
@@ -21,7 +21,6 @@ use crate::control::registry_client;
 use crate::messages::group::AskLeader;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::gauge_share::GaugeShare;
-use crate::runtime::mailbox::{ActorKind, offer};
 
 /// Between two steps.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -71,10 +70,9 @@ fn prefer_leaders(parts: &NodeParts, registry: &Registry) {
     for (group, to) in leaders.take_steady(steady, TRANSFERS_MAX, |group, led| {
         balancer::better_leader(registry, group, led)
     }) {
-        if let Some(addrs) = parts.directory.group(group).and_then(|cell| cell.addrs()) {
-            let ask = AskLeader { transfer_to: Some(to), reply: oneshot::channel().0 };
-            let _ = offer(&addrs.group, ActorKind::Group, ask);
-        }
+        parts
+            .directory
+            .tell(group, AskLeader { transfer_to: Some(to), reply: oneshot::channel().0 });
     }
 }
 
@@ -170,7 +168,7 @@ async fn plan_on_worker(
     let ((done, planned), measure) = (oneshot::channel(), parts.settings.balance.by);
     parts.workers.run(Box::new(move || {
         // An Err means that the caller has stopped waiting.
-        let _ = done.send(planner::plan(&balancer::cluster(&registry, &usages), measure));
+        let _ = done.send(balancer::plan(&registry, &usages, measure));
     }));
     planned.await.ok()
 }
@@ -217,11 +215,7 @@ pub(crate) fn usage(parts: &NodeParts) -> Usage {
         }
     }
     Usage {
-        disk: handle
-            .disk
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .filter(|_| parts.settings.balance.check_disk),
+        disk: parts.disk_usage(),
         dead: parts.directory.leaders.silent_for(parts.settings.balance.replace_after, now),
         led,
         receiving: parts.incoming_snapshots().into_iter().map(|it| (it.group, it.bytes)).collect(),

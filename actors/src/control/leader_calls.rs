@@ -13,7 +13,6 @@ use tokio::time::timeout;
 use crate::control::registry_client;
 use crate::messages::group::AskLeader;
 use crate::node::node_parts::NodeParts;
-use crate::runtime::mailbox::{ActorKind, offer};
 
 /// Longest wait for one answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -26,8 +25,8 @@ pub async fn ask_here(
     group: GroupId,
     transfer_to: Option<NodeId>,
 ) -> Option<Replication> {
-    let (addrs, (reply, answer)) = (parts.directory.group(group)?.addrs()?, oneshot::channel());
-    let _ = offer(&addrs.group, ActorKind::Group, AskLeader { transfer_to, reply });
+    let (reply, answer) = oneshot::channel();
+    parts.directory.tell(group, AskLeader { transfer_to, reply });
     timeout(ANSWER_MAX, answer).await.ok()?.ok()?
 }
 

@@ -30,10 +30,13 @@ pub const CALL_MAX: Duration = Duration::from_secs(30);
 const START_MAX: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The planner's input for new groups, without asking any node.
+/// The planner's input for new groups, without asking any node. They have no size yet, so percentages do for disks.
 pub fn cluster<'a>(parts: &NodeParts, registry: &'a Registry) -> Cluster<'a> {
-    let live = parts.directory.leaders.live().into_iter().chain([parts.node]);
-    balancer::cluster(registry, &live.map(|node| (node, Usage::default())).collect())
+    let of_peer = |peer| (peer, Some((parts.directory.beats.disk_percent(peer).into(), 100)));
+    let peers = parts.directory.leaders.live().into_iter().map(of_peer);
+    let disks = peers.chain([(parts.node, parts.disk_usage())]);
+    let usages = disks.map(|(node, disk)| (node, Usage { disk, ..Usage::default() }));
+    balancer::cluster(registry, &usages.collect())
 }
 
 /// The registry as a quorum confirms it, which is bootstrapped if there is none: a node cannot know that no other has just

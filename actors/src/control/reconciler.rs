@@ -32,8 +32,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::control::registry_client::{ANSWER_MAX, serving_here};
+use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
-use crate::control::steps::{carry_out, send};
 use crate::control::{balancing, caller_check, leader_calls, readiness, registry_client, survey};
 use crate::messages::group::GetProgress;
 use crate::messages::reconciler::{Called, RegistryArrived};
@@ -180,6 +180,10 @@ impl Reconciler {
             RegistryBody::Follow(position) => self.answer(from, request, ctx, async move {
                 RegistryBody::State(registry_client::read_here(&parts, position.encode()).await)
             }),
+            RegistryBody::FollowUnconfirmed(at) => self.answer(from, request, ctx, async move {
+                let state = registry_client::read_own(&parts, &at).await;
+                RegistryBody::State(state.ok_or_else(|| "its replica does not answer".into()))
+            }),
             // A node that cannot store anything must not get replicas.
             RegistryBody::Measure if parts.storage_failure().is_some() => {}
             RegistryBody::Measure => self.answer(from, request, ctx, async move {
@@ -243,8 +247,8 @@ async fn reconcile(
         .policies
         .measure(&parts.settings.profile.labels, &parts.transport.link_status());
     let registry = read(&parts).await?;
-    let raise = registry.raise(NEWEST, survey::upgraded(&parts)).ok();
-    let raise = raise.filter(|_| (1..NEWEST).contains(&registry.version()));
+    let is_older = (1..NEWEST).contains(&registry.version());
+    let raise = is_older.then(|| registry.raise(NEWEST, survey::upgraded(&parts)).ok()).flatten();
     if registry.revision() == 0 || is_settled && registry.revision() == known && raise.is_none() {
         return Some((registry, false));
     }
@@ -284,6 +288,7 @@ async fn read(parts: &NodeParts) -> Option<Arc<Registry>> {
         tracing::debug!(why, "the registry does not answer");
         learn_from_own(parts).await;
         find(parts);
+        registry_client::follow_peer(parts).await;
     }
     followed.ok()
 }
@@ -400,7 +405,7 @@ async fn local_node(parts: &NodeParts, registry: &Registry) -> LocalNode {
         let mut led = None;
         if leads && reconciler::has_pending_change(registry, parts.node, group, &configuration) {
             let (reply, progress) = oneshot::channel();
-            if send(&cell, GetProgress { reply }) {
+            if parts.directory.tell(group, GetProgress { reply }) {
                 led = timeout(ANSWER_MAX, progress).await.ok().and_then(Result::ok);
                 led.iter_mut().for_each(|led| note_absent(parts, &configuration, led));
             }

@@ -6,8 +6,8 @@
 //! there is no registry yet:       → the first node of the configuration, which bootstraps it
 //! ```
 //!
-//! Promise: what is read has been confirmed by a quorum. A command that gets no answer may be carried out all the
-//! same.
+//! Promise: a registry that is returned has been confirmed by a quorum. A command that gets no answer may be carried out
+//! all the same.
 //! Not here: what follows from the registry (`reconciler`).
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft_core::cluster::ack::Condition;
 use polyraft_core::cluster::bootstrap::WaitReason;
-use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_SESSIONS};
 use polyraft_core::cluster::registry::feed::{Position, Reader};
 use polyraft_core::cluster::registry::{
     Accepted, Command, FIRST_REPLICA, REGISTRY_GROUP, REGISTRY_NAME, Refusal, Registry,
@@ -50,6 +50,8 @@ use crate::runtime::mailbox::{ActorKind, Offer, offer};
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for a node's consent to a registry. A node that has just started may have missed the question.
 const CONSENT_MAX: Duration = Duration::from_secs(2);
+/// Longest wait for a peer's answer that needs no quorum.
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(2);
 /// Between two attempts at a lane that is full.
 const ROOM_POLL: Duration = Duration::from_millis(1);
 /// Between two checks whether the registry's first replica leads.
@@ -166,19 +168,45 @@ pub(crate) async fn read_here(parts: &NodeParts, query: Bytes) -> Result<Bytes, 
         .ok_or("its leader does not answer".into())
 }
 
-/// Brings this node's view as far as its own replica, however old that is.
+/// The answer of this node's replica, however old that is.
+pub(crate) async fn read_own(parts: &NodeParts, position: &Position) -> Option<Bytes> {
+    let (addrs, (reply, answer)) = (registry_here(parts)?.addrs()?, oneshot::channel());
+    addrs.desk.ask(Query {
+        query: position.encode(),
+        at_least: LogIndex::ZERO,
+        of_feed: false,
+        reply: reply.into(),
+    });
+    wait(answer).await
+}
+
+/// Brings this node's view as far as its own replica.
 pub(crate) async fn follow_own(parts: &NodeParts) -> Option<()> {
-    let (view, addrs) = (parts.registry_view(), registry_here(parts)?.addrs()?);
+    follow_unconfirmed(parts, |position| async move { read_own(parts, &position).await }).await
+}
+
+/// Brings it as far as a peer's replica, if this node has none and no quorum has answered since its start. Proposals to
+/// partitions wait for their topics' minimums.
+pub(crate) async fn follow_peer(parts: &NodeParts) -> Option<()> {
+    let is_needed = registry_here(parts).is_none() && parts.registry_view().age().is_none();
+    let peer = holder(parts).filter(|_| is_needed && parts.cluster_version() >= WITH_SESSIONS)?;
+    let read = |position| async move {
+        match call(parts, peer, RegistryBody::FollowUnconfirmed(position), UNCONFIRMED_MAX).await? {
+            RegistryBody::State(state) => state.ok(),
+            _ => None,
+        }
+    };
+    follow_unconfirmed(parts, read).await
+}
+
+async fn follow_unconfirmed<F: Future<Output = Option<Bytes>>>(
+    parts: &NodeParts,
+    read: impl Fn(Position) -> F,
+) -> Option<()> {
+    let view = parts.registry_view();
     let mut reader = Reader::new(view.newest().map_or(0, |known| known.revision()));
     while let Some(position) = reader.position() {
-        let (reply, answer) = oneshot::channel();
-        addrs.desk.ask(Query {
-            query: position.encode(),
-            at_least: LogIndex::ZERO,
-            of_feed: false,
-            reply: reply.into(),
-        });
-        view.learn(reader.take(wait(answer).await?).ok()?, &parts.directory);
+        view.learn(reader.take(read(position).await?).ok()?, &parts.directory);
     }
     Some(())
 }

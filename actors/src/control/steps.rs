@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::Message;
 use polyraft_core::cluster::reconciler::Step;
 use polyraft_core::cluster::registry::{Accepted, Command, Placement, REGISTRY_GROUP, StoredGroup};
 use polyraft_core::entry::Member;
@@ -16,13 +15,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::control::registry_client::{self, ANSWER_MAX, serving_here};
-use crate::directory::GroupCell;
 use crate::directory::router::GroupRouter;
-use crate::messages::group::{ChangeMembers, ConfirmIndex, GroupMailbox, TransferLeader};
+use crate::messages::group::{ChangeMembers, ConfirmIndex, TransferLeader};
 use crate::messages::snapshot::FetchSnapshot;
 use crate::messages::supervisor::RemoveGroup;
 use crate::node::node_parts::NodeParts;
-use crate::runtime::mailbox::{ActorKind, Offer, Port, offer};
+use crate::runtime::mailbox::{ActorKind, Offer, offer};
 
 /// Commands that one entry of the registry carries.
 const COMMANDS_MAX: usize = 256;
@@ -37,16 +35,6 @@ const CREATING_MAX: Duration = Duration::from_secs(2);
 pub fn placement(parts: &NodeParts, nodes: std::collections::BTreeSet<NodeId>) -> Placement {
     let is_everywhere = parts.listed.iter().all(|peer| nodes.contains(&peer.node));
     if is_everywhere { Placement::Everywhere } else { Placement::Nodes(nodes) }
-}
-
-/// Offers a message to a group's actor; false if it was not taken.
-pub(super) fn send<M>(cell: &GroupCell, message: M) -> bool
-where
-    M: Message,
-    dyn GroupMailbox: Port<M>,
-{
-    let addrs = cell.addrs();
-    addrs.is_some_and(|addrs| offer(&addrs.group, ActorKind::Group, message) == Offer::Queued)
 }
 
 /// Carries steps out, deletions last: they cannot be taken back.
@@ -70,12 +58,10 @@ pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
                 }
             }
             Step::Change { group, seen, change } => {
-                let cell = parts.directory.group(group);
-                cell.map(|cell| send(&cell, ChangeMembers { seen, change }));
+                parts.directory.tell(group, ChangeMembers { seen, change });
             }
             Step::HandOver { group, to } => {
-                let cell = parts.directory.group(group);
-                cell.map(|cell| send(&cell, TransferLeader { to }));
+                parts.directory.tell(group, TransferLeader { to });
             }
             Step::Replace { group, replica } => damaged.push((group, replica)),
             Step::Delete { group, replica } => deletions.push((group, replica)),

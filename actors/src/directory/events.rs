@@ -71,6 +71,10 @@ impl Events {
         }
     }
 
+    pub fn groups(&self) -> Vec<GroupId> {
+        self.senders().iter().flat_map(|senders| senders.groups.keys().copied()).collect()
+    }
+
     /// Closed at once for a group that is not known.
     pub fn of_group(&self, group: GroupId) -> Receiver<GroupEvent> {
         match self.senders().as_mut().and_then(|senders| senders.groups.get_mut(&group)) {

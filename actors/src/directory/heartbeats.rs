@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use metrics::Histogram;
 use polyraft_core::cluster::cluster_version::{NEWEST, WITH_LONG_KEYS};
+use polyraft_core::cluster::leader_reports::ReportStatus;
 use polyraft_core::cluster::node_support::{LiveNodes, NodeSupport};
 use polyraft_core::cluster::peer_data::PeerRegister;
 use polyraft_core::ids::{GroupId, NodeId};
@@ -29,9 +30,8 @@ use polyraft_core::wire::heartbeat_wire::{HeartbeatFrame, Lead};
 
 use crate::directory::Directory;
 use crate::messages::group::{LeaderDenied, MemberOut};
-use crate::runtime::mailbox::{ActorKind, offer};
 
-/// Groups that one heartbeat asks about, and that are scanned for it: 10,000 take seconds, and fit datagrams.
+/// Groups that one heartbeat asks about, and that one round scans: 10,000 take seconds, and fit datagrams.
 const ASKED_MAX: usize = 100;
 const SCANNED_MAX: usize = 400;
 
@@ -56,6 +56,8 @@ pub(crate) struct Round<'a> {
     pub can_lead: bool,
     /// How far this node's journal is.
     pub sequence: u64,
+    /// How full its disk is; 0 if unknown.
+    pub disk_percent: u32,
     pub directory: &'a Directory,
     pub register: &'a dyn PeerRegister,
     pub transport: &'a dyn Transport,
@@ -64,12 +66,23 @@ pub(crate) struct Round<'a> {
 struct Table {
     support: NodeSupport,
     peers: BTreeMap<NodeId, Peer>,
+    /// The last group that was scanned for a question.
+    scanned_to: GroupId,
+}
+
+/// What a scan has found for one peer.
+#[derive(Default)]
+struct Questions {
+    /// Groups that follow a leader there.
+    asked: Vec<Lead>,
+    /// Groups that it wrongly takes to follow.
+    out: Vec<GroupId>,
 }
 
 /// What is kept for one peer.
 struct Peer {
-    /// The last group that was scanned for a question.
-    scanned_to: GroupId,
+    /// How full its disk is, by its last heartbeat.
+    disk_percent: u32,
     /// To be sent with the next heartbeat.
     denied: Vec<Lead>,
     /// What its last heartbeat said: the cluster version that it supports, and its journal's start and position.
@@ -97,7 +110,7 @@ impl Peer {
         let label = || [("peer", peer.to_string())];
         let interval = |histogram| Interval { last: None, histogram };
         Self {
-            scanned_to: GroupId::new(0),
+            disk_percent: 0,
             denied: Vec::new(),
             said: None,
             sent: interval(metrics::histogram!(
@@ -117,7 +130,7 @@ impl NodeHeartbeats {
         if table.is_none() {
             let mut support = support();
             self.publish(support.live_nodes(now));
-            *table = Some(Table { support, peers: BTreeMap::new() });
+            *table = Some(Table { support, peers: BTreeMap::new(), scanned_to: GroupId::new(0) });
         }
     }
 
@@ -153,6 +166,11 @@ impl NodeHeartbeats {
         let table = self.table();
         let peers = table.iter().flat_map(|table| &table.peers);
         peers.filter_map(|(node, peer)| Some((*node, peer.said?.0))).collect()
+    }
+
+    /// How full a peer has last said that its disk is; 0 if it has not.
+    pub(crate) fn disk_percent(&self, peer: NodeId) -> u32 {
+        self.table().as_ref().and_then(|it| it.peers.get(&peer)).map_or(0, |it| it.disk_percent)
     }
 
     fn table(&self) -> MutexGuard<'_, Option<Table>> {
@@ -191,11 +209,12 @@ impl NodeHeartbeats {
         now: Moment,
     ) {
         let mut table = self.table();
-        let Some(Table { support, peers }) = table.as_mut() else { return };
+        let Some(Table { support, peers, .. }) = table.as_mut() else { return };
         let Some(peer) = peers.get_mut(&from) else { return };
         support.on_heartbeat(from, &frame.beat, now);
         peer.heard.ends(now);
         peer.said = Some((frame.version, (frame.beat.data, frame.beat.life), frame.sequence));
+        peer.disk_percent = frame.disk_percent;
         let leads = |(group, term): &Lead| {
             directory.group(*group).is_some_and(|cell| {
                 cell.with_status(|s| {
@@ -208,68 +227,78 @@ impl NodeHeartbeats {
         drop(table);
         directory.leaders.on_status(from, &frame.reports, now);
         for group in frame.reports.out.into_iter().take(SCANNED_MAX) {
-            if let Some(addrs) = directory.group(group).and_then(|cell| cell.addrs()) {
-                let _ = offer(&addrs.group, ActorKind::Group, MemberOut { node: from });
-            }
+            directory.tell(group, MemberOut { node: from });
         }
         for (group, term) in frame.denied {
-            if let Some(addrs) = directory.group(group).and_then(|cell| cell.addrs()) {
-                let _ = offer(&addrs.group, ActorKind::Group, LeaderDenied { term });
-            }
+            directory.tell(group, LeaderDenied { term });
         }
     }
 }
 
 impl Table {
     fn send(&mut self, round: Round<'_>, now: Moment) {
-        let Round { peers, acquaintances, can_lead, sequence, directory, register, transport } =
-            round;
-        let Self { support, peers: known } = self;
+        let Round {
+            peers,
+            acquaintances,
+            can_lead,
+            sequence,
+            disk_percent,
+            directory,
+            register,
+            transport,
+        } = round;
+        let mut questions = self.scan(directory, &peers);
+        let Self { support, peers: known, .. } = self;
         support.set_peers(acquaintances);
         known.retain(|peer, _| peers.contains(peer));
         for peer in peers {
             let known = known.entry(peer).or_insert_with(|| Peer::of(peer));
-            let mut reports = directory.leaders.status(peer, now);
-            let asked = known.questions(directory, peer, &mut reports.out);
+            let Questions { asked, out } = questions.remove(&peer).unwrap_or_default();
+            let reports = ReportStatus { out, ..directory.leaders.status(peer, now) };
             let beat = support.heartbeat(peer, now, can_lead);
             if let Some((_, start, sequence)) = known.said {
                 register.note_sequence(peer, start, sequence);
             }
             let denied = take(&mut known.denied);
-            let frame = HeartbeatFrame { beat, asked, denied, version: NEWEST, sequence, reports };
+            let frame = HeartbeatFrame {
+                beat,
+                asked,
+                denied,
+                version: NEWEST,
+                sequence,
+                reports,
+                disk_percent,
+            };
             if transport.try_send(peer, Lane::Control, frame.encode()).is_ok() {
                 known.sent.ends(now);
             }
         }
     }
-}
 
-impl Peer {
-    /// The next groups that follow a leader on `peer`. Adds to `out` those that it wrongly takes to follow.
-    fn questions(
-        &mut self,
-        directory: &Directory,
-        peer: NodeId,
-        out: &mut Vec<GroupId>,
-    ) -> Vec<Lead> {
+    /// Scans the next groups, once for all peers.
+    fn scan(&mut self, directory: &Directory, peers: &[NodeId]) -> BTreeMap<NodeId, Questions> {
         let cells = directory.groups_after(self.scanned_to, SCANNED_MAX);
-        let mut asked = Vec::new();
+        let mut found = BTreeMap::<NodeId, Questions>::new();
         self.scanned_to = GroupId::new(0); // Unless there are more.
-        for (at, (group, cell)) in cells.iter().enumerate() {
-            asked.extend(cell.with_status(|status| {
-                if matches!(status.health, Health::Faulted(_))
-                    && directory.leaders.is_counted_by(*group, peer)
-                {
-                    out.push(*group);
-                }
-                let follows = status.role == Role::Follower && status.leader == Some(peer);
-                follows.then_some((*group, status.term))
-            }));
-            if asked.len() == ASKED_MAX || at + 1 == SCANNED_MAX {
-                self.scanned_to = *group;
+        for (at, (group, cell)) in cells.into_iter().enumerate() {
+            let (is_faulted, followed, term) = cell.with_status(|it| {
+                let followed = it.leader.filter(|_| it.role == Role::Follower);
+                (matches!(it.health, Health::Faulted(_)), followed, it.term)
+            });
+            if is_faulted {
+                let misled = peers.iter().filter(|it| directory.leaders.is_counted_by(group, **it));
+                misled.for_each(|peer| found.entry(*peer).or_default().out.push(group));
+            }
+            let is_full = followed.is_some_and(|leader| {
+                let asked = &mut found.entry(leader).or_default().asked;
+                asked.push((group, term));
+                asked.len() == ASKED_MAX
+            });
+            if is_full || at + 1 == SCANNED_MAX {
+                self.scanned_to = group;
                 break;
             }
         }
-        asked
+        found
     }
 }

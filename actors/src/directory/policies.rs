@@ -7,6 +7,7 @@ use polyraft_core::cluster::ack::Topology;
 use polyraft_core::cluster::leadership::{Leadership, SyncState};
 use polyraft_core::cluster::placement::NodeLabels;
 use polyraft_core::cluster::registry::Registry;
+use polyraft_core::cluster::registry::feed::MetadataChange;
 use polyraft_core::cluster::topic::TopicId;
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::LinkStatus;
@@ -37,12 +38,26 @@ impl Policies {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Takes over a whole registry.
     pub(crate) fn learn(&self, registry: &Registry) {
         let labelled = |node: &NodeId| Some((*node, registry.labels(*node)?.clone()));
         let topology = Arc::new(registry.nodes().keys().filter_map(labelled).collect());
         let minimums = registry.topics().map(|it| (it.id(), it.min_in_sync())).collect();
         let mut known = self.write();
         (known.topology, known.minimums) = (topology, minimums);
+    }
+
+    /// Takes over the nodes and topics that `change` names, as `registry` has them by now.
+    pub(crate) fn update(&self, registry: &Registry, change: &MetadataChange) {
+        for (node, labels) in change.nodes().filter_map(|id| Some((id, registry.labels(id)?))) {
+            Arc::make_mut(&mut self.write().topology).insert(node, labels.clone());
+        }
+        for (id, _) in change.topics() {
+            match registry.topic_by_id(id) {
+                Some(topic) => self.write().minimums.insert(id, topic.min_in_sync()),
+                None => self.write().minimums.remove(&id),
+            };
+        }
     }
 
     pub(crate) fn confirm(&self) {

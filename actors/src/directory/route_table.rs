@@ -5,6 +5,8 @@
 //! LinkEvents ─connected, answered→ the calls that wait
 //! ```
 //!
+//! A route is made from the registry at its first use: most nodes never call most groups.
+//!
 //! Promise: a call ends as soon as its answer cannot arrive any more. Only connected nodes are asked.
 //! Not here: what a caller does with an answer (`router`).
 
@@ -60,17 +62,6 @@ impl RemoteGroup {
         let status = GroupStatus { health: Health::Healthy, ..status };
         let topic = PartitionName::parse(name).map(|name| name.topic);
         Self { status, generation, told: Mutex::new(told), topic, session: OnceLock::new() }
-    }
-
-    /// One whose replicas are to be on `nodes`.
-    pub(super) fn added(
-        id: GroupId,
-        name: &str,
-        generation: u64,
-        nodes: &BTreeSet<NodeId>,
-    ) -> Self {
-        let members = nodes.iter().map(|node| Member { replica: ReplicaId::NONE, node: *node });
-        Self::new(id, name, generation, members.collect(), Told::default())
     }
 
     fn of(id: GroupId, record: &GroupRecord, told: Told) -> Self {
@@ -166,6 +157,8 @@ impl RemoteGroup {
 /// The cluster's groups and the calls for them.
 #[derive(Default)]
 pub struct RouteTable {
+    /// The newest one, confirmed or not. Locked before `table`.
+    registry: RwLock<Arc<Registry>>,
     table: RwLock<Table>,
     calls: Mutex<Calls>,
 }
@@ -182,8 +175,7 @@ struct Table {
 }
 
 impl Table {
-    fn insert(&mut self, group: Arc<RemoteGroup>, events: &Events) {
-        events.add(group.id(), &group.status.name);
+    fn insert(&mut self, group: Arc<RemoteGroup>) {
         self.names.insert(group.status.name.clone(), group.id());
         self.groups.insert(group.id(), group);
     }
@@ -225,7 +217,7 @@ impl RouteTable {
     /// Knows no group yet. Calls count from `first_call`, which must not repeat those of an earlier process.
     pub fn new(first_call: u64) -> Self {
         let calls = Calls { next: first_call, ..Calls::default() };
-        Self { table: RwLock::default(), calls: Mutex::new(calls) }
+        Self { calls: Mutex::new(calls), ..Self::default() }
     }
 
     fn calls(&self) -> MutexGuard<'_, Calls> {
@@ -234,13 +226,42 @@ impl RouteTable {
 
     /// A group of the cluster, wherever its replicas are.
     pub fn group(&self, group: GroupId) -> Option<Arc<RemoteGroup>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).groups.get(&group).cloned()
+        let known =
+            self.table.read().unwrap_or_else(PoisonError::into_inner).groups.get(&group).cloned();
+        known.or_else(|| self.make_route(|_| Some(group)))
     }
 
     /// The same by its name.
     pub fn group_named(&self, name: &str) -> Option<Arc<RemoteGroup>> {
         let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
-        table.groups.get(table.names.get(name)?).cloned()
+        let known = table.names.get(name).and_then(|id| table.groups.get(id)).cloned();
+        drop(table);
+        known.or_else(|| self.make_route(|registry| registry.group_named(name)))
+    }
+
+    fn make_route(
+        &self,
+        find: impl FnOnce(&Registry) -> Option<GroupId>,
+    ) -> Option<Arc<RemoteGroup>> {
+        let registry = self.registry.read().unwrap_or_else(PoisonError::into_inner);
+        let id = find(&registry).filter(|id| *id != REGISTRY_GROUP)?;
+        let record = registry.groups().get(&id).filter(|record| !record.is_removed)?;
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        // In an unconfirmed registry a name may mean an earlier group. A partition's name is never used again.
+        if table.is_closed || table.revision == 0 && registry.partition_of(id).is_none() {
+            return None;
+        }
+        let new = || Arc::new(RemoteGroup::of(id, record, Told::default()));
+        let route = table.groups.entry(id).or_insert_with(new).clone();
+        table.names.entry(route.status.name.clone()).or_insert(id);
+        Some(route)
+    }
+
+    /// Lets go of the registry while `next` runs, so that it can change without a copy.
+    pub(crate) fn replace_registry(&self, next: impl FnOnce() -> Arc<Registry>) {
+        let mut registry = self.registry.write().unwrap_or_else(PoisonError::into_inner);
+        *registry = Arc::default();
+        *registry = next();
     }
 
     /// Nodes and groups that are not yet as they were asked to be, as far as this node knows.
@@ -268,7 +289,7 @@ impl RouteTable {
         self.table.read().unwrap_or_else(PoisonError::into_inner).groups.keys().copied().collect()
     }
 
-    /// Takes over where the registry places the `changed` groups. Those that were added since it was read stay.
+    /// Renews the routes of the `changed` groups from a confirmed registry. Those that were added since it was read stay.
     pub(super) fn learn(&self, registry: &Registry, changed: &BTreeSet<GroupId>, events: &Events) {
         let summary = (registry.nodes().clone(), registry.open_changes(), registry.revision());
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
@@ -276,31 +297,42 @@ impl RouteTable {
             return;
         }
         (table.nodes, table.open_changes, table.revision) = summary;
-        for id in changed.iter().filter(|id| **id != REGISTRY_GROUP) {
-            let known = table.groups.get(id).cloned();
-            if let Some(record) = registry.groups().get(id).filter(|record| !record.is_removed) {
-                let told = known.map_or_else(Told::default, |group| *group.told());
+        for id in changed {
+            let record = registry.groups().get(id);
+            match record.filter(|record| !record.is_removed) {
+                Some(record) => events.add(*id, &record.name),
+                None if record.is_some() || registry.is_forgotten(*id) => events.remove(*id),
+                None => {}
+            }
+            let Some(known) = table.groups.get(id).cloned() else { continue };
+            if let Some(record) = record.filter(|record| !record.is_removed) {
+                let told = *known.told();
                 let is_member = |node: &NodeId| record.wished_nodes().contains(node);
                 let told = Told { leader: told.leader.filter(is_member), ..told };
-                table.insert(Arc::new(RemoteGroup::of(*id, record, told)), events);
-            } else if let Some(gone) = known.filter(|group| group.generation <= registry.revision())
-            {
+                table.insert(Arc::new(RemoteGroup::of(*id, record, told)));
+            } else if known.generation <= registry.revision() {
                 table.groups.remove(id);
-                events.remove(*id);
-                if table.names.get(&gone.status.name) == Some(id) {
-                    table.names.remove(&gone.status.name);
+                if table.names.get(&known.status.name) == Some(id) {
+                    table.names.remove(&known.status.name);
                 }
             }
         }
     }
 
-    /// Knows a group ahead of the registry's next revision.
-    pub(super) fn add(&self, added: RemoteGroup, events: &Events) {
-        let (group, generation) = (added.id(), added.generation);
+    /// Knows a group that the registry has added with `generation`, and whose replicas are to be on `nodes`.
+    pub fn add(&self, group: GroupId, name: &str, generation: u64, nodes: &BTreeSet<NodeId>) {
+        let members = nodes.iter().map(|node| Member { replica: ReplicaId::NONE, node: *node });
+        let added = RemoteGroup::new(group, name, generation, members.collect(), Told::default());
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         if !table.is_closed && generation > table.revision && !table.groups.contains_key(&group) {
-            table.insert(Arc::new(added), events);
+            table.insert(Arc::new(added));
         }
+    }
+
+    /// Lets a group with a route be subscribed to before [`Self::learn`] has seen it.
+    pub(super) fn announce(&self, group: GroupId, events: &Events) {
+        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        table.groups.get(&group).inspect(|route| events.add(group, &route.status.name));
     }
 
     /// The node is stopping: from now on it knows no group of others.
@@ -399,10 +431,7 @@ mod tests {
     /// A group on nodes 1 to 3, all connected.
     fn placed() -> (RouteTable, Arc<RemoteGroup>) {
         let routes = RouteTable::new(100);
-        routes.add(
-            RemoteGroup::added(GROUP, "g", 5, &[1, 2, 3].map(node).into()),
-            &Events::default(),
-        );
+        routes.add(GROUP, "g", 5, &[1, 2, 3].map(node).into());
         (1..=3).for_each(|id| routes.connected(node(id), true));
         let group = routes.group_named("g").expect("it was added");
         (routes, group)
@@ -480,7 +509,7 @@ mod tests {
         routes.learn(&Registry::default(), &[GROUP].into(), &Events::default());
         assert!(routes.group(GROUP).is_some());
         routes.close();
-        routes.add(RemoteGroup::added(GROUP, "g", 5, &BTreeSet::new()), &Events::default());
+        routes.add(GROUP, "g", 5, &BTreeSet::new());
         assert!(routes.group(GROUP).is_none() && routes.group_named("g").is_none());
     }
 }

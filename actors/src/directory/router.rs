@@ -122,7 +122,9 @@ impl GroupRouter {
 
     /// The group's events on this node, until it is removed or the node stops.
     pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
-        self.directory.news.events.of_group(self.id)
+        let events = &self.directory.news.events;
+        self.directory.elsewhere.announce(self.id, events);
+        events.of_group(self.id)
     }
 
     /// Whether this node serves the group no more, neither itself nor through others.

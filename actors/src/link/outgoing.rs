@@ -16,7 +16,7 @@ use polyraft_core::wire::message::{Body, Envelope};
 
 use crate::directory::Directory;
 use crate::messages::group::{ForwardOutcome, PeerUnreachable};
-use crate::runtime::mailbox::{ActorKind, deliver_fact, offer};
+use crate::runtime::mailbox::deliver_fact;
 use crate::runtime::turn_end::at_turn_end;
 
 /// Sends envelopes at the end of this thread's turn, together with those of other groups.
@@ -55,8 +55,6 @@ pub(super) fn refuse_forward(directory: &Directory, envelope: &Envelope) -> bool
 /// Tells groups that their messages to `node` were dropped.
 pub(super) fn report_unreachable(directory: &Directory, node: NodeId, groups: BTreeSet<GroupId>) {
     for group in groups {
-        if let Some(addrs) = directory.group(group).and_then(|cell| cell.addrs()) {
-            let _ = offer(&addrs.group, ActorKind::Group, PeerUnreachable { node });
-        }
+        directory.tell(group, PeerUnreachable { node });
     }
 }

@@ -43,6 +43,9 @@ impl NodeParts {
             acquaintances: acquaintances(self),
             can_lead: self.can_lead(now),
             sequence: self.log_progress.sequence(),
+            disk_percent: self
+                .disk_usage()
+                .map_or(0, |(used, total)| used.saturating_mul(100).div_ceil(total) as u32),
             directory: &self.directory,
             register: &*self.register,
             transport: &*self.transport,

@@ -294,6 +294,12 @@ impl NodeParts {
             Some((used, total));
     }
 
+    /// What was noted last, unless the planner should ignore this disk.
+    pub(crate) fn disk_usage(&self) -> Option<(u64, u64)> {
+        let disk = *self.slots.cluster.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        disk.filter(|(_, total)| *total > 0 && self.settings.balance.check_disk)
+    }
+
     /// Whether the cluster goes on without this node.
     pub fn is_removed(&self) -> bool {
         // A node that joins may meet peers that do not know it yet.

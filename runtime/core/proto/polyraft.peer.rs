@@ -208,6 +208,9 @@ pub struct Beat {
     /// groups whose replicas on the sender are out of service, but reported in sync
     #[prost(uint64, repeated, tag = "16")]
     pub out: ::prost::alloc::vec::Vec<u64>,
+    /// how full the sender's disk is; 0 if it does not say
+    #[prost(uint32, tag = "17")]
+    pub disk_percent: u32,
 }
 /// Changes of the groups that the sender leads. Its field has a number of its own within frames, as that of
 /// `FoundingFrame`.

@@ -521,6 +521,9 @@ pub struct Query {
     /// the last key of the pages so far
     #[prost(bytes = "bytes", tag = "3")]
     pub after: ::prost::bytes::Bytes,
+    /// the receiver answers from its replica, without a quorum
+    #[prost(bool, tag = "4")]
+    pub is_unconfirmed: bool,
 }
 /// The whole registry.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -79,7 +79,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     cluster.node(3).stop().await;
     let partition = cluster.node(1).partition(&topic, 0).ok_or("no such partition")?;
     let mut led = partition.leadership();
-    while led.as_ref().is_none_or(|led| led.is_in_sync(polyraft::NodeId::new(3)) || led.in_sync().count() < 2) {
+    while led
+        .as_ref()
+        .is_none_or(|led| led.is_in_sync(polyraft::NodeId::new(3)) || led.in_sync().count() < 2)
+    {
         led = partition.leadership_changed(led.as_deref()).await;
     }
     println!("partition 0 without node 3: {led:?}");

@@ -3,6 +3,7 @@
 //! ```text
 //! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless|topics|sessions]
 //! sim --controls [--jobs J] [--workload …]
+//! sim scale [--nodes N] [--partitions A,B,…] [--voters V]
 //! ```
 //!
 //! With `--trace`, whole nodes also log what `RUST_LOG` asks for.
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use polyraft_tests::sim::core::{self, Counts, TICK, controls};
 use polyraft_tests::sim::host::Sabotage;
 use polyraft_tests::sim::nodes::{self, Run, Workload};
+use polyraft_tests::sim::scale::Scale;
 
 /// The server's: simulated nodes allocate as often as real ones.
 #[global_allocator]
@@ -175,7 +177,29 @@ fn run_controls(jobs: u64) -> ExitCode {
     if caught == detections.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+fn run_scale(mut words: impl Iterator<Item = String>) -> Result<(), String> {
+    let mut scale = Scale { nodes: 100, partitions: vec![1_000, 10_000], voters: 3 };
+    while let Some(word) = words.next() {
+        let value = words.next().unwrap_or_default();
+        let parsed = match word.as_str() {
+            "--nodes" => value.parse().map(|it| scale.nodes = it),
+            "--voters" => value.parse().map(|it| scale.voters = it),
+            "--partitions" => {
+                let sizes: Result<_, _> = value.split(',').map(str::parse).collect();
+                sizes.map(|it| scale.partitions = it)
+            }
+            _ => return Err(format!("{word} is not an option")),
+        };
+        parsed.map_err(|error| format!("{word} {value:?}: {error}"))?;
+    }
+    scale.run()
+}
+
 fn main() -> ExitCode {
+    if std::env::args().nth(1).as_deref() == Some("scale") {
+        let outcome = run_scale(std::env::args().skip(2)).inspect_err(|why| eprintln!("{why}"));
+        return if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     let arguments = match parse(std::env::args().skip(1)) {
         Ok(arguments) => arguments,
         Err(wrong) => {

@@ -11,9 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use crate::cluster::cluster_version::WITH_SESSIONS;
 use crate::cluster::leadership::Leadership;
+use crate::cluster::placement::{REPLICAS_MAX, Spread};
 use crate::cluster::planner::{
-    Cluster, Liveness, Measure, Move, MoveReason, Plan, PlanGroup, PlanNode,
+    self, Cluster, Liveness, Measure, Move, MoveReason, Plan, PlanGroup, PlanNode,
 };
 use crate::cluster::registry::{
     Command, LayoutCommand, NodeState, Placement, REGISTRY_GROUP, Registry,
@@ -46,8 +48,8 @@ pub struct BalanceConfig {
     pub move_timeout: Duration,
     /// Bytes of snapshots that a node sends, and that it receives, per second, from 64 KiB. Default 64 MiB.
     pub bytes_per_second: u64,
-    /// Whether the balancer moves nothing here while this node's disk is over 80 % full, and relieves it over 85 %. Turn it off
-    /// where other programs fill that disk. Default true.
+    /// Whether the balancer moves nothing here while this node's disk is over 80 % full, and relieves it over 85 %. New groups
+    /// then avoid the node, and over 95 % it gets none. Turn it off where other programs fill that disk. Default true.
     pub check_disk: bool,
 }
 
@@ -88,6 +90,32 @@ pub struct GroupUsage {
     pub load: u64,
     /// Whether it has no snapshots, and so cannot move.
     pub is_fixed: bool,
+}
+
+/// The moves that repair and balance a cluster, beginning with that of the registry itself.
+pub fn plan(registry: &Registry, usages: &BTreeMap<NodeId, Usage>, measure: Measure) -> Plan {
+    let cluster = cluster(registry, usages);
+    let mut plan = planner::plan_titled(&cluster, measure, &|group| registry.title(group));
+    plan.moves.splice(..0, registry_move(registry, usages, cluster.nodes));
+    plan
+}
+
+/// Where the registry cannot be on every node, its voters leave dead nodes and spread over failure domains. It is planned
+/// alone, so it counts for no node's share.
+fn registry_move(
+    registry: &Registry,
+    usages: &BTreeMap<NodeId, Usage>,
+    nodes: BTreeMap<NodeId, PlanNode>,
+) -> Option<Move> {
+    if registry.version() < WITH_SESSIONS || nodes.len() <= REPLICAS_MAX {
+        return None;
+    }
+    let spread = Spread::voters(REPLICAS_MAX as u8);
+    let own = PlanGroup { spread: Some(&spread), ..group(registry, REGISTRY_GROUP, usages)? };
+    let mut plan = planner::plan(&Cluster { nodes, groups: vec![own] }, Measure::Count);
+    plan.moves
+        .pop()
+        .filter(|it| it.reason <= MoveReason::Spread && it.to.voters.len() == REPLICAS_MAX)
 }
 
 /// The planner's input. Nodes without a usage are down.

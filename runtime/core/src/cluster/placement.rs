@@ -289,7 +289,7 @@ pub enum PlacementError {
     },
     /// The rule needs nodes that are full.
     #[error(
-        "no room for {replicas} more replicas: nodes {at_groups_max:?} would exceed `limits.groups_max`, and the disks of nodes {disk_full:?} are over 95 % full"
+        "no room for {replicas} more replicas: nodes {at_groups_max:?} would exceed `limits.groups_max`, and the disks of nodes {disk_full:?} are over 95 % full (`balance.check_disk`)"
     )]
     NodesFull {
         /// Those of the first group that does not fit.

@@ -175,6 +175,15 @@ pub fn place(
 
 /// The moves that repair and balance `cluster`.
 pub fn plan(cluster: &Cluster<'_>, measure: Measure) -> Plan {
+    plan_titled(cluster, measure, &|group| group.to_string())
+}
+
+/// The same, with warnings that name groups by `title`.
+pub(super) fn plan_titled(
+    cluster: &Cluster<'_>,
+    measure: Measure,
+    title: &dyn Fn(GroupId) -> String,
+) -> Plan {
     if let Some(warning) = warnings::outage(cluster) {
         return Plan { moves: Vec::new(), warnings: vec![warning] };
     }
@@ -192,7 +201,7 @@ pub fn plan(cluster: &Cluster<'_>, measure: Measure) -> Plan {
         let start = if has_moved { Start::Overall } else { Start::Threshold };
         balance(&mut layout, Resource::Leaders, start);
     }
-    Plan { moves: moves(cluster, &layout), warnings: warnings::remaining(cluster, &layout) }
+    Plan { moves: moves(cluster, &layout), warnings: warnings::remaining(cluster, &layout, title) }
 }
 
 /// The difference between `cluster` and `layout`.

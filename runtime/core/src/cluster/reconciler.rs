@@ -176,7 +176,9 @@ pub fn next(registry: &Registry, local: &LocalNode) -> Vec<Step> {
     let mut steps: Vec<Step> = unregistered(registry, local, own).into_iter().collect();
     let mut deletions = Vec::new();
     let is_late = lacks_registry(registry, local);
-    for (group, record) in registry.groups() {
+    let groups: BTreeSet<_> =
+        registry.groups_on(local.node).chain(local.replicas.keys().copied()).collect();
+    for (group, record) in groups.iter().filter_map(|id| registry.groups().get_key_value(id)) {
         let stored = local.replicas.get(group);
         if !record.is_removed && stored.is_some_and(|s| is_apart(registry, local.node, record, s)) {
             continue;
@@ -236,14 +238,11 @@ fn after_given_up(registry: &Registry, local: &LocalNode) -> Vec<Step> {
 /// other, so both stay as they are.
 pub fn bootstrapped_apart(registry: &Registry, local: &LocalNode) -> Vec<GroupId> {
     let has_registered = registry.nodes().get(&local.node).is_some_and(|own| own.has_registered);
-    let known = registry.groups().iter().filter(|(_, record)| has_registered && !record.is_removed);
-    let is_apart = |(group, record): &(&GroupId, &GroupRecord)| {
-        local
-            .replicas
-            .get(group)
-            .is_some_and(|stored| is_apart(registry, local.node, record, stored))
+    let is_apart = |(group, stored): &(&GroupId, &LocalReplica)| {
+        let record = registry.groups().get(group).filter(|it| has_registered && !it.is_removed);
+        record.is_some_and(|record| is_apart(registry, local.node, record, stored))
     };
-    known.filter(is_apart).map(|(group, _)| *group).collect()
+    local.replicas.iter().filter(is_apart).map(|(group, _)| *group).collect()
 }
 
 /// Whether a stored replica is of another group than the registry's record. Ids below those that the registry gives

@@ -453,8 +453,7 @@ impl Registry {
 
     /// Nodes and groups that are not yet as they were asked to be.
     pub fn open_changes(&self) -> usize {
-        let groups = self.groups.values().filter(|group| group.is_removed || !group.is_settled);
-        self.nodes.values().filter(|node| node.is_changing()).count() + groups.count()
+        self.nodes.values().filter(|node| node.is_changing()).count() + self.index.open
     }
 
     /// Whether a group was removed for good.

@@ -41,6 +41,8 @@ pub struct HeartbeatFrame {
     pub sequence: u64,
     /// How far the leader reports between the two nodes are.
     pub reports: ReportStatus,
+    /// How full the sender's disk is, rounded up; 0 if it does not say.
+    pub disk_percent: u32,
 }
 
 /// Whether a frame holds a node heartbeat.
@@ -75,6 +77,7 @@ impl HeartbeatFrame {
             decompresses: self.version >= WITH_REGISTRY,
             version: self.version,
             sequence: self.sequence,
+            disk_percent: self.disk_percent,
             report_sent: self.reports.sent,
             report_missed: self.reports.missed,
             out: self.reports.out.iter().map(|group| group.get()).collect(),
@@ -101,7 +104,15 @@ impl HeartbeatFrame {
         let version = raw.version.max(if raw.decompresses { WITH_REGISTRY } else { 0 });
         let out = raw.out.into_iter().map(GroupId::new).collect();
         let reports = ReportStatus { sent: raw.report_sent, missed: raw.report_missed, out };
-        Ok(Self { beat, asked, denied, version, sequence: raw.sequence, reports })
+        Ok(Self {
+            beat,
+            asked,
+            denied,
+            version,
+            sequence: raw.sequence,
+            reports,
+            disk_percent: raw.disk_percent,
+        })
     }
 }
 
@@ -143,6 +154,7 @@ mod tests {
             denied: vec![lead(7, 1)],
             version: 2,
             sequence: 8,
+            disk_percent: 81,
             reports: ReportStatus { sent: 4, missed: 5, out: vec![GroupId::new(6)] },
         }
     }
@@ -157,6 +169,7 @@ mod tests {
             version: 0,
             sequence: 0,
             reports: ReportStatus::default(),
+            disk_percent: 0,
         };
         for frame in [frame(), silent] {
             let bytes = frame.encode();

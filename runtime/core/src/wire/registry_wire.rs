@@ -73,6 +73,8 @@ pub enum RegistryBody {
     Inventory(Inventory),
     /// Asks for what a [reader](crate::cluster::registry::feed) lacks. Earlier versions take it for a `Read`.
     Follow(Position),
+    /// The same of the receiver's replica, however old that is. Needs cluster version 7.
+    FollowUnconfirmed(Position),
     /// Asks a node for its usage. Needs cluster version 6 of the receiver.
     Measure,
     /// Its usage.
@@ -116,6 +118,9 @@ impl RegistryFrame {
             RegistryBody::Survey => Body::Survey(proto::Survey {}),
             RegistryBody::Inventory(inventory) => Body::Inventory(inventory_to_proto(inventory)),
             RegistryBody::Follow(position) => Body::Read(position.to_proto()),
+            RegistryBody::FollowUnconfirmed(position) => {
+                Body::Read(proto::Query { is_unconfirmed: true, ..position.to_proto() })
+            }
             RegistryBody::Measure => Body::Measure(proto::Survey {}),
             RegistryBody::Usage(usage) => Body::Usage(usage_wire::usage_to_proto(usage)),
             RegistryBody::AskLeader(group, to) => Body::AskLeader(proto::AskLeader {
@@ -140,7 +145,10 @@ impl RegistryFrame {
         let body = match raw.body.ok_or(CodecError::Missing("body"))? {
             Body::Find(query) => RegistryBody::Find { since: query.since },
             Body::Map(map) => RegistryBody::Map(map_from_proto(map)),
-            Body::Read(proto::Query { since, takes_news: true, after }) => {
+            Body::Read(proto::Query { since, after, is_unconfirmed: true, .. }) => {
+                RegistryBody::FollowUnconfirmed(Position { since, after })
+            }
+            Body::Read(proto::Query { since, takes_news: true, after, .. }) => {
                 RegistryBody::Follow(Position { since, after })
             }
             Body::Read(query) => RegistryBody::Read { since: query.since },
@@ -296,6 +304,7 @@ mod tests {
             RegistryBody::Consented(Some("it has one".into())),
             RegistryBody::Survey,
             RegistryBody::Follow(Position { since: 7, after: "g".into() }),
+            RegistryBody::FollowUnconfirmed(Position { since: 7, after: "g".into() }),
             RegistryBody::Measure,
             RegistryBody::Usage(Usage {
                 disk: Some((1, 2)),

@@ -206,7 +206,7 @@ impl Node {
         let added = self.submit(add).await?;
         let why = "an older version answered";
         let group = added.group.ok_or_else(|| RegistryError::Unavailable(why.to_owned()))?;
-        self.parts().directory.add_route(group, &name, added.revision, &on);
+        self.parts().directory.elsewhere.add(group, &name, added.revision, &on);
         Ok(group)
     }
 

@@ -100,7 +100,8 @@ impl Node {
     }
 
     /// Replaces the configuration of a topic that has this epoch. The balancer then brings the partitions to a new spread. A
-    /// new minimum counts on this node at once, and on others when they have read it.
+    /// new minimum counts on this node at once, and on others when they have read it. An identical configuration changes
+    /// nothing, and keeps the epoch.
     ///
     /// # Errors
     /// As for [`Node::create_topic`].
@@ -128,6 +129,13 @@ impl Node {
         epoch: u64,
         config: TopicConfig,
     ) -> Result<Topic, MetadataError> {
+        // An epoch has one configuration, so even an old copy can show that this one differs.
+        if !self.metadata().topic_at(topic, epoch).is_ok_and(|it| *it.config() != config) {
+            let current = self.read_metadata().await?.topic_at(topic, epoch)?.clone();
+            if *current.config() == config {
+                return Ok(current);
+            }
+        }
         let alter = |registry: &Registry| {
             Ok(vec![TopicDraft::alter(
                 registry.topic_at(topic, epoch)?,

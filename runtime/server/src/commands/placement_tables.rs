@@ -11,7 +11,8 @@ use super::cluster_tables::{or_unknown, shown, with_notes};
 use super::spread_args::flags;
 
 /// In the order of [`GroupState::troubles`].
-const TROUBLES: [&str; 4] = ["leaderless", "under-replicated", "moving", "misplaced"];
+const TROUBLES: [&str; 6] =
+    ["leaderless", "refusing-writes", "under-replicated", "learner-behind", "moving", "misplaced"];
 
 pub(super) fn topics(list: &TopicList) -> String {
     let mut table =
@@ -146,8 +147,7 @@ fn nodes(nodes: &AssignmentView) -> String {
 }
 
 fn state(counts: &Counts) -> String {
-    let counts = [counts.leaderless, counts.under_replicated, counts.moving, counts.misplaced];
-    let found = counts.into_iter().zip(TROUBLES).filter(|(count, _)| *count > 0);
+    let found = counts.troubles().into_iter().zip(TROUBLES).filter(|(count, _)| *count > 0);
     let text = wording::list(found.map(|(count, word)| format!("{count} {word}")), ", ");
     if text.is_empty() { "healthy".to_owned() } else { text }
 }

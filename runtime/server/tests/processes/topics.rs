@@ -14,7 +14,7 @@ const OPERATE_TOKEN: &str = "a-token-of-the-operate-role-0123456789";
 
 #[tokio::test]
 async fn topics_are_created_changed_balanced_and_deleted() {
-    let cluster = start();
+    let mut cluster = start();
     let spread = "--voters 2 --voters-in fra=2 --learners-in nyc=1";
     once(&cluster, &format!("topic create orders --partitions 2 {spread} --set a=b --metadata m"));
     cluster.succeeds(3, "topic list", &format!("healthy  {spread}"));
@@ -40,6 +40,12 @@ async fn topics_are_created_changed_balanced_and_deleted() {
     once(&cluster, "topic delete orders");
     cluster.succeeds(2, "topic delete orders", "nothing to delete");
     assert_ne!(cluster.read(1, &keyspace).await, Code::Ok);
+
+    once(&cluster, &format!("topic create copied {spread}"));
+    once(&cluster, "topic create strict --min-in-sync 3 --pin 0=1,2,3");
+    cluster.kill(3);
+    cluster.succeeds(1, "topic list", "1 refusing-writes, 1 under-replicated");
+    cluster.succeeds(1, "topic list", "1 learner-behind");
 }
 
 fn start() -> Cluster {

@@ -9,9 +9,7 @@ use polyraft::{
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::cluster_report::state_of;
-use crate::cluster::group_state::{
-    AssignmentView, Conditions, Counts, GroupState, ROWS_MAX, title,
-};
+use crate::cluster::group_state::{AssignmentView, Conditions, Counts, GroupState, ROWS_MAX};
 
 /// The first cluster version whose nodes all report their labels and leaders.
 pub(crate) const VERSION_WITH_BALANCING: u32 = 6;
@@ -139,7 +137,7 @@ impl NodeShare {
 impl PlanView {
     pub(crate) fn of(registry: &Registry, plan: Plan) -> Self {
         let view = |next: &Move| MoveView {
-            title: title(registry, next.group),
+            title: registry.title(next.group),
             from: AssignmentView::of(&next.from),
             to: AssignmentView::of(&next.to),
             reason: next.reason.as_str().to_owned(),

@@ -43,8 +43,14 @@ pub struct GroupState {
     pub term: Option<u64>,
     /// The voters and learners that are in sync.
     pub in_sync: Vec<u64>,
+    /// Whether it has a leader, but too few voters in sync for its topic's minimum.
+    #[serde(default)]
+    pub is_refusing_writes: bool,
     /// Whether its leader reports a voter that is not in sync.
     pub is_under_replicated: bool,
+    /// Whether it has a leader, and a desired learner is not in sync.
+    #[serde(default)]
+    pub is_learner_behind: bool,
     /// Whether replicas are being added or removed.
     pub is_moving: bool,
     /// Whether its desired nodes break its spread.
@@ -59,8 +65,14 @@ pub struct Counts {
     pub groups: usize,
     /// Those without a known leader.
     pub leaderless: usize,
+    /// See [`GroupState::is_refusing_writes`].
+    #[serde(default)]
+    pub refusing_writes: usize,
     /// See [`GroupState::is_under_replicated`].
     pub under_replicated: usize,
+    /// See [`GroupState::is_learner_behind`].
+    #[serde(default)]
+    pub learner_behind: usize,
     /// See [`GroupState::is_moving`].
     pub moving: usize,
     /// See [`GroupState::is_misplaced`].
@@ -93,33 +105,62 @@ impl GroupState {
         let assignment = registry.assignment(group)?;
         let (led, spread) = (node.leadership(group), registry.spread(group));
         let replicas = led.iter().flat_map(|led| &led.replicas);
+        // A write waits for a joining voter.
+        let counted = replicas
+            .clone()
+            .filter(|it| it.is_voter && matches!(it.state, SyncState::InSync | SyncState::Joining));
+        let minimum = registry.partition_of(group).map_or(0, |(topic, _)| topic.min_in_sync());
+        let is_behind = |node: &NodeId| led.as_ref().is_some_and(|led| !led.is_in_sync(*node));
         let in_sync = replicas.filter(|it| it.state == SyncState::InSync).map(|it| it.node.get());
         Some(Self {
             group: group.get(),
-            title: title(registry, group),
+            title: registry.title(group),
             desired: AssignmentView::of(&assignment),
             is_pinned: spread.is_none(),
             is_leader_pinned: registry.is_leader_pinned(group),
             leader: led.as_ref().map(|led| led.leader.get()),
             term: led.as_ref().map(|led| led.term.get()),
             in_sync: in_sync.collect(),
+            is_refusing_writes: led.is_some() && counted.count() < minimum.into(),
             is_under_replicated: led.as_ref().is_some_and(|led| led.is_under_replicated()),
+            is_learner_behind: assignment.learners.iter().any(is_behind),
             is_moving: !registry.groups().get(&group)?.is_settled,
             is_misplaced: spread.is_some_and(|spread| !meets(registry, &assignment, spread)),
         })
     }
 
-    /// Whether it is leaderless, under-replicated, moving and misplaced: the worst first.
-    pub fn troubles(&self) -> [bool; 4] {
-        [self.leader.is_none(), self.is_under_replicated, self.is_moving, self.is_misplaced]
+    /// Whether it is in each state of [`Counts`]: the worst first.
+    pub fn troubles(&self) -> [bool; 6] {
+        [
+            self.leader.is_none(),
+            self.is_refusing_writes,
+            self.is_under_replicated,
+            self.is_learner_behind,
+            self.is_moving,
+            self.is_misplaced,
+        ]
     }
 }
 
 impl Counts {
+    /// In the order of [`GroupState::troubles`].
+    pub fn troubles(&self) -> [usize; 6] {
+        [
+            self.leaderless,
+            self.refusing_writes,
+            self.under_replicated,
+            self.learner_behind,
+            self.moving,
+            self.misplaced,
+        ]
+    }
+
     pub(crate) fn add(&mut self, state: &GroupState) {
         self.groups += 1;
         self.leaderless += usize::from(state.leader.is_none());
+        self.refusing_writes += usize::from(state.is_refusing_writes);
         self.under_replicated += usize::from(state.is_under_replicated);
+        self.learner_behind += usize::from(state.is_learner_behind);
         self.moving += usize::from(state.is_moving);
         self.misplaced += usize::from(state.is_misplaced);
     }
@@ -129,16 +170,6 @@ impl Conditions {
     pub(crate) fn of(node: &Node, registry: &Registry, is_confirmed: bool) -> Self {
         let unconnected = super::change_refusal::unconnected(node);
         Self { is_confirmed, is_paused: registry.is_balancing_paused(), unconnected }
-    }
-}
-
-/// See [`GroupState::title`].
-pub(crate) fn title(registry: &Registry, group: GroupId) -> String {
-    match registry.partition_of(group) {
-        Some((topic, index)) => format!("{}/{index}", topic.name()),
-        None => {
-            registry.groups().get(&group).map_or_else(|| group.to_string(), |it| it.name.clone())
-        }
     }
 }
 

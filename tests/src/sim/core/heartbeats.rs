@@ -67,6 +67,7 @@ impl Heartbeats {
         let denied = take(self.denied.entry(to).or_default());
         let heartbeat = self.support.heartbeat(to, now, true);
         HeartbeatFrame {
+            disk_percent: 0,
             beat: heartbeat,
             asked,
             denied,

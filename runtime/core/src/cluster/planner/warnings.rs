@@ -1,9 +1,10 @@
-//! Warnings: what a plan cannot mend. Each cause has one sentence, which names a few ids.
+//! Warnings: what a plan cannot mend. Each cause has one sentence, which names a few nodes or groups.
 
 use std::fmt::Display;
 
 use super::layout::{DISK_FULL_PERCENT, Group, Layout, Node};
 use super::{Cluster, Liveness};
+use crate::ids::GroupId;
 
 const NAMED_MAX: usize = 5;
 
@@ -16,14 +17,18 @@ pub fn outage(cluster: &Cluster<'_>) -> Option<String> {
 }
 
 /// What is still wrong after all moves.
-pub fn remaining(cluster: &Cluster<'_>, layout: &Layout<'_>) -> Vec<String> {
+pub fn remaining(
+    cluster: &Cluster<'_>,
+    layout: &Layout<'_>,
+    title: &dyn Fn(GroupId) -> String,
+) -> Vec<String> {
     let nodes = |text, test: fn(&Node) -> bool| {
         let ids = layout.nodes.iter().filter(|node| test(node)).map(|node| node.id);
         sentence(text, "node", &ids.collect::<Vec<_>>())
     };
     let groups = |text, test: &dyn Fn(&Group<'_>) -> bool| {
         let found = layout.groups.iter().zip(&cluster.groups).filter(|(group, _)| test(group));
-        sentence(text, "group", &found.map(|(_, group)| group.id).collect::<Vec<_>>())
+        sentence(text, "group", &found.map(|(_, group)| title(group.id)).collect::<Vec<_>>())
     };
     let has_dead = |group: &Group<'_>| group.members.has_dead(&layout.nodes);
     let warnings = [

@@ -155,7 +155,12 @@ pub struct Position {
 
 impl Position {
     pub(crate) fn to_proto(&self) -> proto::Query {
-        proto::Query { since: self.since, takes_news: true, after: self.after.clone() }
+        proto::Query {
+            since: self.since,
+            takes_news: true,
+            after: self.after.clone(),
+            is_unconfirmed: false,
+        }
     }
 
     /// As a query for the registry's machine.

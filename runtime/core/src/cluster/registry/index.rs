@@ -16,6 +16,10 @@ pub(crate) struct Index {
     pub(super) topics: BTreeMap<String, TopicId>,
     /// Of each node that has replicas: all of them, and the desired ones.
     pub(super) replicas: BTreeMap<NodeId, (usize, usize)>,
+    /// Each node with each group that has a replica there.
+    placed: BTreeSet<(NodeId, GroupId)>,
+    /// How many groups are removed or not settled.
+    pub(super) open: usize,
 }
 
 /// The records that the running command has changed. Empty between commands.
@@ -31,9 +35,16 @@ impl Index {
         from.take_while(move |(other, _)| other == name).map(|(_, group)| *group)
     }
 
-    /// Adds a record's replicas `times`, which is 1 or -1.
-    fn count(&mut self, record: &GroupRecord, times: isize) {
+    /// Adds a record `times`, which is 1 or -1.
+    fn count(&mut self, group: GroupId, record: &GroupRecord, times: isize) {
+        if record.is_removed || !record.is_settled {
+            self.open = self.open.saturating_add_signed(times);
+        }
         for replica in record.replicas.values() {
+            match times {
+                1 => self.placed.insert((replica.node, group)),
+                _ => self.placed.remove(&(replica.node, group)),
+            };
             let (all, desired) = self.replicas.entry(replica.node).or_default();
             *all = all.saturating_add_signed(times);
             if replica.state == ReplicaState::Wished {
@@ -47,16 +58,22 @@ impl Index {
 }
 
 impl Registry {
+    /// The groups with a replica on `node`, in any state, ascending.
+    pub(crate) fn groups_on(&self, node: NodeId) -> impl Iterator<Item = GroupId> {
+        let all = (node, GroupId::new(0))..=(node, GroupId::new(u64::MAX));
+        self.index.placed.range(all).map(|(_, group)| *group)
+    }
+
     /// Replaces a group's record, and drops its layout and its open change.
     pub(super) fn set_group(&mut self, group: GroupId, record: Option<GroupRecord>) {
         if let Some(before) = self.groups.remove(&group) {
-            self.index.count(&before, -1);
+            self.index.count(group, &before, -1);
             self.index.names.remove(&(before.name, group));
             self.changes.remove(&group);
             self.layouts.remove(&group);
         }
         if let Some(record) = record {
-            self.index.count(&record, 1);
+            self.index.count(group, &record, 1);
             self.index.names.insert((record.name.clone(), group));
             self.groups.insert(group, record);
         }
@@ -69,8 +86,8 @@ impl Registry {
         let before = record.clone();
         change(record);
         if *record != before {
-            self.index.count(record, 1);
-            self.index.count(&before, -1);
+            self.index.count(group, &before, -1);
+            self.index.count(group, record, 1);
             self.touch(group);
         }
     }

@@ -4,7 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GroupRecord, NodeState, Placement, Refusal, Registry, ReplicaRecord, ReplicaState};
+use super::{
+    GroupRecord, NodeState, Placement, REGISTRY_GROUP, REPLICAS_MAX, Refusal, Registry,
+    ReplicaRecord, ReplicaState,
+};
+use crate::cluster::cluster_version::WITH_SESSIONS;
 use crate::cluster::placement::{Assignment, NodeLabels, Spread};
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
@@ -54,7 +58,7 @@ pub enum LayoutCommand {
     SetSpread(GroupId, Spread),
     /// A caller chooses a group's leader, or leaves that to the planner.
     SetLeader(GroupId, Option<NodeId>),
-    /// The balancer moves a group whose record has this generation.
+    /// The balancer moves a group whose record has this generation; from cluster version 7 on also the registry.
     Move(GroupId, u64, Assignment),
     /// The balancer takes back the move of a group whose record has this generation.
     Abandon(GroupId, u64),
@@ -176,6 +180,11 @@ impl Registry {
                         (leader.or(layout.leader), leader.is_some());
                 });
             }
+            LayoutCommand::Move(REGISTRY_GROUP, generation, to)
+                if self.version() >= WITH_SESSIONS =>
+            {
+                self.move_registry(generation, &to)?
+            }
             LayoutCommand::Move(group, generation, to) => self.balance(group, generation, &to)?,
             LayoutCommand::Abandon(group, generation) => {
                 self.check_generation(group, generation)?;
@@ -233,6 +242,22 @@ impl Registry {
             (layout.learners, layout.leader) = (to.learners.clone(), to.leader);
         });
         self.plan(group);
+        Ok(())
+    }
+
+    /// Opens no change: if a new node dies, the next plan replaces it like any other.
+    fn move_registry(&mut self, generation: u64, to: &Assignment) -> Result<(), Refusal> {
+        let group = REGISTRY_GROUP;
+        let is_current = self.groups.get(&group).is_some_and(|it| it.generation == generation);
+        let is_free = !self.is_paused && !self.changes.contains_key(&group);
+        if !is_current || !is_free || to.voters.len() != REPLICAS_MAX {
+            return Err(Refusal::Outdated);
+        }
+        self.check_assignment(to)?;
+        self.change_group(group, |record| record.placement = Placement::Nodes(to.nodes()));
+        self.plan(group);
+        // This keeps the desired replicas, and fills up when a node leaves.
+        self.change_group(group, |record| record.placement = Placement::Everywhere);
         Ok(())
     }
 

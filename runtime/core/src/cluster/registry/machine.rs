@@ -78,7 +78,7 @@ impl StateMachine for RegistryMachine {
 
     /// Nothing if the asker is up to date; else what it lacks, or the whole registry for a node of an earlier version.
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
-        let proto::Query { since, takes_news, after } =
+        let proto::Query { since, takes_news, after, .. } =
             proto::Query::decode(query).map_err(|error| not_ours("a query", &error.into()))?;
         Ok(match self.registry.revision {
             revision if revision == since && after.is_empty() => Bytes::new(),

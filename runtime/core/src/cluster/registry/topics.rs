@@ -180,6 +180,15 @@ impl Registry {
         Some((self.topics.get(&name.topic)?, name.index))
     }
 
+    /// `TOPIC/INDEX` for a partition, else the group's name, or its id if it is unknown.
+    #[doc(hidden)]
+    pub fn title(&self, group: GroupId) -> String {
+        match self.partition_of(group) {
+            Some((topic, index)) => format!("{}/{index}", topic.name),
+            None => self.groups.get(&group).map_or_else(|| group.to_string(), |it| it.name.clone()),
+        }
+    }
+
     /// The topic with this id, if it has this epoch.
     ///
     /// # Errors

@@ -239,3 +239,32 @@ fn the_balancer_keeps_its_limit_and_moves_end_by_settling_timeout_or_cancellatio
         log.registry().groups().iter().filter(|(_, it)| it.wished_nodes().contains(&node(4)));
     assert_eq!(on_new.map(|(id, _)| *id).collect::<Vec<_>>(), [first[0], REGISTRY_GROUP]);
 }
+
+#[test]
+fn the_registrys_voters_spread_over_datacenters_from_version_7_on() {
+    let mut log = labelled(&["a", "a", "a", "a", "b", "b", "c", "c"]);
+    let mut usages = usages(log.registry(), 8);
+    usages.entry(node(1)).or_default().led.insert(REGISTRY_GROUP, GroupUsage::default());
+    let moves = |log: &Log| balancer::plan(log.registry(), &usages, Measure::Count).moves;
+    assert_eq!(moves(&log), []);
+    let mut older = log.registry().clone();
+    log.apply(&Command::RaiseVersion { version: 7, nodes: (1..=8).map(node).collect() }).unwrap();
+    let (to, generation) = (moves(&log).remove(0).to, log.group(REGISTRY_GROUP).generation);
+    assert!(to.voters.is_superset(&ids(&[1, 5, 6, 7, 8])), "{to:?}");
+    let command: Command = LayoutCommand::Move(REGISTRY_GROUP, generation, to.clone()).into();
+    assert_eq!(older.apply(command.clone()), Err(Refusal::ReservedGroup));
+    log.apply(&command).unwrap();
+    assert_eq!(log.apply(&command), Err(Refusal::Outdated));
+    log.settle(REGISTRY_GROUP).unwrap();
+    assert_eq!((log.group(REGISTRY_GROUP).wished_nodes(), moves(&log)), (to.voters, vec![]));
+}
+
+#[test]
+fn a_warning_names_topic_and_partition() {
+    let mut log = labelled(&["a"; 3]);
+    create(&mut log, spec("orders"), 3);
+    let mut usages = usages(log.registry(), 2);
+    usages.values_mut().for_each(|usage| usage.dead = ids(&[3]));
+    let warnings = balancer::plan(log.registry(), &usages, Measure::Count).warnings;
+    assert!(warnings[0].ends_with("on a dead node: group orders/0"), "{warnings:?}");
+}

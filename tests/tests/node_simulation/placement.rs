@@ -1,0 +1,126 @@
+//! Goal: placement and metadata work in large, full and partly lost clusters. Method: scripted runs in virtual time.
+
+use std::time::Duration;
+
+use polyraft::{MetadataError, NodeId, ProposeError, REGISTRY_GROUP, TopicSpec};
+use polyraft_tests::harness::ledger::command;
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
+};
+use polyraft_tests::sim::scale::Scale;
+
+const DEADLINE: Duration = Duration::from_secs(90);
+
+/// A node in each of these zones, one letter each, and a settled registry.
+async fn start(zones: &str) -> MemoryCluster {
+    let mut options = MemoryOptions::new(Threads::One, 1);
+    options.settings = settings(Duration::from_millis(100), 2, 10);
+    options.settings.balance.interval = Duration::from_secs(1);
+    let mut cluster = MemoryCluster::start(0, options);
+    cluster.list(zones.len() as u64);
+    for (id, zone) in (1..).zip(zones.chars()) {
+        cluster.options.settings.profile.labels.zone = zone.into();
+        cluster.restart(id, NodeRemains::default());
+    }
+    let node = cluster.node(1).started().await;
+    node.resume_balancing().await.expect("all nodes run");
+    wait_until("a settled registry", DEADLINE, || node.open_changes() == 0).await;
+    cluster
+}
+
+fn spec(name: &str) -> TopicSpec {
+    TopicSpec::new(name, "ledger")
+}
+
+#[test]
+fn the_bytes_of_one_change_do_not_grow_with_the_partitions() {
+    assert_eq!(Scale { nodes: 8, partitions: vec![4, 160], voters: 3 }.run(), Ok(()));
+}
+
+#[test]
+fn the_registry_survives_the_zone_of_its_first_nodes() {
+    simulate(async {
+        let mut cluster = start("aaaabbcc").await;
+        let holders = || (1..=4).filter(|id| cluster.node(*id).status(REGISTRY_GROUP).is_some());
+        let has_moved =
+            || cluster.node(8).status(REGISTRY_GROUP).is_some() && holders().count() == 3;
+        wait_until("a replica of the registry to move", DEADLINE, has_moved).await;
+        for node in &cluster.nodes {
+            node.api.read_metadata().await.unwrap();
+        }
+        for id in 1..=4 {
+            cluster.crash_node(id).await;
+        }
+        cluster.node(8).api.read_metadata().await.unwrap();
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_node_that_restarts_without_the_registrys_quorum_writes_to_partitions() {
+    simulate(async {
+        let mut cluster = start("aaaaaaaa").await;
+        let [here, elsewhere, short] =
+            [[6, 7, 8], [5, 6, 7], [7, 8, 4]].map(|it| it.map(NodeId::new));
+        let spec = spec("t").partitions(3).min_in_sync(3).pin(0, here).pin(1, elsewhere);
+        let topic = cluster.node(8).api.create_topic(spec.pin(2, short)).await.unwrap();
+        let write = async |cluster: &MemoryCluster, index, in_sync| {
+            let partition = || cluster.node(8).api.partition(&topic, index);
+            let count = || Some(partition()?.leadership()?.in_sync().count());
+            wait_until("the partition's replicas", DEADLINE, || count() == Some(in_sync)).await;
+            partition().unwrap().propose(command(1)).await
+        };
+        for index in 0..3 {
+            write(&cluster, index, 3).await.unwrap();
+        }
+        for id in 1..=4 {
+            cluster.crash_node(id).await;
+        }
+        let remains = cluster.crash_node(8).await;
+        let is_noticed =
+            || (5..=7).all(|id| cluster.node(id).api.leadership(REGISTRY_GROUP).is_none());
+        wait_until("the registry to lose its leader", DEADLINE, is_noticed).await;
+        cluster.restart(8, remains);
+        write(&cluster, 0, 3).await.unwrap();
+        write(&cluster, 1, 3).await.unwrap();
+        let refused = write(&cluster, 2, 2).await;
+        assert!(matches!(refused, Err(ProposeError::NotEnoughReplicas { .. })), "{refused:?}");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn new_partitions_avoid_full_disks() {
+    simulate(async {
+        let cluster = start("aaa").await;
+        cluster.node(1).parts.note_disk(81, 100);
+        cluster.node(2).parts.note_disk(951, 1_000);
+        tokio::time::sleep(Duration::from_secs(1)).await; // Node heartbeats, in virtual time.
+        let node = &cluster.node(1).api;
+        let topic = node.create_topic(spec("t").partitions(3).voters(1)).await.unwrap();
+        let registry = node.metadata();
+        for group in (0..3).map(|index| registry.partition(&topic, index).unwrap()) {
+            assert_eq!(registry.assignment(group).unwrap().voters, [NodeId::new(3)].into());
+        }
+        let why = node.create_topic(spec("u")).await.unwrap_err().to_string();
+        assert!(why.contains("nodes [2] are over 95 % full"), "{why}");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn an_identical_alter_keeps_the_epoch_and_still_checks_it() {
+    simulate(async {
+        let cluster = start("aaa").await;
+        let topic = cluster.node(1).api.create_topic(spec("t")).await.unwrap();
+        let alter =
+            |id, config| cluster.node(id).api.alter_topic(topic.id(), topic.epoch(), config);
+        let mut config = topic.config().clone();
+        assert_eq!(alter(2, config.clone()).await.as_ref(), Ok(&topic));
+        config.min_in_sync = Some(3);
+        assert!(alter(1, config).await.unwrap().epoch() > topic.epoch());
+        let stale = alter(2, topic.config().clone()).await;
+        assert!(matches!(stale, Err(MetadataError::StaleEpoch { .. })), "{stale:?}");
+        cluster.stop().await;
+    });
+}
