@@ -10,7 +10,8 @@
 //! It is level-triggered: `Down` only triggers a check. A supervisor's own next incarnation
 //! therefore needs to know nothing of the one before, and is started by that one's drop.
 //!
-//! Promise: a group that was marked `Faulted` stays out until the node restarts; others never notice.
+//! Promise: a group that was marked `Faulted` stays out until the node restarts, or the registry decides about the command
+//! that stopped it. Others never notice.
 //! Not here: what a group restores (`rebuild`).
 
 pub mod actor_target;
@@ -422,7 +423,10 @@ impl Supervisor {
         ctx: &mut Context<Self>,
     ) {
         let dead = cell.addrs().is_none_or(|addrs| !addrs.are_all_alive());
-        if !dead || cell.is_out() || !cell.is_stored() || self.rebuilding.contains_key(&group) {
+        if !dead || !cell.is_stored() || self.rebuilding.contains_key(&group) {
+            return;
+        }
+        if cell.is_out() && !self.resume(group, cell) {
             return;
         }
         if self.parts.heed_fence(group, cell.with_status(|status| status.replica)) {
@@ -440,6 +444,18 @@ impl Supervisor {
         }
         let pause = backoff(deaths);
         self.rebuild(group, cell.clone(), pause, actors.clone(), None, ctx);
+    }
+
+    /// Takes a faulted replica back into service if its command is skipped by now, or no longer held.
+    fn resume(&mut self, group: GroupId, cell: &GroupCell) -> bool {
+        let is_faulted = cell.with_status(|status| matches!(status.health, Health::Faulted(_)));
+        let resumes = is_faulted && !cell.is_damaged() && self.parts.fencing.gate(group).reopen();
+        if resumes {
+            tracing::info!(%group, "a faulted replica resumes");
+            self.rows.remove(&group);
+            cell.publish_health(Health::Restarting);
+        }
+        resumes
     }
 
     /// Between two incarnations of the group; a group that is between them already takes the next snapshot.

@@ -19,7 +19,7 @@ use polyraft_server::group_ranking::RankedGroups;
 use polyraft_server::report::NodeReport;
 use polyraft_server::summary::SummarySource;
 use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, insist, wait_for};
-use polyraft_tests::harness::machines::add;
+use polyraft_tests::harness::machines::{add, poison};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -113,7 +113,7 @@ fn access(dir: &Path) -> Access {
 }
 
 /// What each kind of caller is answered: without a token, reader, operator, destroyer.
-const ANSWERS: [(&str, [u16; 4]); 16] = [
+const ANSWERS: [(&str, [u16; 4]); 17] = [
     ("GET /livez", [200; 4]),
     ("GET /readyz", [200; 4]),
     ("GET /status", [401, 200, 200, 200]),
@@ -126,6 +126,7 @@ const ANSWERS: [(&str, [u16; 4]); 16] = [
     ("GET /cluster", [401, 200, 200, 200]),
     ("POST /cluster/changes", [401, 403, 415, 415]),
     ("POST /cluster/removals", [401, 403, 403, 415]),
+    ("POST /cluster/skips/1/2/x", [401, 403, 403, 400]),
     ("POST /cluster/found?without=x", [401, 403, 403, 400]),
     ("GET /chaos/faults", [401, 403, 403, 200]),
     ("DELETE /chaos/faults", [401, 403, 403, 200]),
@@ -198,6 +199,26 @@ async fn the_hottest_is_found(cluster: &Cluster, address: &str) {
     assert_eq!(ranked.groups[0].group.name, "g2");
 }
 
+/// The audit line of a skip names the command. Nothing that looks like a dry run is carried out.
+async fn a_command_is_skipped(cluster: &Cluster, address: &str, dir: &Path) {
+    let (group, destroyer) = (cluster.group(1, 1), token(AccessRole::Destroy));
+    let index = group.propose(add("before")).await.expect("it serves").index.next();
+    let request = format!("POST /cluster/skips/1/{index}/0");
+    let (status, told) = ask(address, &request, &destroyer).await;
+    assert_eq!((status, told.contains("no replica has stopped")), (409, true), "{told}");
+    let impatient = group.clone().with_deadline(Duration::from_millis(500));
+    wait_for(DEADLINE, "the poison to be proposed", async || {
+        impatient.propose(poison()).await.err().filter(|error| error.may_have_committed())
+    })
+    .await;
+    wait_for(DEADLINE, "the fault", async || group.status().health.is_out().then_some(())).await;
+    assert_eq!(send(address, &request, &destroyer, r#"{"dry_run":true}"#).await.0, 400);
+    let (status, told) = send(address, &request, &destroyer, "{}").await;
+    assert_eq!(status, 200, "{told}");
+    assert_eq!(audited(dir).pop(), Some(format!("destroy {request} 200 done")));
+    wait_for(DEADLINE, "the group to serve", async || group.propose(add("after")).await.ok()).await;
+}
+
 /// Lines of `[batching]` are in force once they are answered, or refused as a whole.
 async fn batching_is_changed(cluster: &Cluster, address: &str) {
     let operator = token(AccessRole::Operate);
@@ -223,5 +244,6 @@ async fn each_role_is_let_as_far_as_it_goes_and_leaves_its_lines() {
     roles_decide(&address, dir.path()).await;
     the_hottest_is_found(&cluster, &address).await;
     batching_is_changed(&cluster, &address).await;
+    a_command_is_skipped(&cluster, &address, dir.path()).await;
     cluster.stop_all().await;
 }

@@ -81,6 +81,10 @@ impl StateMachine for Leased {
         self.machine.query(state, query)
     }
 
+    fn machine_version(&self) -> u32 {
+        self.machine.machine_version()
+    }
+
     fn state_bytes(&self) -> Option<u64> {
         self.machine.state_bytes()
     }

@@ -1,7 +1,7 @@
 //! Cluster handle: what a running node has learnt of its cluster, and keeps in memory only.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, RwLock};
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ pub(crate) struct ClusterHandle {
     /// Whether the replicas that the node had at its start, or replaces, have voted.
     pub has_arrived: AtomicBool,
     pub lost_data: LostData,
+    /// When a command was held last, since the node's start.
+    pub held_at_seconds: AtomicU64,
     /// Groups that were bootstrapped here apart from the cluster's.
     pub apart: Mutex<BTreeSet<GroupId>>,
     /// Held during a change of topics or layouts.

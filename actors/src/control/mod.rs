@@ -3,7 +3,9 @@
 pub mod balancing;
 mod caller_check;
 pub mod checked_change;
+mod holds;
 pub mod leader_calls;
+pub mod machine_calls;
 pub mod metadata_calls;
 pub mod readiness;
 pub mod reconciler;

@@ -36,8 +36,12 @@ pub fn unready(parts: &NodeParts) -> Vec<String> {
     if reasons.is_empty() {
         let arrival = arrive(parts);
         let is_new_ignored = arrival.is_empty() && parts.cluster.map().has_registry();
-        for (_, cell) in parts.directory.groups().into_iter().filter(|(_, cell)| !cell.has_left()) {
-            reasons.extend(cell.with_status(|status| trouble(status, is_new_ignored)));
+        for (id, cell) in parts.directory.groups().into_iter().filter(|(_, it)| !it.has_left()) {
+            let trouble = cell.with_status(|status| trouble(status, is_new_ignored));
+            reasons.extend(trouble.map(|why| match parts.fencing.gate(id).panic_ahead() {
+                Some(panic) if !cell.is_out() => format!("{why}; {}", panic.located()),
+                _ => why,
+            }));
         }
         reasons.extend(refusal(parts).filter(|_| !reasons.is_empty() || !arrival.is_empty()));
         reasons.extend(arrival);

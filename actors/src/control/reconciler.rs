@@ -34,7 +34,9 @@ use tokio::time::{Instant, timeout};
 use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
-use crate::control::{balancing, caller_check, leader_calls, readiness, registry_client, survey};
+use crate::control::{
+    balancing, caller_check, holds, leader_calls, readiness, registry_client, survey,
+};
 use crate::messages::group::GetProgress;
 use crate::messages::reconciler::{Called, RegistryArrived};
 use crate::node::node_parts::NodeParts;
@@ -168,6 +170,7 @@ impl Reconciler {
             | RegistryBody::Outcome(_)
             | RegistryBody::Consented(_)
             | RegistryBody::Usage(_)
+            | RegistryBody::Machine(_)
             | RegistryBody::Replication(_)
             | RegistryBody::Inventory(_) => {
                 parts.slots.cluster.registry_calls.answered(request, frame.body);
@@ -191,6 +194,9 @@ impl Reconciler {
             }),
             RegistryBody::AskLeader(group, to) => self.answer(from, request, ctx, async move {
                 RegistryBody::Replication(leader_calls::ask_here(&parts, group, to).await)
+            }),
+            RegistryBody::AskMachine(group, hold) => self.answer(from, request, ctx, async move {
+                RegistryBody::Machine(holds::answer(&parts, group, hold).await)
             }),
             RegistryBody::Command(command) => self.answer(from, request, ctx, async move {
                 RegistryBody::Outcome(tell_for_peer(&parts, command).await)
@@ -247,6 +253,7 @@ async fn reconcile(
         .policies
         .measure(&parts.settings.profile.labels, &parts.transport.link_status());
     let registry = read(&parts).await?;
+    holds::follow(&parts, &registry).await;
     let is_older = (1..NEWEST).contains(&registry.version());
     let raise = is_older.then(|| registry.raise(NEWEST, survey::upgraded(&parts)).ok()).flatten();
     if registry.revision() == 0 || is_settled && registry.revision() == known && raise.is_none() {
@@ -277,6 +284,7 @@ async fn reconcile(
     let next = reconciler::next(&registry, &local).into_iter();
     steps.extend(next.filter(|step| !matches!(step, Step::Register(groups) if is_told(groups))));
     let is_busy = !steps.is_empty();
+    steps.retain(|step| holds::allows(&parts, &registry, step));
     carry_out(&parts, steps).await;
     Some((registry, is_busy))
 }

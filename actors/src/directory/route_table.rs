@@ -301,7 +301,7 @@ impl RouteTable {
             let record = registry.groups().get(id);
             match record.filter(|record| !record.is_removed) {
                 Some(record) => events.add(*id, &record.name),
-                None if record.is_some() || registry.is_forgotten(*id) => events.remove(*id),
+                None if registry.is_forgotten(*id) => events.remove(*id),
                 None => {}
             }
             let Some(known) = table.groups.get(id).cloned() else { continue };

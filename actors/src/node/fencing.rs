@@ -3,9 +3,13 @@
 //! Promise: a fence holds in this process at once, and is written down until that succeeds.
 //! Not here: the kinds of fences ([`polyraft_core::cluster::fence`]).
 
+mod marks;
+
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use polyraft_core::apply::gate::ApplyGate;
 use polyraft_core::cluster::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
 use polyraft_core::ids::{GroupId, ReplicaId};
 
@@ -23,13 +27,15 @@ struct Known {
     fences: Fences,
     saved: Fences,
     is_saving: bool,
+    gates: BTreeMap<GroupId, ApplyGate>,
 }
 
 impl Fencing {
     /// With the fences that `store` has.
     pub fn new(store: Arc<dyn FenceStore>, fences: Fences) -> Self {
         let is_node_fenced = fences.node.is_some().into();
-        let known = Known { saved: fences.clone(), fences, is_saving: false };
+        let known =
+            Known { saved: fences.clone(), fences, is_saving: false, gates: BTreeMap::new() };
         Self { store, known: Mutex::new(known), is_node_fenced }
     }
 
@@ -110,6 +116,7 @@ impl NodeParts {
     /// This node's replica of `group` was deleted.
     pub(crate) fn forget_fence(&self, group: GroupId) {
         self.fencing.known().fences.replicas.remove(&group);
+        self.fencing.known().gates.remove(&group);
         self.save_fences();
     }
 

@@ -424,7 +424,7 @@ impl NodeParts {
     }
 
     /// Takes one group out of service on this node; everything else goes on. If its data is damaged, its peers may
-    /// replace it, else it is for good.
+    /// replace it.
     pub(crate) fn quarantine(&self, group: GroupId, reason: String, is_damaged: bool) {
         tracing::error!(%group, reason, "group faulted");
         metrics::counter!("polyraft_groups_faulted_total").increment(1);

@@ -16,6 +16,7 @@ use actix::prelude::*;
 use polyraft_core::apply::executor::ApplyFault;
 use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::error::with_causes;
+use polyraft_core::status::GroupEvent;
 
 use crate::messages::group::ApplyFailed;
 use crate::messages::supervisor::{GroupFailed, GroupRefused, ReplicaStale, StorageFailed};
@@ -43,8 +44,15 @@ impl Handler<Down> for FaultCollector {
     type Result = ();
 
     fn handle(&mut self, down: Down, _: &mut Self::Context) {
-        if let Some(cell) = down.group.and_then(|group| self.parts.directory.group(group)) {
+        if let Some(group) = down.group
+            && let Some(cell) = self.parts.directory.group(group)
+        {
             cell.note_down(down.incarnation, down.actor);
+            if let Some(panic) = self.parts.fencing.gate(group).take_new_panic() {
+                let (index, sub_index, reason) = (panic.index, panic.sub_index, panic.located());
+                tracing::error!(%group, reason, "the replica is rebuilt after a panic");
+                cell.raise(GroupEvent::MachinePanicked { index, sub_index, reason });
+            }
         }
         if let Some(supervisor) = self.parts.supervisor() {
             deliver_fact(&supervisor, down);
@@ -61,8 +69,17 @@ impl Handler<ApplyFailed> for FaultCollector {
             self.parts.note_fence(group, ReplicaFence::StorageAhead { applied, durable });
         }
         let is_damaged = matches!(reason, ApplyFault::Damaged(_));
-        let reason =
-            format!("applied up to {}, and no further: {}", index.prev(), with_causes(&reason));
+        let command = match self.parts.fencing.gate(group).report().stopped_at {
+            Some((at, sub_index)) if at == index && !is_damaged => {
+                format!("group {group}, entry {index}, command {sub_index}: ")
+            }
+            _ => String::new(),
+        };
+        let reason = format!(
+            "applied up to {}, and no further: {command}{}",
+            index.prev(),
+            with_causes(&reason)
+        );
         self.parts.quarantine(group, reason, is_damaged);
     }
 }

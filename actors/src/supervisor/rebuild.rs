@@ -315,6 +315,7 @@ impl GroupStart {
                 _ => (parts.machine)(group, &name),
             };
             let executor = Executor::new(group, lease.lend(machine), state).behind_log(last, fence);
+            let executor = executor.behind_gate(parts.fencing.gate(group));
             Applier::new(scheduler, executor, ports, guard, ctx)
         });
     }

@@ -4,7 +4,7 @@
 pub struct Command {
     #[prost(
         oneof = "command::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -54,6 +54,9 @@ pub mod command {
         DeleteTopic(super::DeleteTopic),
         #[prost(message, tag = "20")]
         ChangeLayout(super::ChangeLayout),
+        /// From cluster version 7 on.
+        #[prost(message, tag = "21")]
+        DecideSkip(super::Skip),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -269,6 +272,7 @@ pub mod refusal {
         Partition = 24,
         NotJoined = 25,
         BelowMinimum = 26,
+        TooManySkips = 27,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -304,6 +308,7 @@ pub mod refusal {
                 Self::Partition => "KIND_PARTITION",
                 Self::NotJoined => "KIND_NOT_JOINED",
                 Self::BelowMinimum => "KIND_BELOW_MINIMUM",
+                Self::TooManySkips => "KIND_TOO_MANY_SKIPS",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -336,6 +341,7 @@ pub mod refusal {
                 "KIND_PARTITION" => Some(Self::Partition),
                 "KIND_NOT_JOINED" => Some(Self::NotJoined),
                 "KIND_BELOW_MINIMUM" => Some(Self::BelowMinimum),
+                "KIND_TOO_MANY_SKIPS" => Some(Self::TooManySkips),
                 _ => None,
             }
         }
@@ -367,7 +373,7 @@ pub struct Message {
     pub request: u64,
     #[prost(
         oneof = "message::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub body: ::core::option::Option<message::Body>,
 }
@@ -406,6 +412,11 @@ pub mod message {
         AskLeader(super::AskLeader),
         #[prost(message, tag = "15")]
         Replication(super::Replication),
+        /// Only to nodes that have announced cluster version 7.
+        #[prost(message, tag = "16")]
+        AskMachine(super::Skip),
+        #[prost(message, tag = "17")]
+        Machine(super::Machine),
     }
 }
 /// Asks a node what it has.
@@ -619,6 +630,9 @@ pub struct Group {
     /// from cluster version 6 on
     #[prost(message, optional, tag = "10")]
     pub layout: ::core::option::Option<Layout>,
+    /// from cluster version 7 on
+    #[prost(message, repeated, tag = "11")]
+    pub skips: ::prost::alloc::vec::Vec<CommandAt>,
 }
 /// The last change of a group, until it is carried out.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -943,6 +957,35 @@ pub struct ReplicaLag {
     pub durable: u64,
     #[prost(uint64, tag = "5")]
     pub behind_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommandAt {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint32, tag = "2")]
+    pub sub_index: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Skip {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// the command to hold or to skip, if any
+    #[prost(message, optional, tag = "3")]
+    pub at: ::core::option::Option<CommandAt>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Machine {
+    /// false: the hold is not durable
+    #[prost(bool, tag = "1")]
+    pub is_valid: bool,
+    #[prost(uint32, optional, tag = "2")]
+    pub version: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "3")]
+    pub reached: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "4")]
+    pub stopped_at: ::core::option::Option<CommandAt>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -57,7 +57,7 @@ impl Health {
         }
     }
 
-    /// Whether the group is out of service here, for good.
+    /// Whether the group is out of service here. Only the skip of a command brings a faulted one back.
     pub const fn is_out(&self) -> bool {
         matches!(self, Self::Faulted(_) | Self::Stopped)
     }
@@ -171,6 +171,15 @@ pub enum GroupEvent {
         actor: &'static str,
         /// Incarnations so far, this one included.
         lives: u64,
+    },
+    /// The state machine has panicked, and the replica is rebuilt. A second panic at this index faults it instead.
+    MachinePanicked {
+        /// The first entry that was not applied.
+        index: LogIndex,
+        /// The command's position in that entry; `None` for a panic in `open` or `persist`.
+        sub_index: Option<u32>,
+        /// The position, the machine's method and the panic's message, as one line.
+        reason: String,
     },
     /// A snapshot of the leader's state took the place of this replica's, whose log could not be brought up to
     /// date any more, or created the replica.

@@ -112,6 +112,7 @@ pub use polyraft_core::cluster::registry::{
     Refusal as RegistryRefusal, Registry, RegistryError, ReplicaRecord, ReplicaState,
 };
 pub use polyraft_core::cluster::risk::{Loss, Risk};
+pub use polyraft_core::cluster::skip::ReplicaError;
 pub use polyraft_core::cluster::topic::{
     PartitionName, PartitionSpec, Topic, TopicConfig, TopicId, TopicSpec,
 };
@@ -170,4 +171,5 @@ pub use tls::certificates;
 #[doc = include_str!("../../../README.md")]
 #[doc = include_str!("../README.md")]
 #[doc = include_str!("../docs/topics.md")]
+#[doc = include_str!("../docs/upgrades.md")]
 struct Readme;

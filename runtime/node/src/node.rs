@@ -13,6 +13,7 @@ mod adapters;
 mod first_steps;
 mod health;
 mod joining;
+mod machines;
 mod membership;
 mod placement;
 mod storage;

@@ -92,6 +92,11 @@ pub trait Machine: Send + 'static {
         Ok(())
     }
 
+    /// The version of its code, for rolling upgrades.
+    fn machine_version(&self) -> u32 {
+        0
+    }
+
     /// About how large the state is, for balancing.
     fn state_bytes(&self) -> Option<u64> {
         None
@@ -127,6 +132,10 @@ impl<M: Machine> StateMachine for Typed<M> {
 
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
         M::Format::encode(&self.0.query(state, M::Format::decode(query)?)?)
+    }
+
+    fn machine_version(&self) -> u32 {
+        self.0.machine_version()
     }
 
     fn state_bytes(&self) -> Option<u64> {

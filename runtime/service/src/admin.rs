@@ -12,6 +12,7 @@
 //! | `POST /certificates/reload` | operate | 200 once the configured files are in force, 409 and why if they cannot be |
 //! | `/batching`, `POST /batching` | read, operate | when batches are cut, as in `[batching]`; 400 and everything that is wrong with what was sent |
 //! | `/cluster`, `POST /cluster/changes`, `POST /cluster/removals` | read, operate, destroy | nodes and keyspaces of the running cluster: see `cluster_routes` |
+//! | `POST /cluster/skips/…` | destroy | skips a command that has faulted its group: see `cluster_routes` |
 //! | `/cluster/check?without=3,4` | read | 200 if these nodes may be stopped now, 503 and the groups at risk if not: see `cluster_check` |
 //! | `POST /cluster/found?without=3,4` | destroy | 200 once the node bootstraps its first groups without these nodes, 409 and why if it cannot |
 //! | `/topics/…` | read, operate, destroy | topics and their partitions: see `topic_routes` |

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use polyraft_core::cluster::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
+use polyraft_core::cluster::skip::Mark;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 
 use crate::data_dir::identity::{
@@ -63,7 +64,7 @@ impl FenceStore for FenceFile {
             let boot = last_boot(&self.dir).ok().flatten();
             return replace_file(&self.dir, FILE, encode(fences, boot).as_bytes());
         }
-        // If a crash brings it back, its lines are about replicas that are gone.
+        // If a crash brings it back, its lines are about replicas that are gone, or holds that end again.
         match fs::remove_file(self.dir.join(FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -88,6 +89,16 @@ fn encode(fences: &Fences, boot: Option<u64>) -> String {
             }
         };
     }
+    for (group, marks) in &fences.marks {
+        for ((index, sub_index), mark) in marks {
+            let _ = match mark {
+                Mark::Held(generation) => {
+                    writeln!(text, "held {group} {index} {sub_index} {generation}")
+                }
+                Mark::Skipped => writeln!(text, "skipped {group} {index} {sub_index}"),
+            };
+        }
+    }
     with_sum(text)
 }
 
@@ -100,6 +111,11 @@ fn decode(text: &str) -> Option<(Fences, Option<u64>)> {
         let mut replica = |group, replica, fence| {
             fences.replicas.insert(GroupId::new(group), (ReplicaId::new(replica), fence));
         };
+        let mut command = |group, index, sub_index: u64, mark| {
+            let at = (LogIndex::new(index), u32::try_from(sub_index).ok()?);
+            fences.marks.entry(GroupId::new(group)).or_default().insert(at, mark);
+            Some(())
+        };
         match (what, &numbers[..]) {
             ("start", &[boot]) => start = Some(boot),
             ("lost", &[group, id]) => replica(group, id, ReplicaFence::Lost),
@@ -108,6 +124,10 @@ fn decode(text: &str) -> Option<(Fences, Option<u64>)> {
                 let (applied, durable) = (LogIndex::new(applied), LogIndex::new(durable));
                 replica(group, id, ReplicaFence::StorageAhead { applied, durable });
             }
+            ("held", &[group, index, at, generation]) => {
+                command(group, index, at, Mark::Held(generation))?
+            }
+            ("skipped", &[group, index, at]) => command(group, index, at, Mark::Skipped)?,
             ("older-copy", &[by]) => {
                 fences.node = Some(NodeFence::OlderCopy { by: NodeId::new(by) })
             }
@@ -138,7 +158,9 @@ mod tests {
             (1..).zip(kinds).map(|(id, kind)| (GroupId::new(id), (ReplicaId::new(9), kind)));
         for node in [Some(NodeFence::OlderCopy { by }), Some(NodeFence::FoundedBeside { by }), None]
         {
-            let fences = Fences { node, replicas: replicas.clone().collect() };
+            let marks = [((applied, 0), Mark::Skipped), ((durable, 2), Mark::Held(7))];
+            let marks = [(GroupId::new(1), marks.into())].into();
+            let fences = Fences { node, replicas: replicas.clone().collect(), marks };
             file.save(&fences).unwrap();
             assert_eq!(file.load().unwrap(), fences);
         }

@@ -18,6 +18,7 @@
 //! that the machine cannot reach, so that replicas, replays and restarts agree on it.
 
 use crate::apply::feed::{Cursor, Feed};
+use crate::apply::gate::{ApplyGate, GateCursor, GateFault};
 use crate::apply::machine_state::MachineState;
 use crate::apply::sessions::{Outcome, Sessions};
 use crate::cluster::fence::ReplicaFence;
@@ -53,6 +54,9 @@ pub enum ApplyFault {
     /// The machine could not apply a command.
     #[error("the state machine cannot apply a command")]
     Machine(#[source] ApplyError),
+    /// The machine has panicked twice at one index, or the command is held.
+    #[error(transparent)]
+    Gate(#[from] GateFault),
     /// The runtime's own part of the state could not be read or written.
     #[error("the runtime's own state cannot be accessed")]
     State(#[from] StateError),
@@ -106,6 +110,7 @@ pub type NotApplied = Vec<(u32, Result<AppliedUnit, ProposeError>)>;
 pub struct Executor {
     group: GroupId,
     machine: Box<dyn StateMachine>,
+    cursor: GateCursor,
     state: MachineState,
     /// Whether somebody waits for the entry that is being applied.
     is_awaited: bool,
@@ -128,6 +133,7 @@ impl Executor {
         Self {
             group,
             machine,
+            cursor: GateCursor::default(),
             state: MachineState::new(state),
             is_awaited: true,
             lacks_answer: false,
@@ -147,13 +153,26 @@ impl Executor {
         Self { restored: Some((last, fence)), ..self }
     }
 
+    /// Calls the machine through the gate of its replica.
+    #[must_use]
+    pub fn behind_gate(mut self, gate: ApplyGate) -> Self {
+        self.cursor.gate = gate;
+        self
+    }
+
     /// Lets the machine build what it keeps in memory, or open its own storage.
     ///
     /// # Errors
     /// The group must be faulted.
     pub fn open(&mut self) -> Result<(), ApplyFault> {
-        let opened = self.open_machine();
-        self.unless_damaged(opened)
+        let gate = self.cursor.gate.clone();
+        let opened = gate.call("open", self.applied(), || {
+            gate.set_version(self.machine.machine_version());
+            self.open_machine()
+        });
+        self.unless_damaged(opened.unwrap_or_else(|fault| Err(fault.into())))?;
+        gate.begin(self.applied().max(self.own_durable.unwrap_or_default()));
+        Ok(())
     }
 
     fn open_machine(&mut self) -> Result<(), ApplyFault> {
@@ -219,7 +238,8 @@ impl Executor {
         if self.must_persist()
             && let Some(own) = self.machine.own_storage()
         {
-            own.persist(applied).map_err(ApplyFault::Persist)?;
+            let persisted = self.cursor.gate.call("persist", applied, || own.persist(applied))?;
+            persisted.map_err(ApplyFault::Persist)?;
             self.own_durable = Some(applied);
         }
         Ok(())
@@ -445,10 +465,10 @@ impl Executor {
         command: &[u8],
     ) -> Result<(Response, bool), ApplyFault> {
         use StateError::{KeySize, ReservedKey, ValueSize};
-        let applied = match self.is_awaited {
+        let applied = self.cursor.apply(context, || match self.is_awaited {
             true => self.machine.apply(&mut self.state, context, command).map(Some),
             false => self.machine.apply_unanswered(&mut self.state, context, command),
-        };
+        })?;
         match applied {
             Ok(Some(response)) => Ok((response, false)),
             Ok(None) => {
@@ -460,7 +480,10 @@ impl Executor {
             Err(ApplyError::State(error @ (KeySize { .. } | ValueSize { .. } | ReservedKey))) => {
                 Ok((Response::Rejected(error.to_string().into()), true))
             }
-            Err(error) => Err(ApplyFault::Machine(error)),
+            Err(error) => {
+                self.cursor.stop(context);
+                Err(ApplyFault::Machine(error))
+            }
         }
     }
 
@@ -469,7 +492,10 @@ impl Executor {
         self.state.rollback();
         match self.machine.own_storage() {
             Some(own) => own.rollback(),
-            None if has_derived => self.machine.open(&self.state).map_err(ApplyFault::Open)?,
+            None if has_derived => {
+                let (applied, open) = (self.applied(), || self.machine.open(&self.state));
+                self.cursor.gate.call("open", applied, open)?.map_err(ApplyFault::Open)?;
+            }
             None => {}
         }
         Ok(())

@@ -3,6 +3,7 @@
 pub mod apply_queue;
 pub mod executor;
 pub mod feed;
+pub mod gate;
 mod machine_state;
 mod rows;
 mod sessions;

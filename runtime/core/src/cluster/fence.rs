@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
+use crate::cluster::skip::Marks;
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 
 /// Why a whole node is out of service.
@@ -82,6 +83,8 @@ pub struct Fences {
     pub node: Option<NodeFence>,
     /// Those of single replicas, by group.
     pub replicas: BTreeMap<GroupId, (ReplicaId, ReplicaFence)>,
+    /// The commands that are held or skipped, by group.
+    pub marks: BTreeMap<GroupId, Marks>,
 }
 
 /// Where a node keeps its fences.

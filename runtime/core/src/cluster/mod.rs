@@ -17,4 +17,5 @@ pub mod planner;
 pub mod reconciler;
 pub mod registry;
 pub mod risk;
+pub mod skip;
 pub mod topic;

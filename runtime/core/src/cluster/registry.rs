@@ -14,7 +14,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::cluster_version::{WITH_CHECKS, WITH_REGISTRY, WITH_TOPICS};
+use crate::cluster::cluster_version::{WITH_CHECKS, WITH_REGISTRY, WITH_SESSIONS, WITH_TOPICS};
+use crate::cluster::skip::CommandAt;
 use crate::cluster::topic::{Topic, TopicId};
 use crate::entry::Member;
 use crate::ids::{GroupId, NodeId, ReplicaId};
@@ -332,6 +333,15 @@ pub enum Command {
     DeleteTopic(TopicId, u64),
     /// Needs cluster version 6.
     Layout(Box<LayoutCommand>),
+    /// Decides about the commands that a group's replicas [hold](super::skip). Needs cluster version 7.
+    DecideSkip {
+        /// The group.
+        group: GroupId,
+        /// The generation of its record for which they are held.
+        generation: u64,
+        /// The one to skip, if any.
+        skip: Option<CommandAt>,
+    },
 }
 
 impl From<LayoutCommand> for Command {
@@ -348,6 +358,7 @@ impl Command {
                 WITH_CHECKS
             }
             Self::PutTopics(_) | Self::DeleteTopic(..) | Self::Layout(_) => WITH_TOPICS,
+            Self::DecideSkip { .. } => WITH_SESSIONS,
             _ => WITH_REGISTRY,
         }
     }
@@ -380,6 +391,7 @@ pub struct Registry {
     pub(crate) changes: BTreeMap<GroupId, OpenChange>,
     topics: BTreeMap<TopicId, Topic>,
     layouts: BTreeMap<GroupId, Layout>,
+    skips: BTreeMap<GroupId, BTreeSet<CommandAt>>,
     profiles: BTreeMap<NodeId, NodeProfile>,
     /// Of the balancer.
     is_paused: bool,
@@ -577,6 +589,9 @@ impl Registry {
             },
             Command::CancelRemoval { node } => self.cancel_removal(node)?,
             Command::CancelMove { group } => self.cancel_move(group)?,
+            Command::DecideSkip { group, generation, skip } => {
+                self.decide_skip(group, generation, skip)?;
+            }
             Command::PutTopics(updates) => self.put_topics(updates)?,
             Command::DeleteTopic(topic, epoch) => self.delete_topic(topic, epoch)?,
             Command::Layout(command) => {
@@ -621,6 +636,7 @@ mod metadata_error;
 mod nodes;
 mod refusal;
 mod rows;
+mod skips;
 mod topics;
 
 #[cfg(test)]

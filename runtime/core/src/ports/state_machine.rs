@@ -134,6 +134,13 @@ pub trait StateMachine: Send + 'static {
     /// that was met faults the group, whatever is returned.
     fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError>;
 
+    /// The version of this machine's code; 0 by default. Raise it with each new command, and propose that command only
+    /// once `Node::machine_version` says that every replica has it. Called before [`Self::open`].
+    // Not `version`: a call of another trait's method of that name would become ambiguous in existing programs.
+    fn machine_version(&self) -> u32 {
+        0
+    }
+
     /// About how many bytes the state has, for balancing by size; `None`, the default, if unknown.
     ///
     /// Called after [`Self::open`] and at each flush. Return a counter: it must not block or scan. A panic counts as `None`.

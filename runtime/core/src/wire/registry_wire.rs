@@ -6,6 +6,7 @@
 //! bootstrapping node ─Consent→ every node of its file ─Consented→
 //! any node ─Survey, Measure→ every connected peer ─Inventory, Usage→
 //! any node ─AskLeader→ a group's leader ─Replication→
+//! any node ─AskMachine→ the nodes of a group's replicas ─Machine→
 //! ```
 //!
 //! A node that knows nothing of the registry skips such a frame as an unknown field, and is asked in vain.
@@ -27,6 +28,7 @@ use crate::cluster::registry::codec::{
 };
 use crate::cluster::registry::feed::Position;
 use crate::cluster::registry::{Accepted, Command, RegistryError};
+use crate::cluster::skip::{CommandAt, MachineReport};
 use crate::entry::Member;
 use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 
@@ -83,6 +85,10 @@ pub enum RegistryBody {
     AskLeader(GroupId, Option<NodeId>),
     /// The members; `None` if the sender does not lead.
     Replication(Option<Replication>),
+    /// Asks about a group's machine, after holding a command for a generation, if given. Needs cluster version 7 of the receiver.
+    AskMachine(GroupId, Option<(CommandAt, u64)>),
+    /// Its report; `None` if the hold is not durable.
+    Machine(Option<MachineReport>),
 }
 
 /// Whether a frame is about the registry.
@@ -127,6 +133,13 @@ impl RegistryFrame {
                 group: group.get(),
                 transfer_to: to.map_or(0, NodeId::get),
             }),
+            RegistryBody::AskMachine(group, hold) => {
+                let (at, generation) = hold.unzip();
+                Body::AskMachine(codec::skip_to_proto(group, generation.unwrap_or(0), at))
+            }
+            RegistryBody::Machine(report) => {
+                Body::Machine(report.map(machine_to_proto).unwrap_or_default())
+            }
             RegistryBody::Replication(led) => {
                 Body::Replication(led.map(usage_wire::replication_to_proto).unwrap_or_default())
             }
@@ -176,12 +189,34 @@ impl RegistryFrame {
                 GroupId::new(ask.group),
                 super::leader_from_proto(ask.transfer_to),
             ),
+            Body::AskMachine(ask) => RegistryBody::AskMachine(
+                GroupId::new(ask.group),
+                ask.at.map(|at| (codec::at_from_proto(at), ask.generation)),
+            ),
+            Body::Machine(raw) => RegistryBody::Machine(machine_from_proto(raw)),
             Body::Replication(led) => {
                 RegistryBody::Replication(usage_wire::replication_from_proto(&led))
             }
         };
         Ok(Self { request: raw.request, body })
     }
+}
+
+fn machine_to_proto(report: MachineReport) -> proto::Machine {
+    proto::Machine {
+        is_valid: true,
+        version: report.version,
+        reached: report.reached.map(LogIndex::get),
+        stopped_at: report.stopped_at.map(codec::at_to_proto),
+    }
+}
+
+fn machine_from_proto(raw: proto::Machine) -> Option<MachineReport> {
+    raw.is_valid.then(|| MachineReport {
+        version: raw.version,
+        reached: raw.reached.map(LogIndex::new),
+        stopped_at: raw.stopped_at.map(codec::at_from_proto),
+    })
 }
 
 fn map_to_proto(map: ClusterMap) -> proto::Map {
@@ -314,6 +349,9 @@ mod tests {
             }),
             RegistryBody::AskLeader(GroupId::new(3), Some(NodeId::new(2))),
             RegistryBody::Replication(None),
+            RegistryBody::AskMachine(GroupId::new(3), Some(((LogIndex::new(4), 5), 6))),
+            RegistryBody::Machine(None),
+            RegistryBody::Machine(Some(MachineReport { version: Some(0), ..Default::default() })),
             RegistryBody::Inventory(Inventory { connected, would_bootstrap: true, replicas }),
         ];
         for body in bodies {

@@ -61,6 +61,29 @@ enum ClusterCommand {
     /// Tell one of the nodes that wait (`polyraft status` says for whom); it tells the others. A node that
     /// answers cannot be left out.
     Found(FoundArgs),
+    /// Skip a committed command that has faulted its group. ITS EFFECT IS LOST FOR GOOD.
+    ///
+    /// `polyraft status` shows the three numbers in the reason of the fault. Every replica rejects the command, and
+    /// resumes. It is refused if no replica has stopped at the command, if one has applied it, or if one does not answer.
+    Skip(SkipArgs),
+}
+
+#[derive(Debug, Args)]
+struct SkipArgs {
+    /// The group's id.
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
+    group: u64,
+    /// The index of the log entry.
+    #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
+    entry: u64,
+    /// The command's position in the entry, from 0.
+    #[arg(long, value_name = "POSITION")]
+    command: u32,
+    /// Skip the confirmation, which is asked for only on a terminal.
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    change: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
@@ -128,6 +151,7 @@ pub(super) async fn run(args: ClusterArgs) -> Result<(), CommandError> {
         ClusterCommand::Remove(args) => remove(args).await,
         ClusterCommand::Drain(args) => drain(args).await,
         ClusterCommand::Found(found) => found_without(found).await,
+        ClusterCommand::Skip(args) => skip(args).await,
     }
 }
 
@@ -182,6 +206,16 @@ async fn remove(args: RemoveArgs) -> Result<(), CommandError> {
         Some(_) => change.until(|view| goals::node_removed(view, node, dead)).await,
         None => Ok(()),
     }
+}
+
+async fn skip(args: SkipArgs) -> Result<(), CommandError> {
+    let SkipArgs { group, entry, command, yes, mut change } = args;
+    if is_terminal() && !yes {
+        let effect =
+            format!("group {group}, entry {entry}, command {command} would be skipped for good\n");
+        change.confirm(&effect).await?;
+    }
+    change.send(&format!("/cluster/skips/{group}/{entry}/{command}"), &serde_json::Map::new()).await
 }
 
 async fn found_without(args: FoundArgs) -> Result<(), CommandError> {

@@ -6,6 +6,7 @@
 //! | `GET /cluster/check` | read | see [`crate::admin::cluster_check`] |
 //! | `POST /cluster/changes` | operate | a [`ClusterChange`], with the options of a [`ChangeRequest`] |
 //! | `POST /cluster/removals` | destroy | a [`ClusterRemoval`], likewise |
+//! | `POST /cluster/skips/GROUP/ENTRY/COMMAND` | destroy | [`Node::skip_command`]; the numbers are in the path, so the audit line has them |
 //!
 //! Changes are answered once they are decided; `GET /cluster` tells how far they are carried out. 409: the change
 //! breaks a rule or puts groups at risk, which the answer names. 400: an option does not go with the change, or is in the URL. 503: the
@@ -13,13 +14,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::extract::{Query, RawQuery, State};
+use axum::extract::{Path, Query, RawQuery, State};
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use polyraft::{
-    Change, ClusterHealth, GroupId, Node, NodeId, NodeState, PartitionName, Placement,
-    REGISTRY_GROUP, Registry, RegistryError, RegistryRefusal, Risk,
+    Change, ClusterHealth, GroupId, LogIndex, Node, NodeId, NodeState, PartitionName, Placement,
+    REGISTRY_GROUP, Registry, RegistryError, RegistryRefusal, ReplicaError, Risk,
 };
 use serde::Deserialize;
 
@@ -48,7 +49,10 @@ pub(crate) fn routes(node: Node, kinds: Kinds, access: &Access) -> Router {
         .route("/cluster/check", get(cluster_check::check))
         .with_state(node.clone());
     let change = Router::new().route("/cluster/changes", post(change)).with_state(node.clone());
-    let remove = Router::new().route("/cluster/removals", post(remove)).with_state(node);
+    let remove = Router::new()
+        .route("/cluster/removals", post(remove))
+        .route("/cluster/skips/{group}/{entry}/{command}", post(skip))
+        .with_state(node);
     access
         .guard(AccessRole::Read, read)
         .merge(access.guard(AccessRole::Operate, change))
@@ -118,6 +122,26 @@ async fn remove(
             Err(conflict(format!("{name:?} is not a keyspace: its kind is {}", kinds.of(&name))))
         }
         ClusterRemoval::Keyspace { name } => remove_keyspace(&node, &name, options).await,
+    }
+}
+
+async fn skip(
+    State(node): State<Node>,
+    Path((group, index, sub_index)): Path<(u64, u64, u32)>,
+    RawQuery(query): RawQuery,
+    body: String,
+) -> Outcome {
+    if query.is_some() || !matches!(body.trim(), "" | "{}") {
+        return Err(bad_request("a skip takes no options, and has no dry run"));
+    }
+    in_service(&node)?;
+    let about = format!("group {group}, entry {index}, command {sub_index}");
+    match node.skip_command(GroupId::new(group), LogIndex::new(index), sub_index).await {
+        Ok(()) => Ok(format!("{about} is skipped: the replicas resume\n")),
+        Err(ReplicaError::Registry(error)) if change_refusal::is_passing(&error) => {
+            Err((StatusCode::SERVICE_UNAVAILABLE, format!("{about}: {error}\n")))
+        }
+        Err(error) => Err(conflict(format!("{about}: {error}"))),
     }
 }
 

@@ -158,6 +158,7 @@ fn tell_group_event(own: NodeId, event: &GroupEvent) -> Option<(EventKind, Strin
         GroupEvent::CopyInstalled { applied } => {
             (EventKind::CopyInstalled, format!("a snapshot brought it up to entry {applied}"))
         }
+        GroupEvent::MachinePanicked { reason, .. } => (EventKind::ActorRestarted, reason.clone()),
         GroupEvent::GroupFaulted { reason } => (EventKind::GroupFaulted, reason.clone()),
         _ => return None,
     })

@@ -94,6 +94,7 @@ pub(super) async fn play(run: Run) -> Report {
         Scenario::Moves => this.play_moves().await,
         Scenario::Version => this.play_version().await,
     }
+    this.until(|this| (Instant::now() < this.calm_from).then(String::new)).await;
     this.settle().await;
     this.check_steady().await;
     this.world.check_reads(this.world.running()).await;
@@ -125,6 +126,8 @@ struct Topics {
     poisons: BTreeMap<NodeId, u64>,
     /// Why and since when a replica cannot follow.
     outages: BTreeMap<(GroupId, NodeId), (&'static str, Instant)>,
+    /// From when on no election timer runs that a fault has started.
+    calm_from: Instant,
 }
 
 impl Topics {
@@ -155,6 +158,7 @@ impl Topics {
             min_in_sync,
             poisons,
             outages,
+            calm_from: Instant::now(),
         }
     }
 

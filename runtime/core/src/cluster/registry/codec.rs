@@ -13,8 +13,9 @@ use super::{
     Accepted, Change, Command, GroupRecord, NodeRecord, NodeState, OpenChange, Placement, Refusal,
     Registry, ReplicaRecord, ReplicaState, StoredGroup,
 };
+use crate::cluster::skip::CommandAt;
 use crate::entry::Member;
-use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 
 #[allow(missing_docs, clippy::all)]
 pub(crate) mod proto {
@@ -123,6 +124,9 @@ fn command_to_proto(command: &Command) -> Kind {
             Kind::CancelRemoval(proto::CancelRemoval { node: node.get() })
         }
         Command::CancelMove { group } => Kind::CancelMove(proto::CancelMove { group: group.get() }),
+        Command::DecideSkip { group, generation, skip } => {
+            Kind::DecideSkip(skip_to_proto(*group, *generation, *skip))
+        }
         Command::PutTopics(updates) => Kind::PutTopics(proto::PutTopics {
             updates: updates.iter().map(layouts::update_to_proto).collect(),
         }),
@@ -132,6 +136,18 @@ fn command_to_proto(command: &Command) -> Kind {
         }),
         Command::Layout(command) => Kind::ChangeLayout(layouts::command_to_proto(command)),
     }
+}
+
+pub(crate) fn skip_to_proto(group: GroupId, generation: u64, at: Option<CommandAt>) -> proto::Skip {
+    proto::Skip { group: group.get(), generation, at: at.map(at_to_proto) }
+}
+
+pub(crate) fn at_to_proto((index, sub_index): CommandAt) -> proto::CommandAt {
+    proto::CommandAt { index: index.get(), sub_index }
+}
+
+pub(crate) fn at_from_proto(raw: proto::CommandAt) -> CommandAt {
+    (LogIndex::new(raw.index), raw.sub_index)
 }
 
 fn checked(change: &Change, running: &BTreeSet<NodeId>, is_forced: bool) -> Kind {
@@ -243,6 +259,11 @@ fn group_command(kind: Kind) -> Result<Command, CodecError> {
             replica: id(raw.replica, ReplicaId::new)?,
         },
         Kind::CancelMove(raw) => Command::CancelMove { group: id(raw.group, GroupId::new)? },
+        Kind::DecideSkip(raw) => Command::DecideSkip {
+            group: id(raw.group, GroupId::new)?,
+            generation: raw.generation,
+            skip: raw.at.map(at_from_proto),
+        },
         Kind::PutTopics(raw) => Command::PutTopics(
             raw.updates.into_iter().map(layouts::update_from_proto).collect::<Result<_, _>>()?,
         ),
@@ -362,6 +383,7 @@ pub(crate) fn refusal_to_proto(refusal: Refusal) -> proto::Refusal {
         Refusal::Partition(group) => (Kind::Partition, none, group),
         Refusal::NotJoined(node) => (Kind::NotJoined, node, no_group),
         Refusal::BelowMinimum(group) => (Kind::BelowMinimum, none, group),
+        Refusal::TooManySkips(group) => (Kind::TooManySkips, none, group),
     };
     proto::Refusal { kind: kind.into(), node: node.get(), group: group.get() }
 }
@@ -404,6 +426,7 @@ pub(crate) fn refusal_from_proto(raw: proto::Refusal) -> Result<Refusal, CodecEr
         Ok(Kind::Partition) => Refusal::Partition(group),
         Ok(Kind::NotJoined) => Refusal::NotJoined(node),
         Ok(Kind::BelowMinimum) => Refusal::BelowMinimum(group),
+        Ok(Kind::TooManySkips) => Refusal::TooManySkips(group),
         Ok(Kind::Unspecified) | Err(_) => {
             return Err(CodecError::Unknown { field: "refusal", value: raw.kind });
         }
@@ -569,6 +592,7 @@ fn group_to_proto(registry: &Registry, group: GroupId, record: &GroupRecord) -> 
         generation: record.generation,
         change,
         layout: registry.layouts.get(&group).and_then(layouts::layout_to_proto),
+        skips: registry.skipped(group).map(at_to_proto).collect(),
     }
 }
 
@@ -592,6 +616,9 @@ fn add_group(registry: &mut Registry, raw: proto::Group) -> Result<GroupId, Code
         registry
             .changes
             .insert(group, OpenChange { before, removal, is_forced, layout, is_balancing });
+    }
+    if !raw.skips.is_empty() {
+        registry.skips.insert(group, raw.skips.into_iter().map(at_from_proto).collect());
     }
     if let Some(layout) = raw.layout {
         registry.layouts.insert(group, layouts::layout_from_proto(layout)?);

@@ -64,13 +64,14 @@ impl Registry {
         self.index.placed.range(all).map(|(_, group)| *group)
     }
 
-    /// Replaces a group's record, and drops its layout and its open change.
+    /// Replaces a group's record, and drops its layout, its skips and its open change.
     pub(super) fn set_group(&mut self, group: GroupId, record: Option<GroupRecord>) {
         if let Some(before) = self.groups.remove(&group) {
             self.index.count(group, &before, -1);
             self.index.names.remove(&(before.name, group));
             self.changes.remove(&group);
             self.layouts.remove(&group);
+            self.skips.remove(&group);
         }
         if let Some(record) = record {
             self.index.count(group, &record, 1);

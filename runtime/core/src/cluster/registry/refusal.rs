@@ -2,6 +2,7 @@
 
 use super::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, REGISTRY_GROUP, REPLICAS_MAX};
 use crate::cluster::risk::{self, Risk};
+use crate::cluster::skip::SKIPS_MAX;
 use crate::ids::{GroupId, NodeId};
 
 /// Why a command changed nothing.
@@ -91,6 +92,11 @@ pub enum Refusal {
     /// A partition would refuse all proposals.
     #[error("group {0} would have fewer voters than its topic's min_in_sync")]
     BelowMinimum(GroupId),
+    /// The group can skip no more commands.
+    #[error(
+        "group {0} has skipped {SKIPS_MAX} commands, which is the limit: correct its state machine"
+    )]
+    TooManySkips(GroupId),
 }
 
 /// How messages call a group.

@@ -96,6 +96,26 @@ fn raise(nodes: &[u64]) -> Command {
     Command::RaiseVersion { version: 2, nodes: ids(nodes) }
 }
 
+#[test]
+fn skips_are_stored_and_bounded_and_none_follows_the_end_of_its_holds() {
+    let (mut log, group) = (of_version_2(3), FIRST_GROUP);
+    let decision = |log: &Log, sub_index: Option<u32>| {
+        let skip = sub_index.map(|sub_index| (LogIndex::new(9), sub_index));
+        Command::DecideSkip { group, generation: log.group(group).generation, skip }
+    };
+    assert_eq!(log.apply(&decision(&log, Some(0))), Err(Refusal::OlderCluster));
+    log.apply(&Command::RaiseVersion { version: WITH_SESSIONS, nodes: ids(&[1, 2, 3]) }).unwrap();
+    let late = decision(&log, Some(0));
+    log.apply(&decision(&log, None)).unwrap();
+    assert_eq!(log.apply(&late), Err(Refusal::Outdated));
+    for sub_index in 0..256 {
+        log.apply(&decision(&log, Some(sub_index))).unwrap();
+    }
+    assert_eq!(log.apply(&decision(&log, Some(256))), Err(Refusal::TooManySkips(group)));
+    log.machine.open(&log.rows).unwrap();
+    assert_eq!(log.registry().skipped(group).count(), 256);
+}
+
 /// A registry of version 2 with `count` nodes, and a settled group on nodes 1 to 3.
 fn of_version_2(count: u64) -> Log {
     let mut log = bootstrapped(count);

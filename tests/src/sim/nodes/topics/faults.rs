@@ -110,5 +110,6 @@ impl Topics {
             self.start(node, remains);
         }
         self.outages.clear();
+        self.calm_from = tokio::time::Instant::now() + super::judge::NOTICED;
     }
 }

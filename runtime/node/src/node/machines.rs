@@ -1,0 +1,61 @@
+//! Machines: the versions that a group's replicas run, and the way past a command that none of them can apply.
+
+use polyraft_actors::control::machine_calls;
+use polyraft_core::cluster::skip::ReplicaError;
+use polyraft_core::ids::{GroupId, LogIndex};
+
+use crate::node::Node;
+
+impl Node {
+    /// The lowest [version](crate::StateMachine::machine_version) among all replicas of a group, learners and those being
+    /// added included. Works on any node that knows the group. It asks the registry and every replica, so keep the answer.
+    ///
+    /// # Errors
+    /// A replica's version is still unknown after 5 s: the error names its node. Or the registry does not answer, or has
+    /// no such group.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node, jobs: polyraft::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// if node.machine_version(jobs.id()).await? >= 2 {
+    ///     jobs.propose("a command that version 2 has added").await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn machine_version(&self, group: GroupId) -> Result<u32, ReplicaError> {
+        machine_calls::lowest_version(self.parts(), group).await
+    }
+
+    /// Has every replica reject a committed command without calling its machine. **This cannot be undone.**
+    ///
+    /// The status of a faulted replica names the entry (`index`) and the command (`sub_index`). Returns once the registry
+    /// has the decision; the replicas then resume by themselves. Bootstraps the registry if the cluster has none. To repeat
+    /// a skip is no error.
+    ///
+    /// # Errors
+    /// No replica has stopped at the command, one has applied it, or one does not answer: see [`ReplicaError`]. It needs
+    /// cluster version 7.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe: either all replicas skip the command, or none.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft::{GroupId, LogIndex};
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// // "… group 5, entry 812, command 3: the state machine panicked in apply: …"
+    /// node.skip_command(GroupId::new(5), LogIndex::new(812), 3).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn skip_command(
+        &self,
+        group: GroupId,
+        index: LogIndex,
+        sub_index: u32,
+    ) -> Result<(), ReplicaError> {
+        machine_calls::skip(self.parts(), group, (index, sub_index)).await
+    }
+}
