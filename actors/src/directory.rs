@@ -14,6 +14,7 @@ pub mod creation;
 mod events;
 pub mod heartbeats;
 pub mod leaders;
+mod own_storage;
 pub mod policies;
 pub mod route_table;
 pub mod router;
@@ -40,6 +41,7 @@ use crate::directory::callers::Callers;
 use crate::directory::events::Events;
 use crate::directory::heartbeats::NodeHeartbeats;
 use crate::directory::leaders::Leaders;
+use crate::directory::own_storage::{Exporting, StorageFacts};
 use crate::directory::policies::Policies;
 use crate::directory::route_table::RouteTable;
 use crate::directory::session::NodeSession;
@@ -115,7 +117,7 @@ impl News {
 pub struct GroupCell {
     is_stored: AtomicBool,
     is_claimed: AtomicBool,
-    has_own_storage: AtomicBool,
+    pub(crate) storage: StorageFacts,
     has_left: AtomicBool,
     is_retired: AtomicBool,
     is_damaged: AtomicBool,
@@ -157,7 +159,7 @@ impl GroupCell {
             news,
             is_stored: AtomicBool::new(false),
             is_claimed: AtomicBool::new(false),
-            has_own_storage: AtomicBool::new(false),
+            storage: StorageFacts::default(),
             has_left: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
@@ -190,17 +192,12 @@ impl GroupCell {
         !self.is_claimed.swap(true, Ordering::AcqRel) && !self.is_stored()
     }
 
-    /// The group's state machine has storage of its own, which supports no snapshots.
-    pub(crate) fn mark_own_storage(&self) {
-        self.has_own_storage.store(true, Ordering::Release);
-    }
-
     /// Whether other nodes can fetch a snapshot of the group's state.
     pub fn supports_snapshots(&self) -> bool {
-        !self.has_own_storage.load(Ordering::Acquire)
+        !self.storage.is_fixed()
     }
 
-    /// Whether this node's replica is no member of the group any more: callers are served by others.
+    /// Whether this node's replica is no member of the group any more, or is importing: callers are served by others.
     pub fn has_left(&self) -> bool {
         self.is_retired.load(Ordering::Acquire) || self.has_left.load(Ordering::Acquire)
     }
@@ -430,6 +427,7 @@ pub struct Directory {
     pub leaders: Leaders,
     /// Labels, and minimums of replicas in sync.
     pub policies: Policies,
+    pub(crate) exporting: Exporting,
     groups: RwLock<Groups>,
     news: Arc<News>,
     links: RwLock<BTreeMap<NodeId, Address<dyn LinkMailbox>>>,

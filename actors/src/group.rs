@@ -304,9 +304,11 @@ impl Group {
     /// Bounds the log by its share of the node's. A group without snapshots has nothing but its log for new
     /// members.
     fn share_log(&mut self) {
-        if self.ports.cell.supports_snapshots() {
+        if self.ports.directory.has_snapshots(&self.ports.cell) {
             let (share, groups) = (self.ports.log_share, self.ports.directory.groups_len());
-            self.replica.keep_for_members(share.of_one_group(groups));
+            // The receiver of an export needs every entry since it began.
+            let exporting = self.ports.directory.exporting.len_with(&self.ports.cell);
+            self.replica.keep_for_members(share.of_one_group(exporting.unwrap_or(groups)));
             self.replica.keep_for_catch_up(share.catch_up_of_one_group(groups));
         }
     }
@@ -517,7 +519,7 @@ impl Handler<Applied> for Group {
     fn handle(&mut self, applied: Applied, _: &mut Self::Context) {
         if applied.incarnation == self.incarnation {
             if applied.has_own_storage {
-                self.ports.cell.mark_own_storage();
+                self.ports.cell.storage.mark_own();
             }
             self.share_log();
             let index = applied.index.max(self.replica.applied());

@@ -501,7 +501,7 @@ impl Supervisor {
         self.rows.remove(&group);
         let parts = self.parts.clone();
         let removed = async move {
-            rebuild::remove(&actors, &cell, group, replica).await.map(|()| {
+            rebuild::remove(&parts, &actors, &cell, group, replica).await.map(|()| {
                 tracing::info!(%group, %replica, "replica removed");
                 parts.forget_fence(group);
                 parts.directory.remove_group(group);

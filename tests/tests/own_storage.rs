@@ -1,19 +1,24 @@
 //! Goal: a machine with storage of its own has one user at a time and misses and repeats nothing,
 //! whatever dies around it (AP-1, AP-8). Method: a real node over a directory in memory that notices a
 //! second user; numbered commands, each proposed once; actors that panic while a slow slice is under way.
+//! With snapshots, its group moves and heals: three nodes in virtual time, with crashes and failing calls.
 
 use std::collections::BTreeMap;
+use std::io::{self, Cursor, Read};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{
-    ApplyContext, ApplyError, GroupHandle, GroupId, Health, LimitsConfig, LogIndex, OwnStorage,
-    Response, State, StateMachine, StorageConfig,
+    ApplyContext, ApplyError, GroupHandle, GroupId, GroupStatus, Health, LimitsConfig, LogIndex,
+    NodeId, OwnStorage, Response, State, StateMachine, StorageConfig,
 };
-use polyraft_actors::runtime::guard::KillMode;
+use polyraft_actors::runtime::guard::{Kill, KillMode};
 use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance};
+use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_harness::load::{Caller, Driver, Pace};
 use polyraft_tests::harness::actor_kill::{is_whole, kill};
 use polyraft_tests::harness::cluster::{
@@ -21,6 +26,13 @@ use polyraft_tests::harness::cluster::{
 };
 use polyraft_tests::harness::ledger::block_for;
 use polyraft_tests::harness::machines::Ledger;
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryNode, MemoryOptions, NodeRemains, Threads, keep_short_logs, simulate,
+};
+use tokio::time::Instant;
+
+/// An export begins with this many zeros, so that it has several chunks.
+const PADDING_BYTES: usize = 3 << 20;
 
 /// How often each number was applied.
 type Counts = BTreeMap<u64, u64>;
@@ -34,11 +46,53 @@ struct Directory {
     users_seen: AtomicU64,
     lives: AtomicU64,
     slow: AtomicBool,
+    has_snapshots: bool,
+    /// Calls that fail once, and whether by a panic.
+    failing: Mutex<BTreeMap<&'static str, bool>>,
+    exported: AtomicU64,
+    readers: AtomicU64,
+    imports: AtomicU64,
 }
 
 impl Directory {
     fn durable(&self) -> MutexGuard<'_, (LogIndex, Counts)> {
         self.durable.lock().expect("nobody panics with it")
+    }
+
+    fn failing(&self) -> MutexGuard<'_, BTreeMap<&'static str, bool>> {
+        self.failing.lock().expect("nobody panics with it")
+    }
+
+    fn fail(&self, calls: &[&'static str], panics: bool) {
+        self.failing().extend(calls.iter().map(|call| (*call, panics)));
+    }
+
+    fn pass(&self, doing: &'static str) -> Result<(), ApplyError> {
+        let Some(panics) = self.failing().remove(doing) else { return Ok(()) };
+        assert!(!panics, "{doing} panics, as asked");
+        Err(ApplyError::OwnStorage { doing, source: "as asked".into() })
+    }
+
+    /// Notes how many use the directory, including a new user.
+    fn enter(&self) {
+        self.users_seen.fetch_max(self.users.load(SeqCst) + self.readers.load(SeqCst) + 1, SeqCst);
+    }
+}
+
+struct Export(Cursor<Vec<u8>>, Arc<Directory>);
+
+impl Read for Export {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.0.position() > 1 << 20 {
+            self.1.pass("read").map_err(io::Error::other)?;
+        }
+        self.0.read(into).inspect(|_| self.1.exported.store(self.0.position(), SeqCst))
+    }
+}
+
+impl Drop for Export {
+    fn drop(&mut self) {
+        self.1.readers.fetch_sub(1, SeqCst);
     }
 }
 
@@ -65,8 +119,8 @@ impl Drop for Numbers {
 
 impl StateMachine for Numbers {
     fn open(&mut self, _: &dyn State) -> Result<(), ApplyError> {
-        let users = self.directory.users.fetch_add(1, SeqCst) + 1;
-        self.directory.users_seen.fetch_max(users, SeqCst);
+        self.directory.enter();
+        self.directory.users.fetch_add(1, SeqCst);
         self.directory.lives.fetch_add(1, SeqCst);
         self.is_open = true;
         self.counts = self.directory.durable().1.clone();
@@ -88,8 +142,7 @@ impl StateMachine for Numbers {
     }
 
     fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
-        let rows = self.counts.iter().flat_map(|(number, count)| [*number, *count]);
-        Ok(rows.flat_map(u64::to_be_bytes).collect())
+        Ok(encode(&self.counts).into())
     }
 
     fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {
@@ -116,6 +169,34 @@ impl OwnStorage for Numbers {
         *self.directory.durable() = (applied, self.counts.clone());
         Ok(())
     }
+
+    fn supports_snapshots(&self) -> bool {
+        self.directory.has_snapshots
+    }
+
+    fn export(&self) -> Result<Box<dyn Read + Send>, ApplyError> {
+        self.directory.pass("export")?;
+        self.directory.readers.fetch_add(1, SeqCst);
+        let bytes = [vec![0; PADDING_BYTES], encode(&self.directory.durable().1)].concat();
+        Ok(Box::new(Export(Cursor::new(bytes), self.directory.clone())))
+    }
+
+    fn import(&mut self, export: &mut dyn Read) -> Result<(), ApplyError> {
+        *self.directory.durable() = (LogIndex::new(1 << 40), [(0, 2)].into());
+        self.directory.pass("import")?;
+        let mut bytes = Vec::new();
+        export.read_to_end(&mut bytes).expect("a healthy disk");
+        self.counts.extend(decode(&bytes[PADDING_BYTES..]));
+        self.directory.imports.fetch_add(1, SeqCst);
+        Ok(())
+    }
+
+    fn destroy(&mut self) -> Result<(), ApplyError> {
+        self.directory.enter();
+        self.directory.pass("destroy")?;
+        *self.directory.durable() = Default::default();
+        Ok(())
+    }
 }
 
 /// Proposes numbers, each once; returns those that were acknowledged.
@@ -131,7 +212,14 @@ async fn propose(mut caller: Caller, group: GroupHandle, next: Arc<AtomicU64>) -
 }
 
 async fn counts(group: &GroupHandle) -> Counts {
-    let rows = group.read("").await.expect("a healthy node");
+    decode(&group.read("").await.expect("a healthy node"))
+}
+
+fn encode(counts: &Counts) -> Vec<u8> {
+    counts.iter().flat_map(|(number, count)| [*number, *count]).flat_map(u64::to_be_bytes).collect()
+}
+
+fn decode(rows: &[u8]) -> Counts {
     let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("eight bytes"));
     rows.chunks(16).map(|row| (number(&row[..8]), number(&row[8..]))).collect()
 }
@@ -246,4 +334,210 @@ async fn storage_of_another_group_faults_its_replica() {
         cluster.stop_all().await;
         assert_eq!(*directories[2].durable(), left);
     }
+}
+
+const GROUP: GroupId = GroupId::new(1);
+
+/// Three nodes with a registry and short logs, in virtual time.
+struct World {
+    cluster: MemoryCluster,
+    directories: [Arc<Directory>; 3],
+    acknowledged: Vec<u64>,
+    next: u64,
+}
+
+impl World {
+    /// The group begins on all nodes, and then shrinks to `nodes`.
+    async fn start(has_snapshots: bool, nodes: &[u64]) -> Self {
+        let directories =
+            [(); 3].map(|()| Arc::new(Directory { has_snapshots, ..Directory::default() }));
+        let (mut options, of_machines) = (MemoryOptions::new(Threads::One, 1), directories.clone());
+        options.machine = Arc::new(move |node, _| {
+            Box::new(Numbers::over(of_machines[node.get() as usize - 1].clone()))
+        });
+        // Each step of a transfer lasts long enough to be seen.
+        options.slice_takes = Duration::from_millis(20);
+        keep_short_logs(&mut options.settings, 4 << 10);
+        let cluster = MemoryCluster::start(3, options);
+        cluster.create_group(GROUP).await;
+        cluster.leader(GROUP, DEADLINE).await;
+        let mut world = Self { cluster, directories, acknowledged: Vec::new(), next: 0 };
+        world.write_until("durable state", |it| it.next > 20).await;
+        world.move_to(nodes).await;
+        let is_member = |node: &MemoryNode| {
+            let voters = node.status(REGISTRY_GROUP).map(|it| it.configuration.voters.len());
+            voters == Some(3) && node.parts.cluster_version() >= WITH_SESSIONS
+        };
+        world.write_until("a registry", |it| it.cluster.nodes.iter().all(is_member)).await;
+        world.settle(nodes).await;
+        world
+    }
+
+    fn directory(&self, node: u64) -> &Directory {
+        &self.directories[node as usize - 1]
+    }
+
+    fn status(&self, node: u64) -> Option<GroupStatus> {
+        self.cluster.node(node).status(GROUP)
+    }
+
+    fn is_faulted(&self, node: u64, why: &str) -> bool {
+        matches!(self.status(node).map(|it| it.health), Some(Health::Faulted(it)) if it.contains(why))
+    }
+
+    async fn move_to(&self, nodes: &[u64]) {
+        let nodes = nodes.iter().copied().map(NodeId::new);
+        self.cluster.node(1).api.move_group(GROUP, nodes).await.expect("it can complete");
+    }
+
+    async fn crash(&mut self, node: u64) {
+        let remains = self.cluster.crash_node(node).await;
+        self.cluster.restart(node, remains);
+    }
+
+    async fn write_until(&mut self, what: &str, is_done: impl Fn(&Self) -> bool) {
+        let until = Instant::now() + 2 * DEADLINE;
+        while !is_done(self) {
+            assert!(Instant::now() < until, "{what}: {:?}", self.status(1));
+            self.next += 1;
+            if let Some(group) = self.cluster.node(1).api.group("group-1")
+                && group.propose(self.next.to_be_bytes().to_vec()).await.is_ok()
+            {
+                self.acknowledged.push(self.next);
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Writes until exactly `nodes` have replicas and vote. Checks their storage and the runtime's rows.
+    async fn settle(&mut self, nodes: &[u64]) {
+        let votes = |it: GroupStatus| {
+            let all = it.configuration;
+            it.health == Health::Healthy
+                && all.voters.contains(&it.replica)
+                && all.members.len() == nodes.len()
+        };
+        let is_placed = |it: &Self| {
+            (1..=3).all(|node| it.status(node).map(votes) == nodes.contains(&node).then_some(true))
+        };
+        self.write_until("the replicas are in place", is_placed).await;
+        for node in nodes {
+            let group = self.cluster.node(*node).group(GROUP).with_deadline(DEADLINE);
+            assert_once(&counts(&group).await, &self.acknowledged);
+        }
+        let rows = |node: &u64| {
+            let store = self.cluster.node(*node).parts.state.copies();
+            store.rows_after(GROUP, b"", 1 << 19).expect("a healthy disk")
+        };
+        let are_equal = || nodes.iter().map(rows).all(|it| it.1 && it == rows(&nodes[0]));
+        wait_until(DEADLINE, "equal rows of the runtime, without the export", are_equal).await;
+        for (node, directory) in (1..).zip(&self.directories) {
+            assert_eq!(directory.users_seen.load(SeqCst), 1, "node {node}");
+            assert_eq!(directory.durable().1.is_empty(), !nodes.contains(&node), "node {node}");
+        }
+    }
+}
+
+/// Goal: a move completes under writes, whichever call of the machine fails. Method: each fails once, by an error and by
+/// a panic. A failed import leaves garbage and a high index, as a crash within it might.
+#[test]
+fn a_group_moves_although_its_machine_fails() {
+    for panics in [false, true] {
+        simulate(async {
+            let mut world = World::start(true, &[1]).await;
+            world.directory(1).fail(&["export", "read", "destroy"], panics);
+            world.directory(2).fail(&["import"], panics);
+            let lives = world.directory(1).lives.load(SeqCst);
+            world.move_to(&[2]).await;
+            world.write_until("a fault", |it| it.is_faulted(2, "failed to import")).await;
+            assert_eq!(world.status(1).expect("it stays").configuration.voters.len(), 1);
+            assert_eq!(world.directory(1).lives.load(SeqCst), lives, "the sender goes on");
+            world.crash(2).await;
+            world.write_until("a failed removal", |it| it.directory(1).failing().is_empty()).await;
+            world.crash(1).await;
+            world.settle(&[2]).await;
+            world.cluster.stop().await;
+        });
+    }
+}
+
+/// Goal: a move survives a crash at each stage. Method: a node crashes, or one actor dies.
+#[test]
+fn a_group_moves_although_nodes_and_actors_die() {
+    let sending: fn(&World) -> bool = |it| it.directory(1).exported.load(SeqCst) > 1 << 20;
+    let installed: fn(&World) -> bool = |it| it.status(2).is_some();
+    let imported: fn(&World) -> bool = |it| it.directory(2).imports.load(SeqCst) > 0;
+    let cases = [
+        (sending, 1, None),
+        (sending, 2, None),
+        (sending, 1, Some(ActorTarget::OfGroup(ActorKind::Applier, GROUP))),
+        (installed, 2, None),
+        (installed, 2, Some(ActorTarget::OfNode(ActorKind::Supervisor))),
+        (imported, 2, None),
+    ];
+    for (is_reached, node, actor) in cases {
+        simulate(async {
+            let mut world = World::start(true, &[1]).await;
+            world.move_to(&[1, 2]).await;
+            wait_until(DEADLINE, "the stage", || is_reached(&world)).await;
+            let kill = Disturbance::Kill(Kill { mode: KillMode::Panic });
+            match actor {
+                Some(actor) => _ = actor.disturb(&world.cluster.node(node).parts, kill),
+                None => world.crash(node).await,
+            }
+            world.settle(&[1, 2]).await;
+            world.cluster.stop().await;
+        });
+    }
+}
+
+/// Goal: logs are cut while a node is away, and it returns by a snapshot. Method: it loses nothing, its machine's
+/// storage, its data directory, or both.
+#[test]
+fn a_replica_returns_whatever_it_has_lost() {
+    for (loses_own, loses_data) in [(false, false), (true, false), (false, true), (true, true)] {
+        simulate(async {
+            let mut world = World::start(true, &[1, 2, 3]).await;
+            let last = world.status(3).expect("it is there").last.get();
+            let remains = world.cluster.crash_node(3).await;
+            let is_cut =
+                |it: Option<GroupStatus>| it.is_some_and(|it| it.compacted.get() > last + 2);
+            world.write_until("cut logs", |it| is_cut(it.status(1)) && is_cut(it.status(2))).await;
+            if loses_own {
+                *world.directory(3).durable() = Default::default();
+            }
+            world.cluster.restart(3, if loses_data { NodeRemains::wiped() } else { remains });
+            let until = Instant::now() + DEADLINE;
+            while world.directory(3).imports.load(SeqCst) == 0 {
+                assert!(Instant::now() < until, "no import: {:?}", world.status(3));
+                for other in [1, 2].map(NodeId::new).into_iter().filter(|_| loses_data) {
+                    world.cluster.reconnect(NodeId::new(3), other);
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            world.settle(&[1, 2, 3]).await;
+            world.cluster.stop().await;
+        });
+    }
+}
+
+/// Goal: without snapshots, a group shrinks but gets no new replica. Method: changes through nodes with and without one.
+#[test]
+fn a_change_that_needs_a_snapshot_is_refused_without_them() {
+    simulate(async {
+        let mut world = World::start(false, &[1, 2]).await;
+        let [one, two, three] = [1, 2, 3].map(NodeId::new);
+        for node in [1, 3].map(|node| &world.cluster.node(node).api) {
+            let mut outcomes = node.move_groups([(GROUP, Vec::new())]).await;
+            outcomes.push(node.move_group(GROUP, [one, three]).await);
+            outcomes.push(node.remove_node(two, false).await);
+            for outcome in outcomes {
+                let why = outcome.expect_err("it would never end").to_string();
+                assert!(why.contains("\"group-1\" cannot get a replica on node 3"), "{why}");
+            }
+        }
+        world.cluster.node(1).api.remove_node(three, false).await.expect("it has no replica");
+        world.settle(&[1, 2]).await;
+        world.cluster.stop().await;
+    });
 }

@@ -37,6 +37,11 @@ impl MachineLease {
         Box::new(Leased { machine, _held: held })
     }
 
+    /// Keeps the lease out until the result is dropped, too.
+    pub(crate) fn share(&self) -> Option<Arc<()>> {
+        self.held.get()?.upgrade()
+    }
+
     /// Whether the machine is not dropped yet.
     pub(crate) fn is_out(&self) -> bool {
         self.held.get().is_some_and(|held| held.strong_count() > 0)

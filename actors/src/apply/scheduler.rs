@@ -49,6 +49,12 @@ messages!(Panicked);
 /// Fact from a worker: a slice has panicked. At most one per incarnation.
 pub(crate) struct Panicked(pub Box<dyn Any + Send>);
 
+/// Runs on a worker between two slices, once the machine's own storage has persisted.
+pub(crate) type AfterPersist = Box<dyn FnOnce(&mut Executor) + Send>;
+
+/// More of them are dropped.
+const AFTER_PERSIST_MAX: usize = 8;
+
 /// Publishes what a group's machine has done. The group's cell in the directory implements it.
 pub trait ApplyStatus: Send + Sync + 'static {
     /// Publishes an applied index ahead of the group's next turn.
@@ -97,6 +103,7 @@ struct Work<C> {
     durable: LogIndex,
     has_own_storage: bool,
     flush: FlushProgress,
+    after_persist: Vec<AfterPersist>,
     reported: Option<Applied>,
 }
 
@@ -134,6 +141,7 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
             durable,
             has_own_storage: false,
             flush: FlushProgress::default(),
+            after_persist: Vec::new(),
             reported: None,
         };
         Arc::new(Self { progress: ApplyProgress::default(), work: Mutex::new(work) })
@@ -164,6 +172,20 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
         }
     }
 
+    /// Has the next slice persist, and then run `job`. The job is dropped if applying ends first.
+    pub(crate) fn after_persist(self: &Arc<Self>, job: AfterPersist) {
+        self.change(|work| {
+            if !work.has_ended() && work.after_persist.len() < AFTER_PERSIST_MAX {
+                work.after_persist.push(job);
+            }
+        });
+    }
+
+    /// Whether it is faulted or closed.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.work().has_ended()
+    }
+
     /// The applied index of the durable state.
     pub fn durable(&self) -> LogIndex {
         self.work().durable
@@ -185,6 +207,7 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
     pub(crate) fn close(&self) {
         let mut work = self.work();
         let executor = std::mem::replace(&mut work.executor, ExecutorSlot::Closed);
+        work.after_persist.clear();
         let left = (work.backlog.clear(), take(&mut work.held), executor, work.apply_ports.take());
         drop(work);
         drop(left);
@@ -270,9 +293,16 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
     /// On a worker. What comes meanwhile is the next job, behind those of other groups.
     fn run_slice(self: &Arc<Self>) {
         prefetch::shared(self);
-        let mut slice = self.work().take_slice();
+        let mut work = self.work();
+        let mut slice = work.take_slice();
+        let jobs = if slice.is_some() { take(&mut work.after_persist) } else { Vec::new() };
+        drop(work);
         if let Some(slice) = &mut slice {
+            slice.persist |= !jobs.is_empty();
             slice.run();
+            if slice.fault.is_none() {
+                jobs.into_iter().for_each(|job| job(&mut slice.executor));
+            }
         }
         let mut work = self.work();
         // Answers and a failed slice are dropped after the lock: answers wake threads, and a machine may close slowly.
@@ -287,6 +317,10 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
 }
 
 impl<C: ApplyStatus> Work<C> {
+    fn has_ended(&self) -> bool {
+        matches!(self.executor, ExecutorSlot::Faulted | ExecutorSlot::Closed)
+    }
+
     fn add_entries(&mut self, entries: Vec<CommittedEntry>) {
         match self.executor {
             ExecutorSlot::Here(_) | ExecutorSlot::Away => self.backlog.add_entries(entries),
@@ -324,6 +358,7 @@ impl<C: ApplyStatus> Work<C> {
         let ExecutorSlot::Here(executor) = &self.executor else { return false };
         let may_apply = !self.flush.is_buffer_full(self.config.flush_bytes);
         let has_work = !self.opened
+            || !self.after_persist.is_empty()
             || may_apply && self.backlog.entries_len() > 0
             || self.backlog.has_query_within(self.applied)
             || executor.must_persist() && self.flush.may_begin();

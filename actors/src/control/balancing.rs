@@ -209,7 +209,7 @@ pub(crate) fn usage(parts: &NodeParts) -> Usage {
                 GroupUsage {
                     bytes: cell.state_bytes(),
                     load,
-                    is_fixed: !cell.supports_snapshots(),
+                    is_fixed: !parts.directory.has_snapshots(&cell),
                 },
             );
         }

@@ -67,8 +67,9 @@ async fn check(
         }
         let health = survey::survey(parts).await;
         let risks = health.risks_of(&registry, change);
+        let is_final = |risk: &Risk| matches!(risk, Risk::NoSnapshots { .. });
         let may_pass = match &risks {
-            Ok(risks) => may_wait && !risks.is_empty(),
+            Ok(risks) => may_wait && !risks.is_empty() && !risks.iter().any(is_final),
             Err(refusal) => matches!(refusal, Refusal::NotRegistered(_)),
         };
         if !may_pass || Instant::now() + CHECK_AGAIN > until {

@@ -48,9 +48,12 @@ pub(super) async fn answer(
         };
         timeout(SAVE_MAX, saved).await.ok()?;
     }
-    Some(match parts.directory.group(group).is_some_and(|cell| cell.is_stored()) {
-        true => parts.fencing.gate(group).report(),
-        false => MachineReport { reached: Some(LogIndex::ZERO), ..MachineReport::default() },
+    Some(match parts.directory.group(group).filter(|cell| cell.is_stored()) {
+        Some(cell) => MachineReport {
+            has_snapshots: cell.storage.is_known() && cell.supports_snapshots(),
+            ..parts.fencing.gate(group).report()
+        },
+        None => MachineReport { reached: Some(LogIndex::ZERO), ..MachineReport::default() },
     })
 }
 

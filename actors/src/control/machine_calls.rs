@@ -146,7 +146,7 @@ async fn ask_all(
     }
 }
 
-async fn ask(
+pub(super) async fn ask(
     parts: &NodeParts,
     node: NodeId,
     group: GroupId,

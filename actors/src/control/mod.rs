@@ -3,6 +3,7 @@
 pub mod balancing;
 mod caller_check;
 pub mod checked_change;
+pub mod fixed_groups;
 mod holds;
 pub mod leader_calls;
 pub mod machine_calls;

@@ -98,9 +98,11 @@ pub(crate) fn inventory(parts: &NodeParts) -> Inventory {
     // A replica that cannot persist is healthy and follows the commit index, but is no help to a quorum.
     let persists = !parts.log_progress.is_blocked(parts.clock.now());
     let held = held.map(|(group, it)| (group, HeldReplica { serves: it.serves && persists, ..it }));
+    let fixed = parts.directory.groups().into_iter().filter(|(_, it)| !it.supports_snapshots());
     Inventory {
         connected: versions(parts).into_keys().filter(|node| *node != parts.node).collect(),
         would_bootstrap: parts.would_bootstrap,
         replicas: held.collect(),
+        fixed: fixed.map(|(group, _)| group).collect(),
     }
 }

@@ -344,6 +344,9 @@ async fn rebuilt(cell: &GroupCell, until: Instant) -> Result<Arc<GroupAddrs>, He
             return Ok(addrs);
         }
         let health = status.borrow_and_update().health.clone();
+        if cell.has_left() && !health.is_out() {
+            return Err(Health::Stopped);
+        }
         if health.is_out() || timeout_at(until, status.changed()).await.is_err() {
             return Err(health);
         }

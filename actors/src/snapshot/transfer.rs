@@ -10,7 +10,8 @@
 //! the slower disk sets the pace. The rate limit delays the sender's parts and the receiver's asks. A lost part is asked for
 //! again; a sender that has forgotten the snapshot refuses it, and the transfer begins anew.
 //!
-//! Only a leader sends snapshots: it keeps the log behind the cut for its members.
+//! Only a leader sends snapshots: it keeps the log behind the cut for its members. Workers read those of a machine's own
+//! storage, in place of the flusher.
 //! Not here: what is read and in which order ([`polyraft_core::snapshot`]).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -39,11 +40,16 @@ use crate::messages::supervisor::InstallGroup;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::deliver_fact;
+use crate::snapshot::own_export::OwnExport;
 
 /// Snapshots that a node receives at once.
 const INCOMING_MAX: usize = 8;
 /// Snapshots that a node sends at once; the receivers of more ask again.
 const OUTGOING_MAX: usize = 32;
+/// Of them, exports of own storage. Each holds the runtime's rows of its group in memory, and may block a worker.
+const EXPORTS_MAX: usize = 4;
+/// How long a receiver is told to wait for one chunk of an export.
+const EXPORT_READ_MAX: Duration = Duration::from_secs(600);
 /// Received chunks that wait for the disk, per snapshot. A correct sender's window holds fewer.
 const UNWRITTEN_MAX: usize = WINDOW_BYTES_MAX / PART_BYTES_MAX + 2;
 /// Until a full lane or the rate limit is tried again. Appends get a lane's room first: their link is woken at once.
@@ -64,6 +70,8 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 /// A snapshot that this node sends.
 struct Outgoing {
     group: GroupId,
+    /// Set if the group's machine has its own storage.
+    export: Option<OwnExport>,
     window: SendWindow,
     is_reading: bool,
     /// When it last sent a part, or began.
@@ -83,6 +91,7 @@ struct Incoming {
     asked: Moment,
     /// Whether the flusher or the supervisor works on it.
     is_busy: bool,
+    is_installing: bool,
     unwritten: VecDeque<Chunk>,
     /// The number of durable chunks; `None` until there is room for the first.
     durable: Option<u64>,
@@ -172,24 +181,42 @@ impl SnapshotTransfer {
             if at != (0, 0) || !self.may_give(group) {
                 return self.send(from, SnapshotFrame { body: SnapshotBody::Refused, ..ask });
             }
-            let is_active =
-                |it: &&Outgoing| !it.window.is_sent() && now.since(it.asked) < 2 * PAUSE_MAX;
-            if self.given.values().filter(is_active).count() >= OUTGOING_MAX {
+            let Some(outgoing) = self.admit(group, now) else {
                 return self.send(from, SnapshotFrame { body: wait, ..ask });
-            }
-            let window = SendWindow::default();
-            self.given
-                .insert(id, Outgoing { group, window, is_reading: true, served: now, asked: now });
+            };
+            self.given.insert(id, outgoing);
             self.read(id, group, true, ctx);
         }
         let Some(given) = self.given.get_mut(&id) else { return };
         given.asked = now;
         given.window.ask(at, window_bytes, now);
-        if !given.is_reading && now.since(given.served) >= PAUSE_MAX {
+        if given.export.is_some() {
+            self.parts.directory.exporting.note(given.group, now);
+        }
+        let pause = now.since(given.served);
+        let may_wait = !given.is_reading || given.export.is_some() && pause < EXPORT_READ_MAX;
+        if may_wait && pause >= PAUSE_MAX {
             self.send(from, SnapshotFrame { body: wait, ..ask });
         }
         self.read_ahead(id, ctx);
         self.send_parts(ctx);
+    }
+
+    /// A new outgoing snapshot, unless it has to wait for its turn.
+    fn admit(&self, group: GroupId, now: Moment) -> Option<Outgoing> {
+        let is_active =
+            |it: &&Outgoing| !it.window.is_sent() && now.since(it.asked) < 2 * PAUSE_MAX;
+        let active = || self.given.values().filter(is_active);
+        let cell = self.parts.directory.group(group).filter(|_| active().count() < OUTGOING_MAX)?;
+        let export = match cell.storage.is_own() {
+            true if active().filter(|it| it.export.is_some()).count() >= EXPORTS_MAX => {
+                return None;
+            }
+            true => Some(OwnExport::new(cell.addrs()?, self.parts.workers.clone())),
+            false => None,
+        };
+        let window = SendWindow::default();
+        Some(Outgoing { group, export, window, is_reading: true, served: now, asked: now })
     }
 
     fn read_ahead(&mut self, id: SnapshotId, ctx: &mut Context<Self>) {
@@ -202,17 +229,23 @@ impl SnapshotTransfer {
     }
 
     fn may_give(&self, group: GroupId) -> bool {
-        let cell = self.parts.directory.group(group);
-        cell.is_some_and(|cell| cell.supports_snapshots() && cell.status().role == Role::Leader)
+        let cell = self.parts.directory.group(group).filter(|cell| cell.storage.is_known());
+        cell.is_some_and(|cell| {
+            self.parts.directory.has_snapshots(&cell) && cell.status().role == Role::Leader
+        })
     }
 
     fn read(&self, copy: SnapshotId, group: GroupId, is_first: bool, ctx: &mut Context<Self>) {
         let Some(actors) = self.parts.actors() else { return };
         let (reply, read) = oneshot::channel();
-        deliver_fact(&actors.flusher, ReadSnapshot { copy, group, is_first, reply });
+        match self.given.get(&copy).and_then(|given| given.export.as_ref()) {
+            Some(export) if is_first => export.begin(reply),
+            Some(export) => export.read(reply),
+            None => deliver_fact(&actors.flusher, ReadSnapshot { copy, group, is_first, reply }),
+        }
         let read = read.into_actor(self).map(move |read, transfer, ctx| match read {
             Ok(read) => transfer.was_read(copy, read, ctx),
-            Err(_) => drop(transfer.given.remove(&copy)), // The flusher has died, and forgotten the snapshot.
+            Err(_) => drop(transfer.given.remove(&copy)), // The flusher or the machine has died.
         });
         ctx.spawn(read);
     }
@@ -304,6 +337,7 @@ impl SnapshotTransfer {
             heard: now,
             asked: now,
             is_busy: true,
+            is_installing: false,
             unwritten: VecDeque::new(),
             durable: None,
             acknowledged: None,
@@ -416,8 +450,10 @@ impl SnapshotTransfer {
     }
 
     fn install(&mut self, group: GroupId, cut: Cut, ctx: &mut Context<Self>) {
-        let (supervisor, taken) = (self.parts.supervisor(), self.taken.get(&group));
+        let (supervisor, taken) = (self.parts.supervisor(), self.taken.get_mut(&group));
         let (Some(supervisor), Some(taken)) = (supervisor, taken) else { return };
+        taken.durable = taken.durable.map(|chunks| chunks + 1);
+        (taken.acknowledged, taken.is_installing) = (taken.position(), true);
         let (copy, create) = (taken.copy, taken.create.clone());
         let (bytes, applied) = (taken.bytes, cut.applied);
         let took = self.parts.clock.now().since(taken.began);
@@ -451,6 +487,9 @@ impl SnapshotTransfer {
     fn check_transfers(&mut self, ctx: &mut Context<Self>) {
         let now = self.parts.clock.now();
         self.given.retain(|_, given| now.since(given.asked) < IDLE_MAX);
+        self.given.retain(|_, it| {
+            it.is_reading || !it.export.as_ref().is_some_and(OwnExport::is_orphaned)
+        });
         self.taken.values_mut().for_each(|taken| taken.recent_bytes -= taken.recent_bytes / 3);
         let waiting = self.taken.iter().filter(|(_, taken)| !taken.is_busy && !taken.owes_ask());
         let late = waiting.filter(|(_, taken)| now.since(taken.asked) >= ASK_AGAIN);
@@ -475,9 +514,13 @@ impl SnapshotTransfer {
         }
     }
 
-    /// Renews the flusher's sessions, and the allowance of log lines.
+    /// Renews the flusher's sessions, those of senders that keep their log for an import, and the allowance of log lines.
     fn renew(&mut self) {
         (self.infos, self.warnings) = (0, 0);
+        self.parts.directory.exporting.expire(self.parts.clock.now());
+        let installing = self.taken.iter().filter(|(_, taken)| taken.is_installing);
+        let installing: Vec<_> = installing.map(|(group, _)| *group).collect();
+        installing.into_iter().for_each(|group| self.ask(group));
         let is_idle = self.given.is_empty() && self.taken.is_empty();
         if let Some(actors) = self.parts.actors().filter(|_| !is_idle) {
             let outgoing = self.given.keys().copied().collect();

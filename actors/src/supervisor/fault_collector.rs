@@ -68,7 +68,8 @@ impl Handler<ApplyFailed> for FaultCollector {
         if let ApplyFault::OwnStorageAhead { applied, durable } = reason {
             self.parts.note_fence(group, ReplicaFence::StorageAhead { applied, durable });
         }
-        let is_damaged = matches!(reason, ApplyFault::Damaged(_));
+        let is_damaged =
+            matches!(reason, ApplyFault::Damaged(_) | ApplyFault::OwnStorageBehind { .. });
         let command = match self.parts.fencing.gate(group).report().stopped_at {
             Some((at, sub_index)) if at == index && !is_damaged => {
                 format!("group {group}, entry {index}, command {sub_index}: ")

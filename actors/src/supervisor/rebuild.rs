@@ -1,12 +1,14 @@
 //! Rebuild: starts one group's three actors from storage.
 //!
 //! ```text
-//! end the old ones → OpenState (behind their flushes) → Restore (behind their appends)
+//! end the old ones → OpenState (behind their flushes) → a pending import → Restore (behind their appends)
 //!     → Replica → Applier, Group, Batcher → registered, published
 //! ```
 //!
 //! Promise: nothing of an earlier incarnation can change the state or the log after a new incarnation has read
 //! them: both reads queue behind whatever the earlier one left with the flusher and the log writer.
+
+mod own_storage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +20,9 @@ use polyraft_core::entry::CompactionPoint;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use polyraft_core::mutation::Mutation;
+use polyraft_core::ports::state_machine::ApplyError;
 use polyraft_core::ports::{
-    Cut, GroupAppend, GroupIdentity, GroupState, RestoredLog, StorageError,
+    Cut, GroupAppend, GroupIdentity, GroupState, RestoredLog, StateFlush, StorageError,
 };
 use polyraft_core::raft::replica::{Replica, ReplicaConfig};
 use polyraft_core::status::GroupStatus;
@@ -31,7 +34,7 @@ use crate::directory::{GroupAddrs, GroupCell};
 use crate::group::applier::{Applier, ApplierPorts};
 use crate::group::batcher::{Batcher, BatcherPorts};
 use crate::group::{Group, GroupPorts, GroupReplica};
-use crate::messages::disk::{CreateGroup, OpenState, RemoveState, Restore};
+use crate::messages::disk::{CreateGroup, Flush, OpenState, RemoveState, Restore};
 use crate::messages::group::{BatcherMail, GroupMail};
 use crate::messages::snapshot::InstallSnapshot;
 use crate::messages::tick::RegisterGroup;
@@ -60,13 +63,16 @@ pub enum RebuildError {
     /// What is on disk contradicts itself.
     #[error("the log and the state do not fit together: {0}")]
     Inconsistent(String),
+    /// The machine's own storage could not be imported or destroyed.
+    #[error(transparent)]
+    OwnStorage(ApplyError),
 }
 
 impl RebuildError {
     /// Whether the group's data is damaged.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
-            Self::Interrupted => false,
+            Self::Interrupted | Self::OwnStorage(_) => false,
             Self::Storage(error) => error.is_damage(),
             Self::Inconsistent(_) => true,
         }
@@ -95,10 +101,7 @@ pub(crate) async fn rebuild(
     snapshot: Option<Installation>,
 ) -> Result<Option<LogIndex>, RebuildError> {
     cell.retire();
-    // Also those that an earlier supervisor ended and did not live to see gone.
-    while !cell.are_retired_gone() {
-        tokio::time::sleep(GONE_POLL).await;
-    }
+    until_unused(&cell).await;
     let create = snapshot.as_ref().and_then(|snapshot| snapshot.create.clone());
     let mut installed = None;
     if let Some(Installation { copy, cut, .. }) = snapshot
@@ -115,6 +118,7 @@ pub(crate) async fn rebuild(
         begin_log_at(&actors, group, cut, create).await?;
         cell.mark_stored();
     }
+    let (state, clean_up) = own_storage::import(&parts, &cell, group, state).await?;
     failpoint::hit(Step::GroupRestore).map_err(StorageError::from)?;
     let restored = restore(&actors, group, &*state).await?;
     failpoint::pass(Step::GroupRestored);
@@ -128,8 +132,15 @@ pub(crate) async fn rebuild(
         return Err(RebuildError::Interrupted);
     }
     let start = GroupStart { parts, actors, cell, group, incarnation, collector };
-    start.start_actors(replica, state);
+    start.start_actors(replica, state, clean_up);
     Ok(installed)
+}
+
+/// Waits for earlier actors, machines and jobs to end, including those of an earlier supervisor.
+async fn until_unused(cell: &GroupCell) {
+    while !cell.are_retired_gone() || cell.storage.has_job() {
+        tokio::time::sleep(GONE_POLL).await;
+    }
 }
 
 /// Whether a snapshot has entries that the replica has not committed.
@@ -140,17 +151,17 @@ pub(crate) fn is_ahead(cut: &Cut, cell: &GroupCell) -> bool {
 /// Deletes all that a group stored, once its actors are gone: its log last, by which the next start would still know
 /// of it.
 pub(crate) async fn remove(
+    parts: &Arc<NodeParts>,
     actors: &NodeActors,
-    cell: &GroupCell,
+    cell: &Arc<GroupCell>,
     group: GroupId,
     replica: ReplicaId,
 ) -> Result<(), RebuildError> {
-    while !cell.are_retired_gone() {
-        tokio::time::sleep(GONE_POLL).await;
-    }
+    until_unused(cell).await;
     let (reply, removed) = oneshot::channel();
     deliver_fact(&actors.flusher, RemoveState { group, reply });
     removed.await.map_err(|_| RebuildError::Interrupted)??;
+    own_storage::destroy(parts, cell, group).await?;
     let (reply, written) = oneshot::channel();
     let append = GroupAppend::removal(group, replica);
     deliver_fact(&actors.log_writer, CreateGroup { append, reply });
@@ -256,7 +267,12 @@ struct GroupStart {
 
 impl GroupStart {
     /// The three know each other, so their addresses are made before any of them starts.
-    fn start_actors(self, replica: GroupReplica, state: Box<dyn GroupState>) {
+    fn start_actors(
+        self,
+        replica: GroupReplica,
+        state: Box<dyn GroupState>,
+        clean_up: Option<StateFlush>,
+    ) {
         let group = prepare::<Group>(ActorKind::Group);
         let batcher = prepare::<Batcher>(ActorKind::Batcher);
         let applier = prepare::<Applier>(ActorKind::Applier);
@@ -272,6 +288,10 @@ impl GroupStart {
             desk: ApplyScheduler::new(identity, &*state, self.parts.settings.applier),
             machine: MachineLease::default(),
         };
+        if let Some(flush) = clean_up {
+            let done = applier.addr.clone().recipient();
+            deliver_fact(&self.actors.flusher, Flush { flush, done });
+        }
         self.start_applier(applier, &addrs, state, &replica.status());
         self.start_batcher(batcher, batcher_inbox, &addrs);
         self.start_group(group, group_inbox, &addrs, replica);
@@ -310,10 +330,11 @@ impl GroupStart {
         };
         let scheduler = addrs.desk.clone();
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |ctx| {
-            let machine = match group {
+            let mut machine = match group {
                 REGISTRY_GROUP => Box::new(RegistryMachine::default()),
                 _ => (parts.machine)(group, &name),
             };
+            ports.cell.storage.note(&mut *machine);
             let executor = Executor::new(group, lease.lend(machine), state).behind_log(last, fence);
             let executor = executor.behind_gate(parts.fencing.gate(group));
             Applier::new(scheduler, executor, ports, guard, ctx)

@@ -431,6 +431,9 @@ pub struct Inventory {
     pub would_bootstrap: bool,
     #[prost(message, repeated, tag = "3")]
     pub replicas: ::prost::alloc::vec::Vec<HeldReplica>,
+    /// groups whose own storage has no snapshots
+    #[prost(uint64, repeated, tag = "4")]
+    pub fixed: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeldReplica {
@@ -986,6 +989,8 @@ pub struct Machine {
     pub reached: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "4")]
     pub stopped_at: ::core::option::Option<CommandAt>,
+    #[prost(bool, tag = "5")]
+    pub has_snapshots: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

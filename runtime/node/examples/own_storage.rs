@@ -1,94 +1,97 @@
-//! A state machine with storage of its own: a map in memory, and in a file that it writes by itself.
-//! The index that the file has durable decides what is applied again after a restart.
+//! A state machine that keeps its data in redb. Its group moves under writes, and returns after a lost disk.
 //!
 //! ```text
-//! apply → map in memory ─persist, twice a second→ file: applied index, then a line per word
-//! start: file → map ─→ the log repeats what came after that index, and nothing else
-//!
-//! cargo run -p polyraft --example own_storage
+//! cargo run -p polyraft --example own_storage                     # 4 MiB
+//! cargo run -p polyraft --example own_storage --release -- 2048   # 2 GiB
 //! ```
 
-use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs::File;
-use std::io::Write;
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use polyraft::certificates::{CertificateAuthority, Validity};
 use polyraft::{
-    ApplyContext, ApplyError, ClusterConfig, GroupId, GroupSpec, LogIndex, Node, NodeConfig,
-    NodeId, OwnStorage, Response, State, StateMachine, TlsPaths,
+    ApplyContext, ApplyError, Bytes, GroupHandle, GroupId, Health, LocalCluster, LogIndex, NodeId,
+    OwnStorage, Response, State, StateMachine,
 };
+use redb::{Database, OwnedRange, ReadableDatabase, ReadableTable, TableDefinition};
 
-/// Counts words: a command is a word and answers its count; a query is a word.
+const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
+const APPLIED: TableDefinition<(), u64> = TableDefinition::new("applied");
+const KEY_BYTES: usize = 8;
+
+/// A command is a key of eight bytes and its value. A query is a key.
 #[derive(Default)]
-struct WordCount {
+struct Store {
     path: PathBuf,
+    database: Option<Database>,
     durable: LogIndex,
-    counts: BTreeMap<String, u64>,
-    /// What the unit of work changed, with the counts before.
-    undo: Vec<(String, Option<u64>)>,
-    /// Commands that were applied, to show what is replayed.
-    applied: Arc<AtomicU64>,
+    /// The commands since the last `persist`.
+    pending: Vec<Vec<u8>>,
+    /// Their number at the last `begin`.
+    begun: usize,
 }
 
-/// The file's index and counts; nothing if there is no file yet.
-fn load(path: &Path) -> std::io::Result<(u64, BTreeMap<String, u64>)> {
-    if !path.exists() {
-        return Ok((0, BTreeMap::new()));
+impl Store {
+    fn database(&self) -> &Database {
+        self.database.as_ref().expect("the runtime opens a machine first")
     }
-    let text = std::fs::read_to_string(path)?;
-    let pairs = text.lines().filter_map(|line| line.split_once(' '));
-    let mut pairs = pairs.map(|(count, word)| (word.to_owned(), count.parse().unwrap_or(0)));
-    let applied = pairs.next().map_or(0, |(_, applied)| applied);
-    Ok((applied, pairs.collect()))
+
+    fn commit(&mut self, applied: LogIndex) -> Result<(), redb::Error> {
+        let write = self.database().begin_write()?;
+        let mut rows = write.open_table(ROWS)?;
+        for command in self.pending.drain(..) {
+            rows.insert(&command[..KEY_BYTES], &command[KEY_BYTES..])?;
+        }
+        drop(rows);
+        write.open_table(APPLIED)?.insert((), applied.get())?;
+        Ok(write.commit()?)
+    }
 }
 
-/// Replaces the file: written, synced, renamed, and the rename synced.
-fn save(path: &Path, applied: LogIndex, counts: &BTreeMap<String, u64>) -> std::io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
-    writeln!(file, "{applied} applied")?;
-    counts.iter().try_for_each(|(word, count)| writeln!(file, "{count} {word}"))?;
-    file.sync_all()?;
-    std::fs::rename(&new, path)?;
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+/// Runs `call`, and turns redb's error into the runtime's.
+fn engine<T>(
+    doing: &'static str,
+    call: impl FnOnce() -> Result<T, redb::Error>,
+) -> Result<T, ApplyError> {
+    call().map_err(|error| ApplyError::OwnStorage { doing, source: error.into() })
 }
 
-impl StateMachine for WordCount {
+impl StateMachine for Store {
     fn open(&mut self, _: &dyn State) -> Result<(), ApplyError> {
-        let loaded = load(&self.path);
-        let failed =
-            |error: std::io::Error| ApplyError::OwnStorage { doing: "open", source: error.into() };
-        let (applied, counts) = loaded.map_err(failed)?;
-        (self.durable, self.counts) = (LogIndex::new(applied), counts);
-        Ok(())
+        engine("open", || {
+            self.database = Some(Database::builder().set_cache_size(16 << 20).create(&self.path)?);
+            sync_directory_of(&self.path)?;
+            let write = self.database().begin_write()?;
+            write.open_table(ROWS)?;
+            let applied = write.open_table(APPLIED)?.get(())?.map_or(0, |index| index.value());
+            self.durable = LogIndex::new(applied);
+            Ok(write.commit()?)
+        })
     }
 
     fn apply(
         &mut self,
         _: &mut dyn State,
         _: &ApplyContext,
-        word: &[u8],
+        command: &[u8],
     ) -> Result<Response, ApplyError> {
-        let word = String::from_utf8_lossy(word).into_owned();
-        if word.is_empty() || word.contains('\n') {
-            return Ok(Response::Rejected("a word has letters and is on one line".into()));
+        if command.len() < KEY_BYTES {
+            return Ok(Response::Rejected("a key has eight bytes".into()));
         }
-        self.applied.fetch_add(1, SeqCst);
-        self.undo.push((word.clone(), self.counts.get(&word).copied()));
-        let count = self.counts.entry(word).or_default();
-        *count += 1;
-        Ok(Response::Accepted(count.to_string().into()))
+        self.pending.push(command.to_vec());
+        Ok(Response::Accepted(Bytes::new()))
     }
 
-    fn query(&self, _: &dyn State, word: &[u8]) -> Result<Bytes, ApplyError> {
-        let count = self.counts.get(&*String::from_utf8_lossy(word));
-        Ok(count.copied().unwrap_or_default().to_string().into())
+    fn query(&self, _: &dyn State, key: &[u8]) -> Result<Bytes, ApplyError> {
+        if let Some(command) = self.pending.iter().rfind(|it| it[..KEY_BYTES] == *key) {
+            return Ok(Bytes::copy_from_slice(&command[KEY_BYTES..]));
+        }
+        engine("read", || {
+            let rows = self.database().begin_read()?.open_table(ROWS)?;
+            Ok(rows.get(key)?.map(|row| Bytes::copy_from_slice(row.value())).unwrap_or_default())
+        })
     }
 
     fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {
@@ -96,88 +99,171 @@ impl StateMachine for WordCount {
     }
 }
 
-impl OwnStorage for WordCount {
+impl OwnStorage for Store {
     fn durable(&self) -> LogIndex {
         self.durable
     }
 
     fn begin(&mut self) {
-        self.undo.clear();
+        self.begun = self.pending.len();
     }
 
     fn rollback(&mut self) {
-        for (word, before) in self.undo.drain(..).rev() {
-            match before {
-                Some(count) => self.counts.insert(word, count),
-                None => self.counts.remove(&word),
-            };
-        }
+        self.pending.truncate(self.begun);
     }
 
     fn persist(&mut self, applied: LogIndex) -> Result<(), ApplyError> {
-        save(&self.path, applied, &self.counts)
-            .map_err(|error| ApplyError::OwnStorage { doing: "persist", source: error.into() })?;
-        self.durable = applied;
-        Ok(())
+        engine("persist", || self.commit(applied))
+    }
+
+    fn supports_snapshots(&self) -> bool {
+        true
+    }
+
+    fn export(&self) -> Result<Box<dyn Read + Send>, ApplyError> {
+        let all = || Ok(self.database().begin_read()?.open_table(ROWS)?.range_owned(..)?);
+        Ok(Box::new(Export { rows: engine("export", all)?, row: Cursor::default() }))
+    }
+
+    fn import(&mut self, export: &mut dyn Read) -> Result<(), ApplyError> {
+        let (mut export, mut length) = (BufReader::new(export), [0; 4]);
+        engine("import", || {
+            while !export.fill_buf()?.is_empty() {
+                export.read_exact(&mut length)?;
+                let mut command = vec![0; u32::from_be_bytes(length) as usize];
+                export.read_exact(&mut command)?;
+                self.pending.push(command);
+                if self.pending.len() == 256 {
+                    self.commit(LogIndex::ZERO)?; // An import need not be atomic.
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn destroy(&mut self) -> Result<(), ApplyError> {
+        engine("destroy", || {
+            if self.path.try_exists()? {
+                std::fs::remove_file(&self.path)?;
+            }
+            Ok(sync_directory_of(&self.path)?)
+        })
     }
 }
+
+/// The rows of one read transaction, each as its length, key and value.
+struct Export {
+    rows: OwnedRange<&'static [u8], &'static [u8]>,
+    row: Cursor<Vec<u8>>,
+}
+
+impl Read for Export {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.row.fill_buf()?.is_empty()
+            && let Some((key, value)) = self.rows.next().transpose().map_err(io::Error::other)?
+        {
+            let length = ((KEY_BYTES + value.value().len()) as u32).to_be_bytes();
+            self.row = Cursor::new([&length, key.value(), value.value()].concat());
+        }
+        self.row.read(into)
+    }
+}
+
+fn sync_directory_of(file: &Path) -> io::Result<()> {
+    file.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())
+}
+
+/// A name may be given to a new group, an id never: so the id names the file.
+fn file_of(dir: &Path, group: GroupId) -> PathBuf {
+    dir.join(format!("{group}.redb"))
+}
+
+const VALUE_BYTES: u64 = 65_000;
+/// Rows that have been acknowledged. Their keys count from 0.
+static WRITTEN: AtomicU64 = AtomicU64::new(0);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let dir = tempfile::tempdir()?;
-    let config = config(dir.path())?;
-    // A name may be given to a new group, an id never: so the id names the file.
-    let file_of = |dir: &Path, group: GroupId| dir.join(format!("words-{group}"));
-    let path = file_of(dir.path(), GroupId::new(1));
-    let start = |applied: Arc<AtomicU64>| {
-        let (config, dir) = (config.clone(), dir.path().to_owned());
-        Node::start(config, move |spec| {
-            let (path, applied) = (file_of(&dir, spec.id()), applied.clone());
-            Box::new(WordCount { path, applied, ..WordCount::default() })
-        })
-    };
+    let size = std::env::args().nth(1).unwrap_or("4".into());
+    let mib: u32 = size.parse().map_err(|_| format!("{size:?} is not a number of MiB"))?;
+    let mut cluster = LocalCluster::start_with(3, |config, spec| {
+        Box::new(Store { path: file_of(config.data_dir(), spec.id()), ..Store::default() })
+    })
+    .await?;
+    let [one, two, three] = [1, 2, 3].map(NodeId::new);
+    let id = cluster.node(1).add_group("store", [one]).await?;
+    let store = cluster.node(1).ensure_group("store").await?;
+    while WRITTEN.load(SeqCst) * VALUE_BYTES <= u64::from(mib) << 20 {
+        write(&store, 16).await?;
+    }
 
-    let node = start(Arc::default()).await?;
-    let words = node.group("words").ok_or("the group is not here")?;
-    for _ in 0..100 {
-        words.propose("tree").await?;
-    }
-    let undone = words.propose_atomic(vec!["tree".into(), "leaf".into(), "\n".into()]).await?;
-    assert!(undone.responses.iter().all(|response| !response.is_accepted()));
-    while load(&path)?.0 < undone.index.get() {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    println!("the file has everything up to index {}", load(&path)?.0);
-    for _ in 0..5 {
-        words.propose("tree").await?;
-    }
-    node.stop().await;
-    drop(node); // The data directory is free for the next one.
+    cluster.node(1).move_group(id, [two, three]).await?;
+    let is_destroyed = || !file_of(cluster.node(1).config().data_dir(), id).exists();
+    write_until("moved from node 1 to 2 and 3", &store, is_destroyed).await?;
+    cluster.node(1).move_group(id, [one, two, three]).await?;
+    write_until("added node 1", &store, || votes(&cluster, 1, id)).await?;
 
-    let applied = Arc::new(AtomicU64::new(0));
-    let node = start(applied.clone()).await?;
-    let words = node.group("words").ok_or("the group is not here")?;
-    let (trees, leaves) = (words.read("tree").await?, words.read("leaf").await?);
-    let again = applied.load(SeqCst);
-    println!("after a restart: {trees:?} trees, {leaves:?} leaves; {again} commands applied again");
-    assert_eq!((&trees[..], &leaves[..]), (&b"105"[..], &b"0"[..]));
-    assert!(again <= 5, "what the file has is not applied again");
-    node.stop().await;
+    cluster.node(3).stop().await;
+    std::fs::remove_dir_all(cluster.node(3).config().data_dir())?;
+    cluster.restart(3).await?;
+    write_until("node 3 returned from a lost disk", &store, || votes(&cluster, 3, id)).await?;
+
+    for node in 1..=3 {
+        let replica = cluster.node(node).ensure_group("store").await?;
+        replica.read("").await?; // Waits until this replica has every acknowledged row.
+        for row in (0..WRITTEN.load(SeqCst)).map(row) {
+            let value = replica.read_stale(row.slice(..KEY_BYTES)).await?;
+            assert!(value == row[KEY_BYTES..], "node {node} has a wrong row");
+        }
+    }
+    println!("verified {} MiB on each node", (WRITTEN.load(SeqCst) * VALUE_BYTES) >> 20);
+    cluster.stop().await;
     Ok(())
 }
 
-fn config(dir: &Path) -> Result<NodeConfig, Box<dyn Error>> {
-    let id = NodeId::new(1);
-    let authority = CertificateAuthority::create("demo", Validity::default())?;
-    authority.save(dir)?;
-    authority.issue(id)?.save(dir)?;
-    let group = GroupSpec::new(GroupId::new(1), "words");
-    let config = NodeConfig::builder()
-        .cluster(ClusterConfig::builder("demo").node(id, "127.0.0.1:7400").group(group))
-        .node_id(id)
-        .data_dir(dir.join("data"))
-        .listen(([127, 0, 0, 1], 0).into())
-        .tls(TlsPaths::in_dir(dir, id))
-        .build()?;
-    Ok(config)
+/// The command that writes a key, with a value that depends on it.
+fn row(key: u64) -> Bytes {
+    let words = (0..VALUE_BYTES / 8).map(|at| (key << 16 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    [key].into_iter().chain(words).flat_map(u64::to_be_bytes).collect()
+}
+
+/// Writes the next rows.
+async fn write(store: &GroupHandle, rows: u64) -> Result<(), Box<dyn Error>> {
+    let first = WRITTEN.load(SeqCst);
+    store.propose_atomic((first..first + rows).map(row).collect()).await?;
+    WRITTEN.store(first + rows, SeqCst);
+    Ok(())
+}
+
+async fn write_until(
+    what: &str,
+    store: &GroupHandle,
+    is_done: impl Fn() -> bool,
+) -> Result<(), Box<dyn Error>> {
+    let (began, before, mut peak_kib) = (Instant::now(), WRITTEN.load(SeqCst), None);
+    while !is_done() {
+        assert!(began.elapsed() < Duration::from_secs(3_600), "not within an hour: {what}");
+        write(store, 1).await?;
+        peak_kib = peak_kib.max(memory_kib());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let (took, writes) = (began.elapsed(), WRITTEN.load(SeqCst) - before);
+    let peak = peak_kib.map_or("unknown".into(), |kib| format!("{} MiB", kib >> 10));
+    println!("{what}: {took:.1?}, {writes} writes meanwhile, peak memory of all nodes {peak}");
+    Ok(())
+}
+
+/// Whether a node's replica is a voter, and the change that made it one is over.
+fn votes(cluster: &LocalCluster, node: u64, group: GroupId) -> bool {
+    cluster.node(node).group_by_id(group).map(|it| it.status()).is_some_and(|it| {
+        it.health == Health::Healthy
+            && it.configuration.voters.contains(&it.replica)
+            && it.configuration.voters_outgoing.is_empty()
+    })
+}
+
+/// Resident memory without mapped files, on Linux.
+fn memory_kib() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse().ok()
 }

@@ -27,6 +27,7 @@ use crate::error::ProposeError;
 use crate::failpoint::{self, Step};
 use crate::ids::{GroupId, LogIndex};
 use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED};
+use crate::ports::own_storage::OwnStorage;
 use crate::ports::state_machine::{ApplyContext, ApplyError, Response, StateError, StateMachine};
 use crate::ports::{GroupState, StorageError};
 use crate::prefetch;
@@ -243,6 +244,12 @@ impl Executor {
             self.own_durable = Some(applied);
         }
         Ok(())
+    }
+
+    /// The machine's own storage, if it has exactly the applied entries durable.
+    pub(super) fn persisted_storage(&mut self) -> Option<&mut dyn OwnStorage> {
+        let is_level = self.own_durable == Some(self.applied());
+        self.machine.own_storage().filter(|_| is_level)
     }
 
     /// The last applied index.

@@ -108,7 +108,12 @@ impl ApplyGate {
     pub fn report(&self) -> MachineReport {
         let notes = self.notes();
         let stopped_at = notes.stop.as_ref().map(|(at, _)| *at);
-        MachineReport { version: notes.version, reached: notes.reached(), stopped_at }
+        MachineReport {
+            version: notes.version,
+            reached: notes.reached(),
+            stopped_at,
+            ..Default::default()
+        }
     }
 
     /// The last panic, until the replica gets past its index.

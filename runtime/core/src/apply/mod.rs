@@ -5,6 +5,7 @@ pub mod executor;
 pub mod feed;
 pub mod gate;
 mod machine_state;
+pub mod own_snapshot;
 mod rows;
 mod sessions;
 

@@ -31,6 +31,8 @@ pub struct Inventory {
     pub would_bootstrap: bool,
     /// Its replicas.
     pub replicas: BTreeMap<GroupId, HeldReplica>,
+    /// Those whose own storage has no snapshots.
+    pub fixed: BTreeSet<GroupId>,
 }
 
 /// One replica, as its node sees it.
@@ -112,6 +114,8 @@ pub struct ClusterHealth {
     pub groups: BTreeMap<GroupId, GroupHealth>,
     /// The node that has asked, if it does not know its cluster yet.
     pub(super) outsider: Option<NodeId>,
+    /// The groups without snapshots, each with the nodes that have said so.
+    pub(super) fixed: BTreeMap<GroupId, BTreeSet<NodeId>>,
 }
 
 /// One node.
@@ -184,8 +188,20 @@ impl From<Survey> for ClusterHealth {
         for leader in led.filter_map(|(_, group)| group.leader) {
             nodes.entry(leader).and_modify(|node| node.leads += 1);
         }
+        let mut fixed = BTreeMap::<_, BTreeSet<_>>::new();
+        for (node, inventory) in &survey.inventories {
+            inventory.fixed.iter().for_each(|id| _ = fixed.entry(*id).or_default().insert(*node));
+        }
         let Survey { registry, is_confirmed, age, node, has_joined, .. } = survey;
-        Self { registry, is_confirmed, age, nodes, groups, outsider: (!has_joined).then_some(node) }
+        Self {
+            registry,
+            is_confirmed,
+            age,
+            nodes,
+            groups,
+            fixed,
+            outsider: (!has_joined).then_some(node),
+        }
     }
 }
 

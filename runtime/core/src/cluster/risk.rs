@@ -44,6 +44,16 @@ pub enum Risk {
         /// Other nodes that it would need, and whose replicas are not live.
         down: BTreeSet<NodeId>,
     },
+    /// The change would never end: a group needs a new replica, and its machine's own storage has no snapshots.
+    #[non_exhaustive]
+    NoSnapshots {
+        /// The group.
+        group: GroupId,
+        /// Its name.
+        name: String,
+        /// A node that would need a replica.
+        node: NodeId,
+    },
 }
 
 /// What a group would lose, the worst first.
@@ -68,6 +78,11 @@ impl fmt::Display for Risk {
             }
             Self::NotJoined { node } => {
                 return write!(f, "node {node} has not joined its cluster, and cannot assess it");
+            }
+            Self::NoSnapshots { name, node, .. } => {
+                let why =
+                    "its machine's own storage has no snapshots (`OwnStorage::supports_snapshots`)";
+                return write!(f, "{name:?} cannot get a replica on node {node}: {why}");
             }
             Self::Group { group, name, loss, down } => (*group, name, loss, down),
         };
@@ -131,13 +146,19 @@ impl ClusterHealth {
     pub fn risks_of(&self, registry: &Registry, change: &Change) -> Result<Vec<Risk>, Refusal> {
         let mut after = registry.clone();
         after.apply(self.command(registry, change.clone(), false))?;
+        let stuck = self.fixed.keys().filter_map(|group| self.stuck(*group, &after, change));
         if let Change::RemoveNode { node, is_dead: true } = *change {
             let runs = self.nodes.get(&node).is_some_and(|node| node.is_up);
             let lost = self.risks_without(&[node].into());
-            return Ok(runs.then_some(Risk::NodeRuns { node }).into_iter().chain(lost).collect());
+            return Ok(runs
+                .then_some(Risk::NodeRuns { node })
+                .into_iter()
+                .chain(lost)
+                .chain(stuck)
+                .collect());
         }
         let running = self.running(registry);
-        Ok(self.group_risks(|id, group| {
+        let losses = self.group_risks(|id, group| {
             let next = after.assignment(id)?.voters;
             let is_affected = match change {
                 Change::RemoveNode { node, .. } => group.voters.contains(node),
@@ -145,7 +166,25 @@ impl ClusterHealth {
             };
             let has_started = |node: &NodeId| after.nodes()[node].data != 0;
             group.loss_on(&next, &running, has_started).filter(|_| is_affected)
-        }))
+        });
+        Ok(losses.into_iter().chain(stuck).collect())
+    }
+
+    /// Whether a replica of `group` has said that its machine's own storage has no snapshots.
+    pub fn is_fixed(&self, group: GroupId) -> bool {
+        self.fixed.contains_key(&group)
+    }
+
+    /// The risk for a fixed group, if `change` concerns it and it needs a new replica `after` that.
+    fn stuck(&self, group: GroupId, after: &Registry, change: &Change) -> Option<Risk> {
+        let (health, next) = (self.groups.get(&group)?, after.assignment(group)?);
+        let holders = &health.voters | &self.fixed[&group];
+        let is_affected = match change {
+            Change::RemoveNode { node, .. } => holders.contains(node),
+            Change::MoveGroup { group: moved, .. } => *moved == group,
+        };
+        let node = *next.voters.union(&next.learners).find(|node| !holders.contains(node))?;
+        is_affected.then(|| Risk::NoSnapshots { group, name: health.name.clone(), node })
     }
 
     /// The nodes that are up and have joined.

@@ -43,6 +43,8 @@ pub struct MachineReport {
     pub reached: Option<LogIndex>,
     /// The command that has faulted the replica.
     pub stopped_at: Option<CommandAt>,
+    /// Whether the machine is known to have snapshots.
+    pub has_snapshots: bool,
 }
 
 /// Why a call that needs all replicas of a group has failed. To repeat the call is safe.

@@ -206,6 +206,7 @@ fn machine_to_proto(report: MachineReport) -> proto::Machine {
     proto::Machine {
         is_valid: true,
         version: report.version,
+        has_snapshots: report.has_snapshots,
         reached: report.reached.map(LogIndex::get),
         stopped_at: report.stopped_at.map(codec::at_to_proto),
     }
@@ -214,6 +215,7 @@ fn machine_to_proto(report: MachineReport) -> proto::Machine {
 fn machine_from_proto(raw: proto::Machine) -> Option<MachineReport> {
     raw.is_valid.then(|| MachineReport {
         version: raw.version,
+        has_snapshots: raw.has_snapshots,
         reached: raw.reached.map(LogIndex::new),
         stopped_at: raw.stopped_at.map(codec::at_from_proto),
     })
@@ -250,6 +252,7 @@ fn inventory_to_proto(inventory: Inventory) -> proto::Inventory {
         connected: inventory.connected.iter().map(|node| node.get()).collect(),
         would_bootstrap: inventory.would_bootstrap,
         replicas: replicas.collect(),
+        fixed: inventory.fixed.iter().map(|group| group.get()).collect(),
     }
 }
 
@@ -273,6 +276,7 @@ fn inventory_from_proto(raw: proto::Inventory) -> Result<Inventory, CodecError> 
         replicas: raw.replicas.iter().map(held).collect::<Result<_, CodecError>>()?,
         connected: raw.connected.into_iter().map(NodeId::new).collect(),
         would_bootstrap: raw.would_bootstrap,
+        fixed: raw.fixed.into_iter().map(GroupId::new).collect(),
     })
 }
 
@@ -323,6 +327,7 @@ mod tests {
             voters_outgoing: vec![member, member],
         };
         let (connected, replicas) = ([NodeId::new(2)].into(), [(GroupId::new(5), held)].into());
+        let fixed = [GroupId::new(3)].into();
         let bodies = [
             RegistryBody::Find { since: 6 },
             RegistryBody::Map(map),
@@ -352,7 +357,12 @@ mod tests {
             RegistryBody::AskMachine(GroupId::new(3), Some(((LogIndex::new(4), 5), 6))),
             RegistryBody::Machine(None),
             RegistryBody::Machine(Some(MachineReport { version: Some(0), ..Default::default() })),
-            RegistryBody::Inventory(Inventory { connected, would_bootstrap: true, replicas }),
+            RegistryBody::Inventory(Inventory {
+                connected,
+                would_bootstrap: true,
+                replicas,
+                fixed,
+            }),
         ];
         for body in bodies {
             let sent = RegistryFrame { request: 9, body };

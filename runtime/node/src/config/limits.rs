@@ -29,7 +29,7 @@ pub struct LimitsConfig {
     /// most `storage.journal_bytes_max`. From 1. Default 64 MiB.
     ///
     /// A node's groups also share a quarter of `storage.journal_bytes_max` evenly, or this value if it is more. A group
-    /// then keeps between half of its share and all of it. Groups whose machines have storage of their own are exempt.
+    /// then keeps between half of its share and all of it. Groups without snapshots are exempt.
     pub catch_up_bytes: u64,
 }
 

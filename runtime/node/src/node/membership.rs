@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_actors::control::{reconciler, registry_client};
+use polyraft_actors::control::{fixed_groups, reconciler, registry_client};
 use polyraft_core::cluster::registry::{
     Change, Command, NodeRecord, Placement, Refusal, Registry, RegistryError,
 };
@@ -251,10 +251,14 @@ impl Node {
         &self,
         groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
     ) -> Vec<Result<(), RegistryError>> {
-        let moved = |node: Self, (group, nodes): (GroupId, Vec<NodeId>)| async move {
-            node.move_group(group, nodes).await
+        let groups: Vec<_> = groups.into_iter().collect();
+        let ids = groups.iter().map(|(group, _)| *group).collect();
+        let fixed = fixed_groups::among(self.parts(), ids).await;
+        let moved = |node: Self, (group, nodes): (GroupId, Vec<NodeId>)| {
+            let is_fixed = fixed.contains(&group);
+            async move { node.submit_move(group, placement(nodes), is_fixed).await }
         };
-        self.each(groups.into_iter().collect(), moved).await
+        self.each(groups, moved).await
     }
 
     /// **Deletes many groups**, as [`Node::remove_group`] does. Returns what became of each, in the same order.
@@ -311,7 +315,8 @@ impl Node {
     /// waits while those nodes do not run; [`Node::change`] refuses it instead.
     ///
     /// # Errors
-    /// See [`RegistryError`].
+    /// See [`RegistryError`]. A group whose own storage has no snapshots can only shrink: a new node is refused with
+    /// [`RegistryError::AtRisk`].
     ///
     /// # Cancellation
     /// As for [`Node::add_node`].
@@ -331,12 +336,26 @@ impl Node {
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> Result<(), RegistryError> {
         let placement = placement(nodes);
+        let fixed = fixed_groups::among(self.parts(), [group].into()).await;
+        self.submit_move(group, placement, fixed.contains(&group)).await
+    }
+
+    async fn submit_move(
+        &self,
+        group: GroupId,
+        placement: Placement,
+        is_fixed: bool,
+    ) -> Result<(), RegistryError> {
+        if is_fixed {
+            let change = Change::MoveGroup { group, placement: placement.clone() };
+            fixed_groups::check(self.parts(), &change).await?;
+        }
         self.submit(Command::MoveGroup { group, placement }).await.map(drop)
     }
 
     /// **Deletes a group** with all that it holds, on every node. Handles of it answer that it has stopped. Its
     /// name is free once most of its replicas are deleted; [`Node::add_group`] waits up to 10 s for that.
-    /// What a state machine keeps in storage of its own is left to the embedder.
+    /// A machine's own storage is deleted by [`OwnStorage::destroy`](crate::OwnStorage::destroy).
     ///
     /// # Errors
     /// See [`RegistryError`].

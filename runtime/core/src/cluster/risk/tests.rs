@@ -51,7 +51,7 @@ fn survey(registry: &Registry, up: &[u64]) -> Survey {
     let inventory = |node: NodeId| {
         let groups = registry.groups().iter();
         let replicas = groups.filter_map(|(id, record)| Some((*id, held(record, node)?))).collect();
-        (node, Inventory { connected: ids(up), would_bootstrap: false, replicas })
+        (node, Inventory { connected: ids(up), replicas, ..Inventory::default() })
     };
     Survey {
         node: NodeId::new(1),
