@@ -128,7 +128,6 @@ async fn propose_at(node: &polyraft::Node, group: u64, time_ms: u64, key: &str) 
         trace: None,
         priority: Priority::Normal,
         condition: Default::default(),
-        stamp: None,
     };
     let batch = batch::encode(time_ms, units.iter());
     let submit = Submit { batch, waiters: BatchWaiters::new(vec![waiter], None) };

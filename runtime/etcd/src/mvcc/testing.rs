@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use polyraft::{ApplyContext, GroupId, LogIndex, Response, State, StateError, StateMachine, Term};
+use polyraft::{ApplyContext, GroupId, LogIndex, State, StateError, StateMachine, Term};
 use prost::Message;
 
 use super::Keyspace;

@@ -2,7 +2,6 @@
 
 mod topics;
 
-use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::machine::RegistryMachine;
