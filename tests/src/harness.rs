@@ -2,16 +2,12 @@
 
 pub mod actor_kill;
 pub mod cluster;
-pub mod gate;
-pub mod ledger;
 pub mod linearizability;
-pub mod lossy_transport;
 pub mod machines;
-pub(crate) mod memory_handshake;
-pub mod memory_node;
-pub(crate) mod memory_records;
-pub(crate) mod memory_remains;
-pub mod memory_rewrite;
 pub mod proxy;
 pub mod stale_disks;
-pub mod store_faults;
+
+pub use polyraft::testing::harness::{
+    gate, ledger, lossy_transport, memory_handshake, memory_node, memory_records, memory_remains,
+    memory_rewrite, store_faults,
+};

@@ -6,11 +6,9 @@
 //! | [`harness`] | clusters in one process, faults, state machines, checkers |
 //! | [`perf`] | checks of requirements that set a numeric limit |
 //! | [`fuzz`] | what every decoder must hold, for the corpus and libFuzzer |
-//! | [`conformance`] | what any `StateMachine` must hold, for embedders too |
 
 #![forbid(unsafe_code)]
 
-pub mod conformance;
 pub mod fuzz;
 pub mod harness;
 pub mod perf;

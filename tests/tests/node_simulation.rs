@@ -3,10 +3,15 @@
 //! Method: seeds of each workload of `sim::nodes`. The histories of concurrent clients also go to a search that trusts no log.
 //! Broken variants show that the checks would notice.
 
+#[path = "../../runtime/node/examples/job_queue.rs"]
+#[allow(dead_code, reason = "only its test runs here")]
+mod job_queue;
 #[path = "node_simulation/placement.rs"]
 mod placement;
 #[path = "node_simulation/second_opinion.rs"]
 mod second_opinion;
+#[path = "node_simulation/test_kit.rs"]
+mod test_kit;
 
 use std::time::Duration;
 

@@ -420,7 +420,16 @@ impl GroupHandle {
     async fn answer(&self, query: Bytes, freshness: Freshness) -> Result<Bytes, ReadError> {
         let (started, is_stale) =
             (std::time::Instant::now(), matches!(freshness, Freshness::AtLeast(_)));
-        let outcome = self.group.read(query, freshness, self.deadline).await;
+        let (asked, mut left) = (tokio::time::Instant::now(), self.deadline);
+        let outcome = loop {
+            let outcome = self.group.read(query.clone(), freshness, left).await;
+            let Err(ReadError::TimedOut { group, deadline }) = outcome else { break outcome };
+            // A replica gives up after three election timeouts, and names the configured deadline.
+            left = self.deadline.saturating_sub(asked.elapsed());
+            if deadline >= self.deadline || left < Duration::from_secs(1) {
+                break Err(ReadError::TimedOut { group, deadline: self.deadline });
+            }
+        };
         self.metrics.read(is_stale, started, &outcome);
         outcome
     }

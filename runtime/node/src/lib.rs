@@ -68,6 +68,8 @@ mod node_status;
 mod space;
 #[doc(hidden)]
 pub mod test_hooks;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod tls;
 pub mod typed;
 mod wrappers;

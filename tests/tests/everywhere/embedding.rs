@@ -41,7 +41,8 @@ async fn start_with<M: StateMachine>(machine: fn() -> M) -> (MemoryCluster, [Gro
     let mut options = MemoryOptions::new(Threads::One, 1);
     options.machine = Arc::new(move |_, _| Box::new(machine()));
     let (cluster, _) = start(options, &[1, 2, 3]).await;
-    let groups = [1, 2, 3, 4, 5].map(|node| cluster.node(node).api.group(NAME).expect("it is known"));
+    let groups =
+        [1, 2, 3, 4, 5].map(|node| cluster.node(node).api.group(NAME).expect("it is known"));
     (cluster, groups)
 }
 

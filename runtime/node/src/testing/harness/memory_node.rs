@@ -8,20 +8,14 @@
 //!
 //! Promise: with [`Threads::One`] inside [`simulate`], a run is a function of its seed. Disks outlive
 //! their node: stop it, and start it again on what it left. Faults are switched on from outside: on
-//! the disks ([`NodeRemains`]), the network ([`MemoryNetwork`]) and the stores ([`crate::harness::store_faults`]).
-//! Not here: judging a run; LMDB and QUIC ([`crate::harness::cluster`]).
+//! the disks ([`NodeRemains`]), the network ([`MemoryNetwork`]) and the stores ([`super::store_faults`]).
+//! Not here: judging a run; LMDB and QUIC.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::assembly::{self, Assembly, DiskPorts, NodePorts};
-use polyraft::test_hooks::{StoreHooks, wrap_log, wrap_state};
-use polyraft::{
-    Applied, ClusterConfig, CreateGroupError, GroupHandle, GroupId, GroupSpec, GroupStatus, Node,
-    NodeConfig, NodeId, ProposeError, ReadError, Role, TlsPaths,
-};
 use polyraft_actors::cluster::cluster_memory::ClusterMemory;
 use polyraft_actors::directory::GroupCell;
 use polyraft_actors::group::log_share::LogShare;
@@ -47,13 +41,19 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::harness::gate::{Gate, GatedSpawner, GatedWorkers};
-use crate::harness::ledger::Ledger;
-use crate::harness::lossy_transport::{LossyTransport, NetworkWeather, ObserveFrame};
-use crate::harness::memory_handshake::Endpoint;
-use crate::harness::memory_records::Kept;
-pub use crate::harness::memory_remains::NodeRemains;
-use crate::harness::memory_rewrite::{Rewrite, RewritingTransport};
+use super::gate::{Gate, GatedSpawner, GatedWorkers};
+use super::ledger::Ledger;
+use super::lossy_transport::{LossyTransport, NetworkWeather, ObserveFrame};
+use super::memory_handshake::Endpoint;
+use super::memory_records::Kept;
+pub use super::memory_remains::NodeRemains;
+use super::memory_rewrite::{Rewrite, RewritingTransport};
+use crate::assembly::{self, Assembly, DiskPorts, NodePorts};
+use crate::test_hooks::{StoreHooks, wrap_log, wrap_state};
+use crate::{
+    Applied, ClusterConfig, CreateGroupError, GroupHandle, GroupId, GroupSpec, GroupStatus, Node,
+    NodeConfig, NodeId, ProposeError, ReadError, Role, TlsPaths,
+};
 
 /// How often a waiting test looks.
 const POLL: Duration = Duration::from_millis(5);
@@ -83,7 +83,7 @@ pub struct MemoryOptions {
     /// How much virtual time a slice of entries takes to apply. Only with [`Threads::One`].
     pub slice_takes: Duration,
     /// Makes the state machine of a group on a node.
-    pub machine: Arc<dyn Fn(NodeId, GroupId) -> Box<dyn polyraft::StateMachine> + Send + Sync>,
+    pub machine: Arc<dyn Fn(NodeId, GroupId) -> Box<dyn crate::StateMachine> + Send + Sync>,
     /// Sees every frame: sender, receiver, lane, bytes.
     pub observe: Arc<ObserveAll>,
     /// Changes or drops frames as they arrive.
@@ -220,7 +220,7 @@ pub struct MemoryNode {
     pub gate: Arc<Gate>,
     /// Its clock, with [`Threads::One`].
     pub clock: VirtualClock,
-    pub(crate) endpoint: Endpoint,
+    pub endpoint: Endpoint,
     started: watch::Receiver<bool>,
 }
 
@@ -381,7 +381,7 @@ impl MemoryCluster {
     }
 
     /// Starts a node without a handshake: the caller brings its links up.
-    pub(crate) fn start_unmet(&mut self, id: NodeId, remains: NodeRemains, file: &NodeFile) {
+    pub fn start_unmet(&mut self, id: NodeId, remains: NodeRemains, file: &NodeFile) {
         self.starts += 1;
         // Every incarnation of every node draws numbers of its own.
         let entropy = SeededEntropy::new(self.options.seed ^ (self.starts << 32));

@@ -15,7 +15,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::test_hooks::DelayedLane;
 use polyraft_actors::runtime::entropy::{Entropy, SeededEntropy};
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::{
@@ -24,6 +23,8 @@ use polyraft_core::ports::{
 use polyraft_core::wire::heartbeat_wire;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+
+use crate::test_hooks::DelayedLane;
 
 /// Sees every frame that a node hands over: receiver, lane, bytes.
 pub type ObserveFrame = dyn Fn(NodeId, Lane, &Bytes) + Send + Sync;

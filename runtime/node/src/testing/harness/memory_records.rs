@@ -14,11 +14,11 @@ use polyraft_core::ids::NodeId;
 
 /// The small files of one data directory.
 #[derive(Debug, Default)]
-pub(crate) struct Records(Mutex<Kept>);
+pub struct Records(Mutex<Kept>);
 
 /// What they say.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Kept {
+pub struct Kept {
     pub bootstrap: BootstrapRecord,
     pub map: ClusterMap,
     pub fences: Fences,
@@ -47,7 +47,7 @@ impl From<Kept> for Records {
 }
 
 impl Records {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Kept> {
+    pub fn lock(&self) -> MutexGuard<'_, Kept> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

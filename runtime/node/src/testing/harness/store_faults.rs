@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub use polyraft::test_hooks::Step;
-use polyraft::test_hooks::{StoreHooks, Stored, first_group, wrap_log};
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::{CommitStats, GroupAppend, LogStore, StorageError};
 
-use crate::harness::ledger::block_for;
+use super::ledger::block_for;
+pub use crate::test_hooks::Step;
+use crate::test_hooks::{StoreHooks, Stored, first_group, wrap_log};
 
 /// What the call does instead of its work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use polyraft_core::cluster::fence::NodeFence;
 use polyraft_storage::MemoryDisks;
 
-use crate::harness::memory_records::{Kept, Records};
-use crate::harness::store_faults::StoreFaults;
+use super::memory_records::{Kept, Records};
+use super::store_faults::StoreFaults;
 
 /// What a node leaves behind when it stops, and starts from.
 #[derive(Debug, Clone, Default)]
@@ -16,9 +16,9 @@ pub struct NodeRemains {
     /// The faults of its journal and state store.
     pub store_faults: Arc<StoreFaults>,
     /// Which data the disks are: 0 until the first start.
-    pub(crate) data: u64,
-    pub(crate) starts: u64,
-    pub(crate) records: Arc<Records>,
+    pub data: u64,
+    pub starts: u64,
+    pub records: Arc<Records>,
 }
 
 impl NodeRemains {

@@ -7,11 +7,11 @@ use polyraft_core::cluster::peer_data::{ForeignData, Hello, PeerRegister, Replac
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::{Caller, TransportEvents};
 
-use crate::harness::memory_records::Records;
+use super::memory_records::Records;
 
 /// One incarnation of a node, as others meet it.
 #[derive(Clone)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     pub parts: Arc<NodeParts>,
     pub events: Arc<dyn TransportEvents>,
     pub records: Arc<Records>,

@@ -1,0 +1,155 @@
+//! Comparison: finds the first recorded call that failed, or that has another outcome in a replay or on another replica.
+//!
+//! Each replay changes one thing, which tells the likely cause. Replicas alone would not do: they share the second on the
+//! clock, and keep the same stale data after a rollback.
+
+use std::collections::BTreeMap;
+
+use super::call::{Call, Outcome, excerpt, write_rows};
+use super::memory_state::MemoryState;
+use super::recording::{Record, Recording};
+use crate::{Response, State, StateMachine};
+
+/// `open` may scan the whole state, so only this many calls get a new machine each.
+const REOPENED_CALLS: usize = 3_000;
+/// After those, one call in this many does.
+const REOPENED_ONE_IN: usize = 100;
+
+const NONDETERMINISM: &str = "the machine reads the clock (use `ApplyContext::time_ms`), iterates over a `HashMap` or \
+    `HashSet` (use `BTreeMap` or `BTreeSet`), or uses randomness, I/O or global data";
+const STALE_DATA: &str = "stale derived data: `open` must rebuild all fields from scratch (it follows a restart, a snapshot \
+    and a rolled-back atomic proposal), and a rejected command must change none; or the order of a `HashMap`";
+const UNANSWERED: &str =
+    "`apply_unanswered` does not do what `apply` does; or the order of a `HashMap`";
+
+type Machine = Box<dyn StateMachine>;
+/// The position of a record, and the report about it.
+type Finding = (usize, String);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Replay {
+    Same,
+    Reopened,
+    Unanswered,
+}
+
+pub(super) struct Comparison<'a> {
+    make: &'a dyn Fn() -> Machine,
+    recording: Recording,
+    /// For the first replay. Made early, so that a machine that measures its own age differs too.
+    aged: Vec<Machine>,
+    pub ignores_queries: bool,
+}
+
+impl<'a> Comparison<'a> {
+    pub fn new(make: &'a dyn Fn() -> Machine, recording: Recording) -> Self {
+        let aged = recording.machines.iter().map(|_| make()).collect();
+        Self { make, recording, aged, ignores_queries: false }
+    }
+
+    /// The report about the earliest call with a finding.
+    pub fn first_finding(mut self) -> Option<String> {
+        let searches: [fn(&mut Self) -> Option<Finding>; 5] = [
+            |this| this.failed_call(),
+            |this| this.replay(Replay::Same),
+            |this| this.replay(Replay::Reopened),
+            |this| this.replay(Replay::Unanswered),
+            |this| this.compare_replicas(),
+        ];
+        let mut first = None;
+        for search in searches {
+            if let Some((at, report)) = search(&mut self) {
+                self.recording.records.truncate(at);
+                first = Some(report);
+            }
+        }
+        first
+    }
+
+    fn failed_call(&self) -> Option<Finding> {
+        let Recording { records, machines, .. } = &self.recording;
+        let at = records.iter().position(|record| record.outcome.has_failed())?;
+        let Record { machine, call, outcome } = &records[at];
+        Some((at, format!("{call} failed\n  {}: {outcome}", machines[*machine])))
+    }
+
+    fn replay(&mut self, replay: Replay) -> Option<Finding> {
+        let mut machines = std::mem::take(&mut self.aged);
+        machines.resize_with(self.recording.machines.len(), self.make);
+        let mut states = vec![MemoryState::default(); machines.len()];
+        let (name, causes) = replay.name_and_causes();
+        self.recording.records.iter().enumerate().find_map(|(at, record)| {
+            let (machine, state) = (&mut machines[record.machine], &mut states[record.machine]);
+            let is_due = at < REOPENED_CALLS || at.is_multiple_of(REOPENED_ONE_IN);
+            if replay == Replay::Reopened && is_due && !matches!(record.call, Call::Open(_)) {
+                *machine = (self.make)();
+                if let (Err(_), outcome) = Outcome::of_open(|| machine.open(state)) {
+                    return Some((
+                        at,
+                        format!("`open` of a new machine before {} {outcome}", record.call),
+                    ));
+                }
+            }
+            let outcome = replay.repeat(record, &mut **machine, state);
+            let is_ignored = self.ignores_queries && matches!(record.call, Call::Query(_));
+            (outcome != record.outcome && !is_ignored)
+                .then(|| (at, self.report(record, name, &outcome, causes)))
+        })
+    }
+
+    fn compare_replicas(&self) -> Option<Finding> {
+        let mut firsts = BTreeMap::new();
+        self.recording.records.iter().enumerate().find_map(|(at, record)| {
+            let Call::Apply(context, _) = &record.call else { return None };
+            let first = *firsts.entry((context.index, context.sub_index)).or_insert(record);
+            let name = &self.recording.machines[record.machine];
+            (first.outcome != record.outcome)
+                .then(|| (at, self.report(first, name, &record.outcome, STALE_DATA)))
+        })
+    }
+
+    fn report(&self, record: &Record, other_name: &str, other: &Outcome, causes: &str) -> String {
+        let (call, name) = (&record.call, &self.recording.machines[record.machine]);
+        let (one, other) = (record.outcome.to_string(), other.to_string());
+        let equal = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).count();
+        let (one, other) = (excerpt(&one, equal), excerpt(&other, equal));
+        format!(
+            "{call} has two results\n  {name}: {one}\n  {other_name}: {other}\nlikely causes: {causes}"
+        )
+    }
+}
+
+impl Replay {
+    fn name_and_causes(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Same => ("a replay of the same calls", NONDETERMINISM),
+            Self::Reopened => ("a new machine on the same state", STALE_DATA),
+            Self::Unanswered => ("a replay with `apply_unanswered`", UNANSWERED),
+        }
+    }
+
+    fn repeat(
+        self,
+        record: &Record,
+        machine: &mut dyn StateMachine,
+        state: &mut MemoryState,
+    ) -> Outcome {
+        match &record.call {
+            Call::Open(rows) => {
+                write_rows(state, rows);
+                Outcome::of_open(|| machine.open(state)).1
+            }
+            Call::Apply(context, command) if self == Self::Unanswered => {
+                let unbuilt = Response::Accepted(record.outcome.body.clone());
+                let apply = |state: &mut dyn State| {
+                    Ok(machine.apply_unanswered(state, context, command)?.unwrap_or(unbuilt))
+                };
+                Outcome::of_apply(state, apply).1
+            }
+            Call::Apply(context, command) => {
+                Outcome::of_apply(state, |state| machine.apply(state, context, command)).1
+            }
+            Call::Query(query) => Outcome::of_query(|| machine.query(state, query)).1,
+        }
+    }
+}

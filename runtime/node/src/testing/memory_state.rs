@@ -1,0 +1,101 @@
+//! Memory state: a [`State`] for tests without a node.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{self, Excluded, Included};
+
+use bytes::Bytes;
+
+use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED, STATE_VALUE_BYTES_MAX};
+use crate::{State, StateError};
+
+/// An ordered state in memory, with the runtime's limits on keys and values. It rolls nothing back.
+///
+/// # Examples
+/// ```
+/// # use polyraft::{State, testing::MemoryState};
+/// let mut state = MemoryState::default();
+/// state.put(b"job/1", "resize".into())?;
+/// state.emit("added job 1".into())?;
+/// assert_eq!(state.emitted(), ["added job 1"]);
+/// # Ok::<(), polyraft::StateError>(())
+/// ```
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemoryState {
+    rows: BTreeMap<Bytes, Bytes>,
+    pub(super) emitted: Vec<Bytes>,
+}
+
+impl MemoryState {
+    /// All keys with their values.
+    pub fn rows(&self) -> &BTreeMap<Bytes, Bytes> {
+        &self.rows
+    }
+
+    /// The changes passed to [`State::emit`], in order.
+    pub fn emitted(&self) -> &[Bytes] {
+        &self.emitted
+    }
+}
+
+impl State for MemoryState {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        match check_key(key) {
+            Ok(()) | Err(StateError::ReservedKey) => Ok(self.rows.get(key).cloned()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), StateError> {
+        check_key(key)?;
+        if value.len() > STATE_VALUE_BYTES_MAX {
+            return Err(StateError::ValueSize { bytes: value.len() });
+        }
+        self.rows.insert(Bytes::copy_from_slice(key), value);
+        Ok(())
+    }
+
+    fn delete(&mut self, key: &[u8]) -> Result<(), StateError> {
+        check_key(key)?;
+        self.rows.remove(key);
+        Ok(())
+    }
+
+    fn scan(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
+    ) -> Result<(), StateError> {
+        // `range` panics on bounds that cross.
+        let mut rows = match (from, to) {
+            (Excluded(from), Excluded(to)) if from == to => return Ok(()),
+            (Included(from) | Excluded(from), Included(to) | Excluded(to)) if from > to => {
+                return Ok(());
+            }
+            bounds => self.rows.range::<[u8], _>(bounds),
+        };
+        let _ = match reverse {
+            true => rows.rev().all(|(key, value)| visit(key, value)),
+            false => rows.all(|(key, value)| visit(key, value)),
+        };
+        Ok(())
+    }
+
+    fn emit(&mut self, change: Bytes) -> Result<(), StateError> {
+        if change.len() > STATE_VALUE_BYTES_MAX {
+            return Err(StateError::ValueSize { bytes: change.len() });
+        }
+        self.emitted.push(change);
+        Ok(())
+    }
+}
+
+fn check_key(key: &[u8]) -> Result<(), StateError> {
+    match key.len() {
+        _ if key.first() == Some(&STATE_KEY_RESERVED) => Err(StateError::ReservedKey),
+        1..=STATE_KEY_BYTES_MAX => Ok(()),
+        bytes => Err(StateError::KeySize { bytes }),
+    }
+}
