@@ -329,8 +329,11 @@ pub async fn insist(parts: &Arc<NodeParts>, command: Command) -> Result<Accepted
         sleep(REGISTERED_POLL).await;
     }
     loop {
+        let has_all_groups =
+            parts.registry_view().confirmed().is_some_and(|it| it.unregistered().is_none());
         let outcome = tell(parts, command.clone()).await;
         let waits = match outcome {
+            Err(RegistryError::Refused(Refusal::UnknownGroup(_))) => !has_all_groups,
             Err(RegistryError::Refused(Refusal::NotRegistered(_))) => true,
             Err(RegistryError::Refused(Refusal::BeingDeleted(node))) => {
                 node == parts.node || parts.transport.contact(node) == Contact::Connected

@@ -149,7 +149,7 @@ impl Node {
         self.change(Change::RemoveNode { node, is_dead }).await
     }
 
-    /// Has a node lead no group that another one can lead, or lets it lead again: before maintenance, and after.
+    /// Has a node lead no group that another one can lead, before maintenance.
     ///
     /// # Errors
     /// See [`RegistryError`].
@@ -160,11 +160,21 @@ impl Node {
     /// # Examples
     /// ```
     /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
-    /// node.drain_node(node.id(), true).await?;
+    /// node.drain(node.id()).await?;
     /// // Once other nodes lead its groups, do the maintenance. Afterwards:
-    /// node.drain_node(node.id(), false).await?;
+    /// node.undrain(node.id()).await?;
     /// # Ok(()) }
     /// ```
+    pub async fn drain(&self, node: NodeId) -> Result<(), RegistryError> {
+        self.drain_node(node, true).await
+    }
+
+    /// Lets a [drained](Node::drain) node lead again. Errors and cancellation are as there.
+    pub async fn undrain(&self, node: NodeId) -> Result<(), RegistryError> {
+        self.drain_node(node, false).await
+    }
+
+    /// The earlier form of [`Node::drain`] and [`Node::undrain`].
     pub async fn drain_node(&self, node: NodeId, is_draining: bool) -> Result<(), RegistryError> {
         self.submit(Command::DrainNode { node, is_draining }).await.map(drop)
     }

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A benchmark on three processes with the profile `lan`, whose election timeout is 1 s. Each busy keyspace has one client,
-//! which puts a counter up to ten times a second through node 2 or 3. It fails if an acknowledged put is lost.
+//! which puts a counter up to ten times a second through node 2 or 3. It fails if a put is lost or applied twice, and counts those
+//! that their clients had to repeat.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -66,13 +67,17 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     (1..3).try_for_each(|at| cluster.kill(at))?;
     (0..3).try_for_each(|at| cluster.start(at))?;
     await_leaders("all killed and started", &cluster, count, &[1, 2, 3]).await?;
-    let mut lost = 0;
-    for (number, last) in written {
+    let (mut lost, mut doubled, mut repeated) = (0, 0, 0);
+    for (number, (last, failed)) in written {
         let found = client_of(&cluster, number).await?.get("counter", None).await?;
         lost += usize::from(found.kvs().first().is_none_or(|kv| kv.value() != last.to_be_bytes()));
+        doubled += usize::from(found.kvs().iter().any(|kv| kv.version() as u64 > last + failed));
+        repeated += failed;
     }
-    println!("{lost} keyspaces have lost their last put");
-    Ok(lost == 0)
+    println!(
+        "{lost} keyspaces have lost their last put, {doubled} have one twice; clients repeated {repeated}"
+    );
+    Ok(lost + doubled == 0)
 }
 
 async fn client_of(cluster: &Cluster, number: usize) -> Result<Client, Box<dyn Error>> {
@@ -80,18 +85,19 @@ async fn client_of(cluster: &Cluster, number: usize) -> Result<Client, Box<dyn E
     Ok(keyspaces::client(endpoint.connect().await?, &keyspaces::name(number)).await?)
 }
 
-/// Puts each number until it is acknowledged. Returns the last one.
-async fn write(mut caller: Caller, mut client: Client) -> u64 {
-    let mut counter = 0_u64;
+/// Puts each number until it is acknowledged. Returns the last one, and how many attempts failed.
+async fn write(mut caller: Caller, mut client: Client) -> (u64, u64) {
+    let (mut counter, mut failed) = (0_u64, 0);
     while caller.next().await {
         counter += 1;
         let value = counter.to_be_bytes();
         while !matches!(timeout(PUT_MAX, client.put("counter", value, None)).await, Ok(Ok(_))) {
+            failed += 1;
             sleep(PAUSE / 10).await;
         }
         caller.record(true);
     }
-    counter
+    (counter, failed)
 }
 
 /// Waits until node 2 sees every keyspace led by one of `nodes`; prints how long that took, and its memory meanwhile.

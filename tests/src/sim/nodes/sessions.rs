@@ -1,4 +1,4 @@
-//! Workload: retries, leaders' duties and feeds, while leaders are cut off, paused, killed and replaced.
+//! Workload: retries, leaders' duties and feeds, while leaders are cut off, paused, killed and replaced (BP-14).
 //!
 //! ```text
 //! seed → four nodes, three with a replica; short logs, so that replicas return by snapshot → one fault per round
