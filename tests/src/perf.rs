@@ -73,7 +73,7 @@ pub const CHECKS: &[Check] = &[
     check!("RT-7", "status < 10 ms while a disk stands still", stalls::rt_7),
     check!("BP-5", "a lone client's p50, batching on and off", batching::bp_5),
     check!("BP-10", "memory under overload", queues::bp_10),
-    check!("BP-12", "failures within 50 ms of a step-down", batching::bp_12),
+    check!("BP-12", "answers soon after a step-down", batching::bp_12),
     check!("AP-1", "10,000 entries with pauses of 0 to 500 ms", repetitions::ap_1),
     check!("AP-2", "memory and terms at a hundredth of the arrival rate", applying::ap_2),
     check!("AP-6", "1,000 elections that no machine sees", repetitions::ap_6),

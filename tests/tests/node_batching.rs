@@ -391,29 +391,24 @@ async fn a_forced_transfer_resolves_everyone() {
     cluster.stop_all().await;
 }
 
-/// BP-12, BP-13: a leader that is cut off tells its callers, as soon as it steps down, that their
-/// outcome is unknown; when other entries take the place of theirs, none was acknowledged.
+/// BP-12, BP-13: a leader that is cut off acknowledges nothing. When other entries take the place of its own, their
+/// proposals are retried, and applied once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overwritten_proposals_never_yield_ok() {
+async fn overwritten_proposals_are_answered_by_their_retries() {
     let mut cluster = Cluster::start(Shape::new(3, 1).with_proxies()).await;
     let leader = cluster.leader(1).await;
-    let group = cluster.group(leader, 1);
-    group.propose(add("before")).await.expect("a healthy cluster");
+    let group = cluster.group(leader, 1).with_deadline(10 * DEADLINE);
+    let has_sessions = async || group.open_session("any").await.ok();
+    wait_for(DEADLINE, "the cluster version", has_sessions).await;
     let mut events = group.subscribe();
     cluster.isolate(leader, true);
     let outcomes: Vec<_> = (0..20_u8).map(|n| propose(&group, add([b'l', n]))).collect();
     stats_when(&group, "all of them in the log", |s| s.cut_commands >= 21).await;
-    let stepped_down = wait_for(DEADLINE, "an event of its stepping down", || {
+    wait_for(DEADLINE, "an event of its stepping down", || {
         let is_it = matches!(events.try_recv(), Ok(GroupEvent::BecameFollower { .. }));
-        std::future::ready(is_it.then(Instant::now))
+        std::future::ready(is_it.then_some(()))
     })
     .await;
-    for outcome in outcomes {
-        let outcome = outcome.await.expect("a caller never panics");
-        assert!(matches!(outcome, Err(ProposeError::Unknown { .. })), "{outcome:?}");
-    }
-    println!("all pending resolved {:?} after step-down", stepped_down.elapsed());
-    assert!(stepped_down.elapsed() < Duration::from_secs(10), "the deadline is 20 s");
 
     let others: Vec<u64> = cluster.running().into_iter().filter(|n| *n != leader).collect();
     let through = cluster.group(cluster.leader_among(1, &others).await, 1);
@@ -421,12 +416,19 @@ async fn overwritten_proposals_never_yield_ok() {
         insist(&through, create([b'w', n])).await;
     }
     assert!(cluster.swallowed(leader, others[0]) > 0, "the cut had no effect");
+    assert!(outcomes.iter().all(|outcome| !outcome.is_finished()));
+    let overwritten = through.status().applied;
     cluster.isolate(leader, false);
+    for outcome in outcomes {
+        assert!(
+            outcome.await.expect("a caller never panics").expect("a retry").index > overwritten
+        );
+    }
     cluster.leader(1).await;
     insist(&cluster.leading(1).await, add("after")).await;
     cluster.equal_hash(1).await;
     for n in 0..20_u8 {
-        assert_eq!(stale_number(&group, count_of([b'l', n])).await, 0);
+        assert_eq!(stale_number(&group, count_of([b'l', n])).await, 1);
         assert_eq!(stale_number(&group, count_of([b'w', n])).await, 1);
     }
     cluster.stop_all().await;

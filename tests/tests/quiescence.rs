@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use polyraft::{GroupId, ProposeError, Role};
+use polyraft::{GroupId, Role};
 use polyraft_core::wire;
 use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
@@ -55,7 +55,7 @@ fn a_quiesced_group_sends_nothing_and_takes_writes_at_once() {
 
 /// Goal: a caller does not wait for the connection of a dead leader to end. Method: a network that loses frames silently.
 #[test]
-fn a_proposal_at_a_dead_leader_ends_as_soon_as_there_is_another() {
+fn a_proposal_at_a_dead_leader_is_retried_as_soon_as_there_is_another() {
     for seed in 10..20 {
         simulate(async {
             let (cluster, _, leader) = quiesced(seed).await;
@@ -67,9 +67,7 @@ fn a_proposal_at_a_dead_leader_ends_as_soon_as_there_is_another() {
                 cluster.network.cut(other, dead);
             }
             let died = Instant::now();
-            let lost = handle.with_deadline(DEADLINE).propose(command(2)).await;
-            assert_eq!(lost.err(), Some(ProposeError::Unknown { group: GROUP }));
-            handle.with_deadline(DEADLINE).propose(command(3)).await.expect("another node leads");
+            handle.with_deadline(DEADLINE).propose(command(2)).await.expect("another node leads");
             assert!(died.elapsed() < SECOND * 3 / 2, "seed {seed}: {:?}", died.elapsed());
             cluster.stop().await;
         });

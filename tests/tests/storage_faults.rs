@@ -278,8 +278,8 @@ async fn a_flipped_bit_silences_its_group(seed: u64, damage: Damage) {
         let node = cluster.node(1);
         node.propose(group, command(MARK + group.get()), DEADLINE).await.expect("a healthy group");
     }
-    // For each group the time, the mark of long keys, and the row that the command wrote.
-    let has_it = || cluster.node(3).remains.disks.state.rows(STATE).len() == 6;
+    // For each group the time, the mark of long keys, three rows of the session, and the row that the command wrote.
+    let has_it = || cluster.node(3).remains.disks.state.rows(STATE).len() == 12;
     wait_until("node 3 to have flushed it", DEADLINE, has_it).await;
     let remains = cluster.stop_node(3).await;
     damage.does(&remains.disks, &command(MARK + 1));
@@ -328,6 +328,7 @@ fn a_start_that_is_told_of_no_group_deletes_nothing() {
                 proposed.await.expect("room");
             }
         }
+        tokio::time::sleep(5 * SECOND).await; // A flush replaces a row of each session.
         let remains = cluster.stop_node(1).await;
         let disks = remains.disks.clone();
         let deletes = || (disks.log.stats().deletes, disks.state.stats().deletes);

@@ -13,12 +13,12 @@ use crate::harness::machines::add;
 
 /// BP-5: most that batching may add, in percent.
 const EXTRA_PERCENT_MAX: u32 = 5;
-/// BP-12: longest from the step-down to a failure.
-const FAILED_WITHIN: Duration = Duration::from_millis(50);
+/// BP-12: longest from the step-down to an answer. A retry may wait for a sync that has begun.
+const ANSWERED_WITHIN: Duration = SYNC_TAKES.saturating_add(Duration::from_millis(50));
 /// BP-12: proposals without an outcome at each transfer.
 const PENDING: u32 = 500;
-/// BP-12: what keeps them without one: the syncs of every node but the heir's.
-const SYNC_TAKES: Duration = Duration::from_millis(400);
+/// BP-12: what keeps them without one: the syncs of every node but the heir's. A transfer waits 500 ms for them.
+const SYNC_TAKES: Duration = Duration::from_millis(700);
 
 /// BP-5: one sequential client, call by call in turn with batching and without.
 pub async fn bp_5(plan: Plan) -> Report {
@@ -53,18 +53,14 @@ pub async fn bp_5(plan: Plan) -> Report {
 
 /// What became of the proposals that were pending at step-downs.
 struct Fates {
-    failed_after: Micros,
-    applied: u64,
-    never: u64,
-    may_commit: u64,
-    other: Vec<ProposeError>,
+    answered_after: Micros,
+    failed: Vec<ProposeError>,
 }
 
 /// BP-12: leaderships are transferred while proposals have no outcome.
 pub async fn bp_12(plan: Plan) -> Report {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
-    let mut fates =
-        Fates { failed_after: micros(), applied: 0, never: 0, may_commit: 0, other: Vec::new() };
+    let mut fates = Fates { answered_after: micros(), failed: Vec::new() };
     let (mut transfers, until) = (0_u32, Instant::now() + plan.time);
     while Instant::now() < until {
         transfer(&cluster, &mut fates).await;
@@ -76,23 +72,18 @@ pub async fn bp_12(plan: Plan) -> Report {
         "3 nodes, 1 group, {PENDING} callers with one proposal each that cannot commit yet, as all \
          disks but the heir's take {SYNC_TAKES:?}; then a transfer, again and again"
     ));
-    report.histogram("step-down to failure", &fates.failed_after);
+    report.histogram("step-down to answer", &fates.answered_after);
     report.metric("transfers", transfers);
-    report
-        .metric("failed: may commit, never will", format!("{}, {}", fates.may_commit, fates.never));
-    report.metric("applied all the same", fates.applied);
-    let failed = fates.failed_after.len();
-    report.check("proposals that failed", failed, "some", failed > 0);
-    let latest = longest(&fates.failed_after);
+    let (pending, latest) = (fates.answered_after.len(), longest(&fates.answered_after));
+    report.check("pending at a step-down", pending, "some", pending > 0);
     report.check(
-        "latest failure",
+        "latest answer",
         ms(latest),
-        format!("<= {}", ms(FAILED_WITHIN)),
-        latest <= FAILED_WITHIN,
+        format!("<= {}", ms(ANSWERED_WITHIN)),
+        latest <= ANSWERED_WITHIN,
     );
-    let other = fates.other.len();
-    let words = fates.other.first().map_or(String::new(), |error| format!(", such as {error}"));
-    report.check("left to a deadline, or untyped", format!("{other}{words}"), 0, other == 0);
+    let words = fates.failed.first().map_or(String::new(), |error| format!(", such as {error}"));
+    report.check("failed", format!("{}{words}", fates.failed.len()), 0, fates.failed.is_empty());
     report
 }
 
@@ -118,11 +109,14 @@ async fn transfer(cluster: &Cluster, fates: &mut Fates) {
     .await;
     assert!(group.transfer_leader(NodeId::new(heir)), "the group takes the order");
     let stepped_down = step_down(&group, &mut events).await;
+    cluster.slow_disks(Duration::ZERO);
     while let Some(answered) = callers.join_next().await {
         let (outcome, at) = answered.expect("a caller never panics");
-        fates.add(outcome.map(drop), at.saturating_duration_since(stepped_down));
+        fates.failed.extend(outcome.err());
+        if at > stepped_down {
+            record(&mut fates.answered_after, at - stepped_down);
+        }
     }
-    cluster.slow_disks(Duration::ZERO);
 }
 
 async fn step_down(group: &GroupHandle, events: &mut Receiver<GroupEvent>) -> Instant {
@@ -132,17 +126,5 @@ async fn step_down(group: &GroupHandle, events: &mut Receiver<GroupEvent>) -> In
         if matches!(event, Ok(GroupEvent::BecameFollower { .. })) {
             return Instant::now();
         }
-    }
-}
-
-impl Fates {
-    fn add(&mut self, outcome: Result<(), ProposeError>, after: Duration) {
-        match outcome {
-            Ok(()) => return self.applied += 1,
-            Err(ProposeError::Unknown { .. }) => self.may_commit += 1,
-            Err(error) if !error.may_have_committed() && error.is_retryable() => self.never += 1,
-            Err(error) => self.other.push(error),
-        }
-        record(&mut self.failed_after, after);
     }
 }

@@ -1,7 +1,7 @@
 //! Rolling upgrades from each earlier release, under writes.
 //!
 //! ```text
-//! old old old → new new old ─downgrade→ old old old → new new new: cluster version 6, and no way back
+//! old old old → new new old ─downgrade→ old old old → new new new: cluster version 7, and no way back
 //! ```
 //!
 //! The tests need the binary of a release, built in a work tree of its commit:
@@ -131,7 +131,7 @@ async fn upgrade_from(variable: &str) {
     }
     rollout.upgrade(&ALL).await;
     for node in ALL {
-        wait_for("version 6", || rollout.cluster_version(node).filter(|version| *version == 6));
+        wait_for("version 7", || rollout.cluster_version(node).filter(|version| *version == 7));
     }
     for node in ALL {
         rollout.may_stop(node);
