@@ -17,7 +17,10 @@ use crate::messages::keyspace::{Answer, Command, Limits, Query, Refusal, Slice, 
 
 /// An ordered map that refuses what the runtime's state refuses.
 #[derive(Default, Clone)]
-pub(crate) struct MemoryState(pub BTreeMap<Vec<u8>, Bytes>);
+pub(crate) struct MemoryState(pub BTreeMap<Vec<u8>, Bytes>, Undo);
+
+/// What each write of the last command has replaced.
+type Undo = Vec<(Vec<u8>, Option<Bytes>)>;
 
 thread_local! {
     /// Rows that this thread's scans have visited.
@@ -35,12 +38,12 @@ impl State for MemoryState {
         if key.is_empty() || key.len() > self.key_bytes_max() {
             return Err(StateError::KeySize { bytes: key.len() });
         }
-        self.0.insert(key.to_vec(), value);
+        self.1.push((key.to_vec(), self.0.insert(key.to_vec(), value)));
         Ok(())
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), StateError> {
-        self.0.remove(key);
+        self.1.extend(self.0.remove(key).map(|before| (key.to_vec(), Some(before))));
         Ok(())
     }
 
@@ -117,7 +120,7 @@ impl Store {
             is_version_5: !self.is_old,
         };
         let command = command.encode_to_vec();
-        let before = self.state.clone();
+        self.state.1.clear();
         let response = match self.is_unanswered {
             true => self.keyspace.apply_unanswered(&mut self.state, &context, &command),
             false => self.keyspace.apply(&mut self.state, &context, &command).map(Some),
@@ -127,10 +130,13 @@ impl Store {
         };
         if !response.is_accepted() {
             assert!(
-                self.limits.is_some() || before.0 == self.state.0,
+                self.limits.is_some() || self.state.1.is_empty(),
                 "a refused command has written"
             );
-            self.state = before;
+            for (key, before) in self.state.1.drain(..).rev() {
+                self.state.0.remove(&key);
+                self.state.0.extend(before.map(|value| (key, value)));
+            }
         }
         opened(response.body().clone())
     }
