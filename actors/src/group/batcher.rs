@@ -47,7 +47,7 @@ use crate::proposals::proposal::{
     BatchCredit, BatchWaiters, Creditor, UnitReply, UnitWaiter, refusal,
 };
 use crate::proposals::proposal_trace::{TraceOutlet, TracedUnit};
-use crate::proposals::remote_reply::{Asked, RemoteReply};
+use crate::proposals::remote_reply::{Asked, FORMER_LEADER_WAIT, RemoteReply};
 use crate::runtime::address::Mailbox;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
@@ -103,6 +103,8 @@ struct Outstanding {
     peer: NodeId,
     unit: Unit,
     waiter: Waiter,
+    /// The term in which it was sent.
+    term: Term,
 }
 
 /// Brings the credits of batches back to their batcher.
@@ -123,6 +125,7 @@ pub struct Batcher {
     batcher: ProposeBatcher<Waiter>,
     ports: BatcherPorts,
     leader: LeaderChanged,
+    leader_since: Moment,
     /// Who was in sync when this replica led last.
     led: Option<Arc<Leadership>>,
     /// Those of the queued units, each with its last deadline.
@@ -158,6 +161,7 @@ impl Batcher {
             batcher: ProposeBatcher::new(batching).expect(VALID),
             ports,
             leader: LeaderChanged { term: Term::default(), leader: None, leads: false },
+            leader_since: Moment::START,
             led: None,
             conditions: Vec::new(),
             forwards: BTreeMap::new(),
@@ -394,7 +398,8 @@ impl Batcher {
         let (units, condition, stamp) =
             (vec![unit.clone()], waiter.condition, waiter.stamp.clone());
         let (trace, priority) = (waiter.trace.as_deref().map(TracedUnit::context), waiter.priority);
-        self.forwards.insert(request_id, Outstanding { peer, unit, waiter });
+        self.forwards
+            .insert(request_id, Outstanding { peer, unit, waiter, term: self.leader.term });
         let body = Body::Forward(Forward {
             request_id,
             units,
@@ -436,6 +441,12 @@ impl Batcher {
         let expired = self.forwards.extract_if(.., |_, unit| unit.waiter.expires <= now);
         for (_, Outstanding { waiter: Waiter { reply, deadline, .. }, .. }) in expired {
             reply.send(Err(ProposeError::TimedOut { group, deadline }));
+        }
+        if self.leader.leader.is_some() && now.since(self.leader_since) >= FORMER_LEADER_WAIT {
+            let is_old = |it: &Outstanding| it.term < self.leader.term && it.waiter.stamp.is_some();
+            for (_, old) in self.forwards.extract_if(.., |_, it| is_old(it)) {
+                old.waiter.reply.send(Err(ProposeError::Unknown { group }));
+            }
         }
         if let Some((_, &Outstanding { peer, .. })) = self.forwards.first_key_value()
             && self.leader.leader.is_some_and(|leader| leader != peer)
@@ -535,7 +546,7 @@ impl Handler<LeaderChanged> for Batcher {
     type Result = ();
 
     fn handle(&mut self, changed: LeaderChanged, _: &mut Self::Context) {
-        self.leader = changed;
+        (self.leader, self.leader_since) = (changed, self.now());
         (self.hold_until, self.sweep_at) = (Moment::START, Moment::START);
         self.dirty = true;
     }

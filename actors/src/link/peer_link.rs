@@ -56,6 +56,8 @@ pub struct PeerLink {
     /// Lanes that are full, each with the frame that it gave back.
     blocked: BTreeMap<Lane, Bytes>,
     connected: bool,
+    /// Whether the transport has reported a change. Until then, a frame that it takes shows that it is connected.
+    is_reported: bool,
     flush_notified: bool,
     /// An interval has passed for which no heartbeat has arrived yet.
     heartbeats_due: bool,
@@ -88,6 +90,7 @@ impl PeerLink {
             directory,
             blocked: BTreeMap::new(),
             connected,
+            is_reported: false,
             flush_notified: false,
             heartbeats_due: false,
             queue_bytes: GaugeShare::new(queue_bytes),
@@ -146,7 +149,7 @@ impl PeerLink {
         let bytes = frame.len();
         match self.transport.try_send(self.peer, lane, frame.clone()) {
             Ok(()) => {
-                self.connected = true;
+                self.connected |= !self.is_reported;
                 self.frames[&lane].increment(1);
                 self.frame_bytes.record(bytes as f64);
             }
@@ -154,7 +157,8 @@ impl PeerLink {
                 self.blocked.insert(lane, frame);
             }
             Err(_) => {
-                (self.connected, self.long) = (false, LongSender::default());
+                (self.connected, self.long) =
+                    (self.connected && self.is_reported, LongSender::default());
                 metrics::counter!("polyraft_link_dropped_total", "reason" => "disconnected")
                     .increment(1);
                 // The groups were notified when the connection closed; Raft repeats what matters.
@@ -216,7 +220,7 @@ impl Handler<Connection> for PeerLink {
 
     fn handle(&mut self, Connection { up }: Connection, ctx: &mut Self::Context) {
         self.blocked.clear();
-        self.connected = up;
+        (self.connected, self.is_reported) = (up, true);
         if up {
             return self.touched(ctx);
         }

@@ -20,6 +20,8 @@ use polyraft_core::wire::message::{
 };
 use tokio::sync::oneshot;
 
+/// How long a former leader has to answer a unit that can be retried. Its actors may have died with it.
+pub(crate) const FORMER_LEADER_WAIT: std::time::Duration = std::time::Duration::from_millis(500);
 /// Bytes of one part of an answer, for peers that take no long messages.
 const PART_BYTES: usize = 1 << 20;
 /// Longest answer that such a peer gets: half of what waits for all callers of a node.

@@ -36,6 +36,7 @@ use crate::directory::session::Ticket;
 use crate::messages::group::Propose;
 use crate::proposals::proposal::{UnitReply, refusal};
 use crate::proposals::proposal_trace::TracedUnit;
+use crate::proposals::remote_reply::FORMER_LEADER_WAIT;
 use crate::proposals::reply_slots::{self, NoAnswer};
 use crate::runtime::mailbox::{ActorKind, Offer, offer};
 
@@ -319,19 +320,21 @@ impl GroupRouter {
         let (group, deadline) = (self.id, wait.deadline);
         let mut call = self.directory.elsewhere.call(remote)?;
         let (request_id, timeout) = (call.id, wait.left());
-        let trace = trace.map(|trace| trace.context());
+        let (trace, can_retry) = (trace.map(|trace| trace.context()), stamp.is_some());
         let forward =
             Forward { request_id, units: vec![unit], timeout, trace, priority, condition, stamp };
         metrics::counter!("polyraft_proposals_forwarded_total").increment(1);
         if !self.send(&call, Body::Forward(forward)) {
             return None;
         }
-        let outcome = match timeout_at(wait.until + ANSWER_GRACE, self.answer_to(&mut call)).await {
-            Ok(Some(Body::ForwardReply(mut reply))) => reply.results.pop()?,
-            Ok(Some(_)) => Err(ProposeError::Stopped { group }),
-            Ok(None) => Err(ProposeError::Unknown { group }),
-            Err(_) => Err(ProposeError::TimedOut { group, deadline }),
-        };
+        let outcome =
+            match timeout_at(wait.until + ANSWER_GRACE, self.answer_to(&mut call, can_retry)).await
+            {
+                Ok(Some(Body::ForwardReply(mut reply))) => reply.results.pop()?,
+                Ok(Some(_)) => Err(ProposeError::Stopped { group }),
+                Ok(None) => Err(ProposeError::Unknown { group }),
+                Err(_) => Err(ProposeError::TimedOut { group, deadline }),
+            };
         match &outcome {
             Ok(applied) => {
                 remote.told_leader(call.at, applied.term, Some(call.at));
@@ -350,16 +353,21 @@ impl GroupRouter {
         Some(outcome)
     }
 
-    /// `None` once the node that was asked is silent and another one leads: its connection would take seconds more to close.
-    async fn answer_to(&self, call: &mut Call<'_>) -> Option<Body> {
+    /// `None` once there is a new leader, and the node that was asked is silent or has had its time.
+    async fn answer_to(&self, call: &mut Call<'_>, can_retry: bool) -> Option<Body> {
+        let (mut term, mut waited) =
+            (self.leaders().of(self.id).map(|led| led.term), Duration::ZERO);
         loop {
             if let Ok(answer) = timeout(LEADER_POLL, call.answers.recv()).await {
                 return answer;
             }
-            if self.directory.beats.is_away(call.at)
-                && self.leaders().of(self.id).is_some_and(|led| led.leader != call.at)
-            {
-                return None;
+            let Some(led) = self.leaders().of(self.id) else { continue };
+            if led.leader != call.at || led.term != *term.get_or_insert(led.term) {
+                waited += LEADER_POLL;
+                if self.directory.beats.is_away(call.at) || can_retry && waited > FORMER_LEADER_WAIT
+                {
+                    return None;
+                }
             }
         }
     }
