@@ -50,6 +50,8 @@ const OUTGOING_MAX: usize = 32;
 const EXPORTS_MAX: usize = 4;
 /// How long a receiver is told to wait for one chunk of an export.
 const EXPORT_READ_MAX: Duration = Duration::from_secs(600);
+/// After an export has failed. Its receiver would ask again at once.
+const EXPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Received chunks that wait for the disk, per snapshot. A correct sender's window holds fewer.
 const UNWRITTEN_MAX: usize = WINDOW_BYTES_MAX / PART_BYTES_MAX + 2;
 /// Until a full lane or the rate limit is tried again. Appends get a lane's room first: their link is woken at once.
@@ -243,6 +245,14 @@ impl SnapshotTransfer {
             Some(export) => export.read(reply),
             None => deliver_fact(&actors.flusher, ReadSnapshot { copy, group, is_first, reply }),
         }
+        let is_export = self.given.get(&copy).is_some_and(|given| given.export.is_some());
+        let read = async move {
+            let read = read.await;
+            if is_export && matches!(read, Ok(Err(_))) {
+                tokio::time::sleep(EXPORT_RETRY_PAUSE).await;
+            }
+            read
+        };
         let read = read.into_actor(self).map(move |read, transfer, ctx| match read {
             Ok(read) => transfer.was_read(copy, read, ctx),
             Err(_) => drop(transfer.given.remove(&copy)), // The flusher or the machine has died.

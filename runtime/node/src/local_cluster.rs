@@ -115,6 +115,7 @@ impl LocalCluster {
     }
 
     /// Stops a node if it runs, and starts a new [`Node`] on its data. Does not wait until that is [ready](Node::ready).
+    /// Handles of the old node stay stopped.
     ///
     /// # Errors
     /// It does not start.

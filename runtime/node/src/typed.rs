@@ -31,7 +31,7 @@ pub trait Format<T> {
     fn decode(bytes: &[u8]) -> Result<T, ApplyError>;
 }
 
-/// JSON, for serde's types.
+/// JSON, for serde's types. It has no NaN or infinity: inside an `Option`, they arrive as `None`.
 #[derive(Debug)]
 pub struct Json;
 

@@ -131,6 +131,19 @@ fn events_follow_a_group_from_its_creation_to_its_removal() {
 }
 
 #[test]
+fn a_group_is_ensured_while_the_registry_loses_its_leader() {
+    simulate(async {
+        let (cluster, _) = start_with(|| Echo).await;
+        sleep(DEADLINE).await;
+        let leader = cluster.leader(polyraft::REGISTRY_GROUP, WAIT_MAX).await;
+        let others = || cluster.nodes.iter().filter(|node| node.id.get() != leader);
+        others().for_each(|node| cluster.network.cut(NodeId::new(leader), node.id));
+        others().next().unwrap().api.ensure_group("new").await.unwrap();
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_feed_has_whole_entries_and_says_why_it_cannot_go_on() {
     simulate(async {
         let (cluster, groups) = start_with(|| Echo).await;
@@ -144,8 +157,15 @@ fn a_feed_has_whole_entries_and_says_why_it_cannot_go_on() {
         }
         for (node, feed) in [1, 5].into_iter().zip(&mut feeds) {
             cluster.isolate(node, true);
+            let impatient = async {
+                loop {
+                    if let Ok(next) = timeout(DEADLINE / 5, feed.next()).await {
+                        return next;
+                    }
+                }
+            };
             assert!(matches!(
-                timeout(WAIT_MAX, feed.next()).await,
+                timeout(WAIT_MAX, impatient).await,
                 Ok(Err(FeedError::Unavailable(_)))
             ));
             cluster.isolate(node, false);
@@ -205,7 +225,9 @@ fn typed_calls_tell_rejections_from_failures_and_send_nothing_unreadable() {
         let root = groups[4].typed::<JsonRoot>();
         assert!(matches!(root.propose(&f64::NAN).await, Err(CallError::Request(_))));
         assert_eq!(root.propose(&-1.0).await.unwrap_err().to_string(), "rejected: negative");
-        assert_eq!(root.propose(&9.0).await.unwrap(), 3.0);
+        for square in (0..50).map(|it| f64::from(it) / 7.0) {
+            assert_eq!(root.propose(&square).await.unwrap(), square.sqrt());
+        }
         assert!(root.read(&"x".into()).await.unwrap_err().to_string().contains("invalid digit"));
         cluster.stop().await;
         let (cluster, groups) = start_with(|| Typed(ProstRoot)).await;

@@ -28,6 +28,8 @@ pub struct Feed {
     cursor: Cursor,
     /// The last one may lack changes from the cursor on.
     fetched: VecDeque<FeedEntry>,
+    /// Kept here, since calls may be cancelled again and again.
+    leaderless_since: Option<Instant>,
 }
 
 /// The changes that the commands of one log entry have emitted.
@@ -84,7 +86,7 @@ impl GroupHandle {
     /// ```
     pub fn feed(&self, after: LogIndex) -> Feed {
         let cursor = Cursor { index: after.get().min(ORDINAL_MAX - 1) + 1, position: 0 };
-        Feed { group: self.clone(), cursor, fetched: VecDeque::new() }
+        Feed { group: self.clone(), cursor, fetched: VecDeque::new(), leaderless_since: None }
     }
 
     /// Waits until an entry is applied. The machine is not asked anything.
@@ -124,10 +126,11 @@ impl Feed {
             if let Some(entry) = self.fetched.pop_front_if(|entry| entry.index < index) {
                 return Ok(entry);
             }
+            self.check_leader()?;
             match self.group.page(self.cursor, index).await {
                 Ok(page) => self.add(page)?,
                 Err(_) if self.group.group.is_gone() => return Err(FeedError::Closed { group }),
-                Err(ReadError::TimedOut { .. }) if self.group.knows_leader() => {}
+                Err(ReadError::TimedOut { .. }) => {}
                 Err(error) => {
                     let failed_for = failing_since.get_or_insert_with(Instant::now).elapsed();
                     if failed_for >= self.group.deadline || matches!(error, ReadError::Query { .. })
@@ -142,7 +145,18 @@ impl Feed {
         }
     }
 
+    fn check_leader(&mut self) -> Result<(), FeedError> {
+        let (group, deadline) = (self.group.id(), self.group.deadline);
+        let since = self.leaderless_since.unwrap_or_else(Instant::now);
+        self.leaderless_since = (!self.group.knows_leader()).then_some(since);
+        match self.leaderless_since.take_if(|since| since.elapsed() > deadline) {
+            Some(_) => Err(FeedError::Unavailable(ReadError::TimedOut { group, deadline })),
+            None => Ok(()),
+        }
+    }
+
     fn add(&mut self, page: Page) -> Result<(), FeedError> {
+        self.leaderless_since = None;
         let [after, kept_after] = [self.cursor.index - 1, page.floor].map(LogIndex::new);
         self.cursor =
             page.next.ok_or(FeedError::Trimmed { group: self.group.id(), after, kept_after })?;

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use polyraft_actors::control::registry_client;
 use polyraft_core::cluster::registry::{Refusal, RegistryError};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::group_handle::GroupHandle;
 use crate::node::Node;
 use crate::node_error::NotReady;
 
 const READY_POLL: Duration = Duration::from_millis(50);
+/// How long a group's creation is repeated while the registry does not answer.
+const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Longest that a known group waits for the registry to confirm it.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 
@@ -31,9 +33,7 @@ impl Node {
         let wait = async {
             loop {
                 reasons = self.obstacles().await;
-                let is_out =
-                    self.fenced().or(self.storage_failure()).is_some() || self.is_removed();
-                if reasons.is_empty() || is_out || self.parts().is_stopping() {
+                if reasons.is_empty() || self.is_out() {
                     return;
                 }
                 sleep(READY_POLL).await;
@@ -60,7 +60,7 @@ impl Node {
     /// nodes may call it at once, at every start. To choose a group's nodes, see [`Node::add_spread_group`].
     ///
     /// # Errors
-    /// See [`RegistryError`]. A group that this node knows needs no registry.
+    /// See [`RegistryError`]. A registry that does not answer is asked again for 30 s. A group that this node knows needs none.
     ///
     /// # Cancellation
     /// Dropping the future is safe; the group may be created all the same.
@@ -80,6 +80,25 @@ impl Node {
                 return Ok(group);
             }
         }
+        let until = Instant::now() + RETRY_MAX;
+        while !self.is_out() {
+            match self.add_or_find(name).await {
+                Err(RegistryError::Unavailable(_)) if Instant::now() < until => {
+                    sleep(READY_POLL).await
+                }
+                outcome => return outcome,
+            }
+        }
+        Err(RegistryError::Unavailable(format!("node {} is out of service", self.id())))
+    }
+
+    fn is_out(&self) -> bool {
+        self.parts().is_stopping()
+            || self.is_removed()
+            || self.fenced().or(self.storage_failure()).is_some()
+    }
+
+    async fn add_or_find(&self, name: &str) -> Result<GroupHandle, RegistryError> {
         let id = match self.add_group(name, []).await {
             Err(RegistryError::Refused(Refusal::NameTaken(id))) => id,
             added => added?,

@@ -140,7 +140,10 @@ impl Replay {
                 Outcome::of_open(|| machine.open(state)).1
             }
             Call::Apply(context, command) if self == Self::Unanswered => {
-                let unbuilt = Response::Accepted(record.outcome.body.clone());
+                let unbuilt = Response::Accepted(match record.outcome.body.clone() {
+                    body if body.len() > crate::limits::SESSION_ANSWER_BYTES_MAX => body,
+                    _ => "None, in the place of an answer that a retry may need".into(),
+                });
                 let apply = |state: &mut dyn State| {
                     Ok(machine.apply_unanswered(state, context, command)?.unwrap_or(unbuilt))
                 };
