@@ -146,11 +146,11 @@ impl GroupRouter {
             None => (Box::pin(self.await_condition(wait)).await?, wait.left()),
         };
         let kept = self.ticket(&unit)?.map(|ticket| (ticket, Kept::of(&unit)));
-        let stamp = kept.as_ref().map(|(ticket, _)| ticket.stamp.clone());
+        let stamp = || kept.as_ref().map(|(ticket, _)| ticket.stamp.clone());
         let proposal = |unit, stamp| Proposal { unit, deadline, trace, priority, condition, stamp };
         let outcome = match self.running() {
-            Some(addrs) => self.propose_here(&addrs, proposal(unit, stamp), wait).await,
-            None => Box::pin(self.propose_anywhere(proposal(unit, stamp), wait)).await,
+            Some(addrs) => self.propose_here(&addrs, proposal(unit, stamp()), wait).await,
+            None => Box::pin(self.propose_anywhere(proposal(unit, stamp()), wait)).await,
         };
         match (outcome, kept) {
             (Err(error), Some((ticket, kept))) => {

@@ -354,6 +354,7 @@ impl Executor {
         let (group, time_ms, LogEntry { index, term, .. }) = (self.group, self.time_ms, entry);
         let mut at = ApplyContext { group, index: *index, term: *term, sub_index: 0, time_ms };
         let (mut responses, mut not_applied) = (Vec::with_capacity(commands.all.len()), Vec::new());
+        self.sessions.prefetch(commands.all.len());
         let mut stamps = commands.stamps();
         for unit in commands.units() {
             if let Some(outcome) = self.apply_once(stamps.next()?, &at, unit, &mut responses)? {
@@ -367,6 +368,7 @@ impl Executor {
     }
 
     /// Applies a unit, unless its session has another outcome for it.
+    #[inline]
     fn apply_once(
         &mut self,
         stamp: Option<&Stamp>,
@@ -375,6 +377,7 @@ impl Executor {
         responses: &mut Vec<Response>,
     ) -> Result<Option<Outcome>, ApplyFault> {
         if let Some(stamp) = stamp
+            && !self.sessions.admit_next(stamp, at)
             && let Some(outcome) =
                 self.state.reserved(|state| self.sessions.admit(state, stamp, at, unit))?
         {

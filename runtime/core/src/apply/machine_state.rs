@@ -30,6 +30,7 @@ impl MachineState {
         Self { state, is_read_only: false, key_bytes_max, damage, emitted, emitted_before }
     }
 
+    #[inline]
     pub fn begin(&mut self) {
         self.state.begin();
         self.emitted_before = self.emitted.len();

@@ -22,6 +22,7 @@ use crate::ids::{LogIndex, Term};
 use crate::limits::{NAMED_SESSIONS_MAX, SESSION_ANSWER_BYTES_MAX};
 use crate::mutation::Mutation;
 use crate::ports::state_machine::{ApplyContext, Response, State, StateError};
+use crate::prefetch;
 use crate::proposals::stamp::{Client, Stamp};
 use crate::wire::message::AppliedUnit;
 
@@ -100,6 +101,33 @@ pub(super) type Outcome = Result<AppliedUnit, ProposeError>;
 pub(super) struct Sessions(Vec<Cached>);
 
 impl Sessions {
+    /// Asks the processor for the slots, if an entry of this many commands is likely to use many of them.
+    pub fn prefetch(&self, commands: usize) {
+        for slots in self.0.iter().take(3).map(|cached| &cached.session.slots) {
+            if slots.len() <= 4 * commands {
+                slots.iter().for_each(|slot| prefetch::value(&*slot.answer));
+            }
+        }
+    }
+
+    /// The usual case of [`Self::admit`]: a node's next unit, in the session of the unit before. False decides nothing.
+    #[inline]
+    pub fn admit_next(&mut self, stamp: &Stamp, at: &ApplyContext) -> bool {
+        let Some(Cached { client: Client::Node(id), session, .. }) = self.0.first_mut() else {
+            return false;
+        };
+        let Some(slot) = session.slots.get_mut(stamp.slot as usize) else { return false };
+        let is_next = matches!(stamp.client, Client::Node(of) if of == *id)
+            && session.index == at.index.get()
+            && stamp.since.get() >= session.floor
+            && stamp.sequence > slot.sequence
+            && stamp.term == Term::default();
+        if is_next {
+            slot.advance(stamp, at, 0);
+        }
+        is_next
+    }
+
     /// `None` if the unit at `at` is to be applied; [`Self::record`] follows then.
     pub fn admit(
         &mut self,
@@ -126,6 +154,7 @@ impl Sessions {
     }
 
     /// Keeps the responses of the unit that was admitted last; none if they were not built.
+    #[inline]
     pub fn record(&mut self, stamp: &Stamp, responses: &[Response]) {
         let Cached { session, answers_bytes, .. } = &mut self.0[0];
         let answer = &mut session.slots[stamp.slot as usize].answer;
@@ -250,7 +279,7 @@ impl Slot {
         commands: &[&[u8]],
         checksum: u32,
     ) -> Option<Outcome> {
-        let ApplyContext { group, index, term, sub_index, time_ms } = *at;
+        let ApplyContext { group, index, term, sub_index, .. } = *at;
         if stamp.sequence == 0 {
             let next = Response::Accepted(Bytes::copy_from_slice(&self.sequence.to_be_bytes()));
             let responses = vec![next; commands.len()];
@@ -267,9 +296,14 @@ impl Slot {
         if stamp.term != Term::default() && stamp.term != term && !Mutation::TermIgnored.is_on() {
             return Some(Err(ProposeError::Deposed { group, term: stamp.term }));
         }
-        (self.sequence, self.checksum, self.time_ms) = (stamp.sequence, checksum, time_ms);
-        (self.index, self.term, self.sub_index) = (index.get(), term.get(), sub_index);
+        self.advance(stamp, at, checksum);
         None
+    }
+
+    #[inline]
+    fn advance(&mut self, stamp: &Stamp, at: &ApplyContext, checksum: u32) {
+        (self.sequence, self.checksum, self.time_ms) = (stamp.sequence, checksum, at.time_ms);
+        (self.index, self.term, self.sub_index) = (at.index.get(), at.term.get(), at.sub_index);
     }
 
     fn answer(&self, commands: usize) -> Option<AppliedUnit> {

@@ -278,6 +278,7 @@ pub(crate) struct Stamps<'a> {
 }
 
 impl Stamps<'_> {
+    #[inline]
     pub fn next(&mut self) -> Result<Option<&Stamp>, BatchDecodeError> {
         let Some(rest) = &mut self.rest else { return Ok(None) };
         Ok(self.last.decode_next(rest).ok_or(BatchDecodeError::Stamp)?.then_some(&self.last))

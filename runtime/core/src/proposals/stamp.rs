@@ -63,6 +63,7 @@ pub struct Stamp {
 }
 
 /// Most bytes that a stamp, or its absence, takes in a batch.
+#[inline]
 pub(crate) fn encoded_len_max(stamp: Option<&Stamp>) -> usize {
     match stamp.map(|stamp| &stamp.client) {
         None => 1,
@@ -114,6 +115,7 @@ impl Stamp {
     }
 
     /// Turns the stamp before into the next one. `Some(false)` for a unit without one, `None` for malformed bytes.
+    #[inline]
     pub(crate) fn decode_next(&mut self, bytes: &mut &[u8]) -> Option<bool> {
         let flags = bytes.try_get_u8().ok().filter(|flags| *flags < 2 * TERM)?;
         if flags & PRESENT == 0 {
