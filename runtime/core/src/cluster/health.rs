@@ -165,7 +165,7 @@ pub struct GroupHealth {
 impl GroupHealth {
     /// Whether it has fewer live voters than it is to have.
     pub fn lacks_replicas(&self) -> bool {
-        self.live.len() < self.asked.len()
+        self.live.len() < self.asked.len().max(self.min_in_sync)
     }
 }
 

@@ -149,7 +149,14 @@ impl ClusterHealth {
         let stuck = self.fixed.keys().filter_map(|group| self.stuck(*group, &after, change));
         if let Change::RemoveNode { node, is_dead: true } = *change {
             let runs = self.nodes.get(&node).is_some_and(|node| node.is_up);
-            let lost = self.risks_without(&[node].into());
+            let mut lost = self.risks_without(&[node].into());
+            if lost.is_empty() {
+                lost = self.group_risks(|id, group| {
+                    let is_short = after.assignment(id)?.voters.len() < group.min_in_sync;
+                    (is_short && group.voters.contains(&node))
+                        .then(|| (Loss::Writes, BTreeSet::new()))
+                });
+            }
             return Ok(runs
                 .then_some(Risk::NodeRuns { node })
                 .into_iter()

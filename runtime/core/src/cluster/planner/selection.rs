@@ -121,9 +121,15 @@ impl Selection<'_> {
         Some(taken)
     }
 
-    /// Keeps voters off the last nodes of a datacentre that needs learners.
+    /// Keeps voters off the last nodes of a datacentre that needs learners, unless one has to replace a dead voter there.
     fn reserve_for_learners(&mut self) {
         for &(datacenter, count) in &self.rule.learners_in {
+            let mut voters = self.group.members.voters.iter().map(|&node| &self.layout.nodes[node]);
+            if self.rule.fixes_voters_in(datacenter)
+                && voters.any(|it| it.is_dead() && it.datacenter == datacenter)
+            {
+                continue;
+            }
             let is_there =
                 |it: &&mut Candidate| self.layout.nodes[it.node].datacenter == datacenter;
             if self.candidates.iter_mut().filter(is_there).count() <= count {

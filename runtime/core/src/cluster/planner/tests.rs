@@ -502,3 +502,15 @@ fn random_clusters_settle_safely() {
         "failed seeds"
     );
 }
+
+#[test]
+fn a_learner_replaces_a_dead_voter_of_its_datacenter_if_no_other_node_can() {
+    let spread = Spread::voters(3).voters_in("f", 2).voters_in("n", 1).learners_in("f", 1);
+    let mut cluster = cluster("f f f n");
+    let before = Assignment { learners: [NodeId::new(3)].into(), ..on(&[1, 2, 4]) };
+    add(&mut cluster, 1, Some(&spread), vec![before]);
+    node(&mut cluster, 2).liveness = Liveness::Dead;
+    cluster.groups[0].assignment = plan(&cluster, Measure::Count).moves.remove(0).to;
+    assert_eq!(cluster.groups[0].assignment.voters, on(&[1, 3, 4]).voters);
+    assert_eq!(plan(&cluster, Measure::Count).moves, []);
+}

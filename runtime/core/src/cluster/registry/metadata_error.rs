@@ -47,7 +47,7 @@ pub enum MetadataError {
     PartitionCount(usize),
     /// The minimum cannot be met.
     #[error(
-        "min_in_sync is {min_in_sync}: it must be from 1 to the number of voters, {voters}; add voters first"
+        "min_in_sync is {min_in_sync}: it must be from 1 to the number of voters, {voters}; lower it, or add voters first"
     )]
     MinInSync {
         /// As requested.

@@ -79,6 +79,10 @@ fn a_topics_minimum_counts_for_stops_and_removals() {
         assert_eq!(lines(&health.risks_without(&ids(&[5]))), wanted);
         assert_eq!(lines(&health.risks_of(&five, &removal).unwrap()), wanted);
     }
+    let mut health = ClusterHealth::from(survey(&five, &[1, 2, 3, 4]));
+    health.groups.get_mut(&FIRST_GROUP).unwrap().min_in_sync = 5;
+    let dead = Change::RemoveNode { node: NodeId::new(5), is_dead: true };
+    assert_eq!(lines(&health.risks_of(&five, &dead).unwrap()), [refused]);
 }
 
 fn risks_of(on: &[u64], up: &[u64], change: &Change) -> Vec<String> {
