@@ -3,7 +3,7 @@
 //! and not by time; every outcome is compared with the replicated state.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{

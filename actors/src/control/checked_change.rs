@@ -70,6 +70,7 @@ async fn check(
         let is_final = |risk: &Risk| matches!(risk, Risk::NoSnapshots { .. });
         let may_pass = match &risks {
             Ok(risks) => may_wait && !risks.is_empty() && !risks.iter().any(is_final),
+            Err(Refusal::UnknownGroup(_)) => registry.unregistered().is_some(),
             Err(refusal) => matches!(refusal, Refusal::NotRegistered(_)),
         };
         if !may_pass || Instant::now() + CHECK_AGAIN > until {
