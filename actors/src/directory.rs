@@ -32,7 +32,7 @@ use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
 use polyraft_core::prefetch;
 use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
 use polyraft_core::wire::message::Envelope;
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{Notify, broadcast, watch};
 
 use crate::apply::machine_lease::MachineLease;
 use crate::apply::progress::ApplyProgress;
@@ -132,6 +132,8 @@ pub struct GroupCell {
     status: RwLock<GroupStatus>,
     /// A copy of it, once somebody follows it.
     followed: OnceLock<watch::Sender<GroupStatus>>,
+    /// Wakes callers at a change, in a fixed order. A `watch` picks a random one, which no simulation can replay.
+    changed: OnceLock<Notify>,
     /// The last term in which an incarnation ended as the leader.
     led: AtomicU64,
     session: NodeSession,
@@ -170,6 +172,7 @@ impl GroupCell {
             first_down: RwLock::default(),
             status: RwLock::new(status),
             followed: OnceLock::new(),
+            changed: OnceLock::new(),
             led: AtomicU64::new(0),
             session: NodeSession::default(),
         }
@@ -331,6 +334,7 @@ impl GroupCell {
         let mut published = self.status.write().unwrap_or_else(PoisonError::into_inner);
         if change(&mut published) {
             self.news.changed();
+            self.changed.get().inspect(|changed| changed.notify_waiters());
             if let Some(followed) = self.followed.get() {
                 followed.send_replace(published.clone());
             }

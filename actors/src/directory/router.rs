@@ -338,16 +338,17 @@ impl GroupRouter {
 
 /// The actors of a group that is being rebuilt, once they are there.
 async fn rebuilt(cell: &GroupCell, until: Instant) -> Result<Arc<GroupAddrs>, Health> {
-    let mut status = cell.watch();
     loop {
+        let (changed, health) = cell.with_status(|status| {
+            (cell.changed.get_or_init(Default::default).notified(), status.health.clone())
+        });
         if let Some(addrs) = cell.addrs() {
             return Ok(addrs);
         }
-        let health = status.borrow_and_update().health.clone();
         if cell.has_left() && !health.is_out() {
             return Err(Health::Stopped);
         }
-        if health.is_out() || timeout_at(until, status.changed()).await.is_err() {
+        if health.is_out() || timeout_at(until, changed).await.is_err() {
             return Err(health);
         }
     }
