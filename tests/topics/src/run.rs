@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-const SCENARIO_MAX: Duration = Duration::from_secs(240);
-pub const WAIT_MAX: Duration = Duration::from_secs(60);
+const SCENARIO_MAX: Duration = Duration::from_secs(300);
+pub const WAIT_MAX: Duration = Duration::from_secs(150);
 
 pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 

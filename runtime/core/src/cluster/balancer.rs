@@ -23,8 +23,10 @@ use crate::cluster::registry::{
 use crate::ids::{GroupId, NodeId};
 use crate::time::Moment;
 
-/// A group below this size is small, and a node takes part in this many moves of small groups at once.
+/// A group below this size is small, and a node takes part in up to this many moves of small groups at once.
 const SMALL: (u64, usize) = (1 << 20, 64);
+/// What a node can take part in at once. Each move takes a share of it.
+const WHOLE: usize = 1 << 20;
 /// How long nodes must stay as they are before a plan: they often come and go in a row.
 const QUIET: Duration = Duration::from_secs(10);
 /// Waiting moves that one step looks at.
@@ -42,7 +44,8 @@ pub struct BalanceConfig {
     pub replace_after: Duration,
     /// How long a group's leader and in-sync replicas must be unchanged before its preferred leader takes over. Default 30 s.
     pub leader_delay: Duration,
-    /// Moves that a node sends or receives at once, 1 to 64. Groups known to be under 1 MiB go 64 at once. Default 3.
+    /// Moves that a node sends or receives at once, 1 to 64. Default 3. Groups known to be under 1 MiB are repaired 64 at
+    /// once; they are evened out one in 100 of the cluster's groups at once, if that is more than this, and up to 64.
     pub moves_max: usize,
     /// A move without progress for this long is cancelled, like one to a dead node. At least twice `interval`. Default 300 s.
     pub move_timeout: Duration,
@@ -175,12 +178,32 @@ pub fn better_leader(registry: &Registry, group: GroupId, led: &Leadership) -> O
     registry.better_leader(group, led.leader).filter(|node| led.in_sync().any(|it| it == *node))
 }
 
+/// What decides how many moves run at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Large,
+    /// Small, and it restores redundancy or makes room.
+    Urgent,
+    /// Small, and it only evens out: callers should not notice.
+    Gradual,
+}
+
+impl Class {
+    fn of(next: &Move, is_copied: bool) -> Self {
+        match next.reason {
+            _ if is_copied && next.bytes.is_none_or(|bytes| bytes >= SMALL.0) => Self::Large,
+            MoveReason::Replicas | MoveReason::Leaders => Self::Gradual,
+            _ => Self::Urgent,
+        }
+    }
+}
+
 /// A move that has begun.
 #[derive(Debug)]
 struct Moving {
     /// Those that send or receive a snapshot.
     nodes: BTreeSet<NodeId>,
-    is_small: bool,
+    class: Class,
     /// Of its record and of its snapshots, and when either changed last.
     generation: u64,
     received: u64,
@@ -274,33 +297,26 @@ impl Balancer {
         let mut commands: Vec<_> = stuck
             .map(|(group, it)| (LayoutCommand::Abandon(*group, it.generation).into(), None))
             .collect();
-        let moves_max = self.config.moves_max;
-        let (cost, mut used) =
-            (|is_small| if is_small { moves_max } else { SMALL.1 }, BTreeMap::new());
+        let (shares, mut used) = (self.shares(registry), BTreeMap::new());
         for moving in self.moving.values() {
-            moving
-                .nodes
-                .iter()
-                .for_each(|node| *used.entry(*node).or_insert(0) += cost(moving.is_small));
+            let share = shares[moving.class as usize];
+            moving.nodes.iter().for_each(|node| *used.entry(*node).or_insert(0) += share);
         }
         let mut rest = self.queue.split_off(self.queue.len().min(SCANNED_MAX));
         self.queue.retain(|&(ref next, generation)| {
             let mut nodes = &next.to.nodes() - &next.from.nodes();
-            nodes.extend(
-                next.from.leader.filter(|node| !nodes.is_empty() && self.nodes.1.contains(node)),
-            );
-            let is_small = next.bytes.is_some_and(|bytes| bytes < SMALL.0);
-            if nodes
-                .iter()
-                .any(|node| used.get(node).unwrap_or(&0) + cost(is_small) > moves_max * SMALL.1)
-            {
+            let class = Class::of(next, !nodes.is_empty());
+            let is_involved = |node: &NodeId| {
+                (!nodes.is_empty() || class == Class::Gradual) && self.nodes.1.contains(node)
+            };
+            nodes.extend(next.from.leader.filter(is_involved));
+            let share = shares[class as usize];
+            if nodes.iter().any(|node| used.get(node).unwrap_or(&0) + share > WHOLE) {
                 return true;
             }
-            nodes.iter().for_each(|node| *used.entry(*node).or_insert(0) += cost(is_small));
-            self.moving.insert(
-                next.group,
-                Moving { nodes, is_small, generation, received: 0, since: now },
-            );
+            nodes.iter().for_each(|node| *used.entry(*node).or_insert(0) += share);
+            let moving = Moving { nodes, class, generation, received: 0, since: now };
+            self.moving.insert(next.group, moving);
             commands.push((
                 LayoutCommand::Move(next.group, generation, next.to.clone()).into(),
                 Some(next.reason),
@@ -311,6 +327,13 @@ impl Balancer {
         commands
     }
 
+    /// The share of [`WHOLE`] that a move of each [`Class`] takes.
+    fn shares(&self, registry: &Registry) -> [usize; 3] {
+        let large = self.config.moves_max.max(1);
+        let gradual = (registry.groups().len() / 100).min(SMALL.1).max(large);
+        [large, SMALL.1, gradual].map(|at_once| WHOLE / at_once)
+    }
+
     /// Forgets the moves that have ended, and adopts those of an earlier leader.
     fn track(&mut self, registry: &Registry, now: Moment) {
         let mut known = std::mem::take(&mut self.moving);
@@ -318,7 +341,7 @@ impl Balancer {
             let record = &registry.groups()[&group];
             let mut moving = known.remove(&group).unwrap_or_else(|| {
                 let nodes = targets(registry, group);
-                Moving { nodes, is_small: false, generation: 0, received: 0, since: now }
+                Moving { nodes, class: Class::Large, generation: 0, received: 0, since: now }
             });
             if moving.generation != record.generation {
                 (moving.generation, moving.received, moving.since) = (record.generation, 0, now);

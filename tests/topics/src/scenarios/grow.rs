@@ -15,7 +15,7 @@ pub fn run(cluster: &Cluster) -> Outcome {
     topic.write_all(1, Mode::Quorum)?;
     topic.settle()?;
     topic.produce(&[1, 2, 3], Mode::Quorum)?;
-    pause(run.size(10_000, 500));
+    pause(run.size(30_000, 500));
     let added = SystemTime::now();
     cluster.add(4)?;
     cluster.add(5)?;
@@ -34,7 +34,7 @@ pub fn run(cluster: &Cluster) -> Outcome {
         // The planner tolerates two, and also counts the configured group.
         ensure!(off <= (mean / 10).max(2) + 2, "{what} are uneven");
     }
-    pause(run.size(10_000, 2_500));
+    pause(run.size(30_000, 2_500));
     let later = topic.view(1)?;
     ensure!(later.revision == even.revision, "the registry has changed after balancing ended");
     let moved =

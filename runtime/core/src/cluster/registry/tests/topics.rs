@@ -241,6 +241,27 @@ fn the_balancer_keeps_its_limit_and_moves_end_by_settling_timeout_or_cancellatio
 }
 
 #[test]
+fn small_groups_are_repaired_at_once_and_evened_out_gradually() {
+    let begun = |partitions, dead: &[u64]| {
+        let mut log = labelled(&["a"; 4]);
+        create(&mut log, spec("t").partitions(partitions), 3);
+        let mut usages = usages(log.registry(), 4);
+        usages.retain(|node, _| !dead.contains(&node.get()));
+        for usage in usages.values_mut() {
+            usage.dead = ids(dead);
+            usage.led.values_mut().for_each(|group| group.bytes = Some(100));
+        }
+        let mut plan = balancer::plan(log.registry(), &usages, Measure::Count);
+        plan.moves.retain(|it| (&it.to.nodes() - &it.from.nodes()).contains(&node(4)));
+        let mut balancer = Balancer::new(BalanceConfig::default());
+        balancer.on_plan(log.registry(), plan);
+        balancer.step(log.registry(), Moment::START).len()
+    };
+    assert_eq!([200, 900].map(|partitions| begun(partitions, &[])), [3, 9]);
+    assert_eq!(begun(200, &[3]), 64);
+}
+
+#[test]
 fn the_registrys_voters_spread_over_datacenters_from_version_7_on() {
     let mut log = labelled(&["a", "a", "a", "a", "b", "b", "c", "c"]);
     let mut usages = usages(log.registry(), 8);
