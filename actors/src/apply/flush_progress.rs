@@ -70,7 +70,7 @@ impl FlushProgress {
         if std::mem::take(&mut self.completed) {
             // First, so that the state decides where a large buffer is freed.
             self.outstanding = None;
-            executor.state().flushed();
+            executor.flushed();
         }
         self.buffered_bytes = executor.buffered_bytes();
         self.due |= self.buffered_bytes >= flush_bytes;

@@ -43,6 +43,8 @@ pub struct Inbox<M: Mail>(Mutex<State<M>>);
 
 struct State<M: Mail> {
     mail: Vec<M>,
+    /// Messages in the last buffer that was too large to be used again. A full buffer grows to as many at once.
+    last_burst: usize,
     wake_filter: M::Patience,
     /// Set while the actor sleeps.
     waker: Option<Waker>,
@@ -72,6 +74,10 @@ impl<M: Mail> Inbox<M> {
         }
         let mail = message.into();
         let waker = if mail.can_wait(&state.wake_filter) { None } else { state.waker.take() };
+        if state.mail.len() == state.mail.capacity() {
+            let more = state.last_burst.saturating_sub(state.mail.len());
+            state.mail.reserve(more);
+        }
         state.mail.push(mail);
         drop(state);
         if let Some(waker) = waker {
@@ -115,7 +121,8 @@ pub struct OwnInbox<M: Mail> {
 impl<M: Mail> Default for OwnInbox<M> {
     fn default() -> Self {
         let wake_filter = M::Patience::default();
-        let state = State { mail: Vec::new(), wake_filter, waker: None, is_closed: false };
+        let state =
+            State { mail: Vec::new(), last_burst: 0, wake_filter, waker: None, is_closed: false };
         Self { inbox: Arc::new(Inbox(Mutex::new(state))), spare: Cell::default() }
     }
 }
@@ -134,6 +141,9 @@ impl<M: Mail> OwnInbox<M> {
     pub(crate) fn take(&self) -> Vec<M> {
         let mut state = self.inbox.state();
         let mail = if state.mail.is_empty() { Vec::new() } else { std::mem::take(&mut state.mail) };
+        if mail.capacity() > SPARE_LEN_MAX {
+            state.last_burst = mail.len();
+        }
         drop(state);
         prefetch::value(&*mail);
         note_turn(M::ACTOR, mail.len() as u64);

@@ -33,6 +33,7 @@ pub mod split_mix;
 pub mod status;
 pub mod time;
 pub mod trace;
+mod varint;
 pub mod wire;
 
 #[doc(hidden)]

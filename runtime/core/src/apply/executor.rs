@@ -42,6 +42,9 @@ const TIME_KEY: &[u8] = &[STATE_KEY_RESERVED, b't'];
 /// Exists from the first batch on that allows long keys. A later leader may not know yet that the cluster has them.
 const LONG_KEYS_KEY: &[u8] = &[STATE_KEY_RESERVED, b'k'];
 
+/// As many as an entry has where many groups share the load.
+const FEW_COMMANDS: usize = 4;
+
 /// Why a group cannot apply any further.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -212,6 +215,8 @@ impl Executor {
     pub fn prefetch(&self) {
         prefetch::value(&*self.machine);
         prefetch::value(&*self.state.state);
+        self.cursor.prefetch();
+        self.sessions.prefetch(FEW_COMMANDS);
     }
 
     /// The size of the state, if the machine reports it.
@@ -273,6 +278,11 @@ impl Executor {
             state.set_applied(index, term);
         }
         state
+    }
+
+    /// The last flush is durable. Unlike [`Self::state`], this leaves the sessions in memory.
+    pub fn flushed(&mut self) {
+        self.state.state.flushed();
     }
 
     /// Applies one entry and returns one response per applied command, in order.
@@ -354,7 +364,9 @@ impl Executor {
         let (group, time_ms, LogEntry { index, term, .. }) = (self.group, self.time_ms, entry);
         let mut at = ApplyContext { group, index: *index, term: *term, sub_index: 0, time_ms };
         let (mut responses, mut not_applied) = (Vec::with_capacity(commands.all.len()), Vec::new());
-        self.sessions.prefetch(commands.all.len());
+        if commands.all.len() > FEW_COMMANDS {
+            self.sessions.prefetch(commands.all.len());
+        }
         let mut stamps = commands.stamps();
         for unit in commands.units() {
             if let Some(outcome) = self.apply_once(stamps.next()?, &at, unit, &mut responses)? {

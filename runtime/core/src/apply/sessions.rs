@@ -14,7 +14,7 @@ use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{decode_varint, encode_varint};
+use smallvec::SmallVec;
 
 use crate::apply::rows::{self, Kind};
 use crate::error::ProposeError;
@@ -24,6 +24,7 @@ use crate::mutation::Mutation;
 use crate::ports::state_machine::{ApplyContext, Response, State, StateError};
 use crate::prefetch;
 use crate::proposals::stamp::{Client, Stamp};
+use crate::varint;
 use crate::wire::message::AppliedUnit;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -50,6 +51,7 @@ struct Class {
     expired_upto: u64,
 }
 
+/// The row of a session.
 #[derive(Message)]
 struct Session {
     /// `expired_upto` when it was opened: it knows nothing of units up to this entry.
@@ -61,12 +63,12 @@ struct Session {
     #[prost(uint64, tag = "3")]
     time_ms: u64,
     #[prost(message, repeated, tag = "4")]
-    slots: Vec<Slot>,
+    slots: Vec<StoredSlot>,
 }
 
 /// The last unit of a slot.
 #[derive(Message)]
-struct Slot {
+struct StoredSlot {
     #[prost(uint64, tag = "1")]
     sequence: u64,
     #[prost(uint64, tag = "2")]
@@ -85,9 +87,24 @@ struct Slot {
     answer: Vec<u8>,
 }
 
+/// A [`StoredSlot`] in one cache line, with its answer if that is short.
+#[derive(Default)]
+#[repr(align(64))]
+struct Slot {
+    sequence: u64,
+    index: u64,
+    term: u64,
+    sub_index: u32,
+    time_ms: u64,
+    checksum: u32,
+    answer: SmallVec<[u8; 16]>,
+}
+
 struct Cached {
     client: Client,
+    /// Without its slots.
     session: Session,
+    slots: Vec<Slot>,
     /// The index under which it is listed in the order of use.
     listed: u64,
     answers_bytes: usize,
@@ -98,25 +115,24 @@ pub(super) type Outcome = Result<AppliedUnit, ProposeError>;
 
 /// The sessions that were used since they were last stored. The latest is first.
 #[derive(Default)]
-pub(super) struct Sessions(Vec<Cached>);
+pub(super) struct Sessions(SmallVec<[Cached; 1]>);
 
 impl Sessions {
-    /// Asks the processor for the slots, if an entry of this many commands is likely to use many of them.
+    /// Asks the processor for the slots of the latest session, if an entry of this many commands is likely to use many.
     pub fn prefetch(&self, commands: usize) {
-        for slots in self.0.iter().take(3).map(|cached| &cached.session.slots) {
-            if slots.len() <= 4 * commands {
-                slots.iter().for_each(|slot| prefetch::value(&*slot.answer));
-            }
+        if let Some(latest) = self.0.first().filter(|it| it.slots.len() <= 4 * commands) {
+            latest.slots.iter().for_each(prefetch::value);
         }
     }
 
     /// The usual case of [`Self::admit`]: a node's next unit, in the session of the unit before. False decides nothing.
     #[inline]
     pub fn admit_next(&mut self, stamp: &Stamp, at: &ApplyContext) -> bool {
-        let Some(Cached { client: Client::Node(id), session, .. }) = self.0.first_mut() else {
+        let Some(Cached { client: Client::Node(id), session, slots, .. }) = self.0.first_mut()
+        else {
             return false;
         };
-        let Some(slot) = session.slots.get_mut(stamp.slot as usize) else { return false };
+        let Some(slot) = slots.get_mut(stamp.slot as usize) else { return false };
         let is_next = matches!(stamp.client, Client::Node(of) if of == *id)
             && session.index == at.index.get()
             && stamp.since.get() >= session.floor
@@ -145,28 +161,33 @@ impl Sessions {
                 index: at.index,
             })));
         }
-        let (session, slot) = (&mut self.0[0].session, stamp.slot as usize);
+        let (Cached { session, slots, .. }, slot) = (&mut self.0[0], stamp.slot as usize);
         (session.index, session.time_ms) = (at.index.get(), at.time_ms);
-        if slot >= session.slots.len() {
-            session.slots.resize_with(slot + 1, Slot::default);
+        if slot >= slots.len() {
+            slots.resize_with(slot + 1, Slot::default);
         }
-        Ok(session.slots[slot].admit(stamp, at, commands, if is_node { 0 } else { crc(commands) }))
+        Ok(slots[slot].admit(stamp, at, commands, if is_node { 0 } else { crc(commands) }))
     }
 
     /// Keeps the responses of the unit that was admitted last; none if they were not built.
     #[inline]
     pub fn record(&mut self, stamp: &Stamp, responses: &[Response]) {
-        let Cached { session, answers_bytes, .. } = &mut self.0[0];
-        let answer = &mut session.slots[stamp.slot as usize].answer;
+        let Cached { slots, answers_bytes, .. } = &mut self.0[0];
+        let answer = &mut slots[stamp.slot as usize].answer;
         *answers_bytes -= answer.len();
         answer.clear();
-        answer.shrink_to(ANSWER_BUFFER_BYTES);
+        if answer.capacity() > ANSWER_BUFFER_BYTES {
+            answer.shrink_to_fit();
+        }
         let bytes: usize = responses.iter().map(|response| response.body().len()).sum();
         if bytes <= SESSION_ANSWER_BYTES_MAX && *answers_bytes + bytes <= ANSWERS_BYTES_MAX {
             for response in responses {
                 let body = response.body();
-                encode_varint(2 * body.len() as u64 + u64::from(response.is_accepted()), answer);
-                answer.extend_from_slice(body);
+                let header = 2 * body.len() as u64 + u64::from(response.is_accepted());
+                varint::put(header, |byte| answer.push(byte));
+                if !body.is_empty() {
+                    answer.extend_from_slice(body);
+                }
             }
         }
         *answers_bytes += answer.len();
@@ -253,21 +274,39 @@ impl Class {
 
 impl Cached {
     fn new(client: Client, mut session: Session) -> Self {
+        let mut slots: Vec<_> =
+            std::mem::take(&mut session.slots).into_iter().map(Slot::from).collect();
         // A burst of calls leaves slots that are not used again.
         let is_old = |slot: &&mut Slot| session.time_ms - slot.time_ms > ANSWER_AGE_MAX_MS;
-        for slot in session.slots.iter_mut().skip(1).filter(is_old) {
+        for slot in slots.iter_mut().skip(1).filter(is_old) {
             *slot = Slot { sequence: slot.sequence, index: slot.index, ..Slot::default() };
         }
-        let answers_bytes = session.slots.iter().map(|slot| slot.answer.len()).sum();
-        Self { client, listed: session.index, session, answers_bytes }
+        let answers_bytes = slots.iter().map(|slot| slot.answer.len()).sum();
+        Self { client, listed: session.index, session, slots, answers_bytes }
     }
 
     fn store(self, state: &mut dyn State) -> Result<(), StateError> {
-        let ((class, id), session) = (identify(&self.client), &self.session);
+        let slots = self.slots.into_iter().map(StoredSlot::from).collect();
+        let ((class, id), session) = (identify(&self.client), &Session { slots, ..self.session });
         state.delete(&order_key(class, self.listed, &id))?;
         let used_ms = Bytes::copy_from_slice(&session.time_ms.to_be_bytes());
         state.put(&order_key(class, session.index, &id), used_ms)?;
         rows::put(state, &rows::key(Kind::Session, &[&[class], &id]), session)
+    }
+}
+
+impl From<StoredSlot> for Slot {
+    fn from(stored: StoredSlot) -> Self {
+        let StoredSlot { sequence, index, term, sub_index, time_ms, checksum, answer } = stored;
+        let answer = SmallVec::from_slice(&answer);
+        Self { sequence, index, term, sub_index, time_ms, checksum, answer }
+    }
+}
+
+impl From<Slot> for StoredSlot {
+    fn from(slot: Slot) -> Self {
+        let Slot { sequence, index, term, sub_index, time_ms, checksum, answer } = slot;
+        Self { sequence, index, term, sub_index, time_ms, checksum, answer: answer.into_vec() }
     }
 }
 
@@ -309,7 +348,7 @@ impl Slot {
     fn answer(&self, commands: usize) -> Option<AppliedUnit> {
         let mut rest = &self.answer[..];
         let next = |_| {
-            let header = decode_varint(&mut rest).ok()? as usize;
+            let header = varint::take(&mut rest)? as usize;
             let body = Bytes::copy_from_slice(rest.split_off(..header / 2)?);
             Some(if header % 2 == 1 { Response::Accepted(body) } else { Response::Rejected(body) })
         };

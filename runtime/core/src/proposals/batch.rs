@@ -31,12 +31,13 @@
 
 use std::ops::Range;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use smallvec::SmallVec;
 
 use crate::limits::{BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
 use crate::proposals::compression::Codec;
 use crate::proposals::stamp::Stamp;
+use crate::varint;
 
 /// The version that every build reads.
 pub const BATCH_VERSION: u8 = 1;
@@ -80,6 +81,7 @@ impl Unit {
     }
 
     /// Bytes that this unit takes within an encoded batch.
+    #[inline]
     pub fn encoded_len(&self) -> usize {
         let commands = self.commands.iter().map(|c| varint_len(c.len()) + c.len()).sum::<usize>();
         varint_len(self.commands.len() * 2) + commands
@@ -191,7 +193,7 @@ where
         units.clone().fold((0, 0), |(n, bytes), unit| (n + 1, bytes + unit.encoded_len()));
     assert!(count > 0, "a batch has at least one unit");
     let len = UNITS_OFFSET + varint_len(count) + unit_bytes + stamps.len();
-    let mut out = BytesMut::with_capacity(len);
+    let mut out = Vec::with_capacity(len);
     out.put_u8(version);
     out.put_u8(CODEC_NONE);
     out.put_u32_le(0);
@@ -202,7 +204,7 @@ where
         put_varint(&mut out, unit.commands.len() * 2 + usize::from(unit.atomic));
         for command in &unit.commands {
             put_varint(&mut out, command.len());
-            out.put_slice(command);
+            out.extend_from_slice(command);
         }
     }
     out.put_slice(stamps);
@@ -217,14 +219,14 @@ pub fn compress(batch: Bytes, codec: Codec) -> Bytes {
     let is_smaller = |compressed: &Vec<u8>| len.len() + compressed.len() < units.len();
     let Some(compressed) = codec.compress(units).filter(is_smaller) else { return batch };
     let parts = [&[header[0], codec as u8], &header[CRC_OFFSET..], &len, &compressed];
-    seal(Bytes::from(parts.concat()).into())
+    seal(parts.concat())
 }
 
 /// Sets the checksum.
-fn seal(mut out: BytesMut) -> Bytes {
+fn seal(mut out: Vec<u8>) -> Bytes {
     let crc = checksum(&out);
     out[CRC_OFFSET..TIME_OFFSET].copy_from_slice(&crc.to_le_bytes());
-    out.freeze()
+    out.into()
 }
 
 /// Decodes a batch; its commands are slices of `data`, or of its decompressed form.
@@ -380,19 +382,17 @@ fn checksum(batch: &[u8]) -> u32 {
 }
 
 /// Bytes that `value` takes as a varint.
+#[inline]
 fn varint_len(value: usize) -> usize {
     let bits = (usize::BITS - value.leading_zeros()).max(1) as usize;
     bits.div_ceil(7)
 }
 
 /// Appends `value` as a varint.
-fn put_varint(out: &mut BytesMut, value: usize) {
-    let mut rest = u32::try_from(value).expect("counts and lengths are limited below 32 bits");
-    while rest >= 0x80 {
-        out.put_u8(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.put_u8(rest as u8);
+#[inline]
+fn put_varint(out: &mut Vec<u8>, value: usize) {
+    let value = u32::try_from(value).expect("counts and lengths are limited below 32 bits");
+    varint::put(value.into(), |byte| out.push(byte));
 }
 
 /// A cursor over the units of a batch.

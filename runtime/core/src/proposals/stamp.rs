@@ -14,10 +14,10 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
-use prost::encoding::{decode_varint, encode_varint};
 
 use crate::ids::{LogIndex, Term};
 use crate::limits::SESSION_NAME_BYTES_MAX;
+use crate::varint;
 
 /// Calls of one node to one group that may be under way at once.
 pub const SLOTS_MAX: u32 = 1 << 18;
@@ -90,8 +90,8 @@ impl Stamp {
     fn encode(&self, before: &Self, out: &mut Vec<u8>) {
         let flags = out.len();
         out.push(PRESENT);
-        encode_varint(self.slot.into(), out);
-        encode_varint(self.sequence, out);
+        varint::put(self.slot.into(), |byte| out.push(byte));
+        varint::put(self.sequence, |byte| out.push(byte));
         match &self.client {
             same if *same == before.client => {}
             Client::Node(id) => {
@@ -106,23 +106,30 @@ impl Stamp {
         }
         if self.since != before.since {
             out[flags] |= SINCE;
-            encode_varint(self.since.get(), out);
+            varint::put(self.since.get(), |byte| out.push(byte));
         }
         if self.term != before.term {
             out[flags] |= TERM;
-            encode_varint(self.term.get(), out);
+            varint::put(self.term.get(), |byte| out.push(byte));
         }
     }
 
     /// Turns the stamp before into the next one. `Some(false)` for a unit without one, `None` for malformed bytes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode_next(&mut self, bytes: &mut &[u8]) -> Option<bool> {
         let flags = bytes.try_get_u8().ok().filter(|flags| *flags < 2 * TERM)?;
         if flags & PRESENT == 0 {
             return (flags == 0).then_some(false);
         }
-        self.slot = decode_varint(bytes).ok().filter(|slot| *slot < SLOTS_MAX.into())? as u32;
-        self.sequence = decode_varint(bytes).ok()?;
+        self.slot = varint::take(bytes).filter(|slot| *slot < SLOTS_MAX.into())? as u32;
+        self.sequence = varint::take(bytes)?;
+        if flags != PRESENT {
+            self.decode_changes(flags, bytes)?;
+        }
+        Some(true)
+    }
+
+    fn decode_changes(&mut self, flags: u8, bytes: &mut &[u8]) -> Option<()> {
         if flags & NODE != 0 {
             self.client = Client::Node(bytes.try_get_u64_le().ok()?);
         }
@@ -131,12 +138,12 @@ impl Stamp {
             self.client = Client::Named(str::from_utf8(bytes.split_off(..len)?).ok()?.into());
         }
         if flags & SINCE != 0 {
-            self.since = LogIndex::new(decode_varint(bytes).ok()?);
+            self.since = LogIndex::new(varint::take(bytes)?);
         }
         if flags & TERM != 0 {
-            self.term = Term::new(decode_varint(bytes).ok()?);
+            self.term = Term::new(varint::take(bytes)?);
         }
-        Some(true)
+        Some(())
     }
 }
 

@@ -139,7 +139,7 @@ fn one_command_too_many_is_refused() {
 fn commands_are_counted_over_all_units() {
     let mut two = vec![2];
     for commands in [BATCH_COMMANDS_MAX, 1] {
-        let mut header = BytesMut::new();
+        let mut header = Vec::new();
         put_varint(&mut header, commands * 2);
         two.extend_from_slice(&header);
         two.resize(two.len() + commands, 0);
@@ -210,7 +210,7 @@ fn the_codecs_keep_their_numbers_and_formats() {
 fn a_compressed_batch_has_the_size_that_it_declares_and_fits_an_entry() {
     for codec in [Codec::Lz4, Codec::Zstd] {
         let declaring = |bytes: usize| {
-            let mut raw = BytesMut::from(compress(repetitive(1_000), codec));
+            let mut raw = Vec::from(compress(repetitive(1_000), codec));
             let len = u32::try_from(bytes - UNITS_OFFSET).expect("small");
             raw[UNITS_OFFSET..][..4].copy_from_slice(&len.to_le_bytes());
             decode(seal(raw)).err()
@@ -347,7 +347,7 @@ fn a_count_of_four_billion_units_is_refused_before_it_is_trusted() {
 
 #[test]
 fn commands_that_are_not_there_are_missing_before_they_are_too_many() {
-    let mut header = BytesMut::new();
+    let mut header = Vec::new();
     put_varint(&mut header, (BATCH_COMMANDS_MAX + 1) * 2);
     let body = [&[1][..], &header, &[0, 0]].concat();
     let bytes = UNITS_OFFSET + body.len();
@@ -357,7 +357,7 @@ fn commands_that_are_not_there_are_missing_before_they_are_too_many() {
 #[test]
 fn numbers_of_every_length_are_read() {
     let read = |value| {
-        let mut out = BytesMut::new();
+        let mut out = Vec::new();
         put_varint(&mut out, value);
         Reader { data: &out, at: 0 }.varint()
     };
