@@ -7,7 +7,7 @@ use polyraft_service::cluster::topic_view::{TopicSummary, TopicView};
 use serde_json::json;
 
 use super::admin_args::{AdminArgs, print};
-use super::change_args::{ChangeArgs, ConfirmArgs};
+use super::change_args::{ChangeArgs, ConfirmArgs, tell};
 use super::change_error::ChangeError;
 use super::placed_names::ids_in;
 use super::spread_args::{SpreadArgs, each_once};
@@ -192,8 +192,16 @@ async fn alter(AlterArgs { config, unset, epoch, target }: AlterArgs) -> Result<
         let why = "nothing to alter: give a flag such as --voters or --set".to_owned();
         return Err(ChangeError::Failed { why }.into());
     }
-    let stays = config.spread.is_empty();
+    let (stays, minimum) = (config.spread.is_empty(), config.min_in_sync);
     target.send(TopicChange::Alter { epoch, config }).await?;
+    if let Some(minimum) = minimum
+        && let Ok(view) = target.change.query(target.view()).await
+        && let Counts { refusing_writes: refusing @ 1.., groups, .. } = view.topic.counts
+    {
+        tell(&format!(
+            "warning: {refusing} of {groups} partitions refuse writes until {minimum} of their voters are in sync\n"
+        ));
+    }
     if stays { Ok(()) } else { target.until(placement_goals::placed).await }
 }
 

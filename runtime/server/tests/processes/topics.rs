@@ -46,6 +46,8 @@ async fn topics_are_created_changed_balanced_and_deleted() {
     cluster.kill(3);
     cluster.succeeds(1, "topic list", "1 refusing-writes, 1 under-replicated");
     cluster.succeeds(1, "topic list", "1 learner-behind");
+    cluster.succeeds(1, "topic alter strict --min-in-sync 2", "");
+    cluster.succeeds(1, "topic alter strict --min-in-sync 3", "1 of 1 partitions refuse writes");
 }
 
 fn start() -> Cluster {
