@@ -155,6 +155,50 @@ fn forwards_that_find_their_link_down_all_go_back_in_line() {
     });
 }
 
+/// Drops the next frame with a body that `is_lost`, each time the flag is set.
+fn lose_once(options: &mut MemoryOptions, is_lost: fn(&Body) -> bool) -> Arc<AtomicBool> {
+    let is_armed = Arc::new(AtomicBool::new(false));
+    let armed = is_armed.clone();
+    options.rewrite = Arc::new(move |_, to, frame: Bytes| {
+        let envelopes = wire::decode_frame(frame.clone(), to).unwrap_or_default();
+        let has_it = envelopes.iter().any(|envelope| is_lost(&envelope.body));
+        (!(has_it && armed.swap(false, Ordering::Relaxed))).then_some(frame)
+    });
+    is_armed
+}
+
+/// Through a follower, and through a node without a replica. A new leader gets the call long before a copy is due.
+#[test]
+fn a_proposal_is_applied_once_although_a_live_link_drops_it_or_its_answer() {
+    let losses: [fn(&Body) -> bool; 2] =
+        [|it| matches!(it, Body::Forward(_)), |it| matches!(it, Body::ForwardReply(_))];
+    for (is_lost, moves) in losses.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        simulate(async {
+            let mut options = MemoryOptions::new(Threads::One, 5);
+            let is_armed = lose_once(&mut options, is_lost);
+            let (cluster, group) = start(options, &[2, 3, 4]).await;
+            sleep(DEADLINE).await;
+            for node in [cluster.node(1), cluster.node(2)] {
+                node.api.move_leader(group, NodeId::new(3)).await.expect("it is in sync");
+                sleep(ELECTION_TIMEOUT).await;
+                let handle = node.api.group(NAME).expect("it is known").with_deadline(WAIT_MAX);
+                let began = Instant::now();
+                is_armed.store(true, Ordering::Relaxed);
+                let (outcome, ()) = tokio::join!(handle.propose(command(node.id.get())), async {
+                    sleep(Duration::from_millis(200)).await;
+                    assert!(!is_armed.load(Ordering::Relaxed), "nothing was lost");
+                    assert!(!moves || cluster.node(3).group(group).transfer_leader(NodeId::new(4)));
+                });
+                outcome.expect("it is repeated");
+                assert_eq!(began.elapsed() < DEADLINE, moves, "{:?}", began.elapsed());
+            }
+            let state = read(cluster.node(1), false).await.expect("it is served");
+            assert_eq!(counts(&state), [(1, 1), (2, 1)]);
+            cluster.stop().await;
+        });
+    }
+}
+
 /// An answer of several parts.
 #[test]
 fn long_answers_arrive_whole() {

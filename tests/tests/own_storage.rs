@@ -461,6 +461,25 @@ fn a_group_moves_although_its_machine_fails() {
     }
 }
 
+/// Goal: an export that keeps failing is not repeated at once. Method: its failure is renewed as soon as it has happened.
+#[test]
+fn a_failed_export_is_repeated_after_a_pause() {
+    simulate(async {
+        let mut world = World::start(true, &[1]).await;
+        world.directory(1).fail(&["export"], false);
+        world.move_to(&[2]).await;
+        let mut failed = Vec::new();
+        for _ in 0..4 {
+            world.directory(1).fail(&["export"], false);
+            world.write_until("a failed export", |it| it.directory(1).failing().is_empty()).await;
+            failed.push(Instant::now());
+        }
+        assert!(failed[3] - failed[0] > Duration::from_millis(2_800), "{failed:?}");
+        world.settle(&[2]).await;
+        world.cluster.stop().await;
+    });
+}
+
 /// Goal: a move survives a crash at each stage. Method: a node crashes, or one actor dies.
 #[test]
 fn a_group_moves_although_nodes_and_actors_die() {

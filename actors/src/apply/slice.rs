@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_core::apply::executor::{ApplyFault, Executor, QueryError};
-use polyraft_core::error::ReadError;
+use polyraft_core::error::{ReadError, panic_text};
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::time::Moment;
@@ -149,9 +149,7 @@ impl ApplySlice {
         // A query changes no state, so its panic is that caller's error, and the replica goes on.
         let answer = catch_unwind(AssertUnwindSafe(|| ask(&self.executor, &query.query))).map_err(
             |panic| {
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                let text =
-                    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
+                let text = panic_text(&*panic);
                 ReadError::Query { group, what: format!("the state machine panicked: {text:.200}") }
             },
         )?;

@@ -6,8 +6,8 @@
 //! there is no registry yet:       → the first node of the configuration, which bootstraps it
 //! ```
 //!
-//! Promise: a registry that is returned has been confirmed by a quorum. A command that gets no answer may be carried out
-//! all the same.
+//! Promise: a registry that is returned has been confirmed by a quorum. A command is repeated across the registry's
+//! leader changes, and carried out once; one that gets no answer may be carried out all the same.
 //! Not here: what follows from the registry (`reconciler`).
 
 use std::collections::BTreeSet;
@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_core::cluster::ack::Condition;
 use polyraft_core::cluster::bootstrap::WaitReason;
 use polyraft_core::cluster::cluster_version::{NEWEST, WITH_SESSIONS};
 use polyraft_core::cluster::registry::feed::{Position, Reader};
@@ -34,15 +33,15 @@ use polyraft_core::proposals::priority::Priority;
 use polyraft_core::status::{Role, initial_status};
 use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::control::survey;
 use crate::directory::GroupCell;
 use crate::directory::creation::{AskedBy, CreateAndStart};
+use crate::directory::router::GroupRouter;
 use crate::messages::disk::CreateGroup;
-use crate::messages::group::{GroupMail, Propose, Query, Read};
+use crate::messages::group::{GroupMail, Query, Read};
 use crate::node::node_parts::NodeParts;
-use crate::proposals::proposal::UnitReply;
 use crate::proposals::remote_reply::ReadReplyTo;
 use crate::runtime::mailbox::{ActorKind, Offer, offer};
 
@@ -74,7 +73,7 @@ pub(crate) fn serving_here(parts: &NodeParts) -> Option<Arc<GroupCell>> {
     registry_here(parts).filter(|cell| {
         let status = cell.status();
         let is_member = status.configuration.node_of(status.replica).is_some();
-        status.leader.is_some() && is_member && !status.health.is_out()
+        status.leader.is_some() && is_member && !cell.has_left() && !status.health.is_out()
     })
 }
 
@@ -397,34 +396,21 @@ pub(crate) async fn propose(
 async fn propose_unit(parts: &NodeParts, commands: Vec<Bytes>) -> Result<Vec<Response>, String> {
     let until = Instant::now() + ANSWER_MAX;
     loop {
-        let cell = registry_here(parts).filter(|cell| !cell.is_out()).ok_or("it does not run")?;
-        // Without actors it was just bootstrapped, or is between two incarnations.
-        let mut why = "it is being started".to_owned();
-        if let Some(addrs) = cell.addrs() {
-            let (reply, applied) = oneshot::channel();
-            let propose = Propose {
-                unit: Unit { atomic: false, commands: commands.clone() },
-                deadline: until - Instant::now(),
-                trace: None,
-                priority: Priority::Normal,
-                condition: Condition::default(),
-                stamp: None,
-                reply: UnitReply::Local(reply),
-            };
-            let sent = offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose);
-            why = match timeout_at(until + LEADS_POLL, applied).await {
-                Ok(Ok(Ok(unit))) => return Ok(unit.responses),
-                // Nothing was proposed. The changes of one call are many, and wait for one another.
-                Ok(Ok(Err(error @ ProposeError::Overloaded { .. }))) => without_id(&error),
-                Ok(Ok(Err(error))) => return Err(without_id(&error)),
-                _ if sent != Offer::Queued => "it is busy".to_owned(),
-                _ => return Err("it did not answer".into()),
-            };
+        let cell = registry_here(parts).filter(|cell| !cell.is_out() && !cell.has_left());
+        let cell = cell.ok_or("it does not run on this node")?;
+        let router =
+            GroupRouter::here(REGISTRY_GROUP, cell, parts.directory.clone(), parts.clock.clone());
+        let unit = Unit { atomic: false, commands: commands.clone() };
+        match router.propose(unit, until - Instant::now(), None, Priority::Normal).await {
+            Ok(unit) => return Ok(unit.responses),
+            // Nothing was proposed. The changes of one call are many, and wait for one another.
+            Err(ProposeError::Overloaded { .. } | ProposeError::Stopped { .. })
+                if Instant::now() + BUSY_PAUSE < until =>
+            {
+                sleep(BUSY_PAUSE).await;
+            }
+            Err(error) => return Err(without_id(&error)),
         }
-        if Instant::now() + BUSY_PAUSE > until {
-            return Err(why);
-        }
-        sleep(BUSY_PAUSE).await;
     }
 }
 

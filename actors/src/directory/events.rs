@@ -75,6 +75,10 @@ impl Events {
         self.senders().iter().flat_map(|senders| senders.groups.keys().copied()).collect()
     }
 
+    pub fn has(&self, group: GroupId) -> bool {
+        self.senders().as_ref().is_some_and(|senders| senders.groups.contains_key(&group))
+    }
+
     /// Closed at once for a group that is not known.
     pub fn of_group(&self, group: GroupId) -> Receiver<GroupEvent> {
         match self.senders().as_mut().and_then(|senders| senders.groups.get_mut(&group)) {

@@ -11,7 +11,7 @@
 //! Not here: what a caller does with an answer (`router`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use polyraft_core::cluster::leadership::Leadership;
 use polyraft_core::cluster::registry::{
@@ -40,8 +40,7 @@ pub struct RemoteGroup {
     told: Mutex<Told>,
     /// Of a partition.
     pub(super) topic: Option<TopicId>,
-    /// Boxed for the first call: a node calls few of a large cluster's groups.
-    session: OnceLock<Box<NodeSession>>,
+    pub(super) session: NodeSession,
 }
 
 /// What answers have reported about a group.
@@ -61,7 +60,7 @@ impl RemoteGroup {
         let status = initial_status(id, &identity, Configuration::initial(members));
         let status = GroupStatus { health: Health::Healthy, ..status };
         let topic = PartitionName::parse(name).map(|name| name.topic);
-        Self { status, generation, told: Mutex::new(told), topic, session: OnceLock::new() }
+        Self { status, generation, told: Mutex::new(told), topic, session: NodeSession::default() }
     }
 
     fn of(id: GroupId, record: &GroupRecord, told: Told) -> Self {
@@ -81,7 +80,7 @@ impl RemoteGroup {
             generation: 0,
             told: Mutex::new(told),
             topic: None,
-            session: OnceLock::new(),
+            session: NodeSession::default(),
         }
     }
 
@@ -98,10 +97,6 @@ impl RemoteGroup {
     pub fn status(&self) -> GroupStatus {
         let Told { term, leader, applied, .. } = *self.told();
         GroupStatus { term, leader, last: applied, commit: applied, applied, ..self.status.clone() }
-    }
-
-    pub(super) fn session(&self) -> &NodeSession {
-        self.session.get_or_init(Box::default)
     }
 
     /// Takes over a leader's report, unless answers have told of its term.

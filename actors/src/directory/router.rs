@@ -9,6 +9,7 @@
 //! The rarer paths are boxed, which keeps the future of every call small.
 //! Not here: where replicas are (`route_table`).
 
+mod attempts;
 mod proposals;
 
 use std::sync::Arc;
@@ -22,8 +23,9 @@ use polyraft_core::ids::{GroupId, NodeId, ReplicaId, Term};
 use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
 use polyraft_core::wire::message::{Body, Envelope, Freshness, Query};
 use tokio::sync::{broadcast, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
+use self::attempts::{Attempts, GivenUp};
 use crate::directory::leaders::Leaders;
 use crate::directory::route_table::{Call, RemoteGroup};
 use crate::directory::{Directory, GroupAddrs, GroupCell};
@@ -127,6 +129,13 @@ impl GroupRouter {
         events.of_group(self.id)
     }
 
+    /// Whether a subscription would be open: the group is not removed, and the node runs.
+    pub fn is_known(&self) -> bool {
+        let events = &self.directory.news.events;
+        self.directory.elsewhere.announce(self.id, events);
+        events.has(self.id)
+    }
+
     /// Whether this node serves the group no more, neither itself nor through others.
     pub fn is_gone(&self) -> bool {
         let routes = &self.directory.elsewhere;
@@ -199,7 +208,7 @@ impl GroupRouter {
         deadline: Duration,
     ) -> Result<Bytes, ReadError> {
         let wait = Wait::new(deadline);
-        let mut asked = 0;
+        let mut attempts = Attempts::default();
         loop {
             let server = self.server(wait.until).await;
             match self.leading(server.map_err(|h| self.read_error(h, deadline))?, freshness) {
@@ -212,20 +221,21 @@ impl GroupRouter {
                     }
                 }
                 Server::Remote(remote) => {
-                    let is_near = asked == 0 && freshness.at_least().is_some();
+                    let is_near = attempts.count == 0 && freshness.at_least().is_some();
                     let led = is_near.then(|| self.leaders().of(self.id)).flatten();
                     let (query, near) =
                         (query.clone(), led.and_then(|led| self.directory.policies.nearest(&led)));
-                    if let Some(answer) =
-                        Box::pin(self.read_there((&remote, near), query, freshness, wait)).await
-                    {
+                    let there =
+                        self.read_there((&remote, near), query, freshness, wait, &mut attempts);
+                    if let Some(answer) = Box::pin(there).await {
                         return answer;
                     }
                 }
             }
-            if !next_turn(&mut asked, wait).await {
-                return Err(ReadError::TimedOut { group: self.id, deadline });
-            }
+            attempts.next(self, wait).await.map_err(|why| match why {
+                GivenUp::Late => ReadError::TimedOut { group: self.id, deadline },
+                GivenUp::Faulted => ReadError::Faulted { group: self.id },
+            })?;
         }
     }
 
@@ -286,6 +296,7 @@ impl GroupRouter {
         query: Bytes,
         freshness: Freshness,
         wait: Wait,
+        attempts: &mut Attempts,
     ) -> Option<Result<Bytes, ReadError>> {
         let mut call = self.directory.elsewhere.call_near(remote, near)?;
         let is_awaited = freshness.at_least().is_some_and(|index| index > remote.applied());
@@ -315,6 +326,7 @@ impl GroupRouter {
         };
         if answer.as_ref().is_err_and(is_out) {
             remote.refused(call.at);
+            attempts.refused_by(call.at, !matches!(answer, Err(ReadError::Stopped { .. })));
             return None;
         }
         Some(answer)
@@ -377,13 +389,4 @@ async fn gather(call: &mut Call<'_>, remote: &RemoteGroup) -> Option<Result<Byte
         }
         rest = Some(part.rest);
     }
-}
-
-/// Whether another node may be asked: the second one at once, later ones after a pause.
-async fn next_turn(asked: &mut u32, wait: Wait) -> bool {
-    *asked += 1;
-    if *asked > 1 {
-        sleep(ASK_PAUSE).await;
-    }
-    Instant::now() < wait.until
 }

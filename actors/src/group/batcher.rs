@@ -48,6 +48,7 @@ use crate::proposals::proposal::{
 };
 use crate::proposals::proposal_trace::{TraceOutlet, TracedUnit};
 use crate::proposals::remote_reply::{Asked, FORMER_LEADER_WAIT, RemoteReply};
+use crate::proposals::resend;
 use crate::runtime::address::Mailbox;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
@@ -105,6 +106,28 @@ struct Outstanding {
     waiter: Waiter,
     /// The term in which it was sent.
     term: Term,
+    /// When it is sent again, if it has a stamp; and whether it has been.
+    resend_at: Moment,
+    is_resent: bool,
+}
+
+impl Outstanding {
+    /// `None` if the peer has no replica.
+    fn envelope(&self, cell: &GroupCell, request_id: u64, now: Moment) -> Option<Envelope> {
+        let Self { peer, unit, waiter, .. } = self;
+        let (group, from, to) =
+            cell.with_status(|s| Some((s.group, s.replica, s.configuration.replica_on(*peer)?)))?;
+        let forward = Forward {
+            request_id,
+            units: vec![unit.clone()],
+            timeout: waiter.expires.since(now),
+            trace: waiter.trace.as_deref().map(TracedUnit::context),
+            priority: waiter.priority,
+            condition: waiter.condition,
+            stamp: waiter.stamp.clone(),
+        };
+        Some(Envelope { group, from, to, to_node: *peer, body: Body::Forward(forward) })
+    }
 }
 
 /// Brings the credits of batches back to their batcher.
@@ -273,7 +296,15 @@ impl Batcher {
 
     fn on_outcome(&mut self, now: Moment, message: ForwardOutcome) {
         let Some(outstanding) = self.forwards.remove(&message.request_id) else { return };
-        match message.outcome {
+        let outcome = match outstanding.is_resent {
+            true => resend::outcome(self.group, message.outcome),
+            false => Some(message.outcome),
+        };
+        let Some(outcome) = outcome else {
+            self.forwards.insert(message.request_id, outstanding);
+            return;
+        };
+        match outcome {
             // Not proposed there: it goes back in line, until its deadline.
             Err(ProposeError::NotLeader { .. }) => {
                 self.hold_until = now.after(REFORWARD_PAUSE);
@@ -388,28 +419,13 @@ impl Batcher {
         unit: Unit,
         waiter: Waiter,
     ) -> Option<Envelope> {
-        let (from, to) = self
-            .ports
-            .cell
-            .with_status(|s| Some((s.replica, s.configuration.replica_on(peer)?)))?;
-        let request_id = self.next_request;
+        let resend_at = now.after(resend::wait(waiter.expires.since(now)));
+        let (term, request_id) = (self.leader.term, self.next_request);
+        let outstanding = Outstanding { peer, unit, waiter, term, resend_at, is_resent: false };
+        let envelope = outstanding.envelope(&self.ports.cell, request_id, now)?;
         self.next_request += 1;
-        let timeout = waiter.expires.since(now);
-        let (units, condition, stamp) =
-            (vec![unit.clone()], waiter.condition, waiter.stamp.clone());
-        let (trace, priority) = (waiter.trace.as_deref().map(TracedUnit::context), waiter.priority);
-        self.forwards
-            .insert(request_id, Outstanding { peer, unit, waiter, term: self.leader.term });
-        let body = Body::Forward(Forward {
-            request_id,
-            units,
-            timeout,
-            trace,
-            priority,
-            condition,
-            stamp,
-        });
-        Some(Envelope { group: self.group, from, to, to_node: peer, body })
+        self.forwards.insert(request_id, outstanding);
+        Some(envelope)
     }
 
     /// The applier answers once it has applied them. That the leader has done so proves that they are
@@ -454,6 +470,19 @@ impl Batcher {
         {
             self.forwards_lost(peer);
         }
+        self.resend_due(now);
+    }
+
+    fn resend_due(&mut self, now: Moment) {
+        let mut envelopes = Vec::new();
+        for (request_id, it) in &mut self.forwards {
+            if it.waiter.stamp.is_some() && it.resend_at <= now {
+                it.resend_at = now.after(resend::wait(it.waiter.expires.since(now)));
+                it.is_resent = true;
+                envelopes.extend(it.envelope(&self.ports.cell, *request_id, now));
+            }
+        }
+        outgoing::send(&self.ports.directory, envelopes);
     }
 
     /// Wakes up at the next moment at which anything may be due.

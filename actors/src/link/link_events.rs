@@ -19,10 +19,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use polyraft_core::error::ProposeError;
+use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::log_tally::LogTally;
 use polyraft_core::ports::{Caller, Lane, PeerAddress, TransportEvents};
+use polyraft_core::status::Health;
 use polyraft_core::wire;
 use polyraft_core::wire::bootstrap_wire;
 use polyraft_core::wire::heartbeat_wire::{self, HeartbeatFrame};
@@ -241,6 +242,10 @@ impl LinkEvents {
         let refusal = match offered {
             Offer::Queued => return None,
             Offer::Dropped => ProposeError::Overloaded { group, what: "the leader's batcher" },
+            // A router asks the next node. A follower's batcher waits for the next leader.
+            Offer::Closed if envelope.from == ReplicaId::NONE && is_faulted(cell) => {
+                ProposeError::Faulted { group }
+            }
             Offer::Closed => {
                 ProposeError::NotLeader { group, term: cell.status().term, leader: None }
             }
@@ -262,6 +267,9 @@ impl LinkEvents {
             request_id,
         };
         let reply = ReadReplyTo::Remote(RemoteReader::new(asked, status.applied.max(awaited)));
+        if is_faulted(cell) {
+            return reply.send(Err(ReadError::Faulted { group: envelope.group }));
+        }
         let Some(addrs) = cell.addrs().filter(|_| !cell.has_left()) else { return };
         match freshness {
             Freshness::Latest | Freshness::OfLeader => {
@@ -274,6 +282,10 @@ impl LinkEvents {
             }
         }
     }
+}
+
+fn is_faulted(cell: &GroupCell) -> bool {
+    cell.with_status(|status| matches!(status.health, Health::Faulted(_)))
 }
 
 /// An envelope back to the sender of `about`.

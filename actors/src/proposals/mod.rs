@@ -6,4 +6,5 @@ pub mod proposal;
 pub mod proposal_trace;
 pub mod remote_reply;
 pub mod reply_slots;
+pub(crate) mod resend;
 pub(crate) mod stage_clock;

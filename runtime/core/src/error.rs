@@ -2,6 +2,7 @@
 //!
 //! Every variant answers: what happened, was it proposed, may I retry?
 
+use std::any::Any;
 use std::error::Error;
 use std::iter::successors;
 use std::time::Duration;
@@ -94,8 +95,8 @@ pub enum ProposeError {
         /// The deadline that was given.
         deadline: Duration,
     },
-    /// Not proposed: the group is faulted on this node. Retry at another node.
-    #[error("group {group}: faulted on this node")]
+    /// Not proposed: the group is faulted on this node, or most of its replicas are. Retry at another node, or after a repair.
+    #[error("group {group}: faulted on this node, or on most of its nodes")]
     Faulted {
         /// The group.
         group: GroupId,
@@ -289,8 +290,8 @@ pub enum ReadError {
         /// What is damaged, and the rule that it breaks.
         what: String,
     },
-    /// The group is faulted on this node.
-    #[error("group {group}: faulted on this node")]
+    /// The group is faulted on this node, or most of its replicas are.
+    #[error("group {group}: faulted on this node, or on most of its nodes")]
     Faulted {
         /// The group.
         group: GroupId,
@@ -320,6 +321,12 @@ impl ReadError {
 pub fn with_causes(error: &dyn Error) -> String {
     let causes = successors(error.source(), |&cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+}
+
+/// The message of a caught panic.
+pub fn panic_text(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
 
 #[cfg(test)]
@@ -400,7 +407,7 @@ mod tests {
     #[test]
     fn a_faulted_group_has_not_proposed() {
         let error = ProposeError::Faulted { group: GROUP };
-        let text = "group 4: faulted on this node";
+        let text = "group 4: faulted on this node, or on most of its nodes";
         assert_eq!(told(&error), (text.to_owned(), false, true));
     }
 
@@ -439,7 +446,7 @@ mod tests {
     #[test]
     fn reads_of_a_faulted_group_say_so() {
         let error = ReadError::Faulted { group: GROUP };
-        assert_eq!(error.to_string(), "group 4: faulted on this node");
+        assert_eq!(error.to_string(), "group 4: faulted on this node, or on most of its nodes");
     }
 
     #[test]

@@ -82,6 +82,10 @@ impl GroupHandle {
         self.group.cell()
     }
 
+    pub(crate) fn is_known(&self) -> bool {
+        self.group.is_known()
+    }
+
     /// The group's id.
     pub fn id(&self) -> GroupId {
         self.group.id()

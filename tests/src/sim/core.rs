@@ -34,6 +34,8 @@ pub use clock::TICK;
 pub use counts::Counts;
 pub use dice::Dice;
 
+use polyraft_core::error::panic_text;
+
 use crate::sim::host::Sabotage;
 use crate::sim::invariants::Violation;
 use world::World;
@@ -76,7 +78,7 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>, trace: bool) -> Report {
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
     let failure = match result {
         Ok(result) => result.err(),
-        Err(panic) => Some(Failure::Panic(panic_text(&*panic))),
+        Err(panic) => Some(Failure::Panic(panic_text(&*panic).to_owned())),
     };
     Report { seed, hash: world.hash(), counts: world.counts(), failure }
 }
@@ -84,9 +86,4 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>, trace: bool) -> Report {
 /// The command that runs one seed again and tells it in full.
 pub fn rerun(seed: u64) -> String {
     format!("cargo run -p polyraft-tests --bin sim -- --seed {seed} --trace")
-}
-
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown").to_owned()
 }

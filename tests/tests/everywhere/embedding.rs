@@ -1,7 +1,7 @@
 //! Sessions, leader guards, events, feeds and typed calls, one rule at a time. The workload `sessions` has them under faults.
 
 use polyraft::typed::{CallError, Json, Machine, Prost, Typed};
-use polyraft::{FeedError, GroupEvent, GroupHandle, LogIndex, Role};
+use polyraft::{FeedError, GroupEvent, GroupHandle, Health, LogIndex, Role};
 use polyraft_actors::runtime::guard::KillMode;
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_tests::harness::actor_kill::kill_of;
@@ -130,15 +130,39 @@ fn events_follow_a_group_from_its_creation_to_its_removal() {
     });
 }
 
+/// The leader still receives the changes, but nobody hears it.
 #[test]
-fn a_group_is_ensured_while_the_registry_loses_its_leader() {
+fn changes_succeed_while_the_registry_loses_its_leader() {
     simulate(async {
-        let (cluster, _) = start_with(|| Echo).await;
+        let (cluster, groups) = start_with(|| Echo).await;
         sleep(DEADLINE).await;
         let leader = cluster.leader(polyraft::REGISTRY_GROUP, WAIT_MAX).await;
         let others = || cluster.nodes.iter().filter(|node| node.id.get() != leader);
         others().for_each(|node| cluster.network.cut(NodeId::new(leader), node.id));
-        others().next().unwrap().api.ensure_group("new").await.unwrap();
+        let node = &others().next().unwrap().api;
+        let (ensured, added, removed) = tokio::join!(
+            node.ensure_group("new"),
+            node.add_group("other", on(&[1, 2, 3])),
+            node.remove_group(groups[0].id())
+        );
+        assert_eq!((ensured.map(drop), added.map(drop), removed), (Ok(()), Ok(()), Ok(())));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn calls_say_that_their_group_is_faulted_long_before_their_deadline() {
+    simulate(async {
+        let (cluster, groups) = start_with(|| Echo).await;
+        let (group, began) = (groups[0].id(), Instant::now());
+        let groups = groups.map(|handle| handle.with_deadline(WAIT_MAX * 10));
+        assert_eq!(groups[4].propose("fault").await, Err(ProposeError::Unknown { group }));
+        let is_faulted = |it: &&GroupHandle| matches!(it.status().health, Health::Faulted(_));
+        let faulted = groups.iter().find(is_faulted).expect("it was applied");
+        for handle in [faulted, &groups[3]] {
+            assert_eq!(handle.propose("late").await, Err(ProposeError::Faulted { group }));
+        }
+        assert!(began.elapsed() < WAIT_MAX / 2, "{:?}", began.elapsed());
         cluster.stop().await;
     });
 }

@@ -28,6 +28,7 @@ enum Flaw {
     NeverClears,
     CachesRejected,
     UnansweredDiffers,
+    OmitsSmallAnswer,
     Panics,
     Fails,
     OwnStorage,
@@ -89,7 +90,8 @@ impl StateMachine for Names {
         name: &[u8],
     ) -> Result<Option<Response>, ApplyError> {
         let name = if self.flaw == Flaw::UnansweredDiffers { b"other" } else { name };
-        self.apply(state, context, name).map(Some)
+        let response = self.apply(state, context, name)?;
+        Ok((self.flaw != Flaw::OmitsSmallAnswer || !response.is_accepted()).then_some(response))
     }
 
     fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
@@ -249,6 +251,7 @@ fn the_check_rolls_back_and_names_flaws() {
     assert_eq!(state.emitted(), ["a", "b"]);
     assert_reports(check(Flaw::CachesRejected), &["command b\"b\" at index 1.3", "stale"]);
     assert_reports(check(Flaw::UnansweredDiffers), &["apply_unanswered", "put b\"other\""]);
+    assert_reports(check(Flaw::OmitsSmallAnswer), &["apply_unanswered", "answered b\"1\""]);
     assert_reports(check(Flaw::Fails), &["command b\"a\"", "cannot decode: no name"]);
 }
 

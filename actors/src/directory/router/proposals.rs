@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft_core::cluster::ack::Condition;
 use polyraft_core::cluster::cluster_version::{WITH_SESSIONS, WITH_TOPICS};
-use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::LogIndex;
 use polyraft_core::limits::SESSION_NAME_BYTES_MAX;
@@ -27,9 +26,10 @@ use polyraft_core::proposals::stamp::{Client, Stamp};
 use polyraft_core::status::Health;
 use polyraft_core::trace::TraceContext;
 use polyraft_core::wire::message::{AppliedUnit, Body, Forward};
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{ASK_PAUSE, Found, GroupRouter, Server, Wait, next_turn};
+use super::attempts::{Attempts, GivenUp};
+use super::{ASK_PAUSE, Found, GroupRouter, Server, Wait};
 use crate::directory::GroupAddrs;
 use crate::directory::route_table::{Call, RemoteGroup};
 use crate::directory::session::Ticket;
@@ -38,6 +38,7 @@ use crate::proposals::proposal::{UnitReply, refusal};
 use crate::proposals::proposal_trace::TracedUnit;
 use crate::proposals::remote_reply::FORMER_LEADER_WAIT;
 use crate::proposals::reply_slots::{self, NoAnswer};
+use crate::proposals::resend;
 use crate::runtime::mailbox::{ActorKind, Offer, offer};
 
 /// Time that the outcome of a proposal may take beyond its deadline to reach the caller, so that the
@@ -111,7 +112,7 @@ impl GroupRouter {
         self.session.is_some() || self.term.is_some()
     }
 
-    /// The same on a node that has just started.
+    /// [`Self::full_condition`] on a node that has just started.
     async fn await_condition(&self, wait: Wait) -> Result<Condition, ProposeError> {
         loop {
             let (found, waited) =
@@ -177,12 +178,12 @@ impl GroupRouter {
             return Ok(Some(Ticket { stamp, session: None }));
         }
         let is_older = self.directory.beats.cluster_version() < WITH_SESSIONS;
-        if !self.needs_stamp() && (is_older || bytes > max || group == REGISTRY_GROUP) {
+        if !self.needs_stamp() && (is_older || bytes > max) {
             return Ok(None);
         }
         let session = match &self.found {
             Found::Here(cell) => &cell.session,
-            Found::Remote(remote) => remote.session(),
+            Found::Remote(remote) => &remote.session,
         };
         let ticket = session.take(term, || self.applied(), || self.directory.elsewhere.unique_id());
         ticket.map(Some).ok_or(ProposeError::Overloaded { group, what: "the node's session" })
@@ -224,7 +225,7 @@ impl GroupRouter {
                 }
                 Overloaded { .. } if doubt.is_some() => {}
                 NotLeader { .. } | Superseded { .. } => {}
-                Stopped { .. } | Faulted { .. } if !self.is_gone() => {}
+                Stopped { .. } if !self.is_gone() => {}
                 _ => return Err(doubt.unwrap_or(error)),
             }
             sleep(pause.min(wait.left())).await;
@@ -254,7 +255,7 @@ impl GroupRouter {
         // A peer would refuse the whole frame, with the calls of other groups in it.
         encoded_bytes_within_limits(&proposal.unit)
             .map_err(|reason| refusal(self.id, reason, deadline))?;
-        let mut asked = 0;
+        let mut attempts = Attempts::default();
         loop {
             match self.server(wait.until).await.map_err(|h| self.propose_error(h, deadline))? {
                 Server::Here(addrs) => {
@@ -262,15 +263,16 @@ impl GroupRouter {
                     return self.propose_here(&addrs, proposal, wait).await;
                 }
                 Server::Remote(remote) => {
-                    let there = self.propose_there(&remote, proposal.clone(), wait);
+                    let there = self.propose_there(&remote, proposal.clone(), wait, &mut attempts);
                     if let Some(outcome) = there.await {
                         return outcome;
                     }
                 }
             }
-            if !next_turn(&mut asked, wait).await {
-                return Err(ProposeError::Expired { group: self.id, deadline });
-            }
+            attempts.next(self, wait).await.map_err(|why| match why {
+                GivenUp::Late => ProposeError::Expired { group: self.id, deadline },
+                GivenUp::Faulted => ProposeError::Faulted { group: self.id },
+            })?;
         }
     }
 
@@ -316,25 +318,22 @@ impl GroupRouter {
         remote: &RemoteGroup,
         Proposal { unit, trace, priority, condition, stamp, .. }: Proposal,
         wait: Wait,
+        attempts: &mut Attempts,
     ) -> Option<Result<AppliedUnit, ProposeError>> {
         let (group, deadline) = (self.id, wait.deadline);
         let mut call = self.directory.elsewhere.call(remote)?;
         let (request_id, timeout) = (call.id, wait.left());
-        let (trace, can_retry) = (trace.map(|trace| trace.context()), stamp.is_some());
+        let trace = trace.map(|trace| trace.context());
         let forward =
             Forward { request_id, units: vec![unit], timeout, trace, priority, condition, stamp };
         metrics::counter!("polyraft_proposals_forwarded_total").increment(1);
-        if !self.send(&call, Body::Forward(forward)) {
+        if !self.send(&call, Body::Forward(forward.clone())) {
             return None;
         }
-        let outcome =
-            match timeout_at(wait.until + ANSWER_GRACE, self.answer_to(&mut call, can_retry)).await
-            {
-                Ok(Some(Body::ForwardReply(mut reply))) => reply.results.pop()?,
-                Ok(Some(_)) => Err(ProposeError::Stopped { group }),
-                Ok(None) => Err(ProposeError::Unknown { group }),
-                Err(_) => Err(ProposeError::TimedOut { group, deadline }),
-            };
+        let answer =
+            timeout_at(wait.until + ANSWER_GRACE, self.answer_to(&mut call, forward, wait));
+        let outcome = answer.await.unwrap_or(Err(ProposeError::TimedOut { group, deadline }));
+        attempts.refused_by(call.at, matches!(outcome, Err(ProposeError::Faulted { .. })));
         match &outcome {
             Ok(applied) => {
                 remote.told_leader(call.at, applied.term, Some(call.at));
@@ -353,20 +352,39 @@ impl GroupRouter {
         Some(outcome)
     }
 
-    /// `None` once there is a new leader, and the node that was asked is silent or has had its time.
-    async fn answer_to(&self, call: &mut Call<'_>, can_retry: bool) -> Option<Body> {
-        let (mut term, mut waited) =
-            (self.leaders().of(self.id).map(|led| led.term), Duration::ZERO);
+    /// `Unknown` once there is a new leader, and the node that was asked is silent or has had its time.
+    async fn answer_to(
+        &self,
+        call: &mut Call<'_>,
+        forward: Forward,
+        wait: Wait,
+    ) -> Result<AppliedUnit, ProposeError> {
+        let (group, can_retry) = (self.id, forward.stamp.is_some());
+        let (mut term, mut waited) = (self.leaders().of(group).map(|led| led.term), Duration::ZERO);
+        let (mut resend_at, mut is_resent) = (Instant::now() + resend::wait(wait.left()), false);
         loop {
-            if let Ok(answer) = timeout(LEADER_POLL, call.answers.recv()).await {
-                return answer;
+            if let Ok(body) = timeout(LEADER_POLL, call.answers.recv()).await {
+                let answer = match body.ok_or(ProposeError::Unknown { group })? {
+                    Body::ForwardReply(mut reply) => reply.results.pop(),
+                    _ => None,
+                };
+                let answer = answer.unwrap_or(Err(ProposeError::Stopped { group }));
+                match if is_resent { resend::outcome(group, answer) } else { Some(answer) } {
+                    Some(outcome) => return outcome,
+                    None => continue,
+                }
             }
-            let Some(led) = self.leaders().of(self.id) else { continue };
+            if can_retry && Instant::now() >= resend_at {
+                let again = Forward { timeout: wait.left(), ..forward.clone() };
+                is_resent |= self.send(call, Body::Forward(again));
+                resend_at = Instant::now() + resend::wait(wait.left());
+            }
+            let Some(led) = self.leaders().of(group) else { continue };
             if led.leader != call.at || led.term != *term.get_or_insert(led.term) {
                 waited += LEADER_POLL;
                 if self.directory.beats.is_away(call.at) || can_retry && waited > FORMER_LEADER_WAIT
                 {
-                    return None;
+                    return Err(ProposeError::Unknown { group });
                 }
             }
         }

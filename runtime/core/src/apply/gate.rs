@@ -16,8 +16,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 use crate::cluster::skip::{CommandAt, MachineReport, Mark, Marks};
+use crate::error::panic_text;
 use crate::ids::LogIndex;
 use crate::ports::state_machine::{ApplyContext, ApplyError, Response};
+use crate::prefetch;
 
 /// The body of a skipped command's rejection. Sessions store it, so it must never change.
 const SKIPPED: &[u8] = b"an operator has skipped this command";
@@ -175,8 +177,7 @@ impl ApplyGate {
         sub_index: Option<u32>,
         payload: Box<dyn Any + Send>,
     ) -> GateFault {
-        let text = payload.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        let text = panic_text(&*payload);
         let message = format!("{text:.MESSAGE_CHARS_MAX$}").replace(char::is_control, " ");
         let panic = Box::new(MachinePanic { method, index, sub_index, message });
         let mut notes = self.notes();
@@ -202,6 +203,10 @@ pub(super) struct GateCursor {
 }
 
 impl GateCursor {
+    pub fn prefetch(&self) {
+        prefetch::shared(&self.gate.0);
+    }
+
     /// Calls `apply`, unless the command is marked.
     #[inline]
     pub fn apply(

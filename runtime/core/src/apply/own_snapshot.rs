@@ -19,6 +19,7 @@ use bytes::{Buf, Bytes};
 
 use crate::apply::executor::Executor;
 use crate::apply::machine_state::MachineState;
+use crate::error::panic_text;
 use crate::ids::{GroupId, LogIndex, Term};
 use crate::limits::STATE_KEY_RESERVED;
 use crate::ports::own_storage::OwnStorage;
@@ -215,8 +216,6 @@ fn contained<T>(
     call: impl FnOnce() -> Result<T, ApplyError>,
 ) -> Result<T, ApplyError> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
-        Err(failed(doing, format!("it panicked: {text:.200}")))
+        Err(failed(doing, format!("it panicked: {:.200}", panic_text(&*panic))))
     })
 }

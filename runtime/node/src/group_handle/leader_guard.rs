@@ -75,8 +75,7 @@ impl LeaderGuard {
     /// Whether this node still leads in this term, as far as it knows. Never waits.
     pub fn is_held(&self) -> bool {
         let status = self.group.status();
-        (status.role, status.term) == (Role::Leader, self.term)
-            && !self.group.subscribe().is_closed()
+        (status.role, status.term) == (Role::Leader, self.term) && self.group.is_known()
     }
 
     /// Waits until the leadership has ended.

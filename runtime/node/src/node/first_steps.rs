@@ -76,7 +76,7 @@ impl Node {
         if let Some(group) = self.group(name) {
             // It may have been removed a moment ago. Without a quorum, what this node knows stands.
             let _ = registry_client::catch_up(self.parts(), CONFIRM_MAX).await;
-            if !group.subscribe().is_closed() {
+            if group.is_known() {
                 return Ok(group);
             }
         }

@@ -9,6 +9,7 @@ use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
+use polyraft_core::error::panic_text;
 
 use crate::{ApplyContext, ApplyError, Response, State, StateError, with_causes};
 
@@ -118,11 +119,8 @@ fn observe<T>(
 
 /// Turns a panic into "panicked: " and its message.
 pub(super) fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        format!("panicked: {}", text.unwrap_or("no message"))
-    })
+    catch_unwind(AssertUnwindSafe(call))
+        .map_err(|panic| format!("panicked: {}", panic_text(&*panic)))
 }
 
 pub(super) fn read_rows(state: &dyn State, keys: impl Iterator<Item = Bytes>) -> Rows {
