@@ -100,6 +100,8 @@ pub struct Supervisor {
     parts: Arc<NodeParts>,
     rows: BTreeMap<GroupId, Row>,
     rebuilding: BTreeMap<GroupId, Incarnation>,
+    /// Groups whose replica is being deleted.
+    removing: BTreeSet<GroupId>,
     /// Groups that died of another actor's death, which is no fault of theirs.
     excused: BTreeSet<GroupId>,
     next_incarnation: u64,
@@ -121,6 +123,7 @@ pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
         parts: for_actor,
         rows: BTreeMap::new(),
         rebuilding: BTreeMap::new(),
+        removing: BTreeSet::new(),
         excused: BTreeSet::new(),
         flushed_at: Moment::START,
         will_check: false,
@@ -494,7 +497,7 @@ impl Supervisor {
         let cell =
             cell.filter(|cell| [replica, ReplicaId::new(0)].contains(&cell.status().replica));
         let (Some(cell), Some(actors)) = (cell, self.node_actors()) else { return };
-        if self.rebuilding.contains_key(&group) {
+        if self.rebuilding.contains_key(&group) || !self.removing.insert(group) {
             return;
         }
         cell.stop();
@@ -509,7 +512,8 @@ impl Supervisor {
                 let _ = done.send(());
             })
         };
-        let removed = removed.into_actor(self).map(move |removed, _, _| {
+        let removed = removed.into_actor(self).map(move |removed, supervisor, _| {
+            supervisor.removing.remove(&group);
             if let Err(error) = removed {
                 tracing::warn!(%group, error = with_causes(&error), "a replica is not removed yet");
             }

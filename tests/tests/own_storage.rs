@@ -29,7 +29,7 @@ use polyraft_tests::harness::machines::Ledger;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, NodeRemains, Threads, keep_short_logs, simulate,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// An export begins with this many zeros, so that it has several chunks.
 const PADDING_BYTES: usize = 3 << 20;
@@ -52,6 +52,9 @@ struct Directory {
     exported: AtomicU64,
     readers: AtomicU64,
     imports: AtomicU64,
+    /// While it is set, `destroy` blocks; and whether it has.
+    is_held: AtomicBool,
+    has_blocked: AtomicBool,
 }
 
 impl Directory {
@@ -194,6 +197,10 @@ impl OwnStorage for Numbers {
     fn destroy(&mut self) -> Result<(), ApplyError> {
         self.directory.enter();
         self.directory.pass("destroy")?;
+        while self.directory.is_held.load(SeqCst) {
+            self.directory.has_blocked.store(true, SeqCst);
+            block_for(Duration::from_millis(10));
+        }
         *self.directory.durable() = Default::default();
         Ok(())
     }
@@ -268,6 +275,38 @@ async fn own_storage_has_one_user_and_misses_and_repeats_nothing() {
     println!("{} acknowledged over {lives} lives", acknowledged.len());
     assert_eq!(seen, 1, "two machines over one directory");
     cluster.stop_all().await;
+}
+
+/// Goal: a slow `destroy` delays no other group's changes, and every call of `stop` waits for it. Method: it blocks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blocked_destruction_holds_back_only_the_stop_of_its_node() {
+    let directory = Arc::new(Directory { is_held: true.into(), ..Directory::default() });
+    let of_machines = directory.clone();
+    let machines: Machines = Arc::new(move |_, spec| match spec.id().get() {
+        1 => Box::new(Numbers::over(of_machines.clone())),
+        _ => Box::new(Ledger::new(Arc::default())),
+    });
+    let mut cluster = Cluster::prepare(Shape::new(1, 1), machines).await;
+    cluster.start_all().await;
+    let node = cluster.node(1).clone();
+    node.ready(DEADLINE).await.expect("it is alone");
+    node.remove_group(GroupId::new(1)).await.expect("it exists");
+    wait_until(DEADLINE, "the destruction", || directory.has_blocked.load(SeqCst)).await;
+    let create = async {
+        for name in 0..10 {
+            let group = node.ensure_group(&name.to_string()).await.expect("a new name");
+            insist(&group, "+key".into()).await;
+        }
+    };
+    let created = timeout(DEADLINE, create).await.is_ok();
+    let mut stops = Vec::new();
+    for _ in 0..2 {
+        stops.push(timeout(Duration::from_secs(1), node.stop()).await.is_ok());
+    }
+    directory.is_held.store(false, SeqCst);
+    assert_eq!((created, stops), (true, vec![false; 2]));
+    cluster.stop(1).await;
+    cluster.try_start_node(1).await.expect("its directory is free").stop().await;
 }
 
 /// Goal: a group whose state cannot be copied keeps its whole catch-up tail, while the others share the journal.

@@ -30,6 +30,8 @@ const BATCH_MAX: usize = 128;
 const ELECTING_MAX: usize = 384;
 /// How long one pass creates replicas.
 const CREATING_MAX: Duration = Duration::from_secs(2);
+/// How long one pass waits for a deletion: a machine may take long to destroy its storage.
+const DELETING_MAX: Duration = Duration::from_secs(1);
 
 /// A group with a replica on each node of the configuration is meant for every node.
 pub fn placement(parts: &NodeParts, nodes: std::collections::BTreeSet<NodeId>) -> Placement {
@@ -183,7 +185,7 @@ async fn delete(parts: Arc<NodeParts>, (group, replica): (GroupId, ReplicaId)) {
     let remove = RemoveGroup { group, replica, done };
     if offer(&supervisor, ActorKind::Supervisor, remove) == Offer::Queued {
         // A longer deletion goes on, and a later pass sees its end.
-        let _ = timeout(ANSWER_MAX, deleted).await;
+        let _ = timeout(DELETING_MAX, deleted).await;
     }
 }
 

@@ -63,7 +63,7 @@ pub struct RemoveGroup {
     pub group: GroupId,
     /// The replica; another one is left alone.
     pub replica: ReplicaId,
-    /// Answered once nothing is left; dropped if that did not succeed.
+    /// Answered once nothing is left; dropped if that did not succeed, or if an earlier removal still runs.
     pub done: oneshot::Sender<()>,
 }
 

@@ -64,8 +64,8 @@ pub enum RebuildError {
     #[error("the log and the state do not fit together: {0}")]
     Inconsistent(String),
     /// The machine's own storage could not be imported or destroyed.
-    #[error(transparent)]
-    OwnStorage(ApplyError),
+    #[error("the machine's own storage cannot be imported or destroyed")]
+    OwnStorage(#[source] ApplyError),
 }
 
 impl RebuildError {

@@ -21,6 +21,8 @@ use crate::node::node_parts::NodeParts;
 
 /// After a destruction has failed. The reconciler would repeat it at once.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Between two warnings about a destruction that has not ended.
+const SLOW: Duration = Duration::from_secs(30);
 
 /// Imports the export that `state` holds, if any. The flush then deletes it.
 pub(super) async fn import(
@@ -52,7 +54,7 @@ pub(super) async fn destroy(
     if !may_have_storage(parts, cell, group) {
         return Ok(());
     }
-    let destroyed = on_worker(parts, cell, move |parts, cell| {
+    let destroying = on_worker(parts, cell, move |parts, cell| {
         // A group whose machine cannot be made must stay removable.
         match catch_unwind(AssertUnwindSafe(|| (parts.machine)(group, &cell.status().name))) {
             Ok(machine) => own_snapshot::destroy(machine).map_err(failure)?,
@@ -62,8 +64,14 @@ pub(super) async fn destroy(
         }
         cell.storage.mark_destroyed();
         Ok(())
-    })
-    .await;
+    });
+    let mut destroying = std::pin::pin!(destroying);
+    let destroyed = loop {
+        match tokio::time::timeout(SLOW, &mut destroying).await {
+            Ok(destroyed) => break destroyed,
+            Err(_) => tracing::warn!(%group, "the machine is still destroying its own storage"),
+        }
+    };
     if destroyed.is_err() {
         tokio::time::sleep(RETRY_PAUSE).await;
     }

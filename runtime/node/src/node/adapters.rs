@@ -31,7 +31,7 @@ use polyraft_storage::table::open_files::OpenFiles;
 use polyraft_storage::{LogTable, OpenError, Storage, StorageOptions};
 use polyraft_transport::{ClusterName, Mtu, QuicConfig, QuicTransport};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::assembly::{self, Assembly, DiskPorts, Machine, NodePorts};
 use crate::config::NodeConfig;
@@ -57,6 +57,8 @@ pub(super) struct Adapters {
     pub certificates: Arc<CertificateFiles>,
     pub surveyed: LastHealth,
     running: Mutex<Option<Running>>,
+    /// Closed once all that was running has ended.
+    ended: watch::Receiver<()>,
 }
 
 /// What ends with the node.
@@ -65,6 +67,7 @@ struct Running {
     thread: JoinHandle<()>,
     observer: Observer,
     surveyor: Surveyor,
+    lasting: watch::Sender<()>,
 }
 
 /// What the node's own thread starts from.
@@ -130,27 +133,32 @@ impl Adapters {
         };
         let observer = Observer::start(observed).map_err(StartError::Thread)?;
         let surveyor = Surveyor::start(parts, surveyed.clone()).map_err(StartError::Thread)?;
-        let running = Mutex::new(Some(Running { stop, thread, observer, surveyor }));
-        Ok((assembly, Self { transport, seeker, tables, state, certificates, surveyed, running }))
+        let (lasting, ended) = watch::channel(());
+        let running = Mutex::new(Some(Running { stop, thread, observer, surveyor, lasting }));
+        let adapters =
+            Self { transport, seeker, tables, state, certificates, surveyed, running, ended };
+        Ok((assembly, adapters))
     }
 
-    /// Joins every thread, and releases the data directory and the socket.
+    /// Joins every thread, and releases the data directory and the socket. Every call waits for that, and none can cancel it.
     pub async fn stop(&self) {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(Running { stop, thread, observer, surveyor }) = running else { return };
-        let _ = stop.send(());
-        let (tables, transport) = (self.tables.clone(), self.transport.clone());
-        let join = move || {
-            surveyor.join();
-            observer.join();
-            let ended = thread.join();
-            tables.iter().for_each(LmdbTable::close);
-            transport.release();
-            ended
-        };
-        if !matches!(tokio::task::spawn_blocking(join).await, Ok(Ok(()))) {
-            tracing::error!("the node's thread panicked");
+        if let Some(Running { stop, thread, observer, surveyor, lasting }) = running {
+            let _ = stop.send(());
+            let (tables, transport) = (self.tables.clone(), self.transport.clone());
+            tokio::task::spawn_blocking(move || {
+                surveyor.join();
+                observer.join();
+                if thread.join().is_err() {
+                    tracing::error!("the node's thread panicked");
+                }
+                tables.iter().for_each(LmdbTable::close);
+                transport.release();
+                drop((tables, transport, lasting));
+            });
         }
+        // Nothing is ever sent.
+        let _ = self.ended.clone().changed().await;
     }
 }
 
