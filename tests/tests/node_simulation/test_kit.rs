@@ -24,6 +24,7 @@ enum Flaw {
     None,
     WritesSeconds,
     EmitsInHashOrder,
+    EmitsTwoInHashOrder,
     NeverLoads,
     NeverClears,
     CachesRejected,
@@ -69,6 +70,7 @@ impl StateMachine for Names {
             Flaw::EmitsInHashOrder => {
                 state.emit((b'a'..=b'z').collect::<HashSet<_>>().into_iter().collect())?
             }
+            Flaw::EmitsTwoInHashOrder => state.emit(HashSet::from([1, 2]).into_iter().collect())?,
             Flaw::CachesRejected => _ = self.cache.insert(name.to_vec()),
             Flaw::Panics => panic!("out of ink"),
             Flaw::Fails => return Err(ApplyError::Decode { what: "no name".into() }),
@@ -194,6 +196,14 @@ fn a_clock_in_whole_seconds_is_found() {
 fn the_order_of_a_hash_map_is_found() {
     let parts = ["command b\"a\"", "emitted", "iterates over a `HashMap`"];
     assert_reports(simulation(Flaw::EmitsInHashOrder).try_run(short_workload), &parts);
+}
+
+/// Each replay has the same order in half of the cases.
+#[test]
+fn the_order_of_a_small_hash_map_is_not_taken_for_another_flaw() {
+    let reports = (0..40).filter_map(|_| check(names(Flaw::EmitsTwoInHashOrder), ["a"]).err());
+    let causes = reports.map(|report| report.to_string().contains("iterates over a `HashMap`"));
+    assert_eq!(causes.collect::<BTreeSet<_>>(), [true].into());
 }
 
 #[test]

@@ -14,13 +14,14 @@ use crate::{Response, State, StateMachine};
 const REOPENED_CALLS: usize = 3_000;
 /// After those, one call in this many does.
 const REOPENED_ONE_IN: usize = 100;
+/// Plain replays after a finding of another cause. The first may have had the same outcome by chance.
+const SAME_AGAIN: usize = 24;
 
 const NONDETERMINISM: &str = "the machine reads the clock (use `ApplyContext::time_ms`), iterates over a `HashMap` or \
     `HashSet` (use `BTreeMap` or `BTreeSet`), or uses randomness, I/O or global data";
 const STALE_DATA: &str = "stale derived data: `open` must rebuild all fields from scratch (it follows a restart, a snapshot \
-    and a rolled-back atomic proposal), and a rejected command must change none; or the order of a `HashMap`";
-const UNANSWERED: &str =
-    "`apply_unanswered` does not do what `apply` does; or the order of a `HashMap`";
+    and a rolled-back atomic proposal), and a rejected command must change none";
+const UNANSWERED: &str = "`apply_unanswered` does not do what `apply` does";
 
 type Machine = Box<dyn StateMachine>;
 /// The position of a record, and the report about it.
@@ -57,8 +58,11 @@ impl<'a> Comparison<'a> {
             |this| this.compare_replicas(),
         ];
         let mut first = None;
-        for search in searches {
-            if let Some((at, report)) = search(&mut self) {
+        for (number, search) in searches.into_iter().enumerate() {
+            if let Some(found) = search(&mut self) {
+                self.recording.records.truncate(found.0 + 1);
+                let mut again = (0..SAME_AGAIN).filter(|_| number > 1);
+                let (at, report) = again.find_map(|_| self.replay(Replay::Same)).unwrap_or(found);
                 self.recording.records.truncate(at);
                 first = Some(report);
             }
