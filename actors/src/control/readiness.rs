@@ -25,6 +25,15 @@ use crate::node::node_parts::NodeParts;
 
 /// Why the node is not ready, one line each; empty if it is.
 pub fn unready(parts: &NodeParts) -> Vec<String> {
+    reasons(parts, |_| true)
+}
+
+/// As [`unready`], without the state of single groups other than the registry.
+pub fn unready_as_node(parts: &NodeParts) -> Vec<String> {
+    reasons(parts, |group| group == REGISTRY_GROUP)
+}
+
+fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     if let Some(fence) = parts.fencing.of_node() {
         return vec![fence.to_string()];
     }
@@ -36,7 +45,8 @@ pub fn unready(parts: &NodeParts) -> Vec<String> {
     if reasons.is_empty() {
         let arrival = arrive(parts);
         let is_new_ignored = arrival.is_empty() && parts.cluster.map().has_registry();
-        for (id, cell) in parts.directory.groups().into_iter().filter(|(_, it)| !it.has_left()) {
+        let groups = parts.directory.groups().into_iter();
+        for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
             let trouble = cell.with_status(|status| trouble(status, is_new_ignored));
             reasons.extend(trouble.map(|why| match parts.fencing.gate(id).panic_ahead() {
                 Some(panic) if !cell.is_out() => format!("{why}; {}", panic.located()),

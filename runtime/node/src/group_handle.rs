@@ -285,7 +285,8 @@ impl GroupHandle {
     /// Source: Raft thesis §6.4.
     ///
     /// # Errors
-    /// See [`ReadError`]. A read may always be repeated.
+    /// See [`ReadError`]. A read may always be repeated. A replica without a leader gives up after three election timeouts,
+    /// with [`ReadError::TimedOut`]; only a deadline beyond the configured one is waited for in full.
     ///
     /// # Cancellation
     /// Dropping the future is safe.

@@ -226,8 +226,8 @@ impl Node {
     }
 
     /// Follows the events of all groups with a replica here, and the creation and removal of any group, until the node
-    /// stops. A subscriber that falls 16,384 events behind learns
-    /// how many it has missed.
+    /// stops. A subscriber that falls 16,384 events behind learns how many it has missed. The last events of a removed group's
+    /// replica, such as `BecameFollower`, may follow its `GroupRemoved`.
     ///
     /// # Examples
     /// ```
@@ -528,6 +528,9 @@ impl Node {
     /// Stops the node: transfers its leaderships while peers can take them, lets what is in flight
     /// finish, ends every actor and joins every thread. Afterwards a node may start on the same data
     /// directory and address, whatever handles of this one are left. Idempotent.
+    ///
+    /// It waits for every method of a state machine that is running, however long that takes. It calls no last
+    /// [`OwnStorage::persist`](crate::OwnStorage::persist): the next start replays the log.
     ///
     /// # Cancellation
     /// Not safe: the node may then be half stopped until `stop` is called again.

@@ -31,7 +31,7 @@ pub trait Format<T> {
     fn decode(bytes: &[u8]) -> Result<T, ApplyError>;
 }
 
-/// JSON, for serde's types. It has no NaN or infinity: inside an `Option`, they arrive as `None`.
+/// JSON, for serde's types. It has no NaN or infinity: inside an `Option`, they arrive as `None`. So does `Some(None)`.
 #[derive(Debug)]
 pub struct Json;
 
@@ -124,7 +124,7 @@ impl<M: Machine> StateMachine for Typed<M> {
         command: &[u8],
     ) -> Result<Response, ApplyError> {
         let output = self.0.apply(state, at, M::Format::decode(command)?)?;
-        // The machine has accepted it, and may have changed derived data. The caller will fail to decode this text.
+        // The machine has accepted it, and may have changed derived data. The caller fails to decode this text, and shows it.
         Ok(Response::Accepted(
             M::Format::encode(&output).unwrap_or_else(|why| why.to_string().into()),
         ))
@@ -201,7 +201,10 @@ impl<M: Machine> TypedGroup<M> {
         // What cannot be read back would fault every replica.
         <M::Format as Format<M::Command>>::decode(&command).map_err(CallError::Request)?;
         match self.group.propose(command).await?.response {
-            Response::Accepted(output) => M::Format::decode(&output).map_err(CallError::Answer),
+            Response::Accepted(output) => M::Format::decode(&output).map_err(|why| {
+                let start = String::from_utf8_lossy(&output[..output.len().min(200)]);
+                CallError::Answer(ApplyError::other(format!("{why}; it begins with {start:?}")))
+            }),
             Response::Rejected(why) => {
                 Err(CallError::Rejected { reason: String::from_utf8_lossy(&why).into() })
             }

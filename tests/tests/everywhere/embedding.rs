@@ -55,6 +55,9 @@ fn a_session_answers_a_retry_on_any_node_and_names_each_mistake() {
         };
         assert!(refusal("a", 0, vec![]).await.contains("never opened"));
         assert_eq!(groups[4].open_session("a").await, Ok(0));
+        groups[0].with_session("a", 4).propose_batch(vec!["x".into(); 2]).await.unwrap();
+        let atomic = groups[0].with_session("a", 4).propose_atomic(vec!["x".into(); 2]).await;
+        assert!(matches!(atomic, Err(ProposeError::StaleSequence { .. })), "{atomic:?}");
         let commands = || vec!["one".into(), "reject".into()];
         let first = groups[0].with_session("a", 5).propose_batch(commands()).await.unwrap();
         for group in &groups {
@@ -163,6 +166,31 @@ fn calls_say_that_their_group_is_faulted_long_before_their_deadline() {
             assert_eq!(handle.propose("late").await, Err(ProposeError::Faulted { group }));
         }
         assert!(began.elapsed() < WAIT_MAX / 2, "{:?}", began.elapsed());
+        let node = &cluster.node(1).api;
+        node.ready(WAIT_MAX).await.expect("other groups can be served");
+        assert!(node.unready().iter().any(|why| why.starts_with(NAME)), "{:?}", node.unready());
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn waiting_calls_end_when_their_node_is_removed_or_stops() {
+    simulate(async {
+        let (cluster, groups) = start_with(|| Echo).await;
+        let remove = cluster.node(1).api.remove_node(NodeId::new(5), false);
+        let (led, removed) = tokio::join!(timeout(WAIT_MAX, groups[4].lead()), remove);
+        assert_eq!(removed, Ok(()));
+        assert!(led.is_ok_and(|guard| guard.is_none()));
+        cluster.isolate(4, true);
+        let (alone, began) = (&cluster.node(4).api, Instant::now());
+        assert!(alone.ensure_group("").await.unwrap_err().to_string().contains("1 to 255 bytes"));
+        let stop = async {
+            sleep(Duration::from_millis(100)).await;
+            alone.stop().await;
+        };
+        let (ensured, ()) = tokio::join!(alone.ensure_group("new"), stop);
+        assert!(ensured.unwrap_err().to_string().contains("out of service"));
+        assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
         cluster.stop().await;
     });
 }

@@ -390,8 +390,9 @@ impl Executor {
     ) -> Result<Option<Outcome>, ApplyFault> {
         if let Some(stamp) = stamp
             && !self.sessions.admit_next(stamp, at)
-            && let Some(outcome) =
-                self.state.reserved(|state| self.sessions.admit(state, stamp, at, unit))?
+            && let Some(outcome) = self
+                .state
+                .reserved(|state| self.sessions.admit(state, stamp, at, (is_atomic, unit)))?
         {
             return Ok(Some(outcome));
         }

@@ -79,7 +79,7 @@ struct StoredSlot {
     sub_index: u32,
     #[prost(uint64, tag = "5")]
     time_ms: u64,
-    /// Of a named client's commands.
+    /// Of a named client's commands, with the lowest bit flipped if they are atomic.
     #[prost(fixed32, tag = "6")]
     checksum: u32,
     /// For each response a varint, twice its length plus 1 if accepted, and its body. Empty if they are not kept.
@@ -150,7 +150,7 @@ impl Sessions {
         state: &mut dyn State,
         stamp: &Stamp,
         at: &ApplyContext,
-        commands: &[&[u8]],
+        (is_atomic, commands): (bool, &[&[u8]]),
     ) -> Result<Option<Outcome>, StateError> {
         let is_latest = self.0.first().is_some_and(|cached| cached.client == stamp.client);
         let is_open = is_latest || self.fetch(state, stamp, at)?;
@@ -166,7 +166,8 @@ impl Sessions {
         if slot >= slots.len() {
             slots.resize_with(slot + 1, Slot::default);
         }
-        Ok(slots[slot].admit(stamp, at, commands, if is_node { 0 } else { crc(commands) }))
+        let checksum = if is_node { 0 } else { crc(commands) ^ u32::from(is_atomic) };
+        Ok(slots[slot].admit(stamp, at, commands, checksum))
     }
 
     /// Keeps the responses of the unit that was admitted last; none if they were not built.

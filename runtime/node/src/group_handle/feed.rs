@@ -55,7 +55,7 @@ pub enum FeedError {
         group: GroupId,
         /// How far the reader is.
         after: LogIndex,
-        /// The lowest index that a feed can start after.
+        /// The lowest index that a feed could start after, on the replica that answered.
         kept_after: LogIndex,
     },
     /// This node has been without a leader or a replica that answers for the handle's deadline. The feed goes on with the next

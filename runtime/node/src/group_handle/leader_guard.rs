@@ -1,10 +1,16 @@
 //! Leader guard: one term of this node's leadership of a group.
 
+use std::time::Duration;
+
 use polyraft_core::ids::Term;
 use polyraft_core::status::Role;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::time::timeout;
 
 use crate::group_handle::GroupHandle;
+
+/// How often a waiting call checks whether the cluster has removed this node, which no event of the group tells.
+const GONE_POLL: Duration = Duration::from_secs(2);
 
 /// Held while this node leads a group in one term. It ends with a new term, a lost quorum, a fault or rebuild of the
 /// replica, the group's removal and the node's stop. Dropping it changes nothing.
@@ -19,7 +25,8 @@ pub struct LeaderGuard {
 
 impl GroupHandle {
     /// Waits, without a deadline, until this node leads the group and has applied all that earlier leaders committed. It
-    /// starts no election. `None` once the group is removed or this node serves it no more.
+    /// starts no election. `None` once the group is removed or this node serves it no more. A node whose disk has failed still
+    /// serves through others, and waits on.
     ///
     /// # Cancellation
     /// Dropping the future is safe.
@@ -47,7 +54,7 @@ impl GroupHandle {
         while !self.group.is_gone() && !events.is_closed() {
             let status = self.status();
             if status.role != Role::Leader {
-                let _ = events.recv().await; // The status says what was missed.
+                let _ = timeout(GONE_POLL, events.recv()).await; // The status says what was missed.
                 continue;
             }
             let mut guard = LeaderGuard { group: self.clone(), term: status.term };

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use polyraft_actors::control::registry_client;
-use polyraft_core::cluster::registry::{Refusal, RegistryError};
+use polyraft_actors::control::{readiness, registry_client};
+use polyraft_core::cluster::registry::{Refusal, Registry, RegistryError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::group_handle::GroupHandle;
@@ -11,14 +11,19 @@ use crate::node::Node;
 use crate::node_error::NotReady;
 
 const READY_POLL: Duration = Duration::from_millis(50);
+/// How long a node that serves waits for single groups.
+const GROUPS_MAX: Duration = Duration::from_secs(5);
 /// How long a group's creation is repeated while the registry does not answer.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Longest that a known group waits for the registry to confirm it.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Waits until the node serves: its cluster has a registry, which this call bootstraps, and its replicas vote and have
-    /// leaders. Call it on every node after [`Node::start`]. A new cluster needs all its nodes, later a majority is enough.
+    /// Waits until the node serves: its cluster has a registry, which this call bootstraps, and its replicas vote. Call it on
+    /// every node after [`Node::start`]. A new cluster needs all its nodes, later a majority is enough.
+    ///
+    /// It waits up to 5 s more for every group to have a leader. A group that stays without one, or is faulted, does not keep the
+    /// others from being served: it is logged, and [`Node::unready`] names it.
     ///
     /// # Errors
     /// What is still missing after `within`; at once if the node is stopped, fenced or removed, or its disk has failed.
@@ -29,7 +34,8 @@ impl Node {
     /// # Examples
     /// See [`Node::ensure_group`].
     pub async fn ready(&self, within: Duration) -> Result<(), NotReady> {
-        let mut reasons = vec!["the registry is being bootstrapped".to_owned()];
+        let (mut reasons, began) =
+            (vec!["the registry is being bootstrapped".to_owned()], Instant::now());
         let wait = async {
             loop {
                 reasons = self.obstacles().await;
@@ -40,7 +46,18 @@ impl Node {
             }
         };
         let _ = timeout(within, wait).await; // The reasons say how it ended.
-        if reasons.is_empty() { Ok(()) } else { Err(NotReady { node: self.id(), reasons }) }
+        if !reasons.is_empty() {
+            return Err(NotReady { node: self.id(), reasons });
+        }
+        let until = Instant::now() + GROUPS_MAX.min(within.saturating_sub(began.elapsed()));
+        while let [first, rest @ ..] = &self.unready()[..] {
+            if Instant::now() >= until {
+                tracing::warn!(first, more = rest.len(), "the node is ready, but not every group");
+                break;
+            }
+            sleep(READY_POLL).await;
+        }
+        Ok(())
     }
 
     async fn obstacles(&self) -> Vec<String> {
@@ -48,7 +65,7 @@ impl Node {
             return vec!["it was stopped".to_owned()];
         }
         let founded = self.found_registry().await;
-        let mut reasons = self.unready();
+        let mut reasons = readiness::unready_as_node(self.parts());
         reasons.extend(founded.err().map(|error| error.to_string()));
         if reasons.is_empty() && self.parts().registry_view().confirmed().is_none() {
             reasons.push("the registry has not answered yet".to_owned());
@@ -80,16 +97,27 @@ impl Node {
                 return Ok(group);
             }
         }
+        Registry::check_name(name)?;
         let until = Instant::now() + RETRY_MAX;
-        while !self.is_out() {
-            match self.add_or_find(name).await {
-                Err(RegistryError::Unavailable(_)) if Instant::now() < until => {
-                    sleep(READY_POLL).await
-                }
-                outcome => return outcome,
+        loop {
+            let outcome = tokio::select! {
+                biased;
+                why = self.out() => return Err(RegistryError::Unavailable(why)),
+                outcome = self.add_or_find(name) => outcome,
+            };
+            if !matches!(outcome, Err(RegistryError::Unavailable(_))) || Instant::now() >= until {
+                return outcome;
             }
+            sleep(READY_POLL).await;
         }
-        Err(RegistryError::Unavailable(format!("node {} is out of service", self.id())))
+    }
+
+    /// Waits until this node is out of service, and says so.
+    async fn out(&self) -> String {
+        while !self.is_out() {
+            sleep(READY_POLL).await;
+        }
+        format!("node {} is out of service", self.id())
     }
 
     fn is_out(&self) -> bool {

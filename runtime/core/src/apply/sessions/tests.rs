@@ -18,7 +18,11 @@ impl Replica {
         self.index += 1;
         let (group, index, term) = (GroupId::new(1), LogIndex::new(self.index), Term::new(2));
         let at = ApplyContext { group, index, term, sub_index: 0, time_ms: self.time_ms };
-        match self.sessions.admit(&mut self.rows, stamp, &at, &[command.as_bytes()]).unwrap() {
+        match self
+            .sessions
+            .admit(&mut self.rows, stamp, &at, (false, &[command.as_bytes()]))
+            .unwrap()
+        {
             None => {
                 self.sessions.record(stamp, &[Response::Rejected(command.to_owned().into())]);
                 "applied".to_owned()

@@ -7,6 +7,7 @@ use super::{Cluster, Liveness};
 use crate::ids::GroupId;
 
 const NAMED_MAX: usize = 5;
+const STUCK: &str = "groups that are on named nodes, moving, without a leader or without snapshots keep a replica on a dead node";
 
 /// A warning if so many nodes are down that nothing should move.
 pub fn outage(cluster: &Cluster<'_>) -> Option<String> {
@@ -33,9 +34,7 @@ pub fn remaining(
     let has_dead = |group: &Group<'_>| group.members.has_dead(&layout.nodes);
     let warnings = [
         groups("no node can replace a replica on a dead node", &|it| it.is_unmet && has_dead(it)),
-        groups("pinned, moving or leaderless groups keep a replica on a dead node", &|it| {
-            !it.is_unmet && has_dead(it)
-        }),
+        groups(STUCK, &|it| !it.is_unmet && has_dead(it)),
         groups("the usable nodes cannot meet the spread", &|it| it.is_unmet && !has_dead(it)),
         nodes("a disk stays over 85 % full", |node| node.stays_over(DISK_FULL_PERCENT)),
         nodes("balancing pauses while a node is silent", |node| node.liveness == Liveness::Silent),

@@ -188,13 +188,20 @@ impl Registry {
         }
     }
 
+    /// Checks the form of a new group's name.
+    ///
+    /// # Errors
+    /// [`Refusal::BadName`].
+    pub fn check_name(name: &str) -> Result<(), Refusal> {
+        let is_bad = name.is_empty() || name.len() > NAME_BYTES_MAX || name.starts_with("__");
+        if is_bad { Err(Refusal::BadName) } else { Ok(()) }
+    }
+
     pub(super) fn check_new_name(&self, name: &str) -> Result<(), Refusal> {
         if let Some(node) = self.unregistered() {
             return Err(Refusal::NotRegistered(node));
         }
-        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.starts_with("__") {
-            return Err(Refusal::BadName);
-        }
+        Self::check_name(name)?;
         if let Some(group) = self.group_named(name) {
             return Err(Refusal::NameTaken(group));
         }
