@@ -24,6 +24,7 @@ pub mod fuzzing;
 pub mod journal;
 pub mod redo;
 pub mod state;
+pub mod stored_node;
 pub mod table;
 pub mod yielding;
 

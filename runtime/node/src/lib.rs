@@ -59,6 +59,7 @@ pub mod chaos;
 mod config;
 mod deprecated;
 mod group_handle;
+pub mod inspection;
 mod local_cluster;
 mod metadata_watch;
 mod metrics;

@@ -158,7 +158,7 @@ pub enum IdentityError {
     },
 }
 
-/// Exclusive use of a data directory, until dropped.
+/// Keeps other nodes out of a data directory, until dropped.
 #[derive(Debug)]
 pub struct DirectoryLock {
     _file: File,
@@ -221,7 +221,7 @@ pub(super) fn lost_stores(dir: &Path) -> impl Iterator<Item = IdentityError> {
 }
 
 /// A file that this user may not inspect is neither; opening it reports that.
-pub(super) fn is_missing_or_empty(path: &Path) -> bool {
+pub(crate) fn is_missing_or_empty(path: &Path) -> bool {
     match path.metadata() {
         Ok(file) => file.len() == 0,
         Err(error) => error.kind() != io::ErrorKind::PermissionDenied,
@@ -242,15 +242,33 @@ fn lock(dir: &Path) -> Result<DirectoryLock, IdentityError> {
     let path = dir.join("lock");
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
     let file = file.map_err(|e| io_error(&path, e))?;
-    match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+    take_lock(dir, file, FlockOperation::NonBlockingLockExclusive)
+}
+
+/// Keeps nodes out of a directory, and writes nothing. `None` for a copy without the file.
+pub(crate) fn lock_shared(dir: &Path) -> Result<Option<DirectoryLock>, IdentityError> {
+    let path = dir.join("lock");
+    match File::open(&path) {
+        Ok(file) => take_lock(dir, file, FlockOperation::NonBlockingLockShared).map(Some),
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(io_error(&path, error)),
+    }
+}
+
+fn take_lock(dir: &Path, file: File, how: FlockOperation) -> Result<DirectoryLock, IdentityError> {
+    match rustix::fs::flock(&file, how) {
         Ok(()) => Ok(DirectoryLock { _file: file }),
         Err(Errno::WOULDBLOCK) => Err(IdentityError::Locked { dir: dir.into() }),
-        Err(errno) => Err(io_error(&path, errno.into())),
+        Err(errno) => Err(io_error(&dir.join("lock"), errno.into())),
     }
 }
 
 /// The stored identity and its format; `None` for a directory that holds nothing yet.
-pub(super) fn read(dir: &Path) -> Result<Option<(DataIdentity, u32)>, IdentityError> {
+pub(crate) fn read(dir: &Path) -> Result<Option<(DataIdentity, u32)>, IdentityError> {
     let stored = read_file(dir)?;
     if stored.is_none() && ["log", "state"].iter().any(|sub| holds_data(&dir.join(sub))) {
         return Err(IdentityError::Missing { dir: dir.into() });

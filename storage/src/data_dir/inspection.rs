@@ -44,15 +44,19 @@ pub fn inspect(dir: &Path) -> Vec<IdentityError> {
         problems.push(IdentityError::LogMissing { path: redo });
     }
     problems.extend([LOG_FILE, STATE_FILE].iter().filter_map(|file| damage(dir.join(file))));
-    let has_sum = |text: &str| identity::without_sum(text).map(drop);
-    let damaged = SUMMED_FILES.map(|file| identity::load_file(dir, file, has_sum).err());
-    problems
-        .extend(damaged.into_iter().flatten().filter(|it| !matches!(it, IdentityError::Io { .. })));
+    problems.extend(damaged_small_files(dir));
     problems
 }
 
+/// Those of [`SUMMED_FILES`] that do not match their checksums.
+pub(crate) fn damaged_small_files(dir: &Path) -> impl Iterator<Item = IdentityError> {
+    let has_sum = |text: &str| identity::without_sum(text).map(drop);
+    let damaged = SUMMED_FILES.map(|file| identity::load_file(dir, file, has_sum).err());
+    damaged.into_iter().flatten().filter(|it| !matches!(it, IdentityError::Io { .. }))
+}
+
 /// What is wrong with the header or the length of a data file. LMDB takes an empty one for new.
-fn damage(path: PathBuf) -> Option<IdentityError> {
+pub(crate) fn damage(path: PathBuf) -> Option<IdentityError> {
     let file = File::open(&path).ok().filter(|_| !identity::is_missing_or_empty(&path))?;
     // The header first: a running node extends the file before it commits.
     let needed = needed_bytes(&file);

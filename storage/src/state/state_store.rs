@@ -625,7 +625,7 @@ pub(super) fn value_crc(full_key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(full_key), value)
 }
 
-pub(super) fn checked_value<'a>(full_key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Malformed> {
+pub(crate) fn checked_value<'a>(full_key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Malformed> {
     let (crc, value) = stored.split_first_chunk().ok_or(Malformed("state value cut short"))?;
     if u32::from_le_bytes(*crc) != value_crc(full_key, value) {
         return Err(Malformed("state value checksum"));

@@ -16,6 +16,7 @@
 #![allow(unsafe_code)]
 
 mod defragment;
+pub(crate) mod read_only;
 mod space;
 
 use std::fs::{self, File};

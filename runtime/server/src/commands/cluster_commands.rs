@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 
-use super::{CommandError, balance, cluster, topic};
+use super::{CommandError, balance, cluster, inspect, topic};
 
-/// Subcommands for a running cluster.
+/// Subcommands for a cluster and its data.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommands {
     /// Show and change the nodes of a running cluster.
@@ -13,6 +13,8 @@ pub enum ClusterCommands {
     Topic(Box<topic::TopicArgs>),
     /// Show each node's replicas and leaders and the moves under way, or control the balancer.
     Balance(balance::BalanceArgs),
+    /// Show what a stopped node has stored: groups, terms, logs, sizes, damage and single entries.
+    Inspect(inspect::InspectArgs),
 }
 
 pub(super) async fn run(command: ClusterCommands) -> Result<(), CommandError> {
@@ -20,5 +22,6 @@ pub(super) async fn run(command: ClusterCommands) -> Result<(), CommandError> {
         ClusterCommands::Cluster(args) => cluster::run(args).await,
         ClusterCommands::Topic(args) => topic::run(*args).await,
         ClusterCommands::Balance(args) => balance::run(args).await,
+        ClusterCommands::Inspect(args) => inspect::run(&args),
     }
 }

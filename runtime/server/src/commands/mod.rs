@@ -25,6 +25,7 @@ mod dev_data;
 mod drain_goal;
 mod goals;
 mod groups;
+mod inspect;
 mod keyspace;
 mod man;
 mod node;
@@ -83,7 +84,7 @@ pub enum Command {
     Chaos(chaos::ChaosArgs),
     /// Show a node and its groups.
     Status(status::StatusArgs),
-    /// `cluster`, `topic` and `balance`.
+    /// `cluster`, `topic`, `balance` and `inspect`.
     #[command(flatten)]
     Cluster(cluster_commands::ClusterCommands),
     /// Show, create, move and remove keyspaces of a running cluster.
@@ -152,6 +153,23 @@ pub enum CommandError {
     /// A change was not asked for, or is not known to be done.
     #[error(transparent)]
     Change(#[from] change_error::ChangeError),
+    /// A data directory cannot be read.
+    #[error(transparent)]
+    Inspect(#[from] polyraft::inspection::InspectError),
+    /// A data directory has no such group.
+    #[error("no group with the name or id {group:?} is stored here{}", .damage.iter().map(|it| format!("\n  {it}")).collect::<String>())]
+    NotStored {
+        /// As it was asked for.
+        group: String,
+        /// The damaged files, which may hide it.
+        damage: Vec<String>,
+    },
+    /// A data directory was read, and has damage.
+    #[error("{} is damaged", dir.display())]
+    Damaged {
+        /// The directory.
+        dir: std::path::PathBuf,
+    },
     /// A benchmark could not be run.
     #[error(transparent)]
     Bench(#[from] bench::BenchError),

@@ -165,6 +165,38 @@ async fn data_of_the_release_are_read_whole_and_go_on() {
     nodes.into_iter().for_each(Node::stop);
 }
 
+/// Goal: `inspect` reads the data of both releases, and tells damage by its exit code. Method: node 3, which was killed.
+#[test]
+fn data_of_the_releases_are_inspected() {
+    for release in ["f8da836", "6c851b7"] {
+        let dir = tempfile::tempdir().expect("a directory");
+        unpack(release, dir.path());
+        let data = dir.path().join("data-3");
+        let inspect = |args: &[&str]| {
+            let output = polyraft(&["inspect"]).arg(&data).args(args).output().expect("it starts");
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
+            (output.status.code(), text)
+        };
+        let (code, text) = inspect(&["--verify", "--json", "--group", "odd-keys"]);
+        assert_eq!(code, Some(0), "{text}");
+        let all: Value = serde_json::from_str(&text).expect("JSON");
+        let (log, state) = (&all["groups"][0]["log"], &all["groups"][0]["state"]);
+        assert_eq!((&all["node"], &log["voters"]), (&json!(3), &json!([1, 2, 3])));
+        assert!(state["rows"].as_u64() > Some(0), "{text}");
+        let (code, text) = inspect(&["--group", "odd-keys", "--entry", &log["last"].to_string()]);
+        let heading = format!("entry {}, term {}", log["last"], log["last_term"]);
+        assert!(code == Some(0) && text.contains(&heading), "{text}");
+        assert!(inspect(&["--verify"]).1.ends_with("matches its checksum\n"));
+        assert!(inspect(&["--group", "absent"]).1.contains("name or id \"absent\""));
+        std::fs::remove_file(data.join("state/data.mdb")).expect("it is there");
+        let (code, text) = inspect(&[]);
+        assert!(
+            code == Some(1) && text.contains("odd-keys") && text.contains("data.mdb is missing"),
+            "{text}"
+        );
+    }
+}
+
 /// The configuration of a fourth node, from that of the third; and what the files of all four list.
 fn with_fourth(dir: &Path) {
     let listed = "    { id = 3, address = \"127.0.0.1:23163\" },\n";
