@@ -169,6 +169,12 @@ fn calls_say_that_their_group_is_faulted_long_before_their_deadline() {
         let node = &cluster.node(1).api;
         node.ready(WAIT_MAX).await.expect("other groups can be served");
         assert!(node.unready().iter().any(|why| why.starts_with(NAME)), "{:?}", node.unready());
+        let stop = async {
+            sleep(Duration::from_secs(1)).await;
+            node.stop().await;
+        };
+        let (ready, ()) = tokio::join!(node.ready(WAIT_MAX), stop);
+        assert!(ready.is_err(), "it stopped while it waited for the group");
         cluster.stop().await;
     });
 }

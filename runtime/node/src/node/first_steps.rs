@@ -50,14 +50,15 @@ impl Node {
             return Err(NotReady { node: self.id(), reasons });
         }
         let until = Instant::now() + GROUPS_MAX.min(within.saturating_sub(began.elapsed()));
-        while let [first, rest @ ..] = &self.unready()[..] {
+        while !self.is_out() {
+            let [first, rest @ ..] = &self.unready()[..] else { return Ok(()) };
             if Instant::now() >= until {
                 tracing::warn!(first, more = rest.len(), "the node is ready, but not every group");
-                break;
+                return Ok(());
             }
             sleep(READY_POLL).await;
         }
-        Ok(())
+        Err(NotReady { node: self.id(), reasons: vec![self.out().await] })
     }
 
     async fn obstacles(&self) -> Vec<String> {
