@@ -455,6 +455,11 @@ impl Directory {
         self.news.events.of_all()
     }
 
+    /// Raises an event of any group; nobody need listen.
+    pub(crate) fn raise(&self, group: GroupId, event: GroupEvent) {
+        self.news.events.raise(group, event);
+    }
+
     /// The node ends: its groups stop, and so do calls and subscriptions.
     pub fn close(&self) {
         self.elsewhere.close();

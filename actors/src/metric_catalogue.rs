@@ -178,6 +178,7 @@ pub const HANDSHAKE_FAILURE_REASONS: &[&str] = &[
     "frame_stalled",
     "lane_closed",
     "older_version",
+    "given_up_data",
 ];
 
 /// The first 23 of [`HANDSHAKE_FAILURE_REASONS`]. The length is part of its type, so it cannot grow.
@@ -315,6 +316,8 @@ table! {
         => "How long a thread of actors kept a ping waiting, by place.";
     Gauge "polyraft_awake_groups" Count [] None "a group that is created"
         => "Groups that are not quiesced.";
+    Gauge "polyraft_backup_timestamp_seconds" Seconds [] None "a backup"
+        => "When the last complete backup of the cluster began, since the Unix epoch; 0 if there has been none.";
     Counter "polyraft_balance_moves_abandoned_total" Count [] None "a move without progress"
         => "Moves that the balancer here cancelled after `balance.move_timeout`.";
     Gauge "polyraft_balance_moves_running" Count [] None "balancing"
@@ -352,9 +355,11 @@ table! {
     Gauge "polyraft_cluster_nodes_down" Count [] None "a node that was added and has not joined"
         => "Nodes of the cluster that no node is connected to, as of this node's last survey.";
     Gauge "polyraft_cluster_version" Count [] None "a start"
-        => "The cluster version: 7 once every node has run this release.";
+        => "The cluster version: 8 once every node has run this release.";
     Counter "polyraft_compactions_total" Count [] None "load that outgrows the kept tail"
         => "Log compactions, of all groups.";
+    Counter "polyraft_comparisons_total" Count [] None "a comparison of replicas"
+        => "Comparisons of a group's replicas that this node has led to their end.";
     Gauge "polyraft_config_election_timeout_seconds" Seconds [] None "a start"
         => "The configured election timeout, the shortest that is drawn.";
     Gauge "polyraft_config_heartbeat_interval_seconds" Seconds [] None "a start"
@@ -513,8 +518,10 @@ table! {
         => "Reads that wait for their index, of all groups.";
     Counter "polyraft_rejected_commands_total" Count [] Applied "commands that break a machine's rules"
         => "Commands that machines rejected.";
+    Counter "polyraft_replica_differences_total" Count [] None "replicas that differ"
+        => "Comparisons, led by this node, that found a row in which a group's replicas differ.";
     Gauge "polyraft_replicas_diverged" Count [] None "a committed log that contradicts its leader's"
-        => "Replicas of this node that are out of service because their committed log contradicts their leader's.";
+        => "Replicas of this node that are out of service because their committed log contradicts their leader's, or their rows differ from those of most voters.";
     Gauge "polyraft_replication_lag_max_entries" Count [] Submitted "a follower that is away"
         => "Entries that the slowest member of a group led here lacks, of the group that has most.";
     Gauge "polyraft_runtime_alive_tasks" Count [] None LOAD

@@ -463,7 +463,7 @@ impl Supervisor {
 
     /// Between two incarnations of the group; a group that is between them already takes the next snapshot.
     fn install(&mut self, message: InstallGroup, ctx: &mut Context<Self>) {
-        let InstallGroup { group, copy, cut, create, done } = message;
+        let InstallGroup { group, copy, cut, create, jump, done } = message;
         if self.rebuilding.contains_key(&group) || self.parts.is_stopping() {
             return;
         }
@@ -485,7 +485,7 @@ impl Supervisor {
             return;
         }
         let Some(actors) = self.node_actors() else { return };
-        let snapshot = Installation { copy, cut, create };
+        let snapshot = Installation { copy, cut, create, jump };
         self.rebuild(group, cell, Duration::ZERO, actors, Some((snapshot, done)), ctx);
     }
 

@@ -94,6 +94,18 @@ impl StateMachine for Leased {
         self.machine.state_bytes()
     }
 
+    fn after_restore(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+    ) -> Result<(), ApplyError> {
+        self.machine.after_restore(state, at)
+    }
+
+    fn compares_row(&self, key: &[u8]) -> bool {
+        self.machine.compares_row(key)
+    }
+
     fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {
         self.machine.own_storage()
     }

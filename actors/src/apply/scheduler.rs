@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use actix::Recipient;
-use polyraft_core::apply::executor::{ApplyFault, Executor};
+use polyraft_core::apply::executor::{self, ApplyFault, Executor};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex};
 use polyraft_core::ports::GroupState;
@@ -49,11 +49,8 @@ messages!(Panicked);
 /// Fact from a worker: a slice has panicked. At most one per incarnation.
 pub(crate) struct Panicked(pub Box<dyn Any + Send>);
 
-/// Runs on a worker between two slices, once the machine's own storage has persisted.
-pub(crate) type AfterPersist = Box<dyn FnOnce(&mut Executor) + Send>;
-
-/// More of them are dropped.
-const AFTER_PERSIST_MAX: usize = 8;
+/// Jobs that wait for the end of a slice. More are dropped.
+const JOBS_MAX: usize = 8;
 
 /// Publishes what a group's machine has done. The group's cell in the directory implements it.
 pub trait ApplyStatus: Send + Sync + 'static {
@@ -103,7 +100,8 @@ struct Work<C> {
     durable: LogIndex,
     has_own_storage: bool,
     flush: FlushProgress,
-    after_persist: Vec<AfterPersist>,
+    /// Each with whether the machine's own storage persists first.
+    jobs: Vec<(executor::Job, bool)>,
     reported: Option<Applied>,
 }
 
@@ -141,7 +139,7 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
             durable,
             has_own_storage: false,
             flush: FlushProgress::default(),
-            after_persist: Vec::new(),
+            jobs: Vec::new(),
             reported: None,
         };
         Arc::new(Self { progress: ApplyProgress::default(), work: Mutex::new(work) })
@@ -163,8 +161,13 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
     /// Takes a query from any thread, and calls a worker at once if its index is applied. A query that is refused gets
     /// its error.
     pub fn ask(self: &Arc<Self>, query: Query) {
+        self.change_now(|work| work.add_query(query, false));
+    }
+
+    /// As [`Self::change`], from any thread.
+    fn change_now(self: &Arc<Self>, change: impl FnOnce(&mut Work<C>)) {
         let mut work = self.work();
-        work.add_query(query, false);
+        change(&mut work);
         let workers = work.calls_worker(&self.progress).cloned();
         drop(work);
         if let Some(workers) = workers {
@@ -173,10 +176,19 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
     }
 
     /// Has the next slice persist, and then run `job`. The job is dropped if applying ends first.
-    pub(crate) fn after_persist(self: &Arc<Self>, job: AfterPersist) {
-        self.change(|work| {
-            if !work.has_ended() && work.after_persist.len() < AFTER_PERSIST_MAX {
-                work.after_persist.push(job);
+    pub(crate) fn after_persist(self: &Arc<Self>, job: executor::Job) {
+        self.add_job(job, true);
+    }
+
+    /// The same, without persisting.
+    pub(crate) fn between_slices(self: &Arc<Self>, job: executor::Job) {
+        self.add_job(job, false);
+    }
+
+    fn add_job(self: &Arc<Self>, job: executor::Job, persists: bool) {
+        self.change_now(|work| {
+            if !work.has_ended() && work.jobs.len() < JOBS_MAX {
+                work.jobs.push((job, persists));
             }
         });
     }
@@ -207,7 +219,7 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
     pub(crate) fn close(&self) {
         let mut work = self.work();
         let executor = std::mem::replace(&mut work.executor, ExecutorSlot::Closed);
-        work.after_persist.clear();
+        work.jobs.clear();
         let left = (work.backlog.clear(), take(&mut work.held), executor, work.apply_ports.take());
         drop(work);
         drop(left);
@@ -295,13 +307,13 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
         prefetch::shared(self);
         let mut work = self.work();
         let mut slice = work.take_slice();
-        let jobs = if slice.is_some() { take(&mut work.after_persist) } else { Vec::new() };
+        let jobs = if slice.is_some() { take(&mut work.jobs) } else { Vec::new() };
         drop(work);
         if let Some(slice) = &mut slice {
-            slice.persist |= !jobs.is_empty();
+            slice.persist |= jobs.iter().any(|(_, persists)| *persists);
             slice.run();
             if slice.fault.is_none() {
-                jobs.into_iter().for_each(|job| job(&mut slice.executor));
+                jobs.into_iter().for_each(|(job, _)| job(&mut slice.executor));
             }
         }
         let mut work = self.work();
@@ -358,7 +370,7 @@ impl<C: ApplyStatus> Work<C> {
         let ExecutorSlot::Here(executor) = &self.executor else { return false };
         let may_apply = !self.flush.is_buffer_full(self.config.flush_bytes);
         let has_work = !self.opened
-            || !self.after_persist.is_empty()
+            || !self.jobs.is_empty()
             || may_apply && self.backlog.entries_len() > 0
             || self.backlog.has_query_within(self.applied)
             || executor.must_persist() && self.flush.may_begin();

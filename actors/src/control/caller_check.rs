@@ -1,7 +1,7 @@
 //! Caller check: fences this node if its [callers](crate::directory::callers) show that it is stale.
 //!
 //! ```text
-//! "you are an older copy" ──────────────────────────────→ the node is fenced
+//! "you are an older copy", or "given up" ───────────────→ the node is fenced
 //! an unknown node with groups dials ─this node is blank─→ it joins that cluster (`bootstrap`)
 //!                                   ├it has seen a later state→ this is a copy from before it came: the node is fenced
 //!                                   └it has bootstrapped one─→ there are two of one name: the node is fenced
@@ -26,9 +26,15 @@ use crate::node::node_parts::NodeParts;
 /// Fences the node if what it has heard says so.
 pub(crate) fn judge(parts: &NodeParts) {
     let callers = &parts.directory.callers;
-    let knows_later = callers.heard().knows_later;
+    let Heard { knows_later, has_given_up, .. } = *callers.heard();
     let older = knows_later.map(|by| NodeFence::OlderCopy { by });
-    if let Some(fence) = older.or_else(|| by_unknown(parts, callers)) {
+    // Two sides may have recovered, each without the other. Both go on, and never mix.
+    let is_given_up = |node: &NodeId| {
+        let is_back = parts.cluster.map().nodes.get(node).is_some_and(|it| it.data != 0);
+        !is_back && parts.register.given_up().iter().any(|(dead, _)| dead == node)
+    };
+    let given_up = has_given_up.filter(|by| !is_given_up(by)).map(|by| NodeFence::GivenUp { by });
+    if let Some(fence) = given_up.or(older).or_else(|| by_unknown(parts, callers)) {
         parts.fence_node(fence);
     }
 }

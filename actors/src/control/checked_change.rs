@@ -97,7 +97,10 @@ pub async fn tell_newest(parts: &Arc<NodeParts>, command: Command) -> Result<(),
 
 /// The registry as a quorum confirms it: bootstrapped if there is none, and of the newest version if every member
 /// supports it.
-pub(super) async fn current(parts: &Arc<NodeParts>) -> Result<Arc<Registry>, RegistryError> {
+///
+/// # Errors
+/// See [`RegistryError`].
+pub async fn current(parts: &Arc<NodeParts>) -> Result<Arc<Registry>, RegistryError> {
     if let Some(registry) = registry_client::confirmed(parts).await? {
         let raise = registry.raise(NEWEST, survey::upgraded(parts)).ok();
         let Some(raise) = raise.filter(|_| registry.version() < NEWEST) else {

@@ -37,6 +37,7 @@ pub use crate::control::steps::placement;
 use crate::control::{
     balancing, caller_check, holds, leader_calls, readiness, registry_client, survey,
 };
+use crate::maintenance::{self, comparison};
 use crate::messages::group::GetProgress;
 use crate::messages::reconciler::{Called, RegistryArrived};
 use crate::node::node_parts::NodeParts;
@@ -89,6 +90,7 @@ impl Reconciler {
     fn reconcile(&mut self, ctx: &mut Context<Self>) {
         self.heed_callers();
         self.parts.save_fences();
+        self.parts.slots.transfers.sweep();
         if self.is_reconciling || self.parts.is_stopping() || self.parts.fencing.of_node().is_some()
         {
             return;
@@ -171,6 +173,7 @@ impl Reconciler {
             | RegistryBody::Consented(_)
             | RegistryBody::Usage(_)
             | RegistryBody::Machine(_)
+            | RegistryBody::Maintained(_)
             | RegistryBody::Replication(_)
             | RegistryBody::Inventory(_) => {
                 parts.slots.cluster.registry_calls.answered(request, frame.body);
@@ -197,6 +200,9 @@ impl Reconciler {
             }),
             RegistryBody::AskMachine(group, hold) => self.answer(from, request, ctx, async move {
                 RegistryBody::Machine(holds::answer(&parts, group, hold).await)
+            }),
+            RegistryBody::Maintain(call) => self.answer(from, request, ctx, async move {
+                RegistryBody::Maintained(maintenance::answer(&parts, call).await)
             }),
             RegistryBody::Command(command) => self.answer(from, request, ctx, async move {
                 RegistryBody::Outcome(tell_for_peer(&parts, command).await)
@@ -260,6 +266,10 @@ async fn reconcile(
         return Some((registry, false));
     }
     metrics::gauge!("polyraft_changes_open").set(registry.open_changes() as f64);
+    let backed_up = Duration::from_millis(registry.backed_up_ms().unwrap_or(0));
+    metrics::gauge!("polyraft_backup_timestamp_seconds").set(backed_up);
+    // Before the map: it no longer names these directories.
+    maintenance::follow_given_up(&parts, &registry).await;
     let is_remembered = parts.cluster.learn(ClusterMap::of(&registry), &*parts.workers);
     connect(&parts);
     if !is_remembered {
@@ -314,7 +324,11 @@ fn profile_of_file(parts: &NodeParts, registry: &Registry) -> Option<Step> {
 async fn dispensable(parts: &Arc<NodeParts>, mut lost: Vec<Replacement>) -> Vec<Replacement> {
     if !lost.is_empty() {
         let groups = survey::survey(parts).await.groups;
-        lost.retain(|lost| groups.values().all(|g| g.has_quorum || !g.voters.contains(&lost.peer)));
+        let given_up = parts.register.given_up();
+        lost.retain(|lost| {
+            given_up.contains(&(lost.peer, lost.known))
+                || groups.values().all(|g| g.has_quorum || !g.voters.contains(&lost.peer))
+        });
     }
     lost
 }
@@ -445,6 +459,7 @@ impl Actor for Reconciler {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(PASS_INTERVAL, |reconciler, ctx| reconciler.reconcile(ctx));
         ctx.spawn(balancing::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(comparison::run(self.parts.clone()).into_actor(self));
     }
 }
 

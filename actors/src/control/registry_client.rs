@@ -146,7 +146,9 @@ fn check_member(parts: &NodeParts) -> Result<(), RegistryError> {
 /// The configured nodes whose data is not known to be lost.
 fn bootstrap_nodes(parts: &NodeParts) -> impl Iterator<Item = NodeId> {
     let lost = parts.lost_data();
-    let is_there = move |node: &NodeId| lost.iter().all(|lost| lost.peer != *node);
+    let given_up = parts.register.given_up().into_iter().map(|(node, _)| node);
+    let lost: BTreeSet<_> = lost.iter().map(|lost| lost.peer).chain(given_up).collect();
+    let is_there = move |node: &NodeId| !lost.contains(node);
     parts.listed.iter().map(|peer| peer.node).filter(is_there)
 }
 

@@ -85,7 +85,7 @@ pub(crate) fn versions(parts: &NodeParts) -> BTreeMap<NodeId, Option<u32>> {
 }
 
 /// The nodes that support this build's cluster version, as far as this node can tell now.
-pub(crate) fn upgraded(parts: &NodeParts) -> BTreeSet<NodeId> {
+pub fn upgraded(parts: &NodeParts) -> BTreeSet<NodeId> {
     let versions = versions(parts).into_iter();
     versions.filter(|(_, version)| *version >= Some(NEWEST)).map(|(node, _)| node).collect()
 }

@@ -24,6 +24,8 @@ pub(crate) struct Heard {
     pub know_later: BTreeSet<NodeId>,
     /// A peer that has.
     pub knows_later: Option<NodeId>,
+    /// A peer that says that a recovery has given this node's data up.
+    pub has_given_up: Option<NodeId>,
     /// Since when there have been enough unknown nodes, with this node in touch with its own cluster.
     pub in_touch_since: Option<Instant>,
 }

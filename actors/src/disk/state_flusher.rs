@@ -349,18 +349,7 @@ impl StateFlusher {
                     let _ = open.reply.send(opened);
                 }
                 Queued::Read(read) => self.read_snapshot(read),
-                Queued::Install(InstallSnapshot { group, copy, cut, reply }) => {
-                    if self.snapshots.has_taken(group, copy) {
-                        let installed = self.checked(self.panics.call(
-                            "installing a snapshot",
-                            Some(group),
-                            || self.store.copies().install(group, &cut),
-                        ));
-                        self.snapshots.ended(group);
-                        // As above.
-                        let _ = reply.send(installed);
-                    }
-                }
+                Queued::Install(install) => self.install(install),
                 Queued::Remove(RemoveState { group, reply }) => {
                     self.snapshots.ended(group);
                     match self.checked(
@@ -375,6 +364,22 @@ impl StateFlusher {
                     }
                 }
             }
+        }
+    }
+
+    fn install(&mut self, InstallSnapshot { group, copy, cut, jump, reply }: InstallSnapshot) {
+        if jump.is_none() && !self.snapshots.has_taken(group, copy) {
+            return;
+        }
+        let installed = self.panics.call("installing a snapshot", Some(group), || match &jump {
+            Some(jump) => self.store.copies().jump(group, jump),
+            None => self.store.copies().install(group, &cut).map(|()| true),
+        });
+        let installed = self.checked(installed);
+        self.snapshots.ended(group);
+        if !matches!(installed, Ok(false)) {
+            // An Err means that the supervisor has stopped waiting.
+            let _ = reply.send(installed.map(drop));
         }
     }
 

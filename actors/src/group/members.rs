@@ -1,4 +1,4 @@
-//! Members: what a reconciler asks of a group that is led here.
+//! Members: what a reconciler asks of a group that is led here, and a recovery of one without a quorum.
 //!
 //! Not here: what it wants ([`polyraft_core::cluster::reconciler`]), and whether that is possible now
 //! ([`polyraft_core::raft::replica`]).
@@ -6,7 +6,7 @@
 use actix::prelude::*;
 
 use crate::group::Group;
-use crate::messages::group::{ChangeMembers, GetProgress};
+use crate::messages::group::{ChangeMembers, CommitAll, GetProgress};
 
 impl Handler<GetProgress> for Group {
     type Result = ();
@@ -27,5 +27,14 @@ impl Handler<ChangeMembers> for Group {
             tracing::debug!(group = %self.id, ?change, ?proposed, "change of members");
             self.dirty = true;
         }
+    }
+}
+
+impl Handler<CommitAll> for Group {
+    type Result = ();
+
+    fn handle(&mut self, _: CommitAll, _: &mut Self::Context) {
+        self.replica().commit_all();
+        self.dirty = true;
     }
 }

@@ -342,6 +342,11 @@ impl TransportEvents for LinkEvents {
         is_removed
     }
 
+    fn on_given_up(&self, peer: NodeId) {
+        self.directory.callers.heard().has_given_up = Some(peer);
+        self.wake_reconciler();
+    }
+
     fn on_older_copy(&self, peer: NodeId) {
         self.directory.callers.knows_later(peer);
         self.wake_reconciler();

@@ -49,6 +49,7 @@ messages!(
     LeaderDenied,
     GetProgress,
     ChangeMembers,
+    CommitAll,
     ConfirmIndex,
     Propose,
     Forwarded,
@@ -69,7 +70,7 @@ messages!(
 
 mailbox! {
     /// The mailbox of a group's own actor.
-    GroupMailbox: Applied, AskLeader, Campaign, ChangeMembers, GetProgress, Kill, LeaderDenied, LogWriterReplaced,
+    GroupMailbox: Applied, AskLeader, Campaign, ChangeMembers, CommitAll, GetProgress, Kill, LeaderDenied, LogWriterReplaced,
         MemberOut, PeerUnreachable, Stall, TickGroup, TransferLeader
 }
 
@@ -214,6 +215,10 @@ pub struct LogWriterReplaced {
     /// Reads what it writes.
     pub reader: Arc<dyn LogReader>,
 }
+
+/// Command of a recovery: take the whole log for committed. Offered; one per call.
+#[derive(Debug)]
+pub struct CommitAll;
 
 /// Question of the reconciler: the progress of the group's members. Offered; one per pass.
 #[derive(Debug)]

@@ -1,5 +1,6 @@
 //! Messages that move a snapshot: to the transfer actor, and from it to the state flusher.
 
+use polyraft_core::apply::restored::Jump;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
 use polyraft_core::ports::{Chunk, Cut, GroupIdentity, StorageError};
 use polyraft_core::wire::snapshot_wire::SnapshotFrame;
@@ -35,8 +36,10 @@ pub struct InstallSnapshot {
     pub copy: u64,
     /// The snapshot's end.
     pub cut: Cut,
-    /// Answered in turn, once it is durable; dropped if the flusher dies first, or has not received this snapshot
-    /// whole.
+    /// Set by a recovery, in the place of a snapshot.
+    pub jump: Option<Box<Jump>>,
+    /// Answered in turn, once it is durable; dropped if the flusher dies first, has not received this snapshot
+    /// whole, or finds another state than the jump expects.
     pub reply: oneshot::Sender<Result<(), StorageError>>,
 }
 

@@ -1,5 +1,6 @@
 //! Messages to the supervisor and its fault collector.
 
+use polyraft_core::apply::restored::Jump;
 use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::ids::{GroupId, ReplicaId};
 use polyraft_core::ports::{Cut, GroupIdentity, StorageError};
@@ -52,6 +53,8 @@ pub struct InstallGroup {
     pub cut: Cut,
     /// Set if the snapshot creates this node's replica.
     pub create: Option<GroupIdentity>,
+    /// Set by a recovery: there is no snapshot, and the replica's own state moves to the cut.
+    pub jump: Option<Box<Jump>>,
     /// Answered once the group runs: whether the snapshot was needed and installed.
     pub done: oneshot::Sender<bool>,
 }

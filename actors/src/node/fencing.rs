@@ -54,10 +54,11 @@ impl Fencing {
         fenced.filter(|(fenced, _)| *fenced == replica).map(|(_, fence)| fence)
     }
 
-    /// How many replicas have diverged from their leaders.
+    /// How many replicas have diverged from their leaders, or differ from most voters.
     pub fn diverged(&self) -> usize {
         let known = self.known();
-        known.fences.replicas.values().filter(|(_, fence)| *fence == ReplicaFence::Diverged).count()
+        let fences = known.fences.replicas.values().map(|(_, fence)| fence);
+        fences.filter(|it| matches!(it, ReplicaFence::Diverged | ReplicaFence::Differs)).count()
     }
 
     fn save(&self, fences: Fences) {
@@ -104,7 +105,10 @@ impl NodeParts {
     pub(crate) fn heed_fence(&self, group: GroupId, replica: ReplicaId) -> bool {
         match (self.fencing.of_node(), self.fencing.of_replica(group, replica)) {
             (Some(_), _) => self.quarantine(group, NODE_FENCED.to_owned(), false),
-            (None, Some(fence @ (ReplicaFence::Lost | ReplicaFence::Diverged))) => {
+            (
+                None,
+                Some(fence @ (ReplicaFence::Lost | ReplicaFence::Diverged | ReplicaFence::Differs)),
+            ) => {
                 self.quarantine(group, fence.to_string(), fence == ReplicaFence::Lost);
             }
             // The machine may have other storage by now: its applier checks that.

@@ -12,6 +12,7 @@ use polyraft_core::cluster::leadership::InSyncConfig;
 use polyraft_core::cluster::peer_data::{PeerRegister, Replacement};
 use polyraft_core::cluster::registry::NodeProfile;
 use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::maintenance::comparison::CompareConfig;
 use polyraft_core::ports::state_machine::StateMachine;
 use polyraft_core::ports::{
     Contact, LogReader, LogStore, PeerAddress, StateStore, StorageError, Transport,
@@ -38,6 +39,7 @@ use crate::disk::log_writer::{LogWriter, LogWriterConfig};
 use crate::disk::log_writer_progress::LogWriterProgress;
 use crate::disk::state_flusher::{StateFlusher, StateFlusherConfig};
 use crate::group::log_share::LogShare;
+use crate::maintenance::Transfers;
 use crate::messages::disk::Appends;
 use crate::messages::group::ApplyFailed;
 use crate::messages::supervisor::{
@@ -125,6 +127,8 @@ pub struct NodeSettings {
     pub in_sync: InSyncConfig,
     /// How replicas and leaders are moved.
     pub balance: BalanceConfig,
+    /// How often replicas are compared.
+    pub compare: CompareConfig,
 }
 
 /// The actors that serve the whole node, in their current incarnations.
@@ -216,6 +220,7 @@ pub struct Slots {
     /// As the snapshot transfer published them last.
     snapshots: Mutex<Vec<CopyStatus>>,
     pub(crate) ticks: Arc<Ticks>,
+    pub(crate) transfers: Transfers,
 }
 
 impl NodeParts {

@@ -468,7 +468,7 @@ impl SnapshotTransfer {
         let (bytes, applied) = (taken.bytes, cut.applied);
         let took = self.parts.clock.now().since(taken.began);
         let (done, installed) = oneshot::channel();
-        deliver_fact(&supervisor, InstallGroup { group, copy, cut, create, done });
+        deliver_fact(&supervisor, InstallGroup { group, copy, cut, create, jump: None, done });
         let installed = installed.into_actor(self).map(move |installed, transfer, ctx| {
             transfer.end(group);
             transfer.begin_waiting(ctx);

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::apply::executor::Executor;
+use polyraft_core::apply::restored::Jump;
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::cluster::registry::machine::RegistryMachine;
 use polyraft_core::entry::CompactionPoint;
@@ -87,6 +88,8 @@ pub(crate) struct Installation {
     pub cut: Cut,
     /// Set if the snapshot creates the replica.
     pub create: Option<GroupIdentity>,
+    /// Set by a recovery, in the place of a snapshot.
+    pub jump: Option<Box<Jump>>,
 }
 
 /// Ends the group's earlier incarnation, if any, and starts the next one: from a snapshot if there is one that is
@@ -104,14 +107,15 @@ pub(crate) async fn rebuild(
     until_unused(&cell).await;
     let create = snapshot.as_ref().and_then(|snapshot| snapshot.create.clone());
     let mut installed = None;
-    if let Some(Installation { copy, cut, .. }) = snapshot
+    if let Some(Installation { copy, cut, jump, .. }) = snapshot
         && is_ahead(&cut, &cell)
+        && jump.as_ref().is_none_or(|jump| jump.from == cell.status().last)
     {
         installed = Some(cut.applied);
         if Mutation::LogDroppedFirst.is_on() {
             begin_log_at(&actors, group, cut.clone(), create.clone()).await?;
         }
-        install(&actors, group, copy, cut).await?;
+        install(&actors, group, copy, cut, jump).await?;
     }
     let state = open_state(&actors, group).await?;
     if let Some(cut) = state.cut() {
@@ -173,9 +177,10 @@ async fn install(
     group: GroupId,
     copy: u64,
     cut: Cut,
+    jump: Option<Box<Jump>>,
 ) -> Result<(), RebuildError> {
     let (reply, installed) = oneshot::channel();
-    deliver_fact(&actors.flusher, InstallSnapshot { group, copy, cut, reply });
+    deliver_fact(&actors.flusher, InstallSnapshot { group, copy, cut, jump, reply });
     Ok(installed.await.map_err(|_| RebuildError::Interrupted)??)
 }
 

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use hyper::http::request::Builder;
@@ -169,7 +169,7 @@ pub async fn get_within(
     if let Some(token) = token {
         head = head.header(AUTHORIZATION, format!("Bearer {}", token.as_str()));
     }
-    ask(address, head, "", limit).await
+    ask(address, head, Bytes::new(), limit).await
 }
 
 /// Sends `request` to the admin interface at `address`; returns the answer's body.
@@ -178,19 +178,37 @@ pub async fn get_within(
 /// As for [`get`], but that it may take a minute.
 pub async fn send(address: &str, request: Authorized<'_>) -> Result<Vec<u8>, AdminError> {
     let Authorized { method, path, token, body } = request;
-    let head = Request::builder()
+    ask(address, head(method, path, token, body.len()), body.to_owned().into(), CHANGE_TIMEOUT)
+        .await
+}
+
+/// As [`send`], with any bytes, and for an answer that may take as long as `limit`.
+///
+/// # Errors
+/// As for [`get`].
+pub async fn send_bytes(
+    address: &str,
+    (method, path): (&str, &str),
+    token: &AccessToken,
+    body: Bytes,
+    limit: Duration,
+) -> Result<Vec<u8>, AdminError> {
+    ask(address, head(method, path, token.as_str(), body.len()), body, limit).await
+}
+
+fn head(method: &str, path: &str, token: &str, body_bytes: usize) -> Builder {
+    Request::builder()
         .method(method)
         .uri(path)
         .header(AUTHORIZATION, format!("Bearer {token}"))
         .header(CONTENT_TYPE, "application/json")
-        .header(CONTENT_LENGTH, body.len());
-    ask(address, head, body, CHANGE_TIMEOUT).await
+        .header(CONTENT_LENGTH, body_bytes)
 }
 
 async fn ask(
     address: &str,
     head: Builder,
-    body: &str,
+    body: Bytes,
     limit: Duration,
 ) -> Result<Vec<u8>, AdminError> {
     let outcome = tokio::time::timeout(limit, exchange(address, head, body)).await;
@@ -211,9 +229,9 @@ async fn ask(
     }
 }
 
-async fn exchange(address: &str, head: Builder, body: &str) -> io::Result<(Parts, Bytes)> {
+async fn exchange(address: &str, head: Builder, body: Bytes) -> io::Result<(Parts, Bytes)> {
     // HTTP/1.0: the server does not keep the connection.
-    let request = head.version(Version::HTTP_10).header(HOST, address).body(body.to_owned());
+    let request = head.version(Version::HTTP_10).header(HOST, address).body(Full::new(body));
     let request = request.map_err(io::Error::other)?;
     let stream = TokioIo::new(TcpStream::connect(address).await?);
     let (mut sender, connection) = http1::handshake(stream).await.map_err(io_error)?;

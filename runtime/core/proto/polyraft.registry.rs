@@ -4,7 +4,7 @@
 pub struct Command {
     #[prost(
         oneof = "command::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub kind: ::core::option::Option<command::Kind>,
 }
@@ -57,6 +57,14 @@ pub mod command {
         /// From cluster version 7 on.
         #[prost(message, tag = "21")]
         DecideSkip(super::Skip),
+        /// From cluster version 8 on.
+        #[prost(message, tag = "22")]
+        Restore(super::Restore),
+        #[prost(message, tag = "23")]
+        Recover(super::Recover),
+        /// when it began, in milliseconds since the Unix epoch
+        #[prost(uint64, tag = "24")]
+        NoteBackup(u64),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -273,6 +281,7 @@ pub mod refusal {
         NotJoined = 25,
         BelowMinimum = 26,
         TooManySkips = 27,
+        OtherTopic = 28,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -309,6 +318,7 @@ pub mod refusal {
                 Self::NotJoined => "KIND_NOT_JOINED",
                 Self::BelowMinimum => "KIND_BELOW_MINIMUM",
                 Self::TooManySkips => "KIND_TOO_MANY_SKIPS",
+                Self::OtherTopic => "KIND_OTHER_TOPIC",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -342,6 +352,7 @@ pub mod refusal {
                 "KIND_NOT_JOINED" => Some(Self::NotJoined),
                 "KIND_BELOW_MINIMUM" => Some(Self::BelowMinimum),
                 "KIND_TOO_MANY_SKIPS" => Some(Self::TooManySkips),
+                "KIND_OTHER_TOPIC" => Some(Self::OtherTopic),
                 _ => None,
             }
         }
@@ -373,7 +384,7 @@ pub struct Message {
     pub request: u64,
     #[prost(
         oneof = "message::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub body: ::core::option::Option<message::Body>,
 }
@@ -417,6 +428,11 @@ pub mod message {
         AskMachine(super::Skip),
         #[prost(message, tag = "17")]
         Machine(super::Machine),
+        /// Only to nodes that have announced cluster version 8: a Call and an Answer of maintenance.proto.
+        #[prost(bytes, tag = "18")]
+        Maintain(::prost::bytes::Bytes),
+        #[prost(bytes, tag = "19")]
+        Maintained(::prost::bytes::Bytes),
     }
 }
 /// Asks a node what it has.
@@ -576,6 +592,9 @@ pub struct Counts {
     /// the highest of any deleted topic
     #[prost(uint64, tag = "7")]
     pub deleted_epoch: u64,
+    /// when the last complete backup began
+    #[prost(uint64, tag = "8")]
+    pub backed_up_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
@@ -594,6 +613,9 @@ pub struct Node {
     /// from cluster version 6 on
     #[prost(message, optional, tag = "7")]
     pub profile: ::core::option::Option<Profile>,
+    /// data directories; from cluster version 8 on
+    #[prost(fixed64, repeated, tag = "8")]
+    pub given_up: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replica {
@@ -749,6 +771,12 @@ pub struct Layout {
     pub leader: u64,
     #[prost(bool, tag = "6")]
     pub is_leader_pinned: bool,
+    /// of the backup that it was restored from
+    #[prost(fixed64, tag = "7")]
+    pub source: u64,
+    /// the replica that receives that backup, until the group is settled
+    #[prost(uint64, tag = "8")]
+    pub seed: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Topic {
@@ -991,6 +1019,44 @@ pub struct Machine {
     pub stopped_at: ::core::option::Option<CommandAt>,
     #[prost(bool, tag = "5")]
     pub has_snapshots: bool,
+}
+/// A group gets new replicas, one of which is to receive a backup.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Restore {
+    /// the id that a new group should get, if that is free
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub placement: ::core::option::Option<Placement>,
+    #[prost(message, optional, tag = "4")]
+    pub layout: ::core::option::Option<Layout>,
+    /// of a partition
+    #[prost(message, optional, tag = "5")]
+    pub topic: ::core::option::Option<Topic>,
+    /// of the group that has the name; 0: there is none
+    #[prost(uint64, tag = "6")]
+    pub generation: u64,
+    /// nodes
+    #[prost(uint64, repeated, tag = "7")]
+    pub running: ::prost::alloc::vec::Vec<u64>,
+}
+/// Data directories are given up, after the loss of a quorum.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Recover {
+    /// node and data; a node may have several, or 0
+    #[prost(message, repeated, tag = "1")]
+    pub dead: ::prost::alloc::vec::Vec<Place>,
+    /// groups
+    #[prost(uint64, repeated, tag = "2")]
+    pub lost: ::prost::alloc::vec::Vec<u64>,
+    /// only if the registry itself may have lost entries
+    #[prost(message, repeated, tag = "3")]
+    pub survivors: ::prost::alloc::vec::Vec<Place>,
+    /// likewise: the replicas that the survivors have
+    #[prost(message, repeated, tag = "4")]
+    pub held: ::prost::alloc::vec::Vec<StoredGroup>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

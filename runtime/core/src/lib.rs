@@ -22,6 +22,7 @@ pub mod failpoint;
 pub mod ids;
 pub mod limits;
 pub mod log_tally;
+pub mod maintenance;
 pub mod mutation;
 pub mod ports;
 pub mod prefetch;

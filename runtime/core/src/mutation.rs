@@ -75,6 +75,22 @@ pub enum Mutation {
     TermIgnored,
     /// A rejected command's changes stay in the feed.
     RejectedChangesKept,
+    /// A recovery keeps the survivor on the lowest node, whatever its log.
+    FirstSurvivorChosen,
+    /// A survivor goes on in the configuration that it had.
+    OldMembersKept,
+    /// A directory that a recovery has given up is not told so.
+    GivenUpUntold,
+    /// A recovered registry is taken to have lost nothing.
+    RegistryTrusted,
+    /// A restored log goes on with the next index.
+    LostEntriesReused,
+    /// A machine is not told that its state was restored.
+    RestoreUntold,
+    /// A backup is read before the acknowledged writes are in the durable state.
+    BackupUnconfirmed,
+    /// Replicas are compared at different entries.
+    EntriesMixed,
 }
 
 thread_local! {

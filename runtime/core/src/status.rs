@@ -205,6 +205,15 @@ pub enum GroupEvent {
         /// Its name.
         name: String,
     },
+    /// A comparison that this node has led found a row in which replicas differ.
+    ReplicasDiffer {
+        /// The entry after which they were compared.
+        index: LogIndex,
+        /// The row's key. It is the first that differs.
+        key: bytes::Bytes,
+        /// The nodes whose replicas differ from most voters, and are taken out of service. None if no majority agrees.
+        minority: Vec<NodeId>,
+    },
     /// The cluster has removed the group. It is the last event of a subscription to this group.
     GroupRemoved,
 }

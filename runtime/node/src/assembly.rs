@@ -243,5 +243,6 @@ pub fn settings(config: &NodeConfig) -> NodeSettings {
         },
         in_sync: *config.in_sync(),
         balance: *config.balance(),
+        compare: *config.compare(),
     }
 }

@@ -35,6 +35,7 @@ use polyraft_core::cluster::balancer::BalanceConfig;
 use polyraft_core::cluster::leadership::InSyncConfig;
 use polyraft_core::cluster::placement::NodeLabels;
 use polyraft_core::ids::NodeId;
+use polyraft_core::maintenance::comparison::CompareConfig;
 use polyraft_core::proposals::compression::CompressionConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -67,6 +68,7 @@ pub struct NodeConfig {
     threads: ThreadsConfig,
     labels: NodeLabels,
     in_sync: InSyncConfig,
+    compare: CompareConfig,
     balance: BalanceConfig,
     server: Value,
     variables: BTreeMap<String, String>,
@@ -266,6 +268,11 @@ impl NodeConfig {
         &self.in_sync
     }
 
+    /// How often replicas are compared.
+    pub fn compare(&self) -> &CompareConfig {
+        &self.compare
+    }
+
     /// How the cluster repairs and balances itself.
     pub fn balance(&self) -> &BalanceConfig {
         &self.balance
@@ -352,6 +359,7 @@ pub struct NodeConfigBuilder {
     pub(crate) threads: ThreadsConfig,
     pub(crate) labels: NodeLabels,
     pub(crate) in_sync: InSyncConfig,
+    pub(crate) compare: CompareConfig,
     pub(crate) balance: BalanceConfig,
     pub(crate) server: Option<Value>,
     /// Key → the environment variable that set it.
@@ -509,6 +517,22 @@ impl NodeConfigBuilder {
         self
     }
 
+    /// Replaces how often the replicas of the groups that this node leads are compared.
+    ///
+    /// # Examples
+    /// ```
+    /// # fn run(builder: polyraft::NodeConfigBuilder) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut compare = polyraft::CompareConfig::default();
+    /// compare.interval = std::time::Duration::ZERO; // never in the background
+    /// let config = builder.compare(compare).build()?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn compare(mut self, compare: CompareConfig) -> Self {
+        self.compare = compare;
+        self
+    }
+
     /// Replaces the balancer's settings. `interval` is 100 ms to 24 h, and the other times are at most 365 days.
     /// `replace_after` is at least 1 s, and `bytes_per_second` at least 64 KiB.
     ///
@@ -576,6 +600,7 @@ impl NodeConfigBuilder {
         self.threads.check(findings);
         placement::check_labels(&self.labels, findings);
         placement::check_in_sync(&self.in_sync, findings);
+        placement::check_compare(&self.compare, findings);
         placement::check_balance(&self.balance, findings);
         let groups = self.cluster.groups.len();
         findings.relate(
@@ -615,6 +640,7 @@ impl NodeConfigBuilder {
             threads: self.threads,
             labels: self.labels,
             in_sync: self.in_sync,
+            compare: self.compare,
             balance: self.balance,
             has_chaos: false,
             trace_sink: None,

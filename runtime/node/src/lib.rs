@@ -55,6 +55,7 @@
 
 #[doc(hidden)]
 pub mod assembly;
+pub mod backup;
 pub mod chaos;
 mod config;
 mod deprecated;
@@ -66,6 +67,7 @@ mod metrics;
 mod node;
 mod node_error;
 mod node_status;
+pub mod recovery;
 mod space;
 #[doc(hidden)]
 pub mod test_hooks;
@@ -96,6 +98,7 @@ pub use metadata_watch::{MetadataEvent, MetadataWatch};
 pub use node::Node;
 pub use node_error::{CreateGroupError, NotReady, ReloadError, StartError};
 pub use node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
+pub use polyraft_actors::maintenance::comparison::{Comparison, Difference};
 pub use polyraft_actors::metric_catalogue::{self, Stage};
 pub use polyraft_actors::proposals::proposal_trace::{ProposalTrace, StageSpan, TraceSink};
 pub use polyraft_core::cluster::ack::Ack;
@@ -125,6 +128,8 @@ pub use polyraft_core::error::{ProposeError, ReadError, with_causes};
 pub use polyraft_core::failpoint;
 pub use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 pub use polyraft_core::limits;
+pub use polyraft_core::maintenance::MaintenanceError;
+pub use polyraft_core::maintenance::comparison::CompareConfig;
 /// Lets a state machine keep its data in its own storage engine.
 ///
 /// Return `Some(self)` from `StateMachine::own_storage` to use it. The example `own_storage` is a complete program.

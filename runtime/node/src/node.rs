@@ -16,6 +16,7 @@ mod joining;
 mod machines;
 mod membership;
 mod placement;
+mod replicas;
 mod storage;
 mod topics;
 

@@ -106,6 +106,23 @@ pub trait Machine: Send + 'static {
     fn feed_bytes_max(&self) -> u64 {
         FEED_BYTES_DEFAULT
     }
+
+    /// See [`StateMachine::after_restore`].
+    ///
+    /// # Errors
+    /// Faults the group.
+    fn after_restore(
+        &mut self,
+        _state: &mut dyn State,
+        _at: &ApplyContext,
+    ) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    /// See [`StateMachine::compares_row`].
+    fn compares_row(&self, _key: &[u8]) -> bool {
+        true
+    }
 }
 
 /// Makes a [`StateMachine`] of a [`Machine`].
@@ -144,6 +161,18 @@ impl<M: Machine> StateMachine for Typed<M> {
 
     fn feed_bytes_max(&self) -> u64 {
         self.0.feed_bytes_max()
+    }
+
+    fn after_restore(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+    ) -> Result<(), ApplyError> {
+        self.0.after_restore(state, at)
+    }
+
+    fn compares_row(&self, key: &[u8]) -> bool {
+        self.0.compares_row(key)
     }
 }
 

@@ -38,7 +38,7 @@ use crate::access::audit_log::{AuditLog, AuditRecord};
 pub enum AccessRole {
     /// Read: states, groups, metrics.
     Read,
-    /// Change what takes nothing from anyone.
+    /// Change what takes nothing from anyone, and take backups, which show all data.
     Operate,
     /// What can take data from view or break things: found groups without some nodes, inject faults.
     Destroy,

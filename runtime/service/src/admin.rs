@@ -17,11 +17,12 @@
 //! | `POST /cluster/found?without=3,4` | destroy | 200 once the node bootstraps its first groups without these nodes, 409 and why if it cannot |
 //! | `/topics/…` | read, operate, destroy | topics and their partitions: see `topic_routes` |
 //! | `/balance/…`, `POST /cluster/spreads` | read, operate | placement and the balancer: see `balance_routes` |
+//! | `/backup/…`, `/restore/…`, `/cluster/recoveries/…`, `/cluster/comparisons/…`, `/cluster/replacements/…` | operate, destroy | see `maintenance_routes` |
 //! | `/chaos/…` | destroy | fault injection, if it is enabled: see [`crate::admin::chaos_routes`] |
 //!
 //! Roles, their tokens and the audit log are described in [`crate::access`].
 //!
-//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, `/topics` and `/balance`.
+//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, `/topics`, `/balance` and `/backup`.
 //! Those ask other nodes for some seconds at most, or half a minute for a plan.
 
 mod balance_routes;
@@ -35,6 +36,7 @@ pub mod group_ranking;
 mod group_rates;
 mod health_summary;
 pub mod latency;
+mod maintenance_routes;
 mod metadata;
 pub mod page;
 pub mod status_report;
@@ -129,7 +131,8 @@ impl Admin {
         let found = Router::new().route("/cluster/found", post(found_without));
         let cluster = cluster_routes::routes(self.node.clone(), kinds.clone(), &access)
             .merge(topic_routes::routes(self.node.clone(), kinds, &access))
-            .merge(balance_routes::routes(self.node.clone(), &access));
+            .merge(balance_routes::routes(self.node.clone(), &access))
+            .merge(maintenance_routes::routes(self.node.clone(), &access));
         let destroy = self.node.chaos().map(|c| chaos_routes::routes(c.clone(), &access));
         let routes = open
             .merge(page::open_routes())

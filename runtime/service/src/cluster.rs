@@ -7,6 +7,7 @@ pub mod cluster_report;
 pub mod cluster_view;
 pub mod group_state;
 pub mod keyspace_name;
+pub mod maintenance;
 pub mod peer_address;
 pub mod topic_request;
 pub mod topic_view;

@@ -42,11 +42,11 @@ impl FenceFile {
         Ok(load_file(&self.dir, FILE, decode)?.0)
     }
 
-    /// Whether the directory is fenced as an older copy. That is taken back if other data was put there since, and
+    /// Whether the directory is fenced as an older copy, or as given up. That is taken back if other data was put there since, and
     /// this file was left.
     pub(crate) fn is_older_copy(&self) -> Result<bool, IdentityError> {
         let (fences, judged) = load_file(&self.dir, FILE, decode)?;
-        if !matches!(fences.node, Some(NodeFence::OlderCopy { .. })) {
+        if !fences.node.is_some_and(NodeFence::sets_data_aside) {
             return Ok(false);
         }
         let is_other = judged.zip(last_boot(&self.dir)?).is_some_and(|(then, now)| then != now);
@@ -78,12 +78,14 @@ fn encode(fences: &Fences, boot: Option<u64>) -> String {
     let _ = match fences.node {
         Some(NodeFence::OlderCopy { by }) => writeln!(text, "older-copy {by}"),
         Some(NodeFence::FoundedBeside { by }) => writeln!(text, "founded-beside {by}"),
+        Some(NodeFence::GivenUp { by }) => writeln!(text, "given-up {by}"),
         None => Ok(()),
     };
     for (group, (replica, fence)) in &fences.replicas {
         let _ = match fence {
             ReplicaFence::Lost => writeln!(text, "lost {group} {replica}"),
             ReplicaFence::Diverged => writeln!(text, "diverged {group} {replica}"),
+            ReplicaFence::Differs => writeln!(text, "differs {group} {replica}"),
             ReplicaFence::StorageAhead { applied, durable } => {
                 writeln!(text, "storage-ahead {group} {replica} {applied} {durable}")
             }
@@ -120,6 +122,8 @@ fn decode(text: &str) -> Option<(Fences, Option<u64>)> {
             ("start", &[boot]) => start = Some(boot),
             ("lost", &[group, id]) => replica(group, id, ReplicaFence::Lost),
             ("diverged", &[group, id]) => replica(group, id, ReplicaFence::Diverged),
+            ("differs", &[group, id]) => replica(group, id, ReplicaFence::Differs),
+            ("given-up", &[by]) => fences.node = Some(NodeFence::GivenUp { by: NodeId::new(by) }),
             ("storage-ahead", &[group, id, applied, durable]) => {
                 let (applied, durable) = (LogIndex::new(applied), LogIndex::new(durable));
                 replica(group, id, ReplicaFence::StorageAhead { applied, durable });
@@ -152,12 +156,17 @@ mod tests {
         let kinds = [
             ReplicaFence::Lost,
             ReplicaFence::Diverged,
+            ReplicaFence::Differs,
             ReplicaFence::StorageAhead { applied, durable },
         ];
         let replicas =
             (1..).zip(kinds).map(|(id, kind)| (GroupId::new(id), (ReplicaId::new(9), kind)));
-        for node in [Some(NodeFence::OlderCopy { by }), Some(NodeFence::FoundedBeside { by }), None]
-        {
+        let nodes = [
+            NodeFence::OlderCopy { by },
+            NodeFence::FoundedBeside { by },
+            NodeFence::GivenUp { by },
+        ];
+        for node in nodes.map(Some).into_iter().chain([None]) {
             let marks = [((applied, 0), Mark::Skipped), ((durable, 2), Mark::Held(7))];
             let marks = [(GroupId::new(1), marks.into())].into();
             let fences = Fences { node, replicas: replicas.clone().collect(), marks };

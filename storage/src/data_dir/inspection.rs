@@ -16,7 +16,7 @@ use crate::data_dir::identity::{self, IdentityError, LOG_FILE, REDO_FILE, STATE_
 use crate::data_dir::starts_file;
 
 /// Small files that end with their checksum.
-const SUMMED_FILES: [&str; 4] = ["cluster", "fenced", "founding", "starts"];
+const SUMMED_FILES: [&str; 5] = ["cluster", "fenced", "founding", "peers/given-up", "starts"];
 const MAGIC: u32 = 0xBEEF_C0DE;
 // Offsets in a meta page on a 64-bit machine. Numbers are in the machine's byte order.
 const MAGIC_AT: usize = 16;
@@ -27,7 +27,7 @@ const META_BYTES: usize = 152;
 /// The files of `dir` that would make a start fail. Skips those that cannot be read: the node may run as another user.
 pub fn inspect(dir: &Path) -> Vec<IdentityError> {
     let fence = FenceFile::new(dir).load().ok().and_then(|fences| fences.node);
-    if matches!(fence, Some(NodeFence::OlderCopy { .. })) {
+    if fence.is_some_and(NodeFence::sets_data_aside) {
         // The start sets these files aside.
         return Vec::new();
     }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DIR/peers/ID      data, incarnation, boot, sequence, checksum; replaced atomically
+//! DIR/peers/given-up   the directories that recoveries have given up
 //! ```
 //!
 //! Promise: a peer's first mark is durable before it is admitted; without its file a peer is met for
@@ -10,7 +11,7 @@
 //! holds its peers to nothing, until it bootstraps groups with them.
 //! Not here: what is refused and why (`polyraft_core::cluster::peer_data`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,8 +24,10 @@ use polyraft_core::cluster::peer_data::{
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::NodeId;
 
-use crate::data_dir::identity::{IdentityError, replace_file, with_sum, without_sum};
+use crate::data_dir::identity::{IdentityError, load_file, replace_file, with_sum, without_sum};
 use crate::data_dir::starts_file;
+
+const GIVEN_UP_FILE: &str = "given-up";
 
 /// The register in a data directory.
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub struct FilePeerRegister {
     reported: Mutex<BTreeMap<NodeId, Reported>>,
     /// What peers showed while they were held to nothing: their connections outlast that time.
     shown: Mutex<BTreeMap<NodeId, DataMark>>,
+    /// As on the disk. Never held while a file is written.
+    given_up: Mutex<BTreeSet<(NodeId, u64)>>,
     has_groups: AtomicBool,
     cluster_version: AtomicU32,
     starts: Starts,
@@ -66,10 +71,20 @@ impl FilePeerRegister {
 
     /// The register of a node without groups: it admits every peer, and remembers none, until [`Self::bind`].
     pub fn unbound(dir: &Path) -> Self {
-        let (is_binding, refused, reported, shown) = Default::default();
+        let (is_binding, refused, reported, shown, given_up) = Default::default();
         let (has_groups, cluster_version, starts) = Default::default();
         let dir = dir.join("peers");
-        Self { dir, is_binding, refused, reported, shown, has_groups, cluster_version, starts }
+        Self {
+            dir,
+            is_binding,
+            refused,
+            reported,
+            shown,
+            given_up,
+            has_groups,
+            cluster_version,
+            starts,
+        }
     }
 
     /// Adds the present start to those of the directory, durably. `sequence` is the last record of its journal.
@@ -78,7 +93,8 @@ impl FilePeerRegister {
     /// The file of starts is damaged, or cannot be read or written.
     pub fn started(self, incarnation: u64, sequence: u64) -> Result<Self, IdentityError> {
         let dir = self.dir.parent().unwrap_or(&self.dir);
-        Ok(Self { starts: starts_file::add(dir, incarnation, sequence)?, ..self })
+        let given_up = Mutex::new(load_file(&self.dir, GIVEN_UP_FILE, decode_given_up)?);
+        Ok(Self { starts: starts_file::add(dir, incarnation, sequence)?, given_up, ..self })
     }
 
     /// From now on this node counts as one with groups. Peers are held to their data, and `peers` to these directories.
@@ -164,6 +180,20 @@ impl PeerRegister for FilePeerRegister {
         self.read(peer).ok().flatten().filter(|_| *is_binding)
     }
 
+    fn give_up(&self, directories: &BTreeSet<(NodeId, u64)>) -> io::Result<()> {
+        let _one_at_a_time = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = &self.given_up() | directories;
+        let lines = all.iter().map(|(node, data)| format!("{node} {data:016x}\n"));
+        fs::create_dir_all(&self.dir)?;
+        replace_file(&self.dir, GIVEN_UP_FILE, with_sum(lines.collect()).as_bytes())?;
+        *self.given_up.lock().unwrap_or_else(PoisonError::into_inner) = all;
+        Ok(())
+    }
+
+    fn given_up(&self) -> BTreeSet<(NodeId, u64)> {
+        self.given_up.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     fn starts(&self) -> Starts {
         self.starts.clone()
     }
@@ -205,6 +235,9 @@ impl PeerRegister for FilePeerRegister {
     fn admit(&self, peer: NodeId, hello: &Hello) -> Result<(), ForeignData> {
         let shown = hello.mark;
         let is_binding = self.is_binding.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.given_up().contains(&(peer, shown.data)) {
+            return Err(ForeignData::GivenUp);
+        }
         if !*is_binding {
             self.shown.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, shown);
             return Ok(());
@@ -222,6 +255,14 @@ impl PeerRegister for FilePeerRegister {
         }
         Ok(())
     }
+}
+
+fn decode_given_up(text: &str) -> Option<BTreeSet<(NodeId, u64)>> {
+    let directory = |line: &str| {
+        let (node, data) = line.split_once(' ')?;
+        Some((NodeId::new(node.parse().ok()?), u64::from_str_radix(data, 16).ok()?))
+    };
+    without_sum(text)?.split_terminator('\n').map(directory).collect()
 }
 
 pub(crate) fn encode(Seen { mark, sequence }: Seen) -> String {
@@ -270,6 +311,16 @@ mod tests {
         let next = FilePeerRegister::new(dir.path());
         assert!(matches!(next.admit(peer, &start(2, 49)), Err(ForeignData::Older { .. })));
         next.admit(peer, &start(2, 50)).expect("it has all that it reported");
+    }
+
+    #[test]
+    fn a_directory_that_was_given_up_is_refused_across_restarts() {
+        let (dir, peer) = (tempfile::tempdir().unwrap(), NodeId::new(3));
+        let start =
+            |incarnation| FilePeerRegister::new(dir.path()).started(incarnation, 0).unwrap();
+        start(1).give_up(&[(peer, 7)].into()).unwrap();
+        assert!(matches!(start(2).admit(peer, &mark(7, 1, 10)), Err(ForeignData::GivenUp)));
+        start(3).admit(peer, &mark(8, 1, 10)).expect("it is another directory");
     }
 
     #[test]

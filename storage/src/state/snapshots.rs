@@ -13,6 +13,7 @@ use std::ops::Bound;
 use std::sync::PoisonError;
 
 use bytes::Bytes;
+use polyraft_core::apply::restored::Jump;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::Chunk;
 use polyraft_core::ports::Cut;
@@ -111,27 +112,21 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
         let table = table_of(self.placement(group)?.side);
         let range = BaseRange::new(group, Bound::Excluded(after), Bound::Unbounded);
         let (mut rows, mut bytes, mut damage, mut is_end) = (Vec::new(), 0, None, true);
-        self.table.read()?.scan(
-            table,
-            range.from(),
-            range.to(),
-            false,
-            &mut |full_key, stored| {
-                if bytes >= bytes_max {
-                    is_end = false;
-                    return false;
+        range.scan(&self.table.read()?, table, false, &mut |full_key, stored| {
+            if bytes >= bytes_max {
+                is_end = false;
+                return false;
+            }
+            match checked_value(full_key, stored) {
+                Ok(value) => {
+                    let key = full_key.get(PREFIX_BYTES..).unwrap_or_default();
+                    bytes += key.len() + value.len();
+                    rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
                 }
-                match checked_value(full_key, stored) {
-                    Ok(value) => {
-                        let key = full_key.get(PREFIX_BYTES..).unwrap_or_default();
-                        bytes += key.len() + value.len();
-                        rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-                    }
-                    Err(rule) => damage = Some(rule),
-                }
-                damage.is_none()
-            },
-        )?;
+                Err(rule) => damage = Some(rule),
+            }
+            damage.is_none()
+        })?;
         damage.map_or(Ok((rows, is_end)), |rule| Err(corrupt(group, rule)))
     }
 
@@ -197,6 +192,27 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
         self.write(size, &mut |write| write.put(APPLIED, &key, &row))?;
         self.remember(group, placement);
         Ok(())
+    }
+
+    fn jump(&self, group: GroupId, jump: &Jump) -> Result<bool, StorageError> {
+        let Jump { from, cut, row: (key, value) } = jump;
+        let placement = match applied_row(&self.table.read()?, group)? {
+            AppliedRow::Applied { index, placement, has_parts: false, .. } if index == *from => {
+                placement
+            }
+            _ => return Ok(false),
+        };
+        let (index, term, installed) = (cut.applied, cut.term, Some(cut.configuration.clone()));
+        let row = AppliedRow::Applied { index, term, placement, installed, has_parts: false };
+        let (row, mut size) = (row.encode(group), WriteSize::default());
+        size.add(key, value);
+        size.add(&group.get().to_be_bytes(), &row);
+        self.write(size, &mut |write| {
+            let (table, key) = (table_of(placement.side), FullKey::new(group, key));
+            put_value(write, table, &key, Some(value), &mut Vec::new())?;
+            write.put(APPLIED, &group.get().to_be_bytes(), &row)
+        })?;
+        Ok(true)
     }
 
     fn leftovers(&self) -> BTreeSet<GroupId> {

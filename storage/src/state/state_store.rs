@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -367,7 +367,7 @@ impl<T: TableStore> BufferedState<T> {
         let mut wants_more = true;
         let base = BaseRange::new(self.group, from, to);
         let read = self.table.read()?;
-        read.scan(self.rows, base.from(), base.to(), reverse, &mut |full_key, stored| {
+        base.scan(&read, self.rows, reverse, &mut |full_key, stored| {
             let key = full_key.get(PREFIX_BYTES..).unwrap_or_default();
             while let Some((next, value)) =
                 buffered.next_if(|(next, _)| !is_after(next, key, reverse))
@@ -577,6 +577,7 @@ impl FullKey {
 
 /// The bounds of a scan under a group's prefix; bounds may be longer than keys.
 pub(super) struct BaseRange {
+    group: GroupId,
     from: Bound<BufferedKey>,
     to: Bound<BufferedKey>,
 }
@@ -597,7 +598,35 @@ impl BaseRange {
             Bound::Unbounded => group_end(group).map_or(Bound::Unbounded, Bound::Excluded),
             bound => bound.map(full),
         };
-        Self { from, to }
+        Self { group, from, to }
+    }
+
+    /// Visits the rows. A damaged key that seems to lie beyond the range would end it early, so the row after it is looked at too.
+    pub(super) fn scan(
+        &self,
+        read: &impl TableRead,
+        table: TableId,
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), StorageError> {
+        let open = Bound::Unbounded;
+        let (start, end) = match reverse {
+            true => ((open, self.to()), (self.from(), open)),
+            false => ((self.from(), open), (open, self.to())),
+        };
+        let (mut has_ended, mut is_damaged) = (false, false);
+        read.scan(table, start.0, start.1, reverse, &mut |key, stored| {
+            let is_within = RangeBounds::<[u8]>::contains(&end, key);
+            is_damaged = has_ended && is_within;
+            !has_ended
+                && if is_within {
+                    visit(key, stored)
+                } else {
+                    !std::mem::replace(&mut has_ended, true)
+                }
+        })?;
+        let (group, what) = (self.group, "state: a damaged key is out of order");
+        if is_damaged { Err(StorageError::Corrupt { group, what: what.into() }) } else { Ok(()) }
     }
 
     pub(super) fn from(&self) -> Bound<&[u8]> {

@@ -80,6 +80,32 @@ fn a_crash_returns_to_the_last_flush_and_its_applied_index() {
     assert_eq!(state.applied(), (LogIndex::new(3), Term::new(1)));
 }
 
+/// Goal: a scan does not end at a key that seems to be another group's. Method: one bit of a key changes in LMDB's file.
+#[test]
+fn a_damaged_key_ends_no_scan_in_silence() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || {
+        let table = LmdbTable::open(dir.path(), &STATE_TABLES, &LmdbOptions::tiny(), None);
+        TableStateStore::new(table.unwrap())
+    };
+    let store = open();
+    let mut state = store.open(group(1)).unwrap();
+    apply(&mut *state, 1, &["a", "b", "c", "d-marked", "e"].map(|key| (key, Some("v"))));
+    flush(&store, &mut *state);
+    drop((state, store));
+    let path = dir.path().join("data.mdb");
+    let mut file = std::fs::read(&path).unwrap();
+    let at = file.windows(8).position(|it| it == b"d-marked").unwrap();
+    file[at - 1] ^= 2;
+    std::fs::write(path, file).unwrap();
+
+    let store = open();
+    let state = store.open(group(1)).unwrap();
+    assert!(state.scan(Bound::Unbounded, Bound::Unbounded, false, &mut |_, _| true).is_err());
+    let copied = store.copies().rows_after(group(1), b"", 1 << 20);
+    assert!(matches!(copied, Err(StorageError::Corrupt { .. })), "{copied:?}");
+}
+
 #[test]
 fn a_failed_flush_leaves_all_groups_or_none_and_poisons() {
     for outcome in [FailedCommit::Lost, FailedCommit::Written] {

@@ -165,7 +165,9 @@ pub(super) fn told(error: &ConnectionError) -> String {
 
 /// Whether the peer refuses this node's data.
 pub(super) fn other_data(error: &ConnectionError) -> Option<Refusal> {
-    [Refusal::ReplacedData, Refusal::OlderData].into_iter().find(|why| is_closed_for(error, *why))
+    [Refusal::ReplacedData, Refusal::OlderData, Refusal::GivenUpData]
+        .into_iter()
+        .find(|why| is_closed_for(error, *why))
 }
 
 fn is_closed_for(error: &ConnectionError, refusal: Refusal) -> bool {

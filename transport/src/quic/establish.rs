@@ -136,6 +136,7 @@ pub(super) async fn admit(
             Err(match foreign {
                 ForeignData::Replaced { .. } => Refusal::ReplacedData,
                 ForeignData::Older { .. } => Refusal::OlderData,
+                ForeignData::GivenUp => Refusal::GivenUpData,
                 _ => Refusal::DataUnknown,
             })
         }

@@ -120,8 +120,10 @@ impl Shared {
 
     /// Passes on what `peer` has said of this node's data by closing a connection.
     fn closed_by(&self, peer: NodeId, error: &quinn::ConnectionError) {
-        if dial::other_data(error) == Some(Refusal::OlderData) {
-            self.events.on_older_copy(peer);
+        match dial::other_data(error) {
+            Some(Refusal::OlderData) => self.events.on_older_copy(peer),
+            Some(Refusal::GivenUpData) => self.events.on_given_up(peer),
+            _ => {}
         }
     }
 

@@ -84,6 +84,8 @@ refusals! {
     LaneClosed = "lane_closed",
     /// The peer runs a version that the cluster has left behind.
     OlderVersion = "older_version",
+    /// The peer comes with a data directory that a recovery has given up.
+    GivenUpData = "given_up_data",
 }
 
 impl std::fmt::Display for Refusal {

@@ -84,7 +84,7 @@ fn a_snapshot_that_an_earlier_flusher_began_is_not_continued() {
         };
         let install = |copy| {
             let (reply, installed) = oneshot::channel();
-            flusher.send_now(InstallSnapshot { group, copy, cut: cut.clone(), reply });
+            flusher.send_now(InstallSnapshot { group, copy, cut: cut.clone(), jump: None, reply });
             installed
         };
         assert!(receive(7, Some(Chunk::default())).await.is_err());
@@ -115,7 +115,9 @@ fn a_write_that_fails_outside_a_flush_is_reported_too() {
             let (chunk, reply) = (Some(Chunk::default()), oneshot::channel().0);
             match write {
                 "receive" => flusher.send_now(ReceiveSnapshot { group, copy, chunk, reply }),
-                "install" => flusher.send_now(InstallSnapshot { group, copy, cut, reply }),
+                "install" => {
+                    flusher.send_now(InstallSnapshot { group, copy, cut, jump: None, reply })
+                }
                 "remove" => flusher.send_now(RemoveState { group, reply }),
                 _ => flusher.send_now(EndSnapshot(group)),
             }

@@ -17,6 +17,10 @@
 //! The time that a machine sees never falls (AP-3): the last one is part of the state, under a key
 //! that the machine cannot reach, so that replicas, replays and restarts agree on it.
 
+mod maintenance;
+
+pub use maintenance::Job;
+
 use crate::apply::feed::{Cursor, Feed};
 use crate::apply::gate::{ApplyGate, GateCursor, GateFault};
 use crate::apply::machine_state::MachineState;
@@ -129,6 +133,7 @@ pub struct Executor {
     own_durable: Option<LogIndex>,
     /// The end of the log when the replica was restored, and the replica's fence.
     restored: Option<(LogIndex, Option<ReplicaFence>)>,
+    pending: Option<Box<maintenance::Pending>>,
 }
 
 impl Executor {
@@ -147,6 +152,7 @@ impl Executor {
             is_time_new: false,
             own_durable: None,
             restored: None,
+            pending: None,
         }
     }
 
@@ -191,7 +197,9 @@ impl Executor {
         let applied = self.applied();
         self.own_durable = self.machine.own_storage().map(|own| own.durable());
         self.state.is_read_only = self.own_durable.is_some();
-        let owner = self.machine.own_storage().and_then(|own| own.group());
+        // Restored storage may name the group that the backup was taken of.
+        let is_restored = self.open_restored()?;
+        let owner = self.machine.own_storage().and_then(|own| own.group()).filter(|_| !is_restored);
         if let Some(group) = owner.filter(|owner| *owner != self.group) {
             return Err(ApplyFault::OwnStorageOfOther { group });
         }
@@ -313,12 +321,19 @@ impl Executor {
             entry.index
         );
         failpoint::hit(Step::ApplyStart).map_err(StateError::from)?;
+        if self.pending.is_some() {
+            let told = self.before_entry(entry);
+            self.unless_damaged(told)?;
+        }
         // Ends the unit of work before, so that no rollback reaches behind this entry.
         self.begin();
         let is_batch = entry.kind == EntryKind::Normal && !entry.data.is_empty();
         let responses = if is_batch { self.apply_batch(entry) } else { Ok(Default::default()) };
         let responses = self.unless_damaged(responses)?;
         self.state.state.set_applied(entry.index, entry.term);
+        if self.pending.is_some() {
+            self.after_entry();
+        }
         Ok(responses)
     }
 
@@ -341,7 +356,7 @@ impl Executor {
         }))
     }
 
-    fn answered(&self, answer: Result<Bytes, ApplyError>) -> Result<Bytes, QueryError> {
+    fn answered<T>(&self, answer: Result<T, ApplyError>) -> Result<T, QueryError> {
         match self.state.damage.take() {
             Some(damage) => Err(QueryError::Damaged(damage)),
             None => answer.map_err(QueryError::Machine),
@@ -357,9 +372,8 @@ impl Executor {
         let batch = CheckedBatch::new(entry.data.clone())?;
         let commands = batch.parse()?;
         self.advance_time(batch.time_ms);
-        if batch.has_long_keys && self.state.key_bytes_max < STATE_KEY_BYTES_MAX {
-            self.state.state.put(LONG_KEYS_KEY, Bytes::new())?;
-            self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
+        if batch.has_long_keys {
+            self.allow_long_keys()?;
         }
         let (group, time_ms, LogEntry { index, term, .. }) = (self.group, self.time_ms, entry);
         let mut at = ApplyContext { group, index: *index, term: *term, sub_index: 0, time_ms };
@@ -430,6 +444,15 @@ impl Executor {
         if let Some(own) = self.machine.own_storage() {
             own.begin();
         }
+    }
+
+    #[inline]
+    fn allow_long_keys(&mut self) -> Result<(), StateError> {
+        if self.state.key_bytes_max < STATE_KEY_BYTES_MAX {
+            self.state.state.put(LONG_KEYS_KEY, Bytes::new())?;
+            self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
+        }
+        Ok(())
     }
 
     fn advance_time(&mut self, time_ms: u64) {

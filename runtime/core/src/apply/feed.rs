@@ -62,6 +62,12 @@ pub(super) struct Feed {
     /// The last entry whose changes this replica may lack.
     #[prost(uint64, tag = "3")]
     missed: u64,
+    /// The last entry before a restore or a recovery.
+    #[prost(uint64, tag = "4")]
+    kept_upto: u64,
+    /// The entry behind which the log went on. A reader in between has seen changes that are lost.
+    #[prost(uint64, tag = "5")]
+    resumed_after: u64,
 }
 
 impl Feed {
@@ -101,6 +107,13 @@ impl Feed {
         rows::put(state, &rows::key(Kind::Feed, &[]), self)
     }
 
+    /// The log has jumped from the entry `from` to `to`. Only the last jump is kept: readers before an earlier one begin anew.
+    pub fn lose(&mut self, state: &mut dyn State, from: u64, to: u64) -> Result<(), StateError> {
+        self.missed = self.missed.max(self.resumed_after);
+        (self.kept_upto, self.resumed_after) = (from, to);
+        rows::put(state, &rows::key(Kind::Feed, &[]), self)
+    }
+
     pub fn page(
         &self,
         state: &dyn State,
@@ -108,6 +121,9 @@ impl Feed {
         applied: LogIndex,
     ) -> Result<Page, StateError> {
         let mut page = Page { floor: self.trimmed.max(self.missed), ..Page::default() };
+        if (at.index, at.position) > (self.kept_upto + 1, 0) && at.index <= self.resumed_after {
+            page.floor = page.floor.max(self.resumed_after);
+        }
         if at.index <= page.floor {
             return Ok(page);
         }

@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::error::Error;
 use std::io::{self, Read};
-use std::ops::Bound::Unbounded;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -100,6 +100,8 @@ impl Drop for Export {
 pub struct Import {
     group: GroupId,
     pieces: u64,
+    /// The entry that it was exported at. A restored state goes on from a later one.
+    cut: LogIndex,
 }
 
 impl Import {
@@ -111,7 +113,13 @@ impl Import {
         let row = if state.cut().is_some() { state.get(PIECES_KEY)? } else { None };
         let Some(row) = row else { return Ok(None) };
         let pieces = row[..].try_into().map_err(|_| incomplete(group))?;
-        Ok(Some(Self { group, pieces: u64::from_be_bytes(pieces) }))
+        let mut cut = None;
+        state.scan_keys(Excluded(PIECES_KEY), Unbounded, false, &mut |key, _| {
+            cut = key.strip_prefix(PIECES_KEY).and_then(<[u8]>::first_chunk).copied();
+            false
+        })?;
+        let cut = LogIndex::new(u64::from_be_bytes(cut.ok_or_else(|| incomplete(group))?));
+        Ok(Some(Self { group, pieces: u64::from_be_bytes(pieces), cut }))
     }
 
     /// Replaces the machine's storage. Returns the state, whose buffer deletes the pieces with the next entry, and a
@@ -130,7 +138,7 @@ impl Import {
         contained("import", || self.fill(&mut *new_machine(), &state, is_cancelled))?;
         let mut state = state.state;
         let (applied, applied_term) = state.applied();
-        let keys = (0..self.pieces).map(|n| piece_key(applied, n)).chain([PIECES_KEY.into()]);
+        let keys = (0..self.pieces).map(|n| piece_key(self.cut, n)).chain([PIECES_KEY.into()]);
         keys.clone().try_for_each(|key| state.delete(&key))?;
         state.set_applied(applied, applied_term);
         let writes = Arc::new(keys.map(|key| (key, None)).collect());
@@ -151,7 +159,7 @@ impl Import {
         }
         let rest = (0..self.pieces).map(|number| match is_cancelled() {
             true => Err(failed("import", "the replica has stopped")),
-            false => state.get(&piece_key(applied, number))?.ok_or_else(|| incomplete(self.group)),
+            false => state.get(&piece_key(self.cut, number))?.ok_or_else(|| incomplete(self.group)),
         });
         let mut reader = PieceReader { rest, piece: Bytes::new(), error: None };
         let imported = own.import(&mut reader);

@@ -13,6 +13,7 @@ pub(super) enum Kind {
     Feed = b'g',
     SessionClass = b'h',
     SessionOrder = b'o',
+    Restored = b'r',
     Session = b's',
 }
 

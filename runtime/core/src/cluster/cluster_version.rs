@@ -17,6 +17,7 @@
 //! | 5 | etcd's writes leave most compacted versions to the background sweep |
 //! | 6 | topics, labels, learners, preferred leaders, balancing, acknowledgement modes |
 //! | 7 | sessions, the change feed, snapshots of own storage, machine versions, skipped commands |
+//! | 8 | backups, restores, recoveries, comparisons of replicas |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of an earlier one neither start on a member's
 //! data directory nor connect.
@@ -31,5 +32,7 @@ pub const WITH_LONG_KEYS: u32 = 3;
 pub const WITH_TOPICS: u32 = 6;
 /// The version that brought sessions, the change feed, snapshots of own storage and skipped commands.
 pub const WITH_SESSIONS: u32 = 7;
+/// The version that brought backups, restores, recoveries and comparisons of replicas.
+pub const WITH_BACKUPS: u32 = 8;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 7;
+pub const NEWEST: u32 = 8;

@@ -24,6 +24,18 @@ pub enum NodeFence {
         /// A node of the other cluster.
         by: NodeId,
     },
+    /// The cluster has lost its quorum, and was recovered without this data directory.
+    GivenUp {
+        /// A node that has said so.
+        by: NodeId,
+    },
+}
+
+impl NodeFence {
+    /// Whether the next start sets the data aside, and joins the cluster with an empty directory.
+    pub fn sets_data_aside(self) -> bool {
+        !matches!(self, Self::FoundedBeside { .. })
+    }
 }
 
 impl fmt::Display for NodeFence {
@@ -34,6 +46,11 @@ impl fmt::Display for NodeFence {
                 "the data directory is an older copy: node {by} has seen a later state of it. Bring the newest data \
                  back. Or restart this node, if its groups have a quorum without it: it then sets the copy aside and \
                  returns with new replicas"
+            ),
+            Self::GivenUp { by } => write!(
+                f,
+                "the cluster was recovered without this data directory, says node {by}. It may have writes that the \
+                 cluster has lost. Restart this node: it then sets the data aside and returns with new replicas"
             ),
             Self::FoundedBeside { by } => write!(
                 f,
@@ -51,6 +68,8 @@ pub enum ReplicaFence {
     Lost,
     /// It has committed other entries than its leader. Its data is kept for an operator to inspect.
     Diverged,
+    /// Its rows differ from those of most voters. Its data is kept, too.
+    Differs,
     /// Its machine's own storage was ahead of the log. The log may have grown since, so the same storage is
     /// recognised by these numbers.
     StorageAhead {
@@ -67,6 +86,9 @@ impl fmt::Display for ReplicaFence {
             Self::Lost => f.write_str("its log lacks entries that it has acknowledged"),
             Self::Diverged => {
                 f.write_str("its committed log contradicts its leader's; its data is kept")
+            }
+            Self::Differs => {
+                f.write_str("its state differs from that of most voters; its data is kept")
             }
             Self::StorageAhead { durable, .. } => write!(
                 f,

@@ -162,6 +162,14 @@ pub struct GroupHealth {
     pub(super) next_quorum: Vec<(NodeId, bool)>,
 }
 
+impl ClusterHealth {
+    /// Whether a node has said that the group's own storage has no snapshots.
+    #[doc(hidden)]
+    pub fn lacks_snapshots(&self, group: GroupId) -> bool {
+        self.fixed.contains_key(&group)
+    }
+}
+
 impl GroupHealth {
     /// Whether it has fewer live voters than it is to have.
     pub fn lacks_replicas(&self) -> bool {

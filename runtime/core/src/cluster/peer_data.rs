@@ -17,7 +17,8 @@
 //!
 //! Source: Ongaro's thesis §11.7.2 (a server that loses its disk must not come back as itself).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 use crate::ids::NodeId;
 
@@ -160,6 +161,9 @@ pub enum ForeignData {
         /// The incarnation shown.
         shown: u64,
     },
+    /// A recovery has gone on without this directory.
+    #[error("the cluster was recovered without the peer's data")]
+    GivenUp,
     /// What is known of the peer cannot be read or written.
     #[error("what is known of the peer cannot be read or written")]
     Unusable(#[source] Box<dyn std::error::Error + Send + Sync>),
@@ -184,6 +188,19 @@ pub trait PeerRegister: Send + Sync + 'static {
     /// # Errors
     /// [`ForeignData`]: nothing that the peer says may be used.
     fn admit(&self, peer: NodeId, hello: &Hello) -> Result<(), ForeignData>;
+
+    /// Refuses these directories, each of its node, for good. Durable once it returns; may block for a sync.
+    ///
+    /// # Errors
+    /// What the disk said.
+    fn give_up(&self, _directories: &BTreeSet<(NodeId, u64)>) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// The directories that are refused so.
+    fn given_up(&self) -> BTreeSet<(NodeId, u64)> {
+        BTreeSet::new()
+    }
 
     /// What is known of a peer's data. May block.
     fn seen(&self, _: NodeId) -> Option<Seen> {

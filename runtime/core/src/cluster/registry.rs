@@ -14,7 +14,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::cluster_version::{WITH_CHECKS, WITH_REGISTRY, WITH_SESSIONS, WITH_TOPICS};
+use crate::cluster::cluster_version::{
+    WITH_BACKUPS, WITH_CHECKS, WITH_REGISTRY, WITH_SESSIONS, WITH_TOPICS,
+};
 use crate::cluster::skip::CommandAt;
 use crate::cluster::topic::{Topic, TopicId};
 use crate::entry::Member;
@@ -26,6 +28,7 @@ pub mod feed;
 pub mod machine;
 
 pub use crate::cluster::placement::REPLICAS_MAX;
+pub use disasters::{Recovery, Restoration};
 use index::{Index, Touched};
 use layouts::{Layout, Rule};
 pub use layouts::{LayoutCommand, NodeProfile};
@@ -342,6 +345,12 @@ pub enum Command {
         /// The one to skip, if any.
         skip: Option<CommandAt>,
     },
+    /// Prepares a group for its backup. Needs cluster version 8.
+    Restore(Box<Restoration>),
+    /// Gives up data directories, and raises the cluster version to 8. Every other node must support that.
+    Recover(Box<Recovery>),
+    /// A backup of all groups is complete, which began at this time, in milliseconds since the Unix epoch. Needs cluster version 8.
+    NoteBackup(u64),
 }
 
 impl From<LayoutCommand> for Command {
@@ -359,6 +368,7 @@ impl Command {
             }
             Self::PutTopics(_) | Self::DeleteTopic(..) | Self::Layout(_) => WITH_TOPICS,
             Self::DecideSkip { .. } => WITH_SESSIONS,
+            Self::Restore(_) | Self::NoteBackup(_) => WITH_BACKUPS,
             _ => WITH_REGISTRY,
         }
     }
@@ -399,6 +409,9 @@ pub struct Registry {
     pub(crate) replan: u64,
     /// The highest epoch of any deleted topic.
     deleted_epoch: u64,
+    backed_up_ms: u64,
+    /// The last data directories of each node that recoveries have given up.
+    given_up: BTreeMap<NodeId, Vec<u64>>,
     index: Index,
     touched: Touched,
 }
@@ -550,6 +563,7 @@ impl Registry {
     }
 
     fn carry_out(&mut self, command: Command) -> Result<Accepted, Refusal> {
+        let added = |group| Accepted { group, ..Accepted::default() };
         match command {
             Command::Found { founder, nodes } => self.bootstrap(founder, nodes)?,
             Command::AddNode { node, address } => self.add_node(node, address)?,
@@ -561,8 +575,7 @@ impl Registry {
                 return Ok(Accepted { conflicts, ..Accepted::default() });
             }
             Command::AddGroup { group, name, placement } => {
-                let group = Some(self.add_group(group, name, placement)?);
-                return Ok(Accepted { group, ..Accepted::default() });
+                return Ok(added(Some(self.add_group(group, name, placement)?)));
             }
             Command::MoveGroup { group, placement } => self.move_group(group, placement, false)?,
             Command::RemoveGroup { group } => self.remove_group(group)?,
@@ -594,12 +607,10 @@ impl Registry {
             }
             Command::PutTopics(updates) => self.put_topics(updates)?,
             Command::DeleteTopic(topic, epoch) => self.delete_topic(topic, epoch)?,
-            Command::Layout(command) => {
-                return Ok(Accepted {
-                    group: self.carry_out_layout(*command)?,
-                    ..Accepted::default()
-                });
-            }
+            Command::Layout(command) => return Ok(added(self.carry_out_layout(*command)?)),
+            Command::Restore(restoration) => return Ok(added(Some(self.restore(*restoration)?))),
+            Command::Recover(recovery) => self.recover(*recovery),
+            Command::NoteBackup(time_ms) => self.backed_up_ms = time_ms,
         }
         Ok(Accepted::default())
     }
@@ -629,6 +640,7 @@ impl Registry {
 }
 
 mod changes;
+mod disasters;
 mod groups;
 mod index;
 mod layouts;

@@ -82,6 +82,23 @@ pub trait OwnStorage {
         Err(ApplyError::OwnStorage { doing: "import", source: "it is not implemented".into() })
     }
 
+    /// Shows the applied data as rows, ascending by key from behind `after`, until `visit` returns false. `after` is empty at
+    /// first. Replicas are compared by these rows. The group waits for this call.
+    ///
+    /// # Errors
+    /// An error or a panic leaves this replica out of the comparison. So does the default.
+    fn visit_rows(
+        &self,
+        after: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), ApplyError> {
+        let _ = (after, visit);
+        Err(ApplyError::OwnStorage {
+            doing: "show its rows",
+            source: "it is not implemented".into(),
+        })
+    }
+
     /// Deletes the storage durably: when the replica is removed, and before an import. The default keeps it.
     ///
     /// Called on a worker, on a machine that **has not been opened** and is dropped next. It is repeated after a crash,

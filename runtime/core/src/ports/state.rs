@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::apply::restored::Jump;
 use crate::ids::{GroupId, LogIndex, Term};
 use crate::ports::state_machine::State;
 use crate::ports::{Chunk, Cut, StorageError};
@@ -88,6 +89,16 @@ pub trait StateSnapshots {
     /// # Errors
     /// As for [`StateStore::flush`].
     fn install(&self, group: GroupId, cut: &Cut) -> Result<(), StorageError>;
+
+    /// Adds the jump's row to the group's state and moves it to the jump's cut, durably and at once. Returns false, and does
+    /// nothing, unless the state is whole and ends where the jump begins. The group must not be open.
+    ///
+    /// # Errors
+    /// As for [`StateStore::flush`].
+    fn jump(&self, group: GroupId, jump: &Jump) -> Result<bool, StorageError> {
+        let _ = (group, jump);
+        Ok(false)
+    }
 
     /// The open groups that have rows beside their state: of a snapshot, or of the state that one has replaced.
     fn leftovers(&self) -> BTreeSet<GroupId>;

@@ -154,6 +154,28 @@ pub trait StateMachine: Send + 'static {
         crate::limits::FEED_BYTES_DEFAULT
     }
 
+    /// Called once on every replica, like a command, after the state was restored from a backup or its group was recovered.
+    ///
+    /// Writes that clients have seen may be gone. Move counters ahead here that must not repeat: `context.index` is higher than
+    /// any entry that was lost. A machine that wraps another must pass the call on.
+    ///
+    /// # Errors
+    /// Faults the group.
+    fn after_restore(
+        &mut self,
+        state: &mut dyn State,
+        context: &ApplyContext,
+    ) -> Result<(), ApplyError> {
+        let _ = (state, context);
+        Ok(())
+    }
+
+    /// Whether the row with this key counts when replicas are compared; all do by default. Leave out rows that may differ by design.
+    fn compares_row(&self, key: &[u8]) -> bool {
+        let _ = key;
+        true
+    }
+
     /// The storage of its own, if the machine has one; always, or never. Without one all of its state
     /// is in [`State`], which is what most machines want.
     fn own_storage(&mut self) -> Option<&mut dyn OwnStorage> {

@@ -152,6 +152,11 @@ pub trait TransportEvents: Send + Sync + 'static {
     fn on_older_copy(&self, peer: NodeId) {
         let _ = peer;
     }
+
+    /// The cluster of `peer` was recovered without this node's data directory.
+    fn on_given_up(&self, peer: NodeId) {
+        let _ = peer;
+    }
 }
 
 /// A link as seen from this side. Counters only grow.

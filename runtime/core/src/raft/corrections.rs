@@ -78,6 +78,13 @@ pub(crate) fn learn_commit(raft: &mut Raft, index: LogIndex, term: Term) {
     }
 }
 
+/// Takes the whole durable log for committed, without a quorum.
+pub(crate) fn commit_all(raft: &mut Raft) {
+    step_down(raft);
+    let persisted = raft.raft_log.persisted;
+    raft.raft_log.commit_to(persisted);
+}
+
 /// Takes back what raft-rs has said since `said`, if it only acknowledges the entries up to `known`.
 pub(crate) fn leave_unsaid(raft: &mut Raft, said: usize, known: LogIndex) {
     let is_known = |message: &Message| {

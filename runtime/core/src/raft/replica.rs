@@ -708,6 +708,11 @@ impl<W, R> Replica<W, R> {
 fn restored_tail(restored: &RestoredLog, applied: LogIndex) -> LogTail {
     let mut hard_state = restored.hard_state;
     hard_state.commit = hard_state.commit.max(applied);
+    let is_alone = restored.configuration.voters == [restored.identity.replica];
+    if is_alone && hard_state.term < restored.compacted.term {
+        // Its log has jumped ahead, and no leader will tell it the term.
+        (hard_state.term, hard_state.vote) = (restored.compacted.term, None);
+    }
     assert!(hard_state.commit <= restored.last, "commit {} is not in the log", hard_state.commit);
     let initial = RaftState::new(
         raft_bridge::hard_state_to_raft(hard_state),

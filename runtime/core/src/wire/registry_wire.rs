@@ -7,6 +7,7 @@
 //! any node ─Survey, Measure→ every connected peer ─Inventory, Usage→
 //! any node ─AskLeader→ a group's leader ─Replication→
 //! any node ─AskMachine→ the nodes of a group's replicas ─Machine→
+//! any node ─Maintain→ any node ─Maintained→
 //! ```
 //!
 //! A node that knows nothing of the registry skips such a frame as an unknown field, and is asked in vain.
@@ -89,6 +90,10 @@ pub enum RegistryBody {
     AskMachine(GroupId, Option<(CommandAt, u64)>),
     /// Its report; `None` if the hold is not durable.
     Machine(Option<MachineReport>),
+    /// An encoded [call](crate::maintenance::proto::Call). Needs cluster version 8 of the receiver.
+    Maintain(Bytes),
+    /// Its encoded answer.
+    Maintained(Bytes),
 }
 
 /// Whether a frame is about the registry.
@@ -140,6 +145,8 @@ impl RegistryFrame {
             RegistryBody::Machine(report) => {
                 Body::Machine(report.map(machine_to_proto).unwrap_or_default())
             }
+            RegistryBody::Maintain(call) => Body::Maintain(call),
+            RegistryBody::Maintained(answer) => Body::Maintained(answer),
             RegistryBody::Replication(led) => {
                 Body::Replication(led.map(usage_wire::replication_to_proto).unwrap_or_default())
             }
@@ -193,6 +200,8 @@ impl RegistryFrame {
                 GroupId::new(ask.group),
                 ask.at.map(|at| (codec::at_from_proto(at), ask.generation)),
             ),
+            Body::Maintain(call) => RegistryBody::Maintain(call),
+            Body::Maintained(answer) => RegistryBody::Maintained(answer),
             Body::Machine(raw) => RegistryBody::Machine(machine_from_proto(raw)),
             Body::Replication(led) => {
                 RegistryBody::Replication(usage_wire::replication_from_proto(&led))

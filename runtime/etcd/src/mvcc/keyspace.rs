@@ -33,6 +33,8 @@ use crate::messages::keyspace::{
 
 /// The revision of an empty keyspace, as in etcd.
 const FIRST_REVISION: i64 = 1;
+/// The least by which the revision jumps after a restore.
+const REVISIONS_SKIPPED: i64 = 1_000_000_000;
 
 /// One etcd-compatible store: the state machine of one group.
 #[derive(Debug)]
@@ -95,6 +97,22 @@ impl StateMachine for Keyspace {
         command: &[u8],
     ) -> Result<Option<Response>, ApplyError> {
         self.apply_command(state, context, command, false)
+    }
+
+    /// Clients may have seen revisions that are lost. All of those count as compacted now, so their caches list again.
+    fn after_restore(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+    ) -> Result<(), ApplyError> {
+        let revision = (self.revision + REVISIONS_SKIPPED).max(at.index.get() as i64);
+        state.put(rows::META_ROW, Bytes::copy_from_slice(&revision.to_be_bytes()))?;
+        self.open(state)
+    }
+
+    /// A replica has no size row if it has applied nothing since its upgrade from 0.1.0.
+    fn compares_row(&self, key: &[u8]) -> bool {
+        key != rows::SIZE_ROW
     }
 
     fn state_bytes(&self) -> Option<u64> {

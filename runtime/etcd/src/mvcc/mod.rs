@@ -35,6 +35,7 @@ mod dump;
 mod feeds;
 mod hash;
 mod history;
+pub mod import;
 mod keyspace;
 mod lease;
 mod leases;

@@ -368,6 +368,10 @@ impl TransportEvents for FaultyEvents {
         self.inner.on_caller(caller)
     }
 
+    fn on_given_up(&self, peer: NodeId) {
+        self.inner.on_given_up(peer);
+    }
+
     fn on_older_copy(&self, peer: NodeId) {
         self.inner.on_older_copy(peer);
     }

@@ -13,6 +13,7 @@ use polyraft_core::cluster::balancer::BalanceConfig;
 use polyraft_core::cluster::leadership::InSyncConfig;
 use polyraft_core::cluster::placement::NodeLabels;
 use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::maintenance::comparison::CompareConfig;
 use polyraft_core::ports::PeerAddress;
 use polyraft_core::proposals::compression::CompressionConfig;
 use serde::de::DeserializeOwned;
@@ -112,6 +113,7 @@ fn read_node(root: &Table, findings: &mut Findings) -> NodeConfigBuilder {
         labels: read_labels(table.table("labels", findings), findings),
         in_sync: read_in_sync(table.table("in_sync", findings), findings),
         balance: read_balance(table.table("balance", findings), findings),
+        compare: read_compare(table.table("compare", findings), findings),
         server: table.take(SERVER).cloned(),
         ..NodeConfigBuilder::default()
     };
@@ -247,6 +249,15 @@ fn read_labels(mut table: ConfigTable<'_>, findings: &mut Findings) -> NodeLabel
     labels
 }
 
+/// Reads `[compare]`.
+fn read_compare(mut table: ConfigTable<'_>, findings: &mut Findings) -> CompareConfig {
+    let mut compare = CompareConfig::default();
+    table.set("interval", &mut compare.interval, findings);
+    table.set_bytes("bytes_per_second", &mut compare.bytes_per_second, findings);
+    table.refuse_the_rest(findings);
+    compare
+}
+
 /// Reads `[in_sync]`.
 fn read_in_sync(mut table: ConfigTable<'_>, findings: &mut Findings) -> InSyncConfig {
     let mut in_sync = InSyncConfig::default();
@@ -373,6 +384,7 @@ mod tests {
             ("labels.rack", "r".repeat(64).as_str(), "must be up to 63 ASCII"),
             ("labels.weight", "0", "= 0: must be 1 to 10000"),
             ("labels.weight", "10001", "must be 1 to 10000"),
+            ("compare.interval", "10ms", "must be 0s, or 1s to 365d"),
             ("in_sync.lag_entries_max", "0", "must be at least 1"),
             ("in_sync.lag_time_max", "0s", "must be 100ms to 24h"),
             ("balance.by", "size", "expected count, bytes or load"),

@@ -1,4 +1,4 @@
-//! The rules for `[labels]`, `[in_sync]` and `[balance]`, whose types belong to the core.
+//! The rules for `[labels]`, `[in_sync]`, `[balance]` and `[compare]`, whose types belong to the core.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use polyraft_core::cluster::placement::{
     Domain, LABEL_BYTES_MAX, NodeLabels, WEIGHT_MAX, is_plain_name,
 };
 use polyraft_core::cluster::planner::Measure;
+use polyraft_core::maintenance::comparison::CompareConfig;
 
 use crate::config::error::Findings;
 
@@ -51,6 +52,19 @@ pub(crate) fn check_in_sync(in_sync: &InSyncConfig, findings: &mut Findings) {
         format_duration(in_sync.lag_time_max),
         "must be 100ms to 24h",
     );
+}
+
+/// Records every rule that `[compare]` breaks.
+pub(crate) fn check_compare(compare: &CompareConfig, findings: &mut Findings) {
+    let CompareConfig { interval, bytes_per_second: rate, .. } = *compare;
+    let is_within = interval.is_zero() || (SECOND..=DAY * 365).contains(&interval);
+    findings.require(
+        is_within,
+        "compare.interval",
+        format_duration(interval),
+        "must be 0s, or 1s to 365d",
+    );
+    findings.require(rate >= 64 << 10, "compare.bytes_per_second", rate, "must be at least 64KiB");
 }
 
 /// Records every rule that `[balance]` breaks.

@@ -47,6 +47,7 @@ pub(crate) fn print<T: Serialize>(
         ("labels", labels(config.labels())),
         ("in_sync", in_sync(config.in_sync())),
         ("balance", balance(config.balance())),
+        ("compare", compare(config.compare())),
         ("server", Value::try_from(server).ok()),
     ]);
     let mut page = Page { text: String::new(), variables };
@@ -123,6 +124,13 @@ fn in_sync(in_sync: &InSyncConfig) -> Option<Value> {
     table([
         ("lag_entries_max", number(in_sync.lag_entries_max)),
         ("lag_time_max", duration(in_sync.lag_time_max)),
+    ])
+}
+
+fn compare(compare: &crate::CompareConfig) -> Option<Value> {
+    table([
+        ("interval", duration(compare.interval)),
+        ("bytes_per_second", bytes(compare.bytes_per_second)),
     ])
 }
 

@@ -192,7 +192,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 }
 
 /// A number of bytes, with or without a unit. `64M` is refused: half of the world's tools mean 1024.
-pub(crate) fn parse_bytes(text: &str) -> Option<u64> {
+pub fn parse_bytes(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let unit = text[digits.len()..].trim().to_ascii_lowercase();

@@ -134,6 +134,18 @@ impl StateMachine for RecordedMachine {
         self.inner.feed_bytes_max()
     }
 
+    fn after_restore(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+    ) -> Result<(), ApplyError> {
+        self.inner.after_restore(state, at)
+    }
+
+    fn compares_row(&self, key: &[u8]) -> bool {
+        self.inner.compares_row(key)
+    }
+
     fn state_bytes(&self) -> Option<u64> {
         self.inner.state_bytes()
     }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use polyraft_core::apply::restored::Jump;
 use polyraft_core::entry::{CompactionPoint, LogEntry};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::{
@@ -210,6 +211,10 @@ impl StateSnapshots for Hooked<Arc<dyn StateStore>> {
 
     fn install(&self, group: GroupId, cut: &Cut) -> Stored<()> {
         self.hooks.install(&*self.inner, group, cut)
+    }
+
+    fn jump(&self, group: GroupId, jump: &Jump) -> Stored<bool> {
+        self.inner.copies().jump(group, jump)
     }
 
     fn leftovers(&self) -> BTreeSet<GroupId> {

@@ -208,7 +208,7 @@ pub(super) fn is_terminal() -> bool {
 }
 
 /// Asks the person at the terminal. Anything but a yes is a no.
-async fn agree() -> Result<(), ChangeError> {
+pub(super) async fn agree() -> Result<(), ChangeError> {
     tell("Go on? [y/N] ");
     let line = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()?.ok()).await;
     match line.ok().flatten().unwrap_or_default().trim().to_ascii_lowercase().as_str() {

@@ -13,7 +13,7 @@ use super::admin_args::{
 use super::change_args::{ChangeArgs, ConfirmArgs, RiskArgs, is_terminal};
 use super::change_error::ChangeError;
 use super::cluster_check::{self, CheckArgs};
-use super::{CommandError, cluster_tables, drain_goal, goals};
+use super::{CommandError, backup, cluster_tables, compare, drain_goal, goals, recover, restore};
 use crate::access_token::AccessToken;
 use crate::admin_client::{self, Authorized};
 
@@ -66,6 +66,28 @@ enum ClusterCommand {
     /// `polyraft status` shows the three numbers in the reason of the fault. Every replica rejects the command, and
     /// resumes. It is refused if no replica has stopped at the command, if one has applied it, or if one does not answer.
     Skip(SkipArgs),
+    /// Save keyspaces and topics of the running cluster as plain files. Needs the role operate.
+    ///
+    /// Each group is saved with every write that was acknowledged before the command began. Groups that have not changed are
+    /// linked from the backup before, and an interrupted backup is continued. Works without a quorum, and then says so.
+    /// Exits with 1 if a group could not be saved; the others are.
+    Backup(backup::TakeArgs),
+    /// Bring keyspaces and topics back from a backup, into a new or a running cluster of any size. Needs the role destroy.
+    ///
+    /// Files and names are checked first. It fills only groups that are missing or empty, unless --replace is given.
+    /// Revisions jump ahead, and all earlier ones count as compacted. Repeat the command if it is interrupted.
+    Restore(restore::RestoreArgs),
+    /// Make groups serve again that have lost their quorum for good. ACKNOWLEDGED WRITES MAY BE LOST.
+    ///
+    /// First plan it with --dead or --group, which changes nothing. Then carry the plan out with --apply, and repeat that if
+    /// it is interrupted. Each group goes on from the replica that has most.
+    Recover(recover::RecoverArgs),
+    /// Compare the data of each group's replicas now. Exits with 1 if some differ, or cannot be compared.
+    ///
+    /// A replica that differs from a majority of the voters is taken out of service, and keeps its data.
+    Compare(compare::CompareArgs),
+    /// DELETE one replica, and have a new one made on its node from the others. Needs the role destroy.
+    Replace(compare::ReplaceArgs),
 }
 
 #[derive(Debug, Args)]
@@ -152,6 +174,11 @@ pub(super) async fn run(args: ClusterArgs) -> Result<(), CommandError> {
         ClusterCommand::Drain(args) => drain(args).await,
         ClusterCommand::Found(found) => found_without(found).await,
         ClusterCommand::Skip(args) => skip(args).await,
+        ClusterCommand::Backup(args) => backup::take(args).await,
+        ClusterCommand::Restore(args) => restore::restore(args).await,
+        ClusterCommand::Recover(args) => recover::run(args).await,
+        ClusterCommand::Compare(args) => compare::compare(args).await,
+        ClusterCommand::Replace(args) => compare::replace(args).await,
     }
 }
 

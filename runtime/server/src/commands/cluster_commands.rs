@@ -2,12 +2,12 @@
 
 use clap::Subcommand;
 
-use super::{CommandError, balance, cluster, inspect, topic};
+use super::{CommandError, backup, balance, cluster, inspect, topic};
 
 /// Subcommands for a cluster and its data.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommands {
-    /// Show and change the nodes of a running cluster.
+    /// Show and change the nodes of a running cluster; back it up, restore, recover and compare it.
     Cluster(cluster::ClusterArgs),
     /// Show, create, change and delete topics: sets of partitions that the cluster places.
     Topic(Box<topic::TopicArgs>),
@@ -15,6 +15,8 @@ pub enum ClusterCommands {
     Balance(balance::BalanceArgs),
     /// Show what a stopped node has stored: groups, terms, logs, sizes, damage and single entries.
     Inspect(inspect::InspectArgs),
+    /// Check a backup, without a cluster. `cluster backup` takes one.
+    Backup(backup::BackupArgs),
 }
 
 pub(super) async fn run(command: ClusterCommands) -> Result<(), CommandError> {
@@ -23,5 +25,6 @@ pub(super) async fn run(command: ClusterCommands) -> Result<(), CommandError> {
         ClusterCommands::Topic(args) => topic::run(*args).await,
         ClusterCommands::Balance(args) => balance::run(args).await,
         ClusterCommands::Inspect(args) => inspect::run(&args),
+        ClusterCommands::Backup(args) => backup::run(args),
     }
 }

@@ -16,7 +16,7 @@ use super::change_error::ChangeError;
 use super::placed_names::PlacedNames;
 use super::spread_args::{SPREAD_FLAGS, SpreadArgs, flags};
 use super::wait::{end_progress, progress};
-use super::{CommandError, cluster_tables, goals, placement_goals};
+use super::{CommandError, cluster_tables, goals, placement_goals, restore};
 
 /// Keyspaces of one request, which is answered within seconds.
 const CREATED_AT_ONCE: usize = 250;
@@ -43,6 +43,10 @@ enum KeyspaceCommand {
     Move(MoveArgs),
     /// DELETE a keyspace with all that it holds.
     Remove(RemoveArgs),
+    /// Make a keyspace of a snapshot of etcd, with its keys, leases, users and roles. Needs the role destroy.
+    ///
+    /// Keys keep their revisions. The keyspace's own revision jumps ahead, and all earlier ones count as compacted.
+    Import(restore::ImportArgs),
 }
 
 #[derive(Debug, Args)]
@@ -88,6 +92,7 @@ pub(super) async fn run(args: KeyspaceArgs) -> Result<(), CommandError> {
         KeyspaceCommand::Create(args) => create(args).await,
         KeyspaceCommand::Move(args) => move_to(args).await,
         KeyspaceCommand::Remove(args) => remove(args).await,
+        KeyspaceCommand::Import(args) => restore::import(args).await,
     }
 }
 

@@ -1,6 +1,7 @@
 //! The command line.
 
 mod admin_args;
+mod backup;
 mod balance;
 mod bench;
 mod bench_cluster;
@@ -20,6 +21,7 @@ mod cluster;
 mod cluster_check;
 mod cluster_commands;
 mod cluster_tables;
+mod compare;
 mod dev;
 mod dev_data;
 mod drain_goal;
@@ -32,6 +34,9 @@ mod node;
 mod placed_names;
 mod placement_goals;
 mod placement_tables;
+mod recover;
+mod remote;
+mod restore;
 mod signals;
 mod spread_args;
 mod status;
@@ -84,10 +89,10 @@ pub enum Command {
     Chaos(chaos::ChaosArgs),
     /// Show a node and its groups.
     Status(status::StatusArgs),
-    /// `cluster`, `topic`, `balance` and `inspect`.
+    /// `cluster`, `topic`, `balance`, `inspect` and `backup`.
     #[command(flatten)]
     Cluster(cluster_commands::ClusterCommands),
-    /// Show, create, move and remove keyspaces of a running cluster.
+    /// Show, create, move, import and remove keyspaces of a running cluster.
     Keyspace(keyspace::KeyspaceArgs),
     /// Show a node's top groups: the busiest, or the most behind.
     Groups(groups::GroupsArgs),
@@ -170,6 +175,9 @@ pub enum CommandError {
         /// The directory.
         dir: std::path::PathBuf,
     },
+    /// A backup cannot be taken, verified or restored.
+    #[error(transparent)]
+    Backup(#[from] polyraft::backup::BackupError),
     /// A benchmark could not be run.
     #[error(transparent)]
     Bench(#[from] bench::BenchError),
@@ -191,6 +199,10 @@ pub enum CommandError {
 }
 
 impl CommandError {
+    fn failed(why: String) -> Self {
+        change_error::ChangeError::Failed { why }.into()
+    }
+
     /// The error for an operator: with its causes, outermost first, and what to do about it, if there is
     /// something.
     pub fn told(&self) -> String {

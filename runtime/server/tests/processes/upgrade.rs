@@ -131,7 +131,7 @@ async fn upgrade_from(variable: &str) {
     }
     rollout.upgrade(&ALL).await;
     for node in ALL {
-        wait_for("version 7", || rollout.cluster_version(node).filter(|version| *version == 7));
+        wait_for("version 8", || rollout.cluster_version(node).filter(|version| *version == 8));
     }
     for node in ALL {
         rollout.may_stop(node);

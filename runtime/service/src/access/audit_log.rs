@@ -95,7 +95,9 @@ impl AuditRecord {
     /// Whether there is to be a line: for whatever is not merely looked at.
     pub(crate) fn is_due(&self) -> bool {
         let is_read = matches!(self.method.as_str(), "GET" | "HEAD");
-        !is_read || self.outcome == Outcome::Refused
+        // The step that begins a group's restore has its line.
+        let is_part = self.method == "PUT" && self.path.starts_with("/restore/");
+        !is_read && !is_part || self.outcome == Outcome::Refused
     }
 
     fn line(&self) -> String {

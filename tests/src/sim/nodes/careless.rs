@@ -260,7 +260,9 @@ impl Careless {
             {
                 self.world.note("fenced", || format!("{node}: {fence:?}"));
                 match fence {
-                    NodeFence::OlderCopy { .. } => self.restart(node).await,
+                    NodeFence::OlderCopy { .. } | NodeFence::GivenUp { .. } => {
+                        self.restart(node).await
+                    }
                     NodeFence::FoundedBeside { .. } => {
                         assert!(
                             self.beside.contains(&node),

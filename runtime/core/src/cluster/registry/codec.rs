@@ -22,6 +22,7 @@ pub(crate) mod proto {
     include!("../../../proto/polyraft.registry.rs");
 }
 
+mod disasters;
 pub(super) mod layouts;
 
 use proto::command::Kind;
@@ -135,6 +136,9 @@ fn command_to_proto(command: &Command) -> Kind {
             epoch: *epoch,
         }),
         Command::Layout(command) => Kind::ChangeLayout(layouts::command_to_proto(command)),
+        Command::Restore(it) => Kind::Restore(disasters::restoration_to_proto(it)),
+        Command::Recover(it) => Kind::Recover(disasters::recovery_to_proto(it)),
+        Command::NoteBackup(time_ms) => Kind::NoteBackup(*time_ms),
     }
 }
 
@@ -226,6 +230,9 @@ pub(crate) fn from_proto(command: proto::Command) -> Result<Command, CodecError>
         }
         Kind::CheckedChange(raw) => checked_from_proto(raw)?,
         Kind::CancelRemoval(raw) => Command::CancelRemoval { node: id(raw.node, NodeId::new)? },
+        Kind::Restore(raw) => Command::Restore(disasters::restoration_from_proto(raw)?.into()),
+        Kind::Recover(raw) => Command::Recover(disasters::recovery_from_proto(raw)?.into()),
+        Kind::NoteBackup(time_ms) => Command::NoteBackup(time_ms),
         kind => group_command(kind)?,
     })
 }
@@ -384,6 +391,7 @@ pub(crate) fn refusal_to_proto(refusal: Refusal) -> proto::Refusal {
         Refusal::NotJoined(node) => (Kind::NotJoined, node, no_group),
         Refusal::BelowMinimum(group) => (Kind::BelowMinimum, none, group),
         Refusal::TooManySkips(group) => (Kind::TooManySkips, none, group),
+        Refusal::OtherTopic => (Kind::OtherTopic, none, no_group),
     };
     proto::Refusal { kind: kind.into(), node: node.get(), group: group.get() }
 }
@@ -427,6 +435,7 @@ pub(crate) fn refusal_from_proto(raw: proto::Refusal) -> Result<Refusal, CodecEr
         Ok(Kind::NotJoined) => Refusal::NotJoined(node),
         Ok(Kind::BelowMinimum) => Refusal::BelowMinimum(group),
         Ok(Kind::TooManySkips) => Refusal::TooManySkips(group),
+        Ok(Kind::OtherTopic) => Refusal::OtherTopic,
         Ok(Kind::Unspecified) | Err(_) => {
             return Err(CodecError::Unknown { field: "refusal", value: raw.kind });
         }
@@ -455,6 +464,7 @@ fn counts(registry: &Registry) -> proto::Counts {
         is_paused: registry.is_paused,
         replan: registry.replan,
         deleted_epoch: registry.deleted_epoch,
+        backed_up_ms: registry.backed_up_ms,
     }
 }
 
@@ -464,7 +474,7 @@ fn set_counts(registry: &mut Registry, raw: proto::Counts) {
     registry.next_replica = ReplicaId::new(raw.next_replica);
     registry.raised_to = raw.version;
     (registry.is_paused, registry.replan) = (raw.is_paused, raw.replan);
-    registry.deleted_epoch = raw.deleted_epoch;
+    (registry.deleted_epoch, registry.backed_up_ms) = (raw.deleted_epoch, raw.backed_up_ms);
 }
 
 pub(super) fn encode_counts(registry: &Registry) -> Bytes {
@@ -542,6 +552,7 @@ fn node_to_proto(registry: &Registry, node: NodeId, record: &NodeRecord) -> prot
         has_registered: record.has_registered,
         generation: record.generation,
         profile: registry.profiles.get(&node).map(layouts::profile_to_proto),
+        given_up: registry.given_up.get(&node).cloned().unwrap_or_default(),
     }
 }
 
@@ -559,6 +570,7 @@ fn read_node(registry: &mut Registry, raw: proto::Node) -> Result<NodeId, CodecE
     let record = NodeRecord { address, data, state, has_registered, generation };
     let node = id(raw.node, NodeId::new)?;
     registry.nodes.insert(node, record);
+    registry.given_up.extend((!raw.given_up.is_empty()).then_some((node, raw.given_up)));
     registry.profiles.extend(raw.profile.map(|raw| (node, layouts::profile_from_proto(raw))));
     Ok(node)
 }

@@ -93,6 +93,10 @@ impl History {
         if bytes > CHANGE_BYTES_MAX {
             return *self = Self::default();
         }
+        // The revision jumps in a recovery.
+        if self.changes.back().is_some_and(|last| last.revision() + 1 != change.revision()) {
+            *self = Self::default();
+        }
         self.bytes += bytes;
         self.changes.push_back(change);
         while self.bytes > HISTORY_BYTES_MAX {

@@ -331,6 +331,7 @@ impl Registry {
         });
         let next = self.next_replica;
         self.change_layout(group, |layout| {
+            layout.seed = ReplicaId::new(0);
             if !layout.learners.is_empty() {
                 layout.first_new_learner = next;
             }

@@ -36,6 +36,10 @@ pub(crate) struct Layout {
     pub(crate) first_new_learner: ReplicaId,
     pub(crate) leader: Option<NodeId>,
     pub(crate) is_leader_pinned: bool,
+    /// The backup that it was restored from last; else 0.
+    pub(crate) source: u64,
+    /// The replica that receives that backup, until the group is settled; else 0.
+    pub(crate) seed: ReplicaId,
 }
 
 /// What a node's configuration says about its share of the replicas.

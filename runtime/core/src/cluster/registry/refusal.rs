@@ -97,6 +97,9 @@ pub enum Refusal {
         "group {0} has skipped {SKIPS_MAX} commands, which is the limit: correct its state machine"
     )]
     TooManySkips(GroupId),
+    /// A backup has a topic whose name another topic has now.
+    #[error("another topic has this name by now: delete that first")]
+    OtherTopic,
 }
 
 /// How messages call a group.

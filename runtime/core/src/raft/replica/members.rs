@@ -39,6 +39,12 @@ impl<W, R> Replica<W, R> {
         Ok(LogIndex::new(self.raft.raft.raft_log.last_index()))
     }
 
+    /// For a recovery only: applies every entry that this replica has, committed or not. No quorum of the group may be left.
+    pub fn commit_all(&mut self) {
+        corrections::commit_all(&mut self.raft.raft);
+        self.heed_resets();
+    }
+
     /// Whether a replica is of a group that was bootstrapped apart from this one under the same id. Its entries would go
     /// into this log unnoticed. While this group is as it was bootstrapped, with this replica as its only voter and no
     /// change in the log, nobody else can have become a member.

@@ -37,7 +37,7 @@ use crate::messages::keyspace::{
 /// The user and the role that may do everything.
 pub const ROOT: &str = "root";
 /// Longest name of a user or a role, in bytes: it is part of a row's key.
-const NAME_BYTES_MAX: usize = 400;
+pub(super) const NAME_BYTES_MAX: usize = 400;
 
 /// The sender of a command or a query.
 #[derive(Clone, Copy)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::peer_data::{ForeignData, Hello, PeerRegister, Replacement, Seen};
 use polyraft_core::ids::NodeId;
+use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::{Caller, TransportEvents};
 
 use super::memory_records::Records;
@@ -50,6 +51,9 @@ impl Endpoint {
             (&admitted, other.has_groups())
         {
             self.records.refused_empty(Replacement { peer, known: *known, shown: *shown });
+        }
+        if matches!(admitted, Err(ForeignData::GivenUp)) && !Mutation::GivenUpUntold.is_on() {
+            other.events.on_given_up(self.parts.node);
         }
         admitted.is_ok()
     }

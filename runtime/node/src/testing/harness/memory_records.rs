@@ -1,6 +1,6 @@
 //! What a node remembers beside its log and state, in memory: its bootstrap, its peers, the cluster's nodes, its fences.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -27,6 +27,8 @@ pub struct Kept {
     pub known: BTreeMap<NodeId, Seen>,
     /// Peers that were refused with an empty directory.
     pub newcomers: BTreeMap<NodeId, Replacement>,
+    /// Directories that recoveries have given up.
+    pub given_up: BTreeSet<(NodeId, u64)>,
     /// Whether the node has bootstrapped or joined a cluster since it started.
     pub has_bootstrapped: bool,
 }
@@ -55,6 +57,9 @@ impl Records {
 impl PeerRegister for Records {
     fn admit(&self, peer: NodeId, hello: &Hello) -> Result<(), ForeignData> {
         let mut kept = self.lock();
+        if kept.given_up.contains(&(peer, hello.mark.data)) {
+            return Err(ForeignData::GivenUp);
+        }
         let known = *kept.known.entry(peer).or_insert(hello.mark.into());
         kept.newcomers.remove(&peer);
         hello.continues(known)?;
@@ -62,6 +67,15 @@ impl PeerRegister for Records {
             kept.known.insert(peer, hello.mark.into());
         }
         Ok(())
+    }
+
+    fn give_up(&self, directories: &BTreeSet<(NodeId, u64)>) -> io::Result<()> {
+        self.lock().given_up.extend(directories);
+        Ok(())
+    }
+
+    fn given_up(&self) -> BTreeSet<(NodeId, u64)> {
+        self.lock().given_up.clone()
     }
 
     fn seen(&self, peer: NodeId) -> Option<Seen> {

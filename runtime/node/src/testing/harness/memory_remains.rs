@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use polyraft_core::cluster::fence::NodeFence;
 use polyraft_storage::MemoryDisks;
 
 use super::memory_records::{Kept, Records};
@@ -56,7 +55,6 @@ impl NodeRemains {
     pub fn set_aside(&self, data: u64) -> Option<Self> {
         let Kept { map, fences, .. } = self.records.lock().clone();
         let records = Arc::new(Kept { map, ..Kept::default() }.into());
-        matches!(fences.node?, NodeFence::OlderCopy { .. })
-            .then(|| Self { records, ..Self::empty(data) })
+        fences.node?.sets_data_aside().then(|| Self { records, ..Self::empty(data) })
     }
 }

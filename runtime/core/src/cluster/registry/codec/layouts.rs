@@ -81,6 +81,8 @@ pub(super) fn layout_to_proto(layout: &Layout) -> Option<proto::Layout> {
         first_new_learner: layout.first_new_learner.get(),
         leader: layout.leader.map_or(0, NodeId::get),
         is_leader_pinned: layout.is_leader_pinned,
+        source: layout.source,
+        seed: layout.seed.get(),
     })
 }
 
@@ -95,6 +97,8 @@ pub(super) fn layout_from_proto(raw: proto::Layout) -> Result<Layout, CodecError
         first_new_learner: ReplicaId::new(raw.first_new_learner),
         leader: some_node(raw.leader),
         is_leader_pinned: raw.is_leader_pinned,
+        source: raw.source,
+        seed: ReplicaId::new(raw.seed),
     })
 }
 

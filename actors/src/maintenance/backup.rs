@@ -1,0 +1,128 @@
+//! Backup: a replica's snapshot as a stream, read part by part. Any replica can give one: no log has to be kept for it.
+//!
+//! Promise: a part can be asked for again until the next one is. A confirmed snapshot has every write that was acknowledged
+//! before it was opened.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use polyraft_core::error::with_causes;
+use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::maintenance::proto::{OpenBackup, Opened, ReadBackup};
+use polyraft_core::maintenance::{PART_BYTES_MAX, frames};
+use polyraft_core::mutation::Mutation;
+use polyraft_core::ports::{Chunk, Cut};
+use tokio::sync::oneshot;
+
+use super::{Outcome, Refused, Unavailable, restarted, running, until, with_executor};
+use crate::control::registry_client;
+use crate::directory::{GroupAddrs, GroupCell};
+use crate::messages::group::ConfirmIndex;
+use crate::messages::snapshot::{ReadChunk, ReadSnapshot};
+use crate::node::node_parts::NodeParts;
+use crate::runtime::mailbox::deliver_fact;
+use crate::snapshot::own_export::OwnExport;
+
+/// One snapshot that is being read.
+pub(super) struct Source {
+    group: GroupId,
+    cell: Arc<GroupCell>,
+    export: Option<OwnExport>,
+    /// The current chunk, and where it begins in the stream.
+    frame: (u64, Bytes),
+    has_last: bool,
+    /// The read of the next chunk. It is kept here, so that a call that is dropped loses no chunk.
+    reading: Option<oneshot::Receiver<ReadChunk>>,
+}
+
+impl Source {
+    /// Whether it keeps a machine's storage from the group's next incarnation.
+    pub fn is_orphaned(&self) -> bool {
+        self.export.as_ref().is_some_and(OwnExport::is_orphaned)
+    }
+
+    /// Has the next chunk read.
+    fn ask(&self, parts: &NodeParts, ticket: u64) -> oneshot::Receiver<ReadChunk> {
+        let ((reply, read), is_first) = (oneshot::channel(), self.frame.1.is_empty());
+        let (copy, group) = ((parts.node, ticket), self.group);
+        match (&self.export, parts.actors()) {
+            (Some(export), _) if is_first => export.begin(reply),
+            (Some(export), _) => export.read(reply),
+            (None, Some(actors)) => {
+                deliver_fact(&actors.flusher, ReadSnapshot { copy, group, is_first, reply });
+            }
+            (None, None) => {}
+        }
+        read
+    }
+
+    async fn advance(&mut self, parts: &NodeParts, ticket: u64) -> Outcome<()> {
+        let reading = self.reading.take().unwrap_or_else(|| self.ask(parts, ticket));
+        let read = self.reading.insert(reading).await;
+        self.reading = None;
+        let read = read.map_err(|_| restarted())?;
+        let (chunk, cut) = read.map_err(|error| Unavailable(with_causes(&error)))?;
+        let configuration = (*self.cell.status().configuration).clone();
+        let cut = cut.map(|(applied, term)| Cut { applied, term, configuration });
+        self.has_last = cut.is_some();
+        let (start, bytes) = &self.frame;
+        self.frame = (start + bytes.len() as u64, frames::encode(Chunk { cut, ..chunk }));
+        Ok(())
+    }
+}
+
+pub(super) async fn open(parts: &Arc<NodeParts>, call: OpenBackup) -> Outcome<Opened> {
+    let (cell, addrs) = running(parts, call.group)?;
+    let needed = if call.confirms { confirmed(&cell).await? } else { cell.status().commit };
+    if needed == LogIndex::ZERO {
+        return Err(Unavailable("the group has never had a leader".into()));
+    }
+    let is_there = |addrs: &GroupAddrs| match cell.storage.is_own() {
+        true => addrs.desk.progress.applied() >= needed,
+        false => addrs.desk.durable() >= needed,
+    };
+    let version = with_executor(&addrs, |executor| executor.version()).await?;
+    if call.unless == Some(version) && version.index >= needed.get() {
+        return Ok(Opened { ticket: 0, version: Some(version) });
+    }
+    if !cell.supports_snapshots() {
+        return Err(Refused("its machine's own storage has no snapshots".into()));
+    }
+    until(|| is_there(&addrs) || addrs.desk.has_ended() || Mutation::BackupUnconfirmed.is_on())
+        .await;
+    let version = with_executor(&addrs, |executor| executor.version()).await?;
+    let export = cell.storage.is_own().then(|| OwnExport::new(addrs, parts.workers.clone()));
+    let (group, ticket) = (GroupId::new(call.group), parts.entropy.next_u64() >> 12 | 1);
+    let source =
+        Source { group, cell, export, frame: Default::default(), has_last: false, reading: None };
+    parts.slots.transfers.backups.insert(ticket, source)?;
+    Ok(Opened { ticket, version: Some(version) })
+}
+
+/// An entry behind every write that was acknowledged.
+async fn confirmed(cell: &GroupCell) -> Outcome<LogIndex> {
+    let confirmed = registry_client::ask(cell, |reply| ConfirmIndex { reply }).await;
+    let index = confirmed.and_then(|bytes| Some(u64::from_be_bytes(bytes[..].try_into().ok()?)));
+    index.map(LogIndex::new).ok_or_else(|| Unavailable("the group has no leader".into()))
+}
+
+pub(super) async fn read(parts: &Arc<NodeParts>, call: ReadBackup) -> Outcome<Bytes> {
+    let (ReadBackup { ticket, offset }, all) = (call, &parts.slots.transfers.backups);
+    let ended = || Refused("the snapshot has ended".into());
+    let source = all.get(ticket).ok_or_else(ended)?;
+    let mut source = source.lock().await;
+    if offset == source.frame.0 + source.frame.1.len() as u64 {
+        if source.has_last {
+            all.remove(ticket);
+            return Ok(Bytes::new());
+        }
+        if let Err(error) = source.advance(parts, ticket).await {
+            all.remove(ticket);
+            return Err(Refused(error.to_string()));
+        }
+    }
+    let (start, frame) = &source.frame;
+    let from = offset.checked_sub(*start).filter(|from| *from < frame.len() as u64);
+    let from = from.ok_or_else(ended)? as usize;
+    Ok(frame.slice(from..frame.len().min(from + PART_BYTES_MAX)))
+}

@@ -1,0 +1,82 @@
+//! Recovery: a survivor's part. It refuses the directories that are given up, and makes a replica its group's only voter.
+//!
+//! ```text
+//! the replica applies all of its log ─durable→ between two incarnations: the jump, in one transaction ─→ it leads
+//! ```
+//!
+//! Promise: after a crash the replica is either as it was, with more applied, or recovered.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use polyraft_core::apply::restored::Jump;
+use polyraft_core::cluster::registry::Registry;
+use polyraft_core::entry::Member;
+use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::maintenance::proto::{GiveUp, Recover};
+use tokio::sync::oneshot;
+
+use super::{Outcome, Refused, Unavailable, blocking, is_connected, restarted, running, until};
+use crate::messages::group::CommitAll;
+use crate::messages::supervisor::InstallGroup;
+use crate::node::node_parts::NodeParts;
+use crate::runtime::mailbox::deliver_fact;
+
+pub(super) async fn give_up(parts: &NodeParts, call: &GiveUp) -> Outcome<()> {
+    let all: BTreeSet<_> =
+        call.directories.iter().map(|it| (NodeId::new(it.node), it.data)).collect();
+    record(parts, all.iter().copied().filter(|(_, data)| *data != 0).collect()).await?;
+    // A link that came up a moment ago stays.
+    match all.iter().find(|(node, _)| is_connected(parts, *node)) {
+        Some((node, _)) => Err(Refused(format!("node {node} is connected: stop it"))),
+        None => Ok(()),
+    }
+}
+
+/// Takes over the directories that the registry has given up, for a node that had no part in that.
+pub(crate) async fn follow_given_up(parts: &NodeParts, registry: &Registry) {
+    if let Err(error) = record(parts, registry.given_up().collect()).await {
+        tracing::warn!(%error, "directories that were given up cannot be written down");
+    }
+}
+
+async fn record(parts: &NodeParts, directories: BTreeSet<(NodeId, u64)>) -> Outcome<()> {
+    if directories.is_subset(&parts.register.given_up()) {
+        return Ok(());
+    }
+    tracing::warn!(?directories, "data directories are given up, and refused from now on");
+    let register = parts.register.clone();
+    let saved = blocking(parts, move || register.give_up(&directories)).await?;
+    saved.map_err(|error| Refused(format!("its data directory cannot be written: {error}")))
+}
+
+pub(super) async fn recover(parts: &Arc<NodeParts>, call: Recover) -> Outcome<()> {
+    let ((cell, addrs), group) = (running(parts, call.group)?, GroupId::new(call.group));
+    let before = cell.status();
+    if before.replica.get() != call.replica {
+        return Err(Refused("it has another replica by now".into()));
+    }
+    if before.configuration.voters == [before.replica]
+        && before.configuration.voters_outgoing.is_empty()
+    {
+        return Ok(());
+    }
+    if before.last.get() != call.last {
+        return Err(Refused("its log has changed: the group may have a quorum again".into()));
+    }
+    if before.persisted < before.last || !parts.directory.tell(group, CommitAll) {
+        return Err(Unavailable("its replica is busy".into()));
+    }
+    until(|| addrs.desk.durable() >= before.last || addrs.desk.has_ended()).await;
+    let (status, (done, installed)) = (running(parts, call.group)?.0.status(), oneshot::channel());
+    let voter = Member { replica: status.replica, node: parts.node };
+    let jump = Jump::new((before.last, status.term), voter, parts.clock.wall_ms(), call.command);
+    let (cut, jump) = (jump.cut.clone(), Some(Box::new(jump)));
+    let install = InstallGroup { group, copy: 0, cut, create: None, jump, done };
+    deliver_fact(&parts.supervisor().ok_or_else(restarted)?, install);
+    if installed.await != Ok(true) {
+        return Err(restarted());
+    }
+    tracing::warn!(%group, last = %before.last, "a group is recovered: this replica is its only voter");
+    Ok(())
+}

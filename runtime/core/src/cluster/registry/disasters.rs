@@ -1,0 +1,298 @@
+//! The registry's commands for restores and recoveries. From cluster version 8 on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    GroupRecord, Layout, NodeRecord, NodeState, Placement, REGISTRY_GROUP, Refusal, Registry,
+    ReplicaRecord, ReplicaState, Rule, StoredGroup,
+};
+use crate::cluster::cluster_version::WITH_BACKUPS;
+use crate::cluster::topic::{PartitionName, Topic};
+use crate::entry::Member;
+use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::mutation::Mutation;
+
+/// How far revisions and ids jump in a registry that may have lost entries: none is given twice.
+const NUMBERS_SKIPPED: u64 = 1 << 32;
+/// Directories that are remembered for each node.
+const GIVEN_UP_MAX: usize = 16;
+
+/// A group as a backup describes it. Every replica of a group of this name is retired, and a new one awaits the backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restoration {
+    /// The id that a new group gets, if that is free; else 0.
+    pub(crate) group: GroupId,
+    pub(crate) name: String,
+    pub(crate) placement: Placement,
+    /// Its `source` names the backup.
+    pub(crate) layout: Layout,
+    pub(crate) topic: Option<Topic>,
+    /// Of the group that has the name, as the caller saw it; 0 if there is none.
+    pub(crate) generation: u64,
+    /// One of these receives the backup.
+    pub(crate) running: BTreeSet<NodeId>,
+}
+
+impl Restoration {
+    /// A group on every node. `source` tells its backup from others.
+    pub fn new(group: GroupId, name: String, source: u64) -> Self {
+        let (placement, layout) = (Placement::Everywhere, Layout { source, ..Layout::default() });
+        let (topic, generation, running) = Default::default();
+        Self { group, name, placement, layout, topic, generation, running }
+    }
+
+    /// With the placement and the topic that the group had in `registry`.
+    #[must_use]
+    pub fn as_in(self, registry: &Registry) -> Self {
+        let Some(record) = registry.groups.get(&self.group) else { return self };
+        let (source, seed, first_new_learner) =
+            (self.layout.source, ReplicaId::new(0), ReplicaId::new(0));
+        let layout = Layout { source, seed, first_new_learner, ..registry.layout(self.group) };
+        let topic = registry.partition_of(self.group).map(|(topic, _)| topic.clone());
+        Self { placement: record.placement.clone(), layout, topic, ..self }
+    }
+
+    /// Under another name and id. A partition leaves its topic, and keeps its spread.
+    #[must_use]
+    pub fn renamed(mut self, name: String) -> Self {
+        if let Some(topic) = self.topic.take().filter(|_| self.layout.rule == Rule::Topic) {
+            self.layout.rule = Rule::Own(Box::new(topic.config.spread));
+        }
+        Self { group: GroupId::new(0), name, ..self }
+    }
+
+    /// The group's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// What tells its backup from others.
+    pub fn source(&self) -> u64 {
+        self.layout.source
+    }
+
+    /// For `registry` as it is now. If the group's nodes are not all `running`, it goes to as many of those with the fewest replicas.
+    #[must_use]
+    pub fn fitted(mut self, registry: &Registry, mut running: BTreeSet<NodeId>) -> Self {
+        let has_joined = |node: &NodeRecord| node.is_member() && node.data != 0;
+        running.retain(|node| registry.nodes.get(node).is_some_and(has_joined));
+        if let Placement::Nodes(nodes) = &mut self.placement
+            && !nodes.is_subset(&running)
+        {
+            let voters = nodes.difference(&self.layout.learners).count().max(1);
+            let mut others: Vec<NodeId> = running.iter().copied().collect();
+            others.sort_by_key(|node| registry.index.replicas.get(node).map(|counts| counts.1));
+            *nodes = others.into_iter().take(voters).collect();
+            let Layout { rule, source, .. } = self.layout;
+            self.layout = Layout { rule, source, ..Layout::default() };
+        }
+        let existing = registry.group_named(&self.name);
+        Self {
+            generation: existing.map_or(0, |it| registry.groups[&it].generation),
+            running,
+            ..self
+        }
+    }
+}
+
+/// What is left after the loss of a quorum.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Recovery {
+    /// Nodes with their directories that never count again; 0 where none is known. The nodes stay members.
+    pub dead: BTreeSet<(NodeId, u64)>,
+    /// Groups of which nothing is left. They are removed.
+    pub lost: BTreeSet<GroupId>,
+    /// Empty unless the registry itself may have lost entries: each other node, with its address and its directory.
+    pub survivors: BTreeMap<NodeId, (String, u64)>,
+    /// Likewise: each group with the replicas that those nodes have.
+    pub held: Vec<StoredGroup>,
+}
+
+impl Registry {
+    /// When the last complete backup began, in milliseconds since the Unix epoch; `None` if there has been none.
+    pub fn backed_up_ms(&self) -> Option<u64> {
+        (self.backed_up_ms > 0).then_some(self.backed_up_ms)
+    }
+
+    /// The data directories that recoveries have given up, each with its node.
+    pub fn given_up(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.given_up.iter().flat_map(|(node, all)| all.iter().map(|data| (*node, *data)))
+    }
+
+    /// The backup that a group was restored from last, or 0; and until the group is settled, the replica that receives it.
+    #[doc(hidden)]
+    pub fn restored_from(&self, group: GroupId) -> (u64, Option<Member>) {
+        let Layout { source, seed: replica, .. } = self.layout(group);
+        let record = self.groups.get(&group).and_then(|it| it.replicas.get(&replica));
+        let record = record.filter(|it| it.state != ReplicaState::Retired);
+        let is_given_up = replica.get() != 0 && record.is_none();
+        (if is_given_up { 0 } else { source }, record.map(|it| Member { replica, node: it.node }))
+    }
+
+    /// Whether a group of this name can be restored.
+    ///
+    /// # Errors
+    /// The name is bad, or belongs to a topic whose name another topic has.
+    #[doc(hidden)]
+    pub fn check_restoration(&self, restoration: &Restoration) -> Result<(), Refusal> {
+        self.unregistered().map_or(Ok(()), |node| Err(Refusal::NotRegistered(node)))?;
+        let Restoration { name, topic, .. } = restoration;
+        let Some(topic) = topic else {
+            let exists = self.group_named(name).is_some_and(|it| it != REGISTRY_GROUP);
+            return if exists { Ok(()) } else { self.check_new_name(name) };
+        };
+        let index =
+            PartitionName::parse(name).map(|it| it.index).filter(|it| *it < topic.partitions);
+        if index.is_none_or(|index| topic.group_name(index) != *name) {
+            return Err(Refusal::BadName);
+        }
+        if self.topic(&topic.name).is_some_and(|other| other.id != topic.id) {
+            return Err(Refusal::OtherTopic);
+        }
+        self.still_serves(name).map_or(Ok(()), |node| Err(Refusal::BeingDeleted(node)))
+    }
+
+    pub(super) fn restore(&mut self, restoration: Restoration) -> Result<GroupId, Refusal> {
+        self.check_restoration(&restoration)?;
+        let Restoration { group, name, placement, layout, topic, generation, running } =
+            restoration;
+        let existing = self.group_named(&name);
+        if existing.map_or(0, |it| self.groups[&it].generation) != generation {
+            return Err(Refusal::Outdated);
+        }
+        let is_free =
+            group.get() != 0 && !self.groups.contains_key(&group) && !self.is_forgotten(group);
+        let group = existing.unwrap_or_else(|| if is_free { group } else { self.free_id() });
+        let source = layout.source;
+        let (record, layout) = match existing {
+            Some(_) => (self.groups[&group].clone(), self.layout(group)),
+            None => {
+                (self.check(group, &placement).map(|()| empty_record(name, placement))?, layout)
+            }
+        };
+        let may_receive = |node: &NodeId| {
+            running.contains(node) && !layout.learners.contains(node) && self.nodes[node].data != 0
+        };
+        let nodes: Vec<NodeId> = self.nodes_of(&record).into_iter().filter(may_receive).collect();
+        let any =
+            nodes.get(group.get() as usize % nodes.len().max(1)).ok_or(Refusal::NoNodes(group))?;
+        let node = layout.leader.filter(|leader| nodes.contains(leader)).unwrap_or(*any);
+
+        if existing.is_none() {
+            self.next_group = if is_free { self.next_group } else { group.next() };
+            self.set_group(group, Some(record));
+            self.replan = self.revision + 1;
+        }
+        let (seed, data) = (self.next_replica, self.nodes[&node].data);
+        self.next_replica = seed.next();
+        self.change_group(group, |record| {
+            record.replicas.values_mut().for_each(|it| it.state = ReplicaState::Retired);
+            record.replicas.insert(seed, desired(node, data));
+            (record.first, record.is_settled) = (Vec::new(), false);
+        });
+        let first_new_learner = seed;
+        self.change_layout(group, |it| *it = Layout { source, seed, first_new_learner, ..layout });
+        self.plan(group);
+        topic.into_iter().for_each(|topic| self.restore_topic(topic));
+        Ok(group)
+    }
+
+    /// A topic that exists keeps its configuration.
+    fn restore_topic(&mut self, topic: Topic) {
+        let (known, partitions) = (self.topics.get(&topic.id).cloned(), topic.partitions);
+        if known.as_ref().is_none_or(|known| known.partitions < partitions) {
+            let topic = Topic { epoch: self.revision + 1, partitions, ..known.unwrap_or(topic) };
+            self.set_topic(topic.id, Some(topic));
+        }
+    }
+
+    /// Never refuses: a recovered registry applies it before anybody can ask.
+    pub(super) fn recover(&mut self, recovery: Recovery) {
+        let Recovery { dead, lost, survivors, held } = recovery;
+        let is_behind = !survivors.is_empty() && !Mutation::RegistryTrusted.is_on();
+        if is_behind {
+            self.revision += NUMBERS_SKIPPED;
+            self.adopt_nodes(survivors);
+        }
+        dead.into_iter().for_each(|(node, data)| self.give_up(node, data, is_behind));
+        if is_behind {
+            self.adopt_groups(held);
+        }
+        for group in lost.into_iter().filter(|group| *group != REGISTRY_GROUP) {
+            self.change_group(group, |record| record.is_removed = true);
+        }
+        // Every node that is left supports it.
+        self.raised_to = self.raised_to.max(WITH_BACKUPS);
+        self.plan_all();
+    }
+
+    /// A node that has joined with another directory since keeps that, unless the registry `is_behind`.
+    fn give_up(&mut self, node: NodeId, data: u64, is_behind: bool) {
+        let generation = self.revision + 1;
+        let record = self.nodes.entry(node).or_default();
+        let void =
+            if is_behind || record.data == data { std::mem::take(&mut record.data) } else { 0 };
+        (record.has_registered, record.generation) = (true, generation);
+        let all = self.given_up.entry(node).or_default();
+        for data in [data, void] {
+            all.extend((data != 0 && !all.contains(&data)).then_some(data));
+        }
+        all.drain(..all.len().saturating_sub(GIVEN_UP_MAX));
+        self.given_up.retain(|_, all| !all.is_empty());
+    }
+
+    fn adopt_nodes(&mut self, survivors: BTreeMap<NodeId, (String, u64)>) {
+        for (node, (address, data)) in survivors {
+            let new = || NodeRecord { address, has_registered: true, ..NodeRecord::default() };
+            if self.nodes.entry(node).or_insert_with(new).state != NodeState::Removed {
+                self.change_node(node, |record| record.data = data);
+            }
+        }
+    }
+
+    /// Makes the records say what the nodes have. No replica is created empty afterwards: it may have existed, and voted.
+    fn adopt_groups(&mut self, held: Vec<StoredGroup>) {
+        let mut kept = BTreeMap::new();
+        for StoredGroup { group, name, members, .. } in held {
+            if !self.groups.contains_key(&group) && !self.is_forgotten(group) {
+                // A name passes on only after its group was removed.
+                if let Some(earlier) = self.group_named(&name) {
+                    self.change_group(earlier, |record| record.is_removed = true);
+                }
+                self.set_group(group, Some(empty_record(name, Placement::Everywhere)));
+            }
+            kept.insert(group, members);
+        }
+        let unknown = self.next_replica;
+        for group in self.groups.keys().copied().collect::<Vec<_>>() {
+            let members = kept.remove(&group).unwrap_or_default();
+            let is_adopted = self.groups[&group].replicas.is_empty();
+            let new = members.iter().filter(|it| is_adopted || it.replica >= unknown);
+            let new = new.filter_map(|it| {
+                Some((it.replica, desired(it.node, self.nodes.get(&it.node)?.data)))
+            });
+            let new: Vec<_> = new.collect();
+            self.change_group(group, |record| {
+                record.replicas.extend(new);
+                for (id, replica) in &mut record.replicas {
+                    if !members.iter().any(|member| member.replica == *id) {
+                        replica.state = ReplicaState::Retired;
+                    }
+                }
+                record.is_removed |= members.is_empty();
+                (record.first, record.is_settled) = (Vec::new(), false);
+            });
+        }
+        self.next_replica = ReplicaId::new(unknown.get() + NUMBERS_SKIPPED);
+        self.next_group = GroupId::new(self.next_group.get() + NUMBERS_SKIPPED);
+    }
+}
+
+fn empty_record(name: String, placement: Placement) -> GroupRecord {
+    let (first, replicas, is_removed, is_settled, generation) = Default::default();
+    GroupRecord { name, placement, first, replicas, is_removed, is_settled, generation }
+}
+
+fn desired(node: NodeId, data: u64) -> ReplicaRecord {
+    ReplicaRecord { node, data, state: ReplicaState::Wished, donor: None }
+}

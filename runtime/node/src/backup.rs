@@ -1,0 +1,236 @@
+//! Backups: plain files with the state of a live cluster's groups, and the way back from them.
+//!
+//! ```no_run
+//! use polyraft::backup::{self, BackupOptions, RestoreOptions};
+//!
+//! # async fn run(node: polyraft::Node, new: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+//! let taken = node.backup("backups", BackupOptions::default()).await?; // a new folder in there
+//! backup::verify(&taken.dir)?; // needs no cluster
+//! new.restore("backups", RestoreOptions::default()).await?; // the newest one, into a cluster of any size
+//! # Ok(()) }
+//! ```
+//!
+//! Each group is saved as of one entry, with every write that was acknowledged before its turn. The groups together are not
+//! of one moment. `deploy/BACKUP.md` is the manual.
+
+mod files;
+mod folder;
+mod manifest;
+mod restoring;
+mod served;
+mod taking;
+#[doc(hidden)]
+pub mod transfer;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+
+pub(crate) use manifest::is_named;
+pub use manifest::{Manifest, MissingGroup, SavedGroup};
+#[doc(hidden)]
+pub use restoring::{import, restore};
+#[doc(hidden)]
+pub use taking::take;
+
+use crate::MaintenanceError;
+use crate::node::Node;
+
+/// The lowest rate of a backup, in bytes per second.
+pub const RATE_MIN: u64 = 1 << 20;
+
+/// How a backup is taken.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct BackupOptions {
+    /// Only these: names of groups, names of topics, or `TOPIC/INDEX`. Default: none, which means all.
+    pub groups: Vec<String>,
+    /// At least [`RATE_MIN`]; default 32 MiB. Rows that change while their group is read are read again without a limit.
+    pub bytes_per_second: u64,
+    /// After a complete backup of all groups, keep this many such backups and delete all older ones. Default: delete nothing.
+    pub keep: Option<std::num::NonZeroUsize>,
+    /// Is told how far it is.
+    pub progress: ProgressHook,
+}
+
+impl Default for BackupOptions {
+    fn default() -> Self {
+        let (groups, keep, progress) = Default::default();
+        Self { groups, bytes_per_second: 32 << 20, keep, progress }
+    }
+}
+
+/// How a backup is restored.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// Only these, as in [`BackupOptions::groups`].
+    pub groups: Vec<String>,
+    /// Another name for the one group that is restored.
+    pub rename: Option<String>,
+    /// **Delete** what groups of the same names hold now. Without it only empty groups are filled.
+    pub replace: bool,
+    /// The name of the backup's cluster, if this one has another.
+    pub from_cluster: Option<String>,
+    /// Restore a backup that lacks groups.
+    pub accept_missing: bool,
+    /// Is told how far it is.
+    pub progress: ProgressHook,
+}
+
+/// How far a backup or a restore is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Progress {
+    /// What is being done, such as "copying".
+    pub stage: &'static str,
+    /// Groups that have passed this stage.
+    pub done: usize,
+    /// Groups that have to.
+    pub groups: usize,
+    /// Bytes that were read or written in this stage.
+    pub bytes: u64,
+}
+
+/// A function that is called with each step's [`Progress`], on any thread. It must not block. The default does nothing.
+#[derive(Clone, Default)]
+pub struct ProgressHook(Option<Arc<dyn Fn(Progress) + Send + Sync>>);
+
+impl<F: Fn(Progress) + Send + Sync + 'static> From<F> for ProgressHook {
+    fn from(hook: F) -> Self {
+        Self(Some(Arc::new(hook)))
+    }
+}
+
+impl fmt::Debug for ProgressHook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ProgressHook")
+    }
+}
+
+/// A backup on a disk.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Backup {
+    /// Its folder.
+    pub dir: PathBuf,
+    /// What is in it. Look at [`Manifest::missing`] and [`SavedGroup::is_confirmed`].
+    pub manifest: Manifest,
+}
+
+/// What a restore has done.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Restored {
+    /// What it has read.
+    pub backup: Backup,
+    /// The groups that it has restored, by the names in messages.
+    pub restored: Vec<String>,
+    /// Those that an earlier run has restored from the same files. They are left as they are.
+    pub skipped: Vec<String>,
+    /// Those that serve, but whose other replicas were not done when the wait ended. The cluster goes on with them.
+    pub copying: Vec<String>,
+}
+
+/// Why a backup was not taken, verified or restored.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// A file or a folder cannot be read or written.
+    #[error("{} cannot be used", path.display())]
+    Io {
+        /// It.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// A file is missing, or is not what was written.
+    #[error("{} is damaged: {what}", path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        what: String,
+    },
+    /// The folder has no backup, or one that is unfinished, incomplete, newer or of another cluster, or is in use.
+    #[error("{}: {why}", dir.display())]
+    Unfit {
+        /// The folder.
+        dir: PathBuf,
+        /// Which of these, and what to do.
+        why: String,
+    },
+    /// The options break a rule, or name what is not there. Nothing has changed.
+    #[error("{0}")]
+    Options(String),
+    /// Groups of these names hold data. Nothing has changed.
+    #[error("these hold data, which only a replacement may overwrite: {}", listed(.0))]
+    Occupied(Vec<String>),
+    /// The cluster has refused a step, or does not answer. To call again goes on with what is left.
+    #[error(transparent)]
+    Cluster(#[from] MaintenanceError),
+}
+
+/// The first few of many names.
+fn listed(names: &[String]) -> String {
+    let shown = Vec::from_iter(names.iter().take(10).map(|name| format!("{name:?}"))).join(", ");
+    match names.len().saturating_sub(10) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+/// Reads all of a backup, and checks every checksum. `dir` is a backup's folder, or the one above, whose newest is taken. Blocks.
+///
+/// # Errors
+/// The first thing that is wrong with it. A backup that lacks groups is no error: its manifest lists them.
+pub fn verify(dir: impl AsRef<Path>) -> Result<Backup, BackupError> {
+    let backup = folder::find(dir.as_ref(), |_| true)?;
+    files::read_registry(&backup)?;
+    backup.manifest.groups.iter().try_for_each(|group| files::check(&backup.dir, group))?;
+    Ok(backup)
+}
+
+impl Node {
+    /// Saves groups in a new folder below `dir`, which is created if it is missing. Works on any node, also without a quorum.
+    ///
+    /// The files of groups that have not changed are linked from the backup before. A backup that was interrupted less than 12
+    /// hours ago is continued. A group that no replica can give is listed in [`Manifest::missing`], and the others are saved.
+    ///
+    /// # Errors
+    /// See [`BackupError`]. No earlier backup is harmed.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// See [`crate::backup`].
+    pub async fn backup(
+        &self,
+        dir: impl AsRef<Path>,
+        options: BackupOptions,
+    ) -> Result<Backup, BackupError> {
+        take(self, dir.as_ref(), options).await
+    }
+
+    /// Brings groups and topics back from a backup, and waits until their replicas are in place. `dir` is as for [`verify`].
+    ///
+    /// Groups keep their ids, if those are free. A group serves nothing until all of it is there. Its machine is then
+    /// [told](crate::StateMachine::after_restore), and its indexes and terms jump ahead. Needs cluster version 8.
+    ///
+    /// # Errors
+    /// See [`BackupError`]. Files and names are checked before anything is changed.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe. Groups that were begun serve nothing until the call is repeated.
+    ///
+    /// # Examples
+    /// See [`crate::backup`].
+    pub async fn restore(
+        &self,
+        dir: impl AsRef<Path>,
+        options: RestoreOptions,
+    ) -> Result<Restored, BackupError> {
+        restore(self, dir.as_ref(), options).await
+    }
+}

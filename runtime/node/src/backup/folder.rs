@@ -1,0 +1,214 @@
+//! The folder that holds backups: one subfolder each, named by its time. All of it blocks.
+//!
+//! ```text
+//! DIR/lock
+//! DIR/20261229T030000Z/   manifest.json, registry, ID.chunks …
+//! DIR/unfinished/         the same without a manifest; `progress` has a line for each group that is done
+//! ```
+//!
+//! Promise: a subfolder gets its name only once all of it is durable, and is never changed afterwards.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use rustix::fs::FlockOperation::NonBlockingLockExclusive;
+
+use super::files::{self, REGISTRY_FILE, failed};
+use super::{Backup, BackupError, Manifest, SavedGroup, manifest};
+
+const UNFINISHED: &str = "unfinished";
+const PROGRESS_FILE: &str = "progress";
+/// An interrupted backup that began earlier is not continued.
+const RESUMED_WITHIN_MS: u64 = 12 * 60 * 60 * 1_000;
+
+fn unfit(dir: &Path, why: impl Into<String>) -> BackupError {
+    BackupError::Unfit { dir: dir.into(), why: why.into() }
+}
+
+fn name_at(time_ms: u64) -> String {
+    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(time_ms));
+    time.to_string().replace(['-', ':'], "")
+}
+
+/// The backups in `dir`, the newest first.
+fn backups(dir: &Path) -> Result<Vec<PathBuf>, BackupError> {
+    let is_time =
+        |name: &str| name.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z";
+    let mut all = Vec::new();
+    for entry in fs::read_dir(dir).map_err(failed(dir))? {
+        let entry = entry.map_err(failed(dir))?;
+        all.extend(entry.file_name().to_str().is_some_and(is_time).then(|| entry.path()));
+    }
+    all.sort_by(|one, other| other.cmp(one));
+    Ok(all)
+}
+
+fn read(dir: PathBuf) -> Result<Backup, BackupError> {
+    if !dir.join(manifest::FILE).exists() {
+        return Err(unfit(
+            &dir,
+            format!("this backup is incomplete: it has no {}", manifest::FILE),
+        ));
+    }
+    Ok(Backup { manifest: Manifest::read(&dir)?, dir })
+}
+
+/// The backup in `dir`; or of those below it, the newest that is `wanted`, else the newest. A damaged one is never passed over.
+pub(super) fn find(dir: &Path, wanted: impl Fn(&Manifest) -> bool) -> Result<Backup, BackupError> {
+    let below = backups(dir)?;
+    if [manifest::FILE, REGISTRY_FILE, PROGRESS_FILE].iter().any(|file| dir.join(file).exists()) {
+        return read(dir.into());
+    }
+    let mut newest = None;
+    for backup in below.into_iter().map(read) {
+        match backup? {
+            backup if wanted(&backup.manifest) => return Ok(backup),
+            other => newest = newest.or(Some(other)),
+        }
+    }
+    newest.ok_or_else(|| match dir.join(UNFINISHED).exists() {
+        true => unfit(dir, "its only backup is unfinished: take it again to go on with it"),
+        false => unfit(dir, "there is no backup in this folder"),
+    })
+}
+
+/// A backup that is being taken. Nobody else writes to its folder.
+pub(super) struct Unfinished {
+    above: PathBuf,
+    pub dir: PathBuf,
+    pub began_ms: u64,
+    /// What an interrupted run has saved, by id.
+    pub resumed: BTreeMap<u64, SavedGroup>,
+    /// Each group's newest file in the latest backups, and its folder.
+    pub earlier: BTreeMap<u64, (PathBuf, SavedGroup)>,
+    progress: File,
+    _lock: File,
+}
+
+impl Unfinished {
+    pub fn open(above: &Path, cluster: &str, now_ms: u64) -> Result<Self, BackupError> {
+        let mut folders = DirBuilder::new();
+        folders.recursive(true).mode(0o700).create(above).map_err(failed(above))?;
+        if above.join(manifest::FILE).exists() {
+            return Err(unfit(
+                above,
+                "this is one backup, which is never changed: name the folder above",
+            ));
+        }
+        let earlier = earlier(above, cluster)?;
+        let path = above.join("lock");
+        let lock = File::options().create(true).append(true).open(&path).map_err(failed(&path))?;
+        if rustix::fs::flock(&lock, NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK)
+        {
+            return Err(unfit(above, "another backup is being written to this folder"));
+        }
+        let dir = above.join(UNFINISHED);
+        let (began_ms, resumed) =
+            resumed(&dir, cluster, now_ms).unwrap_or((now_ms, BTreeMap::new()));
+        folders.create(&dir).map_err(failed(&dir))?;
+        let progress = files::create(&dir.join(PROGRESS_FILE))?;
+        let this =
+            Self { above: above.into(), dir, began_ms, resumed, earlier, progress, _lock: lock };
+        this.note(&(cluster, began_ms))?;
+        this.resumed.values().try_for_each(|group| this.note(group))?;
+        Ok(this)
+    }
+
+    /// Adds a line to the progress. It needs no sync: a group without its line is read again.
+    pub fn note(&self, line: &impl serde::Serialize) -> Result<(), BackupError> {
+        let line = serde_json::to_string(line).expect("it is plain data") + "\n";
+        (&self.progress).write_all(line.as_bytes()).map_err(failed(&self.dir))
+    }
+
+    /// Takes over a group's file from an earlier backup: as a link, or else as a copy.
+    pub fn link(&self, from: &Path, group: u64) -> Result<(), BackupError> {
+        let (from, to) = (files::path_of(from, group), files::path_of(&self.dir, group));
+        let _ = fs::remove_file(&to);
+        let copy = |_| fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all());
+        fs::hard_link(&from, &to).or_else(copy).map_err(failed(&to))
+    }
+
+    /// Writes registry and manifest, and gives the folder its name.
+    pub fn finish(&self, mut manifest: Manifest, registry: Bytes) -> Result<Backup, BackupError> {
+        let kept: std::collections::BTreeSet<_> =
+            manifest.groups.iter().map(|it| files::path_of(&self.dir, it.group)).collect();
+        for entry in fs::read_dir(&self.dir).map_err(failed(&self.dir))?.flatten() {
+            let path = entry.path();
+            if path.extension().is_some_and(|it| it == "chunks") && !kept.contains(&path) {
+                fs::remove_file(&path).map_err(failed(&path))?;
+            }
+        }
+        manifest.registry_crc32c =
+            files::write(&self.dir.join(REGISTRY_FILE), [registry].into_iter())?.1;
+        files::write(&self.dir.join(manifest::FILE), [manifest.encode().into()].into_iter())?;
+        fs::remove_file(self.dir.join(PROGRESS_FILE)).map_err(failed(&self.dir))?;
+        sync(&self.dir)?;
+        let names = (manifest.ended_ms..).step_by(1_000).map(|ms| self.above.join(name_at(ms)));
+        let dir = names.into_iter().find(|dir| !dir.exists()).expect("numbers do not end");
+        fs::rename(&self.dir, &dir).map_err(failed(&dir))?;
+        sync(&self.above).map(|()| Backup { dir, manifest })
+    }
+
+    /// Deletes what is older than the newest `keep` complete backups, but never `own`, whatever the clock says.
+    pub fn prune(&self, own: &Path, keep: usize) -> Result<(), BackupError> {
+        let (mut complete, deleted) = (1, self.above.join("deleted"));
+        for dir in backups(&self.above)?.into_iter().filter(|dir| dir != own) {
+            if complete < keep {
+                complete += usize::from(Manifest::read(&dir).is_ok_and(|it| it.is_complete()));
+                continue;
+            }
+            // Half of a backup must not look like one.
+            let _ = fs::remove_dir_all(&deleted);
+            fs::rename(&dir, &deleted)
+                .and_then(|()| fs::remove_dir_all(&deleted))
+                .map_err(failed(&dir))?;
+        }
+        Ok(())
+    }
+}
+
+fn sync(dir: &Path) -> Result<(), BackupError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed(dir))
+}
+
+/// The groups of the backups up to the newest one of all groups.
+fn earlier(
+    above: &Path,
+    cluster: &str,
+) -> Result<BTreeMap<u64, (PathBuf, SavedGroup)>, BackupError> {
+    let mut groups = BTreeMap::new();
+    for Backup { dir, manifest } in backups(above)?.into_iter().filter_map(|dir| read(dir).ok()) {
+        if manifest.cluster != cluster {
+            let other = manifest.cluster;
+            return Err(unfit(
+                above,
+                format!(
+                    "it has backups of cluster {other:?}, not {cluster:?}: name another folder"
+                ),
+            ));
+        }
+        for group in manifest.groups {
+            groups.entry(group.group).or_insert((dir.clone(), group));
+        }
+        if manifest.is_of_all_groups {
+            break;
+        }
+    }
+    Ok(groups)
+}
+
+/// When an interrupted backup began, and its groups, if it is recent and of this cluster.
+fn resumed(dir: &Path, cluster: &str, now_ms: u64) -> Option<(u64, BTreeMap<u64, SavedGroup>)> {
+    let text = fs::read_to_string(dir.join(PROGRESS_FILE)).ok()?;
+    let (of, began_ms): (String, u64) = serde_json::from_str(text.lines().next()?).ok()?;
+    let is_recent = now_ms.checked_sub(began_ms)? < RESUMED_WITHIN_MS;
+    let groups = text.lines().filter_map(|line| serde_json::from_str::<SavedGroup>(line).ok());
+    let groups: BTreeMap<_, _> =
+        groups.filter(|it| it.is_confirmed).map(|it| (it.group, it)).collect();
+    (of == cluster && is_recent && !groups.is_empty()).then_some((began_ms, groups))
+}

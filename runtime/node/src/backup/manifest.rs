@@ -1,0 +1,153 @@
+//! The manifest: what a backup holds, as JSON with a checksum. It is written last, so a folder without one is no backup.
+
+use std::path::Path;
+
+use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::maintenance::proto::Version;
+use serde::{Deserialize, Serialize};
+
+use super::BackupError;
+use super::files::failed;
+
+pub(super) const FILE: &str = "manifest.json";
+/// Raised when an earlier build would misread a backup.
+const FORMAT: u64 = 1;
+/// More than a million groups take.
+const BYTES_MAX: u64 = 512 << 20;
+
+/// What a backup holds. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Manifest {
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The newest cluster version of the node that was asked. Earlier builds refuse the backup.
+    pub cluster_version: u32,
+    /// Confirmed groups have every write that was acknowledged before this time.
+    pub began_ms: u64,
+    /// When the backup was complete.
+    pub ended_ms: u64,
+    /// Whether all groups of the cluster were asked for.
+    pub is_of_all_groups: bool,
+    /// The CRC-32C of the file `registry`, which has topics and placement. The file is empty if the cluster had none.
+    pub registry_crc32c: u32,
+    /// Ascending by id.
+    pub groups: Vec<SavedGroup>,
+    /// Those that were asked for, and could not be saved.
+    pub missing: Vec<MissingGroup>,
+}
+
+/// One group of a backup. Its file is named by its id: `ID.chunks`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SavedGroup {
+    /// Its id.
+    pub group: u64,
+    /// Its name.
+    pub name: String,
+    /// Its name in messages: `TOPIC/INDEX` for a partition.
+    pub title: String,
+    /// The last entry whose effects are saved.
+    pub index: u64,
+    /// That entry's term.
+    pub term: u64,
+    /// When it was last written to, as of the start of its turn; 0 if never.
+    pub written_ms: u64,
+    /// Whether it had a quorum. If not, acknowledged writes may be missing.
+    pub is_confirmed: bool,
+    /// Whether its file is that of the backup before.
+    pub is_unchanged: bool,
+    /// The length of its file.
+    pub bytes: u64,
+    /// The CRC-32C of its file.
+    pub crc32c: u32,
+}
+
+/// A group that a backup lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MissingGroup {
+    /// Its name in messages.
+    pub title: String,
+    /// What the last attempt has met.
+    pub why: String,
+}
+
+impl SavedGroup {
+    pub(super) fn version(&self) -> Version {
+        Version { index: self.index, term: self.term, time_ms: self.written_ms }
+    }
+
+    /// What tells its file from others; never 0.
+    pub(super) fn source(&self) -> u64 {
+        (u64::from(self.crc32c) << 32 ^ self.index).max(1)
+    }
+}
+
+/// Whether a group is the one, or in the topic, that a person has named.
+pub(crate) fn is_named(asked: &str, name: &str, title: &str) -> bool {
+    let topic = title.rsplit_once('/').filter(|_| title != name).map(|(topic, _)| topic);
+    [Some(name), Some(title), topic].contains(&Some(asked))
+}
+
+#[derive(Serialize, Deserialize)]
+struct Sealed {
+    polyraft_backup: u64,
+    crc32c: u32,
+    backup: Manifest,
+}
+
+/// What every later format begins with, too.
+#[derive(Deserialize)]
+struct Head {
+    polyraft_backup: u64,
+}
+
+impl Manifest {
+    /// Whether it has every group of its cluster, each with every acknowledged write.
+    pub fn is_complete(&self) -> bool {
+        self.is_of_all_groups
+            && self.missing.is_empty()
+            && self.groups.iter().all(|it| it.is_confirmed)
+    }
+
+    /// Of the values, so that white space and line ends may change.
+    fn crc32c(&self) -> u32 {
+        crc32c::crc32c(&serde_json::to_vec(self).expect("it is plain data"))
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let sealed =
+            Sealed { polyraft_backup: FORMAT, crc32c: self.crc32c(), backup: self.clone() };
+        (serde_json::to_string_pretty(&sealed).expect("it is plain data") + "\n").into_bytes()
+    }
+
+    pub(super) fn read(dir: &Path) -> Result<Self, BackupError> {
+        let path = dir.join(FILE);
+        let damaged = |what: String| BackupError::Damaged { path: path.clone(), what };
+        if path.metadata().map_err(failed(&path))?.len() > BYTES_MAX {
+            return Err(damaged("it is far too long".into()));
+        }
+        let bytes = std::fs::read(&path).map_err(failed(&path))?;
+        let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let unreadable = |error: serde_json::Error| damaged(error.to_string());
+        let newer = |what: &str, has: u64, reads: u64| BackupError::Unfit {
+            dir: dir.into(),
+            why: format!(
+                "a newer polyraft wrote this backup: it has {what} {has}, and this build reads up to {reads}"
+            ),
+        };
+        let Head { polyraft_backup: format } = serde_json::from_slice(text).map_err(unreadable)?;
+        if format > FORMAT {
+            return Err(newer("format", format, FORMAT));
+        }
+        let Sealed { crc32c, backup, .. } = serde_json::from_slice(text).map_err(unreadable)?;
+        if backup.cluster_version > NEWEST {
+            return Err(newer("cluster version", backup.cluster_version.into(), NEWEST.into()));
+        }
+        match crc32c == backup.crc32c() {
+            true => Ok(backup),
+            false => Err(damaged("it does not match its checksum".into())),
+        }
+    }
+}

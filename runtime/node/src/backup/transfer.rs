@@ -1,0 +1,381 @@
+//! Transfer: the requests by which a backup leaves a cluster and returns, and one group's stream in either direction.
+//!
+//! ```text
+//! files ⇄ download, upload ─Request→ Cluster: a Node, or its admin interface ─→ the node with the replica
+//! ```
+//!
+//! For the `polyraft` binary and the simulator; no part of the stable API.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use polyraft_actors::maintenance::{Outcome, Refused, retried};
+pub use polyraft_core::cluster::registry::Restoration;
+use polyraft_core::cluster::registry::{Command, codec};
+pub use polyraft_core::maintenance::PART_BYTES_MAX;
+use polyraft_core::maintenance::frames::Decoder;
+use polyraft_core::maintenance::proto::Version;
+use polyraft_core::ports::Cut;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use super::{BackupError, Progress, ProgressHook, SavedGroup, is_named};
+
+/// How long a step is repeated while the cluster is unavailable: an election, or a restart of the node that is asked.
+pub(super) const RETRY_MAX: Duration = Duration::from_secs(15);
+/// How long the earlier replicas of a group may take to be deleted.
+const DELETION_MAX: Duration = Duration::from_secs(600);
+/// Longest pause for the rate. A node forgets a snapshot that is not read.
+const PAUSE_MAX: Duration = Duration::from_secs(20);
+/// What is read again of a group, beside four times its size, before it is given up.
+const REPEATED_BYTES_MAX: u64 = 1 << 30;
+
+/// Answers requests.
+pub trait Cluster: Clone + Send + Sync + 'static {
+    /// The answer: JSON, or bytes of a backup.
+    fn ask(&self, request: Request, body: Bytes) -> impl Future<Output = Outcome<Bytes>> + Send;
+}
+
+/// One step. Each may be repeated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Request {
+    /// A [`Catalogue`], a line end, and the registry.
+    Catalogue,
+    /// Begins a group's snapshot, unless it has the version in the body.
+    Open {
+        group: u64,
+    },
+    Read {
+        node: u64,
+        ticket: u64,
+        offset: u64,
+    },
+    Complete {
+        began_ms: u64,
+    },
+    /// The [`Target`] of the restoration in the body.
+    Look,
+    /// Carries that restoration out. `label` is for the audit log.
+    Begin {
+        replaces: bool,
+        label: String,
+    },
+    Write {
+        node: u64,
+        group: u64,
+        replica: u64,
+        offset: u64,
+    },
+}
+
+impl Request {
+    /// Its method and its path on the admin interface.
+    pub fn route(&self) -> (&'static str, String) {
+        match self {
+            Self::Catalogue => ("GET", "/backup/catalogue".into()),
+            Self::Open { group } => ("POST", format!("/backup/groups/{group}")),
+            Self::Read { node, ticket, offset } => {
+                ("GET", format!("/backup/parts/{node}/{ticket}/{offset}"))
+            }
+            Self::Complete { began_ms } => ("POST", format!("/backup/complete/{began_ms}")),
+            Self::Look => ("PUT", "/restore/target".into()),
+            Self::Begin { replaces: false, label } => ("POST", format!("/restore/fill/{label}")),
+            Self::Begin { replaces: true, label } => ("POST", format!("/restore/replace/{label}")),
+            Self::Write { node, group, replica, offset } => {
+                ("PUT", format!("/restore/parts/{node}/{group}/{replica}/{offset}"))
+            }
+        }
+    }
+
+    /// The request with this route.
+    pub fn at(method: &str, path: &str) -> Option<Self> {
+        let words: Vec<&str> = path.split('/').skip(1).collect();
+        let number = |at: usize| words.get(at)?.parse().ok();
+        let request = match words[..] {
+            ["backup", "catalogue"] => Self::Catalogue,
+            ["backup", "groups", _] => Self::Open { group: number(2)? },
+            ["backup", "parts", ..] => {
+                Self::Read { node: number(2)?, ticket: number(3)?, offset: number(4)? }
+            }
+            ["backup", "complete", _] => Self::Complete { began_ms: number(2)? },
+            ["restore", "target"] => Self::Look,
+            ["restore", "parts", ..] => Self::Write {
+                node: number(2)?,
+                group: number(3)?,
+                replica: number(4)?,
+                offset: number(5)?,
+            },
+            ["restore", how, label] => {
+                Self::Begin { replaces: how == "replace", label: label.into() }
+            }
+            _ => return None,
+        };
+        (request.route() == (method, path.to_owned())).then_some(request)
+    }
+}
+
+/// A group's name as far as it can stand in a path.
+pub(super) fn label(name: &str) -> String {
+    name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_")
+}
+
+/// A cluster and its groups.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Catalogue {
+    pub cluster: String,
+    pub cluster_version: u32,
+    /// Each one's id, name and title.
+    pub groups: Vec<(u64, String, String)>,
+}
+
+/// A snapshot that was begun.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Opened {
+    pub(super) node: u64,
+    /// 0 if the group has not changed.
+    pub(super) ticket: u64,
+    pub(super) written_ms: u64,
+    /// Whether the group has a quorum.
+    pub is_confirmed: bool,
+}
+
+/// What has a group's name in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Holds {
+    /// No group.
+    Absent,
+    /// A group without data.
+    Nothing,
+    /// The same backup, not yet on all replicas.
+    Copying,
+    /// The same backup, and what was written since.
+    Restored,
+    Data,
+}
+
+/// Where a restore goes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Target {
+    pub holds: Holds,
+    /// Why its replicas cannot all be deleted now.
+    pub obstacle: Option<String>,
+}
+
+/// The replica that receives a backup.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Seed {
+    pub node: u64,
+    pub group: u64,
+    pub replica: u64,
+}
+
+pub(super) fn json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("it is plain data").into()
+}
+
+pub(super) fn parsed<T: DeserializeOwned>(json: &[u8]) -> Outcome<T> {
+    serde_json::from_slice(json)
+        .map_err(|error| Refused(format!("not a message of polyraft's backups: {error}")))
+}
+
+pub(super) async fn insist(
+    cluster: &impl Cluster,
+    request: Request,
+    body: Bytes,
+) -> Outcome<Bytes> {
+    retried(RETRY_MAX, || cluster.ask(request.clone(), body.clone())).await
+}
+
+/// The catalogue, and the registry's bytes.
+pub(super) async fn catalogue(cluster: &impl Cluster) -> Outcome<(Catalogue, Bytes)> {
+    let mut answer = cluster.ask(Request::Catalogue, Bytes::new()).await?;
+    let line =
+        answer.split_to(answer.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1));
+    Ok((parsed(&line)?, answer))
+}
+
+impl Catalogue {
+    /// The ids and names of the groups that are `asked` for; of all, if none is.
+    pub fn select(&self, asked: &[String]) -> Result<Vec<SavedGroup>, BackupError> {
+        let all = self.groups.iter().cloned();
+        let mut all = Vec::from_iter(all.map(|(group, name, title)| SavedGroup {
+            group,
+            name,
+            title,
+            ..SavedGroup::default()
+        }));
+        if all.is_empty() {
+            return Err(BackupError::Options("this node knows of no group".into()));
+        }
+        if let Some(unknown) =
+            asked.iter().find(|asked| !all.iter().any(|it| is_named(asked, &it.name, &it.title)))
+        {
+            return Err(BackupError::Options(format!(
+                "the cluster has no group or topic {unknown:?}"
+            )));
+        }
+        all.retain(|it| {
+            asked.is_empty() || asked.iter().any(|asked| is_named(asked, &it.name, &it.title))
+        });
+        Ok(all)
+    }
+}
+
+/// The ids and names of the cluster's groups that are `asked` for; of all, if none is.
+pub async fn named_groups(
+    cluster: &impl Cluster,
+    asked: &[String],
+) -> Result<Vec<SavedGroup>, BackupError> {
+    catalogue(cluster).await?.0.select(asked)
+}
+
+/// Counts what all groups of a stage have done, tells of it, and limits their rate.
+#[derive(Debug, Clone)]
+pub struct Meter {
+    counted: Arc<Mutex<(Progress, Instant)>>,
+    bytes_per_second: u64,
+    hook: ProgressHook,
+}
+
+impl Meter {
+    /// For `groups` groups.
+    pub fn new(
+        stage: &'static str,
+        groups: usize,
+        bytes_per_second: u64,
+        hook: &ProgressHook,
+    ) -> Self {
+        let progress = Progress { stage, groups, ..Progress::default() };
+        let counted = Arc::new(Mutex::new((progress, Instant::now())));
+        let meter = Self { counted, bytes_per_second, hook: hook.clone() };
+        meter.add(0, 0);
+        meter
+    }
+
+    /// Counts groups that are done, and bytes.
+    pub fn add(&self, groups: usize, bytes: u64) {
+        let (progress, _) = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        (progress.done, progress.bytes) = (progress.done + groups, progress.bytes + bytes);
+        self.hook.0.iter().for_each(|hook| hook(*progress));
+    }
+
+    async fn pace(&self, bytes: usize) {
+        let (now, cost) =
+            (Instant::now(), Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64));
+        let until = {
+            let (_, paid) = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+            *paid = (*paid + cost).clamp(now, now + PAUSE_MAX);
+            *paid
+        };
+        sleep_until(until).await;
+    }
+}
+
+/// Begins a group's snapshot, unless the group has this version.
+pub async fn open(cluster: &impl Cluster, group: u64, unless: Option<Version>) -> Outcome<Opened> {
+    let unless = unless.map(|it| (it.index, it.term, it.time_ms));
+    parsed(&cluster.ask(Request::Open { group }, json(&unless)).await?)
+}
+
+/// Reads a snapshot, checks it, and sends it on. Returns its cut.
+pub async fn download(
+    cluster: &impl Cluster,
+    Opened { node, ticket, .. }: Opened,
+    meter: &Meter,
+    into: mpsc::Sender<Bytes>,
+) -> Outcome<Cut> {
+    let (mut decoder, mut offset, mut repeated) = (Decoder::default(), 0, 0);
+    // The key that the first pass has reached; `None` after it. Later passes must be faster than the group's writers.
+    let (mut reached, mut is_first_pass) = (Some(Bytes::new()), true);
+    loop {
+        let part = insist(cluster, Request::Read { node, ticket, offset }, Bytes::new()).await?;
+        let bytes = part.len();
+        decoder.push(&part);
+        if bytes == 0 || into.send(part).await.is_err() {
+            return Err(Refused("the snapshot ends early".into()));
+        }
+        offset += bytes as u64;
+        meter.add(0, bytes as u64);
+        if is_first_pass {
+            meter.pace(bytes).await;
+        } else {
+            repeated += bytes as u64;
+        }
+        while let Some(chunk) =
+            decoder.take().map_err(|it| Refused(format!("a chunk is damaged: {it}")))?
+        {
+            if let Some(cut) = chunk.cut {
+                // This frees the node's memory at once.
+                let _ = cluster.ask(Request::Read { node, ticket, offset }, Bytes::new()).await;
+                return Ok(cut);
+            }
+            if let Some(range) = chunk.range {
+                is_first_pass = reached.is_some() && range.upto > reached;
+                reached = range.upto.and_then(|upto| Some(upto.max(reached?)));
+            }
+        }
+        if repeated > REPEATED_BYTES_MAX + 4 * (offset - repeated) {
+            return Err(Refused("it changes faster than it can be read".into()));
+        }
+    }
+}
+
+fn encoded(restoration: &Restoration) -> Bytes {
+    codec::encode_command(&Command::Restore(Box::new(restoration.clone())))
+}
+
+pub(super) async fn look(cluster: &impl Cluster, restoration: &Restoration) -> Outcome<Target> {
+    parsed(&insist(cluster, Request::Look, encoded(restoration)).await?)
+}
+
+/// Empties or creates a group, and fills it with `parts`.
+pub async fn upload(
+    cluster: &impl Cluster,
+    (restoration, replaces): (&Restoration, bool),
+    meter: &Meter,
+    mut parts: mpsc::Receiver<Bytes>,
+) -> Outcome<()> {
+    let begin = Request::Begin { replaces, label: label(restoration.name()) };
+    let Seed { node, group, replica } =
+        parsed(&insist(cluster, begin, encoded(restoration)).await?)?;
+    let mut offset = 0;
+    while let Some(part) = parts.recv().await {
+        let (write, within) = (
+            Request::Write { node, group, replica, offset },
+            if offset == 0 { DELETION_MAX } else { RETRY_MAX },
+        );
+        retried(within, || cluster.ask(write.clone(), part.clone())).await?;
+        offset += part.len() as u64;
+        meter.add(0, part.len() as u64);
+    }
+    Ok(())
+}
+
+/// Runs `step` for each item, `at_once` at a time. The first error ends it.
+pub async fn each<
+    I,
+    T: Send + 'static,
+    E: Send + 'static,
+    F: Future<Output = Result<T, E>> + Send + 'static,
+>(
+    items: impl IntoIterator<Item = I>,
+    at_once: usize,
+    step: impl Fn(I) -> F,
+) -> Result<Vec<T>, E> {
+    let (mut items, mut running, mut done) = (items.into_iter(), JoinSet::new(), Vec::new());
+    loop {
+        for item in items.by_ref().take(at_once - running.len()) {
+            running.spawn(step(item));
+        }
+        match running.join_next().await {
+            Some(Ok(outcome)) => done.push(outcome?),
+            Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
+            None => return Ok(done),
+        }
+    }
+}

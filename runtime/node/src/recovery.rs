@@ -1,0 +1,129 @@
+//! Recovery from the loss of a quorum: groups go on with one surviving replica. **Acknowledged writes may be lost.**
+//!
+//! ```no_run
+//! # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+//! let dead = [2, 3].map(polyraft::NodeId::new); // An operator has made sure that they stay down.
+//! let plan = node.plan_recovery(dead, []).await?; // changes nothing
+//! println!("{:#?}", plan.groups);
+//! node.recover(&plan).await?;
+//! # Ok(()) }
+//! ```
+//!
+//! `deploy/RECOVERY.md` is the runbook.
+
+mod applying;
+mod facts;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use polyraft_core::ids::NodeId;
+use polyraft_core::maintenance::MaintenanceError;
+use serde::{Deserialize, Serialize};
+
+use crate::node::Node;
+use facts::Facts;
+
+/// What a recovery does. It can be stored as JSON between its plan and its application.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecoveryPlan {
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The dead nodes, each with the numbers of the data directories that are given up.
+    pub dead: BTreeMap<u64, BTreeSet<u64>>,
+    /// The groups that were named; none for all that have lost their quorum with the dead nodes.
+    pub only: Vec<String>,
+    /// Those without a quorum, ascending by id. The registry is the last, if it is one of them.
+    pub groups: Vec<GroupRecovery>,
+}
+
+/// What a recovery does with one group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupRecovery {
+    /// Its id.
+    pub group: u64,
+    /// Its name; `TOPIC/INDEX` for a partition.
+    pub title: String,
+    /// What becomes of it.
+    pub fate: Fate,
+}
+
+/// What becomes of a group without a quorum.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Fate {
+    /// It goes on from this replica.
+    Recovered(Survivor),
+    /// No node has a replica. The group is removed, so that a backup can take its place.
+    Lost,
+    /// Every replica that is left is out of service, for this reason. Nothing is done.
+    Faulted(String),
+}
+
+/// The replica that has most of a group's log. Entries after `last` are lost, if there were any.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Survivor {
+    /// Its node.
+    pub node: u64,
+    /// Its id.
+    pub replica: u64,
+    /// Its last entry.
+    pub last: u64,
+    /// That entry's term.
+    pub last_term: u64,
+    /// Entries up to here are known to be committed. Later ones take effect too, although their callers may have got an error.
+    pub commit: u64,
+    /// When the last write that it has applied was proposed, in milliseconds since the Unix epoch. Later ones may be missing.
+    pub written_ms: Option<u64>,
+    /// Other nodes whose replicas are out of service, and are deleted.
+    pub deleted_on: Vec<u64>,
+}
+
+impl Node {
+    /// Says what [`Node::recover`] would do, and changes nothing. Works on any node that is left.
+    ///
+    /// With `groups`, only these are recovered: names of groups, of topics, or `TOPIC/INDEX`. That needs no dead node if replicas
+    /// are damaged. The registry is recovered whenever it has no quorum.
+    ///
+    /// # Errors
+    /// A dead node is connected or unknown; a node that may have a replica is neither dead nor answers; no group needs it.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// See [`crate::recovery`].
+    pub async fn plan_recovery(
+        &self,
+        dead: impl IntoIterator<Item = NodeId>,
+        groups: impl IntoIterator<Item = String>,
+    ) -> Result<RecoveryPlan, MaintenanceError> {
+        let dead = dead.into_iter().map(|node| (node.get(), BTreeSet::new())).collect();
+        let only: Vec<_> = groups.into_iter().collect();
+        let plan = Facts::gather(self, dead, false).await?.plan(self, &only).await?;
+        match plan.groups.is_empty() {
+            true => Err(facts::nothing_to_recover()),
+            false => Ok(plan),
+        }
+    }
+
+    /// Carries a plan out, and returns what it has done. **This cannot be undone.** The dead nodes must stay down meanwhile.
+    ///
+    /// Their data directories are refused for good, and are fenced when they meet a survivor. The nodes stay members: they
+    /// return with empty directories, or are removed. Machines are [told](crate::StateMachine::after_restore).
+    ///
+    /// # Errors
+    /// As for [`Node::plan_recovery`], and if the plan no longer fits the facts. To call again goes on with what is left.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe; call again.
+    ///
+    /// # Examples
+    /// See [`crate::recovery`].
+    pub async fn recover(&self, plan: &RecoveryPlan) -> Result<RecoveryPlan, MaintenanceError> {
+        applying::apply(self, plan).await
+    }
+}

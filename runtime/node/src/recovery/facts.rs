@@ -1,0 +1,224 @@
+//! Facts: what the nodes that are left have, and the plan that follows from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use polyraft_actors::control::{registry_client, survey};
+use polyraft_actors::maintenance::positions::{ask_all, is_retired};
+use polyraft_actors::maintenance::{Outcome, Refused, Unavailable, is_connected};
+use polyraft_core::cluster::cluster_version::WITH_BACKUPS;
+use polyraft_core::cluster::registry::{REGISTRY_GROUP, Registry};
+use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::maintenance::MaintenanceError;
+use polyraft_core::maintenance::proto::call::Kind;
+use polyraft_core::maintenance::proto::{Survey, Surveyed};
+use polyraft_core::maintenance::survivors::Survivors;
+
+use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
+use crate::backup::is_named;
+use crate::node::Node;
+
+/// Dead nodes, each with its directories.
+pub(super) type Dead = BTreeMap<u64, BTreeSet<u64>>;
+
+pub(super) struct Facts {
+    /// However old; empty if the cluster has none.
+    registry: Arc<Registry>,
+    pub dead: Dead,
+    /// The nodes that have answered, with their directories.
+    pub alive: BTreeMap<NodeId, u64>,
+    silent: BTreeMap<NodeId, MaintenanceError>,
+    pub groups: BTreeMap<GroupId, Survivors>,
+}
+
+pub(super) fn nothing_to_recover() -> MaintenanceError {
+    Refused("no such group has lost its quorum, so there is nothing to recover. A dead node is removed or replaced without loss".into())
+}
+
+impl Facts {
+    /// If `dead` `is_planned`, a node that has returned with another directory counts as alive.
+    pub async fn gather(node: &Node, mut dead: Dead, is_planned: bool) -> Outcome<Self> {
+        node.check_in_service()?;
+        let parts = node.parts();
+        if !registry_client::knows_cluster(parts) {
+            return Err(Refused(format!(
+                "node {} has no data: ask a node that has survived",
+                node.id()
+            )));
+        }
+        let health = survey::survey(parts).await;
+        let (registry, known) = (health.registry.unwrap_or_default(), health.nodes);
+        if let Some(unknown) = dead.keys().find(|it| !known.contains_key(&NodeId::new(**it))) {
+            return Err(Refused(format!("node {unknown} is not part of the cluster")));
+        }
+        let may_have_data = |id: &NodeId| {
+            registry.nodes().get(id).is_none_or(|it| it.data != 0 || !it.has_registered)
+        };
+        let is_asked = |id: &NodeId| {
+            is_connected(parts, *id) || !dead.contains_key(&id.get()) && may_have_data(id)
+        };
+        let nodes = known.into_keys().chain(parts.peers()).filter(is_asked).collect();
+        let survey = Survey { peers: dead.keys().copied().collect(), ..Survey::default() };
+        let (mut answers, mut silent) = (BTreeMap::new(), BTreeMap::new());
+        for (id, answer) in ask_all(parts, &nodes, Kind::Survey(survey), |it| it.surveyed).await {
+            match answer {
+                Ok(answer) => drop(answers.insert(id, answer)),
+                Err(error) => drop(silent.insert(id, error)),
+            }
+        }
+        let is_back = |id: u64, given_up: &BTreeSet<u64>| {
+            is_planned
+                && answers.get(&NodeId::new(id)).is_some_and(|it| !given_up.contains(&it.data))
+        };
+        dead.retain(|id, given_up| !is_back(*id, given_up));
+        check_dead(&mut dead, &answers, &registry, is_planned)?;
+
+        let alive = answers.iter().map(|(id, answer)| (*id, answer.data)).collect();
+        let kept = registry.groups().iter().filter(|(_, record)| !record.is_removed);
+        let mut groups: BTreeMap<_, _> = kept.map(|(id, _)| (*id, Survivors::default())).collect();
+        for (id, position) in answers
+            .into_iter()
+            .flat_map(|(id, it)| it.positions.into_iter().map(move |it| (id, it)))
+        {
+            if position.fault.is_none() && position.voters.is_empty() {
+                return Err(Unavailable(format!("node {id} is still starting its replicas")));
+            }
+            let group = GroupId::new(position.group);
+            if !registry.is_forgotten(group) && !is_retired(parts, &position) {
+                groups.entry(group).or_default().0.insert(id, position);
+            }
+        }
+        if node.has_registry() {
+            groups.entry(REGISTRY_GROUP).or_default();
+        }
+        Ok(Self { registry, dead, alive, silent, groups })
+    }
+
+    pub fn name(&self, group: GroupId) -> String {
+        let held =
+            self.groups.get(&group).into_iter().flat_map(|it| it.0.values()).map(|it| &it.name);
+        let known = self.registry.groups().get(&group).map(|record| &record.name);
+        known.into_iter().chain(held).find(|name| !name.is_empty()).cloned().unwrap_or_default()
+    }
+
+    fn title(&self, group: GroupId) -> String {
+        self.registry
+            .partition_of(group)
+            .map_or_else(|| self.name(group), |_| self.registry.title(group))
+    }
+
+    /// The nodes that have, or may have, a replica of the group.
+    fn nodes_of(&self, group: GroupId) -> BTreeSet<NodeId> {
+        let voters = self.groups[&group].voter_sets().flatten().map(|it| NodeId::new(it.node));
+        let record = self.registry.groups().get(&group);
+        voters
+            .chain(record.into_iter().flat_map(|it| it.replicas.values().map(|it| it.node)))
+            .collect()
+    }
+
+    /// The groups without a quorum that the recovery is about.
+    fn affected(&self, only: &[String]) -> Outcome<Vec<GroupId>> {
+        let is_it =
+            |asked: &String, group: GroupId| is_named(asked, &self.name(group), &self.title(group));
+        if let Some(unknown) =
+            only.iter().find(|asked| !self.groups.keys().any(|it| is_it(asked, *it)))
+        {
+            return Err(Refused(format!("the cluster has no group or topic {unknown:?}")));
+        }
+        let lacks_quorum =
+            |group: &GroupId| self.groups.get(group).is_some_and(|it| !it.is_quorum(|_| true));
+        let has_lost_registry = lacks_quorum(&REGISTRY_GROUP);
+        let is_meant = |group: &GroupId| match only {
+            // A recovered registry keeps no group of which nothing is left.
+            _ if *group == REGISTRY_GROUP
+                || has_lost_registry && self.groups[group].0.is_empty() =>
+            {
+                true
+            }
+            [] => self.nodes_of(*group).iter().any(|node| self.dead.contains_key(&node.get())),
+            only => only.iter().any(|asked| is_it(asked, *group)),
+        };
+        let affected: Vec<_> =
+            self.groups.keys().copied().filter(lacks_quorum).filter(is_meant).collect();
+        let needs_all = has_lost_registry || self.registry.version() < WITH_BACKUPS;
+        let is_needed = |node: &NodeId| {
+            needs_all || affected.iter().any(|it| self.nodes_of(*it).contains(node))
+        };
+        match self.silent.iter().find(|(node, _)| !affected.is_empty() && is_needed(node)) {
+            Some((_, Unavailable(why))) => Err(Refused(format!(
+                "{why}, and it may have data that the others lack: start it, or name it as dead"
+            ))),
+            Some((_, error)) => Err(error.clone()),
+            None => Ok(affected),
+        }
+    }
+
+    pub async fn plan(&self, node: &Node, only: &[String]) -> Outcome<RecoveryPlan> {
+        let affected = self.affected(only)?;
+        let survey = Survey {
+            groups: affected.iter().map(|it| it.get()).collect(),
+            asks_machines: true,
+            peers: Vec::new(),
+        };
+        let nodes = self.alive.keys().copied().filter(|_| !affected.is_empty()).collect();
+        let mut written = BTreeMap::new();
+        for (id, answer) in
+            ask_all(node.parts(), &nodes, Kind::Survey(survey), |it| it.surveyed).await
+        {
+            let positions = answer.into_iter().flat_map(|it| it.positions);
+            written.extend(positions.filter_map(|it| Some(((it.group, id), it.version?.time_ms))));
+        }
+        let mut groups = Vec::new();
+        for group in affected {
+            let replicas = &self.groups[&group];
+            let faults =
+                || replicas.0.iter().filter_map(|(id, it)| Some((id.get(), it.fault.as_ref()?)));
+            let fate = match (replicas.most_advanced(), faults().next()) {
+                (Some((id, it)), _) => Fate::Recovered(Survivor {
+                    node: id.get(),
+                    replica: it.replica,
+                    last: it.last,
+                    last_term: it.last_term,
+                    commit: it.commit.min(it.last),
+                    written_ms: written.get(&(it.group, id)).copied().filter(|ms| *ms > 0),
+                    deleted_on: faults().map(|(id, _)| id).collect(),
+                }),
+                (None, _) if group == REGISTRY_GROUP => {
+                    return Err(Refused("no replica of the registry is left: back up the survivors, and restore that into a new cluster".into()));
+                }
+                (None, Some((id, why))) => Fate::Faulted(format!("node {id}: {why}")),
+                (None, None) => Fate::Lost,
+            };
+            groups.push(GroupRecovery { group: group.get(), title: self.title(group), fate });
+        }
+        Ok(RecoveryPlan {
+            cluster: node.cluster().to_owned(),
+            dead: self.dead.clone(),
+            only: only.to_vec(),
+            groups,
+        })
+    }
+}
+
+/// Refuses dead nodes that anybody is connected to. Unless that `is_planned`, adds each directory that anybody knows them by.
+fn check_dead(
+    dead: &mut Dead,
+    answers: &BTreeMap<NodeId, Surveyed>,
+    registry: &Registry,
+    is_planned: bool,
+) -> Outcome<()> {
+    for (id, given_up) in dead {
+        let is_seen = |(by, it): (&NodeId, &Surveyed)| by.get() == *id || it.connected.contains(id);
+        if answers.iter().any(is_seen) {
+            return Err(Refused(format!(
+                "node {id} is running, or was a moment ago: only a node that stays down can be given up"
+            )));
+        }
+        let seen = answers.values().flat_map(|it| &it.directories).filter(|it| it.node == *id);
+        let recorded = registry.nodes().get(&NodeId::new(*id)).map(|it| it.data);
+        given_up.extend(
+            seen.map(|it| it.data).chain(recorded).filter(|data| *data != 0 && !is_planned),
+        );
+    }
+    Ok(())
+}
