@@ -1,7 +1,7 @@
 //! Runs seeds of the simulator, and the negative controls.
 //!
 //! ```text
-//! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless|topics|sessions]
+//! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless|topics|sessions|disasters]
 //! sim --controls [--jobs J] [--workload …]
 //! sim scale [--nodes N] [--partitions A,B,…] [--voters V]
 //! ```

@@ -13,6 +13,7 @@
 mod bootstrap;
 mod careless;
 mod chronicle;
+mod disasters;
 mod faults;
 mod members;
 mod network;
@@ -52,11 +53,13 @@ pub enum Workload {
     Topics,
     /// Retries, leaders' duties and feeds.
     Sessions,
+    /// Lost quorums, restores and replicas that differ.
+    Disasters,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -64,6 +67,7 @@ impl Workload {
         Self::Careless,
         Self::Topics,
         Self::Sessions,
+        Self::Disasters,
     ];
 
     /// Its name on the command line.
@@ -146,6 +150,7 @@ impl Run {
                 Workload::Members => Box::pin(members::play(self)).await,
                 Workload::Careless => Box::pin(careless::play(self)).await,
                 Workload::Topics => Box::pin(topics::play(self)).await,
+                Workload::Disasters => Box::pin(disasters::play(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,
             }
         };

@@ -91,6 +91,17 @@ impl Sabotage {
         Self::Code(Mutation::MovesWithoutGain),
     ];
 
+    const OF_DISASTERS: &[Self] = &[
+        Self::Code(Mutation::FirstSurvivorChosen),
+        Self::Code(Mutation::OldMembersKept),
+        Self::Code(Mutation::GivenUpUntold),
+        Self::Code(Mutation::RegistryTrusted),
+        Self::Code(Mutation::LostEntriesReused),
+        Self::Code(Mutation::RestoreUntold),
+        Self::Code(Mutation::BackupUnconfirmed),
+        Self::Code(Mutation::EntriesMixed),
+    ];
+
     /// The variants that a workload must catch.
     pub fn of(workload: Workload) -> &'static [Self] {
         use Sabotage::*;
@@ -145,6 +156,7 @@ impl Sabotage {
                 FencesForgotten,
             ],
             Workload::Topics => Self::OF_TOPICS,
+            Workload::Disasters => Self::OF_DISASTERS,
             Workload::Sessions => &[
                 Code(Mutation::DuplicatesApplied),
                 Code(Mutation::ExpiredSessionAccepted),
