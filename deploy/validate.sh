@@ -67,19 +67,23 @@ copy_tree() {
 # ---- checks: each runs in the root of a tree -------------------------------------------------
 
 unit() {
-    local unit="$1/unit/polyraft.service" exposure said
+    local unit="$1/unit/polyraft.service" file exposure said
     mkdir -p "$1/unit" "$1/root"
     # `verify` wants the program to be there.
-    sed 's#^ExecStart=/usr/bin/polyraft#ExecStart=/bin/true#' deploy/systemd/polyraft.service >"$unit"
+    for file in deploy/systemd/*.{service,timer}; do
+        sed 's#^ExecStart=/usr/bin/polyraft#ExecStart=/bin/true#' "$file" >"$1/unit/${file##*/}"
+    done
     # A value that it does not know is a warning to it.
-    said="$(systemd-analyze verify --man=no "$unit" 2>&1)" || { echo "$said"; return 1; }
-    if grep polyraft.service <<<"$said"; then
+    said="$(systemd-analyze verify --man=no "$1"/unit/* 2>&1)" || { echo "$said"; return 1; }
+    if grep -E 'polyraft(-backup)?\.(service|timer)' <<<"$said"; then
         return 1
     fi
-    exposure="$(systemd-analyze security --offline=true --no-pager "$unit" |
-        sed -n 's/.*Overall exposure level for [^:]*: \([0-9.]*\).*/\1/p')"
-    echo "exposure $exposure, at most $EXPOSURE_MAX"
-    awk -v a="$exposure" -v b="$EXPOSURE_MAX" 'BEGIN { exit !(a != "" && a <= b) }'
+    for file in "$1"/unit/*.service; do
+        exposure="$(systemd-analyze security --offline=true --no-pager "$file" |
+            sed -n 's/.*Overall exposure level for [^:]*: \([0-9.]*\).*/\1/p')"
+        echo "exposure $exposure, at most $EXPOSURE_MAX"
+        awk -v a="$exposure" -v b="$EXPOSURE_MAX" 'BEGIN { exit !(a != "" && a <= b) }'
+    done
     grep -qx 'Type=notify' "$unit"
     grep -q '^WatchdogSec=' "$unit"
     mkdir -p "$1/root/etc/sysusers.d" "$1/root/etc/tmpfiles.d"
@@ -148,7 +152,7 @@ chart_with() {
 }
 
 readonly MONITORED='{"serviceMonitor":{"enabled":true},"prometheusRule":{"enabled":true},
-    "dashboards":{"enabled":true}}'
+    "dashboards":{"enabled":true},"backup":{"claim":"backups"},"adminTokens":{"roles":["read","operate"]}}'
 readonly ISSUED='{"replicas":5,"firstNode":3,"antiAffinity":"preferred","networkPolicy":{"enabled":false},
     "certificates":{"certManager":{"enabled":true}},"persistence":{"storageClass":"local"},
     "topology":{"fromKubernetes":true,"nodes":{"3":{"zone":"a"},"4":{"zone":"b"}}},"balance":{"by":"load"},
@@ -164,6 +168,7 @@ readonly SERVER='{"server":{"watch_progress_interval":"5s","quota_per_keyspace":
 chart() {
     chart_with "$1/defaults" '{}'
     chart_with "$1/monitored" "$MONITORED"
+    grep -o '"CronJob"' "$1/monitored/objects.json"
     chart_with "$1/issued" "$ISSUED"
     grep -x 'zone = "b"' "$1/issued/split/node-4.toml"
     grep -x 'by = "load"' "$1/issued/split/node-4.toml"
@@ -180,7 +185,7 @@ chart() {
         fi
         grep -o 'node [13] would be stopped' "$1/refused.log"
     done
-    for values in '{"replicas":"three"}' '{"replicsa":3}' '{"cluster":{"profile":"fast"}}' \
+    for values in '{"replicas":"three"}' '{"replicsa":3}' '{"cluster":{"profile":"fast"}}' '{"backup":{"claim":"a"}}' \
         '{"terminationGracePeriodSeconds":10}' '{"persistence":{"size":"20GB"}}' \
         '{"persistence":{"accessMode":"ReadWriteMany"}}' '{"topology":{"nodes":{"1":{"room":"a"}}}}'; do
         if helm_install "$values" >"$1/refused.log" 2>&1; then
@@ -310,6 +315,7 @@ check unit
 notices unit deploy/systemd/polyraft.service 's/^ProtectSystem=.*//; s/^SystemCallFilter=.*//'
 notices unit deploy/systemd/polyraft.service 's/^Restart=always/Restart=perhaps/'
 notices unit deploy/systemd/polyraft.service 's/^Type=notify/Type=simple/'
+notices unit deploy/systemd/polyraft-backup.timer 's/^OnCalendar=.*/OnCalendar=often/'
 notices unit deploy/systemd/polyraft.sysusers.conf 's/^u polyraft/u somebody/'
 
 check container
@@ -339,6 +345,7 @@ notices chart "$chart_files/statefulset.yaml" 's/subPathExpr/subPath/'
 notices chart "$chart_files/configmap.yaml" 's/int64 .id/.id/'
 notices chart "$chart_files/configmap.yaml" 's/client_listen = "/client_listen = "0.0.0.0/'
 notices chart "$chart_files/networkpolicy.yaml" 's/protocol: UDP/protocol: TCP/'
+notices chart "$chart_files/backup.yaml" 's/polyraft.backupSelector/polyraft.selector/'
 notices chart "$chart_files/services.yaml" 's/publishNotReadyAddresses: true/publishNotReadyAddresses: false/'
 notices chart "$chart_files/monitoring.yaml" 's/, key: read }/ }/'
 notices chart "$chart_files/monitoring.yaml" 's/sourceLabels/sourceLabel/'

@@ -4,7 +4,7 @@
 #     deploy/kubernetes/check.sh PATH/polyraft [PATH/ledger]
 #
 # The commands are those of deploy/README.md, taken from its text: install three nodes, upgrade them, grow to five, go on
-# with the last three. Each step prints the longest time without an acknowledged write. No such write may be lost, and no
+# with the last three, and back them up. Each step prints the longest time without an acknowledged write. No such write may be lost, and no
 # `preStop` hook may fail. With `ledger`, a program of tests/etcd-client, eight more clients write as fast as they can,
 # and the cluster is also restarted and grown a second time.
 #
@@ -132,7 +132,7 @@ image "docker.io/library/polyraft:$version" roots/polyraft '["polyraft"]' | ctr 
 add_programs roots/pause sleep
 image docker.io/library/pause:1 roots/pause '["sleep", "infinity"]' | ctr --namespace k8s.io images import - >/dev/null
 
-for disk in 1 2 3 4 5 6 7; do
+for disk in 1 2 3 4 5 6 7 8; do
     mkdir -p "disks/$disk"
     echo "{apiVersion: v1, kind: PersistentVolume, metadata: {name: disk-$disk}, spec: {capacity: {storage: 20Gi},
         accessModes: [ReadWriteOnce], local: {path: $dir/disks/$disk}, nodeAffinity: {required: {nodeSelectorTerms: [
@@ -257,6 +257,10 @@ if [[ -n "$ledger" ]]; then
     step "grow to 5 again" readme '### Changing the cluster in Kubernetes' 1 's/4 5;/6 7;/'
     members+=(6 7)
 fi
+echo '{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: backups},
+    spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}' | kubectl apply -f - >/dev/null
+step "backup" readme '## Backups in Kubernetes' 1
+polyraft backup verify "disks/$(kubectl get pvc backups -o 'jsonpath={.spec.volumeName}' | cut -d- -f2)" || fail "the backup"
 touch finished
 wait "${clients[@]}"
 kubectl exec db-polyraft-3 -- polyraft cluster status --token-file /etc/polyraft/tokens/read

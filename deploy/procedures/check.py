@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Runs the procedures of deploy/README.md word by word, on real nodes under writes:
+"""Runs the procedures of deploy/README.md, BACKUP.md and RECOVERY.md word by word, on real nodes under writes:
 
     deploy/procedures/check.py --binary target/debug/polyraft [--only TEXT] [--jobs N] [--verbose]
 
 Fails if a command fails, if an acknowledged write is lost, or if the guide has commands that no drill has run.
 Each drill has machines of its own, in namespaces that end with it. `ssh` and `systemctl` are stand-ins.
-Needs root, iproute2, curl, jq, openssl, and systemd's `systemd-sysusers` and `systemd-tmpfiles`.
+Needs root, iproute2, curl, jq, openssl, etcdctl, and systemd's `systemd-sysusers` and `systemd-tmpfiles`.
 """
 
 import argparse
@@ -19,11 +19,14 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
+import disaster_drills
+import drills
 from document import Block, Document
-from drills import DRILLS, Drill
+from drills import Drill
 from operator_shell import Operator
 
 DEPLOY = Path(__file__).resolve().parent.parent
+DRILLS = [*disaster_drills.DRILLS, *drills.DRILLS]
 DRILL_MAX_S = 1100
 # Begins the last line of a drill's output: the blocks that it has run.
 RAN = "ran: "
@@ -36,6 +39,7 @@ ELSEWHERE = {
     Block("Kubernetes"): "run by deploy/kubernetes/check.sh",
     Block("Changing the cluster in Kubernetes", 1): "run by deploy/kubernetes/check.sh",
     Block("Changing the cluster in Kubernetes", 2): "run by deploy/kubernetes/check.sh",
+    Block("Backups in Kubernetes"): "run by deploy/kubernetes/check.sh",
     Block("Upgrades in Kubernetes"): "run by deploy/kubernetes/check.sh",
 }
 # Sections that explain, and have no commands of their own.
@@ -57,6 +61,12 @@ PROSE = {
     "Incidents",
     "A node that lost its data",
     "What is checked",
+    "Backups, restores and imports",
+    "After a restore",
+    "Lost quorums, and replicas that differ",
+    "Recover from a lost quorum",
+    "If a dead node starts with its old data",
+    "Recover single groups",
 }
 
 
@@ -89,7 +99,7 @@ def isolated(drill: Drill, binary: Path, is_verbose: bool) -> set[Block] | None:
     if done.returncode != 0:
         print("\n".join([*(lines if is_verbose else lines[-150:]), f"FAILED {took}"]), flush=True)
         return None
-    print("\n".join([*(lines if is_verbose else []), f"ok     {took}: {lines[-2]}, none lost"]), flush=True)
+    print("\n".join([*(lines if is_verbose else []), f"ok     {took}: {lines[-2]}, none lost unannounced"]), flush=True)
     return {Block(*block) for block in json.loads(lines[-1].removeprefix(RAN))}
 
 
@@ -101,15 +111,15 @@ def main() -> bool:
     parser.add_argument("--verbose", action="store_true", help="print what the commands print")
     parser.add_argument("--inside", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
-    text = (DEPLOY / "README.md").read_text()
+    text = "".join((DEPLOY / name).read_text() for name in ("README.md", "BACKUP.md", "RECOVERY.md"))
     guide = Document(text)
-    drills = {drill.name(): drill for drill in DRILLS if arguments.only in drill.name()}
-    if not drills or not arguments.binary.is_file() or arguments.jobs < 1:
+    chosen = {drill.name(): drill for drill in DRILLS if arguments.only in drill.name()}
+    if not chosen or not arguments.binary.is_file() or arguments.jobs < 1:
         parser.error(f"--binary must be a file, --jobs 1 or more, --only part of: {' '.join(map(Drill.name, DRILLS))}")
     if arguments.inside:
-        return inside(drills[arguments.inside], guide, arguments.binary)
+        return inside(chosen[arguments.inside], guide, arguments.binary)
     with ThreadPoolExecutor(arguments.jobs) as pool:
-        results = list(pool.map(lambda drill: isolated(drill, arguments.binary, arguments.verbose), drills.values()))
+        results = list(pool.map(lambda drill: isolated(drill, arguments.binary, arguments.verbose), chosen.values()))
     if None in results or arguments.only:
         return None not in results
     accounted = {block for ran in results if ran for block in ran} | ELSEWHERE.keys()

@@ -9,7 +9,7 @@ from operator_shell import Operator, wait_for
 NODES = (1, 2, 3)
 
 
-def start_cluster(operator: Operator, count: int, unplugged: int | None = None) -> None:
+def start_cluster(operator: Operator, count: int, unplugged: int | None = None, is_written: bool = True) -> None:
     operator.host = {node: operator.machines.new() for node in NODES[:count]}
     operator.last_id = count
     if unplugged:
@@ -19,7 +19,8 @@ def start_cluster(operator: Operator, count: int, unplugged: int | None = None) 
         for file in Path("certs").glob(f"node-{node}.*"):
             file.unlink()
     operator.run("Bootstrap a cluster")
-    operator.writer.acknowledged["default"] = set()
+    if is_written:
+        operator.writer.acknowledged["default"] = set()
 
 
 def create(operator: Operator, node: int, name: str, nodes: list[int]) -> None:

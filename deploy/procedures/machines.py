@@ -68,11 +68,18 @@ class Machines:
     def unplug(self, name: str) -> None:
         shell(f"ip link set {self.ports[name]} down")
 
-    def destroy(self, name: str) -> None:
-        """Ends a machine and its node at once."""
+    def plug(self, name: str) -> None:
+        shell(f"ip link set {self.ports[name]} up")
+
+    def kill(self, name: str) -> None:
+        """Ends a machine's node at once."""
         service = ROOT / name / "service"
         if service.exists() and Path("/proc", service.read_text().strip()).exists():
             os.kill(int(service.read_text()), signal.SIGKILL)
+
+    def destroy(self, name: str) -> None:
+        """Ends a machine and its node at once."""
+        self.kill(name)
         holder = self.holders.pop(name)
         holder.kill()
         holder.wait()

@@ -150,7 +150,7 @@ until_it_works() {
 block() { # heading, number: that block of commands of the guide
     awk -v heading="$1" -v number="$2" '/^##/ { here = ($0 == heading) }
         /^```/ { inside = here && /^```sh/ && ++n == number; next }
-        inside { print; found = 1 } END { exit !found }' "$repository/deploy/README.md" ||
+        inside { print; found = 1 } END { exit !found }' "$repository"/deploy/{README,BACKUP}.md ||
         fail "no commands below $1" >&2
 }
 

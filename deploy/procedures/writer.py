@@ -42,6 +42,8 @@ class Writer:
     def __init__(self, machines: Callable[[], list[str]]) -> None:
         self.machines = machines
         self.acknowledged: Ledger = {}
+        # When each key was acknowledged, in seconds since the Unix epoch.
+        self.times: dict[str, float] = {}
         threading.Thread(target=self._write, daemon=True).start()
 
     def ledger(self) -> Ledger:
@@ -56,6 +58,7 @@ class Writer:
                 written = self.acknowledged.get(keyspace, set())
                 key = base64.b64encode(f"key-{next(numbers)}".encode()).decode()
                 if call(machine, keyspace, "kv/put", {"key": key}, WRITE_MAX_S) is not None:
+                    self.times[key] = time.time()
                     written.add(key)
                 time.sleep(PAUSE_S)
             time.sleep(PAUSE_S)

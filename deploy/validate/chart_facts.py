@@ -77,6 +77,11 @@ def facts(objects, grafana):
         yield "nodes reach nodes by UDP, both ways", all(
             any(peers in rule["ports"] for rule in side) for side in rules
         )
+    for job in of("CronJob"):
+        labels = job["spec"]["jobTemplate"]["spec"]["template"]["metadata"]["labels"]
+        yield "a backup's pod is taken for no node", not labels.items() >= selector
+        admitted = {"from": [{"podSelector": {"matchLabels": labels}}], "ports": [{"port": 2381, "protocol": "TCP"}]}
+        yield "it reaches the admin interface", all(admitted in it["spec"]["ingress"] for it in of("NetworkPolicy"))
     for monitor in of("ServiceMonitor"):
         (endpoint,) = monitor["spec"]["endpoints"]
         relabels = {relabel["targetLabel"]: relabel for relabel in endpoint["relabelings"]}

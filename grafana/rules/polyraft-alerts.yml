@@ -75,8 +75,26 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $value }} replicas on node {{ $labels.node }} of {{ $labels.cluster }} have diverged'
-          description: 'Their committed logs contradict those of their leaders, so acknowledged writes may be lost. They are out of service and keep their data.'
+          description: 'Their committed logs contradict those of their leaders, or their rows differ from those of most voters. They are out of service and keep their data.'
           runbook_url: https://runbooks.example/polyraft/PolyraftReplicaDiverged.md
+      - alert: PolyraftReplicasDiffer
+        expr: increase(polyraft_replica_differences_total[1h]) >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Node {{ $labels.node }} of {{ $labels.cluster }} has found replicas that differ'
+          description: 'Reads may have been wrong. Unless most voters agree, all replicas still serve.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftReplicasDiffer.md
+      - alert: PolyraftBackupOld
+        expr: time() - max by (cluster) (polyraft_backup_timestamp_seconds) >= 172800
+        for: 2h
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.cluster }} has no complete backup of the last two days'
+          description: 'If most of its disks are lost, so is what was written since the last one.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftBackupOld.md
   - name: polyraft-topics
     rules:
       - alert: PolyraftPartitionsBelowMinimum

@@ -139,6 +139,11 @@ fn disasters_cost_no_more_than_was_said() {
 }
 
 #[test]
+fn equal_replicas_raise_no_alarm() {
+    assert_holds(Workload::Comparisons, 30, &["compared all", "compared two", "crashed"]);
+}
+
+#[test]
 fn topics_keep_their_promises() {
     let needed = [
         "not_enough_replicas",

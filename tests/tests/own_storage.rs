@@ -599,3 +599,37 @@ fn a_change_that_needs_a_snapshot_is_refused_without_them() {
         world.cluster.stop().await;
     });
 }
+
+/// Goal: a backup has a machine's own storage, and a recovery goes on from it. Method: it is restored into three new nodes, two
+/// of which then die.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn own_storage_is_restored_and_recovered() {
+    let start = async |nodes| {
+        let directories =
+            [(); 3].map(|()| Arc::new(Directory { has_snapshots: true, ..Directory::default() }));
+        let cluster = polyraft::LocalCluster::start_with(nodes, move |config, _| {
+            Box::new(Numbers::over(directories[config.node_id().get() as usize - 1].clone()))
+        });
+        cluster.await.expect("free ports")
+    };
+    let add = async |cluster: &polyraft::LocalCluster, number: u64| {
+        let group = cluster.node(1).ensure_group("own").await.expect("it has a quorum");
+        insist(&group, number.to_be_bytes().to_vec().into()).await;
+        Vec::from_iter(counts(&group).await.into_keys())
+    };
+    let (old, dir) = (start(1).await, tempfile::tempdir().unwrap());
+    add(&old, 1).await;
+    assert!(old.node(1).backup(&dir, Default::default()).await.unwrap().manifest.is_complete());
+    old.stop().await;
+
+    let new = start(3).await;
+    new.node(2).restore(&dir, Default::default()).await.unwrap();
+    assert_eq!(add(&new, 2).await, [1, 2]);
+    new.node(2).stop().await;
+    new.node(3).stop().await;
+    wait_until(DEADLINE, "lost links", || new.node(1).links().iter().all(|it| !it.connected)).await;
+    let plan = new.node(1).plan_recovery([2, 3].map(NodeId::new), []).await.unwrap();
+    new.node(1).recover(&plan).await.unwrap();
+    assert_eq!(add(&new, 3).await, [1, 2, 3]);
+    new.stop().await;
+}

@@ -94,7 +94,8 @@ pub(super) async fn here(parts: &Arc<NodeParts>, survey: Survey) -> Outcome<Surv
         false => named.filter_map(|id| Some((id, parts.directory.group(id)?))).collect(),
     };
     let mut positions = Vec::new();
-    for (_, cell) in groups.into_iter().filter(|(_, cell)| cell.is_stored()) {
+    let is_deleted = |cell: &GroupCell| cell.with_status(|it| it.health == Health::Stopped);
+    for (_, cell) in groups.into_iter().filter(|(_, it)| it.is_stored() && !is_deleted(it)) {
         positions.push(position(parts, &cell, survey.asks_machines).await?);
     }
     let (register, peers) = (parts.register.clone(), survey.peers);
@@ -126,8 +127,7 @@ async fn position(parts: &NodeParts, cell: &GroupCell, asks_machine: bool) -> Ou
         voters_outgoing: among(&status.configuration.voters_outgoing),
         fault: match &status.health {
             Health::Faulted(why) => Some(format!("{why:.FAULT_CHARS_MAX$}")),
-            Health::Stopped => Some("it is being deleted".into()),
-            Health::Healthy | Health::Restarting => None,
+            Health::Healthy | Health::Restarting | Health::Stopped => None,
         },
         ..Position::default()
     };

@@ -70,6 +70,16 @@ persistence:
   # Of new volumes: ReadWriteOnce | ReadWriteOncePod, which only CSI drivers have.
   accessMode: ReadWriteOnce
 
+# A CronJob that takes backups: deploy/BACKUP.md. It needs the role `operate` above.
+backup:
+  # A PersistentVolumeClaim of yours, for the files. "" means no backups.
+  claim: ""
+  schedule: "17 3 * * *"
+  # Complete backups that are kept.
+  keep: 7
+  # Bytes per second.
+  rate: 32MiB
+
 resources:
   requests: { cpu: "1", memory: 1Gi }
   limits: { memory: 2Gi }

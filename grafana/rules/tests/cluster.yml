@@ -62,5 +62,37 @@ tests:
           - exp_labels: {cluster: 'demo', node: '1', severity: 'critical'}
             exp_annotations:
               summary: '2 replicas on node 1 of demo have diverged'
-              description: 'Their committed logs contradict those of their leaders, so acknowledged writes may be lost. They are out of service and keep their data.'
+              description: 'Their committed logs contradict those of their leaders, or their rows differ from those of most voters. They are out of service and keep their data.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftReplicaDiverged.md'
+  # PolyraftReplicasDiffer: for an hour
+  - interval: 1m
+    input_series:
+      - {series: 'polyraft_replica_differences_total{cluster="demo", node="1"}', values: '0x4 1x80'}
+      - {series: 'polyraft_replica_differences_total{cluster="demo", node="2"}', values: '0x85'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: PolyraftReplicasDiffer, exp_alerts: []}
+      - eval_time: 7m
+        alertname: PolyraftReplicasDiffer
+        exp_alerts:
+          - exp_labels: {cluster: 'demo', node: '1', severity: 'critical'}
+            exp_annotations:
+              summary: 'Node 1 of demo has found replicas that differ'
+              description: 'Reads may have been wrong. Unless most voters agree, all replicas still serve.'
+              runbook_url: 'https://runbooks.example/polyraft/PolyraftReplicasDiffer.md'
+      - {eval_time: 70m, alertname: PolyraftReplicasDiffer, exp_alerts: []}
+  # PolyraftBackupOld: one node of the other cluster knows of a later backup
+  - interval: 4m
+    input_series:
+      - {series: 'polyraft_backup_timestamp_seconds{cluster="demo", node="1"}', values: '0x800'}
+      - {series: 'polyraft_backup_timestamp_seconds{cluster="spare", node="1"}', values: '0x800'}
+      - {series: 'polyraft_backup_timestamp_seconds{cluster="spare", node="2"}', values: '0x360 86400x440'}
+    alert_rule_test:
+      - {eval_time: 49h, alertname: PolyraftBackupOld, exp_alerts: []}
+      - eval_time: 51h
+        alertname: PolyraftBackupOld
+        exp_alerts:
+          - exp_labels: {cluster: 'demo', severity: 'warning'}
+            exp_annotations:
+              summary: 'demo has no complete backup of the last two days'
+              description: 'If most of its disks are lost, so is what was written since the last one.'
+              runbook_url: 'https://runbooks.example/polyraft/PolyraftBackupOld.md'

@@ -68,7 +68,15 @@ const fn scenario(
 }
 
 /// Every scenario, in the order of its stage.
-pub const SCENARIOS: [Scenario; 31] = [
+pub const SCENARIOS: [Scenario; 33] = [
+    // The first on its stage: the rule's wait begins with the cluster.
+    scenario(
+        "history",
+        "no backup is taken",
+        Operated("cluster status", Some("cluster backup backups")),
+        &["PolyraftBackupOld"],
+    ),
+    scenario("topics", "a row changes on one disk", Changed, &["PolyraftReplicasDiffer"]),
     scenario(
         "processes",
         "a node is dead",

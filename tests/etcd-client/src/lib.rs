@@ -14,6 +14,7 @@
 pub mod admin;
 pub mod alert_scenarios;
 pub mod arguments;
+pub mod changed_row;
 pub mod comparison;
 pub mod control_group;
 pub mod dashboards;

@@ -197,6 +197,22 @@ impl Cluster {
         }
     }
 
+    /// Stops node `at` as a service manager does, and waits until it has ended.
+    ///
+    /// # Errors
+    /// It does not run, or does not end in time.
+    pub async fn stop(&mut self, at: usize) -> Result<(), ProcessError> {
+        self.nodes[at].signal(Signal::TERM).map_err(io("stopping a node"))?;
+        let deadline = Instant::now() + START_TIMEOUT;
+        while self.exited(at)?.is_none() {
+            if Instant::now() > deadline {
+                return Err(io("stopping a node")(std::io::ErrorKind::TimedOut.into()));
+            }
+            tokio::time::sleep(READ_PAUSE).await;
+        }
+        Ok(())
+    }
+
     /// Ends node `at`, which may have died of what was done to its disk.
     ///
     /// # Errors

@@ -85,6 +85,8 @@ pub enum Trouble {
     /// journal is smaller than what is written meanwhile the record may be collected by then, and its
     /// group stays quarantined.
     Damaged(usize),
+    /// A value of the first keyspace changes on the third node, unseen by its checksum. Its end replaces that replica.
+    Changed,
     /// A node was added and does not start. Its end removes it.
     Expected,
     /// An operator runs `polyraft` with the first arguments, and at the end with the second, if there are any.
@@ -146,6 +148,7 @@ impl Trouble {
             Self::Rewound(at) => rewind(stage, at).await?,
             Self::Forked => fork(stage).await?,
             Self::Damaged(at) => damage(stage, at).await?,
+            Self::Changed => change_row(stage).await?,
             Self::Operated(arguments, _) => operate(stage, arguments).await?,
             Self::Expected => stage.expect_node().await?,
             Self::Together(troubles) => {
@@ -216,6 +219,7 @@ impl Trouble {
                 stage
                     .restart_with(2, |stage| Ok(fs::remove_dir_all(stage.cluster.data_dir(2))?))?;
             }
+            Self::Changed => operate(stage, "cluster replace --group default --node 3").await?,
             Self::Expected => stage.forget_node().await?,
             // The cluster takes the node back by itself, and never its old data.
             Self::Wiped(at) => fs::remove_dir_all(beside(&stage.cluster.data_dir(at)))?,
@@ -232,7 +236,7 @@ impl Trouble {
 async fn operate(stage: &Stage, arguments: &str) -> Result<(), Box<dyn Error>> {
     let mut command = Command::new(&stage.binary);
     command.args(arguments.split(' ')).args(["--admin", stage.cluster.admin(0)]);
-    command.arg("--token-file").arg(stage.dir.join("chaos-token"));
+    command.arg("--token-file").arg(stage.dir.join("chaos-token")).current_dir(&stage.dir);
     let done = tokio::task::spawn_blocking(move || run(&mut command).map_err(|e| e.to_string()));
     Ok(done.await??)
 }
@@ -427,6 +431,20 @@ async fn damage(stage: &mut Stage, at: usize) -> Result<(), Box<dyn Error>> {
         stage.cluster.wait_until_serving(at).await?;
     }
     Err("the value is not in the journal's file".into())
+}
+
+async fn change_row(stage: &mut Stage) -> Result<(), Box<dyn Error>> {
+    connect(&stage.cluster.endpoints()[2]).await?.put("changed", MARKED, None).await?;
+    stage.cluster.stop(2).await?;
+    crate::changed_row::change(&stage.cluster.data_dir(2), MARKED.as_bytes())?;
+    stage.cluster.start(2)?;
+    stage.cluster.wait_until_serving(2).await?;
+    // Prometheus must have seen the counter before it rises.
+    tokio::time::sleep(RESTART_PAUSE).await;
+    match operate(stage, "cluster compare").await {
+        Ok(()) => Err("the comparison finds nothing".into()),
+        Err(_) => Ok(()),
+    }
 }
 
 /// Sets the byte behind each mark in a node's journal, while it does not run; how many there were.

@@ -1,7 +1,8 @@
 //! Runs seeds of the simulator, and the negative controls.
 //!
 //! ```text
-//! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless|topics|sessions|disasters]
+//! sim --seed N [--count M] [--jobs J] [--trace] [--workload core|faults|bootstrap|snapshots|members|careless|topics|
+//!     sessions|disasters|comparisons]
 //! sim --controls [--jobs J] [--workload …]
 //! sim scale [--nodes N] [--partitions A,B,…] [--voters V]
 //! ```

@@ -13,6 +13,7 @@
 mod bootstrap;
 mod careless;
 mod chronicle;
+mod comparisons;
 mod disasters;
 mod faults;
 mod members;
@@ -55,11 +56,13 @@ pub enum Workload {
     Sessions,
     /// Lost quorums, restores and replicas that differ.
     Disasters,
+    /// Equal replicas are compared under faults.
+    Comparisons,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -68,6 +71,7 @@ impl Workload {
         Self::Topics,
         Self::Sessions,
         Self::Disasters,
+        Self::Comparisons,
     ];
 
     /// Its name on the command line.
@@ -151,6 +155,7 @@ impl Run {
                 Workload::Careless => Box::pin(careless::play(self)).await,
                 Workload::Topics => Box::pin(topics::play(self)).await,
                 Workload::Disasters => Box::pin(disasters::play(self)).await,
+                Workload::Comparisons => Box::pin(comparisons::play(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,
             }
         };

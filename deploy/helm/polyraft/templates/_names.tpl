@@ -37,3 +37,9 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
+
+{{- /* Of the pods that take backups. No Service or budget of the nodes may select them. */ -}}
+{{- define "polyraft.backupSelector" -}}
+app.kubernetes.io/name: polyraft-backup
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end -}}

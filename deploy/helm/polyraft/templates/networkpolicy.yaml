@@ -22,6 +22,12 @@ spec:
     - from: {{- toYaml . | nindent 8 }}
       ports: [{ port: 2381, protocol: TCP }]
     {{- end }}
+    {{- if (.Values.backup).claim }}
+    - from:
+        - podSelector:
+            matchLabels: {{- include "polyraft.backupSelector" . | nindent 14 }}
+      ports: [{ port: 2381, protocol: TCP }]
+    {{- end }}
   egress:
     - to:
         - podSelector:

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use polyraft_actors::control::{registry_client, survey};
 use polyraft_actors::maintenance::positions::{ask_all, is_retired};
 use polyraft_actors::maintenance::{Outcome, Refused, Unavailable, is_connected};
+use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::WITH_BACKUPS;
 use polyraft_core::cluster::registry::{REGISTRY_GROUP, Registry};
-use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::maintenance::MaintenanceError;
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{Survey, Surveyed};
@@ -74,20 +75,7 @@ impl Facts {
         check_dead(&mut dead, &answers, &registry, is_planned)?;
 
         let alive = answers.iter().map(|(id, answer)| (*id, answer.data)).collect();
-        let kept = registry.groups().iter().filter(|(_, record)| !record.is_removed);
-        let mut groups: BTreeMap<_, _> = kept.map(|(id, _)| (*id, Survivors::default())).collect();
-        for (id, position) in answers
-            .into_iter()
-            .flat_map(|(id, it)| it.positions.into_iter().map(move |it| (id, it)))
-        {
-            if position.fault.is_none() && position.voters.is_empty() {
-                return Err(Unavailable(format!("node {id} is still starting its replicas")));
-            }
-            let group = GroupId::new(position.group);
-            if !registry.is_forgotten(group) && !is_retired(parts, &position) {
-                groups.entry(group).or_default().0.insert(id, position);
-            }
-        }
+        let mut groups = replicas(parts, &registry, answers)?;
         if node.has_registry() {
             groups.entry(REGISTRY_GROUP).or_default();
         }
@@ -198,6 +186,40 @@ impl Facts {
             groups,
         })
     }
+}
+
+/// Each group's replicas. Retired ones count if the registry has no quorum: no node deletes them then, and they may be the last.
+fn replicas(
+    parts: &NodeParts,
+    registry: &Registry,
+    answers: BTreeMap<NodeId, Surveyed>,
+) -> Outcome<BTreeMap<GroupId, Survivors>> {
+    let kept = registry.groups().iter().filter(|(_, record)| !record.is_removed);
+    let mut groups: BTreeMap<_, _> = kept.map(|(id, _)| (*id, Survivors::default())).collect();
+    let mut retired = Vec::new();
+    for (id, answer) in answers {
+        for position in answer.positions {
+            let group = GroupId::new(position.group);
+            if position.fault.is_none() && position.voters.is_empty() {
+                return Err(Unavailable(format!("node {id} is still starting its replicas")));
+            } else if is_retired(parts, &position) {
+                retired.push((group, id, position));
+            } else if !registry.is_forgotten(group) {
+                groups.entry(group).or_default().0.insert(id, position);
+            }
+        }
+    }
+    if groups.get(&REGISTRY_GROUP).is_some_and(|it| !it.is_quorum(|_| true)) {
+        for (group, id, position) in retired.into_iter().filter(|it| it.2.fault.is_none()) {
+            let (record, replica) = (registry.groups().get(&group), position.replica);
+            if record.is_some_and(|it| it.replicas.contains_key(&ReplicaId::new(replica)))
+                && let Some(replicas) = groups.get_mut(&group)
+            {
+                replicas.0.insert(id, position);
+            }
+        }
+    }
+    Ok(groups)
 }
 
 /// Refuses dead nodes that anybody is connected to. Unless that `is_planned`, adds each directory that anybody knows them by.

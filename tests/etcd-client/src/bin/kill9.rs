@@ -10,7 +10,7 @@
 //! starts, after a time by lot that is about as long as a start. With `--cuts`, two cycles in three cut one link, or all
 //! links of one node, for a time by lot that is shorter or longer than the election timeout. A cycle counts only if each
 //! kill ended a process that ran, each cut dropped frames, every victim served a linearizable read again, and the load had
-//! something acknowledged since.
+//! something acknowledged since. Replicas are compared every second, and must never differ.
 
 use std::error::Error;
 use std::fmt;
@@ -23,7 +23,7 @@ use polyraft_etcd_client_tests::arguments::Arguments;
 use polyraft_etcd_client_tests::dice::Dice;
 use polyraft_etcd_client_tests::ledger;
 use polyraft_etcd_client_tests::load::Load;
-use polyraft_etcd_client_tests::node_process::Cluster;
+use polyraft_etcd_client_tests::node_process::{Cluster, Settings};
 use polyraft_etcd_client_tests::outcome;
 use polyraft_etcd_client_tests::verify::{Verdict, verify_alone};
 use polyraft_etcd_client_tests::watchers::{Watched, Watchers};
@@ -38,6 +38,7 @@ const WATCHERS: usize = 6;
 const START_MS: u64 = 100;
 /// The shortest cut, in milliseconds, and how much longer the longest is. An election takes 1 to 2 s.
 const CUT_MS: (u64, u64) = (300, 3_000);
+const COMPARED: &str = "[compare]\ninterval = \"1s\"";
 /// What lets its bearer cut links.
 const TOKEN: &str = "kill9-token-0123456789-0123456789";
 
@@ -61,6 +62,8 @@ struct Counts {
     /// Events that each watcher was told.
     watched: usize,
     compactions: u64,
+    /// Those of processes that were killed afterwards.
+    comparisons: u64,
 }
 
 /// A cluster, and what befalls it.
@@ -85,8 +88,9 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     let scratch = tempfile::tempdir()?;
     let dir = arguments.get_or("dir", scratch.path().to_path_buf())?;
     std::fs::create_dir_all(&dir)?;
-    let mut cluster =
-        Cluster::prepare(&std::path::absolute(binary)?, &std::path::absolute(&dir)?, &[1])?;
+    let (binary, dir) = (std::path::absolute(binary)?, std::path::absolute(&dir)?);
+    let settings = Settings { groups: &[1], profile: "lan", tables: COMPARED };
+    let mut cluster = Cluster::prepare_with(&binary, &dir, settings)?;
     if cuts {
         cluster.enable_chaos(TOKEN)?;
     }
@@ -100,7 +104,10 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     }
     let (violations, took) = (verdict.violations.len(), began.elapsed().as_secs_f64());
     println!("kill9: seed {seed}, {}, {violations} violations, {took:.0} s", rig.counts);
-    Ok(verdict.violations.is_empty())
+    let logs = String::from_iter((0..3).map(|at| rig.cluster.whole_output(at)));
+    let (compared, differences) = (rig.counts.comparisons, logs.matches("replicas differ").count());
+    println!("kill9: at least {compared} comparisons of replicas, {differences} differences");
+    Ok(verdict.violations.is_empty() && differences == 0)
 }
 
 impl fmt::Display for Counts {
@@ -157,6 +164,10 @@ impl Rig {
         let count = VICTIMS[dice.roll(VICTIMS.len() as u64) as usize];
         let first = dice.roll(3) as usize;
         let victims: Vec<_> = (first..first + count).map(|at| at % 3).collect();
+        for at in &victims {
+            let counted = admin::counter(cluster.admin(*at), "polyraft_comparisons_total").await;
+            counts.comparisons += counted.ok().flatten().unwrap_or(0);
+        }
         victims.iter().try_for_each(|at| cluster.kill(*at))?;
         victims.iter().try_for_each(|at| cluster.start(*at))?;
         if dice.roll(STARTING_ONE_IN) == 0 {

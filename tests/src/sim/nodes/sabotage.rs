@@ -99,7 +99,6 @@ impl Sabotage {
         Self::Code(Mutation::LostEntriesReused),
         Self::Code(Mutation::RestoreUntold),
         Self::Code(Mutation::BackupUnconfirmed),
-        Self::Code(Mutation::EntriesMixed),
     ];
 
     /// The variants that a workload must catch.
@@ -157,6 +156,7 @@ impl Sabotage {
             ],
             Workload::Topics => Self::OF_TOPICS,
             Workload::Disasters => Self::OF_DISASTERS,
+            Workload::Comparisons => &[Code(Mutation::EntriesMixed)],
             Workload::Sessions => &[
                 Code(Mutation::DuplicatesApplied),
                 Code(Mutation::ExpiredSessionAccepted),

@@ -275,9 +275,10 @@ impl Registry {
             self.change_group(group, |record| {
                 record.replicas.extend(new);
                 for (id, replica) in &mut record.replicas {
-                    if !members.iter().any(|member| member.replica == *id) {
-                        replica.state = ReplicaState::Retired;
-                    }
+                    // One that was retired may be the last copy. The plan decides whether it stays.
+                    let is_held = members.iter().any(|member| member.replica == *id);
+                    replica.state =
+                        if is_held { ReplicaState::Leaving } else { ReplicaState::Retired };
                 }
                 record.is_removed |= members.is_empty();
                 (record.first, record.is_settled) = (Vec::new(), false);

@@ -1,0 +1,66 @@
+{{- if (.Values.backup).claim }}
+{{- if not (has "operate" .Values.adminTokens.roles) }}
+{{- fail (printf "backup.claim = %q: needs the role operate in adminTokens.roles" .Values.backup.claim) }}
+{{- end }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ include "polyraft.name" . }}-backup
+  labels: {{- include "polyraft.labels" . | nindent 4 }}
+spec:
+  schedule: {{ .Values.backup.schedule | default "17 3 * * *" | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      # A repetition goes on with the groups that are left.
+      backoffLimit: 2
+      activeDeadlineSeconds: 43200
+      template:
+        metadata:
+          labels: {{- include "polyraft.backupSelector" . | nindent 12 }}
+        spec:
+          restartPolicy: Never
+          serviceAccountName: {{ include "polyraft.name" . }}
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          {{- with .Values.imagePullSecrets }}
+          imagePullSecrets: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          {{- with .Values.nodeSelector }}
+          nodeSelector: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          {{- with .Values.tolerations }}
+          tolerations: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            fsGroup: 65532
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile: { type: RuntimeDefault }
+          containers:
+            - name: backup
+              image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+              imagePullPolicy: {{ .Values.image.pullPolicy }}
+              args: [cluster, backup, /backups, --token-file, /etc/polyraft/tokens/operate,
+                --keep, "{{ int64 (.Values.backup.keep | default 7) }}", --rate, {{ .Values.backup.rate | default "32MiB" | quote }},
+                --admin, "{{ include "polyraft.peers" . }}.{{ .Release.Namespace }}.svc.{{ .Values.cluster.domain }}:2381"]
+              resources:
+                requests: { cpu: 100m, memory: 128Mi }
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: { drop: [ALL] }
+              volumeMounts:
+                - { name: backups, mountPath: /backups }
+                - { name: tokens, mountPath: /etc/polyraft/tokens, readOnly: true }
+          volumes:
+            - name: backups
+              persistentVolumeClaim: { claimName: {{ .Values.backup.claim | quote }} }
+            - name: tokens
+              secret:
+                secretName: {{ .Values.adminTokens.secret }}
+                defaultMode: 0440
+                items: [{ key: operate, path: operate }]
+{{- end }}

@@ -1,0 +1,43 @@
+//! Restores and recoveries.
+
+use super::*;
+
+fn states(log: &Log, group: GroupId) -> Vec<(u64, ReplicaState)> {
+    log.replicas(group).into_iter().map(|(_, node, state)| (node, state)).collect()
+}
+
+#[test]
+fn a_restore_retires_every_replica_unless_its_caller_is_behind() {
+    let mut log = bootstrapped(3);
+    log.apply(&Command::RaiseVersion { version: 8, nodes: ids(&[1, 2, 3]) })
+        .expect("all nodes support it");
+    let group = log.apply(&add("a", on(&[1, 2]))).unwrap().group.unwrap();
+    let restoration = Restoration::new(group, "a".into(), 7).fitted(log.registry(), ids(&[2, 3]));
+    let restore = Command::Restore(Box::new(restoration));
+    assert_eq!(log.apply(&restore).unwrap().group, Some(group));
+    assert_eq!(states(&log, group), [(1, Retired), (2, Retired), (2, Wished), (1, Wished)]);
+    let (source, seed) = log.registry().restored_from(group);
+    assert_eq!((source, seed.map(|it| it.node)), (7, Some(node(2))));
+    assert_eq!(log.apply(&restore), Err(Refusal::Outdated));
+}
+
+#[test]
+fn a_recovery_keeps_a_retired_replica_that_is_the_last() {
+    let mut log = bootstrapped(3);
+    let group = log.apply(&add("a", on(&[1]))).unwrap().group.unwrap();
+    let lost = log.apply(&add("b", on(&[2]))).unwrap().group.unwrap();
+    let members = log.group(group).first.clone();
+    log.apply(&Command::MoveGroup { group, placement: on(&[2]) }).unwrap();
+    log.settle(group).unwrap();
+    assert_eq!(states(&log, group), [(1, Retired), (2, Wished)]);
+    let recovery = Recovery {
+        dead: [(node(2), 2), (node(3), 3)].into(),
+        survivors: [(node(1), ("host1:7400".into(), 1))].into(),
+        held: vec![StoredGroup { group, name: "a".into(), members, is_everywhere: true }],
+        ..Recovery::default()
+    };
+    log.apply(&Command::Recover(Box::new(recovery))).unwrap();
+    assert_eq!(states(&log, group), [(1, Leaving)]);
+    assert!(log.registry().is_forgotten(lost));
+    assert_eq!(Vec::from_iter(log.registry().given_up()), [(node(2), 2), (node(3), 3)]);
+}

@@ -1,0 +1,208 @@
+//! Goal: a backup brings back topics, sessions and feeds, and an unfit one changes nothing (SN-5, ST-10).
+//! Method: real nodes in this process, and real files. Faults at every step are in the simulator's workload `disasters`.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use polyraft::backup::{self, BackupError, BackupOptions, Progress, RestoreOptions};
+use polyraft::{
+    ApplyContext, ApplyError, FeedError, GroupHandle, LocalCluster, LogIndex, Node, Response,
+    State, StateMachine, TopicSpec,
+};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// Appends each command to its one row, and emits it.
+struct Text;
+
+impl StateMachine for Text {
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        _: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        let text = Bytes::from([&self.query(state, b"")?[..], command].concat());
+        state.put(b"text", text.clone())?;
+        state.emit(Bytes::copy_from_slice(command))?;
+        Ok(Response::Accepted(text))
+    }
+
+    fn query(&self, state: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(state.get(b"text")?.unwrap_or_default())
+    }
+}
+
+async fn start(nodes: u64) -> LocalCluster {
+    LocalCluster::start(nodes, || Text).await.expect("free ports")
+}
+
+async fn group(node: &Node, name: &str) -> GroupHandle {
+    node.ensure_group(name).await.expect("a healthy cluster").with_deadline(DEADLINE)
+}
+
+async fn write(node: &Node, name: &str, text: impl Into<Bytes>) -> LogIndex {
+    group(node, name).await.propose(text.into()).await.expect("a healthy cluster").index
+}
+
+async fn read(node: &Node, name: &str) -> Bytes {
+    group(node, name).await.read("").await.expect("a healthy cluster")
+}
+
+fn restoring(change: impl FnOnce(&mut RestoreOptions)) -> RestoreOptions {
+    let mut options = RestoreOptions::default();
+    change(&mut options);
+    options
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn topics_and_sessions_return_in_a_cluster_of_another_size() {
+    let (old, dir) = (start(3).await, tempfile::tempdir().unwrap());
+    let spec = TopicSpec::new("events", "log").partitions(3).voters(3);
+    let topic = old.node(1).create_topic(spec).await.unwrap();
+    for index in 0..3 {
+        let partition = old.node(1).partition(&topic, index).unwrap();
+        partition.propose(format!("record {index}")).await.unwrap();
+    }
+    let jobs = group(old.node(2), "jobs").await;
+    jobs.open_session("loader").await.unwrap();
+    jobs.with_session("loader", 0).propose("once").await.unwrap();
+    let taken = old.node(3).backup(&dir, BackupOptions::default()).await.unwrap();
+    assert!(taken.manifest.is_complete() && taken.manifest.groups.len() == 4, "{taken:?}");
+    old.stop().await;
+
+    let new = start(1).await;
+    let first = restoring(|it| it.groups = vec!["events/2".into()]);
+    assert_eq!(new.node(1).restore(&dir, first).await.unwrap().restored, ["events/2"]);
+    let rest = new.node(1).restore(&dir, RestoreOptions::default()).await.unwrap();
+    assert_eq!((rest.restored.len(), rest.skipped), (3, vec!["events/2".to_owned()]));
+    let registry = new.node(1).read_metadata().await.unwrap();
+    let restored = registry.topic("events").expect("it was in the backup");
+    for index in 0..3 {
+        let partition = new.node(1).partition(restored, index).unwrap();
+        assert_eq!(partition.read("").await.unwrap(), format!("record {index}"));
+    }
+    let jobs = group(new.node(1), "jobs").await;
+    jobs.with_session("loader", 0).propose("once").await.unwrap();
+    assert_eq!(read(new.node(1), "jobs").await, "once");
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_is_replaced_only_if_asked_and_its_readers_learn_of_the_gap() {
+    let (cluster, dir) = (start(3).await, tempfile::tempdir().unwrap());
+    let (node, kept) = (cluster.node(1), write(cluster.node(1), "jobs", "a").await);
+    node.backup(&dir, BackupOptions::default()).await.unwrap();
+    let lost = write(node, "jobs", "b").await;
+    let refused = node.restore(&dir, RestoreOptions::default()).await;
+    assert!(matches!(&refused, Err(BackupError::Occupied(it)) if it == &["jobs"]), "{refused:?}");
+    node.restore(&dir, restoring(|it| it.rename = Some("old".into()))).await.unwrap();
+    assert_eq!([read(node, "jobs").await, read(node, "old").await], ["ab", "a"]);
+
+    node.restore(&dir, restoring(|it| it.replace = true)).await.unwrap();
+    assert!(write(cluster.node(2), "jobs", "c").await > lost);
+    let jobs = group(cluster.node(3), "jobs").await;
+    assert_eq!(jobs.read("").await.unwrap(), "ac");
+    assert_eq!(jobs.feed(kept).next().await.unwrap().changes, ["c"]);
+    let ahead = jobs.feed(lost).next().await;
+    assert!(matches!(ahead, Err(FeedError::Trimmed { .. })), "{ahead:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_what_is_left_or_has_changed_is_read() {
+    let (cluster, dir) = (start(1).await, tempfile::tempdir().unwrap());
+    let node = cluster.node(1);
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        write(node, name, vec![b'x'; 512 << 10]).await;
+    }
+    let (mut slow, has_one) = (BackupOptions::default(), Arc::new(Notify::new()));
+    let told = has_one.clone();
+    slow.bytes_per_second = backup::RATE_MIN;
+    slow.progress = (move |it: Progress| (0..it.done).for_each(|_| told.notify_one())).into();
+    tokio::select! {
+        ended = node.backup(&dir, slow) => panic!("3 MiB take three seconds: {ended:?}"),
+        () = has_one.notified() => {}
+    }
+    let unfinished = backup::verify(&dir).unwrap_err().to_string();
+    assert!(unfinished.contains("unfinished"), "{unfinished}");
+    let mut written = Vec::new();
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        written.push(write(node, name, "y").await.get());
+    }
+    let resumed = node.backup(&dir, BackupOptions::default()).await.unwrap().manifest;
+    let stale = resumed.groups.iter().zip(written).filter(|(it, index)| it.index < *index).count();
+    assert!(stale > 0, "nothing is taken over: {resumed:?}");
+
+    let mut pruning = BackupOptions::default();
+    pruning.keep = 1.try_into().ok();
+    let next = node.backup(&dir, pruning).await.unwrap();
+    assert_eq!(next.manifest.groups.iter().filter(|it| !it.is_unchanged).count(), stale);
+    assert_eq!(backup::verify(&dir).unwrap().manifest, next.manifest);
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 2, "one backup, and the lock");
+    cluster.stop().await;
+}
+
+type Damage = fn(Vec<u8>) -> Option<Vec<u8>>;
+
+fn flipped(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    Some(bytes)
+}
+
+fn edited(bytes: Vec<u8>, old: &str, new: &str) -> Option<Vec<u8>> {
+    Some(String::from_utf8(bytes).ok()?.replace(old, new).into_bytes())
+}
+
+async fn refusal(node: &Node, dir: &Path, options: RestoreOptions) -> String {
+    let restored = timeout(DEADLINE, node.restore(dir, options)).await.expect("it is not retried");
+    restored.expect_err("it is unfit").to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unfit_backup_is_refused_by_name_before_any_change() {
+    let (cluster, dir) = (start(1).await, tempfile::tempdir().unwrap());
+    let node = cluster.node(1);
+    write(node, "first", "a").await;
+    write(node, "last", "a").await;
+    let taken = node.backup(&dir, BackupOptions::default()).await.unwrap();
+    write(node, "first", "b").await;
+    let last = format!("{}.chunks", taken.manifest.groups[1].group);
+    let cases: [(&str, Damage, &str); 8] = [
+        (&last, flipped, "the data of \"last\" does not match its checksum"),
+        (&last, |it| Some(it[1..].into()), "bytes of \"last\", not"),
+        (&last, |_| None, "chunks is damaged: it is missing"),
+        ("registry", flipped, "registry is damaged"),
+        ("manifest.json", |_| None, "this backup is incomplete"),
+        ("manifest.json", |it| Some(it[..100].into()), "manifest.json is damaged"),
+        ("manifest.json", |it| edited(it, "first", "other"), "manifest.json is damaged"),
+        ("manifest.json", |it| edited(it, "_backup\": 1", "_backup\": 2"), "a newer polyraft"),
+    ];
+    for (file, damage, why) in cases {
+        let path = taken.dir.join(file);
+        let whole = fs::read(&path).unwrap();
+        damage(whole.clone())
+            .map_or_else(|| fs::remove_file(&path), |it| fs::write(&path, it))
+            .unwrap();
+        let refused = refusal(node, dir.path(), restoring(|it| it.replace = true)).await;
+        assert!(refused.contains(why), "{refused}");
+        assert_eq!(backup::verify(&dir).unwrap_err().to_string(), refused);
+        fs::write(&path, whole).unwrap();
+    }
+    let foreign =
+        refusal(node, dir.path(), restoring(|it| it.from_cluster = Some("x".into()))).await;
+    assert!(foreign.contains("is of cluster \"local\", not \"x\""), "{foreign}");
+    assert_eq!(read(node, "first").await, "ab");
+
+    let manifest = taken.dir.join("manifest.json");
+    let text = fs::read_to_string(&manifest).unwrap();
+    fs::write(&manifest, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    backup::verify(&taken.dir).expect("an editor has saved it");
+    cluster.stop().await;
+}
