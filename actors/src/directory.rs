@@ -14,6 +14,7 @@ pub mod creation;
 mod events;
 pub mod heartbeats;
 pub mod leaders;
+pub(crate) mod own_export;
 mod own_storage;
 pub mod policies;
 pub mod route_table;

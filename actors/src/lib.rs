@@ -39,7 +39,6 @@ pub mod directory;
 pub mod disk;
 pub mod group;
 pub mod link;
-pub mod maintenance;
 pub mod messages;
 pub mod metric_catalogue;
 pub mod node;

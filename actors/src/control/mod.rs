@@ -7,6 +7,7 @@ pub mod fixed_groups;
 mod holds;
 pub mod leader_calls;
 pub mod machine_calls;
+pub mod maintenance;
 pub mod metadata_calls;
 pub mod readiness;
 pub mod reconciler;

@@ -31,13 +31,13 @@ use polyraft_core::wire::registry_wire::{RegistryBody, RegistryFrame};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
+use crate::control::maintenance::{self, comparison};
 use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
     balancing, caller_check, holds, leader_calls, readiness, registry_client, survey,
 };
-use crate::maintenance::{self, comparison};
 use crate::messages::group::GetProgress;
 use crate::messages::reconciler::{Called, RegistryArrived};
 use crate::node::node_parts::NodeParts;

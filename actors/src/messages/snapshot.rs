@@ -1,8 +1,7 @@
 //! Messages that move a snapshot: to the transfer actor, and from it to the state flusher.
 
-use polyraft_core::apply::restored::Jump;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
-use polyraft_core::ports::{Chunk, Cut, GroupIdentity, StorageError};
+use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Jump, StorageError};
 use polyraft_core::wire::snapshot_wire::SnapshotFrame;
 use tokio::sync::oneshot;
 

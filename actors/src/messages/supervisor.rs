@@ -1,9 +1,8 @@
 //! Messages to the supervisor and its fault collector.
 
-use polyraft_core::apply::restored::Jump;
 use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::ids::{GroupId, ReplicaId};
-use polyraft_core::ports::{Cut, GroupIdentity, StorageError};
+use polyraft_core::ports::{Cut, GroupIdentity, Jump, StorageError};
 use tokio::sync::oneshot;
 
 use crate::messages::store_kind::StoreKind;

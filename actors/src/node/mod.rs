@@ -3,6 +3,7 @@
 pub mod fencing;
 mod heartbeat_round;
 pub mod node_parts;
+pub(crate) mod transfers;
 
 #[doc(hidden)]
 pub use crate::deprecated::node::*;

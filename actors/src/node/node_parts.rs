@@ -39,7 +39,6 @@ use crate::disk::log_writer::{LogWriter, LogWriterConfig};
 use crate::disk::log_writer_progress::LogWriterProgress;
 use crate::disk::state_flusher::{StateFlusher, StateFlusherConfig};
 use crate::group::log_share::LogShare;
-use crate::maintenance::Transfers;
 use crate::messages::disk::Appends;
 use crate::messages::group::ApplyFailed;
 use crate::messages::supervisor::{
@@ -47,6 +46,7 @@ use crate::messages::supervisor::{
     Supervise,
 };
 use crate::node::fencing::Fencing;
+use crate::node::transfers::Transfers;
 use crate::proposals::entry_metrics::EntryMetrics;
 use crate::proposals::proposal_trace::TraceSink;
 use crate::runtime::address::{Address, mailbox};

@@ -32,6 +32,7 @@ use polyraft_core::wire::snapshot_wire::{
 };
 use tokio::sync::oneshot;
 
+use crate::directory::own_export::OwnExport;
 use crate::messages::snapshot::{
     EndSnapshot, FetchSnapshot, ReadChunk, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
     SnapshotArrived, SnapshotId,
@@ -40,7 +41,6 @@ use crate::messages::supervisor::InstallGroup;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::deliver_fact;
-use crate::snapshot::own_export::OwnExport;
 
 /// Snapshots that a node receives at once.
 const INCOMING_MAX: usize = 8;

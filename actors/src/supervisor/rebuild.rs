@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::apply::executor::Executor;
-use polyraft_core::apply::restored::Jump;
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::cluster::registry::machine::RegistryMachine;
 use polyraft_core::entry::CompactionPoint;
@@ -23,7 +22,7 @@ use polyraft_core::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::state_machine::ApplyError;
 use polyraft_core::ports::{
-    Cut, GroupAppend, GroupIdentity, GroupState, RestoredLog, StateFlush, StorageError,
+    Cut, GroupAppend, GroupIdentity, GroupState, Jump, RestoredLog, StateFlush, StorageError,
 };
 use polyraft_core::raft::replica::{Replica, ReplicaConfig};
 use polyraft_core::status::GroupStatus;

@@ -27,7 +27,7 @@ pub use chunk::{Chunk, Cut, KeyRange};
 pub use log::{
     CommitStats, GroupAppend, GroupIdentity, LogReader, LogStats, LogStore, RestoredLog,
 };
-pub use state::{BufferedKey, GroupState, StateFlush, StateSnapshots, StateStore};
+pub use state::{BufferedKey, GroupState, Jump, StateFlush, StateSnapshots, StateStore};
 pub use storage_error::StorageError;
 pub use transport::{
     Caller, CertificateFacts, Contact, Lane, LinkCertificates, LinkStatus, LinkTraffic,

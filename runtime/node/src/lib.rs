@@ -98,7 +98,7 @@ pub use metadata_watch::{MetadataEvent, MetadataWatch};
 pub use node::Node;
 pub use node_error::{CreateGroupError, NotReady, ReloadError, StartError};
 pub use node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
-pub use polyraft_actors::maintenance::comparison::{Comparison, Difference};
+pub use polyraft_actors::control::maintenance::comparison::{Comparison, Difference};
 pub use polyraft_actors::metric_catalogue::{self, Stage};
 pub use polyraft_actors::proposals::proposal_trace::{ProposalTrace, StageSpan, TraceSink};
 pub use polyraft_core::cluster::ack::Ack;

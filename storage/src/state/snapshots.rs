@@ -13,11 +13,8 @@ use std::ops::Bound;
 use std::sync::PoisonError;
 
 use bytes::Bytes;
-use polyraft_core::apply::restored::Jump;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
-use polyraft_core::ports::Chunk;
-use polyraft_core::ports::Cut;
-use polyraft_core::ports::{StateSnapshots, StorageError};
+use polyraft_core::ports::{Chunk, Cut, Jump, StateSnapshots, StorageError};
 
 use crate::field_reader::Malformed;
 use crate::state::applied_row::{AppliedRow, Placement};

@@ -6,7 +6,7 @@ pub mod feed;
 pub mod gate;
 mod machine_state;
 pub mod own_snapshot;
-pub mod restored;
+mod restored;
 mod rows;
 mod sessions;
 

@@ -15,23 +15,12 @@ use crate::entry::{Configuration, Member};
 use crate::ids::{LogIndex, Term};
 use crate::maintenance::proto::Restored;
 use crate::mutation::Mutation;
-use crate::ports::Cut;
+use crate::ports::{Cut, Jump};
 
 /// The least jump of the index, whatever the clock says.
 const ENTRIES_SKIPPED: u64 = 1 << 32;
 /// The same of the term.
 const TERMS_SKIPPED: u64 = 1 << 16;
-
-/// How a state goes on with one voter.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Jump {
-    /// The last entry that the state must have applied.
-    pub from: LogIndex,
-    /// Where its log begins afterwards.
-    pub cut: Cut,
-    /// The mark's key and value.
-    pub row: (Bytes, Bytes),
-}
 
 impl Jump {
     /// For a state as of the entry `from`, whose group has reached `term`. Unless `command` is empty, the machine applies it first.

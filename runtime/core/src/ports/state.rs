@@ -5,10 +5,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::apply::restored::Jump;
 use crate::ids::{GroupId, LogIndex, Term};
 use crate::ports::state_machine::State;
 use crate::ports::{Chunk, Cut, StorageError};
+
+/// How a state goes on with one voter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Jump {
+    /// The last entry that the state must have applied.
+    pub from: LogIndex,
+    /// Where its log begins afterwards.
+    pub cut: Cut,
+    /// The mark's key and value.
+    pub row: (Bytes, Bytes),
+}
 
 /// The durable state of every group's state machine on a node.
 pub trait StateStore: Send + Sync {

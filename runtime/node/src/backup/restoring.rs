@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_actors::maintenance::{Refused, Unavailable};
+use polyraft_actors::control::maintenance::{Refused, Unavailable};
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::maintenance::frames;

@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use polyraft_actors::control::maintenance::{
+    Outcome, Refused, Unavailable, call, is_connected, positions,
+};
 use polyraft_actors::control::{checked_change, registry_client, survey};
-use polyraft_actors::maintenance::{Outcome, Refused, Unavailable, call, is_connected, positions};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::{NEWEST, WITH_BACKUPS};
 use polyraft_core::cluster::reconciler::LAG_MAX;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use polyraft_actors::maintenance::retried;
+use polyraft_actors::control::maintenance::retried;
 use tokio::sync::mpsc;
 
 use super::files::{self, blocking};

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_actors::maintenance::{Outcome, Refused, retried};
+use polyraft_actors::control::maintenance::{Outcome, Refused, retried};
 pub use polyraft_core::cluster::registry::Restoration;
 use polyraft_core::cluster::registry::{Command, codec};
 pub use polyraft_core::maintenance::PART_BYTES_MAX;

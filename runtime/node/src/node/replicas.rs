@@ -1,8 +1,8 @@
 //! Replicas: their comparison on request, and the replacement of one.
 
+use polyraft_actors::control::maintenance::comparison::{self, Comparison};
+use polyraft_actors::control::maintenance::{Refused, positions};
 use polyraft_actors::control::{checked_change, registry_client};
-use polyraft_actors::maintenance::comparison::{self, Comparison};
-use polyraft_actors::maintenance::{Refused, positions};
 use polyraft_core::cluster::registry::{Command, Refusal, RegistryError, ReplicaState};
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::MaintenanceError;

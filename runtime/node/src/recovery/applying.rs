@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft_actors::control::maintenance::positions::ask_all;
+use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, call, retried};
 use polyraft_actors::control::registry_client;
-use polyraft_actors::maintenance::positions::ask_all;
-use polyraft_actors::maintenance::{Outcome, Refused, Unavailable, call, retried};
 use polyraft_core::cluster::registry::{
     Command, REGISTRY_GROUP, Recovery, Refusal, RegistryError, StoredGroup, codec,
 };

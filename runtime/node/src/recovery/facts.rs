@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use polyraft_actors::control::maintenance::positions::{ask_all, is_retired};
+use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, is_connected};
 use polyraft_actors::control::{registry_client, survey};
-use polyraft_actors::maintenance::positions::{ask_all, is_retired};
-use polyraft_actors::maintenance::{Outcome, Refused, Unavailable, is_connected};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::WITH_BACKUPS;
 use polyraft_core::cluster::registry::{REGISTRY_GROUP, Registry};

@@ -7,12 +7,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyraft_core::apply::restored::Jump;
 use polyraft_core::entry::{CompactionPoint, LogEntry};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::{
-    Chunk, CommitStats, Cut, GroupAppend, GroupIdentity, GroupState, LogReader, LogStats, LogStore,
-    RestoredLog, StateFlush, StateSnapshots, StateStore, StorageError,
+    Chunk, CommitStats, Cut, GroupAppend, GroupIdentity, GroupState, Jump, LogReader, LogStats,
+    LogStore, RestoredLog, StateFlush, StateSnapshots, StateStore, StorageError,
 };
 
 /// A call that may fail.

@@ -25,7 +25,7 @@ use polyraft_server::proto::etcdserverpb::{PutRequest, RangeRequest};
 use serde_json::{Value, json};
 
 use crate::members::settled;
-use crate::process::{DEADLINE, POLL, Process, polyraft, wait_for};
+use crate::process::{DEADLINE, POLL, Process, get, polyraft, wait_for};
 
 /// A node's process over the stored directory.
 struct Node {
@@ -40,6 +40,7 @@ impl Node {
         let stored = std::fs::read_to_string(&file).expect("the archive has it");
         std::fs::write(&file, stored.replace("127.0.0.1", host)).expect("there is room");
         let mut command = polyraft(&["node", "--config"]);
+        command.env("POLYRAFT_COMPARE__INTERVAL", "1s");
         let process = Process::start(command.arg(&file).env("RUST_LOG", "warn").current_dir(dir));
         let at = |port: u16| format!("{host}:{port}").parse().expect("an address");
         let (client, admin) = (at(23170 + id), at(23180 + id));
@@ -93,6 +94,20 @@ impl Node {
         let status = self.process.stop();
         assert!(status.success(), "node {} ended with {status}", self.addresses.node);
     }
+}
+
+/// Waits for more comparisons than three rounds have. None may find a difference in what a release has written.
+fn assert_replicas_are_equal(nodes: &[Node]) {
+    let count = |name: &str| -> u64 {
+        let of = |node: &Node| {
+            let metrics = get(node.addresses.admin, "/metrics").expect("it runs");
+            let line = metrics.lines().find(|line| line.starts_with(name))?;
+            line.rsplit(' ').next()?.parse::<u64>().ok()
+        };
+        nodes.iter().map(|node| of(node).expect("every node counts it")).sum()
+    };
+    wait_for("comparisons", || (count("polyraft_comparisons_total") > 30).then_some(()));
+    assert_eq!(count("polyraft_replica_differences_total"), 0);
 }
 
 /// Printable ASCII as it is, other bytes as `\xNN`.
@@ -162,6 +177,7 @@ async fn data_of_the_release_are_read_whole_and_go_on() {
     let range = RangeRequest { key: put.key, ..RangeRequest::default() };
     let (_, read) = nodes[1].keyspace("default").range(range, DEADLINE).await.expect("a read");
     assert_eq!(read.kvs[0].value, put.value);
+    assert_replicas_are_equal(&nodes);
     nodes.into_iter().for_each(Node::stop);
 }
 
@@ -339,5 +355,6 @@ fn data_with_a_registry_leases_and_users_are_read_whole_and_go_on() {
         let found = Gateway::open(&nodes[2], keyspace, "app").call("kv/range", &row);
         assert_eq!(found["count"], "1", "{keyspace}");
     }
+    assert_replicas_are_equal(&nodes);
     nodes.into_iter().for_each(Node::stop);
 }

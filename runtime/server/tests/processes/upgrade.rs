@@ -1,7 +1,7 @@
 //! Rolling upgrades from each earlier release, under writes.
 //!
 //! ```text
-//! old old old → new new old ─downgrade→ old old old → new new new: cluster version 7, and no way back
+//! old old old → new new old ─downgrade→ old old old → new new new: cluster version 8, and no way back
 //! ```
 //!
 //! The tests need the binary of a release, built in a work tree of its commit:

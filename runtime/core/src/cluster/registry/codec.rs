@@ -131,10 +131,9 @@ fn command_to_proto(command: &Command) -> Kind {
         Command::PutTopics(updates) => Kind::PutTopics(proto::PutTopics {
             updates: updates.iter().map(layouts::update_to_proto).collect(),
         }),
-        Command::DeleteTopic(topic, epoch) => Kind::DeleteTopic(proto::DeleteTopic {
-            id: layouts::topic_id_to_proto(*topic),
-            epoch: *epoch,
-        }),
+        &Command::DeleteTopic(topic, epoch) => {
+            Kind::DeleteTopic(proto::DeleteTopic { id: layouts::topic_id_to_proto(topic), epoch })
+        }
         Command::Layout(command) => Kind::ChangeLayout(layouts::command_to_proto(command)),
         Command::Restore(it) => Kind::Restore(disasters::restoration_to_proto(it)),
         Command::Recover(it) => Kind::Recover(disasters::recovery_to_proto(it)),

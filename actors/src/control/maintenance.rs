@@ -12,7 +12,6 @@ pub mod comparison;
 pub mod positions;
 mod recovery;
 mod restore;
-mod sessions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +35,6 @@ pub(crate) use recovery::follow_given_up;
 
 use crate::control::registry_client;
 use crate::directory::{GroupAddrs, GroupCell};
-use crate::maintenance::sessions::Sessions;
 use crate::node::node_parts::NodeParts;
 
 /// Longest that a node works on one call.
@@ -48,22 +46,6 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// The outcome of a step.
 pub type Outcome<T> = Result<T, MaintenanceError>;
-
-/// What outlasts a call.
-#[derive(Default)]
-pub(crate) struct Transfers {
-    backups: Sessions<backup::Source>,
-    /// By group.
-    restores: Sessions<restore::Sink>,
-}
-
-impl Transfers {
-    /// Ends those that nobody goes on with.
-    pub fn sweep(&self) {
-        self.backups.sweep(backup::Source::is_orphaned);
-        self.restores.sweep(|_| false);
-    }
-}
 
 /// Whether `node` is this one, or connected.
 pub fn is_connected(parts: &NodeParts, node: NodeId) -> bool {

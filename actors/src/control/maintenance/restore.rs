@@ -10,14 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_core::apply::restored::Jump;
 use polyraft_core::cluster::registry::{Registry, ReplicaState};
 use polyraft_core::entry::Member;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, ReplicaId};
 use polyraft_core::maintenance::frames::Decoder;
 use polyraft_core::maintenance::proto::WriteRestore;
-use polyraft_core::ports::{Chunk, GroupIdentity};
+use polyraft_core::ports::{Chunk, GroupIdentity, Jump};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -26,21 +25,11 @@ use crate::control::registry_client;
 use crate::messages::snapshot::ReceiveSnapshot;
 use crate::messages::supervisor::InstallGroup;
 use crate::node::node_parts::NodeParts;
+use crate::node::transfers::Sink;
 use crate::runtime::mailbox::deliver_fact;
 
 /// How long the last call waits for the replica to start. A machine may take far longer to import.
 const START_MAX: Duration = Duration::from_secs(5);
-
-/// One group that is being restored.
-pub(super) struct Sink {
-    group: GroupId,
-    replica: ReplicaId,
-    /// Bytes that were taken.
-    offset: u64,
-    decoder: Decoder,
-    /// Set while a part is written: a call that fails or is dropped leaves a gap. Also set by a cancellation.
-    is_broken: bool,
-}
 
 pub(super) async fn write(parts: &Arc<NodeParts>, call: WriteRestore) -> Outcome<()> {
     let (group, replica) = (GroupId::new(call.group), ReplicaId::new(call.replica));

@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use polyraft_core::apply::restored::Jump;
 use polyraft_core::cluster::registry::Registry;
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::proto::{GiveUp, Recover};
+use polyraft_core::ports::Jump;
 use tokio::sync::oneshot;
 
 use super::{Outcome, Refused, Unavailable, blocking, is_connected, restarted, running, until};

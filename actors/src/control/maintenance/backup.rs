@@ -16,31 +16,15 @@ use tokio::sync::oneshot;
 
 use super::{Outcome, Refused, Unavailable, restarted, running, until, with_executor};
 use crate::control::registry_client;
+use crate::directory::own_export::OwnExport;
 use crate::directory::{GroupAddrs, GroupCell};
 use crate::messages::group::ConfirmIndex;
 use crate::messages::snapshot::{ReadChunk, ReadSnapshot};
 use crate::node::node_parts::NodeParts;
+use crate::node::transfers::Source;
 use crate::runtime::mailbox::deliver_fact;
-use crate::snapshot::own_export::OwnExport;
-
-/// One snapshot that is being read.
-pub(super) struct Source {
-    group: GroupId,
-    cell: Arc<GroupCell>,
-    export: Option<OwnExport>,
-    /// The current chunk, and where it begins in the stream.
-    frame: (u64, Bytes),
-    has_last: bool,
-    /// The read of the next chunk. It is kept here, so that a call that is dropped loses no chunk.
-    reading: Option<oneshot::Receiver<ReadChunk>>,
-}
 
 impl Source {
-    /// Whether it keeps a machine's storage from the group's next incarnation.
-    pub fn is_orphaned(&self) -> bool {
-        self.export.as_ref().is_some_and(OwnExport::is_orphaned)
-    }
-
     /// Has the next chunk read.
     fn ask(&self, parts: &NodeParts, ticket: u64) -> oneshot::Receiver<ReadChunk> {
         let ((reply, read), is_first) = (oneshot::channel(), self.frame.1.is_empty());
