@@ -206,11 +206,11 @@ impl GroupCell {
         self.is_retired.load(Ordering::Acquire) || self.has_left.load(Ordering::Acquire)
     }
 
-    /// The registry says that it has left for good. The replica itself may not have heard of it.
+    /// The registry says that it has left. The replica itself may not have heard of it. Only a recovery brings it back.
     fn note_retired(&self, record: &GroupRecord) {
         let replica = record.replicas.get(&self.with_status(|status| status.replica));
-        if replica.is_some_and(|replica| replica.state == ReplicaState::Retired) {
-            self.is_retired.store(true, Ordering::Release);
+        if let Some(replica) = replica {
+            self.is_retired.store(replica.state == ReplicaState::Retired, Ordering::Release);
         }
     }
 
