@@ -12,6 +12,7 @@ use polyraft::{
     ApplyContext, ApplyError, FeedError, GroupHandle, LocalCluster, LogIndex, Node, Response,
     State, StateMachine, TopicSpec,
 };
+use polyraft_tests::harness::cluster::wait_until;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -77,8 +78,12 @@ async fn topics_and_sessions_return_in_a_cluster_of_another_size() {
     old.stop().await;
 
     let new = start(1).await;
+    write(new.node(1), "other", "x").await;
+    let hiding = new.node(1).backup(&dir, BackupOptions::default()).await.unwrap_err().to_string();
+    assert!(hiding.contains("an earlier cluster of this name"), "{hiding}");
     let first = restoring(|it| it.groups = vec!["events/2".into()]);
-    assert_eq!(new.node(1).restore(&dir, first).await.unwrap().restored, ["events/2"]);
+    let first = new.node(1).restore(&dir, first).await.unwrap();
+    assert!(first.restored == ["events/2"] && first.warnings[0].contains("3 voters"), "{first:?}");
     let rest = new.node(1).restore(&dir, RestoreOptions::default()).await.unwrap();
     assert_eq!((rest.restored.len(), rest.skipped), (3, vec!["events/2".to_owned()]));
     let registry = new.node(1).read_metadata().await.unwrap();
@@ -90,6 +95,12 @@ async fn topics_and_sessions_return_in_a_cluster_of_another_size() {
     let jobs = group(new.node(1), "jobs").await;
     jobs.with_session("loader", 0).propose("once").await.unwrap();
     assert_eq!(read(new.node(1), "jobs").await, "once");
+
+    write(new.node(1), "events", "a keyspace").await;
+    new.node(1).backup(&dir, BackupOptions::default()).await.expect("it was restored from there");
+    let both =
+        refusal(new.node(1), dir.path(), restoring(|it| it.groups = vec!["events".into()])).await;
+    assert!(both.contains("means several groups"), "{both}");
     new.stop().await;
 }
 
@@ -111,6 +122,11 @@ async fn a_group_is_replaced_only_if_asked_and_its_readers_learn_of_the_gap() {
     assert_eq!(jobs.feed(kept).next().await.unwrap().changes, ["c"]);
     let ahead = jobs.feed(lost).next().await;
     assert!(matches!(ahead, Err(FeedError::Trimmed { .. })), "{ahead:?}");
+
+    cluster.node(3).stop().await;
+    wait_until(DEADLINE, "a lost link", || node.links().iter().any(|it| !it.connected)).await;
+    let alone = refusal(node, dir.path(), restoring(|it| it.rename = Some("new".into()))).await;
+    assert!(alone.contains("node 3 does not run"), "{alone}");
     cluster.stop().await;
 }
 
@@ -204,5 +220,25 @@ async fn an_unfit_backup_is_refused_by_name_before_any_change() {
     let text = fs::read_to_string(&manifest).unwrap();
     fs::write(&manifest, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
     backup::verify(&taken.dir).expect("an editor has saved it");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_is_refused_once_its_groups_have_had_a_quorum_again() {
+    let mut cluster = start(3).await;
+    let node = cluster.node(1).clone();
+    let is_alone = || node.links().iter().all(|it| !it.connected);
+    write(&node, "jobs", "a").await;
+    cluster.node(2).stop().await;
+    cluster.node(3).stop().await;
+    wait_until(DEADLINE, "lost links", is_alone).await;
+    let stale = node.plan_recovery([2, 3].map(polyraft::NodeId::new), []).await.unwrap();
+    cluster.restart(2).await.unwrap();
+    write(&node, "jobs", "b").await;
+    write(&node, "jobs", "c").await;
+    cluster.node(2).stop().await;
+    wait_until(DEADLINE, "lost links", is_alone).await;
+    let refused = node.recover(&stale).await.unwrap_err().to_string();
+    assert!(refused.contains("make a new plan"), "{refused}");
     cluster.stop().await;
 }

@@ -190,8 +190,8 @@ pub struct Hashed {
     /// key
     #[prost(bytes = "bytes", tag = "4")]
     pub last: ::prost::bytes::Bytes,
-    #[prost(fixed32, tag = "5")]
-    pub sum: u32,
+    #[prost(fixed64, tag = "5")]
+    pub sum: u64,
 }
 /// The replica's rows differ from those of most voters.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -26,8 +26,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
-pub(crate) use manifest::is_named;
 pub use manifest::{Manifest, MissingGroup, SavedGroup};
+pub(crate) use manifest::{check_unambiguous, is_named};
 #[doc(hidden)]
 pub use restoring::{import, restore};
 #[doc(hidden)]
@@ -43,7 +43,7 @@ pub const RATE_MIN: u64 = 1 << 20;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct BackupOptions {
-    /// Only these: names of groups, names of topics, or `TOPIC/INDEX`. Default: none, which means all.
+    /// Only these: names of groups, names of topics, `TOPIC/INDEX` or `id:ID`. Default: none, which means all.
     pub groups: Vec<String>,
     /// At least [`RATE_MIN`]; default 32 MiB. Rows that change while their group is read are read again without a limit.
     pub bytes_per_second: u64,
@@ -130,6 +130,8 @@ pub struct Restored {
     pub skipped: Vec<String>,
     /// Those that serve, but whose other replicas were not done when the wait ended. The cluster goes on with them.
     pub copying: Vec<String>,
+    /// What an operator must see to, such as a topic that asks for more nodes than there are.
+    pub warnings: Vec<String>,
 }
 
 /// Why a backup was not taken, verified or restored.

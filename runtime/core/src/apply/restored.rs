@@ -17,10 +17,15 @@ use crate::maintenance::proto::Restored;
 use crate::mutation::Mutation;
 use crate::ports::{Cut, Jump};
 
-/// The least jump of the index, whatever the clock says.
+/// The jump of the index if the clock is wrong.
 const ENTRIES_SKIPPED: u64 = 1 << 32;
 /// The same of the term.
 const TERMS_SKIPPED: u64 = 1 << 16;
+
+/// A number that is ahead of the clock would be given again by the next restore, so only a wrong clock leads to one.
+fn ahead(number: u64, clock: u64, skipped: u64) -> u64 {
+    if clock > number.max(skipped) { clock } else { number + skipped }
+}
 
 impl Jump {
     /// For a state as of the entry `from`, whose group has reached `term`. Unless `command` is empty, the machine applies it first.
@@ -33,8 +38,8 @@ impl Jump {
         let (applied, term) = match Mutation::LostEntriesReused.is_on() {
             true => (from.get() + 1, term.get() + 1),
             false => (
-                (from.get() + ENTRIES_SKIPPED).max(time_ms.saturating_mul(1_000)),
-                (term.get() + TERMS_SKIPPED).max(time_ms / 1_000),
+                ahead(from.get(), time_ms.saturating_mul(1_000), ENTRIES_SKIPPED),
+                ahead(term.get(), time_ms, TERMS_SKIPPED),
             ),
         };
         let (applied, term) = (LogIndex::new(applied), Term::new(term));
@@ -43,5 +48,28 @@ impl Jump {
         let mark = Restored { from: from.get(), time_ms, command };
         let row = (rows::key(Kind::Restored, &[]).into(), mark.encode_to_vec().into());
         Self { from, cut: Cut { applied, term, configuration }, row }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{NodeId, ReplicaId};
+
+    #[test]
+    fn each_jump_passes_all_earlier_ones_whichever_backup_it_starts_from() {
+        const NOW_MS: u64 = 1_800_000_000_000;
+        let voter = Member { replica: ReplicaId::new(1), node: NodeId::new(1) };
+        let jump = |from, time_ms| {
+            let Cut { applied, term, .. } = Jump::new(from, voter, time_ms, Bytes::new()).cut;
+            (applied, term)
+        };
+        let old = (LogIndex::new(812), Term::new(3));
+        let first = jump(old, NOW_MS);
+        let second = jump(first, NOW_MS + 100);
+        let (third, by_wrong_clock) = (jump(old, NOW_MS + 200), jump(second, 5));
+        for (earlier, later) in [(first, second), (second, third), (third, by_wrong_clock)] {
+            assert!(earlier.0 < later.0 && earlier.1 < later.1, "{earlier:?}, {later:?}");
+        }
     }
 }

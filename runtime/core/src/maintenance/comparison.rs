@@ -181,9 +181,8 @@ fn sides<V: Ord>(
 impl Hashed {
     /// Adds the next row. Returns whether the range takes another one.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8], rows_max: u32) -> bool {
-        let lengths = [key.len() as u64, value.len() as u64].map(u64::to_le_bytes);
-        let parts = [lengths.as_flattened(), key, value];
-        self.sum = parts.into_iter().fold(self.sum, crc32c::crc32c_append);
+        // Not a CRC: a change that a row's checksum misses must not be missed here.
+        self.sum = [key, value].into_iter().fold(self.sum, twox_hash::XxHash64::oneshot);
         self.last = Bytes::copy_from_slice(key);
         (self.rows, self.bytes) = (self.rows + 1, self.bytes + (key.len() + value.len()) as u64);
         self.rows < rows_max && self.bytes < RANGE_BYTES

@@ -33,7 +33,7 @@ use crate::messages::keyspace::{
 
 /// The revision of an empty keyspace, as in etcd.
 const FIRST_REVISION: i64 = 1;
-/// The least by which the revision jumps after a restore.
+/// The jump of a revision that is ahead of its restored log.
 const REVISIONS_SKIPPED: i64 = 1_000_000_000;
 
 /// One etcd-compatible store: the state machine of one group.
@@ -105,7 +105,9 @@ impl StateMachine for Keyspace {
         state: &mut dyn State,
         at: &ApplyContext,
     ) -> Result<(), ApplyError> {
-        let revision = (self.revision + REVISIONS_SKIPPED).max(at.index.get() as i64);
+        let index = at.index.get() as i64;
+        let revision =
+            if index > self.revision { index } else { self.revision + REVISIONS_SKIPPED };
         state.put(rows::META_ROW, Bytes::copy_from_slice(&revision.to_be_bytes()))?;
         self.open(state)
     }

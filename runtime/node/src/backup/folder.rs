@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use polyraft_core::cluster::registry::Registry;
 use rustix::fs::FlockOperation::NonBlockingLockExclusive;
 
 use super::files::{self, REGISTRY_FILE, failed};
@@ -91,7 +92,11 @@ pub(super) struct Unfinished {
 }
 
 impl Unfinished {
-    pub fn open(above: &Path, cluster: &str, now_ms: u64) -> Result<Self, BackupError> {
+    pub fn open(
+        above: &Path,
+        (cluster, registry): (&str, &Registry),
+        now_ms: u64,
+    ) -> Result<Self, BackupError> {
         let mut folders = DirBuilder::new();
         folders.recursive(true).mode(0o700).create(above).map_err(failed(above))?;
         if above.join(manifest::FILE).exists() {
@@ -101,6 +106,7 @@ impl Unfinished {
             ));
         }
         let earlier = earlier(above, cluster)?;
+        check_continued(above, registry)?;
         let path = above.join("lock");
         let lock = File::options().create(true).append(true).open(&path).map_err(failed(&path))?;
         if rustix::fs::flock(&lock, NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK)
@@ -148,8 +154,11 @@ impl Unfinished {
         files::write(&self.dir.join(manifest::FILE), [manifest.encode().into()].into_iter())?;
         fs::remove_file(self.dir.join(PROGRESS_FILE)).map_err(failed(&self.dir))?;
         sync(&self.dir)?;
+        // Behind the newest, if that has a name of the next minute.
         let names = (manifest.ended_ms..).step_by(1_000).map(|ms| self.above.join(name_at(ms)));
-        let dir = names.into_iter().find(|dir| !dir.exists()).expect("numbers do not end");
+        let taken = names.clone().take(60).enumerate().filter(|(_, dir)| dir.exists()).last();
+        let mut later = names.skip(taken.map_or(0, |(at, _)| at));
+        let dir = later.find(|dir| !dir.exists()).expect("numbers do not end");
         fs::rename(&self.dir, &dir).map_err(failed(&dir))?;
         sync(&self.above).map(|()| Backup { dir, manifest })
     }
@@ -174,6 +183,18 @@ impl Unfinished {
 
 fn sync(dir: &Path) -> Result<(), BackupError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed(dir))
+}
+
+/// A cluster that was bootstrapped anew must not hide or delete the backups that it is to be restored from.
+fn check_continued(above: &Path, registry: &Registry) -> Result<(), BackupError> {
+    let readable = |dir| files::read_registry(&read(dir).ok()?).ok();
+    match backups(above)?.into_iter().find_map(readable) {
+        Some(earlier) if !registry.continues(&earlier) => Err(unfit(
+            above,
+            "its backups are of an earlier cluster of this name: restore one first, or name another folder",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// The groups of the backups up to the newest one of all groups.

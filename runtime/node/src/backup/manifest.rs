@@ -74,6 +74,14 @@ pub struct MissingGroup {
 }
 
 impl SavedGroup {
+    pub(super) fn names(&self) -> (u64, &str, &str) {
+        (self.group, &self.name, &self.title)
+    }
+
+    pub(super) fn is_named(&self, asked: &str) -> bool {
+        is_named(asked, self.names())
+    }
+
     pub(super) fn version(&self) -> Version {
         Version { index: self.index, term: self.term, time_ms: self.written_ms }
     }
@@ -84,10 +92,25 @@ impl SavedGroup {
     }
 }
 
-/// Whether a group is the one, or in the topic, that a person has named.
-pub(crate) fn is_named(asked: &str, name: &str, title: &str) -> bool {
+/// Whether a group is the one that a person has named: by its name, its title, `id:ID`, or its topic, also as `TOPIC/`.
+pub(crate) fn is_named(asked: &str, (group, name, title): (u64, &str, &str)) -> bool {
     let topic = title.rsplit_once('/').filter(|_| title != name).map(|(topic, _)| topic);
-    [Some(name), Some(title), topic].contains(&Some(asked))
+    [name, title, &format!("id:{group}")].contains(&asked)
+        || topic == Some(asked.strip_suffix('/').unwrap_or(asked))
+}
+
+/// Refuses a name that means both a keyspace and partitions.
+pub(crate) fn check_unambiguous<'g>(
+    asked: &str,
+    groups: impl Iterator<Item = (u64, &'g str, &'g str)>,
+) -> Result<(), String> {
+    let named = Vec::from_iter(groups.filter(|group| is_named(asked, *group)));
+    match named.iter().find(|(_, name, title)| name == title).filter(|_| named.len() > 1) {
+        Some((group, ..)) => Err(format!(
+            "{asked:?} means several groups: name the keyspace as id:{group}, a topic as TOPIC/, or a partition by its id"
+        )),
+        None => Ok(()),
+    }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -4,12 +4,13 @@
 //! check the files → check the names → for each group: empty or create it, send its file → wait for the other replicas
 //! ```
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft_actors::control::maintenance::{Refused, Unavailable};
+use polyraft_actors::control::maintenance::Refused;
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::maintenance::frames;
@@ -18,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::files::{self, blocking};
-use super::manifest::is_named;
+use super::manifest::{check_unambiguous, is_named};
 use super::transfer::{self, Cluster, Holds, Meter, PART_BYTES_MAX, Restoration, each};
 use super::{
     Backup, BackupError, Manifest, ProgressHook, RestoreOptions, Restored, SavedGroup, folder,
@@ -56,9 +57,7 @@ pub async fn restore(
     let (dir, asked) = (dir.to_owned(), options.groups.clone());
     let has_all = move |it: &Manifest| match &asked[..] {
         [] => it.is_of_all_groups,
-        asked => asked
-            .iter()
-            .all(|asked| it.groups.iter().any(|it| is_named(asked, &it.name, &it.title))),
+        asked => asked.iter().all(|asked| it.groups.iter().any(|it| it.is_named(asked))),
     };
     let found = blocking(move || {
         let backup = folder::find(&dir, has_all)?;
@@ -84,9 +83,9 @@ pub async fn restore(
         Job { title, restoration, bytes, stream }
     };
     let jobs = groups.into_iter().map(job).collect();
-    let [restored, skipped, copying] =
+    let [restored, skipped, copying, warnings] =
         run(cluster, jobs, options.replace, &options.progress).await?;
-    Ok(Restored { backup, restored, skipped, copying })
+    Ok(Restored { backup, restored, skipped, copying, warnings })
 }
 
 /// Makes a group of `rows`, about `bytes` of them, as a restore would. `source` tells them from others. Returns whether it
@@ -141,21 +140,26 @@ fn select(
     if of != expected {
         return unfit(format!("this backup is of cluster {of:?}, not {expected:?}"));
     }
-    let is_asked = |name: &str, title: &str| {
-        options.groups.is_empty() || options.groups.iter().any(|asked| is_named(asked, name, title))
+    let is_asked = |group: (u64, &str, &str)| {
+        options.groups.is_empty() || options.groups.iter().any(|asked| is_named(asked, group))
     };
-    let lacking: Vec<_> =
-        missing.iter().filter(|it| is_asked("", &it.title)).map(|it| it.title.clone()).collect();
+    let lacking: Vec<_> = missing
+        .iter()
+        .filter(|it| is_asked((0, "", &it.title)))
+        .map(|it| it.title.clone())
+        .collect();
     if !lacking.is_empty() && !options.accept_missing {
         return unfit(format!("this backup is incomplete: it lacks {}", listed(&lacking)));
     }
-    let is_unknown =
-        |asked: &&String| !groups.iter().any(|it| is_named(asked, &it.name, &it.title));
+    let is_unknown = |asked: &&String| !groups.iter().any(|it| it.is_named(asked));
     if let Some(unknown) = options.groups.iter().find(is_unknown) {
         return unfit(format!("this backup has no group or topic {unknown:?}"));
     }
-    let groups: Vec<_> =
-        groups.iter().filter(|it| is_asked(&it.name, &it.title)).cloned().collect();
+    for asked in &options.groups {
+        check_unambiguous(asked, groups.iter().map(SavedGroup::names))
+            .map_err(BackupError::Options)?;
+    }
+    let groups: Vec<_> = groups.iter().filter(|it| is_asked(it.names())).cloned().collect();
     match (&options.rename, groups.len()) {
         (Some(name), count @ (0 | 2..)) => Err(BackupError::Options(format!(
             "one group can get the name {name:?}, not {count}: choose it"
@@ -164,13 +168,13 @@ fn select(
     }
 }
 
-/// Returns the titles of the groups that were restored, skipped, and are still being copied.
+/// Returns the titles of the groups that were restored, skipped, and are still being copied; and warnings.
 async fn run(
     cluster: &impl Cluster,
     jobs: Vec<Job>,
     replaces: bool,
     progress: &ProgressHook,
-) -> Result<[Vec<String>; 3], BackupError> {
+) -> Result<[Vec<String>; 4], BackupError> {
     let all: Vec<_> =
         jobs.iter().map(|job| (job.title.clone(), Arc::new(job.restoration.clone()))).collect();
     let patience =
@@ -201,11 +205,13 @@ async fn run(
     if let Some((why, job)) =
         due.iter().find_map(|(target, job)| Some((target.obstacle.as_ref()?, job)))
     {
-        return Err(Unavailable(format!("{:?}: {why}; nothing has changed", job.title)).into());
+        return Err(Refused(format!("{:?}: {why}; nothing has changed", job.title)).into());
     }
+    let warnings = BTreeSet::from_iter(due.iter().filter_map(|(it, _)| it.warning.clone()));
     let (restored, meter) = (titles(&due), Meter::new("restoring", due.len(), u64::MAX, progress));
     each(due, AT_ONCE, |(_, job)| send(cluster.clone(), job, replaces, meter.clone())).await?;
-    Ok([restored, titles(&skipped), replicated(cluster, all, patience, progress).await?])
+    let copying = replicated(cluster, all, patience, progress).await?;
+    Ok([restored, titles(&skipped), copying, Vec::from_iter(warnings)])
 }
 
 async fn send(

@@ -100,7 +100,10 @@ async fn open(
             Err(error) => errors.push(error),
         }
     }
+    let registry = parts.registry_view().newest().unwrap_or_default();
+    let is_seeded = registry.restored_from(GroupId::new(group)).1.is_some();
     Err(Unavailable(match Vec::from_iter(errors.iter().map(ToString::to_string)).join("; ") {
+        reasons if reasons.is_empty() && is_seeded => "its restore is unfinished".to_owned(),
         reasons if reasons.is_empty() => "no node has a replica".to_owned(),
         reasons => reasons,
     }))
@@ -134,8 +137,15 @@ async fn look(
         ));
     }
     registry.check_restoration(restoration).map_err(RegistryError::from)?;
+    let advice = "Start that node, or remove it as dead";
+    let down = restoration.awaits(&registry, &running(parts, &registry));
+    let down = down.map(|node| format!("node {node} does not run. {advice}"));
+    let warning = restoration.oversized_topic(&registry).map(|topic| {
+        let (name, voters) = (topic.name(), topic.config().spread.voters);
+        format!("topic {name:?} asks for {voters} voters, and may refuse writes until you add nodes or alter it")
+    });
     let Some(group) = registry.group_named(restoration.name()) else {
-        return Ok((Target { holds: Holds::Absent, obstacle: None }, registry));
+        return Ok((Target { holds: Holds::Absent, obstacle: down, warning }, registry));
     };
     let (replicas, errors) = positions::of_group(parts, group, true).await;
     let (source, seed) = registry.restored_from(group);
@@ -157,9 +167,12 @@ async fn look(
         _ if replicas.0.values().all(|it| it.is_empty && it.applied == it.last) => Holds::Nothing,
         _ => return Err(Unavailable("its replicas are busy".into())),
     };
-    let obstacle =
-        errors.first().map(|error| format!("{error}. Start that node, or remove it as dead"));
-    Ok((Target { holds, obstacle }, registry))
+    let obstacle = errors.first().map(|error| format!("{error}. {advice}")).or(down);
+    Ok((Target { holds, obstacle, warning }, registry))
+}
+
+fn running(parts: &NodeParts, registry: &Registry) -> BTreeSet<NodeId> {
+    registry.nodes().keys().copied().filter(|it| is_connected(parts, *it)).collect()
 }
 
 async fn begin(parts: &Arc<NodeParts>, restoration: Restoration, replaces: bool) -> Outcome<Seed> {
@@ -170,13 +183,12 @@ async fn begin(parts: &Arc<NodeParts>, restoration: Restoration, replaces: bool)
         call(parts, seed.node, Kind::CancelRestore(group.get())).await?;
     }
     drop(registry);
-    let (Target { holds, obstacle }, registry) = look(parts, &restoration).await?;
+    let (Target { holds, obstacle, .. }, registry) = look(parts, &restoration).await?;
     if !replaces && !matches!(holds, Holds::Absent | Holds::Nothing) {
         return Err(Refused("it holds data, which only a replacement may overwrite".into()));
     }
     obstacle.map_or(Ok(()), |why| Err(Unavailable(why)))?;
-    let running: BTreeSet<_> =
-        registry.nodes().keys().copied().filter(|it| is_connected(parts, *it)).collect();
+    let running = running(parts, &registry);
     let (name, command) = (restoration.name().to_owned(), restoration.fitted(&registry, running));
     drop(registry);
     let accepted = registry_client::insist(parts, Command::Restore(Box::new(command))).await?;

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::retried;
+use polyraft_core::cluster::registry::codec;
 use tokio::sync::mpsc;
 
 use super::files::{self, blocking};
@@ -39,7 +40,9 @@ pub async fn take(
     let (catalogue, registry) = transfer::catalogue(cluster).await?;
     let wanted = catalogue.select(&asked)?;
     let (above, name) = (dir.to_owned(), catalogue.cluster.clone());
-    let folder = Arc::new(blocking(move || Unfinished::open(&above, &name, began_ms)).await?);
+    let known = codec::decode_registry(&registry).unwrap_or_default();
+    let open = move || Unfinished::open(&above, (&name, &known), began_ms);
+    let folder = Arc::new(blocking(open).await?);
     let meter = Meter::new("copying", wanted.len(), bytes_per_second, &progress);
     let (mut groups, missing) = save_all(cluster, &folder, wanted, &meter).await?;
     groups.sort_by_key(|it| it.group);

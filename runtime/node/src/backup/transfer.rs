@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::{BackupError, Progress, ProgressHook, SavedGroup, is_named};
+use super::{BackupError, Progress, ProgressHook, SavedGroup};
 
 /// How long a step is repeated while the cluster is unavailable: an election, or a restart of the node that is asked.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(15);
@@ -162,8 +162,10 @@ pub(super) enum Holds {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Target {
     pub holds: Holds,
-    /// Why its replicas cannot all be deleted now.
+    /// Why its replicas cannot all be deleted and made now.
     pub obstacle: Option<String>,
+    /// What the operator must see to afterwards.
+    pub warning: Option<String>,
 }
 
 /// The replica that receives a backup.
@@ -212,16 +214,12 @@ impl Catalogue {
         if all.is_empty() {
             return Err(BackupError::Options("this node knows of no group".into()));
         }
-        if let Some(unknown) =
-            asked.iter().find(|asked| !all.iter().any(|it| is_named(asked, &it.name, &it.title)))
-        {
+        if let Some(unknown) = asked.iter().find(|asked| !all.iter().any(|it| it.is_named(asked))) {
             return Err(BackupError::Options(format!(
                 "the cluster has no group or topic {unknown:?}"
             )));
         }
-        all.retain(|it| {
-            asked.is_empty() || asked.iter().any(|asked| is_named(asked, &it.name, &it.title))
-        });
+        all.retain(|it| asked.is_empty() || asked.iter().any(|asked| it.is_named(asked)));
         Ok(all)
     }
 }

@@ -94,7 +94,8 @@ async fn left_of(node: &Node, plan: &RecoveryPlan) -> Outcome<(Facts, RecoveryPl
     let has_changed = |now: &&GroupRecovery| match (planned.get(&now.group), &now.fate) {
         (Some(Fate::Recovered(then)), Fate::Recovered(now)) => {
             let deletes_more = now.deleted_on.iter().any(|node| !then.deleted_on.contains(node));
-            (now.last_term, now.last) < (then.last_term, then.last) || deletes_more
+            let had_quorum = now.commit > then.last;
+            (now.last_term, now.last) < (then.last_term, then.last) || had_quorum || deletes_more
         }
         (Some(Fate::Lost), Fate::Lost) | (Some(_), Fate::Faulted(_)) => false,
         _ => true,

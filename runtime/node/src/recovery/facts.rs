@@ -16,7 +16,7 @@ use polyraft_core::maintenance::proto::{Survey, Surveyed};
 use polyraft_core::maintenance::survivors::Survivors;
 
 use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
-use crate::backup::is_named;
+use crate::backup::{check_unambiguous, is_named};
 use crate::node::Node;
 
 /// Dead nodes, each with its directories.
@@ -106,12 +106,19 @@ impl Facts {
 
     /// The groups without a quorum that the recovery is about.
     fn affected(&self, only: &[String]) -> Outcome<Vec<GroupId>> {
-        let is_it =
-            |asked: &String, group: GroupId| is_named(asked, &self.name(group), &self.title(group));
+        let is_it = |asked: &String, group: GroupId| {
+            is_named(asked, (group.get(), &self.name(group), &self.title(group)))
+        };
         if let Some(unknown) =
             only.iter().find(|asked| !self.groups.keys().any(|it| is_it(asked, *it)))
         {
             return Err(Refused(format!("the cluster has no group or topic {unknown:?}")));
+        }
+        let names = self.groups.keys().map(|it| (it.get(), self.name(*it), self.title(*it)));
+        let names = Vec::from_iter(names);
+        for asked in only {
+            let names = names.iter().map(|(group, name, title)| (*group, &**name, &**title));
+            check_unambiguous(asked, names).map_err(Refused)?;
         }
         let lacks_quorum =
             |group: &GroupId| self.groups.get(group).is_some_and(|it| !it.is_quorum(|_| true));

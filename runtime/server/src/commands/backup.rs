@@ -131,9 +131,13 @@ pub(super) fn lines(all: impl Iterator<Item = String>) -> String {
 }
 
 /// Empty if every group had a quorum.
-pub(super) fn unconfirmed(manifest: &Manifest) -> String {
+pub(super) fn unconfirmed(manifest: &Manifest, is_meant: impl Fn(&String) -> bool) -> String {
     match lines(
-        manifest.groups.iter().filter(|it| !it.is_confirmed).map(|it| format!("{:?}", it.title)),
+        manifest
+            .groups
+            .iter()
+            .filter(|it| !it.is_confirmed && is_meant(&it.title))
+            .map(|it| format!("{:?}", it.title)),
     ) {
         names if names.is_empty() => names,
         names => format!(
@@ -143,7 +147,7 @@ pub(super) fn unconfirmed(manifest: &Manifest) -> String {
 }
 
 fn conclude(backup: &Backup) -> Result<(), CommandError> {
-    print(&unconfirmed(&backup.manifest))?;
+    print(&unconfirmed(&backup.manifest, |_| true))?;
     missing(backup)
 }
 

@@ -68,7 +68,7 @@ enum ClusterCommand {
     Skip(SkipArgs),
     /// Save keyspaces and topics of the running cluster as plain files. Needs the role operate.
     ///
-    /// Each group is saved with every write that was acknowledged before the command began. Groups that have not changed are
+    /// Each group is saved with every write that was acknowledged before the time that is printed. Groups that have not changed are
     /// linked from the backup before, and an interrupted backup is continued. Works without a quorum, and then says so.
     /// Exits with 1 if a group could not be saved; the others are.
     Backup(backup::TakeArgs),

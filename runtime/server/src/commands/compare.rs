@@ -65,7 +65,9 @@ pub(super) async fn compare(args: CompareArgs) -> Result<(), CommandError> {
     let compared = compared.await;
     end_progress();
     let all = BTreeMap::from_iter(compared?);
-    let is_equal = |it: &&ComparisonReport| it.difference.is_none() && it.nodes.len() > 1;
+    let is_equal = |it: &&ComparisonReport| {
+        it.difference.is_none() && it.left_out.is_empty() && it.nodes.len() > 1
+    };
     let (equal, bytes) =
         (all.values().filter(is_equal).count(), all.values().map(|it| it.bytes).sum());
     let alone = all.values().filter(|it| it.nodes.len() < 2 && it.left_out.is_empty()).count();
@@ -107,14 +109,14 @@ pub(super) async fn replace(
     let remote = remote.open()?;
     let [group] = &transfer::named_groups(&remote, std::slice::from_ref(&name)).await?[..] else {
         return Err(CommandError::failed(format!(
-            "{name:?} is a topic: name one partition, as in {name}/0"
+            "{name:?} means several groups: name one, as in {name}/0 or id:ID"
         )));
     };
     if is_terminal() && !yes {
         tell(&format!("the replica of {name:?} on node {node} would be deleted\n"));
         agree().await?;
     }
-    let (Remote { admin, token }, path) =
+    let (Remote { admin, token, .. }, path) =
         (remote, format!("/cluster/replacements/{}/{node}", group.group));
     let request = Authorized { method: "POST", path: &path, token: token.as_str(), body: "" };
     print(&sentences(&admin, &admin_client::send(&admin, request).await?, "")?)

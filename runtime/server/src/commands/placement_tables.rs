@@ -49,6 +49,9 @@ pub(super) fn topic(view: &TopicView, has_lag: bool) -> String {
     if !view.metadata.is_empty() {
         text += &format!("metadata: {}\n", shown(&view.metadata));
     }
+    if let missing @ 1.. = view.topic.missing {
+        text += &format!("missing partitions: {missing}; restore them from a backup\n");
+    }
     text += &format!("partitions: {}, {}\n\n", counts.groups, state(counts));
     text += &groups("partition", view.partitions.iter().map(|partition| &partition.state));
     if let Some(next) = view.partitions.last().map(|last| last.index as usize + 1) {

@@ -12,9 +12,10 @@ use polyraft_service::cluster::wording;
 
 use super::CommandError;
 use super::admin_args::{Table, print};
-use super::backup::time;
+use super::backup::{lines, time};
 use super::change_args::{agree, is_terminal, tell};
 use super::remote::{Remote, RemoteArgs};
+use super::wait::end_progress;
 
 /// Arguments of `polyraft cluster recover`.
 #[derive(Debug, Args)]
@@ -50,6 +51,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), CommandError> {
     }
     let request = RecoveryRequest { dead: args.dead, groups: args.groups };
     let plan: RecoveryPlan = remote.post("/cluster/recoveries/plan", &request).await?;
+    end_progress();
     let next = match &args.plan {
         Some(path) => {
             let file = std::fs::File::create_new(path);
@@ -75,6 +77,7 @@ async fn apply(remote: &Remote, path: &Path, yes: bool) -> Result<(), CommandErr
         agree().await?;
     }
     let done: RecoveryPlan = remote.post("/cluster/recoveries/apply", &plan).await?;
+    end_progress();
     let count = |is_it: fn(&Fate) -> bool| done.groups.iter().filter(|it| is_it(&it.fate)).count();
     let mut text = match done.groups.len() {
         0 => "nothing is left to do: these groups have a quorum\n".to_owned(),
@@ -92,7 +95,14 @@ async fn apply(remote: &Remote, path: &Path, yes: bool) -> Result<(), CommandErr
             "the data of {dead} is given up: start each with an empty directory, or remove it with `polyraft cluster remove --dead`"
         );
     }
-    print(&text)
+    print(&text)?;
+    let faulted = done.groups.iter().filter(|it| matches!(it.fate, Fate::Faulted(_)));
+    match lines(faulted.map(|it| format!("{:?}", it.title))) {
+        names if names.is_empty() => Ok(()),
+        names => Err(CommandError::failed(format!(
+            "these stay down, and their nodes unready; restore them with --replace, or remove them:{names}"
+        ))),
+    }
 }
 
 fn described(plan: &RecoveryPlan) -> String {

@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,9 @@ use crate::admin_client::{self, AdminError};
 const STEP_MAX: Duration = Duration::from_secs(180);
 /// The same for a recovery, or the comparison of one group.
 const WHOLE_MAX: Duration = Duration::from_secs(6 * 3_600);
+/// While a request waits, its node is probed this often. It has hung once it has left so many probes unanswered.
+const PROBED_EVERY: Duration = Duration::from_secs(5);
+const UNANSWERED_MAX: u32 = 3;
 /// Between two lines of progress on a terminal, and elsewhere.
 const SHOWN_EVERY: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
 
@@ -42,16 +46,36 @@ pub(super) struct RemoteArgs {
 pub(super) struct Remote {
     pub admin: Arc<str>,
     pub token: Arc<AccessToken>,
+    /// Set once the node has hung: no later request waits for it again.
+    has_hung: Arc<AtomicBool>,
 }
 
 impl RemoteArgs {
     pub(super) fn open(&self) -> Result<Remote, CommandError> {
         let token = AccessToken::from_file(TOKEN_ARGUMENT, &self.token_file)?.into();
-        Ok(Remote { admin: self.admin.as_str().into(), token })
+        Ok(Remote { admin: self.admin.as_str().into(), token, has_hung: Arc::default() })
     }
 }
 
 impl Remote {
+    /// Ends if the node hangs. Until then it says that it waits.
+    async fn hung(&self) -> String {
+        let (began, mut unanswered) = (Instant::now(), 0);
+        while !self.has_hung.load(Relaxed) {
+            tokio::time::sleep(PROBED_EVERY).await;
+            wait::progress(&format!(
+                "waiting for {} since {} s",
+                self.admin,
+                began.elapsed().as_secs()
+            ));
+            let probed = admin_client::get(&self.admin, "/livez").await;
+            let is_silent = matches!(probed, Err(AdminError::TimedOut { .. }));
+            unanswered = if is_silent { unanswered + 1 } else { 0 };
+            self.has_hung.fetch_or(unanswered >= UNANSWERED_MAX, Relaxed);
+        }
+        format!("{} has stopped answering: repeat the command with another node", self.admin)
+    }
+
     /// Sends JSON, and reads the JSON that comes back.
     pub(super) async fn post<T: DeserializeOwned>(
         &self,
@@ -59,9 +83,12 @@ impl Remote {
         body: &impl Serialize,
     ) -> Result<T, CommandError> {
         let body = serde_json::to_vec(body).expect("it is plain data").into();
-        let answer =
-            admin_client::send_bytes(&self.admin, ("POST", path), &self.token, body, WHOLE_MAX)
-                .await?;
+        let sent =
+            admin_client::send_bytes(&self.admin, ("POST", path), &self.token, body, WHOLE_MAX);
+        let answer = tokio::select! {
+            answer = sent => answer?,
+            why = self.hung() => return Err(CommandError::failed(why)),
+        };
         serde_json::from_slice(&answer)
             .map_err(|source| CommandError::Answer { address: self.admin.to_string(), source })
     }
@@ -70,9 +97,12 @@ impl Remote {
 impl Cluster for Remote {
     async fn ask(&self, request: Request, body: Bytes) -> Result<Bytes, MaintenanceError> {
         let (method, path) = request.route();
-        let answer =
-            admin_client::send_bytes(&self.admin, (method, &path), &self.token, body, STEP_MAX)
-                .await;
+        let sent =
+            admin_client::send_bytes(&self.admin, (method, &path), &self.token, body, STEP_MAX);
+        let answer = tokio::select! {
+            answer = sent => answer,
+            why = self.hung() => return Err(MaintenanceError::Refused(why)),
+        };
         answer.map(Bytes::from).map_err(|error| {
             let is_away =
                 matches!(error, AdminError::Unreachable { .. } | AdminError::TimedOut { .. });

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
+use polyraft::MaintenanceError;
 use polyraft::backup::{self, BackupError, RestoreOptions};
 use polyraft_etcd::mvcc::import::Snapshot;
 use polyraft_service::cluster::keyspace_name;
@@ -83,7 +84,7 @@ fn explained(error: BackupError) -> CommandError {
         BackupError::Unfit { why, .. } if why.contains("it lacks") => {
             "--accept-missing restores the others"
         }
-        BackupError::Cluster(_) => {
+        BackupError::Cluster(MaintenanceError::Unavailable(_)) => {
             "the same command goes on with what is left; groups that were begun serve nothing until then"
         }
         _ => return error.into(),
@@ -100,6 +101,7 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     let mut options = target
         .options(&named.map_or("every group of the backup".into(), |it| format!("{it:?}")))
         .await?;
+    let is_renamed = rename.is_some();
     (options.groups, options.rename) = (groups, rename);
     (options.from_cluster, options.accept_missing) = (from_cluster, accept_missing);
     let (began, done) = (Instant::now(), backup::restore(&remote, &dir, options).await);
@@ -112,7 +114,9 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     } else {
         String::new()
     };
-    print(&format!("{}\n{}", summary(&done.backup), unconfirmed(&done.backup.manifest)))?;
+    let is_meant = |title: &String| is_renamed || done.restored.contains(title);
+    print(&format!("{}\n{}", summary(&done.backup), unconfirmed(&done.backup.manifest, is_meant)))?;
+    done.warnings.iter().try_for_each(|warning| print(&format!("warning: {warning}\n")))?;
     print(&format!("groups restored: {restored}{skipped}; {took:.1} s\n"))?;
     match lines(done.copying.iter().map(|title| format!("{title:?}"))) {
         names if names.is_empty() => Ok(()),

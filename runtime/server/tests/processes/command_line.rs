@@ -41,3 +41,17 @@ fn certificates_are_made_whoever_reads_of_it() {
     assert!(complaint.contains("cannot write to the standard output"), "{complaint}");
     assert!(dir.path().join("node-1.pem").exists() && dir.path().join("node-1.key").exists());
 }
+
+/// Goal: a command whose steps may take hours does not wait in silence for a node that hangs. Method: a port that never answers.
+#[test]
+fn a_backup_ends_when_its_node_hangs() {
+    let (dir, hung) = (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0"));
+    let (hung, token) = (hung.unwrap(), dir.path().join("token"));
+    polyraft_harness::layout::write_secret(&token, crate::cluster::TOKEN).unwrap();
+    let admin = hung.local_addr().unwrap().to_string();
+    let mut command = polyraft(&["cluster", "backup", "--admin", &admin, "--token-file"]);
+    let output = command.arg(token).arg(dir.path().join("backups")).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("waiting for") && said.contains("has stopped answering"), "{said}");
+}

@@ -110,7 +110,8 @@ async fn replace(
     if !matches!(body.trim(), "" | "{}") {
         return Err(conflict("a replacement takes no options, and has no dry run"));
     }
+    let title = node.metadata().title(GroupId::new(group));
     let replaced = node.replace_replica(GroupId::new(group), NodeId::new(on)).await;
-    replaced.map_err(|error| answer(error.about(format_args!("group {group}"))))?;
-    Ok(format!("the replica of group {group} on node {on} is deleted, and a new one is made\n"))
+    replaced.map_err(|error| answer(error.about(format_args!("{title:?}"))))?;
+    Ok(format!("the replica of {title:?} on node {on} is deleted, and a new one is made\n"))
 }

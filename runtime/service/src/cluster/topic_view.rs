@@ -43,6 +43,9 @@ pub struct TopicSummary {
     pub min_in_sync: u8,
     /// Of all its partitions.
     pub counts: Counts,
+    /// Partitions that have no group: a recovery has lost them, or a restore has left them out.
+    #[serde(default)]
+    pub missing: usize,
 }
 
 /// The answer of `GET /topics/NAME`.
@@ -115,6 +118,7 @@ impl TopicSummary {
             group_prefix: topic.group_name(0).trim_end_matches('0').to_owned(),
             spread: SpreadChange::of(&topic.config().spread),
             min_in_sync: topic.min_in_sync(),
+            missing: (topic.partitions() as usize).saturating_sub(counts.groups),
             counts,
         }
     }

@@ -71,6 +71,24 @@ impl Restoration {
         self.layout.source
     }
 
+    /// A node that has joined `registry`, is to get a replica, and is not `running`. Without it the group would have one voter.
+    pub fn awaits(&self, registry: &Registry, running: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let existing = registry.group_named(&self.name).map(|it| &registry.groups[&it].placement);
+        let is_meant = |node: &NodeId| match existing.unwrap_or(&self.placement) {
+            Placement::Nodes(nodes) => nodes.contains(node),
+            Placement::Everywhere => true,
+        };
+        let joined = registry.nodes.iter().filter(|(_, it)| it.is_member() && it.data != 0);
+        joined.map(|(node, _)| *node).find(|node| is_meant(node) && !running.contains(node))
+    }
+
+    /// Its topic, if that is new to `registry` and asks for more voters than there are nodes.
+    pub fn oversized_topic(&self, registry: &Registry) -> Option<&Topic> {
+        let nodes = registry.nodes.values().filter(|it| it.is_member()).count();
+        let topic = self.topic.as_ref().filter(|it| registry.topic_by_id(it.id).is_none());
+        topic.filter(|it| usize::from(it.config.spread.voters) > nodes)
+    }
+
     /// For `registry` as it is now. If the group's nodes are not all `running`, it goes to as many of those with the fewest replicas.
     #[must_use]
     pub fn fitted(mut self, registry: &Registry, mut running: BTreeSet<NodeId>) -> Self {
@@ -127,6 +145,16 @@ impl Registry {
         let record = record.filter(|it| it.state != ReplicaState::Retired);
         let is_given_up = replica.get() != 0 && record.is_none();
         (if is_given_up { 0 } else { source }, record.map(|it| Member { replica, node: it.node }))
+    }
+
+    /// Whether this cluster is the one that had the registry `earlier`, or has groups from a backup.
+    #[doc(hidden)]
+    pub fn continues(&self, earlier: &Self) -> bool {
+        let present = self.nodes.iter().map(|(node, it)| (*node, it.data));
+        let had = |(node, data)| earlier.nodes.get(&node).is_some_and(|it| it.data == data);
+        present.chain(self.given_up()).filter(|(_, data)| *data != 0).any(had)
+            || self.groups.keys().any(|group| self.layout(*group).source != 0)
+            || earlier.nodes.values().all(|it| it.data == 0)
     }
 
     /// Whether a group of this name can be restored.

@@ -100,6 +100,9 @@ impl Snapshot {
     /// See [`ImportError`].
     pub fn open(path: &Path) -> Result<Self, ImportError> {
         let file = File::open(path)?;
+        if !file.metadata()?.is_file() {
+            return Err(io::Error::other("it is not a regular file").into());
+        }
         let bytes = file.metadata()?.len();
         let database = Database::open(file.try_clone()?, bytes)?;
         let (fingerprint, has_hash) = check_hash(&file, bytes)?;

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Write;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, GetOptions, Permission, PutOptions};
@@ -75,19 +75,27 @@ fn key(position: usize) -> String {
     format!("written/{position:08}")
 }
 
+/// Of the key `at` in the keyspace `number`: random bytes, cut from one stock.
+fn value(number: usize, at: usize) -> &'static [u8] {
+    static STOCK: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let mut dice = Dice::new(1);
+        (0..1 << 18).flat_map(|_| dice.roll(u64::MAX).to_le_bytes()).collect()
+    });
+    &STOCK[(number * 7_919 + at * 31) % (STOCK.len() - VALUE_BYTES)..][..VALUE_BYTES]
+}
+
 async fn fill(mut client: Client, number: usize, bytes: usize) -> Result<(), etcd_client::Error> {
-    let (mut dice, name) = (Dice::new(number as u64 + 1), format!("name-{number}"));
+    let name = format!("name-{number}");
     let lease = client.lease_grant(100_000 + number as i64, None).await?.id();
     client.user_add(&*name, "secret", None).await?;
     client.role_add(&*name).await?;
     client.role_grant_permission(&*name, Permission::read("fill/")).await?;
     client.user_grant_role(&*name, &*name).await?;
     for at in 0..bytes / VALUE_BYTES {
-        let value = (0..VALUE_BYTES / 8).flat_map(|_| dice.roll(u64::MAX).to_le_bytes());
-        let (value, key) = (Vec::from_iter(value), format!("fill/{at:08}"));
+        let (key, value) = (format!("fill/{at:08}"), value(number, at));
         let options = (at % 100 == 0).then(|| PutOptions::new().with_lease(lease));
         // A busy machine may need a second attempt.
-        if client.put(&*key, &*value, options.clone()).await.is_err() {
+        if client.put(&*key, value, options.clone()).await.is_err() {
             client.put(key, value, options).await?;
         }
     }
@@ -109,12 +117,16 @@ async fn describe(rig: &Rig) -> Result<Vec<u64>, Failure> {
     for number in 0..rig.keyspaces {
         let (mut client, mut hash) = (rig.client(number).await?, DefaultHasher::new());
         let (mut from, name) = (b"fill/".to_vec(), format!("name-{number}"));
+        let mut positions = 0..;
         loop {
             let options = GetOptions::new().with_range("fill0").with_limit(128);
             let page = client.get(from, Some(options)).await?;
-            for it in page.kvs() {
+            for (it, at) in page.kvs().iter().zip(&mut positions) {
+                if it.value() != value(number, at) {
+                    return Err(format!("keyspace {number} has a wrong value at {at}").into());
+                }
                 let revisions = (it.create_revision(), it.mod_revision(), it.version());
-                (it.key(), it.value(), it.lease(), revisions).hash(&mut hash);
+                (it.key(), it.lease(), revisions).hash(&mut hash);
             }
             let Some(last) = page.kvs().last() else { break };
             from = [last.key(), &[0]].concat();
