@@ -78,12 +78,11 @@ async fn topics_and_sessions_return_in_a_cluster_of_another_size() {
     old.stop().await;
 
     let new = start(1).await;
-    write(new.node(1), "other", "x").await;
-    let hiding = new.node(1).backup(&dir, BackupOptions::default()).await.unwrap_err().to_string();
-    assert!(hiding.contains("an earlier cluster of this name"), "{hiding}");
     let first = restoring(|it| it.groups = vec!["events/2".into()]);
     let first = new.node(1).restore(&dir, first).await.unwrap();
     assert!(first.restored == ["events/2"] && first.warnings[0].contains("3 voters"), "{first:?}");
+    let hiding = new.node(1).backup(&dir, BackupOptions::default()).await.unwrap_err().to_string();
+    assert!(hiding.contains("an earlier cluster of this name"), "{hiding}");
     let rest = new.node(1).restore(&dir, RestoreOptions::default()).await.unwrap();
     assert_eq!((rest.restored.len(), rest.skipped), (3, vec!["events/2".to_owned()]));
     let registry = new.node(1).read_metadata().await.unwrap();
@@ -240,5 +239,38 @@ async fn a_plan_is_refused_once_its_groups_have_had_a_quorum_again() {
     wait_until(DEADLINE, "lost links", is_alone).await;
     let refused = node.recover(&stale).await.unwrap_err().to_string();
     assert!(refused.contains("make a new plan"), "{refused}");
+    cluster.stop().await;
+}
+
+/// Goal: of two nodes that have each given the other up, the one that is kept is never fenced.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_kept_side_of_two_recoveries_takes_the_other_back() {
+    let mut cluster = start(2).await;
+    write(cluster.node(1), "jobs", "a").await;
+    cluster.node(2).stop().await;
+    for (id, other) in [(1, 2), (2, 1)] {
+        let node = cluster.restart(id).await.unwrap();
+        let plan = timeout(DEADLINE, async {
+            loop {
+                // Its replicas may still be starting.
+                if let Ok(plan) = node.plan_recovery([polyraft::NodeId::new(other)], []).await {
+                    return plan;
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        });
+        node.recover(&plan.await.unwrap()).await.unwrap();
+        write(node, "jobs", id.to_string()).await;
+        node.stop().await;
+    }
+    cluster.restart(2).await.unwrap();
+    let kept = cluster.restart(1).await.unwrap().clone();
+    // They dial and refuse each other several times.
+    let linked = wait_until(DEADLINE, "a link", || kept.links().iter().any(|it| it.connected));
+    assert!(timeout(Duration::from_secs(5), linked).await.is_err(), "two clusters have met");
+    cluster.node(2).stop().await;
+    fs::remove_dir_all(cluster.node(2).config().data_dir()).unwrap();
+    cluster.restart(2).await.unwrap().ready(DEADLINE).await.unwrap();
+    assert_eq!((kept.fenced(), read(cluster.node(2), "jobs").await), (None, "a1".into()));
     cluster.stop().await;
 }

@@ -26,7 +26,9 @@ use crate::node::node_parts::NodeParts;
 /// Fences the node if what it has heard says so.
 pub(crate) fn judge(parts: &NodeParts) {
     let callers = &parts.directory.callers;
-    let Heard { knows_later, has_given_up, .. } = *callers.heard();
+    let knows_later = callers.heard().knows_later;
+    // Judged once: the node that has said so may return with another directory.
+    let has_given_up = callers.heard().has_given_up.take();
     let older = knows_later.map(|by| NodeFence::OlderCopy { by });
     // Two sides may have recovered, each without the other. Both go on, and never mix.
     let is_given_up = |node: &NodeId| {

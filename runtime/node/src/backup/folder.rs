@@ -8,7 +8,7 @@
 //!
 //! Promise: a subfolder gets its name only once all of it is durable, and is never changed afterwards.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
@@ -141,7 +141,7 @@ impl Unfinished {
 
     /// Writes registry and manifest, and gives the folder its name.
     pub fn finish(&self, mut manifest: Manifest, registry: Bytes) -> Result<Backup, BackupError> {
-        let kept: std::collections::BTreeSet<_> =
+        let kept: BTreeSet<_> =
             manifest.groups.iter().map(|it| files::path_of(&self.dir, it.group)).collect();
         for entry in fs::read_dir(&self.dir).map_err(failed(&self.dir))?.flatten() {
             let path = entry.path();
@@ -187,13 +187,26 @@ fn sync(dir: &Path) -> Result<(), BackupError> {
 
 /// A cluster that was bootstrapped anew must not hide or delete the backups that it is to be restored from.
 fn check_continued(above: &Path, registry: &Registry) -> Result<(), BackupError> {
-    let readable = |dir| files::read_registry(&read(dir).ok()?).ok();
-    match backups(above)?.into_iter().find_map(readable) {
-        Some(earlier) if !registry.continues(&earlier) => Err(unfit(
+    let of_all = |dir| read(dir).ok().filter(|it| it.manifest.is_of_all_groups);
+    let Some(last) = backups(above)?.into_iter().find_map(of_all) else { return Ok(()) };
+    let directories = |of: &Registry| {
+        let present = of.nodes().iter().map(|(node, it)| (*node, it.data));
+        BTreeSet::from_iter(present.chain(of.given_up()).filter(|(_, data)| *data != 0))
+    };
+    let earlier = directories(&files::read_registry(&last).unwrap_or_default());
+    if earlier.is_empty() || !earlier.is_disjoint(&directories(registry)) {
+        return Ok(());
+    }
+    let is_restored =
+        |name| registry.group_named(name).is_some_and(|it| registry.restored_from(it).0 != 0);
+    match last.manifest.groups.iter().find(|it| !is_restored(&it.name)) {
+        Some(SavedGroup { title, .. }) => Err(unfit(
             above,
-            "its backups are of an earlier cluster of this name: restore one first, or name another folder",
+            format!(
+                "its backups are of an earlier cluster of this name, and {title:?} is not restored: restore it, or name another folder"
+            ),
         )),
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
 

@@ -230,7 +230,7 @@ async fn send(
     Ok(())
 }
 
-/// Waits until the groups have their replicas on all nodes that run. Returns those that have not.
+/// Waits until the groups have their replicas. Returns those that have not.
 async fn replicated(
     cluster: &impl Cluster,
     mut left: Vec<(String, Arc<Restoration>)>,

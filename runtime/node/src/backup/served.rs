@@ -155,8 +155,8 @@ async fn look(
     let holds = match seeded {
         Some(None) if errors.is_empty() => Holds::Nothing,
         Some(Some(seed)) if is_same && seed.fault.is_some() => Holds::Data,
-        Some(Some(_)) if is_same && errors.is_empty() => Holds::Copying,
-        Some(Some(_)) | None if is_same => Holds::Restored,
+        Some(Some(_)) if is_same => Holds::Copying,
+        None if is_same => Holds::Restored,
         _ if replicas
             .0
             .values()

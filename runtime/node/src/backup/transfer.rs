@@ -212,7 +212,9 @@ impl Catalogue {
             ..SavedGroup::default()
         }));
         if all.is_empty() {
-            return Err(BackupError::Options("this node knows of no group".into()));
+            return Err(BackupError::Options(
+                "this node knows of no group: ask another node".into(),
+            ));
         }
         if let Some(unknown) = asked.iter().find(|asked| !all.iter().any(|it| it.is_named(asked))) {
             return Err(BackupError::Options(format!(

@@ -63,11 +63,7 @@ impl Remote {
         let (began, mut unanswered) = (Instant::now(), 0);
         while !self.has_hung.load(Relaxed) {
             tokio::time::sleep(PROBED_EVERY).await;
-            wait::progress(&format!(
-                "waiting for {} since {} s",
-                self.admin,
-                began.elapsed().as_secs()
-            ));
+            wait::progress(&format!("waiting for {}: {} s", self.admin, began.elapsed().as_secs()));
             let probed = admin_client::get(&self.admin, "/livez").await;
             let is_silent = matches!(probed, Err(AdminError::TimedOut { .. }));
             unanswered = if is_silent { unanswered + 1 } else { 0 };

@@ -10,7 +10,7 @@
 //! starts, after a time by lot that is about as long as a start. With `--cuts`, two cycles in three cut one link, or all
 //! links of one node, for a time by lot that is shorter or longer than the election timeout. A cycle counts only if each
 //! kill ended a process that ran, each cut dropped frames, every victim served a linearizable read again, and the load had
-//! something acknowledged since. Replicas are compared every second, and must never differ.
+//! something acknowledged since. After each, replicas are compared, and must not differ.
 
 use std::error::Error;
 use std::fmt;
@@ -38,6 +38,7 @@ const WATCHERS: usize = 6;
 const START_MS: u64 = 100;
 /// The shortest cut, in milliseconds, and how much longer the longest is. An election takes 1 to 2 s.
 const CUT_MS: (u64, u64) = (300, 3_000);
+const COMPARISON_MAX: Duration = Duration::from_secs(120);
 const COMPARED: &str = "[compare]\ninterval = \"1s\"";
 /// What lets its bearer cut links.
 const TOKEN: &str = "kill9-token-0123456789-0123456789";
@@ -62,7 +63,7 @@ struct Counts {
     /// Events that each watcher was told.
     watched: usize,
     compactions: u64,
-    /// Those of processes that were killed afterwards.
+    /// Comparisons of replicas that were waited for.
     comparisons: u64,
 }
 
@@ -146,6 +147,7 @@ impl Rig {
                 _ => self.cut(kind == 1).await?,
             }
             load.wait_for_progress().await?;
+            self.await_comparison().await?;
             self.counts.cycles += 1;
         }
         load.finish().await?;
@@ -158,16 +160,27 @@ impl Rig {
         Ok(verify_alone(&ledger::read(&self.ledger)?, self.cluster.endpoints()).await?)
     }
 
+    async fn await_comparison(&mut self) -> Result<(), Box<dyn Error>> {
+        let count = async || {
+            let mut sum = 0;
+            for address in (0..3).map(|at| self.cluster.admin(at)) {
+                let counted = admin::counter(address, "polyraft_comparisons_total").await;
+                sum += counted.ok().flatten().unwrap_or(0);
+            }
+            sum
+        };
+        let before = count().await;
+        outcome::wait("a comparison", COMPARISON_MAX, async || count().await > before).await?;
+        self.counts.comparisons += count().await.saturating_sub(before);
+        Ok(())
+    }
+
     /// Kills some nodes, perhaps again while they start, and waits for service.
     async fn kill(&mut self) -> Result<(), Box<dyn Error>> {
         let Self { cluster, dice, counts, .. } = self;
         let count = VICTIMS[dice.roll(VICTIMS.len() as u64) as usize];
         let first = dice.roll(3) as usize;
         let victims: Vec<_> = (first..first + count).map(|at| at % 3).collect();
-        for at in &victims {
-            let counted = admin::counter(cluster.admin(*at), "polyraft_comparisons_total").await;
-            counts.comparisons += counted.ok().flatten().unwrap_or(0);
-        }
         victims.iter().try_for_each(|at| cluster.kill(*at))?;
         victims.iter().try_for_each(|at| cluster.start(*at))?;
         if dice.roll(STARTING_ONE_IN) == 0 {

@@ -147,16 +147,6 @@ impl Registry {
         (if is_given_up { 0 } else { source }, record.map(|it| Member { replica, node: it.node }))
     }
 
-    /// Whether this cluster is the one that had the registry `earlier`, or has groups from a backup.
-    #[doc(hidden)]
-    pub fn continues(&self, earlier: &Self) -> bool {
-        let present = self.nodes.iter().map(|(node, it)| (*node, it.data));
-        let had = |(node, data)| earlier.nodes.get(&node).is_some_and(|it| it.data == data);
-        present.chain(self.given_up()).filter(|(_, data)| *data != 0).any(had)
-            || self.groups.keys().any(|group| self.layout(*group).source != 0)
-            || earlier.nodes.values().all(|it| it.data == 0)
-    }
-
     /// Whether a group of this name can be restored.
     ///
     /// # Errors
