@@ -25,6 +25,7 @@ STATUS = {"kind": "Status", "apiVersion": "v1", "status": "Failure"}
 KINDS = {
     "v1": ["ConfigMap", "Namespace", "Pod", "Secret", "Service", "ServiceAccount"],
     "apps/v1": ["StatefulSet"],
+    "batch/v1": ["CronJob"],
     "policy/v1": ["PodDisruptionBudget"],
     "networking.k8s.io/v1": ["NetworkPolicy"],
     "monitoring.coreos.com/v1": ["ServiceMonitor", "PrometheusRule"],
