@@ -6,6 +6,8 @@
 //! certificates, damaged data, a machine that fails. A family that never moved fails by name, as does one
 //! that the catalogue lacks, and one whose series grow with the groups.
 
+#[path = "metrics/disasters.rs"]
+mod disasters;
 #[path = "metrics/topics.rs"]
 mod topics;
 
@@ -759,6 +761,7 @@ async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
     return_by_a_snapshot(&mut scraper).await;
     restore_backups(&mut scraper).await;
     topics::disturb(&mut scraper).await;
+    disasters::disturb(&mut scraper).await;
     fill_a_log(&mut scraper).await;
     fill_a_map(&mut scraper).await;
     wear_a_node_out(&mut scraper).await;

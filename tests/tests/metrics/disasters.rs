@@ -1,0 +1,45 @@
+//! Goal: the metrics of backups and comparisons move for their causes.
+//! Method: a machine that stores its own node's id.
+
+use bytes::Bytes;
+use polyraft::{ApplyContext, ApplyError, LocalCluster, NodeId, Response, State, StateMachine};
+
+use crate::Scraper;
+
+struct OwnId(NodeId);
+
+impl StateMachine for OwnId {
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        _: &ApplyContext,
+        key: &[u8],
+    ) -> Result<Response, ApplyError> {
+        state.put(key, self.0.to_string().into())?;
+        Ok(Response::Accepted(Bytes::new()))
+    }
+
+    fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(Bytes::new())
+    }
+}
+
+pub(crate) async fn disturb(scraper: &mut Scraper) {
+    let cluster = LocalCluster::start_with(2, |config, _| Box::new(OwnId(config.node_id())));
+    let (cluster, dir) = (cluster.await.expect("free ports"), tempfile::tempdir().expect("room"));
+    let mut groups = Vec::new();
+    for node in cluster.nodes() {
+        let group = node.ensure_group("ids").await.expect("a healthy cluster");
+        group.propose("id").await.expect("a healthy cluster");
+        groups.push(group);
+    }
+    groups[0].read("").await.expect("both have applied it");
+    let compared = cluster.node(1).compare_replicas(groups[0].id()).await.expect("it runs");
+    let difference = compared.difference.expect("each has its own id");
+    assert!(difference.key == "id" && difference.minority.is_empty(), "{difference}");
+    let families = ["polyraft_comparisons_total", "polyraft_replica_differences_total"];
+    scraper.expect("replicas that differ", &families).await;
+    cluster.node(2).backup(&dir, Default::default()).await.expect("a healthy cluster");
+    scraper.expect("a backup", &["polyraft_backup_timestamp_seconds"]).await;
+    cluster.stop().await;
+}
