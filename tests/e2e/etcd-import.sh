@@ -6,7 +6,8 @@ set -euo pipefail
 # shellcheck source=tests/e2e/setup.sh
 source "$(dirname "$0")/setup.sh"
 cd "$scratch"
-export ETCDCTL_API=3
+# Passwords take long to check on a busy machine.
+export ETCDCTL_API=3 ETCDCTL_DIAL_TIMEOUT=90s ETCDCTL_COMMAND_TIMEOUT=90s
 readonly OLD=127.0.0.1:34379 NEW=127.0.0.1:34390
 
 old() { etcdctl --endpoints "$OLD" "$@"; }

@@ -205,8 +205,10 @@ mod tests {
         (1..=10_000).map(|number| (key(2 * number), "value".into())).collect()
     }
 
-    /// Each replica has rows, and says which entry it has reached when it is asked for one.
-    fn walk(replicas: [(&Rows, fn(u64) -> u64); 3]) -> (Outcome, Walk) {
+    /// Says which entry a replica has reached when it is asked for one.
+    type Reach = fn(u64) -> u64;
+
+    fn walk(replicas: [(&Rows, Reach); 3]) -> (Outcome, Walk) {
         let mut walk = Walk::new(GroupId::new(1), (1..=3).map(NodeId::new).collect());
         for _ in 0..200 {
             let Hash { at, after, rows_max, .. } = walk.question(100);

@@ -44,7 +44,7 @@ pub trait Cluster: Clone + Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Request {
-    /// A [`Catalogue`], a line end, and the registry.
+    /// A `Catalogue`, a line end, and the registry.
     Catalogue,
     /// Begins a group's snapshot, unless it has the version in the body.
     Open {
@@ -58,7 +58,7 @@ pub enum Request {
     Complete {
         began_ms: u64,
     },
-    /// The [`Target`] of the restoration in the body.
+    /// The `Target` of the restoration in the body.
     Look,
     /// Carries that restoration out. `label` is for the audit log.
     Begin {
