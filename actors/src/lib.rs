@@ -21,7 +21,7 @@
 //! | [`cluster`] | known nodes, the last registry, bootstrap |
 //! | [`directory`] | routing: where each group's and each link's actors are |
 //! | [`apply`], [`disk`], [`timer`] | the apply queue; log writer and state flusher; tick and watchdog |
-//! | [`maintenance`] | backups, restores, recoveries, comparisons of replicas |
+//! | [`control::maintenance`] | backups, restores, recoveries, comparisons of replicas |
 //! | [`messages`](mod@messages) | what actors send each other |
 //! | [`proposals`] | replies and traces that travel with a proposal |
 //! | [`metric_catalogue`] | the metrics that a node exports |
