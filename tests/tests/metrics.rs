@@ -59,7 +59,6 @@ use polyraft_server::summary::SummarySource;
 use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, insist, wait_until};
 use polyraft_tests::harness::ledger::block_for;
 use polyraft_tests::harness::machines::{add, reject, total, weight};
-use polyraft_tests::harness::stale_disks;
 use polyraft_tests::harness::store_faults::{Step, StoreFault};
 use polyraft_transport::Refusal;
 use tokio::net::{TcpListener, TcpStream};
@@ -576,21 +575,6 @@ const OF_AN_ABSENT_NODE: [&str; 3] = [
     "polyraft_cluster_groups_lacking_replicas",
 ];
 
-/// A node comes back with an older copy of its data; and one has committed what the others have not.
-async fn restore_backups(scraper: &mut Scraper) {
-    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
-    stale_disks::diverge(&mut cluster).await;
-    scraper.expect("two histories", &["polyraft_replicas_diverged"]).await;
-    cluster.stop(2).await;
-    scraper.expect("one voter of three", &["polyraft_cluster_groups_without_quorum"]).await;
-    cluster.stop_all().await;
-    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
-    stale_disks::restore_an_older_copy(&mut cluster).await;
-    cluster.start_node(3).await;
-    scraper.expect("an older copy", &["polyraft_node_fenced"]).await;
-    cluster.stop_all().await;
-}
-
 /// Every family's cause, one fault after the other.
 async fn disturb(cluster: &mut Cluster, scraper: &mut Scraper) {
     scraper.expect("a start", &OF_A_START).await;
@@ -759,7 +743,7 @@ async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
     let mut cluster = Cluster::start(Shape::new(3, 2).with_proxies().with_chaos()).await;
     disturb(&mut cluster, &mut scraper).await;
     return_by_a_snapshot(&mut scraper).await;
-    restore_backups(&mut scraper).await;
+    disasters::restore_backups(&mut scraper).await;
     topics::disturb(&mut scraper).await;
     disasters::disturb(&mut scraper).await;
     fill_a_log(&mut scraper).await;

@@ -1,8 +1,10 @@
 //! Goal: the metrics of backups and comparisons move for their causes.
-//! Method: a machine that stores its own node's id.
+//! Method: a machine that stores its own node's id; and older copies of disks.
 
 use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, LocalCluster, NodeId, Response, State, StateMachine};
+use polyraft_tests::harness::cluster::{Cluster, Shape};
+use polyraft_tests::harness::stale_disks;
 
 use crate::Scraper;
 
@@ -42,4 +44,19 @@ pub(crate) async fn disturb(scraper: &mut Scraper) {
     cluster.node(2).backup(&dir, Default::default()).await.expect("a healthy cluster");
     scraper.expect("a backup", &["polyraft_backup_timestamp_seconds"]).await;
     cluster.stop().await;
+}
+
+/// A node comes back with an older copy of its data; and one has committed what the others have not.
+pub(crate) async fn restore_backups(scraper: &mut Scraper) {
+    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
+    stale_disks::diverge(&mut cluster).await;
+    scraper.expect("two histories", &["polyraft_replicas_diverged"]).await;
+    cluster.stop(2).await;
+    scraper.expect("one voter of three", &["polyraft_cluster_groups_without_quorum"]).await;
+    cluster.stop_all().await;
+    let mut cluster = Cluster::start(Shape::new(3, 1)).await;
+    stale_disks::restore_an_older_copy(&mut cluster).await;
+    cluster.start_node(3).await;
+    scraper.expect("an older copy", &["polyraft_node_fenced"]).await;
+    cluster.stop_all().await;
 }
