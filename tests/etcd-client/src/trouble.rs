@@ -435,8 +435,7 @@ async fn damage(stage: &mut Stage, at: usize) -> Result<(), Box<dyn Error>> {
 
 async fn change_row(stage: &mut Stage) -> Result<(), Box<dyn Error>> {
     connect(&stage.cluster.endpoints()[2]).await?.put("changed", MARKED, None).await?;
-    stage.cluster.stop(2).await?;
-    crate::changed_row::change(&stage.cluster.data_dir(2), MARKED.as_bytes())?;
+    crate::changed_row::stop_and_change(&mut stage.cluster, 2, MARKED.as_bytes()).await?;
     stage.cluster.start(2)?;
     stage.cluster.wait_until_serving(2).await?;
     // Prometheus must have seen the counter before it rises.

@@ -108,8 +108,7 @@ async fn difference(rig: &mut Rig) -> Result<bool, Failure> {
     let number = rig.keyspaces / 3 * 3 - 1;
     rig.client(number).await?.put("changed", MARK, None).await?;
     print!("before: {}", rig.operate(0, "cluster compare").await?);
-    rig.cluster.stop(2).await?;
-    changed_row::change(&rig.cluster.data_dir(2), MARK.as_bytes())?;
+    changed_row::stop_and_change(&mut rig.cluster, 2, MARK.as_bytes()).await?;
     rig.cluster.start(2)?;
     rig.operate(0, "cluster check --wait 10m").await?;
     let found = rig.operate(0, "cluster compare").await.err().ok_or("nothing is found")?;
