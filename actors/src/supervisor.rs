@@ -370,7 +370,7 @@ impl Supervisor {
     fn start_link(&mut self, peer: NodeId) -> Addr<PeerLink> {
         let guard = self.guard(ActorKind::PeerLink);
         let parts = self.parts.clone();
-        start(&*self.parts.spawner, Place::Transport, ActorKind::PeerLink, move |_| {
+        start(&*self.parts.spawner, Place::Link(peer), ActorKind::PeerLink, move |_| {
             let (transport, directory) = (parts.transport.clone(), parts.directory.clone());
             PeerLink::new(peer, parts.settings.outbox, transport, directory, guard)
         })

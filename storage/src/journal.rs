@@ -17,6 +17,7 @@ mod gc;
 mod index;
 mod meta;
 pub(crate) mod record;
+mod record_writer;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -40,6 +41,7 @@ use crate::field_reader::Malformed;
 use crate::journal::index::{GroupIndex, JournalIndex, LogShape, Place, Span};
 use crate::journal::meta::decode_meta;
 use crate::journal::record::{RawEntry, decode_block, decode_frames, encode_record, entries_at};
+use crate::journal::record_writer::RecordWriter;
 use crate::table::{TableId, TableRead, TableStore, WriteSize, is_full};
 
 /// Tables of the log's store, in the order of these ids.
@@ -94,7 +96,9 @@ pub struct Journal<T> {
     pub(crate) record_bytes: u64,
     /// Of the records that garbage collection removed.
     pub(crate) collected_bytes: u64,
-    buffer: Vec<u8>,
+    /// Appended since dead records were last looked for.
+    pub(crate) unchecked_bytes: u64,
+    buffer: RecordWriter,
 }
 
 /// What the writer and the readers share.
@@ -156,7 +160,8 @@ impl<T: TableStore> Journal<T> {
             records,
             record_bytes,
             collected_bytes: 0,
-            buffer: Vec::new(),
+            unchecked_bytes: 0,
+            buffer: RecordWriter::default(),
         })
     }
 
@@ -207,15 +212,15 @@ impl<T: TableStore> Journal<T> {
         let started = Instant::now();
         let table = &self.shared.table;
         let written = if makes_room {
-            let mut size = WriteSize::MAKES_ROOM;
-            size.add(&key, &record);
-            table.write(size, &mut |write| write.append(JOURNAL, &key, &record))
+            let size = WriteSize::MAKES_ROOM.with_parts(&key, &record.parts());
+            table.write(size, &mut |write| write.append_parts(JOURNAL, &key, &record.parts()))
         } else {
-            table.append(JOURNAL, &key, &record)
+            table.append_parts(JOURNAL, &key, &record.parts())
         };
         let sync = started.elapsed();
         self.poison_on_failure(&written);
         let bytes = record.len() as u64;
+        record.clear();
         self.buffer = record;
         written?;
         failpoint::pass(Step::JournalAppended);
@@ -226,6 +231,7 @@ impl<T: TableStore> Journal<T> {
         self.next_sequence += 1;
         self.records.push_back((sequence, bytes));
         self.record_bytes += bytes;
+        self.unchecked_bytes += bytes;
         let entries = plan.iter().map(|(append, _)| append.entries.len() as u64).sum();
         Ok(CommitStats { bytes, entries, sync })
     }

@@ -29,13 +29,15 @@ use polyraft_core::ports::StorageError;
 
 pub use crate::redo::file::{BlockFile, RedoFile};
 pub use crate::redo::frame::{BLOCK_BYTES, Block};
-use crate::redo::frame::{blocks_of, encode, recover};
+use crate::redo::frame::{blocks_of_row, encode, recover};
 use crate::table::{
-    TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range, is_full,
+    TableId, TableRead, TableStore, TableWrite, WriteSize, bytes_of, is_empty_range, is_full,
 };
 
 /// A row that takes more than this share of the file is written through: it is worth a transaction.
 const WRITE_THROUGH_SHARE: usize = 2;
+/// So is a row of more blocks than this: writing it twice would take longer than a transaction's second sync.
+const WRITE_THROUGH_BLOCKS: usize = 32;
 /// The key of the present generation.
 const GENERATION: &[u8] = b"generation";
 /// The key of the file's length in blocks.
@@ -218,22 +220,31 @@ impl<T: TableStore, F: BlockFile> Inner<T, F> {
         Ok(RedoRead { appended: self.tables.appended, pending, table })
     }
 
-    fn append(&self, writer: &mut Writer<F>, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        let blocks = blocks_of(key, value);
+    fn append(
+        &self,
+        writer: &mut Writer<F>,
+        key: &[u8],
+        parts: &[&[u8]],
+    ) -> Result<(), StorageError> {
+        let blocks = blocks_of_row(key.len() + bytes_of(parts));
         // What is acknowledged has a place in the table, so that the log can always be emptied.
         let bytes = ((writer.at + blocks) * BLOCK_BYTES) as u64;
         let operations = writer.ordinal + 1;
         self.table.check_room(WriteSize { bytes, operations, makes_room: false })?;
-        if blocks > writer.file.blocks() / WRITE_THROUGH_SHARE {
-            let mut size = WriteSize::MAKES_ROOM;
-            size.add(key, value);
+        static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
+            std::env::var("XWT").map_or(WRITE_THROUGH_BLOCKS, |x| x.parse().unwrap_or(0))
+        }); // XXX
+        if blocks > X.min(writer.file.blocks() / WRITE_THROUGH_SHARE) {
+            let size = WriteSize::MAKES_ROOM.with_parts(key, parts);
             let appended = self.tables.appended;
-            return self.settle(writer, size, &mut |write| write.append(appended, key, value));
+            return self
+                .settle(writer, size, &mut |write| write.append_parts(appended, key, parts));
         }
         if writer.at + blocks > writer.file.blocks() {
             self.settle(writer, WriteSize::MAKES_ROOM, &mut |_| Ok(()))?;
         }
-        encode(&mut writer.buffer, (writer.generation, writer.ordinal), key, value);
+        let value = Bytes::from(parts.concat());
+        encode(&mut writer.buffer, (writer.generation, writer.ordinal), key, &value);
         writer.is_broken = true;
         failpoint::hit(Step::RedoWrite)?;
         if let Err(error) = writer.file.write(writer.at, &writer.buffer) {
@@ -246,7 +257,7 @@ impl<T: TableStore, F: BlockFile> Inner<T, F> {
         writer.ordinal += 1;
         writer.at += blocks;
         let mut pending = self.pending.write().unwrap_or_else(PoisonError::into_inner);
-        Arc::make_mut(&mut pending).rows.insert(key.into(), Bytes::copy_from_slice(value));
+        Arc::make_mut(&mut pending).rows.insert(key.into(), value);
         Ok(())
     }
 }
@@ -301,13 +312,18 @@ impl<T: TableStore, F: BlockFile> TableStore for Redo<T, F> {
         self.inner.table.check_room(size)
     }
 
-    fn append(&self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+    fn append_parts(
+        &self,
+        table: TableId,
+        key: &[u8],
+        parts: &[&[u8]],
+    ) -> Result<(), StorageError> {
         assert_eq!(table, self.inner.tables.appended, "the log is before another table");
         let mut writer = self.inner.writer();
         if writer.is_broken {
             return Err(StorageError::Poisoned);
         }
-        self.inner.append(&mut writer, key, value)
+        self.inner.append(&mut writer, key, parts)
     }
 }
 

@@ -44,6 +44,13 @@ impl WriteSize {
         self.bytes += (key.len() + value.len()) as u64;
         self.operations += 1;
     }
+
+    /// With one more key, whose value consists of `parts`.
+    #[must_use]
+    pub fn with_parts(mut self, key: &[u8], parts: &[&[u8]]) -> Self {
+        self.add(key, &[]);
+        Self { bytes: self.bytes + bytes_of(parts) as u64, ..self }
+    }
 }
 
 /// Reads one consistent snapshot. Keep it short: a held snapshot keeps every page freed since.
@@ -82,6 +89,32 @@ pub trait TableWrite: TableRead {
     /// # Errors
     /// As for [`TableWrite::put`], and if the key is not the greatest.
     fn append(&mut self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError>;
+
+    /// As [`TableWrite::put`], of the value that consists of `parts`. LMDB takes them straight into its pages.
+    ///
+    /// # Errors
+    /// As there.
+    fn put_parts(
+        &mut self,
+        table: TableId,
+        key: &[u8],
+        parts: &[&[u8]],
+    ) -> Result<(), StorageError> {
+        self.put(table, key, &parts.concat())
+    }
+
+    /// The same for [`TableWrite::append`].
+    ///
+    /// # Errors
+    /// As there.
+    fn append_parts(
+        &mut self,
+        table: TableId,
+        key: &[u8],
+        parts: &[&[u8]],
+    ) -> Result<(), StorageError> {
+        self.append(table, key, &parts.concat())
+    }
 
     /// Removes `key`; an absent key is fine.
     ///
@@ -133,10 +166,26 @@ pub trait TableStore: Clone + Send + Sync + 'static {
     /// # Errors
     /// As for [`TableStore::write`].
     fn append(&self, table: TableId, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        let mut size = WriteSize::default();
-        size.add(key, value);
-        self.write(size, &mut |write| write.append(table, key, value))
+        self.append_parts(table, key, &[value])
     }
+
+    /// As [`TableStore::append`], of the value that consists of `parts`.
+    ///
+    /// # Errors
+    /// As there.
+    fn append_parts(
+        &self,
+        table: TableId,
+        key: &[u8],
+        parts: &[&[u8]],
+    ) -> Result<(), StorageError> {
+        let size = WriteSize::default().with_parts(key, parts);
+        self.write(size, &mut |write| write.append_parts(table, key, parts))
+    }
+}
+
+pub(crate) fn bytes_of(parts: &[&[u8]]) -> usize {
+    parts.iter().map(|part| part.len()).sum()
 }
 
 /// Whether an error means that nothing was written.

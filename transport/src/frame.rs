@@ -4,20 +4,18 @@
 //! | length: u32 BE | body: length bytes |     0 <= length <= FRAME_BYTES_MAX
 //! ```
 //!
-//! Promise: the length is checked before anything is allocated for it, and memory grows only with
-//! the bytes that have arrived: eight megabytes announced and never sent cost nothing (TR-7).
+//! Promise: the length is checked before anything is allocated for it, and beyond a megabyte memory grows
+//! only with the bytes that have arrived (TR-7).
 //! Not here: what a body means (WIRE.md, "Frame contents").
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use polyraft_core::limits::FRAME_BYTES_MAX;
+use polyraft_core::limits::{APPEND_BYTES_MAX, FRAME_BYTES_MAX, SHARED_BYTES_MIN};
+use polyraft_core::ports::FrameParts;
 
 /// Bytes of the length before each frame.
 pub(crate) const PREFIX_BYTES: usize = 4;
-/// Bodies up to here are copied behind their prefix; larger ones travel as they are. One copy is
-/// cheaper than one more segment in the send buffer.
-const COPY_BYTES_MAX: usize = 4 << 10;
-/// Reserved at most for a body before its bytes are there.
-const RESERVE_BYTES_MAX: usize = 64 << 10;
+/// Reserved at most for a body before its bytes are there. A body that outgrows it is copied again, which no usual append is.
+const RESERVE_BYTES_MAX: usize = APPEND_BYTES_MAX + (64 << 10);
 
 const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize);
 
@@ -92,17 +90,19 @@ impl FrameDecoder {
 }
 
 /// Turns frames into as few chunks as are worth it, for one write.
-pub(crate) fn encode(frames: impl IntoIterator<Item = Bytes>) -> Vec<Bytes> {
+pub(crate) fn encode(frames: impl IntoIterator<Item = impl Into<FrameParts>>) -> Vec<Bytes> {
     let mut chunks = Vec::new();
     let mut small = BytesMut::new();
-    for frame in frames {
+    for frame in frames.into_iter().map(Into::into) {
         debug_assert!(frame.len() <= FRAME_BYTES_MAX, "{} bytes", frame.len());
         small.put_u32(frame.len() as u32);
-        if frame.len() <= COPY_BYTES_MAX {
-            small.put(frame);
-        } else {
-            chunks.push(small.split().freeze());
-            chunks.push(frame);
+        for part in frame.into_parts() {
+            if part.len() < SHARED_BYTES_MIN {
+                small.put(part);
+            } else {
+                chunks.extend((!small.is_empty()).then(|| small.split().freeze()));
+                chunks.push(part);
+            }
         }
     }
     if !small.is_empty() {
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn small_frames_become_one_chunk_and_large_ones_travel_as_they_are() {
-        let large = Bytes::from(vec![7; COPY_BYTES_MAX + 1]);
+        let large = Bytes::from(vec![7; SHARED_BYTES_MIN]);
         let small = Bytes::from_static(b"x");
         let chunks = encode([small.clone(), small.clone(), large.clone(), small]);
         assert_eq!(chunks.len(), 3);

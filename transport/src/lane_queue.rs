@@ -11,8 +11,8 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use polyraft_core::limits::FRAME_BYTES_MAX;
+use polyraft_core::ports::FrameParts;
 use tokio::sync::Notify;
 
 /// Frames that wait on one lane. Small, because the batching is done above, by the link.
@@ -30,7 +30,7 @@ pub(crate) struct LaneQueue {
 
 #[derive(Debug, Default)]
 struct State {
-    frames: VecDeque<Bytes>,
+    frames: VecDeque<FrameParts>,
     bytes: usize,
     refused: bool,
 }
@@ -38,15 +38,15 @@ struct State {
 /// Everything that waited, in order.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Drained {
-    pub(crate) frames: VecDeque<Bytes>,
+    pub(crate) frames: VecDeque<FrameParts>,
     /// A frame was refused since the last drain: the sender waits to be notified of room.
     pub(crate) was_full: bool,
 }
 
 impl LaneQueue {
     /// Takes the frame, or returns false if the lane is full.
-    pub(crate) fn push(&self, frame: Bytes) -> bool {
-        let mut state = self.lock();
+    pub(crate) fn push(&self, frame: impl Into<FrameParts>) -> bool {
+        let (frame, mut state) = (frame.into(), self.lock());
         let over_bytes = state.bytes + frame.len() > QUEUE_BYTES_MAX && !state.frames.is_empty();
         if over_bytes || state.frames.len() >= QUEUE_FRAMES_MAX {
             state.refused = true;
@@ -90,6 +90,8 @@ impl LaneQueue {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]
@@ -125,6 +127,6 @@ mod tests {
         });
         tokio::task::yield_now().await;
         assert!(queue.push(Bytes::from_static(b"a")));
-        assert_eq!(waiting.await.unwrap().frames, [Bytes::from_static(b"a")]);
+        assert_eq!(waiting.await.unwrap().frames, [Bytes::from_static(b"a").into()]);
     }
 }

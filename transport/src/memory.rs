@@ -310,7 +310,7 @@ impl Pump {
                 self.from.events.on_writable(self.to.node, lane);
             }
             for frame in drained.frames {
-                self.deliver(lane, frame).await;
+                self.deliver(lane, frame.into_bytes()).await;
             }
         }
     }

@@ -16,10 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use bytes::Bytes;
 use metrics::{Counter, Histogram};
 use polyraft_core::ids::NodeId;
-use polyraft_core::ports::{Lane, SendError, Transport};
+use polyraft_core::ports::{FrameParts, Lane, SendError, Transport};
 use polyraft_core::status::Role;
 use polyraft_core::wire::long_wire::{self, LongSender, SHORT_BYTES_MAX};
 use polyraft_core::wire::message::Envelope;
@@ -54,7 +53,7 @@ pub struct PeerLink {
     transport: Arc<dyn Transport>,
     directory: Arc<Directory>,
     /// Lanes that are full, each with the frame that it gave back.
-    blocked: BTreeMap<Lane, Bytes>,
+    blocked: BTreeMap<Lane, FrameParts>,
     connected: bool,
     /// Whether the transport has reported a change. Until then, a frame that it takes shows that it is connected.
     is_reported: bool,
@@ -132,22 +131,22 @@ impl PeerLink {
     fn flush(&mut self) {
         for lane in Lane::ALL {
             while !self.blocked.contains_key(&lane) {
-                let Some(frame) = self.outbox.next_frame(lane) else { break };
+                let Some(frame) = self.outbox.next_frame_parts(lane) else { break };
                 self.send(lane, frame);
             }
         }
         while !self.blocked.contains_key(&Lane::Request)
             && let Some(piece) = self.long.next_frame()
         {
-            self.send(Lane::Request, piece);
+            self.send(Lane::Request, piece.into());
         }
         let waiting: usize = self.outbox.stats().lanes.iter().map(|lane| lane.queued_bytes).sum();
         self.queue_bytes.set((waiting + self.long.charged_bytes()) as u64);
     }
 
-    fn send(&mut self, lane: Lane, frame: Bytes) {
+    fn send(&mut self, lane: Lane, frame: FrameParts) {
         let bytes = frame.len();
-        match self.transport.try_send(self.peer, lane, frame.clone()) {
+        match self.transport.try_send_parts(self.peer, lane, frame.clone()) {
             Ok(()) => {
                 self.connected |= !self.is_reported;
                 self.frames[&lane].increment(1);

@@ -5,20 +5,21 @@
 //! ```
 //!
 //! In production each [`Place`] maps to threads by its needs: what blocks (log writer, state
-//! flusher) is alone, groups are spread over shards by id, links share the first of these with the
-//! transport, and the tick shares only with the watchdog; where the system allows it, the tick's
-//! thread goes before the others when all cores are busy. Under the simulator every place is the
+//! flusher) is alone, groups and links are spread over shards by id, and the tick shares only with the
+//! watchdog; where the system allows it, the tick's thread goes before the others when all cores are
+//! busy. The transport's tasks share a lone shard's thread, or else have a pool. Under the simulator every place is the
 //! one current arbiter.
 
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use actix::dev::channel::{self, AddressReceiver};
 use actix::prelude::*;
-use polyraft_core::ids::GroupId;
+use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::prefetch;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 #[doc(hidden)]
 pub use crate::deprecated::spawner::*;
@@ -29,13 +30,14 @@ use crate::runtime::{tally, yield_before_park};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Place {
     /// The shard of a group: its group actor, batcher and applier. State machines themselves run on
-    /// [`crate::runtime::workers`], so none of the three ever blocks. The first shard is the transport's thread.
+    /// [`crate::runtime::workers`], so none of the three ever blocks.
     Shard(GroupId),
     /// The log writer's own thread; it blocks in every commit.
     LogWriter,
-    /// The peer links, and on the same thread the transport's own tasks: what a link sends reaches
-    /// its connection without a thread switch.
+    /// The runtime of the transport's own tasks.
     Transport,
+    /// The link to a peer. On a node with one shard, what it sends reaches its connection without a thread switch.
+    Link(NodeId),
     /// The node's timer.
     Tick,
     /// The supervisor.
@@ -50,7 +52,7 @@ impl Place {
         match self {
             Self::Shard(_) => "shard",
             Self::LogWriter => "log_writer",
-            Self::Transport => "transport",
+            Self::Transport | Self::Link(_) => "transport",
             Self::Tick => "tick",
             Self::Supervisor => "supervisor",
             Self::StateFlusher => "state_flusher",
@@ -148,51 +150,77 @@ pub struct ArbiterSpawner {
 }
 
 impl ArbiterSpawner {
-    /// Starts the threads, `shards` of them for groups, the first of which has the links and the
-    /// transport as well: more than cores only adds switches.
+    /// As [`Self::named`], with the prefix `raft`.
     ///
     /// # Errors
-    /// A shard's runtime cannot be made.
+    /// As there.
+    pub fn new(shards: usize) -> io::Result<Self> {
+        Self::named("raft", shards)
+    }
+
+    /// Starts the threads, `shards` of them for groups and links. With more than one, as many again run the transport's tasks and
+    /// take work from each other. The system knows each thread by `prefix` and its job.
+    ///
+    /// # Errors
+    /// A runtime cannot be made.
     ///
     /// # Panics
     /// If `shards` is 0, without a current actix `System`, or if a thread cannot be started.
-    pub fn new(shards: usize) -> io::Result<Self> {
+    pub fn named(prefix: &str, shards: usize) -> io::Result<Self> {
         assert!(shards > 0, "a node needs a shard");
         let runtime = |_| {
             Builder::new_current_thread()
                 .on_thread_park(yield_before_park::before_sleep)
+                .thread_name(format!("{prefix}-waits"))
                 .enable_all()
                 .build()
         };
         let runtimes: Vec<_> = (0..shards).map(runtime).collect::<io::Result<_>>()?;
-        let transport_runtime = runtimes[0].handle().clone();
-        let mut owned: Vec<_> =
-            runtimes.into_iter().map(|runtime| Arbiter::with_tokio_rt(move || runtime)).collect();
-        let shards = owned.iter().map(Arbiter::handle).collect();
-        let transport = owned[0].handle();
-        let mut arbiter = || {
-            let arbiter = Arbiter::new();
-            let handle = arbiter.handle();
+        let pool = (shards > 1).then(|| transport_pool(prefix, shards)).transpose()?;
+        let transport_runtime = pool.as_ref().unwrap_or(&runtimes[0]).handle().clone();
+        let mut owned = Vec::new();
+        let mut arbiter = |job: &str, runtime: Option<Runtime>| {
+            let arbiter =
+                runtime.map_or_else(Arbiter::new, |it| Arbiter::with_tokio_rt(move || it));
+            let (handle, name) = (arbiter.handle(), format!("{prefix}-{job}"));
+            handle.spawn_fn(move || name_thread(&name));
             owned.push(arbiter);
             handle
         };
+        let shards = runtimes.into_iter().enumerate();
+        let shards =
+            Vec::from_iter(shards.map(|(at, it)| arbiter(&format!("shard-{at}"), Some(it))));
         let spawner = Self {
+            transport: pool.map_or_else(|| shards[0].clone(), |it| arbiter("quic", Some(it))),
             shards,
-            log_writer: arbiter(),
-            state_flusher: arbiter(),
-            transport,
+            log_writer: arbiter("log", None),
+            state_flusher: arbiter("flusher", None),
             transport_runtime,
-            tick: arbiter(),
-            supervisor: arbiter(),
+            tick: arbiter("tick", None),
+            supervisor: arbiter("control", None),
             owned: Mutex::new(owned),
         };
         spawner.tick.spawn_fn(go_first);
         Ok(spawner)
     }
 
-    /// The runtime on the links' thread, for the transport's tasks. It ends with `stop`.
+    /// The runtime of the transport's tasks. It ends with `stop`.
     pub fn transport_runtime(&self) -> &Handle {
         &self.transport_runtime
+    }
+}
+
+/// Each connection is a task, which encrypts and decrypts its packets on whichever of these threads is free.
+fn transport_pool(prefix: &str, threads: usize) -> io::Result<Runtime> {
+    let (prefix, started) = (prefix.to_owned(), AtomicUsize::new(0));
+    let name = move || format!("{prefix}-quic-{}", started.fetch_add(1, Relaxed));
+    Builder::new_multi_thread().worker_threads(threads).thread_name_fn(name).enable_all().build()
+}
+
+/// For `top` and `perf`; actix gives all its threads one name. The system keeps 15 bytes.
+fn name_thread(name: &str) {
+    if let Ok(name) = std::ffi::CString::new(name) {
+        let _ = rustix::thread::set_name(&name);
     }
 }
 
@@ -216,15 +244,16 @@ fn go_first() {
     }
 }
 
-/// The member of `pool` for `group`. Ids are handed out in sequence, so a remainder spreads evenly.
-fn pick(pool: &[ArbiterHandle], group: GroupId) -> ArbiterHandle {
-    pool[(group.get() % pool.len() as u64) as usize].clone()
+/// The member of `pool` for a group or a peer. Ids are handed out in sequence, so a remainder spreads evenly.
+fn pick(pool: &[ArbiterHandle], id: u64) -> ArbiterHandle {
+    pool[(id % pool.len() as u64) as usize].clone()
 }
 
 impl Spawner for ArbiterSpawner {
     fn arbiter(&self, place: Place) -> ArbiterHandle {
         match place {
-            Place::Shard(group) => pick(&self.shards, group),
+            Place::Shard(group) => pick(&self.shards, group.get()),
+            Place::Link(peer) => pick(&self.shards, peer.get()),
             Place::LogWriter => self.log_writer.clone(),
             Place::StateFlusher => self.state_flusher.clone(),
             Place::Transport => self.transport.clone(),

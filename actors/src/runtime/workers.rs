@@ -56,6 +56,7 @@ pub struct ThreadWorkers {
 struct Pool {
     queue: Mutex<Queue>,
     stopping: Condvar,
+    prefix: String,
     threads_max: usize,
     cores: usize,
 }
@@ -108,10 +109,18 @@ impl ThreadWorkers {
     /// # Panics
     /// If `threads_max` is 0, or the system has no thread left.
     pub fn new(threads_max: usize) -> Self {
+        Self::named("raft", threads_max)
+    }
+
+    /// The same, with threads whose names begin with `prefix`.
+    ///
+    /// # Panics
+    /// As [`Self::new`].
+    pub fn named(prefix: &str, threads_max: usize) -> Self {
         assert!(threads_max > 0, "a pool without threads would never run a job");
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let (queue, stopping) = Default::default();
-        let pool = Arc::new(Pool { queue, stopping, threads_max, cores });
+        let pool = Arc::new(Pool { queue, stopping, prefix: prefix.into(), threads_max, cores });
         assert!(pool.start_thread(&mut pool.lock()), "no thread for state machines can be started");
         Self { pool }
     }
@@ -138,7 +147,7 @@ impl Pool {
             return false;
         }
         let pool = Arc::clone(self);
-        let name = format!("polyraft-apply-{}", queue.threads.len());
+        let name = format!("{}-apply-{}", self.prefix, queue.threads.len());
         match thread::Builder::new().name(name).spawn(move || pool.serve()) {
             Ok(thread) => {
                 queue.threads.push(thread);

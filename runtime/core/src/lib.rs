@@ -15,6 +15,7 @@
 
 pub mod apply;
 pub mod cluster;
+pub mod crc;
 mod deprecated;
 pub mod entry;
 pub mod error;

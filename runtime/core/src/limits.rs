@@ -10,6 +10,8 @@ pub const BATCH_COMMANDS_MAX: usize = 65_536;
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 /// A link stops adding messages to a frame beyond this size.
 pub const FRAME_BYTES_TARGET: usize = 256 << 10;
+/// Payloads from this size on are shared by frames, records and files; a smaller one costs less to copy.
+pub const SHARED_BYTES_MIN: usize = 4 << 10;
 /// Entries of one append message.
 pub const APPEND_BYTES_MAX: usize = 1 << 20;
 /// Append messages in flight to one follower.

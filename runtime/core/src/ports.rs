@@ -12,6 +12,7 @@
 //! [`state_machine`], and perhaps [`own_storage`].
 
 mod chunk;
+mod frame_parts;
 mod log;
 pub mod own_storage;
 mod state;
@@ -24,6 +25,7 @@ mod tests;
 mod transport;
 
 pub use chunk::{Chunk, Cut, KeyRange};
+pub use frame_parts::FrameParts;
 pub use log::{
     CommitStats, GroupAppend, GroupIdentity, LogReader, LogStats, LogStore, RestoredLog,
 };

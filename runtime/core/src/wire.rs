@@ -5,8 +5,7 @@
 //! ```
 //!
 //! A frame is the prost encoding of `Frame` in `proto/peer.proto`. It is written envelope by
-//! envelope into one buffer, so that nothing is encoded twice; payloads are copied once, into the
-//! frame, and decoded as slices of it.
+//! envelope, so that nothing is encoded twice. Payloads are decoded as slices of it.
 //!
 //! Promise: what `decode_frame` returns has no zero id, no unknown kind, no gap in its entries, no
 //! term or index beyond 2^63, and no payload beyond its limit. What the group's own state demands on
@@ -16,6 +15,7 @@
 
 pub mod bootstrap_wire;
 mod chunk_wire;
+mod frame_writer;
 pub mod heartbeat_wire;
 pub mod long_wire;
 pub mod message;

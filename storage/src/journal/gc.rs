@@ -23,14 +23,24 @@ use crate::journal::meta::encode_meta;
 use crate::journal::record::decode_frames;
 use crate::journal::sweep::sweep;
 use crate::journal::{
-    COLD, JOURNAL, Journal, LOST_RECORD_KEY, META, cold_key, cold_value, visit_span,
+    COLD, JOURNAL, Journal, JournalOptions, LOST_RECORD_KEY, META, cold_key, cold_value, visit_span,
 };
 use crate::table::{TableRead, TableStore, WriteSize};
 
+/// A piece of dead records may be this many steps long: nothing of them is copied.
+const DEAD_STEPS: u64 = 16;
+/// Records count as dead while at most one of this many bytes is live, as the entries of idle groups stay.
+const LIVE_SHARE: u64 = 16;
+
 /// Does one piece of work; returns whether more is waiting.
 pub(crate) fn collect<T: TableStore>(journal: &mut Journal<T>) -> Result<bool, StorageError> {
-    if journal.record_bytes > journal.options.journal_bytes_max {
-        collect_records(journal)?;
+    let JournalOptions { journal_bytes_max, gc_step_bytes, .. } = journal.options;
+    if journal.unchecked_bytes >= DEAD_STEPS / 2 * gc_step_bytes {
+        journal.unchecked_bytes = 0;
+        collect_records(journal, dead_records(journal)?)?;
+    }
+    if journal.record_bytes > journal_bytes_max {
+        collect_records(journal, step_records(journal))?;
     }
     sweep(journal)?;
     let has_garbage = !journal.shared.index().garbage.is_empty();
@@ -55,8 +65,47 @@ struct Piece {
     damaged: BTreeMap<GroupId, String>,
 }
 
-fn collect_records<T: TableStore>(journal: &mut Journal<T>) -> Result<(), StorageError> {
-    let piece = plan_piece(journal)?;
+/// How many of the oldest records one step takes.
+fn step_records<T>(journal: &Journal<T>) -> usize {
+    let (JournalOptions { gc_step_bytes, gc_step_rows, .. }, mut sum) = (&journal.options, 0);
+    let fitting = journal.records.iter().take(*gc_step_rows).take_while(|(_, bytes)| {
+        sum += bytes;
+        sum <= *gc_step_bytes
+    });
+    fitting.count().max(1)
+}
+
+/// How many of the oldest records go although the journal is below its limit. Their pages are then written again while they are
+/// in the page cache, where a growing file would have the kernel allocate and clear new ones.
+fn dead_records<T: TableStore>(journal: &Journal<T>) -> Result<usize, StorageError> {
+    let JournalOptions { gc_step_bytes, gc_step_rows, .. } = journal.options;
+    let (read, index) = (journal.shared.table.read()?, journal.shared.index());
+    let rows_max =
+        (DEAD_STEPS as usize * gc_step_rows).min(journal.records.len().saturating_sub(1));
+    let (mut bytes, mut live_bytes, mut dead) = (0, 0, 0);
+    for (count, &(sequence, record_bytes)) in (1..).zip(journal.records.iter().take(rows_max)) {
+        let record = read.get(JOURNAL, &sequence.to_be_bytes())?.unwrap_or_default();
+        let Ok(frames) = decode_frames(record, sequence) else { break };
+        let is_live = |group| index.groups.get(group).is_some_and(|it| it.needs_record(sequence));
+        live_bytes +=
+            frames.iter().filter(|it| is_live(&it.group)).map(|it| u64::from(it.len)).sum::<u64>();
+        bytes += record_bytes;
+        if live_bytes > gc_step_bytes || bytes > DEAD_STEPS * gc_step_bytes {
+            break;
+        }
+        if live_bytes * LIVE_SHARE <= bytes {
+            dead = count;
+        }
+    }
+    Ok(dead)
+}
+
+/// Deletes the `count` oldest records.
+fn collect_records<T: TableStore>(
+    journal: &mut Journal<T>,
+    count: usize,
+) -> Result<(), StorageError> {
+    let piece = plan_piece(journal, count)?;
     let Some(&upto) = piece.records.last() else { return Ok(()) };
     for (group, reason) in &piece.damaged {
         journal.shared.index_mut().quarantine(*group, reason.clone());
@@ -100,7 +149,7 @@ fn collect_records<T: TableStore>(journal: &mut Journal<T>) -> Result<(), Storag
     Ok(())
 }
 
-fn plan_piece<T: TableStore>(journal: &Journal<T>) -> Result<Piece, StorageError> {
+fn plan_piece<T: TableStore>(journal: &Journal<T>, count: usize) -> Result<Piece, StorageError> {
     let mut piece = Piece::default();
     let read = journal.shared.table.read()?;
     let index = journal.shared.index();
@@ -108,11 +157,7 @@ fn plan_piece<T: TableStore>(journal: &Journal<T>) -> Result<Piece, StorageError
         piece.lost_record = true;
         piece.groups.extend(index.groups.keys());
     }
-    for &(sequence, bytes) in journal.records.iter().take(journal.options.gc_step_rows) {
-        let is_enough = piece.record_bytes + bytes > journal.options.gc_step_bytes;
-        if is_enough && !piece.records.is_empty() {
-            break;
-        }
+    for &(sequence, bytes) in journal.records.iter().take(count) {
         let record = read.get(JOURNAL, &sequence.to_be_bytes())?.unwrap_or_default();
         match decode_frames(record, sequence) {
             Ok(frames) => piece.groups.extend(frames.iter().map(|frame| frame.group)),

@@ -163,6 +163,15 @@ impl GroupIndex {
         })
     }
 
+    /// Whether the record `sequence` has live entries of the group.
+    pub fn needs_record(&self, sequence: u64) -> bool {
+        let of = |span: &Span| match span.place {
+            Place::Journal { sequence, .. } => sequence,
+            Place::Cold => 0,
+        };
+        self.spans.binary_search_by_key(&sequence, of).is_ok()
+    }
+
     /// Rows of the cold table that are no longer live, a piece from either end. What a quarantined
     /// group left behind is nobody's to delete.
     pub fn cold_garbage(&self) -> Option<Range<u64>> {

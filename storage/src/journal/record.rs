@@ -17,10 +17,11 @@ use polyraft_core::entry::{
 };
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::ports::{GroupAppend, GroupIdentity};
-use polyraft_core::prefetch;
+use polyraft_core::{crc, prefetch};
 use smallvec::SmallVec;
 
 use crate::field_reader::{FieldReader, Malformed, len_u32};
+use crate::journal::record_writer::RecordWriter;
 
 const VERSION: u8 = 1;
 const HEADER_FIXED_BYTES: usize = 24;
@@ -74,20 +75,20 @@ pub(crate) struct Compaction {
 pub(crate) struct BlockFrame {
     pub group: GroupId,
     offset: u32,
-    len: u32,
+    pub len: u32,
     crc: u32,
 }
 
 /// Encodes a record into `out`, replacing what it held, and returns the blocks as a reader would see
 /// them. `resets` tells for each append whether its compaction drops the whole log.
 pub(crate) fn encode_record(
-    out: &mut Vec<u8>,
+    record: &mut RecordWriter,
     sequence: u64,
     appends: &[(&GroupAppend, bool)],
 ) -> Vec<Block> {
-    out.clear();
+    record.clear();
     let header_bytes = HEADER_FIXED_BYTES + appends.len() * HEADER_BLOCK_BYTES;
-    out.resize(header_bytes, 0);
+    record.own.resize(header_bytes, 0);
     let mut blocks = Vec::with_capacity(appends.len());
     let mut table = HEADER_FIXED_BYTES;
     let mut later = appends.iter().skip(1);
@@ -95,18 +96,17 @@ pub(crate) fn encode_record(
         if let Some(entry) = later.next().and_then(|(next, _)| next.entries.first()) {
             prefetch::read(&entry.data);
         }
-        let start = out.len();
-        blocks.push(encode_block(out, append, resets));
-        let crc = crc32c::crc32c(&out[start..]);
-        let len = len_u32(out.len() - start);
-        let frame = &mut out[table..table + HEADER_BLOCK_BYTES];
+        let start = record.begin_block();
+        blocks.push(encode_block(record, append, resets));
+        let (crc, len) = (record.block_crc(), len_u32(record.len() - start));
+        let frame = &mut record.own[table..table + HEADER_BLOCK_BYTES];
         frame[..8].copy_from_slice(&append.group.get().to_le_bytes());
         frame[8..12].copy_from_slice(&len_u32(start).to_le_bytes());
         frame[12..16].copy_from_slice(&len.to_le_bytes());
         frame[16..].copy_from_slice(&crc.to_le_bytes());
         table += HEADER_BLOCK_BYTES;
     }
-    let body_bytes = len_u32(out.len() - header_bytes);
+    let (body_bytes, out) = (len_u32(record.len() - header_bytes), &mut record.own);
     out[0] = VERSION;
     out[8..16].copy_from_slice(&sequence.to_le_bytes());
     out[16..20].copy_from_slice(&len_u32(appends.len()).to_le_bytes());
@@ -237,7 +237,8 @@ impl<'a> RawEntry<'a> {
     }
 }
 
-fn encode_block(out: &mut Vec<u8>, append: &GroupAppend, resets: bool) -> Block {
+fn encode_block(record: &mut RecordWriter, append: &GroupAppend, resets: bool) -> Block {
+    let out = &mut record.own;
     let flags = [
         (append.create.is_some(), HAS_CREATE),
         (append.hard_state.is_some(), HAS_HARD_STATE),
@@ -259,7 +260,7 @@ fn encode_block(out: &mut Vec<u8>, append: &GroupAppend, resets: bool) -> Block 
     if let Some(point) = append.compact {
         encode_point(out, point);
     }
-    let entries = encode_run(out, append);
+    let entries = encode_run(record, append);
     Block {
         group: append.group,
         create: append.create.clone(),
@@ -270,22 +271,22 @@ fn encode_block(out: &mut Vec<u8>, append: &GroupAppend, resets: bool) -> Block 
     }
 }
 
-fn encode_run(out: &mut Vec<u8>, append: &GroupAppend) -> Option<EntryRun> {
+fn encode_run(record: &mut RecordWriter, append: &GroupAppend) -> Option<EntryRun> {
     let first = append.entries.first()?.index;
-    out.extend_from_slice(&first.get().to_le_bytes());
-    out.extend_from_slice(&len_u32(append.entries.len()).to_le_bytes());
-    let offset = len_u32(out.len());
+    record.own.extend_from_slice(&first.get().to_le_bytes());
+    record.own.extend_from_slice(&len_u32(append.entries.len()).to_le_bytes());
+    let offset = len_u32(record.len());
     let mut terms = Terms::new();
     for entry in &append.entries {
         push_term(&mut terms, entry.index, entry.term);
-        encode_entry(out, append.group, entry);
+        encode_entry(record, append.group, entry);
     }
     let end = LogIndex::new(first.get() + append.entries.len() as u64);
     Some(EntryRun { range: first..end, offset, terms })
 }
 
-fn encode_entry(out: &mut Vec<u8>, group: GroupId, entry: &LogEntry) {
-    let start = out.len();
+fn encode_entry(record: &mut RecordWriter, group: GroupId, entry: &LogEntry) {
+    let (start, out) = (record.own.len(), &mut record.own);
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&len_u32(entry.data.len()).to_le_bytes());
     out.extend_from_slice(&entry.term.get().to_le_bytes());
@@ -293,9 +294,8 @@ fn encode_entry(out: &mut Vec<u8>, group: GroupId, entry: &LogEntry) {
         EntryKind::Normal => 0,
         EntryKind::ConfChange => 1,
     });
-    out.extend_from_slice(&entry.data);
-    let crc = entry_crc(group, entry.index, &out[start + 4..]);
-    out[start..start + 4].copy_from_slice(&crc.to_le_bytes());
+    let head_crc = entry_crc(group, entry.index, &out[start + 4..]);
+    record.end_entry(start, head_crc, &entry.data);
 }
 
 /// Covers the entry's place in its log too, so that one entry is never taken for another.
@@ -303,7 +303,7 @@ fn entry_crc(group: GroupId, index: LogIndex, bytes: &[u8]) -> u32 {
     let mut place = [0; 16];
     place[..8].copy_from_slice(&group.get().to_le_bytes());
     place[8..].copy_from_slice(&index.get().to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c(&place), bytes)
+    crc::append(crc::append(0, &place), bytes)
 }
 
 fn header_crc(header: &[u8]) -> u32 {
@@ -486,8 +486,9 @@ mod tests {
             entries: vec![entry(1, b"one"), entry(2, b"")],
             compact: Some(CompactionPoint { index: LogIndex::new(1), term: Term::new(2) }),
         };
-        let mut out = Vec::new();
-        let blocks = encode_record(&mut out, 9, &[(&full, false), (&full, true)]);
+        let mut record = RecordWriter::default();
+        let blocks = encode_record(&mut record, 9, &[(&full, false), (&full, true)]);
+        let out = record.parts().concat();
         assert_eq!(blocks[0], decode_all(&out, 9).remove(0), "both sides see the same block");
         assert!(blocks[1].compact.is_some_and(|compaction| compaction.resets));
         out
@@ -500,14 +501,15 @@ mod tests {
 
     #[test]
     fn the_layout_is_as_in_format_md() {
-        let mut out = Vec::new();
+        let mut record = RecordWriter::default();
         let hard_state = Some(HardState {
             term: Term::new(7),
             vote: Some(ReplicaId::new(8)),
             commit: LogIndex::new(9),
         });
         let append = GroupAppend { hard_state, ..GroupAppend::empty(GroupId::new(6)) };
-        encode_record(&mut out, 5, &[(&append, false)]);
+        encode_record(&mut record, 5, &[(&append, false)]);
+        let out = record.parts().concat();
         assert_eq!(out.len(), 2 * 44 + 25 + 8);
         assert_eq!(out[..4], [1, 0, 0, 0]);
         assert_eq!(out[8..24], [5, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 25, 0, 0, 0]);

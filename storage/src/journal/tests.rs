@@ -15,6 +15,7 @@ use polyraft_core::ports::{GroupAppend, GroupIdentity, LogStore, StorageError};
 use proptest::prelude::*;
 
 use crate::journal::record::encode_record;
+use crate::journal::record_writer::RecordWriter;
 use crate::journal::{COLD, JOURNAL, Journal, JournalOptions, LOG_TABLES, META};
 use crate::table::lmdb::{LmdbOptions, LmdbTable};
 use crate::table::memory::{FailedCommit, MemoryTable};
@@ -672,11 +673,11 @@ fn numbers_that_no_writer_makes_are_damage() {
         table.write(size, &mut |write| write.put(JOURNAL, &number.to_be_bytes(), b"x")).unwrap();
         assert_eq!(damaged_groups(&open(&table), 3, &model), [1, 2, 3], "sequence {number}");
 
-        let (table, mut record) = (disk(), Vec::new());
+        let (table, mut record) = (disk(), RecordWriter::default());
         let compacted = GroupAppend { compact: compact(1, number, 1).compact, ..create(1) };
         encode_record(&mut record, 1, &[(&compacted, true)]);
         let (key, size) = (1_u64.to_be_bytes(), WriteSize::default());
-        table.write(size, &mut |write| write.put(JOURNAL, &key, &record)).unwrap();
+        table.write(size, &mut |write| write.put_parts(JOURNAL, &key, &record.parts())).unwrap();
         let restored = open(&table).restore(group(1), LogIndex::ZERO);
         assert!(matches!(restored, Err(StorageError::Corrupt { .. })), "compacted up to {number}");
     }

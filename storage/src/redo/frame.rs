@@ -15,6 +15,7 @@
 //! Not here: the file (`file`), when frames are forgotten (`redo`).
 
 use bytes::Bytes;
+use polyraft_core::crc;
 
 use crate::field_reader::{FieldReader, Malformed};
 
@@ -43,7 +44,12 @@ pub(crate) struct Row {
 
 /// Blocks that a row takes.
 pub(crate) fn blocks_of(key: &[u8], value: &[u8]) -> usize {
-    blocks_for(HEADER_BYTES + key.len() + value.len())
+    blocks_of_row(key.len() + value.len())
+}
+
+/// The same, from the bytes of its key and value.
+pub(crate) fn blocks_of_row(bytes: usize) -> usize {
+    blocks_for(HEADER_BYTES + bytes)
 }
 
 /// The first block is all the frame's; each of the others has one byte less.
@@ -65,7 +71,7 @@ pub(crate) fn encode(
     header[16..24].copy_from_slice(&ordinal.to_le_bytes());
     header[24..28].copy_from_slice(&len(key).to_le_bytes());
     header[28..32].copy_from_slice(&len(value).to_le_bytes());
-    header[32..].copy_from_slice(&crc32c::crc32c(value).to_le_bytes());
+    header[32..].copy_from_slice(&crc::append(0, value).to_le_bytes());
     let crc = header_crc(&header, key);
     header[4..8].copy_from_slice(&crc.to_le_bytes());
     out.clear();

@@ -214,13 +214,13 @@ impl<T: TableStore> TableStateStore<T> {
         let mut row = applied_row(&self.table.read()?, group)?;
         let AppliedRow::Applied { placement, has_parts, .. } = &mut row else { return Ok(false) };
         *has_parts = !part.is_alone;
-        let (table, mut stored) = (table_of(placement.side), Vec::new());
+        let table = table_of(placement.side);
         // The part's own pages become free.
         let (bytes, operations) = (part.stored.len() as u64, writes.len() as u64 + 2);
         self.write(WriteSize { bytes, operations, makes_room: true }, &mut |write| {
             for (row, (key, value)) in (0..).zip(&writes) {
                 yield_core_at(row);
-                put_value(write, table, &FullKey::new(group, key), *value, &mut stored)?;
+                put_value(write, table, &FullKey::new(group, key), *value)?;
             }
             write.delete(APPLIED, &part.key)?;
             write.put(APPLIED, &group.get().to_be_bytes(), &row.encode(group))

@@ -163,12 +163,11 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
             size.add(key, value.as_deref().unwrap_or_default());
             size.bytes += (PREFIX_BYTES + size_of::<u32>()) as u64;
         }
-        let mut stored = Vec::new();
         let placement = Placement { has_leftovers: true, ..placement };
         self.change_leftovers(group, size, placement, &mut |write| {
             gone.iter().try_for_each(|key| write.delete(table, key))?;
             chunk.rows.iter().try_for_each(|(key, value)| {
-                put_value(write, table, &FullKey::new(group, key), value.as_deref(), &mut stored)
+                put_value(write, table, &FullKey::new(group, key), value.as_deref())
             })
         })
     }
@@ -206,7 +205,7 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
         size.add(&group.get().to_be_bytes(), &row);
         self.write(size, &mut |write| {
             let (table, key) = (table_of(placement.side), FullKey::new(group, key));
-            put_value(write, table, &key, Some(value), &mut Vec::new())?;
+            put_value(write, table, &key, Some(value))?;
             write.put(APPLIED, &group.get().to_be_bytes(), &row)
         })?;
         Ok(true)

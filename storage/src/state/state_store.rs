@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use polyraft_core::crc;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::limits::{STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX};
@@ -237,12 +238,12 @@ impl<T: TableStore> TableStateStore<T> {
         flushes: &[StateFlush],
         size: WriteSize,
     ) -> Result<usize, StorageError> {
-        let (mut value, mut damaged) = (Vec::new(), 0);
+        let mut damaged = 0;
         self.write(size, &mut |write| {
             failpoint::hit(Step::FlushStart)?;
             damaged = 0;
             for flush in flushes {
-                damaged += usize::from(self.flush_group(write, flush, &mut value)?);
+                damaged += usize::from(self.flush_group(write, flush)?);
             }
             Ok(failpoint::hit(Step::FlushInside)?)
         })?;
@@ -256,7 +257,6 @@ impl<T: TableStore> TableStateStore<T> {
         &self,
         write: &mut dyn TableWrite,
         flush: &StateFlush,
-        stored: &mut Vec<u8>,
     ) -> Result<bool, StorageError> {
         let StateFlush { group, applied, applied_term, writes } = flush;
         let applied_key = group.get().to_be_bytes();
@@ -273,7 +273,7 @@ impl<T: TableStore> TableStateStore<T> {
         let table = table_of(placement.side);
         for (row, (key, value)) in (0..).zip(writes.iter()) {
             yield_core_at(row);
-            put_value(write, table, &FullKey::new(*group, key), value.as_deref(), stored)?;
+            put_value(write, table, &FullKey::new(*group, key), value.as_deref())?;
         }
         let (index, term) = (*applied, *applied_term);
         let row = AppliedRow::Applied { index, term, placement, installed: None, has_parts: false };
@@ -302,19 +302,16 @@ pub(super) fn table_of(side: Side) -> TableId {
     }
 }
 
-/// Sets or deletes a row of a group's state. `stored` is a buffer that is used again.
+/// Sets or deletes a row of a group's state.
 pub(super) fn put_value(
     write: &mut dyn TableWrite,
     table: TableId,
     key: &FullKey,
     value: Option<&[u8]>,
-    stored: &mut Vec<u8>,
 ) -> Result<(), StorageError> {
     let Some(value) = value else { return write.delete(table, key.as_slice()) };
-    stored.clear();
-    stored.extend_from_slice(&value_crc(key.as_slice(), value).to_le_bytes());
-    stored.extend_from_slice(value);
-    write.put(table, key.as_slice(), stored)
+    let crc = value_crc(key.as_slice(), value).to_le_bytes();
+    write.put_parts(table, key.as_slice(), &[&crc, value])
 }
 
 /// One group's state: two buffers over the durable base.
@@ -651,7 +648,7 @@ fn check_key(key: &[u8]) -> Result<(), StateError> {
 }
 
 pub(super) fn value_crc(full_key: &[u8], value: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(full_key), value)
+    crc::append(crc::append(0, full_key), value)
 }
 
 pub(crate) fn checked_value<'a>(full_key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Malformed> {

@@ -20,7 +20,7 @@ pub(crate) mod read_only;
 mod space;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::ops::{Bound, Deref};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use heed::types::Bytes as Raw;
-use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, MdbError, PutFlags};
+use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, MdbError, PutFlags, ReservedSpace};
 use heed::{RoTxn, RwTxn, WithoutTls};
 use polyraft_core::ports::StorageError;
 use rustix::fs::{FallocateFlags, MemfdFlags};
@@ -40,7 +40,9 @@ use self::defragment::Rewrite;
 use self::space::AHEAD_BYTES;
 use crate::data_dir::identity::DirectoryLock;
 use crate::data_dir::overwrite_in_place;
-use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
+use crate::table::{
+    TableId, TableRead, TableStore, TableWrite, WriteSize, bytes_of, is_empty_range,
+};
 
 type Rows = Database<'static, Raw, Raw>;
 
@@ -514,11 +516,48 @@ impl TableWrite for LmdbWrite<'_> {
         self.checked(result)
     }
 
+    fn put_parts(
+        &mut self,
+        table: TableId,
+        key: &[u8],
+        parts: &[&[u8]],
+    ) -> Result<(), StorageError> {
+        self.note(table, key);
+        let rows = self.tables[table.0];
+        let result = rows.put_reserved(&mut self.txn, key, bytes_of(parts), |to| fill(to, parts));
+        self.checked(result)
+    }
+
+    fn append_parts(
+        &mut self,
+        table: TableId,
+        key: &[u8],
+        parts: &[&[u8]],
+    ) -> Result<(), StorageError> {
+        self.note(table, key);
+        let (rows, txn, bytes) = (self.tables[table.0], &mut self.txn, bytes_of(parts));
+        // For a key out of order, heed would decode a value that LMDB has not set.
+        let result = rows.last(txn).map(|last| last.is_none_or(|(last, _)| last < key));
+        let result = result.and_then(|is_greatest| match is_greatest {
+            true => rows
+                .get_or_put_reserved_with_flags(txn, PutFlags::APPEND, key, bytes, |to| {
+                    fill(to, parts)
+                })
+                .map(drop),
+            false => Err(MdbError::KeyExist.into()),
+        });
+        self.checked(result)
+    }
+
     fn delete(&mut self, table: TableId, key: &[u8]) -> Result<(), StorageError> {
         self.note(table, key);
         let result = self.tables[table.0].delete(&mut self.txn, key).map(|_| ());
         self.checked(result)
     }
+}
+
+fn fill(space: &mut ReservedSpace<'_>, parts: &[&[u8]]) -> io::Result<()> {
+    parts.iter().try_for_each(|part| space.write_all(part))
 }
 
 /// Puts LMDB's lock file into memory while the environment is opened. Readers write to a map of it, which

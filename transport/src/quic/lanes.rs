@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::{Lane, TransportEvents};
-use quinn::{Chunk, ReadError, RecvStream, SendStream, WriteError};
+use quinn::{ReadError, RecvStream, SendStream, WriteError};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::refusal::Refusal;
@@ -23,8 +23,8 @@ use crate::traffic::Traffic;
 
 /// Pause before a frame that the receiver gave back is offered again.
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
-/// Most that is taken from a stream at once.
-const READ_BYTES_MAX: usize = 256 << 10;
+/// Taken from a stream at once; each is the payload of one packet.
+const READ_CHUNKS_MAX: usize = 64;
 
 /// Why a lane's task ended, and with it the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,51 +66,33 @@ impl LaneTask {
 
     /// Delivers the peer's frames, for as long as the connection lasts.
     pub(super) async fn read(self, mut stream: RecvStream) -> LaneEnd {
-        let mut decoder = FrameDecoder::default();
-        let mut deadline = None;
+        let (mut decoder, mut deadline) = (FrameDecoder::default(), None);
+        let mut chunks = [const { Bytes::new() }; READ_CHUNKS_MAX];
         loop {
-            loop {
-                match decoder.next_frame() {
-                    Ok(Some(frame)) => self.deliver(frame).await,
-                    Ok(None) => break,
-                    Err(_) => return LaneEnd::Violation(Refusal::FrameTooLarge),
-                }
-                // The next frame's time starts now: until here the receiver may have been busy.
-                deadline = None;
-            }
-            if !decoder.is_partial() {
-                deadline = None;
-            } else if deadline.is_none() {
-                deadline = Some(Instant::now() + self.frame_timeout);
-            }
-            match self.next_chunk(&mut stream, deadline).await {
-                Ok(Some(chunk)) => decoder.push(chunk.bytes),
+            let count = match next_chunks(&mut stream, &mut chunks, deadline).await {
+                Ok(Some(count)) => count,
                 Ok(None) if decoder.is_partial() => {
                     return LaneEnd::Violation(Refusal::FrameTruncated);
                 }
                 Ok(None) => return LaneEnd::Violation(Refusal::LaneClosed),
                 Err(end) => return end,
+            };
+            for chunk in &mut chunks[..count] {
+                decoder.push(std::mem::take(chunk));
+                while let Some(frame) = decoder.next_frame().transpose() {
+                    let Ok(frame) = frame else {
+                        return LaneEnd::Violation(Refusal::FrameTooLarge);
+                    };
+                    self.deliver(frame).await;
+                    // The next frame's time starts now: until here the receiver may have been busy.
+                    deadline = None;
+                }
+            }
+            if decoder.is_partial() && deadline.is_none() {
+                deadline = Some(Instant::now() + self.frame_timeout);
             }
             tokio::task::consume_budget().await;
         }
-    }
-
-    async fn next_chunk(
-        &self,
-        stream: &mut RecvStream,
-        deadline: Option<Instant>,
-    ) -> Result<Option<Chunk>, LaneEnd> {
-        let read = stream.read_chunk(READ_BYTES_MAX, true);
-        let result = match deadline {
-            None => read.await,
-            Some(deadline) => timeout_at(deadline, read)
-                .await
-                .map_err(|_| LaneEnd::Violation(Refusal::FrameStalled))?,
-        };
-        result.map_err(|error| match error {
-            ReadError::Reset(_) => LaneEnd::Violation(Refusal::LaneClosed),
-            _ => LaneEnd::Lost,
-        })
     }
 
     async fn deliver(&self, mut frame: Bytes) {
@@ -120,4 +102,23 @@ impl LaneTask {
             sleep(BUSY_PAUSE).await;
         }
     }
+}
+
+/// How many of `chunks` were filled; `None` at the end of the stream.
+async fn next_chunks(
+    stream: &mut RecvStream,
+    chunks: &mut [Bytes],
+    deadline: Option<Instant>,
+) -> Result<Option<usize>, LaneEnd> {
+    let read = stream.read_chunks(chunks);
+    let result = match deadline {
+        None => read.await,
+        Some(deadline) => timeout_at(deadline, read)
+            .await
+            .map_err(|_| LaneEnd::Violation(Refusal::FrameStalled))?,
+    };
+    result.map_err(|error| match error {
+        ReadError::Reset(_) => LaneEnd::Violation(Refusal::LaneClosed),
+        _ => LaneEnd::Lost,
+    })
 }

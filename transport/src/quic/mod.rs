@@ -45,7 +45,7 @@ use bytes::Bytes;
 use polyraft_core::cluster::peer_data::{DataMark, Hello, PeerRegister};
 use polyraft_core::ids::NodeId;
 use polyraft_core::limits::FRAME_BYTES_MAX;
-use polyraft_core::ports::Contact;
+use polyraft_core::ports::{Contact, FrameParts};
 use polyraft_core::ports::{Lane, LinkStatus, PeerAddress, SendError, Transport, TransportEvents};
 use quinn::{Endpoint, ServerConfig, TokioRuntime, TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -297,6 +297,10 @@ impl QuicTransport {
 
 impl Transport for QuicTransport {
     fn try_send(&self, peer: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
+        self.try_send_parts(peer, lane, frame.into())
+    }
+
+    fn try_send_parts(&self, peer: NodeId, lane: Lane, frame: FrameParts) -> Result<(), SendError> {
         if frame.len() > FRAME_BYTES_MAX {
             return Err(SendError::TooLarge);
         }

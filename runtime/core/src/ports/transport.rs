@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 
 use crate::ids::NodeId;
+use crate::ports::FrameParts;
 
 /// Separate streams between two nodes: a slow one never delays the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -80,6 +81,14 @@ pub trait Transport: Send + Sync + 'static {
     /// # Errors
     /// The frame was not taken; see [`SendError`].
     fn try_send(&self, peer: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError>;
+
+    /// As [`Self::try_send`]. By default the parts are copied into one buffer.
+    ///
+    /// # Errors
+    /// As there.
+    fn try_send_parts(&self, peer: NodeId, lane: Lane, frame: FrameParts) -> Result<(), SendError> {
+        self.try_send(peer, lane, frame.into_bytes())
+    }
 
     /// Replaces the set of peers, live: new ones are dialled, gone ones are dropped. This node's own
     /// entry is ignored.

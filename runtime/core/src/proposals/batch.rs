@@ -37,7 +37,7 @@ use smallvec::SmallVec;
 use crate::limits::{BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
 use crate::proposals::compression::Codec;
 use crate::proposals::stamp::Stamp;
-use crate::varint;
+use crate::{crc, varint};
 
 /// The version that every build reads.
 pub const BATCH_VERSION: u8 = 1;
@@ -378,7 +378,7 @@ fn check_header(data: &[u8]) -> Result<(Codec, u64), BatchDecodeError> {
 
 /// CRC32C of a batch without the field that holds it.
 fn checksum(batch: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&batch[..CRC_OFFSET]), &batch[TIME_OFFSET..])
+    crc::append(crc::append(0, &batch[..CRC_OFFSET]), &batch[TIME_OFFSET..])
 }
 
 /// Bytes that `value` takes as a varint.

@@ -16,12 +16,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::ids::{GroupId, ReplicaId};
 use crate::limits::{FRAME_BYTES_MAX, FRAME_BYTES_TARGET};
-use crate::ports::Lane;
-use crate::wire;
+use crate::ports::{FrameParts, Lane};
+use crate::wire::frame_writer::FrameWriter;
 use crate::wire::message::{Body, Envelope};
 
 /// Most charged bytes that may wait on each lane. Each at least [`FRAME_BYTES_MAX`], so that an empty
@@ -131,8 +131,7 @@ pub struct Outbox {
     released: BTreeMap<Destination, Envelope>,
     heartbeats_merged: u64,
     frame_bytes_target: usize,
-    /// Frames are cut from here, so that small ones share an allocation.
-    buffer: BytesMut,
+    frame: FrameWriter,
 }
 
 #[derive(Debug)]
@@ -190,7 +189,7 @@ impl Outbox {
             released: BTreeMap::new(),
             heartbeats_merged: 0,
             frame_bytes_target: limits.frame_bytes_target,
-            buffer: BytesMut::new(),
+            frame: FrameWriter::default(),
         }
     }
 
@@ -247,6 +246,11 @@ impl Outbox {
     /// Encodes what waits on `lane` into one frame: released heartbeats first and all together,
     /// else up to the target's bytes of envelopes, at least one. `None` if nothing waits.
     pub fn next_frame(&mut self, lane: Lane) -> Option<Bytes> {
+        self.next_frame_parts(lane).map(FrameParts::into_bytes)
+    }
+
+    /// As [`Self::next_frame`], without a copy of large entries.
+    pub fn next_frame_parts(&mut self, lane: Lane) -> Option<FrameParts> {
         if lane == Lane::Control && !self.released.is_empty() {
             return Some(self.heartbeat_frame());
         }
@@ -256,8 +260,7 @@ impl Outbox {
         // The first envelope may be larger than the target; it is never larger than a frame.
         let mut next = queue.pop_within(FRAME_BYTES_MAX);
         while let Some(queued) = next {
-            self.buffer.reserve(queued.charged_bytes);
-            wire::append_envelope(&mut self.buffer, queued.envelope);
+            self.frame.push(queued.envelope, queued.charged_bytes);
             taken += 1;
             room = room.saturating_sub(queued.charged_bytes);
             next = queue.pop_within(room);
@@ -293,20 +296,21 @@ impl Outbox {
     }
 
     /// Encodes released heartbeats until none is left or the frame is as large as a frame may be.
-    fn heartbeat_frame(&mut self) -> Bytes {
+    fn heartbeat_frame(&mut self) -> FrameParts {
         let mut taken = 0;
         while let Some(next) = self.released.first_entry() {
-            if self.buffer.len() + next.get().charged_bytes() > FRAME_BYTES_MAX {
+            let charged_bytes = next.get().charged_bytes();
+            if self.frame.len() + charged_bytes > FRAME_BYTES_MAX {
                 break;
             }
-            wire::append_envelope(&mut self.buffer, next.remove());
+            self.frame.push(next.remove(), charged_bytes);
             taken += 1;
         }
         self.cut_frame(Lane::Control, taken)
     }
 
-    fn cut_frame(&mut self, lane: Lane, taken: u64) -> Bytes {
-        let frame = self.buffer.split().freeze();
+    fn cut_frame(&mut self, lane: Lane, taken: u64) -> FrameParts {
+        let frame = self.frame.cut();
         assert!(frame.len() <= FRAME_BYTES_MAX, "a frame of {} bytes", frame.len());
         let stats = &mut self.lanes[lane as usize].stats;
         stats.frames += 1;

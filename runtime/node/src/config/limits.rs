@@ -154,8 +154,8 @@ impl StorageConfig {
 /// Threads of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ThreadsConfig {
-    /// Arbiters that run group actors, the first of them the transport's tasks too. 1 to 256, or `None`
-    /// (default): one per two cores, as disks, state machines and clients need threads of their own.
+    /// Threads that run the actors of groups and links. A single one also runs QUIC; with more, QUIC gets as many threads again.
+    /// 1 to 256, or `None` (default): one per two cores, as disks, state machines and clients need threads of their own.
     pub shards: Option<usize>,
     /// Threads that apply committed entries; one group uses one at a time. They are started when
     /// they are needed, and up to sixteen at least, because a state machine may block. 1 to 256, or

@@ -104,7 +104,9 @@ impl Adapters {
         let DataIdentity { data, incarnation, .. } = disk.identity;
         let quic = || QuicConfig::new(node, cluster.clone(), config.listen(), identity.clone());
         let seeker = quic();
-        let quic = quic().mtu(mtu(&config)).data(data, incarnation, disk.register.clone());
+        let quic = quic()
+            .mtu(if std::env::var("XJ").is_ok() { Mtu::Jumbo } else { Mtu::Standard }) /* XXX */
+            .data(data, incarnation, disk.register.clone());
         let mut settings = assembly::settings(&config);
         (hooks.settings)(&mut settings);
         let opened = Opened { config: config.clone(), settings, disk, quic, machine };
@@ -191,13 +193,18 @@ impl Opened {
     /// Starts the threads, and the transport on one of them.
     fn assemble(self) -> Report {
         let Self { config, settings, disk, quic, machine } = self;
-        let threads = config.threads();
-        let spawner = Arc::new(ArbiterSpawner::new(threads.shards()).map_err(StartError::Thread)?);
+        // Two digits tell the nodes of one process apart, and leave room for a thread's job.
+        let (threads, prefix) = (config.threads(), format!("raft{}", config.node_id().get() % 100));
+        let spawner =
+            Arc::new(ArbiterSpawner::named(&prefix, threads.shards()).map_err(StartError::Thread)?);
         let runtime = spawner.transport_runtime().clone();
         let ports = NodePorts {
             disk,
             spawner: spawner.clone(),
-            workers: Arc::new(ThreadWorkers::new(threads.apply_workers().max(APPLY_THREADS_MIN))),
+            workers: Arc::new(ThreadWorkers::named(
+                &prefix,
+                threads.apply_workers().max(APPLY_THREADS_MIN),
+            )),
             runtime: runtime.clone(),
             clock: Arc::new(SystemClock::start()),
             entropy: Arc::new(SeededEntropy::new(rand::random())),
@@ -246,11 +253,6 @@ fn disk_ports(
         fencing: Fencing::new(Arc::new(fenced), fences),
         bootstrap: Some((Arc::new(bootstrap), record)),
     })
-}
-
-/// Loopback carries large datagrams; anything else gets what every path carries.
-fn mtu(config: &NodeConfig) -> Mtu {
-    if config.listen().ip().is_loopback() { Mtu::Jumbo } else { Mtu::Standard }
 }
 
 /// The journal that is open already, once; afterwards a new one over the same environment.

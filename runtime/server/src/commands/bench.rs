@@ -4,7 +4,7 @@
 //! per scenario: sync probe → fresh cluster → callers: warm-up, measured seconds → sync probe → row
 //! ```
 //!
-//! Three nodes in this process, mTLS between them, every commit synced, a state machine that does
+//! By default three nodes in this process, mTLS between them, every commit synced, a state machine that does
 //! nothing. Callers run on a runtime of their own; their processor time is part of `CPU/op`. What a
 //! sync costs differs between machines, and on some from one minute to the next: read each row
 //! beside its own probes. With `--endpoint` the same callers use servers that run already.
@@ -17,12 +17,14 @@ use polyraft::certificates::CertificateError;
 use polyraft::{ConfigErrors, Priority, ProposeError, ReadError, StartError};
 use polyraft_service::process::output::say;
 
-use super::bench_compare;
+use super::bench_cluster::ClusterArgs;
 use super::bench_load::{CallError, Callers, Load};
 use super::bench_probe::{processor_time, sync_median};
 use super::bench_report::{BenchRow, Cost, Measured};
 use super::bench_scenario::Scenario;
 use super::bench_target::Target;
+use super::bench_threads::ThreadTimes;
+use super::{bench_compare, bench_threads};
 use crate::instance::{InstanceError, install_metrics};
 
 /// Load before the measured part, so that connections, batches and pages are warm.
@@ -61,6 +63,8 @@ pub struct BenchArgs {
     /// Confirm every read with a quorum, as `read_leases = false` does.
     #[arg(long)]
     pub(super) without_read_leases: bool,
+    #[command(flatten)]
+    pub(super) cluster: ClusterArgs,
     /// Threads of the callers.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=256))]
     pub(super) client_threads: u64,
@@ -134,6 +138,9 @@ pub enum BenchError {
     /// A node did not start.
     #[error("a node did not start")]
     Start(#[from] StartError),
+    /// The links cannot be delayed.
+    #[error(transparent)]
+    Delay(#[from] polyraft::chaos::ChaosError),
     /// Some groups have no leader.
     #[error("{led} of {groups} groups have leaders after 30 s")]
     NoLeaders {
@@ -218,7 +225,7 @@ async fn run_size(args: &BenchArgs, scenarios: &[Scenario], bytes: u64) -> Resul
         .build()
         .map_err(BenchError::Threads)?;
     let nodes = match args.endpoints.is_empty() {
-        true => "3 nodes in one process, mTLS, every commit synced",
+        true => &format!("{} nodes in one process, mTLS, every commit synced", args.cluster.nodes),
         false => "puts to servers that run already",
     };
     say(&format!(
@@ -291,6 +298,7 @@ async fn run_one(
     let latencies = load.latencies();
     let row = BenchRow::new(scenario, bytes, &latencies, &measured);
     say(&format!("{}   {}", row.line(), row.question));
+    bench_threads::lines(&row.threads).iter().for_each(|line| say(line));
     if args.bulk > 0 {
         let (calls, p99) = (bulk.latencies(), bulk.latencies().value_at_quantile(0.99));
         let rate = calls.len() as f64 / measured.took.as_secs_f64();
@@ -333,6 +341,7 @@ async fn measure(
     tokio::time::sleep(WARM_UP).await;
     let (before, began) = (target.progress(), Instant::now());
     let processor_before = processor_time().map_err(BenchError::ProcessorTime)?;
+    let threads_before = ThreadTimes::read();
     loads.iter().for_each(|load| load.measure(true));
     tokio::time::sleep(duration).await;
     loads.iter().for_each(|load| load.measure(false));
@@ -340,6 +349,7 @@ async fn measure(
     let processor = processor_time().map_err(BenchError::ProcessorTime)?;
     let cost = before.zip(target.progress()).map(|(before, after)| Cost {
         processor: processor.saturating_sub(processor_before),
+        threads: ThreadTimes::read().since(&threads_before),
         progress: [before, after],
         sync: [Duration::ZERO; 2],
     });
@@ -409,6 +419,12 @@ mod tests {
             command_bytes: vec![128],
             reads: 50,
             without_read_leases: false,
+            cluster: ClusterArgs {
+                nodes: 3,
+                cores: Some(4),
+                delay_ms: 1,
+                machine: super::super::bench_machine::BenchMachine::Rows,
+            },
             client_threads: 1,
             data_dir: Some(data.path().to_owned()),
             out: Some(out.path().to_owned()),

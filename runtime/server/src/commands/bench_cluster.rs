@@ -1,48 +1,47 @@
-//! The cluster under a benchmark: three nodes of this process, over mTLS and a syncing disk, with a
-//! state machine that does nothing, so that the results are the runtime's.
+//! The cluster under a benchmark: nodes of this process, over mTLS and a syncing disk.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
 use polyraft::certificates::{CertificateAuthority, Validity};
+use polyraft::chaos::{Direction, Fault, LinkFault};
 use polyraft::{
-    ApplyContext, ApplyError, ClusterConfig, ClusterConfigBuilder, GroupHandle, GroupId, GroupSpec,
-    Node, NodeConfig, NodeId, Response, Role, State, StateMachine, TlsPaths,
+    ClusterConfig, ClusterConfigBuilder, GroupHandle, GroupId, GroupSpec, Node, NodeConfig, NodeId,
+    Role, ThreadsConfig, TlsPaths,
 };
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::bench::BenchError;
+use super::bench_machine::BenchMachine;
 use super::bench_scenario::Scenario;
 
-const NODES: u64 = 3;
 const CLUSTER: &str = "bench";
 /// How long the groups may take to have leaders.
 const FORMATION_MAX: Duration = Duration::from_secs(30);
 /// Between two polls of them.
 const FORMATION_POLL: Duration = Duration::from_millis(20);
 
-/// Takes every command and keeps nothing.
-struct Sink;
-
-impl StateMachine for Sink {
-    fn apply(
-        &mut self,
-        _: &mut dyn State,
-        _: &ApplyContext,
-        _: &[u8],
-    ) -> Result<Response, ApplyError> {
-        Ok(Response::Accepted(Bytes::new()))
-    }
-
-    fn query(&self, _: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
-        Ok(Bytes::new())
-    }
+/// How the cluster is built.
+#[derive(Debug, Clone, Copy, clap::Args)]
+#[group(skip)]
+pub(super) struct ClusterArgs {
+    /// Nodes, 1 to 7. Every group has a replica on each.
+    #[arg(long, default_value_t = 3, conflicts_with = "endpoints", value_parser = clap::value_parser!(u64).range(1..=7))]
+    pub nodes: u64,
+    /// Give each node the threads that it has on this many cores, 1 to 256. Default: those of this machine.
+    #[arg(long, conflicts_with = "endpoints", value_parser = clap::value_parser!(u64).range(1..=256))]
+    pub cores: Option<u64>,
+    /// Hold each frame between two nodes for this many milliseconds, up to 100. The timer may add one.
+    #[arg(long, default_value_t = 0, conflicts_with = "endpoints", value_parser = clap::value_parser!(u64).range(0..=100))]
+    pub delay_ms: u64,
+    /// What each group does with a command.
+    #[arg(long, value_enum, default_value_t, conflicts_with = "endpoints")]
+    pub machine: BenchMachine,
 }
 
-/// Three running nodes.
+/// Running nodes.
 pub(super) struct BenchCluster {
     nodes: Vec<Node>,
 }
@@ -64,20 +63,23 @@ impl BenchCluster {
     pub async fn start(
         dir: &Path,
         scenario: &Scenario,
+        args: ClusterArgs,
         read_leases: bool,
     ) -> Result<Self, BenchError> {
         let authority = CertificateAuthority::create(CLUSTER, Validity::default())?;
         let certs = dir.join("certs");
         authority.save(&certs)?;
-        let addresses = free_addresses().map_err(BenchError::Port)?;
+        let addresses = free_addresses(args.nodes).map_err(BenchError::Port)?;
         let mut cluster = Self { nodes: Vec::new() };
-        for node in 1..=NODES {
+        for node in 1..=args.nodes {
             authority.issue(NodeId::new(node))?.save(&certs)?;
             let cluster_config = cluster_config(scenario, &addresses).read_leases(read_leases);
-            let config = node_config(dir, scenario, NodeId::new(node), &addresses, cluster_config)?;
-            cluster.nodes.push(Node::start(config, |_| Box::new(Sink)).await?);
+            let config =
+                node_config(dir, scenario, args, NodeId::new(node), &addresses, cluster_config)?;
+            cluster.nodes.push(Node::start(config, move |_| Box::new(args.machine)).await?);
         }
         cluster.wait_for_leaders(scenario.groups).await?;
+        cluster.delay_links(Duration::from_millis(args.delay_ms))?;
         Ok(cluster)
     }
 
@@ -106,6 +108,18 @@ impl BenchCluster {
         while stopping.join_next().await.is_some() {}
     }
 
+    fn delay_links(&self, delay: Duration) -> Result<(), BenchError> {
+        for node in &self.nodes {
+            let Some(chaos) = node.chaos() else { continue };
+            for peer in self.nodes.iter().map(Node::id).filter(|peer| *peer != node.id()) {
+                let mut link = LinkFault::new(peer, Direction::Out);
+                link.delay = delay;
+                chaos.inject(Fault::Link(link))?;
+            }
+        }
+        Ok(())
+    }
+
     async fn wait_for_leaders(&self, groups: u64) -> Result<(), BenchError> {
         let until = Instant::now() + FORMATION_MAX;
         loop {
@@ -122,10 +136,10 @@ impl BenchCluster {
 }
 
 /// Loopback addresses that nobody uses at the moment, one per node.
-fn free_addresses() -> std::io::Result<Vec<SocketAddr>> {
+fn free_addresses(nodes: u64) -> std::io::Result<Vec<SocketAddr>> {
     // All are held until the last is found, so that no two are the same.
     let bind = |_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0));
-    let sockets: Vec<UdpSocket> = (0..NODES).map(bind).collect::<Result<_, _>>()?;
+    let sockets: Vec<UdpSocket> = (0..nodes).map(bind).collect::<Result<_, _>>()?;
     sockets.iter().map(UdpSocket::local_addr).collect()
 }
 
@@ -143,17 +157,24 @@ fn cluster_config(scenario: &Scenario, addresses: &[SocketAddr]) -> ClusterConfi
 fn node_config(
     dir: &Path,
     scenario: &Scenario,
+    args: ClusterArgs,
     node: NodeId,
     addresses: &[SocketAddr],
     cluster: ClusterConfigBuilder,
 ) -> Result<NodeConfig, BenchError> {
-    let own = usize::try_from(node.get() - 1).expect("there are three nodes");
-    Ok(NodeConfig::builder()
+    let own = usize::try_from(node.get() - 1).expect("there are few nodes");
+    let cores = args.cores.map(|cores| cores as usize);
+    let config = NodeConfig::builder()
+        .threads(ThreadsConfig {
+            shards: cores.map(|cores| cores.div_ceil(2)),
+            apply_workers: cores,
+        })
         .cluster(cluster)
         .node_id(node)
         .data_dir(dir.join(format!("node-{node}")))
         .listen(addresses[own])
         .tls(TlsPaths::in_dir(&dir.join("certs"), node))
         .batching(scenario.batching())
-        .build()?)
+        .build()?;
+    Ok(if args.delay_ms > 0 { config.with_chaos() } else { config })
 }

@@ -17,6 +17,7 @@ use polyraft_service::process::output::say;
 use serde::Deserialize;
 
 use super::bench::{BenchArgs, BenchError, io};
+use super::bench_cluster::ClusterArgs;
 use super::bench_scenario::Scenario;
 
 /// What one run wrote, as far as every version writes it.
@@ -116,6 +117,13 @@ fn arguments(args: &BenchArgs, scenario: &Scenario, bytes: u64) -> Vec<OsString>
     number("--reads", args.reads, 0);
     number("--bulk", args.bulk, 0);
     number("--client-threads", args.client_threads, 1);
+    let ClusterArgs { nodes, cores, delay_ms, machine } = args.cluster;
+    number("--nodes", nodes, 3);
+    number("--cores", cores.unwrap_or(0), 0);
+    number("--delay-ms", delay_ms, 0);
+    if machine != Default::default() {
+        list.extend(["--machine".into(), format!("{machine:?}").to_lowercase().into()]);
+    }
     if args.in_flight.is_none() {
         list.extend(["--scenario".into(), (&scenario.name).into()]);
     }

@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use super::bench_cluster::Progress;
 use super::bench_scenario::Scenario;
+use super::bench_threads::{ThreadCost, ThreadTimes};
 
 /// One scenario's results.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -41,11 +42,13 @@ pub(super) struct BenchRow {
     /// servers that run elsewhere.
     pub cpu_us_per_op: Option<f64>,
     pub entries_per_op: Option<f64>,
-    /// Commits of the three nodes' log writers.
+    /// Commits of all nodes' log writers.
     pub commits: Option<u64>,
     /// Median of a page write and its sync in the same directory, before and after.
     pub sync_us: Option<[u64; 2]>,
     pub failed_calls: u64,
+    /// Those of all nodes, the busiest first.
+    pub threads: Vec<ThreadCost>,
 }
 
 /// What was measured between two moments.
@@ -59,6 +62,7 @@ pub(super) struct Measured {
 /// What the nodes needed.
 pub(super) struct Cost {
     pub processor: Duration,
+    pub threads: ThreadTimes,
     pub progress: [Progress; 2],
     pub sync: [Duration; 2],
 }
@@ -98,6 +102,7 @@ impl BenchRow {
             commits: since(|progress| progress.commits),
             sync_us: cost.map(|cost| cost.sync.map(|sync| sync.as_micros() as u64)),
             failed_calls: measured.failed_calls,
+            threads: cost.map(|cost| cost.threads.costs(ops)).unwrap_or_default(),
         }
     }
 
@@ -172,6 +177,7 @@ mod tests {
             Scenario { commands_per_call: 100, ..Scenario::all().into_iter().next().unwrap() };
         let cost = Cost {
             processor: Duration::from_millis(4),
+            threads: ThreadTimes::default(),
             progress: [Progress { entries: 10, commits: 5 }, Progress { entries: 14, commits: 25 }],
             sync: [Duration::from_micros(120), Duration::from_micros(4_000)],
         };

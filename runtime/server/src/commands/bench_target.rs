@@ -13,7 +13,7 @@ use super::bench_servers;
 
 /// A target that is ready.
 pub(super) enum Target {
-    /// Three nodes of this process.
+    /// Nodes of this process.
     Cluster(BenchCluster),
     /// One connection or more to each server.
     Servers(Vec<KeyspaceEndpoint>),
@@ -31,7 +31,9 @@ impl Target {
     ) -> Result<Self, BenchError> {
         if args.endpoints.is_empty() {
             let read_leases = !args.without_read_leases;
-            return BenchCluster::start(dir, scenario, read_leases).await.map(Self::Cluster);
+            return BenchCluster::start(dir, scenario, args.cluster, read_leases)
+                .await
+                .map(Self::Cluster);
         }
         bench_servers::connect(&args.endpoints, scenario.in_flight).await.map(Self::Servers)
     }

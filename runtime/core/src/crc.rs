@@ -1,0 +1,69 @@
+//! CRC-32C of payloads, and of two runs of bytes from the checksum of each: a payload is then read only once.
+//!
+//! Source: zlib's `crc32_combine`. The crate's own takes longer than reading 64 KiB again.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// Bit-reversed, as the checksums are.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
+/// Shorter runs are not counted: they are headers and keys.
+const COUNTED_BYTES_MIN: usize = 512;
+
+/// Entry `k` is x to the power of 8 × 2^k: it moves a checksum over 2^k bytes.
+const POWERS: [u32; 64] = {
+    let (mut powers, mut at) = ([1 << 23; 64], 1);
+    while at < powers.len() {
+        powers[at] = multiply(powers[at - 1], powers[at - 1]);
+        at += 1;
+    }
+    powers
+};
+
+static SUMMED: AtomicU64 = AtomicU64::new(0);
+
+/// The checksum of what `before` covers, followed by `bytes`. That of nothing is 0.
+#[inline]
+pub fn append(before: u32, bytes: &[u8]) -> u32 {
+    if bytes.len() >= COUNTED_BYTES_MIN {
+        SUMMED.fetch_add(bytes.len() as u64, Relaxed);
+    }
+    crc32c::crc32c_append(before, bytes)
+}
+
+/// The checksum of two runs, one after the other. The second has `second_bytes`.
+pub fn combine(first: u32, second: u32, second_bytes: u64) -> u32 {
+    let bits =
+        (0..u64::BITS - second_bytes.leading_zeros()).filter(|bit| second_bytes >> bit & 1 == 1);
+    bits.fold(first, |moved, bit| multiply(moved, POWERS[bit as usize])) ^ second
+}
+
+/// Bytes that [`append`] has read in this process, in runs of 512 or more.
+pub fn summed_bytes() -> u64 {
+    SUMMED.load(Relaxed)
+}
+
+const fn multiply(mut one: u32, mut other: u32) -> u32 {
+    let mut product = 0;
+    while one != 0 {
+        product ^= other & (one >> 31).wrapping_neg();
+        other = other >> 1 ^ POLYNOMIAL & (other & 1).wrapping_neg();
+        one <<= 1;
+    }
+    product
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_checksums_combine_to_that_of_both_runs() {
+        let bytes = Vec::from_iter((0..70_000_u32).map(|at| (at * 31 % 251) as u8));
+        for at in [0, 1, 17, 4_096, 69_999, 70_000] {
+            let (first, second) = bytes.split_at(at);
+            let combined = combine(append(0, first), append(0, second), second.len() as u64);
+            assert_eq!(combined, crc32c::crc32c(&bytes), "cut at {at}");
+        }
+        assert_eq!(combine(7, 9, 5 << 32), crc32c::crc32c_combine(7, 9, 5 << 32));
+    }
+}
