@@ -3,7 +3,7 @@
 //! ```text
 //! DIR/*       text        identity, peers, fences      data_dir
 //! DIR/log/    LMDB, redo  every group's log            journal, redo
-//! DIR/state/  LMDB        every group's state          state_store
+//! DIR/state/  LMDB, files every group's state          state_store
 //! ```
 //!
 //! Both stores are written over a small inner port ([`table`]), so that the same code runs on LMDB and
@@ -38,6 +38,7 @@ use crate::data_dir::identity::{DataIdentity, IdentityError, REDO_FILE};
 use crate::journal::{JOURNAL, Journal, JournalOptions, LOG_TABLES, REDO};
 use crate::redo::memory_file::MemoryFile;
 use crate::redo::{Redo, RedoTables};
+use crate::state::file_store::{DiskFiles, MemoryFiles};
 use crate::state::state_store::{STATE_TABLES, TableStateStore};
 use crate::table::lmdb::{LmdbOptions, LmdbTable};
 use crate::table::memory::MemoryTable;
@@ -158,7 +159,16 @@ impl Storage<LogTable, LmdbTable> {
         let journal = log_table(&log_dir, log, options)
             .and_then(|table| Journal::open(table, options.journal.clone()))
             .map_err(failed_in(&log_dir))?;
-        Ok(Self { journal, state: Arc::new(TableStateStore::new(state)), identity })
+        let path = state_dir.join(state::files::DIRECTORY);
+        let files = DiskFiles::open(&path).map_err(|source| {
+            failed_in(&path)(StorageError::Io {
+                doing: "listing state files",
+                source: source.into(),
+            })
+        })?;
+        let state = TableStateStore::with_files(state, Arc::new(files));
+        state.remove_unused_files().map_err(failed_in(&path))?;
+        Ok(Self { journal, state: Arc::new(state), identity })
     }
 }
 
@@ -184,13 +194,20 @@ pub struct MemoryDisks {
     pub redo: MemoryFile,
     /// Under the state store.
     pub state: MemoryTable,
+    /// Beside it.
+    pub files: MemoryFiles,
 }
 
 impl MemoryDisks {
     /// Disks of their own with the same content and no faults.
     #[must_use]
     pub fn copy(&self) -> Self {
-        Self { log: self.log.copy(), redo: self.redo.copy(), state: self.state.copy() }
+        Self {
+            log: self.log.copy(),
+            redo: self.redo.copy(),
+            state: self.state.copy(),
+            files: self.files.copy(),
+        }
     }
 
     /// The tables under the journal, behind a redo log of `bytes` as on a real disk.
@@ -208,6 +225,7 @@ impl Default for MemoryDisks {
             log: MemoryTable::new(LOG_TABLES.len()),
             redo: MemoryFile::default(),
             state: MemoryTable::new(STATE_TABLES.len()),
+            files: MemoryFiles::default(),
         }
     }
 }
@@ -223,8 +241,9 @@ impl Storage<MemoryTable, MemoryTable> {
         identity: DataIdentity,
     ) -> Result<Self, StorageError> {
         let journal = Journal::open(disks.log.clone(), options.clone())?;
-        let state = Arc::new(TableStateStore::new(disks.state.clone()));
-        Ok(Self { journal, state, identity })
+        let state = TableStateStore::with_files(disks.state.clone(), Arc::new(disks.files.clone()));
+        state.remove_unused_files()?;
+        Ok(Self { journal, state: Arc::new(state), identity })
     }
 }
 

@@ -12,8 +12,10 @@
 use std::fs;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use polyraft_core::apply::files;
 use polyraft_core::cluster::fence::Fences;
 use polyraft_core::entry::{Configuration, EntryKind, LogEntry};
 use polyraft_core::error::with_causes;
@@ -27,6 +29,8 @@ use crate::data_dir::identity::{self, DirectoryLock, IdentityError, REDO_FILE};
 use crate::data_dir::inspection;
 use crate::journal::{Journal, JournalOptions, LOG_TABLES};
 use crate::redo::{BLOCK_BYTES, Block, BlockFile, Redo};
+use crate::state::file_store::DiskFiles;
+use crate::state::files::DIRECTORY;
 use crate::state::state_store::{STATE, STATE_2, STATE_TABLES, TableStateStore, checked_value};
 use crate::table::lmdb::read_only::{ReadOnlyTable, refusal};
 use crate::table::{TableId, TableRead, TableStore};
@@ -97,6 +101,10 @@ pub struct StoredState {
     pub rows: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
+    /// Its state files.
+    pub files: u64,
+    /// Bytes of their data.
+    pub file_bytes: u64,
 }
 
 /// One entry of a log.
@@ -167,7 +175,8 @@ impl StoredNode {
             Journal::open(redo, JournalOptions::default())
         })?;
         let state = open_store(&dir.join("state"), &STATE_TABLES, &mut damage, |table| {
-            Ok(TableStateStore::new(table))
+            let files = DiskFiles::read_only(&dir.join("state").join(DIRECTORY));
+            Ok(TableStateStore::with_files(table, Arc::new(files)))
         })?;
         let fences = FenceFile::new(dir).load().unwrap_or_default();
         Ok(Self { owner, damage, fences, log, state, _lock: lock })
@@ -202,7 +211,7 @@ impl StoredNode {
         self.read_replicas(wanted, false)
     }
 
-    /// As [`Self::replicas`], but reads every entry and value, and checks its checksum.
+    /// As [`Self::replicas`], but reads every entry, value and state file, and checks its checksum.
     pub fn verify(&self, wanted: impl Fn(GroupId) -> bool) -> impl Iterator<Item = StoredReplica> {
         self.read_replicas(wanted, true)
     }
@@ -392,10 +401,20 @@ fn read_state(
             true => state.scan(Unbounded, Unbounded, false, &mut |key, it| count(key, it.len()))?,
             false => state.scan_keys(Unbounded, Unbounded, false, &mut count)?,
         }
-        Ok((state.applied().0, state.cut().is_some()))
+        let ends = files::ends(&*state, group, 0, usize::MAX)?;
+        for (file, end) in ends.iter().filter(|_| verifies) {
+            for position in (0..end.length()).step_by(READ_BYTES) {
+                files::read(&*state, (group, *file), position, READ_BYTES)?;
+            }
+        }
+        Ok((state.applied().0, state.cut().is_some(), ends))
     };
     match scan() {
-        Ok((applied, is_snapshot)) => Ok((StoredState { applied, rows, bytes }, is_snapshot)),
+        Ok((applied, is_snapshot, ends)) => {
+            let (files, file_bytes) =
+                (ends.len() as u64, ends.values().map(|end| end.length()).sum());
+            Ok((StoredState { applied, rows, bytes, files, file_bytes }, is_snapshot))
+        }
         Err(source) => Err(StateDamage { rows, last, source }),
     }
 }

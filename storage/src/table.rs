@@ -14,6 +14,8 @@ mod full_disk_tests;
 pub mod lmdb;
 pub mod memory;
 pub mod open_files;
+#[cfg(test)]
+mod power_cut_tests;
 
 use std::ops::Bound;
 

@@ -144,6 +144,11 @@ fn equal_replicas_raise_no_alarm() {
 }
 
 #[test]
+fn state_files_survive_disturbed_snapshots() {
+    assert_holds(Workload::Files, 10, &["transfer"]);
+}
+
+#[test]
 fn topics_keep_their_promises() {
     let needed = [
         "not_enough_replicas",

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use polyraft_core::ids::GroupId;
 use polyraft_core::mutation::Mutation;
+use polyraft_core::ports::files::FileEnds;
 use polyraft_core::ports::{Chunk, StateFlush, StateSnapshots, StorageError};
 use polyraft_core::snapshot::sender::SnapshotSender;
 use polyraft_core::time::Moment;
@@ -36,6 +37,8 @@ pub(crate) struct SnapshotSessions {
     /// Groups that receive a snapshot, its number, and since when no more has come: what lies beside their state is
     /// wanted.
     taken: BTreeMap<GroupId, (u64, Moment)>,
+    /// Groups whose snapshot was given up, and when: the next one goes on with its files.
+    paused: BTreeMap<GroupId, Moment>,
 }
 
 impl SnapshotSessions {
@@ -48,18 +51,19 @@ impl SnapshotSessions {
         }
     }
 
+    /// The next chunk. `first` begins a snapshot, for a receiver with these files.
     pub fn read(
         &mut self,
         snapshot: SnapshotId,
         group: GroupId,
-        is_first: bool,
+        first: Option<FileEnds>,
         now: Moment,
         store: &dyn StateSnapshots,
     ) -> ReadChunk {
         self.given.retain(|_, given| now.since(given.asked) < IDLE_MAX);
-        if is_first {
+        if let Some(files) = first {
             self.given
-                .insert(snapshot, Given { group, sender: SnapshotSender::default(), asked: now });
+                .insert(snapshot, Given { group, sender: SnapshotSender::to(files), asked: now });
         }
         let given = self.given.get_mut(&snapshot).filter(|given| given.group == group);
         let given = given.ok_or(StorageError::UnknownGroup { group })?;
@@ -98,7 +102,7 @@ impl SnapshotSessions {
         self.taken.insert(group, (snapshot, now));
         match chunk {
             Some(chunk) => store.receive(group, chunk).map(|()| false),
-            None => store.clear(group),
+            None => store.files().map_or_else(|| store.clear(group), |files| files.prepare(group)),
         }
     }
 
@@ -106,7 +110,16 @@ impl SnapshotSessions {
     /// lies beside it may go.
     pub fn ended(&mut self, group: GroupId) {
         self.taken.remove(&group);
+        self.paused.remove(&group);
         self.given.retain(|_, given| given.group != group || Mutation::SenderReplaced.is_on());
+    }
+
+    /// As [`Self::ended`], but the files that have come are kept for a while.
+    pub fn given_up(&mut self, group: GroupId, now: Moment, store: &dyn StateSnapshots) {
+        self.ended(group);
+        if store.files().is_some_and(|files| !files.received(group).is_empty()) {
+            self.paused.insert(group, now);
+        }
     }
 
     /// Deletes a piece of what nobody wants any more. Returns whether there may be more.
@@ -116,7 +129,9 @@ impl SnapshotSessions {
         store: &dyn StateSnapshots,
     ) -> Result<bool, StorageError> {
         self.taken.retain(|_, (_, since)| now.since(*since) < IDLE_MAX);
-        let unwanted = store.leftovers().into_iter().find(|group| !self.taken.contains_key(group));
+        self.paused.retain(|_, since| now.since(*since) < IDLE_MAX);
+        let is_wanted = |group| self.taken.contains_key(&group) || self.paused.contains_key(&group);
+        let unwanted = store.leftovers().into_iter().find(|group| !is_wanted(*group));
         unwanted.map_or(Ok(false), |group| store.clear(group).map(|_| true))
     }
 }

@@ -389,10 +389,10 @@ impl StateFlusher {
             aside.behind.retain(|it| !matches!(it, Queued::Read(read) if read.reply.is_closed()));
             return aside.behind.push(Queued::Read(read));
         }
-        let ReadSnapshot { copy, group, is_first, reply } = read;
+        let ReadSnapshot { copy, group, is_first, files, reply } = read;
         let (now, store) = (self.clock.now(), self.store.copies());
         // An Err means that the transfer actor has died.
-        let _ = reply.send(self.snapshots.read(copy, group, is_first, now, store));
+        let _ = reply.send(self.snapshots.read(copy, group, is_first.then_some(files), now, store));
     }
 
     fn receive_snapshot(&mut self, message: ReceiveSnapshot, ctx: &mut Context<Self>) {
@@ -486,7 +486,7 @@ impl Handler<EndSnapshot> for StateFlusher {
     type Result = ();
 
     fn handle(&mut self, EndSnapshot(group): EndSnapshot, _: &mut Self::Context) {
-        self.snapshots.ended(group);
+        self.snapshots.given_up(group, self.clock.now(), self.store.copies());
     }
 }
 

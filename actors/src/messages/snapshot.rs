@@ -1,6 +1,7 @@
 //! Messages that move a snapshot: to the transfer actor, and from it to the state flusher.
 
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, Term};
+use polyraft_core::ports::files::FileEnds;
 use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Jump, StorageError};
 use polyraft_core::wire::snapshot_wire::SnapshotFrame;
 use tokio::sync::oneshot;
@@ -71,6 +72,8 @@ pub struct ReadSnapshot {
     pub group: GroupId,
     /// Whether it begins; else it goes on, and is refused if it is not known.
     pub is_first: bool,
+    /// If it begins: the state files that the receiver has.
+    pub files: FileEnds,
     /// Answered at once.
     pub reply: oneshot::Sender<ReadChunk>,
 }

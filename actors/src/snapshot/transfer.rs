@@ -21,8 +21,10 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ports::files::FileEnds;
 use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Lane, SendError};
 use polyraft_core::snapshot::assembly::Assembly;
+use polyraft_core::snapshot::files::LateAppends;
 use polyraft_core::snapshot::pace::{PAUSE_MAX, Pace};
 use polyraft_core::snapshot::window::{Part, SendWindow};
 use polyraft_core::status::{CopyStatus, Role};
@@ -75,6 +77,7 @@ struct Outgoing {
     /// Set if the group's machine has its own storage.
     export: Option<OwnExport>,
     window: SendWindow,
+    late: LateAppends,
     is_reading: bool,
     /// When it last sent a part, or began.
     served: Moment,
@@ -87,6 +90,7 @@ struct Incoming {
     from: NodeId,
     create: Option<GroupIdentity>,
     assembly: Assembly,
+    late: LateAppends,
     bytes: u64,
     began: Moment,
     heard: Moment,
@@ -169,13 +173,11 @@ impl SnapshotTransfer {
 
     // ---- sending ----------------------------------------------------------------------------
 
-    fn asked(
-        &mut self,
-        from: NodeId,
-        ask: SnapshotFrame,
-        window_bytes: Option<u32>,
-        ctx: &mut Context<Self>,
-    ) {
+    fn asked(&mut self, from: NodeId, mut ask: SnapshotFrame, ctx: &mut Context<Self>) {
+        let (window_bytes, files) = match std::mem::replace(&mut ask.body, SnapshotBody::Ask) {
+            SnapshotBody::AskAhead { window_bytes, files } => (Some(window_bytes), files),
+            _ => Default::default(),
+        };
         let (id, now) = ((from, ask.copy), self.parts.clock.now());
         let (group, at) = (ask.group, (ask.chunk, ask.offset));
         let wait = SnapshotBody::Part { chunk_bytes: CHUNK_BYTES_MAX, data: Bytes::new() };
@@ -187,7 +189,7 @@ impl SnapshotTransfer {
                 return self.send(from, SnapshotFrame { body: wait, ..ask });
             };
             self.given.insert(id, outgoing);
-            self.read(id, group, true, ctx);
+            self.read(id, group, Some(files), ctx);
         }
         let Some(given) = self.given.get_mut(&id) else { return };
         given.asked = now;
@@ -217,8 +219,8 @@ impl SnapshotTransfer {
             true => Some(OwnExport::new(cell.addrs()?, self.parts.workers.clone())),
             false => None,
         };
-        let window = SendWindow::default();
-        Some(Outgoing { group, export, window, is_reading: true, served: now, asked: now })
+        let (window, late) = Default::default();
+        Some(Outgoing { group, export, window, late, is_reading: true, served: now, asked: now })
     }
 
     fn read_ahead(&mut self, id: SnapshotId, ctx: &mut Context<Self>) {
@@ -226,7 +228,7 @@ impl SnapshotTransfer {
         if !given.is_reading && given.window.wants_chunk() {
             given.is_reading = true;
             let group = given.group;
-            self.read(id, group, false, ctx);
+            self.read(id, group, None, ctx);
         }
     }
 
@@ -237,13 +239,23 @@ impl SnapshotTransfer {
         })
     }
 
-    fn read(&self, copy: SnapshotId, group: GroupId, is_first: bool, ctx: &mut Context<Self>) {
+    /// `first` begins the snapshot, for a receiver with these files.
+    fn read(
+        &self,
+        copy: SnapshotId,
+        group: GroupId,
+        first: Option<FileEnds>,
+        ctx: &mut Context<Self>,
+    ) {
+        let (is_first, files) = (first.is_some(), first.unwrap_or_default());
         let Some(actors) = self.parts.actors() else { return };
         let (reply, read) = oneshot::channel();
         match self.given.get(&copy).and_then(|given| given.export.as_ref()) {
             Some(export) if is_first => export.begin(reply),
             Some(export) => export.read(reply),
-            None => deliver_fact(&actors.flusher, ReadSnapshot { copy, group, is_first, reply }),
+            None => {
+                deliver_fact(&actors.flusher, ReadSnapshot { copy, group, is_first, files, reply })
+            }
         }
         let is_export = self.given.get(&copy).is_some_and(|given| given.export.is_some());
         let read = async move {
@@ -269,6 +281,7 @@ impl SnapshotTransfer {
             (Ok((chunk, cut)), Some(configuration)) => {
                 let cut = cut.map(|(applied, term)| Cut { applied, term, configuration });
                 let is_last = cut.is_some();
+                given.late.note(&chunk);
                 given.window.push(Chunk { cut, ..chunk }.encode(), is_last);
                 given.is_reading = false;
                 self.send_parts(ctx);
@@ -310,7 +323,7 @@ impl SnapshotTransfer {
             }
             given.window.advance(bytes, now);
             given.served = now;
-            self.sending.charge(bytes, now);
+            self.sending.charge(if given.late.have_begun() { 0 } else { bytes }, now);
             metrics::counter!("polyraft_copy_bytes_total", "direction" => "given")
                 .increment(bytes as u64);
             self.read_ahead(id, ctx);
@@ -342,6 +355,7 @@ impl SnapshotTransfer {
             from,
             create,
             assembly: Assembly::default(),
+            late: LateAppends::default(),
             bytes: 0,
             began: now,
             heard: now,
@@ -414,7 +428,9 @@ impl SnapshotTransfer {
         let Some((chunk, offset)) = taken.position() else { return };
         (taken.acknowledged, taken.asked) = (Some((chunk, offset)), self.parts.clock.now());
         let window_bytes = (PART_BYTES_MAX + taken.recent_bytes).min(share) as u32;
-        let (copy, body) = (taken.copy, SnapshotBody::AskAhead { window_bytes });
+        let files = self.parts.state.copies().files().filter(|_| (chunk, offset) == (0, 0));
+        let files = files.map(|files| files.received(group)).unwrap_or_default();
+        let (copy, body) = (taken.copy, SnapshotBody::AskAhead { window_bytes, files });
         self.send(from, SnapshotFrame { group, copy, chunk, offset, body });
     }
 
@@ -432,7 +448,7 @@ impl SnapshotTransfer {
             return;
         };
         taken.heard = now;
-        self.receiving.charge(data.len(), now);
+        self.receiving.charge(if taken.late.have_begun() { 0 } else { data.len() }, now);
         let before = taken.assembly.next();
         let added = taken.assembly.add((frame.chunk, frame.offset), chunk_bytes, &data);
         if taken.assembly.next() == before {
@@ -444,7 +460,7 @@ impl SnapshotTransfer {
             .increment(data.len() as u64);
         match added {
             Ok(chunk) => {
-                taken.unwritten.extend(chunk);
+                taken.unwritten.extend(chunk.inspect(|chunk| taken.late.note(chunk)));
                 self.go_on(group, ctx);
             }
             Err(error) => self.give_up(group, &error),
@@ -578,10 +594,7 @@ impl Handler<SnapshotArrived> for SnapshotTransfer {
         ctx: &mut Self::Context,
     ) {
         match frame.body {
-            SnapshotBody::Ask => self.asked(from, frame, None, ctx),
-            SnapshotBody::AskAhead { window_bytes } => {
-                self.asked(from, frame, Some(window_bytes), ctx)
-            }
+            SnapshotBody::Ask | SnapshotBody::AskAhead { .. } => self.asked(from, frame, ctx),
             SnapshotBody::Refused
                 if self
                     .given

@@ -51,12 +51,12 @@ pub struct StoredGroups {
 }
 /// A frame that carries no envelopes: asks for part of a snapshot, or has one. Its field has a number of its own
 /// within frames, as that of `FoundingFrame`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CopyFrame {
     #[prost(message, optional, tag = "3")]
     pub message: ::core::option::Option<CopyMessage>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CopyMessage {
     #[prost(uint64, tag = "1")]
     pub group: u64,
@@ -74,7 +74,7 @@ pub struct CopyMessage {
 }
 /// Nested message and enum types in `CopyMessage`.
 pub mod copy_message {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "5")]
         Ask(super::CopyAsk),
@@ -84,11 +84,24 @@ pub mod copy_message {
         Refused(super::CopyRefused),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CopyAsk {
     /// that may be in flight; 0 asks for one part
     #[prost(uint32, tag = "1")]
     pub window_bytes: u32,
+    /// until the first part has come: the state files that the receiver has
+    #[prost(message, repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<CopyFile>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyFile {
+    #[prost(uint64, tag = "1")]
+    pub file: u64,
+    /// bytes on disk
+    #[prost(uint64, tag = "2")]
+    pub stored: u64,
+    #[prost(fixed32, tag = "3")]
+    pub crc: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CopyPart {

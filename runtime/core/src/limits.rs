@@ -30,8 +30,10 @@ pub const STATE_KEY_BYTES_MAX_BEFORE_3: usize = 480;
 /// First byte of the state keys that belong to the runtime; a machine may not write them, and does
 /// not see them.
 pub const STATE_KEY_RESERVED: u8 = 0;
-/// Largest value of a state machine's state.
+/// Largest value of a state machine's state, append to one of its files, and read of one.
 pub const STATE_VALUE_BYTES_MAX: usize = 16 << 20;
+/// State files of one group.
+pub const STATE_FILES_MAX: u64 = 16_384;
 /// Longest name of a client session.
 pub const SESSION_NAME_BYTES_MAX: usize = 255;
 /// Named sessions of one group. One more expires the one that has been unused for longest.

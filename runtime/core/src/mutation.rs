@@ -91,6 +91,12 @@ pub enum Mutation {
     BackupUnconfirmed,
     /// Replicas are compared at different entries.
     EntriesMixed,
+    /// A file's new end is committed before its bytes are durable.
+    FileEndCommittedFirst,
+    /// A removed file is deleted before the removal is committed.
+    FileDeletedFirst,
+    /// A snapshot leaves out what was appended to its files meanwhile.
+    FileTailOmitted,
 }
 
 thread_local! {

@@ -12,6 +12,7 @@
 //! [`state_machine`], and perhaps [`own_storage`].
 
 mod chunk;
+pub mod files;
 mod frame_parts;
 mod log;
 pub mod own_storage;

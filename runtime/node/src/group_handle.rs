@@ -12,6 +12,7 @@
 
 mod durability;
 pub(crate) mod feed;
+pub(crate) mod files;
 pub(crate) mod leader_guard;
 mod replication;
 mod session;
@@ -35,6 +36,7 @@ use polyraft_core::trace::TraceContext;
 use polyraft_core::wire::message::{AppliedUnit, Freshness};
 use tokio::sync::{broadcast, oneshot};
 
+use crate::group_handle::files::FileReader;
 use crate::metrics::calls::CallMetrics;
 
 /// A command that was committed and applied.
@@ -69,13 +71,20 @@ pub struct GroupHandle {
     group: GroupRouter,
     deadline: Duration,
     metrics: Arc<CallMetrics>,
+    /// `None` on a simulated node.
+    files: Option<Arc<FileReader>>,
     trace: Option<TraceContext>,
     priority: Priority,
 }
 
 impl GroupHandle {
-    pub(crate) fn new(group: GroupRouter, deadline: Duration, metrics: Arc<CallMetrics>) -> Self {
-        Self { group, deadline, metrics, trace: None, priority: Priority::Normal }
+    pub(crate) fn new(
+        group: GroupRouter,
+        deadline: Duration,
+        metrics: Arc<CallMetrics>,
+        files: Option<Arc<FileReader>>,
+    ) -> Self {
+        Self { group, deadline, metrics, files, trace: None, priority: Priority::Normal }
     }
 
     pub(crate) fn cell(&self) -> Option<Arc<GroupCell>> {

@@ -449,9 +449,11 @@ impl Node {
         failures.map(|(reason, count)| (reason.label(), count)).collect()
     }
 
-    /// The part of [`Node::status`] about the size of both environments on disk, in bytes.
+    /// The part of [`Node::status`] about the size of both environments and all state files on disk, in bytes.
     pub fn storage_bytes(&self) -> u64 {
-        self.tables().into_iter().flatten().filter_map(|table| table.file_bytes().ok()).sum()
+        let tables =
+            self.tables().into_iter().flatten().filter_map(|table| table.file_bytes().ok());
+        tables.chain(self.adapters().map(|adapters| adapters.state.file_bytes())).sum()
     }
 
     /// The part of [`Node::status`] about a store that has failed.
@@ -559,7 +561,8 @@ impl Node {
 
     fn handle_of(&self, group: GroupRouter) -> GroupHandle {
         let deadline = self.inner.config.limits().proposal_deadline;
-        GroupHandle::new(group, deadline, self.inner.metrics.clone())
+        let files = self.adapters().map(|adapters| adapters.files.clone());
+        GroupHandle::new(group, deadline, self.inner.metrics.clone(), files)
     }
 
     /// Checks a new group against those that exist, and takes its place in the directory.

@@ -41,7 +41,7 @@ fn move_files(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        if entry.file_type()?.is_file() {
+        if entry.file_type()?.is_file() || entry.file_name() == "files" {
             fs::rename(entry.path(), to.join(entry.file_name()))?;
         }
     }

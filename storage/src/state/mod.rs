@@ -1,7 +1,10 @@
 //! The state of every group's state machine.
 
 mod applied_row;
+pub mod file_store;
+pub(crate) mod files;
 mod parts;
+mod received_files;
 mod snapshots;
 pub mod state_store;
 #[cfg(test)]

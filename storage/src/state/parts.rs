@@ -12,6 +12,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::ports::files::piece_of;
 use polyraft_core::ports::{StateFlush, StorageError};
 
 use crate::field_reader::{FieldReader, Malformed};
@@ -124,6 +125,9 @@ impl<T: TableStore> TableStateStore<T> {
             },
             Err(error) => Err(error),
         };
+        if matches!(step, Ok(false)) {
+            self.unlink_removed(std::slice::from_ref(flush));
+        }
         match step {
             // The buffer has all that is needed to write over the damage.
             Err(StorageError::Corrupt { .. }) => self.flush_whole(flush),
@@ -176,7 +180,8 @@ impl<T: TableStore> TableStateStore<T> {
                 None => return self.delete_last_part(group),
             }
         }
-        let mut rest = writes.range::<[u8], _>((after, Bound::Unbounded)).peekable();
+        let rest = writes.range::<[u8], _>((after, Bound::Unbounded));
+        let mut rest = rest.filter(|(key, _)| piece_of(key).is_none()).peekable();
         let (mut part, mut rows, mut adds) = (vec![0; size_of::<u32>()], 0, false);
         while rows < PART_ROWS
             && part.len() < bytes_max
@@ -189,6 +194,9 @@ impl<T: TableStore> TableStateStore<T> {
         let is_last = rest.peek().is_none();
         if number == 0 && is_last {
             return self.flush_whole(flush);
+        }
+        if is_last {
+            self.write_files(std::slice::from_ref(flush))?;
         }
         let (key, placement) = (part_key(group, index.get(), number), self.remembered(group));
         let crc = value_crc(&key, &part[size_of::<u32>()..]);

@@ -14,6 +14,7 @@ use std::sync::PoisonError;
 
 use bytes::Bytes;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
+use polyraft_core::ports::files::{StateFiles, piece_of};
 use polyraft_core::ports::{Chunk, Cut, Jump, StateSnapshots, StorageError};
 
 use crate::field_reader::Malformed;
@@ -48,7 +49,7 @@ pub(super) fn applied_row(
 
 impl<T: TableStore> TableStateStore<T> {
     /// Where a group's state is.
-    fn placement(&self, group: GroupId) -> Result<Placement, StorageError> {
+    pub(super) fn placement(&self, group: GroupId) -> Result<Placement, StorageError> {
         match applied_row(&self.table.read()?, group)? {
             AppliedRow::Applied { placement, .. } => Ok(placement),
             AppliedRow::Resetting => {
@@ -151,7 +152,10 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
 
     fn receive(&self, group: GroupId, chunk: &Chunk) -> Result<(), StorageError> {
         let placement = self.placement(group)?;
-        let table = table_of(placement.side.other());
+        let side = placement.side.other();
+        self.receive_files(group, side, chunk)?;
+        let (table, rows) =
+            (table_of(side), chunk.rows.iter().filter(|(key, _)| piece_of(key).is_none()));
         let gone = match &chunk.range {
             Some(range) if placement.has_leftovers => {
                 self.keys_between(group, table, range.bounds(), &chunk.rows, usize::MAX)?
@@ -159,21 +163,23 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
             _ => Vec::new(),
         };
         let mut size = WriteSize { operations: gone.len() as u64, ..WriteSize::default() };
-        for (key, value) in &chunk.rows {
+        for (key, value) in rows.clone() {
             size.add(key, value.as_deref().unwrap_or_default());
             size.bytes += (PREFIX_BYTES + size_of::<u32>()) as u64;
         }
         let placement = Placement { has_leftovers: true, ..placement };
         self.change_leftovers(group, size, placement, &mut |write| {
             gone.iter().try_for_each(|key| write.delete(table, key))?;
-            chunk.rows.iter().try_for_each(|(key, value)| {
+            rows.clone().try_for_each(|(key, value)| {
                 put_value(write, table, &FullKey::new(group, key), value.as_deref())
             })
-        })
+        })?;
+        chunk.cut.as_ref().map_or(Ok(()), |_| self.check_received(group, side))
     }
 
     fn install(&self, group: GroupId, cut: &Cut) -> Result<(), StorageError> {
         let side = self.placement(group)?.side.other();
+        self.check_received(group, side)?;
         let placement = Placement { side, has_leftovers: true };
         let row = AppliedRow::Applied {
             index: cut.applied,
@@ -187,6 +193,7 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
         size.add(&key, &row);
         self.write(size, &mut |write| write.put(APPLIED, &key, &row))?;
         self.remember(group, placement);
+        self.receiving().remove(&group);
         Ok(())
     }
 
@@ -211,13 +218,25 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
         Ok(true)
     }
 
+    fn files(&self) -> Option<&dyn StateFiles> {
+        Some(self)
+    }
+
     fn leftovers(&self) -> BTreeSet<GroupId> {
         let placements = self.placements.lock().unwrap_or_else(PoisonError::into_inner);
         let with = placements.iter().filter(|(_, placement)| placement.has_leftovers);
-        with.map(|(group, _)| *group).collect()
+        with.map(|(group, _)| *group).chain(self.receiving().keys().copied()).collect()
     }
 
     fn clear(&self, group: GroupId) -> Result<bool, StorageError> {
+        Ok(self.clear_files(group, self.placement(group)?.side.other())?
+            || self.clear_rows(group)?)
+    }
+}
+
+impl<T: TableStore> TableStateStore<T> {
+    /// Deletes some rows beside a group's state. Returns whether there may be more.
+    pub(super) fn clear_rows(&self, group: GroupId) -> Result<bool, StorageError> {
         let placement = self.placement(group)?;
         if !placement.has_leftovers {
             return Ok(false);

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,7 +22,9 @@ use polyraft_core::crc;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::limits::{STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX};
+use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::Cut;
+use polyraft_core::ports::files::{FileEnds, piece_of};
 use polyraft_core::ports::state_machine::{State, StateError};
 use polyraft_core::ports::{
     BufferedKey, GroupState, StateFlush, StateSnapshots, StateStore, StorageError,
@@ -31,9 +33,10 @@ use smallvec::SmallVec;
 
 use crate::field_reader::Malformed;
 use crate::state::applied_row::{AppliedRow, Placement, Side};
-use crate::state::parts;
+use crate::state::file_store::{FileStore, Folder, MemoryFiles};
 use crate::state::unflushed::Unflushed;
 use crate::state::write_buffer::{self, WriteBuffer};
+use crate::state::{files, parts};
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
 use crate::yielding::yield_core_at;
 
@@ -58,6 +61,9 @@ const _: () = assert!(PREFIX_BYTES + STATE_KEY_BYTES_MAX <= 1_982, "LMDB's longe
 #[derive(Debug, Clone)]
 pub struct TableStateStore<T> {
     pub(super) table: T,
+    pub(super) files: Arc<dyn FileStore>,
+    /// Of the groups that receive a snapshot with files: what has come.
+    pub(super) received: Arc<Mutex<BTreeMap<GroupId, FileEnds>>>,
     is_poisoned: Arc<AtomicBool>,
     unflushed: Arc<AtomicUsize>,
     /// Of open groups, as far as it is not the one that every group begins with.
@@ -65,10 +71,17 @@ pub struct TableStateStore<T> {
 }
 
 impl<T: TableStore> TableStateStore<T> {
-    /// Opens the state in `table`, a store with the tables of [`STATE_TABLES`].
+    /// Opens the state in `table`, a store with the tables of [`STATE_TABLES`]. Its state files are in memory, and end with it.
     pub fn new(table: T) -> Self {
+        Self::with_files(table, Arc::new(MemoryFiles::default()))
+    }
+
+    /// The same, with its state files in `files`.
+    pub fn with_files(table: T, files: Arc<dyn FileStore>) -> Self {
         Self {
             table,
+            files,
+            received: Arc::default(),
             is_poisoned: Arc::default(),
             unflushed: Arc::default(),
             placements: Arc::default(),
@@ -131,10 +144,17 @@ impl<T: TableStore> TableStateStore<T> {
         size: WriteSize,
         body: &mut dyn FnMut(&mut dyn TableWrite) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
+        self.poisoning(|| self.table.write(size, body))
+    }
+
+    pub(super) fn poisoning(
+        &self,
+        write: impl FnOnce() -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
         if self.is_poisoned.load(Ordering::Acquire) {
             return Err(StorageError::Poisoned);
         }
-        let result = self.table.write(size, body);
+        let result = write();
         if result.as_ref().is_err_and(|error| !crate::table::is_full(error)) {
             self.is_poisoned.store(true, Ordering::Release);
         }
@@ -164,8 +184,9 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
             };
         drop(read);
         self.remember(group, placement);
-        Ok(Box::new(BufferedState {
+        let state = BufferedState {
             table: self.table.clone(),
+            files: (self.files.clone(), files::folder(group, placement.side)),
             rows: table_of(placement.side),
             cut: installed.map(|configuration| Cut {
                 applied: applied.0,
@@ -179,7 +200,18 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
             frozen: None,
             frozen_applied: applied.0,
             unflushed: Unflushed::of(self.unflushed.clone()),
-        }))
+        };
+        let ends =
+            polyraft_core::apply::files::ends(&state, group, 0, usize::MAX).map_err(|error| {
+                match error {
+                    StateError::Storage(error) => error,
+                    error => {
+                        StorageError::Io { doing: "listing state files", source: error.into() }
+                    }
+                }
+            })?;
+        self.settle_files(state.files.1, &ends)?;
+        Ok(Box::new(state))
     }
 
     fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError> {
@@ -206,6 +238,9 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
             return Ok(true);
         }
         if self.delete_last_part(group)? {
+            return Ok(true);
+        }
+        if self.clear_files(group, Side::First)? || self.clear_files(group, Side::Second)? {
             return Ok(true);
         }
         for table in [STATE, STATE_2] {
@@ -238,6 +273,15 @@ impl<T: TableStore> TableStateStore<T> {
         flushes: &[StateFlush],
         size: WriteSize,
     ) -> Result<usize, StorageError> {
+        if Mutation::FileDeletedFirst.is_on() {
+            self.unlink_removed(flushes);
+        }
+        if Mutation::FileEndCommittedFirst.is_on() {
+            self.write(size, &mut |write| {
+                flushes.iter().try_for_each(|it| self.flush_group(write, it).map(drop))
+            })?;
+        }
+        self.write_files(flushes)?;
         let mut damaged = 0;
         self.write(size, &mut |write| {
             failpoint::hit(Step::FlushStart)?;
@@ -248,6 +292,7 @@ impl<T: TableStore> TableStateStore<T> {
             Ok(failpoint::hit(Step::FlushInside)?)
         })?;
         failpoint::pass(Step::FlushCommitted);
+        self.unlink_removed(flushes);
         Ok(damaged)
     }
 
@@ -271,7 +316,9 @@ impl<T: TableStore> TableStateStore<T> {
         }
         let placement = self.remembered(*group);
         let table = table_of(placement.side);
-        for (row, (key, value)) in (0..).zip(writes.iter()) {
+        for (row, (key, value)) in
+            (0..).zip(writes.iter().filter(|(key, _)| piece_of(key).is_none()))
+        {
             yield_core_at(row);
             put_value(write, table, &FullKey::new(*group, key), value.as_deref())?;
         }
@@ -285,11 +332,11 @@ impl<T: TableStore> TableStateStore<T> {
 pub(super) fn size_of_all(flushes: &[StateFlush]) -> WriteSize {
     let mut size = WriteSize::default();
     for flush in flushes {
-        size.operations += flush.writes.len() as u64 + 1;
-        let values = flush.writes.iter().map(|(key, value)| {
-            (PREFIX_BYTES + key.len() + 4 + value.as_ref().map_or(0, Bytes::len)) as u64
-        });
-        size.bytes += values.sum::<u64>();
+        size.operations += 1;
+        for (key, value) in flush.writes.iter().filter(|(key, _)| piece_of(key).is_none()) {
+            size.add(key, value.as_deref().unwrap_or_default());
+            size.bytes += (PREFIX_BYTES + size_of::<u32>()) as u64;
+        }
     }
     size
 }
@@ -320,6 +367,7 @@ struct BufferedState<T> {
     table: T,
     /// The table of the durable rows.
     rows: TableId,
+    files: (Arc<dyn FileStore>, Folder),
     cut: Option<Cut>,
     group: GroupId,
     applied: (LogIndex, Term),
@@ -471,6 +519,10 @@ impl<T: TableStore> GroupState for BufferedState<T> {
 
     fn cut(&self) -> Option<Cut> {
         self.cut.clone()
+    }
+
+    fn stored_file(&self, file: u64, range: Range<u64>) -> Result<Vec<u8>, StorageError> {
+        files::read(&*self.files.0, self.files.1, file, range)
     }
 
     fn set_applied(&mut self, index: LogIndex, term: Term) {

@@ -23,8 +23,8 @@ const VALUE_BYTES: usize = 64 << 10;
 const BTRFS_BYTES: u64 = 128 << 20;
 
 /// A small file system, unmounted when dropped.
-struct SmallDisk {
-    dir: TempDir,
+pub(super) struct SmallDisk {
+    pub dir: TempDir,
 }
 
 impl SmallDisk {
@@ -43,7 +43,7 @@ impl SmallDisk {
         Self::mount(&["-o", "loop", image])
     }
 
-    fn mount(arguments: &[&str]) -> Self {
+    pub fn mount(arguments: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mounted = Command::new("mount").args(arguments).arg(dir.path()).output();
         assert!(mounted.as_ref().is_ok_and(|it| it.status.success()), "mount: {mounted:?}");

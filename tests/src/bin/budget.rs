@@ -1,11 +1,16 @@
-//! What one entry costs three nodes, counted: messages, turns, thread wake-ups, allocations and system calls (BP-19).
+//! What three nodes spend, counted: for an entry, messages, turns, wake-ups, allocations and system calls (BP-19); for a byte of
+//! payload, copies, checksums, fresh memory and writes.
 //!
 //! ```text
-//! budget [GROUPS [IN_FLIGHT]]      256 and 1,024 by default
+//! budget [GROUPS [IN_FLIGHT [BYTES [files]]]]      256, 1,024 and 128 by default
 //! ```
 //!
-//! Three real nodes in this process, commands of 128 B, a state machine that does nothing. Callers are counted too.
-//! System calls need `perf` and the right to trace them. The program fails if allocations exceed their budget.
+//! Three real nodes in this process. Their state machine does nothing, or appends each command to a state file. Callers are counted
+//! too. System calls need `perf` and the right to trace them. Page cache and writes are the whole machine's, which must be quiet.
+//! The program fails if the allocations of small commands or the copies of large ones exceed their budget.
+
+#[path = "budget/copies.rs"]
+mod copies;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,20 +31,30 @@ use tokio::time::sleep;
 #[global_allocator]
 static ALLOCATOR: StatsAlloc<MiMalloc> = StatsAlloc::new(MiMalloc);
 
-const WARM_UP: Duration = Duration::from_secs(2);
-const COUNTED: Duration = Duration::from_secs(3);
+/// For small commands and for large ones, whose logs take a while to be cut for the first time.
+const WARM_UP: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(12)];
+const COUNTED: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(10)];
+/// From this size on a command is large.
+const LARGE_BYTES: usize = polyraft::limits::SHARED_BYTES_MIN;
+/// The budget of copies of a large command on a node, beside QUIC's: two, and what checksums and small commits add.
+const COPIES_MAX: f64 = 2.1;
 /// The budget of allocations: for an entry on three nodes, and for each of its commands.
 const ALLOCATIONS_MAX: (f64, f64) = (130.0, 3.0);
 
-struct Sink;
+struct Sink {
+    has_files: bool,
+}
 
 impl StateMachine for Sink {
     fn apply(
         &mut self,
-        _: &mut dyn State,
-        _: &ApplyContext,
-        _: &[u8],
+        state: &mut dyn State,
+        at: &ApplyContext,
+        command: &[u8],
     ) -> Result<Response, ApplyError> {
+        if self.has_files {
+            state.append_to_file(at.index.get() >> 10, &[command])?;
+        }
         Ok(Response::Accepted(Bytes::new()))
     }
 
@@ -51,35 +66,45 @@ impl StateMachine for Sink {
 #[tokio::main(worker_threads = 1)]
 async fn main() -> ExitCode {
     let number = |at, default| std::env::args().nth(at).map_or(Ok(default), |text| text.parse());
-    let (Ok(groups @ 1..), Ok(in_flight @ 1..)) = (number(1, 256_u64), number(2, 1_024)) else {
-        eprintln!("usage: budget [GROUPS [IN_FLIGHT]], whole numbers from 1");
+    let machine = std::env::args().nth(4);
+    let (Ok(groups @ 1..), Ok(in_flight @ 1..), Ok(bytes @ 1..), None | Some("files")) =
+        (number(1, 256_u64), number(2, 1_024), number(3, 128), machine.as_deref())
+    else {
+        eprintln!("usage: budget [GROUPS [IN_FLIGHT [BYTES [files]]]], whole numbers from 1");
         return ExitCode::FAILURE;
     };
+    let (has_files, command) = (machine.is_some(), Bytes::from(vec![0x5a; bytes as usize]));
     let mut cluster =
-        Cluster::prepare(Shape::new(3, groups), Arc::new(|_, _| Box::new(Sink))).await;
+        Cluster::prepare(Shape::new(3, groups), Arc::new(move |_, _| Box::new(Sink { has_files })))
+            .await;
     cluster.start_all().await;
     let (mut leaders, mut callers) = (Vec::new(), JoinSet::new());
     for group in 1..=groups {
         leaders.push(cluster.leading(group).await);
     }
     for (_, group) in (0..in_flight).zip(leaders.iter().cloned().cycle()) {
-        callers.spawn(async move { while group.propose(&[0x5a; 128][..]).await.is_ok() {} });
+        let command = command.clone();
+        callers.spawn(async move { while group.propose(command.clone()).await.is_ok() {} });
     }
-    sleep(WARM_UP).await;
-    println!("{groups} groups, {in_flight} calls in flight; for each entry, on three nodes:");
-    let is_within = count(&cluster, &leaders).await;
+    sleep(WARM_UP[usize::from(command.len() >= LARGE_BYTES)]).await;
+    println!(
+        "{groups} groups, {in_flight} calls of {bytes} B in flight; for each entry, on three nodes:"
+    );
+    let is_within = count(&cluster, &leaders, command.len()).await;
     assert!(callers.try_join_next().is_none(), "a proposal failed");
     callers.shutdown().await;
     cluster.stop_all().await;
     if is_within { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Prints the counts; returns whether allocations are within their budget.
-async fn count(cluster: &Cluster, leaders: &[GroupHandle]) -> bool {
-    let before = totals(cluster, leaders).await;
+/// Prints the counts; returns whether they are within their budget.
+async fn count(cluster: &Cluster, leaders: &[GroupHandle], bytes: usize) -> bool {
+    let counted = COUNTED[usize::from(bytes >= LARGE_BYTES)];
+    let (before, bytes_before) = (totals(cluster, leaders).await, byte_totals(cluster));
     tally::begin();
-    let (system_calls, ()) = tokio::join!(system_calls(), sleep(COUNTED));
+    let (system_calls, ()) = tokio::join!(system_calls(counted), sleep(counted));
     let (tally, after) = (tally::end(), totals(cluster, leaders).await);
+    let bytes_after = byte_totals(cluster);
     let entries = (after["entries"] - before["entries"]) as f64;
     let each = |name: &str| after[name].saturating_sub(before[name]) as f64 / entries;
     for name in after.keys().filter(|name| **name != "entries") {
@@ -101,7 +126,43 @@ async fn count(cluster: &Cluster, leaders: &[GroupHandle]) -> bool {
     }
     let budget = ALLOCATIONS_MAX.0 + ALLOCATIONS_MAX.1 * each("commands");
     println!("{budget:>9.2} allocations are allowed");
-    each("allocations") <= budget
+    if bytes < LARGE_BYTES {
+        return each("allocations") <= budget;
+    }
+    println!("for each byte of payload, on one node:");
+    let payload = 3.0 * entries * each("commands") * bytes as f64;
+    let shares = Vec::from_iter(
+        bytes_before
+            .iter()
+            .zip(bytes_after)
+            .map(|((_, before), (name, after))| (name, (after - before) as f64 / payload)),
+    );
+    shares.iter().for_each(|(name, share)| println!("{share:>9.2} {name}"));
+    shares[0].1 <= COPIES_MAX
+}
+
+/// Counters of bytes; the first is that of the budget.
+fn byte_totals(cluster: &Cluster) -> [(&'static str, i64); 6] {
+    let number = |file: &str, name: &str| {
+        let text = fs::read_to_string(file).expect("Linux");
+        text.lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+            .unwrap_or(0)
+    };
+    let links = [1, 2, 3].into_iter().flat_map(|node| cluster.node(node).links());
+    // quinn copies what it sends into a packet, and each packet that it receives out of its socket's buffer.
+    let by_quic = links.map(|link| (link.traffic.bytes_out + link.traffic.bytes_in) as i64).sum();
+    let stat = fs::read_to_string("/proc/self/stat").expect("Linux");
+    let faults =
+        stat.rsplit_once(')').and_then(|(_, rest)| rest.split(' ').nth(8)?.parse::<i64>().ok());
+    [
+        ("copied in user space, without QUIC's packets", copies::copied_bytes() as i64 - by_quic),
+        ("copied into and out of QUIC's packets", by_quic),
+        ("checksummed", polyraft_core::crc::summed_bytes() as i64),
+        ("freshly mapped, at 4 KiB a page fault", faults.unwrap_or(0) << 12),
+        ("added to the page cache", number("/proc/vmstat", "nr_file_pages") << 12),
+        ("written to disks", number("/proc/vmstat", "pgpgout") << 10),
+    ]
 }
 
 /// Counters that only grow.
@@ -132,9 +193,9 @@ fn wake_ups() -> u64 {
     fs::read_dir("/proc/self/task").expect("Linux").flatten().filter_map(of_thread).sum()
 }
 
-/// Those of this process during [`COUNTED`].
-async fn system_calls() -> Option<f64> {
-    let (process, ms) = (std::process::id(), COUNTED.as_millis());
+/// Those of this process during `counted`.
+async fn system_calls(counted: Duration) -> Option<f64> {
+    let (process, ms) = (std::process::id(), counted.as_millis());
     let arguments = format!("stat -x, -e raw_syscalls:sys_enter -p {process} --timeout {ms}");
     let output = Command::new("perf").args(arguments.split(' ')).output().await.ok()?;
     String::from_utf8_lossy(&output.stderr).split(',').next()?.trim().parse().ok()

@@ -16,6 +16,7 @@ mod chronicle;
 mod comparisons;
 mod disasters;
 mod faults;
+mod files;
 mod members;
 mod network;
 mod sabotage;
@@ -58,11 +59,13 @@ pub enum Workload {
     Disasters,
     /// Equal replicas are compared under faults.
     Comparisons,
+    /// As `Snapshots`, of groups with state files.
+    Files,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -72,6 +75,7 @@ impl Workload {
         Self::Sessions,
         Self::Disasters,
         Self::Comparisons,
+        Self::Files,
     ];
 
     /// Its name on the command line.
@@ -150,7 +154,7 @@ impl Run {
             match self.workload {
                 Workload::Faults => Box::pin(faults::play(self)).await,
                 Workload::Bootstrap => Box::pin(bootstrap::play(self)).await,
-                Workload::Snapshots => Box::pin(snapshots::play(self)).await,
+                Workload::Snapshots | Workload::Files => Box::pin(snapshots::play(self)).await,
                 Workload::Members => Box::pin(members::play(self)).await,
                 Workload::Careless => Box::pin(careless::play(self)).await,
                 Workload::Topics => Box::pin(topics::play(self)).await,

@@ -33,7 +33,8 @@ impl Source {
             (Some(export), _) if is_first => export.begin(reply),
             (Some(export), _) => export.read(reply),
             (None, Some(actors)) => {
-                deliver_fact(&actors.flusher, ReadSnapshot { copy, group, is_first, reply });
+                let files = Default::default();
+                deliver_fact(&actors.flusher, ReadSnapshot { copy, group, is_first, files, reply });
             }
             (None, None) => {}
         }

@@ -17,6 +17,7 @@ use polyraft_core::maintenance::comparison::{self, Mismatch, ROWS_MAX, Walk};
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{Differs, Hash, Hashed};
 use polyraft_core::maintenance::survivors::Survivors;
+use polyraft_core::ports::files::piece_of;
 use polyraft_core::status::{GroupEvent, Role};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -73,8 +74,14 @@ impl std::fmt::Display for Difference {
         let side =
             |side: &BTreeSet<NodeId>| Vec::from_iter(side.iter().map(NodeId::to_string)).join(",");
         let sides = Vec::from_iter(self.sides.iter().map(side)).join(" against ");
-        write!(f, "at entry {}, the row \"{}\" differs", self.index, shown(&self.key))?;
-        if !self.after.is_empty() {
+        write!(f, "at entry {}, ", self.index)?;
+        match piece_of(&self.key) {
+            Some((file, at)) => {
+                write!(f, "state file {file} differs in the 64 KiB from byte {at}")?
+            }
+            None => write!(f, "the row \"{}\" differs", shown(&self.key))?,
+        }
+        if !self.after.is_empty() && piece_of(&self.after).is_none() {
             write!(f, " (rows up to \"{}\" are equal)", shown(&self.after))?;
         }
         write!(f, ": nodes {sides}")

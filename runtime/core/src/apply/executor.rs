@@ -22,6 +22,7 @@ mod maintenance;
 pub use maintenance::Job;
 
 use crate::apply::feed::{Cursor, Feed};
+use crate::apply::files::{FileAnswer, FileQuery};
 use crate::apply::gate::{ApplyGate, GateCursor, GateFault};
 use crate::apply::machine_state::MachineState;
 use crate::apply::sessions::{Outcome, Sessions};
@@ -32,7 +33,9 @@ use crate::failpoint::{self, Step};
 use crate::ids::{GroupId, LogIndex};
 use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED};
 use crate::ports::own_storage::OwnStorage;
-use crate::ports::state_machine::{ApplyContext, ApplyError, Response, StateError, StateMachine};
+use crate::ports::state_machine::{
+    ApplyContext, ApplyError, Response, State, StateError, StateMachine,
+};
 use crate::ports::{GroupState, StorageError};
 use crate::prefetch;
 use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
@@ -143,7 +146,7 @@ impl Executor {
             group,
             machine,
             cursor: GateCursor::default(),
-            state: MachineState::new(state),
+            state: MachineState::new(group, state),
             is_awaited: true,
             lacks_answer: false,
             sessions: Sessions::default(),
@@ -345,11 +348,17 @@ impl Executor {
         self.answered(self.machine.query(&self.state, query))
     }
 
-    /// Answers an encoded [`Cursor`] with a page of the feed.
+    /// Answers an encoded [`Cursor`] with a page of the feed, or a [`FileQuery`] with a [`FileAnswer`].
     ///
     /// # Errors
     /// It is no cursor, or the state cannot be read.
     pub fn read_feed(&self, cursor: &[u8]) -> Result<Bytes, QueryError> {
+        if let Ok(FileQuery { file: Some(file), position, bytes_max }) = FileQuery::decode(cursor) {
+            let data =
+                self.state.read_file(file, position, bytes_max.try_into().unwrap_or(usize::MAX));
+            let answer = data.map(|data| FileAnswer { data }.encode_to_vec().into());
+            return self.answered(answer.map_err(ApplyError::from));
+        }
         self.answered(Cursor::decode(cursor).map_err(ApplyError::other).and_then(|cursor| {
             let page = self.state.noted(self.feed.page(&*self.state.state, cursor, self.applied()));
             Ok(page?.encode_to_vec().into())
@@ -371,6 +380,7 @@ impl Executor {
     fn apply_batch(&mut self, entry: &LogEntry) -> Result<(Vec<Response>, NotApplied), ApplyFault> {
         let batch = CheckedBatch::new(entry.data.clone())?;
         let commands = batch.parse()?;
+        self.state.entry = batch.plain.clone();
         self.advance_time(batch.time_ms);
         if batch.has_long_keys {
             self.allow_long_keys()?;
@@ -389,6 +399,7 @@ impl Executor {
             at.sub_index += unit.1.len() as u32;
         }
         stamps.end()?;
+        self.state.entry = Bytes::new();
         self.extend_feed(at.index)?;
         Ok((responses, not_applied))
     }
@@ -510,7 +521,7 @@ impl Executor {
         context: &ApplyContext,
         command: &[u8],
     ) -> Result<(Response, bool), ApplyFault> {
-        use StateError::{KeySize, ReservedKey, ValueSize};
+        use StateError::{File, KeySize, ReservedKey, ValueSize};
         let applied = self.cursor.apply(context, || match self.is_awaited {
             true => self.machine.apply(&mut self.state, context, command).map(Some),
             false => self.machine.apply_unanswered(&mut self.state, context, command),
@@ -523,9 +534,9 @@ impl Executor {
             }
             Err(ApplyError::Rejected { reason }) => Ok((Response::Rejected(reason.into()), false)),
             // Every replica meets these alike, so a fault would stop all of them for good.
-            Err(ApplyError::State(error @ (KeySize { .. } | ValueSize { .. } | ReservedKey))) => {
-                Ok((Response::Rejected(error.to_string().into()), true))
-            }
+            Err(ApplyError::State(
+                error @ (KeySize { .. } | ValueSize { .. } | ReservedKey | File { .. }),
+            )) => Ok((Response::Rejected(error.to_string().into()), true)),
             Err(error) => {
                 self.cursor.stop(context);
                 Err(ApplyFault::Machine(error))

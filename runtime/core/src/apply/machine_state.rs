@@ -1,17 +1,23 @@
 //! Machine state: a group's state as its machine sees it, without the runtime's own keys.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 
+use crate::apply::files;
+use crate::ids::GroupId;
 use crate::limits::{STATE_KEY_BYTES_MAX_BEFORE_3, STATE_KEY_RESERVED, STATE_VALUE_BYTES_MAX};
 use crate::mutation::Mutation;
 use crate::ports::state_machine::{State, StateError};
 use crate::ports::{GroupState, StorageError};
 
 pub(super) struct MachineState {
+    group: GroupId,
     pub state: Box<dyn GroupState>,
+    /// The commands that are being applied. Files share large parts of them.
+    pub entry: Bytes,
     /// For machines with storage of their own.
     pub is_read_only: bool,
     pub key_bytes_max: usize,
@@ -24,10 +30,19 @@ pub(super) struct MachineState {
 }
 
 impl MachineState {
-    pub fn new(state: Box<dyn GroupState>) -> Self {
+    pub fn new(group: GroupId, state: Box<dyn GroupState>) -> Self {
         let key_bytes_max = STATE_KEY_BYTES_MAX_BEFORE_3;
-        let (damage, emitted, emitted_before) = Default::default();
-        Self { state, is_read_only: false, key_bytes_max, damage, emitted, emitted_before }
+        let (entry, damage, emitted, emitted_before) = Default::default();
+        Self {
+            group,
+            state,
+            entry,
+            is_read_only: false,
+            key_bytes_max,
+            damage,
+            emitted,
+            emitted_before,
+        }
     }
 
     #[inline]
@@ -128,6 +143,37 @@ impl State for MachineState {
         }
         self.emitted.push(change);
         Ok(())
+    }
+
+    fn append_to_file(&mut self, file: u64, parts: &[&[u8]]) -> Result<u64, StateError> {
+        if self.is_read_only {
+            return Err(StateError::OwnStorage);
+        }
+        let position = files::append(&mut *self.state, (self.group, file), parts, &self.entry);
+        self.noted(position)
+    }
+
+    fn remove_file(&mut self, file: u64) -> Result<(), StateError> {
+        let removed = files::remove(&mut *self.state, file);
+        self.noted(removed)
+    }
+
+    fn read_file(
+        &self,
+        file: u64,
+        position: u64,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>, StateError> {
+        self.noted(files::read(&*self.state, (self.group, file), position, bytes_max))
+    }
+
+    fn file_length(&self, file: u64) -> Result<Option<u64>, StateError> {
+        Ok(self.noted(files::end(&*self.state, self.group, file))?.map(|end| end.length()))
+    }
+
+    fn file_lengths(&self) -> Result<BTreeMap<u64, u64>, StateError> {
+        let ends = self.noted(files::ends(&*self.state, self.group, 0, usize::MAX))?;
+        Ok(ends.into_iter().map(|(file, end)| (file, end.length())).collect())
     }
 
     fn key_bytes_max(&self) -> usize {

@@ -3,6 +3,7 @@
 pub mod apply_queue;
 pub mod executor;
 pub mod feed;
+pub mod files;
 pub mod gate;
 mod machine_state;
 pub mod own_snapshot;

@@ -133,7 +133,7 @@ impl Import {
         new_machine: NewMachine<'_>,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<(Box<dyn GroupState>, StateFlush), ApplyError> {
-        let (state, group) = (MachineState::new(state), self.group);
+        let (state, group) = (MachineState::new(self.group, state), self.group);
         contained("destroy", || importer(&mut *new_machine())?.destroy())?;
         contained("import", || self.fill(&mut *new_machine(), &state, is_cancelled))?;
         let mut state = state.state;

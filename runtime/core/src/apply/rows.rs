@@ -5,7 +5,7 @@ use prost::Message;
 use crate::limits::STATE_KEY_RESERVED;
 use crate::ports::state_machine::{State, StateError};
 
-/// The second byte of a key. `t` and `k` are the executor's.
+/// The second byte of a key. `t` and `k` are the executor's, `a` and `l` those of files.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -13,6 +13,7 @@ pub(super) enum Kind {
     Feed = b'g',
     SessionClass = b'h',
     SessionOrder = b'o',
+    Files = b'n',
     Restored = b'r',
     Session = b's',
 }

@@ -18,6 +18,7 @@
 //! | 6 | topics, labels, learners, preferred leaders, balancing, acknowledgement modes |
 //! | 7 | sessions, the change feed, snapshots of own storage, machine versions, skipped commands |
 //! | 8 | backups, restores, recoveries, comparisons of replicas |
+//! | 9 | state files, which earlier versions would drop from snapshots and backups |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of an earlier one neither start on a member's
 //! data directory nor connect.
@@ -35,4 +36,4 @@ pub const WITH_SESSIONS: u32 = 7;
 /// The version that brought backups, restores, recoveries and comparisons of replicas.
 pub const WITH_BACKUPS: u32 = 8;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 8;
+pub const NEWEST: u32 = 9;

@@ -1,11 +1,13 @@
 //! The state's ports: the durable state of all groups, each group's write buffer, and snapshots.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::ids::{GroupId, LogIndex, Term};
+use crate::ports::files::StateFiles;
 use crate::ports::state_machine::State;
 use crate::ports::{Chunk, Cut, StorageError};
 
@@ -110,6 +112,11 @@ pub trait StateSnapshots {
         Ok(false)
     }
 
+    /// The state files, if this store has any. Their [pieces](crate::ports::files) are rows of chunks and of write buffers.
+    fn files(&self) -> Option<&dyn StateFiles> {
+        None
+    }
+
     /// The open groups that have rows beside their state: of a snapshot, or of the state that one has replaced.
     fn leftovers(&self) -> BTreeSet<GroupId>;
 
@@ -132,6 +139,15 @@ pub trait GroupState: State + Send {
     /// begins behind the cut.
     fn cut(&self) -> Option<Cut> {
         None
+    }
+
+    /// Bytes of a state file that a flush has made durable, as they are stored.
+    ///
+    /// # Errors
+    /// [`StorageError::Corrupt`] if they are not there, or [`StorageError::Io`].
+    fn stored_file(&self, file: u64, range: Range<u64>) -> Result<Vec<u8>, StorageError> {
+        let source = format!("this state has no files, so not {range:?} of {file}").into();
+        Err(StorageError::Io { doing: "reading a state file", source })
     }
 
     /// Records that everything up to `index` is applied, in the active buffer.

@@ -8,6 +8,7 @@
 //! order, exactly once per state. The runtime makes `State` durable together with the applied index.
 //! Not here: a handle that could propose, wait or reach the network (AP-9).
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -100,7 +101,7 @@ pub trait StateMachine: Send + 'static {
     /// order, no I/O.
     ///
     /// # Errors
-    /// [`ApplyError::Rejected`] rejects the command. So does a key or a value that [`State`] has refused, with the error's text as the body; the machine
+    /// [`ApplyError::Rejected`] rejects the command. So does a key, a value or an append that [`State`] has refused, with the error's text as the body; the machine
     /// is then [opened](Self::open) again, unless it has storage of its own. Any other error faults the group, and its
     /// applied index does not advance. That includes [`ApplyError::Decode`], since a newer replica may understand the
     /// command: answer a client's malformed command with [`Response::Rejected`].
@@ -262,6 +263,69 @@ pub trait State {
         Ok(())
     }
 
+    /// Appends `parts`, one after the other, to the state file with the id `file`. Returns the position of their first byte.
+    ///
+    /// Files suit bulk data that is written once and removed as a whole, such as the segments of a log. They are part of the state:
+    /// rolled back, made durable, copied, backed up and compared with its rows. The first bytes create a file, whose id must be
+    /// above all that the group has had. Large parts that are slices of the command are not copied.
+    ///
+    /// # Errors
+    /// [`StateError::File`], which rejects the command: a new file's id is too low, the group has 16,384 files, or the parts have
+    /// more than 16 MiB.
+    ///
+    /// # Examples
+    /// ```
+    /// # use polyraft_core::ports::state_machine::{State, StateError};
+    /// # fn run(state: &mut dyn State, record: &[u8]) -> Result<(), StateError> {
+    /// let position = state.append_to_file(1, &[&(record.len() as u32).to_le_bytes(), record])?;
+    /// assert_eq!(state.read_file(1, position + 4, record.len())?.as_deref(), Some(record));
+    /// # Ok(()) }
+    /// ```
+    fn append_to_file(&mut self, file: u64, parts: &[&[u8]]) -> Result<u64, StateError> {
+        let _ = parts;
+        Err(StateError::File { file, rule: "this state has no files".into() })
+    }
+
+    /// Removes a state file; an absent one is fine. Its space is free after the next flush, and its id is never used again.
+    ///
+    /// # Errors
+    /// The durable base cannot be read.
+    fn remove_file(&mut self, file: u64) -> Result<(), StateError> {
+        let _ = file;
+        Ok(())
+    }
+
+    /// Reads a state file from `position` on: `bytes_max` bytes, or up to its end, and 16 MiB at most. `None` if there is no such
+    /// file. The group applies nothing while this waits for the disk; `GroupHandle::read_file` does not hold it up.
+    ///
+    /// # Errors
+    /// The file cannot be read, or does not match its checksums.
+    fn read_file(
+        &self,
+        file: u64,
+        position: u64,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>, StateError> {
+        let _ = (file, position, bytes_max);
+        Ok(None)
+    }
+
+    /// The length of a state file in bytes; `None` if there is no such file.
+    ///
+    /// # Errors
+    /// The durable base cannot be read.
+    fn file_length(&self, file: u64) -> Result<Option<u64>, StateError> {
+        Ok(self.file_lengths()?.remove(&file))
+    }
+
+    /// The lengths of all state files, by id. It reads a row for each.
+    ///
+    /// # Errors
+    /// The durable base cannot be read.
+    fn file_lengths(&self) -> Result<BTreeMap<u64, u64>, StateError> {
+        Ok(BTreeMap::new())
+    }
+
     /// Bytes of the longest key: 480 until every node of the cluster runs a version with long keys, and 1,960 from
     /// then on. It changes at the same entry on every replica.
     fn key_bytes_max(&self) -> usize {
@@ -295,6 +359,14 @@ pub enum StateError {
         crate::limits::STATE_KEY_RESERVED
     )]
     ReservedKey,
+    /// An append to a state file breaks a rule.
+    #[error("state file {file}: {rule}")]
+    File {
+        /// The file's id.
+        file: u64,
+        /// The rule, with its numbers.
+        rule: String,
+    },
     /// A machine with storage of its own wrote to the runtime's, which would not be replayed.
     #[error("a machine with storage of its own writes nothing to the runtime's")]
     OwnStorage,

@@ -261,7 +261,8 @@ pub(crate) struct CheckedBatch {
     /// Whether it has the version that brings long keys.
     pub has_long_keys: bool,
     has_stamps: bool,
-    plain: Bytes,
+    /// The commands are slices of it.
+    pub plain: Bytes,
 }
 
 /// The commands of a batch, borrowed: every replica reads every command, so that none is worth an allocation.

@@ -14,6 +14,7 @@
 //! ([`crate::raft::compaction`]).
 
 pub mod assembly;
+pub mod files;
 pub mod pace;
 pub mod sender;
 pub mod window;

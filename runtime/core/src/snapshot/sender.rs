@@ -13,8 +13,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::ids::{GroupId, LogIndex, Term};
+use crate::ports::files::{FileEnds, piece_of};
 use crate::ports::{Chunk, KeyRange};
 use crate::ports::{StateSnapshots, StorageError};
+use crate::snapshot::files::FileSender;
 
 #[derive(Debug, Clone, Copy)]
 struct Limits {
@@ -37,6 +39,7 @@ pub struct SnapshotSender {
     /// The last key that was sent in order; `None` once all were.
     reached: Option<Bytes>,
     changed: BTreeSet<Bytes>,
+    files: FileSender,
     limits: Limits,
 }
 
@@ -48,13 +51,24 @@ impl Default for SnapshotSender {
 
 impl SnapshotSender {
     fn within(limits: Limits) -> Self {
-        Self { reached: Some(Bytes::new()), changed: BTreeSet::new(), limits }
+        Self {
+            reached: Some(Bytes::new()),
+            changed: BTreeSet::new(),
+            files: FileSender::default(),
+            limits,
+        }
+    }
+
+    /// For a receiver that has these files already.
+    pub fn to(received: FileEnds) -> Self {
+        Self { files: FileSender::to(received), ..Self::default() }
     }
 
     /// A flush has made new values of `keys` durable.
     pub fn flushed<'a>(&mut self, keys: impl Iterator<Item = &'a (impl AsRef<[u8]> + 'a)>) {
         let reached = self.reached.as_deref();
-        let keys = keys.map(AsRef::as_ref);
+        let keys = keys.map(AsRef::as_ref).filter(|key| piece_of(key).is_none());
+        let keys = keys.inspect(|key| self.files.flushed(key));
         let sent = keys.filter(|key| reached.is_none_or(|reached| *key <= reached));
         self.changed.extend(sent.map(Bytes::copy_from_slice));
         if self.changed.len() > self.limits.changed_keys
@@ -75,11 +89,17 @@ impl SnapshotSender {
         group: GroupId,
         store: &dyn StateSnapshots,
     ) -> Result<(Chunk, Option<(LogIndex, Term)>), StorageError> {
+        if let Some(files) = store.files() {
+            let rows = self.files.first_pieces(group, files, self.limits.chunk_bytes as u64)?;
+            if !rows.is_empty() {
+                return Ok((Chunk { rows, ..Chunk::default() }, None));
+            }
+        }
         let chunk = match self.reached.take() {
             Some(after) => self.next_in_order(group, store, after)?,
             None => self.next_changed(group, store)?,
         };
-        let is_last = self.reached.is_none() && self.changed.is_empty();
+        let is_last = self.reached.is_none() && self.changed.is_empty() && self.files.is_level();
         let cut = is_last.then(|| store.applied(group)).transpose()?;
         Ok((chunk, cut))
     }
@@ -104,6 +124,9 @@ impl SnapshotSender {
         store: &dyn StateSnapshots,
     ) -> Result<Chunk, StorageError> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
+        if let Some(files) = store.files() {
+            rows = self.files.later_pieces(group, files, self.limits.changed_bytes as u64)?;
+        }
         while bytes < self.limits.changed_bytes
             && let Some(key) = self.changed.pop_first()
         {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::ids::GroupId;
+use crate::ports::files::{FileEnd, FileEnds};
 use crate::wire::{WireError, proto};
 
 /// The first byte of every such frame: field 3, a message.
@@ -20,6 +21,9 @@ pub const PART_BYTES_MAX: usize = 512 << 10;
 pub const WINDOW_BYTES_MAX: usize = 8 * PART_BYTES_MAX;
 /// Most bytes of a chunk: the largest row, beside what a chunk may hold without it, and keys.
 pub const CHUNK_BYTES_MAX: u64 = 64 << 20;
+
+/// Files that one ask names. Others are sent from their starts.
+const FILES_MAX: usize = crate::limits::STATE_FILES_MAX as usize;
 
 /// A message about one snapshot transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +49,8 @@ pub enum SnapshotBody {
     AskAhead {
         /// Bytes that may be in flight, across chunks. Not 0.
         window_bytes: u32,
+        /// At the start of the first chunk: the state files that the receiver has, of which it needs only the rest.
+        files: FileEnds,
     },
     /// The part. An empty one says that the transfer waits for its turn.
     Part {
@@ -67,8 +73,12 @@ impl SnapshotFrame {
     pub fn encode(self) -> Bytes {
         use proto::copy_message::Body;
         let body = match self.body {
-            SnapshotBody::Ask => Body::Ask(proto::CopyAsk { window_bytes: 0 }),
-            SnapshotBody::AskAhead { window_bytes } => Body::Ask(proto::CopyAsk { window_bytes }),
+            SnapshotBody::Ask => Body::Ask(proto::CopyAsk::default()),
+            SnapshotBody::AskAhead { window_bytes, files } => {
+                let file = |(file, FileEnd { stored, crc })| proto::CopyFile { file, stored, crc };
+                let files = files.into_iter().rev().take(FILES_MAX).map(file).collect();
+                Body::Ask(proto::CopyAsk { window_bytes, files })
+            }
             SnapshotBody::Part { chunk_bytes, data } => {
                 Body::Part(proto::CopyPart { chunk_bytes, data })
             }
@@ -96,8 +106,15 @@ impl SnapshotFrame {
             return Err(WireError::ZeroId { field: "group" });
         }
         let body = match raw.body.ok_or(WireError::Missing { field: "snapshot body" })? {
-            Body::Ask(proto::CopyAsk { window_bytes: 0 }) => SnapshotBody::Ask,
-            Body::Ask(proto::CopyAsk { window_bytes }) => SnapshotBody::AskAhead { window_bytes },
+            Body::Ask(proto::CopyAsk { window_bytes: 0, .. }) => SnapshotBody::Ask,
+            Body::Ask(proto::CopyAsk { window_bytes, files }) => {
+                let file =
+                    |it: proto::CopyFile| Some((it.file, FileEnd::checked(it.stored, it.crc)?));
+                SnapshotBody::AskAhead {
+                    window_bytes,
+                    files: files.into_iter().take(FILES_MAX).filter_map(file).collect(),
+                }
+            }
             Body::Refused(_) => SnapshotBody::Refused,
             Body::Part(part) if part.chunk_bytes > CHUNK_BYTES_MAX => {
                 let (field, value, max) = ("chunk_bytes", part.chunk_bytes, CHUNK_BYTES_MAX);
@@ -121,7 +138,10 @@ mod tests {
     #[test]
     fn frames_arrive_as_they_were_sent_and_older_nodes_skip_them() {
         let part = SnapshotBody::Part { chunk_bytes: 9, data: "abc".into() };
-        let ahead = SnapshotBody::AskAhead { window_bytes: 7 };
+        let ahead = SnapshotBody::AskAhead {
+            window_bytes: 7,
+            files: [(3, FileEnd { stored: 9, crc: 5 })].into(),
+        };
         for body in [SnapshotBody::Ask, ahead, part, SnapshotBody::Refused] {
             let sent =
                 SnapshotFrame { group: GroupId::new(1), copy: u64::MAX, chunk: 2, offset: 3, body };

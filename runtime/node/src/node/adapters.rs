@@ -35,6 +35,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::assembly::{self, Assembly, DiskPorts, Machine, NodePorts};
 use crate::config::NodeConfig;
+use crate::group_handle::files::FileReader;
 use crate::metrics::observer::{Observed, Observer};
 use crate::metrics::surveyor::{LastHealth, Surveyor};
 use crate::node_error::StartError;
@@ -54,6 +55,7 @@ pub(super) struct Adapters {
     /// The log's and the state's.
     pub tables: [LmdbTable; 2],
     pub state: Arc<TableStateStore<LmdbTable>>,
+    pub files: Arc<FileReader>,
     pub certificates: Arc<CertificateFiles>,
     pub surveyed: LastHealth,
     running: Mutex<Option<Running>>,
@@ -137,8 +139,18 @@ impl Adapters {
         let surveyor = Surveyor::start(parts, surveyed.clone()).map_err(StartError::Thread)?;
         let (lasting, ended) = watch::channel(());
         let running = Mutex::new(Some(Running { stop, thread, observer, surveyor, lasting }));
-        let adapters =
-            Self { transport, seeker, tables, state, certificates, surveyed, running, ended };
+        let files = Arc::new(FileReader::new(state.clone()));
+        let adapters = Self {
+            transport,
+            seeker,
+            tables,
+            state,
+            files,
+            certificates,
+            surveyed,
+            running,
+            ended,
+        };
         Ok((assembly, adapters))
     }
 

@@ -11,14 +11,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 use polyraft_core::error::panic_text;
 
+use super::memory_state::Files;
 use crate::{ApplyContext, ApplyError, Response, State, StateError, with_causes};
 
 /// Keys with their values; `None` for an absent key.
 pub(super) type Rows = BTreeMap<Bytes, Option<Bytes>>;
 
 pub(super) enum Call {
-    /// With the rows that the runtime has loaded or rolled back before it.
-    Open(Rows),
+    /// With the rows that the runtime has loaded or rolled back before it, and all files.
+    Open(Rows, Files),
     Apply(ApplyContext, Bytes),
     Query(Bytes),
 }
@@ -37,7 +38,11 @@ pub(super) struct Outcome {
     pub body: Bytes,
     pub writes: Rows,
     pub emitted: Vec<Bytes>,
+    /// What was appended to each file; `None` for one that was removed.
+    pub files: FileChanges,
 }
+
+type FileChanges = BTreeMap<u64, Option<Vec<u8>>>;
 
 /// What a call returns to the runtime, and what is compared.
 type Observed<T> = (Result<T, ApplyError>, Outcome);
@@ -56,18 +61,23 @@ impl Outcome {
         })
     }
 
-    /// Also undoes the writes of a command that is not accepted.
+    /// Also undoes the writes of a command that is not accepted, but for those to files.
     pub fn of_apply(
         state: &mut dyn State,
         apply: impl FnOnce(&mut dyn State) -> Result<Response, ApplyError>,
     ) -> Observed<Response> {
-        let mut tracked = TrackedState { state, before: Rows::new(), emitted: Vec::new() };
+        let mut tracked = TrackedState {
+            state,
+            before: Rows::new(),
+            emitted: Vec::new(),
+            files: FileChanges::new(),
+        };
         let (result, mut outcome) = observe(|| apply(&mut tracked), Self::of_response);
-        let TrackedState { state, before, emitted } = tracked;
+        let TrackedState { state, before, emitted, files } = tracked;
         if outcome.verdict == Verdict::Ok {
             outcome.writes = read_rows(state, before.keys().cloned());
             outcome.writes.retain(|key, value| before[key] != *value);
-            outcome.emitted = emitted;
+            (outcome.emitted, outcome.files) = (emitted, files);
         } else {
             write_rows(state, &before);
         }
@@ -94,7 +104,13 @@ impl Outcome {
     }
 
     fn new(verdict: Verdict, body: impl Into<Bytes>) -> Self {
-        Self { verdict, body: body.into(), writes: Rows::new(), emitted: Vec::new() }
+        Self {
+            verdict,
+            body: body.into(),
+            writes: Rows::new(),
+            emitted: Vec::new(),
+            files: FileChanges::new(),
+        }
     }
 
     pub fn has_failed(&self) -> bool {
@@ -140,7 +156,7 @@ pub(super) fn write_rows(state: &mut dyn State, rows: &Rows) {
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Open(_) => f.write_str("`open`"),
+            Self::Open(..) => f.write_str("`open`"),
             Self::Apply(ApplyContext { index, sub_index, .. }, command) => {
                 write!(
                     f,
@@ -166,6 +182,12 @@ impl fmt::Display for Outcome {
                 None => write!(f, ", deleted {key:?}")?,
             }
         }
+        for (file, appended) in &self.files {
+            match appended {
+                Some(data) => write!(f, ", appended \"{}\" to file {file}", data.escape_ascii())?,
+                None => write!(f, ", removed file {file}")?,
+            }
+        }
         self.emitted.iter().try_for_each(|change| write!(f, ", emitted {change:?}"))
     }
 }
@@ -186,6 +208,7 @@ struct TrackedState<'a> {
     /// The written rows, as they were before the command.
     before: Rows,
     emitted: Vec<Bytes>,
+    files: FileChanges,
 }
 
 impl TrackedState<'_> {
@@ -233,6 +256,34 @@ impl State for TrackedState<'_> {
         visit: &mut dyn FnMut(&[u8], usize) -> bool,
     ) -> Result<(), StateError> {
         self.state.scan_keys(from, to, reverse, visit)
+    }
+
+    fn append_to_file(&mut self, file: u64, parts: &[&[u8]]) -> Result<u64, StateError> {
+        let position = self.state.append_to_file(file, parts)?;
+        self.files.entry(file).or_default().get_or_insert_default().extend(parts.concat());
+        Ok(position)
+    }
+
+    fn remove_file(&mut self, file: u64) -> Result<(), StateError> {
+        self.files.extend(self.state.file_length(file)?.map(|_| (file, None)));
+        self.state.remove_file(file)
+    }
+
+    fn read_file(
+        &self,
+        file: u64,
+        position: u64,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>, StateError> {
+        self.state.read_file(file, position, bytes_max)
+    }
+
+    fn file_length(&self, file: u64) -> Result<Option<u64>, StateError> {
+        self.state.file_length(file)
+    }
+
+    fn file_lengths(&self) -> Result<BTreeMap<u64, u64>, StateError> {
+        self.state.file_lengths()
     }
 
     fn key_bytes_max(&self) -> usize {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::call::{Call, Outcome, excerpt, write_rows};
+use super::call::{Call, Outcome, Verdict, excerpt, write_rows};
 use super::memory_state::MemoryState;
 use super::recording::{Record, Recording};
 use crate::{Response, State, StateMachine};
@@ -85,7 +85,7 @@ impl<'a> Comparison<'a> {
         self.recording.records.iter().enumerate().find_map(|(at, record)| {
             let (machine, state) = (&mut machines[record.machine], &mut states[record.machine]);
             let is_due = at < REOPENED_CALLS || at.is_multiple_of(REOPENED_ONE_IN);
-            if replay == Replay::Reopened && is_due && !matches!(record.call, Call::Open(_)) {
+            if replay == Replay::Reopened && is_due && !matches!(record.call, Call::Open(..)) {
                 *machine = (self.make)();
                 if let (Err(_), outcome) = Outcome::of_open(|| machine.open(state)) {
                     return Some((
@@ -94,7 +94,11 @@ impl<'a> Comparison<'a> {
                     ));
                 }
             }
+            let files = state.files.clone();
             let outcome = replay.repeat(record, &mut **machine, state);
+            if outcome.verdict != Verdict::Ok {
+                state.files = files;
+            }
             let is_ignored = self.ignores_queries && matches!(record.call, Call::Query(_));
             (outcome != record.outcome && !is_ignored)
                 .then(|| (at, self.report(record, name, &outcome, causes)))
@@ -139,7 +143,8 @@ impl Replay {
         state: &mut MemoryState,
     ) -> Outcome {
         match &record.call {
-            Call::Open(rows) => {
+            Call::Open(rows, files) => {
+                state.files = files.clone();
                 write_rows(state, rows);
                 Outcome::of_open(|| machine.open(state)).1
             }

@@ -41,8 +41,12 @@ fn apply_all(
     let mut state = MemoryState::default();
     machine.open(&state)?;
     for (at, command) in (0..).zip(commands) {
-        let emitted = state.emitted.len();
-        match machine.apply(&mut state, &context(at), &command) {
+        let (emitted, files) = (state.emitted.len(), state.files.clone());
+        let applied = machine.apply(&mut state, &context(at), &command);
+        if !matches!(applied, Ok(Response::Accepted(_))) {
+            state.files = files;
+        }
+        match applied {
             Ok(Response::Accepted(_)) => continue,
             Ok(Response::Rejected(_)) | Err(ApplyError::Rejected { .. }) => {}
             Err(ApplyError::State(_)) => machine.open(&state)?,

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included};
 
 use bytes::Bytes;
+use polyraft_core::apply::files::check_append;
 
 use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED, STATE_VALUE_BYTES_MAX};
 use crate::{State, StateError};
 
-/// An ordered state in memory, with the runtime's limits on keys and values. It rolls nothing back.
+/// An ordered state in memory, with the runtime's limits on keys, values and files. It rolls nothing back.
 ///
 /// # Examples
 /// ```
@@ -24,6 +25,29 @@ use crate::{State, StateError};
 pub struct MemoryState {
     rows: BTreeMap<Bytes, Bytes>,
     pub(super) emitted: Vec<Bytes>,
+    pub(super) files: Files,
+}
+
+/// State files. A clone shares their bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Files {
+    data: BTreeMap<u64, Bytes>,
+    highest: Option<u64>,
+}
+
+impl Files {
+    /// Those of another state, which does not tell which ids it has used up.
+    pub fn of(state: &dyn State) -> Result<Self, StateError> {
+        let mut files = Self::default();
+        for (file, length) in state.file_lengths()? {
+            let positions = (0..length).step_by(STATE_VALUE_BYTES_MAX);
+            let parts =
+                positions.map(|at| Ok(state.read_file(file, at, usize::MAX)?.unwrap_or_default()));
+            files.data.insert(file, parts.collect::<Result<Vec<_>, StateError>>()?.concat().into());
+            files.highest = Some(file);
+        }
+        Ok(files)
+    }
 }
 
 impl MemoryState {
@@ -89,6 +113,38 @@ impl State for MemoryState {
         }
         self.emitted.push(change);
         Ok(())
+    }
+
+    fn append_to_file(&mut self, file: u64, parts: &[&[u8]]) -> Result<u64, StateError> {
+        let Files { data, highest } = &mut self.files;
+        let before = data.get(&file).cloned().unwrap_or_default();
+        check_append(file, parts, before.is_empty().then_some((data.len() as u64, *highest)))?;
+        if parts.iter().any(|part| !part.is_empty()) {
+            data.insert(file, [&[&before[..]], parts].concat().concat().into());
+            *highest = (*highest).max(Some(file));
+        }
+        Ok(before.len() as u64)
+    }
+
+    fn remove_file(&mut self, file: u64) -> Result<(), StateError> {
+        self.files.data.remove(&file);
+        Ok(())
+    }
+
+    fn read_file(
+        &self,
+        file: u64,
+        position: u64,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>, StateError> {
+        Ok(self.files.data.get(&file).map(|data| {
+            let from = position.min(data.len() as u64) as usize;
+            data.slice(from..data.len().min(from + bytes_max.min(STATE_VALUE_BYTES_MAX)))
+        }))
+    }
+
+    fn file_lengths(&self) -> Result<BTreeMap<u64, u64>, StateError> {
+        Ok(self.files.data.iter().map(|(file, data)| (*file, data.len() as u64)).collect())
     }
 }
 

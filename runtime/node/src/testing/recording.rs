@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use super::call::{Call, Outcome, Rows, read_rows};
 use super::failure::Failure;
+use super::memory_state::Files;
 use crate::{ApplyContext, ApplyError, LogIndex, Response, State, StateMachine};
 
 /// A run ends when it has recorded this many calls.
@@ -100,7 +101,7 @@ impl StateMachine for RecordedMachine {
             })?;
         }
         let (result, outcome) = Outcome::of_open(|| self.inner.open(state));
-        self.record(Call::Open(rows), outcome);
+        self.record(Call::Open(rows, Files::of(state)?), outcome);
         result
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use polyraft_core::entry::{CompactionPoint, LogEntry};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
+use polyraft_core::ports::files::StateFiles;
 use polyraft_core::ports::{
     Chunk, CommitStats, Cut, GroupAppend, GroupIdentity, GroupState, Jump, LogReader, LogStats,
     LogStore, RestoredLog, StateFlush, StateSnapshots, StateStore, StorageError,
@@ -214,6 +215,10 @@ impl StateSnapshots for Hooked<Arc<dyn StateStore>> {
 
     fn jump(&self, group: GroupId, jump: &Jump) -> Stored<bool> {
         self.inner.copies().jump(group, jump)
+    }
+
+    fn files(&self) -> Option<&dyn StateFiles> {
+        self.inner.copies().files()
     }
 
     fn leftovers(&self) -> BTreeSet<GroupId> {

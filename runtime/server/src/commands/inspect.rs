@@ -26,7 +26,7 @@ pub struct InspectArgs {
     /// Show this entry of the group's log, with its commands.
     #[arg(long, value_name = "INDEX", requires = "group", conflicts_with = "verify")]
     entry: Option<u64>,
-    /// Read every entry and value, and check its checksum.
+    /// Read every entry, value and state file, and check its checksum.
     #[arg(long)]
     verify: bool,
     /// Print JSON.
@@ -117,7 +117,7 @@ fn node_text(node: &StoredNode, replicas: &[StoredReplica], is_verified: bool) -
             cell(log.map(|it| it.last)),
             cell(log.map(|it| it.last_term)),
             cell(state.map(|it| it.rows)),
-            cell(state.map(|it| it.bytes)),
+            cell(state.map(|it| it.bytes + it.file_bytes)),
             cell(voters.map(|it| Vec::from_iter(it.iter().map(u64::to_string)).join(","))),
         ]);
     }
@@ -172,7 +172,7 @@ fn replica_json(replica: &StoredReplica) -> Value {
         "name": replica.name,
         "replica": replica.replica.get(),
         "log": log,
-        "state": replica.state.map(|it| json!({ "applied": it.applied.get(), "rows": it.rows, "bytes": it.bytes })),
+        "state": replica.state.map(|it| json!({ "applied": it.applied.get(), "rows": it.rows, "bytes": it.bytes, "files": it.files, "file_bytes": it.file_bytes })),
         "fenced": replica.fenced,
         "damage": replica.damage,
     })

@@ -155,6 +155,7 @@ impl Sabotage {
                 FencesForgotten,
             ],
             Workload::Topics => Self::OF_TOPICS,
+            Workload::Files => &[Code(Mutation::FileTailOmitted)],
             Workload::Disasters => Self::OF_DISASTERS,
             Workload::Comparisons => &[Code(Mutation::EntriesMixed)],
             Workload::Sessions => &[

@@ -13,8 +13,9 @@ use polyraft::{GroupStatus, NodeId, Role};
 use polyraft_actors::runtime::guard::KillMode;
 use tokio::time::Instant;
 
+use super::files::FileLedger;
 use super::world::{FIRST, World, first_nodes};
-use super::{Report, Run, Sabotage, stores};
+use super::{Report, Run, Sabotage, Workload, stores};
 use crate::harness::actor_kill::{KINDS, kill_of};
 use crate::harness::ledger::counts;
 use crate::harness::memory_node::{NodeFile, NodeRemains, keep_short_logs};
@@ -39,6 +40,9 @@ pub(super) async fn play(run: Run) -> Report {
     options.settings.flush_interval = Duration::from_millis(STEP_MS);
     options.settings.batch.enabled = false;
     options.settings.batch.in_flight_max = 256;
+    if run.workload == Workload::Files {
+        options.machine = std::sync::Arc::new(|_, _| Box::new(FileLedger));
+    }
     stores::watch(options, run, |_, _| {});
     for node in first_nodes(NODES) {
         this.world.files.insert(node, NodeFile::new(first_nodes(NODES), &[FIRST]));

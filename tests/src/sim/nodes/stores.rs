@@ -104,7 +104,8 @@ impl<F: Fn(NodeId, Event<'_>) + Send + Sync> StoreHooks for Hooks<F> {
         after: &[u8],
         bytes_max: usize,
     ) -> Stored<Rows> {
-        let is_slow = matches!(self.run.workload, Workload::Members | Workload::Snapshots);
+        let is_slow =
+            matches!(self.run.workload, Workload::Members | Workload::Snapshots | Workload::Files);
         let bytes_max = if is_slow { CHUNK_BYTES } else { bytes_max };
         let (mut rows, is_end) = state.copies().rows_after(group, after, bytes_max)?;
         if is_end && self.run.is(Sabotage::HalfSnapshots) {

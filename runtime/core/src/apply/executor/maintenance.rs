@@ -4,6 +4,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::{ApplyFault, Executor, QueryError};
+use crate::apply::files;
 use crate::apply::rows::{self, Kind};
 use crate::entry::LogEntry;
 use crate::error::panic_text;
@@ -11,7 +12,8 @@ use crate::ids::LogIndex;
 use crate::limits::STATE_KEY_RESERVED;
 use crate::maintenance::proto::{Hashed, Restored, Version};
 use crate::mutation::Mutation;
-use crate::ports::state_machine::{ApplyContext, ApplyError, State};
+use crate::ports::files::{DATA_BYTES, piece_key, piece_of};
+use crate::ports::state_machine::{ApplyContext, ApplyError, State, StateError};
 
 /// The least key of a machine.
 const FIRST_KEY: &[u8] = &[STATE_KEY_RESERVED + 1];
@@ -105,10 +107,11 @@ impl Executor {
             is_empty = false;
             false
         });
-        is_empty && scanned.is_ok()
+        is_empty && scanned.is_ok() && self.state.file_lengths().is_ok_and(|it| it.is_empty())
     }
 
-    /// The hash of the machine's next rows behind the key `after`. The runtime's own may differ between replicas.
+    /// The hash of the machine's next rows behind the key `after`. The runtime's own may differ between replicas. The blocks of its
+    /// files come first, each as a row under the key of a piece.
     ///
     /// # Errors
     /// A row is damaged, or the machine's own storage does not show its rows.
@@ -123,12 +126,41 @@ impl Executor {
             if let Some(own) = self.machine.own_storage() {
                 return own.visit_rows(after, &mut |key, value| hashed.add(key, value, rows_max));
             }
-            let from = if after.is_empty() { Included(FIRST_KEY) } else { Excluded(after) };
+            let has_no_row = after.is_empty() || piece_of(after).is_some();
+            if has_no_row && !self.hash_files(piece_of(after), &mut hashed, rows_max)? {
+                return Ok(());
+            }
+            let from = if has_no_row { Included(FIRST_KEY) } else { Excluded(after) };
             Ok(self.state.scan(from, Unbounded, false, &mut |key, value| {
                 !self.machine.compares_row(key) || hashed.add(key, value, rows_max)
             })?)
         }));
         let panicked = |panic: Box<_>| ApplyError::other(panic_text(&*panic).to_string());
         self.answered(visited.unwrap_or_else(|panic| Err(panicked(panic))).map(|()| hashed))
+    }
+
+    /// Adds the blocks behind the one at `after`, a file and a position. Returns whether the range takes more.
+    fn hash_files(
+        &self,
+        after: Option<(u64, u64)>,
+        hashed: &mut Hashed,
+        rows_max: u32,
+    ) -> Result<bool, StateError> {
+        let (first, count_max) = (after.map_or(0, |(file, _)| file), rows_max as usize + 1);
+        for (file, end) in
+            self.state.noted(files::ends(&*self.state.state, self.group, first, count_max))?
+        {
+            let start = after
+                .filter(|(of, _)| *of == file)
+                .map_or(0, |(_, at)| at.saturating_add(DATA_BYTES));
+            for position in (start..end.length()).step_by(DATA_BYTES as usize) {
+                let data =
+                    self.state.read_file(file, position, DATA_BYTES as usize)?.unwrap_or_default();
+                if !hashed.add(&piece_key(file, position), &data, rows_max) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 }

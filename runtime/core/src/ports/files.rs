@@ -1,0 +1,252 @@
+//! State files: their rows, their blocks, and the port through which snapshots and readers reach them.
+//!
+//! ```text
+//! | 65,532 bytes of data | checksum of all data so far | 65,532 … | the rest      its checksum is in the file's row
+//! ```
+//!
+//! Bytes on their way to a file are *pieces*: rows of a write buffer or a chunk, which the store writes to the file instead of
+//! its table. So rollbacks, flushes, transfers and backups need to know nothing of files.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::crc;
+use crate::ids::GroupId;
+use crate::limits::STATE_KEY_RESERVED;
+use crate::ports::StorageError;
+
+/// Of a whole block, with its checksum.
+pub const BLOCK_BYTES: u64 = 64 << 10;
+const CRC_BYTES: u64 = size_of::<u32>() as u64;
+/// Of a whole block, without it.
+pub const DATA_BYTES: u64 = BLOCK_BYTES - CRC_BYTES;
+
+const PIECE: [u8; 2] = [STATE_KEY_RESERVED, b'a'];
+const END: [u8; 2] = [STATE_KEY_RESERVED, b'l'];
+
+/// Files by their ids.
+pub type FileEnds = BTreeMap<u64, FileEnd>;
+
+/// The key of the piece that begins at `offset` of the stored file.
+pub fn piece_key(file: u64, offset: u64) -> [u8; 18] {
+    let mut key = [0; 18];
+    key[..2].copy_from_slice(&PIECE);
+    key[2..].copy_from_slice([file, offset].map(u64::to_be_bytes).as_flattened());
+    key
+}
+
+/// The file and the offset, if the key is a piece's.
+#[inline]
+pub fn piece_of(key: &[u8]) -> Option<(u64, u64)> {
+    let (file, offset) = key.strip_prefix(&PIECE)?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*file), u64::from_be_bytes(offset.try_into().ok()?)))
+}
+
+/// The key of the row that has a file's [`FileEnd`].
+pub fn end_key(file: u64) -> [u8; 10] {
+    let mut key = [0; 10];
+    key[..2].copy_from_slice(&END);
+    key[2..].copy_from_slice(&file.to_be_bytes());
+    key
+}
+
+/// The file, if the key is that of its row.
+#[inline]
+pub fn file_of(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.strip_prefix(&END)?.try_into().ok()?))
+}
+
+/// The error for a file that is not what was written.
+pub fn damage(group: GroupId, file: u64, what: impl std::fmt::Display) -> StorageError {
+    StorageError::Corrupt { group, what: format!("state file {file}: {what}") }
+}
+
+/// How far a file reaches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileEnd {
+    /// Bytes on disk, checksums included.
+    pub stored: u64,
+    /// Over the file's id and all its data.
+    pub crc: u32,
+}
+
+impl FileEnd {
+    /// Of a file without data.
+    pub fn empty(file: u64) -> Self {
+        Self { stored: 0, crc: crc::append(0, &file.to_be_bytes()) }
+    }
+
+    /// Bytes of data.
+    pub fn length(self) -> u64 {
+        self.stored - self.stored / BLOCK_BYTES * CRC_BYTES
+    }
+
+    /// As the value of its row.
+    pub fn encode(self) -> Bytes {
+        [&self.stored.to_le_bytes()[..], &self.crc.to_le_bytes()].concat().into()
+    }
+
+    /// Reads the value of a row.
+    ///
+    /// # Errors
+    /// [`StorageError::Corrupt`] if it is no end.
+    pub fn decode(group: GroupId, file: u64, row: &[u8]) -> Result<Self, StorageError> {
+        let end = row.split_first_chunk().and_then(|(stored, crc)| {
+            Self::checked(u64::from_le_bytes(*stored), u32::from_le_bytes(crc.try_into().ok()?))
+        });
+        end.ok_or_else(|| damage(group, file, "its row is malformed"))
+    }
+
+    /// `None` where no file can end.
+    pub fn checked(stored: u64, crc: u32) -> Option<Self> {
+        (stored % BLOCK_BYTES < DATA_BYTES && stored < 1 << 62).then_some(Self { stored, crc })
+    }
+
+    /// Takes as much of `data` as the last block has room for. Returns that, and the checksum to store behind it if the block is
+    /// full now.
+    pub fn fill<'d>(&mut self, data: &mut &'d [u8]) -> (&'d [u8], Option<[u8; 4]>) {
+        let room = (DATA_BYTES - self.stored % BLOCK_BYTES) as usize;
+        let taken;
+        (taken, *data) = data.split_at(room.min(data.len()));
+        self.crc = crc::append(self.crc, taken);
+        self.stored += taken.len() as u64 + if taken.len() == room { CRC_BYTES } else { 0 };
+        (taken, (taken.len() == room).then(|| self.crc.to_le_bytes()))
+    }
+
+    /// The end behind the next `stored` bytes of the file; `None` if a block of them does not match its checksum.
+    pub fn after(mut self, mut stored: &[u8]) -> Option<Self> {
+        while !stored.is_empty() {
+            if let (_, Some(crc)) = self.fill(&mut stored) {
+                stored = stored.strip_prefix(&crc)?;
+            }
+        }
+        Some(self)
+    }
+
+    /// Up to `bytes_max` of the file's data from `position` on, checked. `read` gives a range of the stored bytes.
+    ///
+    /// # Errors
+    /// That of `read`, or [`StorageError::Corrupt`].
+    pub fn read<E: From<StorageError>>(
+        self,
+        (group, file): (GroupId, u64),
+        (position, bytes_max): (u64, usize),
+        read: impl FnOnce(Range<u64>) -> Result<Vec<u8>, E>,
+    ) -> Result<Bytes, E> {
+        let until = self.length().min(position.saturating_add(bytes_max as u64));
+        if position >= until {
+            return Ok(Bytes::new());
+        }
+        let from = position / DATA_BYTES * BLOCK_BYTES;
+        let before = from.min(CRC_BYTES) as usize;
+        let mut bytes =
+            read(from - before as u64..self.stored.min(until.div_ceil(DATA_BYTES) * BLOCK_BYTES))?;
+        let start = match bytes.first_chunk().filter(|_| from > 0) {
+            Some(crc) => Self { stored: from, crc: u32::from_le_bytes(*crc) },
+            None => Self::empty(file),
+        };
+        let end =
+            start.after(&bytes[before..]).filter(|end| end.stored < self.stored || *end == self);
+        end.ok_or_else(|| {
+            damage(group, file, format_args!("a checksum between bytes {position} and {until}"))
+        })?;
+        // The first block's data stays where it is, and the others' moves up to it.
+        for block in 1..(bytes.len() - before).div_ceil(BLOCK_BYTES as usize) {
+            let at = before + block * BLOCK_BYTES as usize;
+            let end = bytes.len().min(at + DATA_BYTES as usize);
+            bytes.copy_within(at..end, before + block * DATA_BYTES as usize);
+        }
+        let at = before + (position % DATA_BYTES) as usize;
+        let data = &bytes[at..at + (until - position) as usize];
+        // A short answer must not keep a whole block in memory.
+        let range = at..at + data.len();
+        Ok(if 2 * data.len() < bytes.len() {
+            Bytes::copy_from_slice(data)
+        } else {
+            Bytes::from(bytes).slice(range)
+        })
+    }
+}
+
+/// The durable files of all groups on a node. Every call but [`Self::received`] may block.
+pub trait StateFiles: Sync {
+    /// The files of a group.
+    ///
+    /// # Errors
+    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
+    fn ends(&self, group: GroupId) -> Result<FileEnds, StorageError>;
+
+    /// One of them.
+    ///
+    /// # Errors
+    /// As for [`Self::ends`].
+    fn end(&self, group: GroupId, file: u64) -> Result<Option<FileEnd>, StorageError>;
+
+    /// Stored bytes before a file's end, unchecked.
+    ///
+    /// # Errors
+    /// As for [`Self::ends`].
+    fn stored(&self, group: GroupId, file: u64, range: Range<u64>)
+    -> Result<Vec<u8>, StorageError>;
+
+    /// Does a piece of making room for a snapshot, in the place of [`StateSnapshots::clear`](super::StateSnapshots::clear). The
+    /// snapshot begins with the group's own files, and with what has come of an earlier one. Returns whether there is more to do.
+    ///
+    /// # Errors
+    /// As for [`StateStore::flush`](super::StateStore::flush).
+    fn prepare(&self, group: GroupId) -> Result<bool, StorageError>;
+
+    /// What the snapshot that a group receives has of its files.
+    fn received(&self, group: GroupId) -> FileEnds;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: (GroupId, u64) = (GroupId::new(1), 7);
+
+    fn stored(mut data: &[u8]) -> (FileEnd, Vec<u8>) {
+        let (mut end, mut stored) = (FileEnd::empty(FILE.1), Vec::new());
+        while !data.is_empty() {
+            let (taken, crc) = end.fill(&mut data);
+            stored.extend(taken.iter().chain(crc.iter().flatten()));
+        }
+        (end, stored)
+    }
+
+    fn read(end: FileEnd, stored: &[u8], asked: (u64, usize)) -> Result<Bytes, StorageError> {
+        end.read(FILE, asked, |range| Ok(stored[range.start as usize..range.end as usize].to_vec()))
+    }
+
+    #[test]
+    fn any_range_is_read_back_wherever_blocks_and_file_end() {
+        let block = DATA_BYTES as usize;
+        let edges = [0, 1, block - 1, block, block + 1, 2 * block, 3 * block + 5];
+        for length in edges {
+            let data = Vec::from_iter((0..length).map(|at| (at % 251) as u8));
+            let (end, bytes) = stored(&data);
+            assert_eq!((end.length(), end.stored), (length as u64, bytes.len() as u64));
+            assert_eq!(FileEnd::decode(FILE.0, FILE.1, &end.encode()).ok(), Some(end));
+            for (from, most) in edges.into_iter().flat_map(|from| edges.map(|most| (from, most))) {
+                let wanted = &data[from.min(length)..(from + most).min(length)];
+                let found = read(end, &bytes, (from as u64, most)).expect("it is whole");
+                assert!(found == wanted, "{most} from {from} of {length}");
+            }
+            assert!(read(end, &bytes, (u64::MAX, usize::MAX)).expect("the end").is_empty());
+        }
+    }
+
+    #[test]
+    fn a_changed_byte_is_found_in_data_and_checksums() {
+        let (end, whole) = stored(&vec![1; 2 * DATA_BYTES as usize + 10]);
+        for at in [0, DATA_BYTES, BLOCK_BYTES, 2 * BLOCK_BYTES - 1, end.stored - 1] {
+            let mut bytes = whole.clone();
+            bytes[at as usize] ^= 1;
+            let error = read(end, &bytes, (at / BLOCK_BYTES * DATA_BYTES, 1)).expect_err("damage");
+            assert!(error.is_damage(), "at {at}: {error}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! The inner port under state files: folders of files that are written at an offset, durably.
+//!
+//! ```text
+//! TableStateStore ──┬─ DiskFiles    (production)
+//!                   └─ MemoryFiles  (tests, simulation)
+//! ```
+//!
+//! Not here: what the bytes mean, and which of them count (`files`).
+
+mod disk;
+mod memory;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use polyraft_core::ids::GroupId;
+
+pub use self::disk::DiskFiles;
+pub use self::memory::MemoryFiles;
+
+/// The files of one state. A group has two: its own, and the snapshot that it receives or the state that one has replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Folder {
+    /// The group.
+    pub group: GroupId,
+    /// Whether the state's rows are in the second table.
+    pub is_second: bool,
+}
+
+/// Bytes for one file.
+#[derive(Debug, Clone)]
+pub struct FileWrite {
+    /// Where it is.
+    pub folder: Folder,
+    /// Its id.
+    pub file: u64,
+    /// Where the first piece goes. At 0 a new file takes the place of any earlier one.
+    pub offset: u64,
+    /// One after the other.
+    pub pieces: Vec<Bytes>,
+}
+
+/// A disk with folders of files. Every call may block, and returns the system's error.
+#[allow(clippy::missing_errors_doc)]
+pub trait FileStore: fmt::Debug + Send + Sync {
+    /// Makes all `writes` durable, with the names of new files. After an error any part of them may be written.
+    fn write(&self, writes: &[FileWrite]) -> io::Result<()>;
+    /// All bytes of `range`.
+    fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>>;
+    /// The folders that exist.
+    fn folders(&self) -> io::Result<Vec<Folder>>;
+    /// The files of a folder with their lengths; none if it does not exist.
+    fn list(&self, folder: Folder) -> io::Result<BTreeMap<u64, u64>>;
+    /// Gives files of `from` a second name in `to`, durably, in the place of what is there. Both names may show later writes.
+    fn link(&self, from: Folder, to: Folder, files: &[u64]) -> io::Result<()>;
+    /// Shortens a file. A crash may undo it.
+    fn truncate(&self, folder: Folder, file: u64, bytes: u64) -> io::Result<()>;
+    /// Deletes files, and their folder with the last one. An absent file is fine. A crash may undo it.
+    fn remove(&self, folder: Folder, files: &[u64]) -> io::Result<()>;
+    /// Bytes of all files, each counted once. Never blocks.
+    fn bytes(&self) -> u64;
+}

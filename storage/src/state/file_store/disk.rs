@@ -1,0 +1,221 @@
+//! State files on a file system: `files/GROUP-SIDE/ID`.
+//!
+//! No descriptor is kept between two calls, and a write has few at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, IoSlice};
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+
+use polyraft_core::ids::GroupId;
+use rustix::fs::Advice;
+
+use super::{FileStore, FileWrite, Folder};
+
+/// Files that are written before the first of them is synced. They share a commit of the file system's journal.
+const OPEN_MAX: usize = 32;
+/// Buffers that one system call takes (`IOV_MAX` of Linux).
+const VECTORS_MAX: usize = 1024;
+
+/// The state files below one directory, which is made with the first of them.
+#[derive(Debug)]
+pub struct DiskFiles {
+    root: PathBuf,
+    is_read_only: bool,
+    bytes: AtomicI64,
+}
+
+impl DiskFiles {
+    /// Opens the files below `root`, and adds up their sizes.
+    ///
+    /// # Errors
+    /// A folder cannot be listed.
+    pub fn open(root: &Path) -> io::Result<Self> {
+        let files = Self { is_read_only: false, ..Self::read_only(root) };
+        let mut sizes = BTreeMap::new();
+        for folder in files.folders()? {
+            for entry in entries(&files.folder(folder))? {
+                let file = entry.metadata()?;
+                sizes.insert(file.ino(), file.len());
+            }
+        }
+        files.count(0, sizes.values().sum());
+        Ok(files)
+    }
+
+    /// The same for an inspection, which shortens and deletes nothing.
+    pub(crate) fn read_only(root: &Path) -> Self {
+        let root = std::path::absolute(root).unwrap_or_else(|_| root.into());
+        Self { root, is_read_only: true, bytes: AtomicI64::new(0) }
+    }
+
+    fn folder(&self, Folder { group, is_second }: Folder) -> PathBuf {
+        self.root.join(format!("{}-{}", group.get(), 1 + u8::from(is_second)))
+    }
+
+    fn path(&self, folder: Folder, file: u64) -> PathBuf {
+        self.folder(folder).join(file.to_string())
+    }
+
+    fn count(&self, before: u64, after: u64) {
+        self.bytes.fetch_add(after.wrapping_sub(before) as i64, Relaxed);
+    }
+
+    /// Frees a name in a folder that exists then. Notes the directories that have to be synced.
+    fn make_room(
+        &self,
+        folder: Folder,
+        file: u64,
+        changed: &mut BTreeSet<PathBuf>,
+    ) -> io::Result<()> {
+        let path = self.folder(folder);
+        if !changed.contains(&path) {
+            fs::create_dir_all(&path)?;
+            // An earlier call may have made them and failed.
+            changed.extend(path.ancestors().take(3).map(Path::to_owned));
+        }
+        self.unlink(folder, file)
+    }
+
+    fn unlink(&self, folder: Folder, file: u64) -> io::Result<()> {
+        let path = self.path(folder, file);
+        let Some(found) = unless_absent(path.symlink_metadata())? else { return Ok(()) };
+        fs::remove_file(path)?;
+        self.count(if found.nlink() == 1 { found.len() } else { 0 }, 0);
+        Ok(())
+    }
+
+    fn begin_write(&self, write: &FileWrite, changed: &mut BTreeSet<PathBuf>) -> io::Result<File> {
+        let FileWrite { folder, file, offset, .. } = *write;
+        if offset == 0 {
+            self.make_room(folder, file, changed)?;
+        }
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(self.path(folder, file));
+        let file = file?;
+        let (before, written) = (file.metadata()?.len(), write_all(&file, write));
+        self.count(before, file.metadata()?.len());
+        // This starts the writeback without waiting for it. Dirty pages stay in the cache.
+        let _ = rustix::fs::fadvise(
+            &file,
+            offset,
+            NonZeroU64::new(written? - offset),
+            Advice::DontNeed,
+        );
+        Ok(file)
+    }
+}
+
+/// Returns where the write has ended.
+fn write_all(file: &File, write: &FileWrite) -> io::Result<u64> {
+    let mut offset = write.offset;
+    for pieces in write.pieces.chunks(VECTORS_MAX) {
+        let mut vectors = Vec::from_iter(pieces.iter().map(|piece| IoSlice::new(piece)));
+        let mut rest = &mut vectors[..];
+        while !rest.is_empty() {
+            let bytes = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, rest, offset))?;
+            IoSlice::advance_slices(&mut rest, bytes);
+            offset += bytes as u64;
+            if bytes == 0 && !rest.is_empty() {
+                return Err(ErrorKind::WriteZero.into());
+            }
+        }
+    }
+    Ok(offset)
+}
+
+fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn entries(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
+    unless_absent(fs::read_dir(directory))?.into_iter().flatten().collect()
+}
+
+/// Names that the runtime does not give are somebody else's, and are left alone.
+fn number(name: &str) -> Option<u64> {
+    name.parse().ok().filter(|number: &u64| number.to_string() == name)
+}
+
+fn sync_all(directories: BTreeSet<PathBuf>) -> io::Result<()> {
+    directories.iter().rev().try_for_each(|directory| File::open(directory)?.sync_all())
+}
+
+impl FileStore for DiskFiles {
+    fn write(&self, writes: &[FileWrite]) -> io::Result<()> {
+        let mut changed = BTreeSet::new();
+        for writes in writes.chunks(OPEN_MAX) {
+            let files = writes.iter().map(|write| self.begin_write(write, &mut changed));
+            files.collect::<io::Result<Vec<_>>>()?.iter().try_for_each(File::sync_data)?;
+        }
+        sync_all(changed)
+    }
+
+    fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        File::open(self.path(folder, file))?.read_exact_at(&mut bytes, range.start)?;
+        Ok(bytes)
+    }
+
+    fn folders(&self) -> io::Result<Vec<Folder>> {
+        let folder = |entry: fs::DirEntry| {
+            let name = entry.file_name().into_string().ok().filter(|_| entry.path().is_dir())?;
+            let (group, side) =
+                name.split_once('-').filter(|(_, side)| matches!(*side, "1" | "2"))?;
+            Some(Folder { group: GroupId::new(number(group)?), is_second: side == "2" })
+        };
+        Ok(entries(&self.root)?.into_iter().filter_map(folder).collect())
+    }
+
+    fn list(&self, folder: Folder) -> io::Result<BTreeMap<u64, u64>> {
+        let file = |entry: fs::DirEntry| {
+            let file = number(entry.file_name().to_str()?)?;
+            Some(entry.metadata().map(|found| found.is_file().then_some((file, found.len()))))?
+                .transpose()
+        };
+        entries(&self.folder(folder))?.into_iter().filter_map(file).collect()
+    }
+
+    fn link(&self, from: Folder, to: Folder, files: &[u64]) -> io::Result<()> {
+        let mut changed = BTreeSet::new();
+        for file in files {
+            self.make_room(to, *file, &mut changed)?;
+            fs::hard_link(self.path(from, *file), self.path(to, *file))?;
+        }
+        sync_all(changed)
+    }
+
+    fn truncate(&self, folder: Folder, file: u64, bytes: u64) -> io::Result<()> {
+        if !self.is_read_only {
+            let file = File::options().write(true).open(self.path(folder, file))?;
+            let before = file.metadata()?.len();
+            file.set_len(bytes)?;
+            self.count(before, bytes);
+        }
+        Ok(())
+    }
+
+    fn remove(&self, folder: Folder, files: &[u64]) -> io::Result<()> {
+        if !self.is_read_only {
+            files.iter().try_for_each(|file| self.unlink(folder, *file))?;
+            // It fails while files are left.
+            let _ = fs::remove_dir(self.folder(folder));
+        }
+        Ok(())
+    }
+
+    fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed).max(0) as u64
+    }
+}

@@ -1,0 +1,122 @@
+//! State files in memory, on a disk that fails when told to. Every clone is a handle of the same disk.
+//!
+//! Promise: without a fault it behaves as `DiskFiles` does, second names included.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::{FileStore, FileWrite, Folder};
+
+/// A disk in memory, with a fault switch.
+#[derive(Debug, Clone, Default)]
+pub struct MemoryFiles {
+    disk: Arc<Mutex<Disk>>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Disk {
+    /// Each to a key of `contents`.
+    names: BTreeMap<(Folder, u64), u64>,
+    contents: BTreeMap<u64, Vec<u8>>,
+    made: u64,
+    next_write: Option<(usize, ErrorKind)>,
+}
+
+impl MemoryFiles {
+    /// Makes the next write fail with this error, after `bytes` at most.
+    pub fn fail_next_write(&self, bytes: usize, error: ErrorKind) {
+        self.lock().next_write = Some((bytes, error));
+    }
+
+    /// Takes back a fault that has not happened.
+    pub fn heal(&self) {
+        self.lock().next_write = None;
+    }
+
+    /// A disk of its own with the same files and no fault.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        Self { disk: Arc::new(Mutex::new(Disk { next_write: None, ..self.lock().clone() })) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Disk> {
+        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Disk {
+    fn content(&mut self, name: (Folder, u64)) -> io::Result<&mut Vec<u8>> {
+        Ok(self.contents.entry(*self.names.get(&name).ok_or(ErrorKind::NotFound)?).or_default())
+    }
+
+    fn forget_unnamed(&mut self) {
+        let named = BTreeSet::from_iter(self.names.values().copied());
+        self.contents.retain(|content, _| named.contains(content));
+    }
+}
+
+impl FileStore for MemoryFiles {
+    fn write(&self, writes: &[FileWrite]) -> io::Result<()> {
+        let disk = &mut *self.lock();
+        let fault = disk.next_write.take_if(|_| !writes.is_empty());
+        let mut bytes_left = fault.map_or(usize::MAX, |(bytes, _)| bytes);
+        for FileWrite { folder, file, offset, pieces } in writes {
+            if *offset == 0 {
+                disk.made += 1;
+                disk.names.insert((*folder, *file), disk.made);
+                disk.forget_unnamed();
+            }
+            let (content, bytes) = (disk.content((*folder, *file))?, pieces.concat());
+            let range = *offset as usize..*offset as usize + bytes.len().min(bytes_left);
+            content.resize(content.len().max(range.end), 0);
+            bytes_left -= range.len();
+            content[range.clone()].copy_from_slice(&bytes[..range.len()]);
+        }
+        fault.map_or(Ok(()), |(_, error)| Err(error.into()))
+    }
+
+    fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut disk = self.lock();
+        let bytes = disk.content((folder, file))?.get(range.start as usize..range.end as usize);
+        Ok(bytes.ok_or(ErrorKind::UnexpectedEof)?.to_vec())
+    }
+
+    fn folders(&self) -> io::Result<Vec<Folder>> {
+        let folders = BTreeSet::from_iter(self.lock().names.keys().map(|(folder, _)| *folder));
+        Ok(folders.into_iter().collect())
+    }
+
+    fn list(&self, folder: Folder) -> io::Result<BTreeMap<u64, u64>> {
+        let disk = self.lock();
+        let length = |content| disk.contents.get(content).map_or(0, Vec::len) as u64;
+        let names = disk.names.range((folder, 0)..=(folder, u64::MAX));
+        Ok(names.map(|((_, file), content)| (*file, length(content))).collect())
+    }
+
+    fn link(&self, from: Folder, to: Folder, files: &[u64]) -> io::Result<()> {
+        let mut disk = self.lock();
+        for file in files {
+            let content = *disk.names.get(&(from, *file)).ok_or(ErrorKind::NotFound)?;
+            disk.names.insert((to, *file), content);
+        }
+        disk.forget_unnamed();
+        Ok(())
+    }
+
+    fn truncate(&self, folder: Folder, file: u64, bytes: u64) -> io::Result<()> {
+        self.lock().content((folder, file)).map(|content| content.truncate(bytes as usize))
+    }
+
+    fn remove(&self, folder: Folder, files: &[u64]) -> io::Result<()> {
+        let mut disk = self.lock();
+        disk.names.retain(|(of, file), _| *of != folder || !files.contains(file));
+        disk.forget_unnamed();
+        Ok(())
+    }
+
+    fn bytes(&self) -> u64 {
+        self.lock().contents.values().map(|content| content.len() as u64).sum()
+    }
+}

@@ -1,0 +1,199 @@
+//! State files beside the tables: the order in which both change.
+//!
+//! ```text
+//! flush: pieces → files, synced ─→ the transaction with their new ends ─→ removed files are deleted
+//! open:  files are cut to their ends, and those without a row are deleted
+//! ```
+//!
+//! Promise: the transaction is the only commit point. Every byte before a committed end is durable, and none behind it is read.
+//! Not here: the files of a snapshot (`received_files`).
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::ops::Bound::Included;
+use std::ops::Range;
+
+use bytes::Bytes;
+use polyraft_core::ids::GroupId;
+use polyraft_core::ports::files::{self, FileEnds, end_key, piece_key, piece_of};
+use polyraft_core::ports::{StateFlush, StorageError};
+use rustix::io::Errno;
+
+use crate::state::applied_row::{AppliedRow, Side};
+use crate::state::file_store::{FileStore, FileWrite, Folder};
+use crate::state::snapshots::applied_row;
+use crate::state::state_store::TableStateStore;
+use crate::table::TableStore;
+
+/// The directory of all state files, within that of the state.
+pub(crate) const DIRECTORY: &str = "files";
+/// Bytes of files that are deleted at once, but at least one file; each counts as a 64th at least.
+const REMOVED_BYTES: u64 = 256 << 20;
+
+pub(super) fn folder(group: GroupId, side: Side) -> Folder {
+    Folder { group, is_second: side == Side::Second }
+}
+
+/// Joins the pieces of each file. They ascend, without gaps.
+pub(super) fn writes_of<'p>(
+    folder: Folder,
+    pieces: impl Iterator<Item = ((u64, u64), &'p Bytes)>,
+) -> Vec<FileWrite> {
+    let mut writes = Vec::<FileWrite>::new();
+    for ((file, offset), piece) in pieces {
+        match writes.last_mut().filter(|write| write.file == file && offset > 0) {
+            Some(write) => write.pieces.push(piece.clone()),
+            None => writes.push(FileWrite { folder, file, offset, pieces: vec![piece.clone()] }),
+        }
+    }
+    writes
+}
+
+/// What passes by itself counts as a full disk, which is tried again.
+pub(super) fn failed(doing: &'static str, error: io::Error) -> StorageError {
+    match (error.kind(), Errno::from_io_error(&error)) {
+        (ErrorKind::StorageFull | ErrorKind::QuotaExceeded, _)
+        | (_, Some(Errno::MFILE | Errno::NFILE)) => {
+            StorageError::Full { what: format!("{doing}: {error}") }
+        }
+        _ => StorageError::Io { doing, source: Box::new(error) },
+    }
+}
+
+/// Stored bytes before a file's committed end. If they are not there, the group is damaged.
+pub(super) fn read(
+    store: &dyn FileStore,
+    folder: Folder,
+    file: u64,
+    range: Range<u64>,
+) -> Result<Vec<u8>, StorageError> {
+    store.read(folder, file, range).map_err(|error| {
+        match (error.kind(), Errno::from_io_error(&error)) {
+            (ErrorKind::NotFound | ErrorKind::UnexpectedEof, _) | (_, Some(Errno::IO)) => {
+                files::damage(folder.group, file, error)
+            }
+            _ => StorageError::Io { doing: "reading a state file", source: Box::new(error) },
+        }
+    })
+}
+
+impl<T: TableStore> TableStateStore<T> {
+    /// Bytes of all state files. Never blocks.
+    pub fn file_bytes(&self) -> u64 {
+        self.files.bytes()
+    }
+
+    /// Makes the pieces of flushes durable that the table does not have yet.
+    pub(super) fn write_files(&self, flushes: &[StateFlush]) -> Result<(), StorageError> {
+        let (first, last) = (piece_key(0, 0), piece_key(u64::MAX, u64::MAX));
+        let mut writes = Vec::new();
+        for StateFlush { group, applied, writes: rows, .. } in flushes {
+            let pieces = rows.range::<[u8], _>((Included(&first[..]), Included(&last[..])));
+            let pieces = pieces.filter_map(|(key, piece)| piece_of(key).zip(piece.as_ref()));
+            let mut own = writes_of(folder(*group, self.remembered(*group).side), pieces);
+            own.retain(|write| matches!(rows.get(&end_key(write.file)[..]), Some(Some(_))));
+            let is_done =
+                |row| matches!(row, Ok(AppliedRow::Applied { index, .. }) if index >= *applied);
+            if !own.is_empty() && !is_done(applied_row(&self.table.read()?, *group)) {
+                writes.append(&mut own);
+            }
+        }
+        self.write_durably(&writes)
+    }
+
+    /// Any failure but `Full` poisons, as that of a transaction does.
+    pub(super) fn write_durably(&self, writes: &[FileWrite]) -> Result<(), StorageError> {
+        if writes.is_empty() {
+            return Ok(());
+        }
+        self.poisoning(|| {
+            self.files.write(writes).map_err(|error| failed("writing state files", error))
+        })
+    }
+
+    /// Deletes the files whose rows a flush has deleted. What stays is deleted when the group is opened again.
+    pub(super) fn unlink_removed(&self, flushes: &[StateFlush]) {
+        let (first, last) = (end_key(0), end_key(u64::MAX));
+        for StateFlush { group, writes, .. } in flushes {
+            let rows = writes.range::<[u8], _>((Included(&first[..]), Included(&last[..])));
+            let removed =
+                rows.filter_map(|(key, row)| files::file_of(key).filter(|_| row.is_none()));
+            self.unlink(folder(*group, self.remembered(*group).side), &Vec::from_iter(removed));
+        }
+    }
+
+    pub(super) fn unlink(&self, folder: Folder, files: &[u64]) {
+        if !files.is_empty()
+            && let Err(error) = self.files.remove(folder, files)
+        {
+            tracing::warn!(group = %folder.group, %error, "removed state files cannot be deleted");
+        }
+    }
+
+    /// Brings a folder in line with the `ends` of the state that is opened.
+    pub(super) fn settle_files(&self, folder: Folder, ends: &FileEnds) -> Result<(), StorageError> {
+        let mut found = self.listed(folder)?;
+        // A snapshot writes behind the ends, under the files' second names.
+        let is_receiving = self.receiving().contains_key(&folder.group);
+        for (&file, end) in ends {
+            match found.remove(&file) {
+                None => return Err(files::damage(folder.group, file, "it is missing")),
+                Some(bytes) if bytes < end.stored => {
+                    let what = format!("it was cut short, to {bytes} of {} bytes", end.stored);
+                    return Err(files::damage(folder.group, file, what));
+                }
+                // What stays behind the end does no harm.
+                Some(bytes) if bytes > end.stored && !is_receiving => {
+                    drop(self.files.truncate(folder, file, end.stored))
+                }
+                Some(_) => {}
+            }
+        }
+        self.unlink(folder, &Vec::from_iter(found.into_keys()));
+        Ok(())
+    }
+
+    /// Deletes some files of a folder, but for those that are `kept`. Returns whether there were any.
+    pub(super) fn remove_some(
+        &self,
+        folder: Folder,
+        kept: &FileEnds,
+    ) -> Result<bool, StorageError> {
+        let (listed, mut sum) = (self.listed(folder)?, 0);
+        let some = listed.into_iter().filter(|(file, _)| !kept.contains_key(file)).take_while(
+            |(_, bytes)| {
+                let before = sum;
+                sum += (*bytes).max(REMOVED_BYTES / 64);
+                before < REMOVED_BYTES
+            },
+        );
+        let some = Vec::from_iter(some.map(|(file, _)| file));
+        if !some.is_empty() {
+            self.files
+                .remove(folder, &some)
+                .map_err(|error| failed("deleting state files", error))?;
+        }
+        Ok(!some.is_empty())
+    }
+
+    /// Deletes the folders of snapshots and of replaced states. For a start, before any group is opened.
+    ///
+    /// # Errors
+    /// The table or a folder cannot be read, or a file cannot be deleted.
+    pub(crate) fn remove_unused_files(&self) -> Result<(), StorageError> {
+        for found in self.files.folders().map_err(|error| failed("listing state files", error))? {
+            let row = applied_row(&self.table.read()?, found.group);
+            // A group without a commit applies its log again, if it still has one.
+            if matches!(row, Ok(AppliedRow::Applied { placement, index, .. })
+                if folder(found.group, placement.side) != found || index.get() == 0)
+            {
+                while self.remove_some(found, &FileEnds::new())? {}
+            }
+        }
+        Ok(())
+    }
+
+    fn listed(&self, folder: Folder) -> Result<BTreeMap<u64, u64>, StorageError> {
+        self.files.list(folder).map_err(|error| failed("listing state files", error))
+    }
+}

@@ -1,0 +1,150 @@
+//! The files of a snapshot that is received: in the group's other folder, which becomes its own with the rows.
+//!
+//! The snapshot begins with second names of the group's files, and its pieces go behind their ends. So a prefix is neither sent nor
+//! copied, and the group's own state does not change. A file that is sent from its start is a new one.
+//!
+//! Promise: a snapshot is installed only if each of its files ends as its row says. What has come is known in memory only: it
+//! outlasts a transfer, but not the process.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::Included;
+use std::ops::Range;
+use std::sync::{MutexGuard, PoisonError};
+
+use polyraft_core::ids::GroupId;
+use polyraft_core::ports::files::{self, FileEnd, FileEnds, StateFiles, end_key, piece_of};
+use polyraft_core::ports::{Chunk, StateSnapshots, StorageError};
+
+use crate::state::applied_row::Side;
+use crate::state::files::{folder, read, writes_of};
+use crate::state::state_store::{
+    BaseRange, PREFIX_BYTES, TableStateStore, checked_value, table_of,
+};
+use crate::table::TableStore;
+
+impl<T: TableStore> TableStateStore<T> {
+    pub(super) fn receiving(&self) -> MutexGuard<'_, BTreeMap<GroupId, FileEnds>> {
+        self.received.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the pieces of a chunk durable on `side`, and deletes the files that it removes.
+    pub(super) fn receive_files(
+        &self,
+        group: GroupId,
+        side: Side,
+        chunk: &Chunk,
+    ) -> Result<(), StorageError> {
+        let pieces = chunk.rows.iter().filter_map(|(key, piece)| piece_of(key).zip(piece.as_ref()));
+        let removed = chunk.rows.iter().filter(|(_, row)| row.is_none());
+        let removed = Vec::from_iter(removed.filter_map(|(key, _)| files::file_of(key)));
+        if removed.is_empty() && pieces.clone().next().is_none() {
+            return Ok(());
+        }
+        let (mut reached, mut receiving) = (FileEnds::new(), self.receiving());
+        let known = receiving.entry(group).or_default();
+        known.retain(|file, _| !removed.contains(file));
+        // Until the write has succeeded, a file that begins anew is in doubt.
+        let starts = pieces.clone().filter(|((_, offset), _)| *offset == 0);
+        starts.for_each(|((file, _), _)| _ = known.remove(&file));
+        reached
+            .extend(pieces.clone().filter_map(|((file, _), _)| Some((file, *known.get(&file)?))));
+        drop(receiving);
+        for ((file, offset), piece) in pieces.clone() {
+            let from =
+                if offset == 0 { Some(FileEnd::empty(file)) } else { reached.get(&file).copied() };
+            let end = from.filter(|from| from.stored == offset).and_then(|from| from.after(piece));
+            let what = || {
+                files::damage(group, file, format!("a snapshot's piece at {offset} does not fit"))
+            };
+            reached.insert(file, end.ok_or_else(what)?);
+        }
+        self.unlink(folder(group, side), &removed);
+        self.write_durably(&writes_of(folder(group, side), pieces))?;
+        self.receiving().entry(group).or_default().extend(reached);
+        Ok(())
+    }
+
+    /// Whether the snapshot on `side` has every file as its row says.
+    pub(super) fn check_received(&self, group: GroupId, side: Side) -> Result<(), StorageError> {
+        let received = self.received(group);
+        match self
+            .ends_on(group, side)?
+            .into_iter()
+            .find(|(file, end)| received.get(file) != Some(end))
+        {
+            Some((file, _)) => Err(files::damage(group, file, "the snapshot lacks its end")),
+            None => Ok(()),
+        }
+    }
+
+    /// Deletes some files on `side`. Returns whether there were any.
+    pub(super) fn clear_files(&self, group: GroupId, side: Side) -> Result<bool, StorageError> {
+        self.receiving().entry(group).and_modify(FileEnds::clear);
+        let had_some = self.remove_some(folder(group, side), &FileEnds::new())?;
+        if !had_some {
+            self.receiving().remove(&group);
+        }
+        Ok(had_some)
+    }
+
+    fn ends_on(&self, group: GroupId, side: Side) -> Result<FileEnds, StorageError> {
+        let range = BaseRange::new(group, Included(&end_key(0)), Included(&end_key(u64::MAX)));
+        let mut ends = Vec::new();
+        range.scan(&self.table.read()?, table_of(side), false, &mut |key, stored| {
+            ends.extend(key.get(PREFIX_BYTES..).and_then(files::file_of).map(|file| {
+                let row =
+                    checked_value(key, stored).map_err(|rule| files::damage(group, file, rule))?;
+                Ok((file, FileEnd::decode(group, file, row)?))
+            }));
+            true
+        })?;
+        ends.into_iter().collect()
+    }
+}
+
+impl<T: TableStore> StateFiles for TableStateStore<T> {
+    fn ends(&self, group: GroupId) -> Result<FileEnds, StorageError> {
+        self.ends_on(group, self.placement(group)?.side)
+    }
+
+    fn end(&self, group: GroupId, file: u64) -> Result<Option<FileEnd>, StorageError> {
+        self.value_of(group, &end_key(file))?
+            .map(|row| FileEnd::decode(group, file, &row))
+            .transpose()
+    }
+
+    fn stored(
+        &self,
+        group: GroupId,
+        file: u64,
+        range: Range<u64>,
+    ) -> Result<Vec<u8>, StorageError> {
+        read(&*self.files, folder(group, self.placement(group)?.side), file, range)
+    }
+
+    fn prepare(&self, group: GroupId) -> Result<bool, StorageError> {
+        let (side, mut received) = (self.placement(group)?.side, self.received(group));
+        let (own, other) = (folder(group, side), folder(group, side.other()));
+        if self.remove_some(other, &received)? || self.clear_rows(group)? {
+            return Ok(true);
+        }
+        // Damage here is no reason to refuse the state that replaces it.
+        let mut longer = self.ends_on(group, side).unwrap_or_default();
+        let found = self.files.list(own).unwrap_or_default();
+        longer.retain(|file, end| found.get(file) >= Some(&end.stored));
+        longer.retain(|file, end| received.get(file).is_none_or(|had| had.stored < end.stored));
+        if !longer.is_empty() {
+            received.retain(|file, _| !longer.contains_key(file));
+            // On a file system without second names they are sent from their starts.
+            if self.files.link(own, other, &Vec::from_iter(longer.keys().copied())).is_ok() {
+                received.append(&mut longer);
+            }
+            self.receiving().insert(group, received);
+        }
+        Ok(false)
+    }
+
+    fn received(&self, group: GroupId) -> FileEnds {
+        self.receiving().get(&group).cloned().unwrap_or_default()
+    }
+}
