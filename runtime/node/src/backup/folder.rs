@@ -165,7 +165,7 @@ impl Unfinished {
 
     /// Deletes what is older than the newest `keep` complete backups, but never `own`, whatever the clock says.
     pub fn prune(&self, own: &Path, keep: usize) -> Result<(), BackupError> {
-        let (mut complete, deleted) = (1, self.above.join("deleted"));
+        let (mut complete, deleted) = (1, self.above.join(".polyraft-deleting"));
         for dir in backups(&self.above)?.into_iter().filter(|dir| dir != own) {
             if complete < keep {
                 complete += usize::from(Manifest::read(&dir).is_ok_and(|it| it.is_complete()));

@@ -125,8 +125,16 @@ pub async fn import(
         Ok(())
     });
     let restoration = Restoration::new(GroupId::new(0), name.clone(), source.max(1));
-    let job = Job { title: name, restoration, bytes, stream };
-    Ok(!run(cluster, vec![job], options.replace, &options.progress).await?[0].is_empty())
+    let job = Job { title: name.clone(), restoration, bytes, stream };
+    let [imported, _, copying, _] =
+        run(cluster, vec![job], options.replace, &options.progress).await?;
+    match copying.is_empty() {
+        true => Ok(!imported.is_empty()),
+        false => Err(Refused(format!(
+            "{name:?} is imported, but may not have all replicas yet: see its status"
+        ))
+        .into()),
+    }
 }
 
 fn select(
