@@ -231,10 +231,7 @@ impl<T: TableStore, F: BlockFile> Inner<T, F> {
         let bytes = ((writer.at + blocks) * BLOCK_BYTES) as u64;
         let operations = writer.ordinal + 1;
         self.table.check_room(WriteSize { bytes, operations, makes_room: false })?;
-        static X: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-            std::env::var("XWT").map_or(WRITE_THROUGH_BLOCKS, |x| x.parse().unwrap_or(0))
-        }); // XXX
-        if blocks > X.min(writer.file.blocks() / WRITE_THROUGH_SHARE) {
+        if blocks > WRITE_THROUGH_BLOCKS.min(writer.file.blocks() / WRITE_THROUGH_SHARE) {
             let size = WriteSize::MAKES_ROOM.with_parts(key, parts);
             let appended = self.tables.appended;
             return self

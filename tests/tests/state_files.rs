@@ -17,7 +17,7 @@ use polyraft::backup::{BackupOptions, RestoreOptions};
 use polyraft::inspection::StoredNode;
 use polyraft::testing::{Simulation, check};
 use polyraft::{GroupHandle, GroupId, Health, LocalCluster, NodeId, ReadError, Response};
-use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, wait_until};
+use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, wait_for, wait_until};
 use polyraft_tests::harness::memory_node::keep_short_logs;
 use segments::{APPEND, REGRET, REMOVE, SIGN, Segments, command, data};
 
@@ -38,7 +38,8 @@ async fn propose(group: &GroupHandle, kind: u8, file: u64, data: &[u8]) -> Respo
 }
 
 async fn until_durable(group: &GroupHandle) {
-    group.with_deadline(DEADLINE).read("").await.expect("a healthy group");
+    // A read fails while a snapshot takes the place of the state.
+    wait_for(DEADLINE, "a read", || async { group.read("").await.ok() }).await;
     let applied = group.status().commit;
     wait_until(DEADLINE, "a flush", || group.durable() >= Some(applied)).await;
 }
@@ -58,7 +59,9 @@ async fn a_read_joins_the_disk_and_the_buffer_and_a_removal_frees_the_disk() {
     until_durable(&group).await;
     assert!(!propose(&group, REGRET, 5, b"never").await.is_accepted());
     assert_eq!(propose(&group, APPEND, 5, &whole[200_000..]).await.body(), "200000");
-    for (from, most) in [(0, usize::MAX), (199_990, 20), (250_000, 0), (300_000, 1), (7, 70_000)] {
+    for (from, most) in
+        [(0_usize, usize::MAX), (199_990, 20), (250_000, 0), (300_000, 1), (7, 70_000)]
+    {
         let read = group.read_file(5, from as u64, most).await.unwrap().unwrap();
         assert!(
             read == whole[from..whole.len().min(from.saturating_add(most))],

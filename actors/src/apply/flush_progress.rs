@@ -10,6 +10,10 @@ use polyraft_core::ports::StateFlush;
 /// flush writes each page that has changed, so that one large flush writes far less than several small ones.
 const FILLS_FAST_BYTES: usize = 128 << 10;
 const PUT_OFF_MAX: u32 = 4;
+/// So may a buffer with appends to state files, while it is below this size, up to [`APPENDS_PUT_OFF_MAX`] times. Each flush writes
+/// a file's last page again, and the pages of the row with its length.
+const APPENDS_FEW_BYTES: usize = 256 << 10;
+const APPENDS_PUT_OFF_MAX: u32 = 9;
 
 /// The flush under way, if any, and whether the next one is due.
 #[derive(Default)]
@@ -21,6 +25,10 @@ pub(super) struct FlushProgress {
     due: bool,
     /// In the write buffer, as of the last turn.
     buffered_bytes: usize,
+    /// As of the last turn too. A removal does not wait, as a full disk may need its room.
+    has_only_appended: bool,
+    /// Somebody waits for the next flush.
+    is_awaited: bool,
     /// Intervals that were left out since the last flush, and the buffer's bytes at the last of them.
     put_off: (u32, usize),
 }
@@ -50,11 +58,19 @@ impl FlushProgress {
     pub fn on_interval(&mut self, is_behind: bool) {
         let (intervals, before) = self.put_off;
         let fills_fast = self.buffered_bytes >= before + FILLS_FAST_BYTES;
-        let puts_off = intervals < PUT_OFF_MAX && fills_fast;
+        let appends_little = self.has_only_appended && self.buffered_bytes < APPENDS_FEW_BYTES;
+        let puts_off = !self.is_awaited
+            && (intervals < PUT_OFF_MAX && fills_fast
+                || intervals < APPENDS_PUT_OFF_MAX && appends_little);
         if is_behind {
             self.put_off = (intervals + u32::from(puts_off), self.buffered_bytes);
         }
         self.due = is_behind && !puts_off;
+    }
+
+    /// The next flush is not put off.
+    pub fn await_next(&mut self) {
+        self.is_awaited = true;
     }
 
     /// A flush up to `applied` is durable. Returns whether that is the outstanding one: two flushers may report the same.
@@ -73,14 +89,41 @@ impl FlushProgress {
             executor.flushed();
         }
         self.buffered_bytes = executor.buffered_bytes();
+        self.has_only_appended = executor.has_only_appended();
         self.due |= self.buffered_bytes >= flush_bytes;
         // The machine's own storage comes first, on a worker.
         let begins = self.may_begin() && !executor.must_persist();
         if begins {
-            let outstanding = executor.state().freeze();
+            let outstanding = executor.freeze();
             *self =
                 Self { outstanding, buffered_bytes: executor.buffered_bytes(), ..Self::default() };
         }
         begins
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn intervals_until_due(mut progress: FlushProgress) -> usize {
+        let is_due = |_: &usize| {
+            progress.on_interval(true);
+            progress.may_begin()
+        };
+        (1..100).find(is_due).unwrap()
+    }
+
+    #[test]
+    fn small_appends_wait_for_more_unless_the_flush_is_awaited() {
+        let appends = |buffered_bytes| FlushProgress {
+            buffered_bytes,
+            has_only_appended: true,
+            ..FlushProgress::default()
+        };
+        assert_eq!(intervals_until_due(FlushProgress::default()), 1);
+        assert_eq!(intervals_until_due(appends(100)), 10);
+        assert_eq!(intervals_until_due(appends(APPENDS_FEW_BYTES)), 2);
+        assert_eq!(intervals_until_due(FlushProgress { is_awaited: true, ..appends(100) }), 1);
     }
 }

@@ -203,6 +203,15 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
         self.work().durable
     }
 
+    /// Whether the state is durable up to `index`. If not, the next flush is not put off.
+    pub(crate) fn request_durable(&self, index: LogIndex) -> bool {
+        let mut work = self.work();
+        if work.durable < index {
+            work.flush.await_next();
+        }
+        work.durable >= index
+    }
+
     /// Whether a flush of the state is under way.
     pub fn is_flushing(&self) -> bool {
         self.work().flush.is_outstanding()

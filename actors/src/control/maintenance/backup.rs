@@ -64,7 +64,7 @@ pub(super) async fn open(parts: &Arc<NodeParts>, call: OpenBackup) -> Outcome<Op
     }
     let is_there = |addrs: &GroupAddrs| match cell.storage.is_own() {
         true => addrs.desk.progress.applied() >= needed,
-        false => addrs.desk.durable() >= needed,
+        false => addrs.desk.request_durable(needed),
     };
     let version = with_executor(&addrs, |executor| executor.version()).await?;
     if call.unless == Some(version) && version.index >= needed.get() {

@@ -67,7 +67,7 @@ pub(super) async fn recover(parts: &Arc<NodeParts>, call: Recover) -> Outcome<()
     if before.persisted < before.last || !parts.directory.tell(group, CommitAll) {
         return Err(Unavailable("its replica is busy".into()));
     }
-    until(|| addrs.desk.durable() >= before.last || addrs.desk.has_ended()).await;
+    until(|| addrs.desk.request_durable(before.last) || addrs.desk.has_ended()).await;
     let (status, (done, installed)) = (running(parts, call.group)?.0.status(), oneshot::channel());
     let voter = Member { replica: status.replica, node: parts.node };
     let jump = Jump::new((before.last, status.term), voter, parts.clock.wall_ms(), call.command);

@@ -36,7 +36,7 @@ use crate::ports::own_storage::OwnStorage;
 use crate::ports::state_machine::{
     ApplyContext, ApplyError, Response, State, StateError, StateMachine,
 };
-use crate::ports::{GroupState, StorageError};
+use crate::ports::{GroupState, StateFlush, StorageError};
 use crate::prefetch;
 use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
 use crate::proposals::stamp::Stamp;
@@ -276,6 +276,18 @@ impl Executor {
     /// Bytes in the state's write buffer.
     pub fn buffered_bytes(&self) -> usize {
         self.state.state.buffered_bytes()
+    }
+
+    /// Whether the machine has appended to a state file since [`Self::freeze`], and has removed none.
+    pub fn has_only_appended(&self) -> bool {
+        self.state.only_appends == Some(true)
+    }
+
+    /// See [`GroupState::freeze`].
+    pub fn freeze(&mut self) -> Option<StateFlush> {
+        let flush = self.state.state.freeze()?;
+        self.state.only_appends = None;
+        Some(flush)
     }
 
     /// The group's state, for flushing.

@@ -18,6 +18,8 @@ pub(super) struct MachineState {
     pub state: Box<dyn GroupState>,
     /// The commands that are being applied. Files share large parts of them.
     pub entry: Bytes,
+    /// Whether the write buffer has appends to files and no removal; `None` if it has neither.
+    pub only_appends: Option<bool>,
     /// For machines with storage of their own.
     pub is_read_only: bool,
     pub key_bytes_max: usize,
@@ -37,6 +39,7 @@ impl MachineState {
             group,
             state,
             entry,
+            only_appends: None,
             is_read_only: false,
             key_bytes_max,
             damage,
@@ -149,11 +152,13 @@ impl State for MachineState {
         if self.is_read_only {
             return Err(StateError::OwnStorage);
         }
+        self.only_appends.get_or_insert(true);
         let position = files::append(&mut *self.state, (self.group, file), parts, &self.entry);
         self.noted(position)
     }
 
     fn remove_file(&mut self, file: u64) -> Result<(), StateError> {
+        self.only_appends = Some(false);
         let removed = files::remove(&mut *self.state, file);
         self.noted(removed)
     }

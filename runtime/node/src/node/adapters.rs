@@ -29,7 +29,7 @@ use polyraft_storage::state::state_store::TableStateStore;
 use polyraft_storage::table::lmdb::{LmdbOptions, LmdbTable};
 use polyraft_storage::table::open_files::OpenFiles;
 use polyraft_storage::{LogTable, OpenError, Storage, StorageOptions};
-use polyraft_transport::{ClusterName, Mtu, QuicConfig, QuicTransport};
+use polyraft_transport::{ClusterName, QuicConfig, QuicTransport};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
@@ -106,9 +106,7 @@ impl Adapters {
         let DataIdentity { data, incarnation, .. } = disk.identity;
         let quic = || QuicConfig::new(node, cluster.clone(), config.listen(), identity.clone());
         let seeker = quic();
-        let quic = quic()
-            .mtu(if std::env::var("XJ").is_ok() { Mtu::Jumbo } else { Mtu::Standard }) /* XXX */
-            .data(data, incarnation, disk.register.clone());
+        let quic = quic().data(data, incarnation, disk.register.clone());
         let mut settings = assembly::settings(&config);
         (hooks.settings)(&mut settings);
         let opened = Opened { config: config.clone(), settings, disk, quic, machine };

@@ -29,3 +29,28 @@ fn dead_rows_are_deleted_as_fast_as_they_come() {
     let reopened = open(&table);
     (1..=GROUPS).for_each(|raw| assert_eq!(indexes(&reopened, raw), live));
 }
+
+/// Goal: below its limit the journal holds little more than what is live, and an idle group pins nothing. The entries are large
+/// enough to be shared, and are read back after a restart.
+#[test]
+fn dead_records_go_before_the_journal_is_full() {
+    const KEPT: u64 = 20;
+    let table = disk();
+    let options =
+        JournalOptions { journal_bytes_max: 1 << 30, gc_step_bytes: 8 << 10, gc_step_rows: 256 };
+    let mut journal = Journal::open(table.clone(), options).unwrap();
+    journal.commit(&[create(1), create(2), append(2, 1..=3, 1)]).unwrap();
+    let large = |at: u64| LogEntry { data: vec![at as u8; 5_000].into(), ..entry(at, 1) };
+    for at in (1..=400_u64).step_by(2) {
+        let entries =
+            GroupAppend { entries: vec![large(at), large(at + 1)], ..append(1, at..=at, 1) };
+        journal.commit(&[entries, compact(1, (at + 1).saturating_sub(KEPT), 1)]).unwrap();
+        journal.collect_garbage().unwrap();
+        assert!(journal.journal_bytes() < 200_000, "{} bytes at {at}", journal.journal_bytes());
+    }
+    assert_eq!(table.rows(COLD).len(), 3, "only the idle group's entries are copied");
+    let reopened = open(&table);
+    assert_eq!(indexes(&reopened, 2), [(1, 1), (2, 1), (3, 1)]);
+    let kept = reopened.restore(group(1), LogIndex::ZERO).unwrap().entries;
+    assert!(kept == Vec::from_iter((400 - KEPT + 1..=400).map(large)));
+}

@@ -94,14 +94,21 @@ impl DiskFiles {
         if offset == 0 {
             self.make_room(folder, file, changed)?;
         }
-        let file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(self.path(folder, file));
-        let file = file?;
-        let (before, written) = (file.metadata()?.len(), write_all(&file, write));
+        let path = self.path(folder, file);
+        let named = |error: io::Error| match error.kind() {
+            ErrorKind::NotFound | ErrorKind::UnexpectedEof => {
+                io::Error::other(format!("{}: {error}", path.display()))
+            }
+            _ => error,
+        };
+        let file =
+            File::options().write(true).create(offset == 0).truncate(false).mode(0o600).open(&path);
+        let file = file.map_err(named)?;
+        let before = file.metadata()?.len();
+        if before < offset {
+            return Err(named(ErrorKind::UnexpectedEof.into()));
+        }
+        let written = write_all(&file, write);
         self.count(before, file.metadata()?.len());
         // This starts the writeback without waiting for it. Dirty pages stay in the cache.
         let _ = rustix::fs::fadvise(
