@@ -73,7 +73,8 @@ async fn main() -> ExitCode {
         eprintln!("usage: budget [GROUPS [IN_FLIGHT [BYTES [files]]]], whole numbers from 1");
         return ExitCode::FAILURE;
     };
-    let (has_files, command) = (machine.is_some(), Bytes::from(vec![0x5a; bytes as usize]));
+    let (has_files, command) =
+        (machine.is_some(), Bytes::from(vec![copies::PAYLOAD; bytes as usize]));
     let mut cluster =
         Cluster::prepare(Shape::new(3, groups), Arc::new(move |_, _| Box::new(Sink { has_files })))
             .await;
@@ -142,22 +143,25 @@ async fn count(cluster: &Cluster, leaders: &[GroupHandle], bytes: usize) -> bool
 }
 
 /// Counters of bytes; the first is that of the budget.
-fn byte_totals(cluster: &Cluster) -> [(&'static str, i64); 6] {
+fn byte_totals(cluster: &Cluster) -> [(&'static str, i64); 7] {
     let number = |file: &str, name: &str| {
         let text = fs::read_to_string(file).expect("Linux");
         text.lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
             .unwrap_or(0)
     };
-    let links = [1, 2, 3].into_iter().flat_map(|node| cluster.node(node).links());
-    // quinn copies what it sends into a packet, and each packet that it receives out of its socket's buffer.
-    let by_quic = links.map(|link| (link.traffic.bytes_out + link.traffic.bytes_in) as i64).sum();
+    let links = Vec::from_iter([1, 2, 3].into_iter().flat_map(|node| cluster.node(node).links()));
+    // quinn copies what it sends into a packet, and each packet that it receives, still encrypted, out of its socket's buffer.
+    let sent: i64 = links.iter().map(|link| link.traffic.bytes_out as i64).sum();
+    let received: i64 = links.iter().map(|link| link.traffic.bytes_in as i64).sum();
+    let (payloads, others) = copies::copied_bytes();
     let stat = fs::read_to_string("/proc/self/stat").expect("Linux");
     let faults =
         stat.rsplit_once(')').and_then(|(_, rest)| rest.split(' ').nth(8)?.parse::<i64>().ok());
     [
-        ("copied in user space, without QUIC's packets", copies::copied_bytes() as i64 - by_quic),
-        ("copied into and out of QUIC's packets", by_quic),
+        ("copied in user space, without QUIC's packets", payloads - sent),
+        ("copied into and out of QUIC's packets", sent + received),
+        ("of other data moved, such as lists that grow", others - received),
         ("checksummed", polyraft_core::crc::summed_bytes() as i64),
         ("freshly mapped, at 4 KiB a page fault", faults.unwrap_or(0) << 12),
         ("added to the page cache", number("/proc/vmstat", "nr_file_pages") << 12),
