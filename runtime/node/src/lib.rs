@@ -178,6 +178,7 @@ pub use tls::certificates;
 #[cfg(doctest)]
 #[doc = include_str!("../../../README.md")]
 #[doc = include_str!("../README.md")]
+#[doc = include_str!("../docs/state-files.md")]
 #[doc = include_str!("../docs/topics.md")]
 #[doc = include_str!("../docs/upgrades.md")]
 struct Readme;
