@@ -19,10 +19,11 @@ const (
 	formationMax = 2 * time.Minute
 )
 
-// bestSettings are the fastest of both stores with 1, 2, 4 and 16 workers, on 2 cores.
+// bestSettings are the fastest that were found on 2 cores, where more workers make smaller batches. tan reserves 64 MB of
+// disk for each replica, so it is no choice for hundreds of groups.
 func bestSettings(o options) (store string, workers uint64) {
 	if o.groups <= 16 {
-		return "tan", 2
+		return "tan", 1
 	}
 	return "pebble", 1
 }
@@ -145,6 +146,8 @@ func (c *cluster) proposer(group uint64) func(command []byte) bool {
 }
 
 func (c *cluster) stop() {
+	// Those that stop later lose their connections.
+	logger.GetLogger("transport").SetLevel(logger.CRITICAL)
 	for _, host := range c.hosts {
 		host.Close()
 	}
