@@ -47,7 +47,7 @@ use crate::node::node_parts::{FaultCollectorMailbox, NodeActors, NodeParts};
 use crate::runtime::address::Address;
 use crate::runtime::guard::{Down, DownGuard, Kill, KillMode};
 use crate::runtime::mailbox::{ActorKind, deliver_fact, messages, offer};
-use crate::runtime::spawner::{Place, start};
+use crate::runtime::spawner::{Place, prepare, start};
 use crate::snapshot::transfer::SnapshotTransfer;
 use crate::supervisor::fault_collector::FaultCollector;
 use crate::supervisor::rebuild::{Installation, RebuildError};
@@ -370,7 +370,8 @@ impl Supervisor {
     fn start_link(&mut self, peer: NodeId) -> Addr<PeerLink> {
         let guard = self.guard(ActorKind::PeerLink);
         let parts = self.parts.clone();
-        start(&*self.parts.spawner, Place::Link(peer), ActorKind::PeerLink, move |_| {
+        let spawner = &*self.parts.spawner;
+        prepare(ActorKind::PeerLink).start_on(spawner, &spawner.link_arbiter(peer), move |_| {
             let (transport, directory) = (parts.transport.clone(), parts.directory.clone());
             PeerLink::new(peer, parts.settings.outbox, transport, directory, guard)
         })

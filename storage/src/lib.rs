@@ -38,7 +38,7 @@ use crate::data_dir::identity::{DataIdentity, IdentityError, REDO_FILE};
 use crate::journal::{JOURNAL, Journal, JournalOptions, LOG_TABLES, REDO};
 use crate::redo::memory_file::MemoryFile;
 use crate::redo::{Redo, RedoTables};
-use crate::state::file_store::{DiskFiles, MemoryFiles};
+use crate::state::file_store::DiskFiles;
 use crate::state::state_store::{STATE_TABLES, TableStateStore};
 use crate::table::lmdb::{LmdbOptions, LmdbTable};
 use crate::table::memory::MemoryTable;
@@ -194,20 +194,13 @@ pub struct MemoryDisks {
     pub redo: MemoryFile,
     /// Under the state store.
     pub state: MemoryTable,
-    /// Beside it.
-    pub files: MemoryFiles,
 }
 
 impl MemoryDisks {
     /// Disks of their own with the same content and no faults.
     #[must_use]
     pub fn copy(&self) -> Self {
-        Self {
-            log: self.log.copy(),
-            redo: self.redo.copy(),
-            state: self.state.copy(),
-            files: self.files.copy(),
-        }
+        Self { log: self.log.copy(), redo: self.redo.copy(), state: self.state.copy() }
     }
 
     /// The tables under the journal, behind a redo log of `bytes` as on a real disk.
@@ -225,7 +218,6 @@ impl Default for MemoryDisks {
             log: MemoryTable::new(LOG_TABLES.len()),
             redo: MemoryFile::default(),
             state: MemoryTable::new(STATE_TABLES.len()),
-            files: MemoryFiles::default(),
         }
     }
 }
@@ -241,7 +233,7 @@ impl Storage<MemoryTable, MemoryTable> {
         identity: DataIdentity,
     ) -> Result<Self, StorageError> {
         let journal = Journal::open(disks.log.clone(), options.clone())?;
-        let state = TableStateStore::with_files(disks.state.clone(), Arc::new(disks.files.clone()));
+        let state = TableStateStore::with_files(disks.state.clone(), Arc::new(disks.state.files()));
         state.remove_unused_files()?;
         Ok(Self { journal, state: Arc::new(state), identity })
     }

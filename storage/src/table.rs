@@ -162,6 +162,9 @@ pub trait TableStore: Clone + Send + Sync + 'static {
         true
     }
 
+    /// From now on its free pages do not count as room: the state has files beside it, which cannot use them.
+    fn note_files_beside(&self) {}
+
     /// Sets `key`, which is greater than every key that `table` ever had, to `value`, durably. The
     /// cheapest change there is.
     ///

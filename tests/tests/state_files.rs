@@ -121,6 +121,27 @@ async fn a_member_that_was_away_keeps_its_files_and_gets_their_tails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_cannot_read_its_file_for_a_snapshot_leaves_service() {
+    let mut cluster = start(Shape::new(3, 1).settings(|it| keep_short_logs(it, 4 << 10))).await;
+    until_durable(&cluster.group(3, 1)).await;
+    let last = cluster.group(3, 1).status().last;
+    cluster.stop(3).await;
+    propose(&cluster.group(1, 1), APPEND, 1, &data(1, 100_000)).await;
+    while cluster.everywhere(1).iter().any(|it| it.status().compacted <= last.next().next().next())
+    {
+        propose(&cluster.group(1, 1), APPEND, 1, &data(3, 50_000)).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let leader = cluster.leader(1).await;
+    let file = fs::File::options().write(true).open(&paths(&cluster, leader, 1)[0]).unwrap();
+    file.write_all_at(b"rot", 10).unwrap();
+    cluster.start_node(3).await;
+    until_durable(&cluster.group(3, 1)).await;
+    assert_eq!(cluster.group(3, 1).read("").await, cluster.group(3 - leader, 1).read("").await);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_is_found_by_inspection_and_by_a_read_and_never_served() {
     let mut cluster = start(Shape::new(1, 1)).await;
     propose(&cluster.group(1, 1), APPEND, 1, &data(1, 200_000)).await;

@@ -68,7 +68,13 @@ impl SnapshotSessions {
         let given = self.given.get_mut(&snapshot).filter(|given| given.group == group);
         let given = given.ok_or(StorageError::UnknownGroup { group })?;
         given.asked = now;
-        let read = given.sender.next(group, store);
+        // A state that is being deleted, or flushed in parts, may lack files without being damaged.
+        let unless_whole =
+            |error: StorageError| match error.is_damage() && store.applied(group).is_err() {
+                true => StorageError::UnknownGroup { group },
+                false => error,
+            };
+        let read = given.sender.next(group, store).map_err(unless_whole);
         if !matches!(read, Ok((_, None))) {
             self.given.remove(&snapshot);
         }

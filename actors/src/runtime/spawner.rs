@@ -34,10 +34,8 @@ pub enum Place {
     Shard(GroupId),
     /// The log writer's own thread; it blocks in every commit.
     LogWriter,
-    /// The runtime of the transport's own tasks.
+    /// The transport's own tasks, and the peer links unless [`Spawner::link_arbiter`] has another place for them.
     Transport,
-    /// The link to a peer. On a node with one shard, what it sends reaches its connection without a thread switch.
-    Link(NodeId),
     /// The node's timer.
     Tick,
     /// The supervisor.
@@ -52,7 +50,7 @@ impl Place {
         match self {
             Self::Shard(_) => "shard",
             Self::LogWriter => "log_writer",
-            Self::Transport | Self::Link(_) => "transport",
+            Self::Transport => "transport",
             Self::Tick => "tick",
             Self::Supervisor => "supervisor",
             Self::StateFlusher => "state_flusher",
@@ -69,6 +67,11 @@ pub type WrapActor = dyn Fn(ActorKind, ActorFuture) -> ActorFuture + Send + Sync
 pub trait Spawner: Send + Sync + 'static {
     /// The arbiter that serves `place`; always the same one for equal places.
     fn arbiter(&self, place: Place) -> ArbiterHandle;
+
+    /// The arbiter of the link to `peer`. That of [`Place::Transport`], unless overridden.
+    fn link_arbiter(&self, _peer: NodeId) -> ArbiterHandle {
+        self.arbiter(Place::Transport)
+    }
 
     /// The arbiters that must never block, each with its label, for the watchdog.
     fn watched(&self) -> Vec<(&'static str, ArbiterHandle)>;
@@ -105,9 +108,22 @@ impl<A: Actor<Context = Context<A>>> Prepared<A> {
     where
         F: FnOnce(&mut Context<A>) -> A + Send + 'static,
     {
+        self.start_on(spawner, &spawner.arbiter(place), factory)
+    }
+
+    /// The same on one of the spawner's arbiters.
+    pub(crate) fn start_on<F>(
+        self,
+        spawner: &dyn Spawner,
+        arbiter: &ArbiterHandle,
+        factory: F,
+    ) -> Addr<A>
+    where
+        F: FnOnce(&mut Context<A>) -> A + Send + 'static,
+    {
         let Self { addr, receiver, kind } = self;
         let wrap = spawner.wrap();
-        let started = spawner.arbiter(place).spawn_fn(move || {
+        let started = arbiter.spawn_fn(move || {
             let mut ctx = Context::with_receiver(receiver);
             let actor = factory(&mut ctx);
             let mut running = ctx.into_future(actor);
@@ -250,10 +266,13 @@ fn pick(pool: &[ArbiterHandle], id: u64) -> ArbiterHandle {
 }
 
 impl Spawner for ArbiterSpawner {
+    fn link_arbiter(&self, peer: NodeId) -> ArbiterHandle {
+        pick(&self.shards, peer.get())
+    }
+
     fn arbiter(&self, place: Place) -> ArbiterHandle {
         match place {
             Place::Shard(group) => pick(&self.shards, group.get()),
-            Place::Link(peer) => pick(&self.shards, peer.get()),
             Place::LogWriter => self.log_writer.clone(),
             Place::StateFlusher => self.state_flusher.clone(),
             Place::Transport => self.transport.clone(),

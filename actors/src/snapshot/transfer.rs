@@ -20,11 +20,13 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use polyraft_core::cluster::cluster_version::WITH_FILES;
+use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::files::FileEnds;
 use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Lane, SendError};
 use polyraft_core::snapshot::assembly::Assembly;
-use polyraft_core::snapshot::files::LateAppends;
+use polyraft_core::snapshot::files::{LateAppends, has_files};
 use polyraft_core::snapshot::pace::{PAUSE_MAX, Pace};
 use polyraft_core::snapshot::window::{Part, SendWindow};
 use polyraft_core::status::{CopyStatus, Role};
@@ -39,6 +41,7 @@ use crate::messages::snapshot::{
     EndSnapshot, FetchSnapshot, ReadChunk, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
     SnapshotArrived, SnapshotId,
 };
+use crate::messages::store_kind::{StoreKind, note_damage};
 use crate::messages::supervisor::InstallGroup;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::guard::{DownGuard, killable};
@@ -277,25 +280,38 @@ impl SnapshotTransfer {
         // After the cut: the configuration of every entry up to it has been published.
         let cell = self.parts.directory.group(given.group);
         let configuration = cell.map(|cell| (*cell.status().configuration).clone());
-        match (read, configuration) {
+        let version = || self.parts.directory.beats.versions().get(&id.0).copied();
+        let group = given.group;
+        let why = match (read, configuration) {
+            (Ok((chunk, _)), _)
+                if has_files(&chunk) && version().is_some_and(|it| it < WITH_FILES) =>
+            {
+                "it has state files, and that node runs an earlier version".to_owned()
+            }
             (Ok((chunk, cut)), Some(configuration)) => {
                 let cut = cut.map(|(applied, term)| Cut { applied, term, configuration });
                 let is_last = cut.is_some();
                 given.late.note(&chunk);
                 given.window.push(Chunk { cut, ..chunk }.encode(), is_last);
                 given.is_reading = false;
-                self.send_parts(ctx);
+                return self.send_parts(ctx);
             }
-            (read, _) => {
-                let group = given.group;
-                if may_log(&mut self.warnings) {
-                    tracing::warn!(%group, to = %id.0, error = ?read.err(), "a snapshot cannot be sent");
+            (Ok(_), None) => "the replica is gone".to_owned(),
+            (Err(error), _) => {
+                // Every later snapshot would fail at the same place, for as long as this replica leads.
+                if error.is_damage() && given.export.is_none() {
+                    note_damage(StoreKind::State, &error);
+                    self.parts.quarantine(group, with_causes(&error), true);
                 }
-                self.given.remove(&id);
-                let body = SnapshotBody::Refused;
-                self.send(id.0, SnapshotFrame { group, copy: id.1, chunk: 0, offset: 0, body });
+                with_causes(&error)
             }
+        };
+        if may_log(&mut self.warnings) {
+            tracing::warn!(%group, to = %id.0, error = why, "a snapshot cannot be sent");
         }
+        self.given.remove(&id);
+        let body = SnapshotBody::Refused;
+        self.send(id.0, SnapshotFrame { group, copy: id.1, chunk: 0, offset: 0, body });
     }
 
     /// Sends what windows, lanes and the rate allow: a part of each snapshot in turn, the longest waiting first.

@@ -106,6 +106,7 @@ impl<T: TableStore> TableStateStore<T> {
         if writes.is_empty() {
             return Ok(());
         }
+        self.table.note_files_beside();
         self.poisoning(|| {
             self.files.write(writes).map_err(|error| failed("writing state files", error))
         })

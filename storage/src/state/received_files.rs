@@ -59,7 +59,9 @@ impl<T: TableStore> TableStateStore<T> {
             reached.insert(file, end.ok_or_else(what)?);
         }
         self.unlink(folder(group, side), &removed);
-        self.write_durably(&writes_of(folder(group, side), pieces))?;
+        // What does not fit must not keep the disk full for the other groups: forgotten files are deleted.
+        self.write_durably(&writes_of(folder(group, side), pieces))
+            .inspect_err(|_| self.receiving().entry(group).or_default().clear())?;
         self.receiving().entry(group).or_default().extend(reached);
         Ok(())
     }

@@ -78,6 +78,9 @@ impl<T: TableStore> TableStateStore<T> {
 
     /// The same, with its state files in `files`.
     pub fn with_files(table: T, files: Arc<dyn FileStore>) -> Self {
+        if files.bytes() > 0 {
+            table.note_files_beside();
+        }
         Self {
             table,
             files,

@@ -163,6 +163,20 @@ fn as_root_a_store_keeps_the_room_that_it_has_claimed() {
     (0..32).for_each(|key| put(&store, key).unwrap());
 }
 
+/// Goal: a service hears in time that state files have no room, whatever the table has reserved for itself.
+#[test]
+#[ignore = "needs root"]
+fn as_root_reserved_pages_are_no_room_for_state_files() {
+    let disk = SmallDisk::mount(&["-t", "tmpfs", "-o", "size=48m", "tmpfs"]);
+    let store = open(&disk.folder("env"));
+    std::fs::write(disk.dir.path().join("state"), vec![7; 30 << 20]).unwrap();
+    store.claim_room();
+    disk.fill();
+    store.note_files_beside();
+    store.check_space();
+    assert!(store.is_nearly_full() && store.room_bytes() < 1 << 20, "{}", store.room_bytes());
+}
+
 /// Goal: deleting, and then defragmenting, gives a full disk room again. Method: a store that stops adding once it is short
 /// of space, on a disk whose last bytes somebody else takes.
 #[test]

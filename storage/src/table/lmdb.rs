@@ -25,7 +25,7 @@ use std::ops::{Bound, Deref};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -114,6 +114,7 @@ struct Inner {
     defragmenting: Mutex<()>,
     is_short_of_space: AtomicBool,
     is_nearly_full: AtomicBool,
+    has_files_beside: AtomicBool,
     room_bytes: AtomicU64,
 }
 
@@ -196,6 +197,7 @@ impl LmdbTable {
             defragmenting: Mutex::default(),
             is_short_of_space: AtomicBool::new(false),
             is_nearly_full: AtomicBool::new(false),
+            has_files_beside: AtomicBool::new(false),
             room_bytes: AtomicU64::new(u64::MAX),
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -365,6 +367,10 @@ impl TableStore for LmdbTable {
             self.note_space(&disk);
         }
         written
+    }
+
+    fn note_files_beside(&self) {
+        self.inner.has_files_beside.store(true, Relaxed);
     }
 
     fn has_room_to_spare(&self, size: WriteSize) -> bool {

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::ports::StorageError;
 
+use crate::state::file_store::MemoryFiles;
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -46,6 +47,7 @@ pub struct MemoryTable {
 #[derive(Debug, Default)]
 struct Disk {
     tables: Vec<Arc<Rows>>,
+    files: MemoryFiles,
     stats: MemoryStats,
     next_commit: Option<FailedCommit>,
     full: bool,
@@ -130,8 +132,14 @@ impl MemoryTable {
     /// A disk of its own with the same rows and no faults.
     #[must_use]
     pub fn copy(&self) -> Self {
-        let disk = Disk { tables: self.lock().tables.clone(), ..Disk::default() };
+        let files = self.files().copy();
+        let disk = Disk { tables: self.lock().tables.clone(), files, ..Disk::default() };
         Self { disk: Arc::new(Mutex::new(disk)) }
+    }
+
+    /// The state files on the same disk.
+    pub fn files(&self) -> MemoryFiles {
+        self.lock().files.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, Disk> {

@@ -68,8 +68,8 @@ struct Replica {
 impl Replica {
     fn start(disks: MemoryDisks, number: u8) -> Self {
         disks.state.heal();
-        disks.files.heal();
-        let store = TableStateStore::with_files(disks.state.clone(), Arc::new(disks.files.clone()));
+        disks.state.files().heal();
+        let store = TableStateStore::with_files(disks.state.clone(), Arc::new(disks.state.files()));
         let executor = open(&store, number);
         Self { disks, store, executor, sender: None }
     }
@@ -111,10 +111,15 @@ impl Replica {
                 .disks
                 .state
                 .fail_next_commit(dice.pick(&[FailedCommit::Lost, FailedCommit::Written])),
-            1 => self.disks.files.fail_next_write(dice.below(100_000) as usize, ErrorKind::Other),
+            1 => self
+                .disks
+                .state
+                .files()
+                .fail_next_write(dice.below(100_000) as usize, ErrorKind::Other),
             2 => self
                 .disks
-                .files
+                .state
+                .files()
                 .fail_next_write(dice.below(100_000) as usize, ErrorKind::StorageFull),
             _ => {}
         }
@@ -122,7 +127,7 @@ impl Replica {
             *self = Self::start(self.disks.clone(), 0);
         }
         self.disks.state.heal();
-        self.disks.files.heal();
+        self.disks.state.files().heal();
         self.check(log);
     }
 
@@ -165,7 +170,10 @@ impl Replica {
         while self.store.clear(GROUP).expect("it works") {}
         self.executor = open(&self.store, 0);
         let ends = self.store.ends(GROUP).expect("nothing is damaged");
-        assert_eq!(self.disks.files.bytes(), ends.values().map(|end| end.stored).sum::<u64>());
+        assert_eq!(
+            self.disks.state.files().bytes(),
+            ends.values().map(|end| end.stored).sum::<u64>()
+        );
     }
 }
 
@@ -276,4 +284,37 @@ fn a_flush_in_parts_writes_its_files_first_and_a_group_has_a_limit() {
     }
     let restarted = Replica::start(replica.disks.clone(), 0);
     assert_eq!(restarted.executor.query(b"").unwrap(), replica.executor.query(b"").unwrap());
+}
+
+#[test]
+fn a_snapshot_that_does_not_fit_gives_its_room_back() {
+    let (mut log, mut leader, mut follower) = pair();
+    log.push(APPEND, 1, &data(1, 3_000_000));
+    leader.apply(&log);
+    assert!(leader.flush(false));
+    leader.begin_snapshot(&follower);
+    leader.send_chunk(&mut follower);
+    let (chunk, _) = leader.sender.take().unwrap().next(GROUP, &leader.store).unwrap();
+    follower.disks.state.files().fail_next_write(10, ErrorKind::StorageFull);
+    assert!(matches!(follower.store.receive(GROUP, &chunk), Err(StorageError::Full { .. })));
+    leader.begin_snapshot(&follower);
+    assert_eq!(follower.store.file_bytes(), 0);
+}
+
+#[test]
+fn a_snapshot_that_never_catches_up_fails() {
+    let (mut log, mut leader, follower) = pair();
+    // More files than one chunk takes.
+    let commands = Vec::from_iter((0..300).map(|file| command(APPEND, file, b"x")));
+    let data = batch::encode(1, [Unit { atomic: false, commands }].iter());
+    log.push(REMOVE, 0, b"");
+    leader.begin_snapshot(&follower);
+    let error = (1..400).find_map(|index| {
+        let (index, data) = (LogIndex::new(index), data.clone());
+        leader.executor.apply(&LogEntry { index, data, ..log.entries[0].0.clone() }).unwrap();
+        assert!(leader.flush(false));
+        leader.sender.as_mut().unwrap().next(GROUP, &leader.store).err()
+    });
+    let error = polyraft_core::error::with_causes(&error.expect("it has a bound"));
+    assert!(error.contains("appends faster than they are copied"), "{error}");
 }

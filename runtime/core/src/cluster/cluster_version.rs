@@ -35,5 +35,7 @@ pub const WITH_TOPICS: u32 = 6;
 pub const WITH_SESSIONS: u32 = 7;
 /// The version that brought backups, restores, recoveries and comparisons of replicas.
 pub const WITH_BACKUPS: u32 = 8;
+/// The version that brought state files.
+pub const WITH_FILES: u32 = 9;
 /// The newest version that this build supports.
 pub const NEWEST: u32 = 9;

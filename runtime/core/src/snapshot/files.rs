@@ -21,6 +21,9 @@ use crate::ports::{Chunk, StorageError};
 /// A file counts at least as this much of a chunk: the receiver syncs each.
 const FILE_BYTES_MIN: u64 = 16 << 10;
 
+/// A snapshot fails if what the receiver lacks has not shrunk in so many chunks.
+const STALLED_CHUNKS_MAX: u32 = 256;
+
 type Rows = Vec<(Bytes, Option<Bytes>)>;
 
 /// The files of one snapshot, on the sender's side.
@@ -33,6 +36,8 @@ pub(super) struct FileSender {
     /// What is left to send before the rows; `None` until the files are listed.
     first: Option<FileEnds>,
     changed: BTreeSet<u64>,
+    /// The fewest bytes that the receiver has lacked since it was last level, and the chunks since then.
+    closest: Option<(u64, u32)>,
 }
 
 impl FileSender {
@@ -108,7 +113,30 @@ impl FileSender {
                 self.changed.insert(file);
             }
         }
-        Ok(rows)
+        self.check_progress(group, store).map(|()| rows)
+    }
+
+    fn check_progress(
+        &mut self,
+        group: GroupId,
+        store: &dyn StateFiles,
+    ) -> Result<(), StorageError> {
+        let mut lacked = 0;
+        for file in &self.changed {
+            let stored = |end: Option<FileEnd>| end.map_or(0, |end| end.stored);
+            let sent = stored(self.sent.get(file).copied());
+            lacked += stored(store.end(group, *file)?).saturating_sub(sent);
+        }
+        self.closest = match self.closest {
+            _ if lacked == 0 => None,
+            Some((least, STALLED_CHUNKS_MAX..)) if lacked >= least => {
+                let source = "the group appends faster than they are copied".into();
+                return Err(StorageError::Io { doing: "copying state files", source });
+            }
+            Some((least, chunks)) if lacked >= least => Some((least, chunks + 1)),
+            _ => Some((lacked, 0)),
+        };
+        Ok(())
     }
 
     /// Adds the next piece up to `end`, or the file's removal. Returns whether the receiver has the file then.
@@ -147,6 +175,14 @@ impl FileSender {
     }
 }
 
+/// Whether a chunk has a piece of a file, or the row of one.
+pub fn has_files(chunk: &Chunk) -> bool {
+    chunk
+        .rows
+        .iter()
+        .any(|(key, _)| files::file_of(key).is_some() || files::piece_of(key).is_some())
+}
+
 /// Follows the chunks of a snapshot, to tell when the rest is what was appended to its files meanwhile. That is exempt from the
 /// limit on the rate, or the snapshot of a group that writes faster would never end.
 #[derive(Debug, Default)]
@@ -158,7 +194,7 @@ pub struct LateAppends {
 impl LateAppends {
     /// Takes the next chunk.
     pub fn note(&mut self, chunk: &Chunk) {
-        self.has_files |= chunk.rows.iter().any(|(key, _)| files::file_of(key).is_some());
+        self.has_files |= has_files(chunk);
         self.has_all_rows |= chunk.range.as_ref().is_some_and(|range| range.upto.is_none());
     }
 

@@ -11,7 +11,7 @@ use polyraft_actors::control::maintenance::{
 };
 use polyraft_actors::control::{checked_change, registry_client, survey};
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_BACKUPS};
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_BACKUPS, WITH_FILES};
 use polyraft_core::cluster::reconciler::LAG_MAX;
 use polyraft_core::cluster::registry::{
     Command, REGISTRY_GROUP, Registry, RegistryError, Restoration, codec,
@@ -130,7 +130,7 @@ async fn look(
     restoration: &Restoration,
 ) -> Outcome<(Target, Arc<Registry>)> {
     let registry = checked_change::current(parts).await?;
-    if registry.version() < WITH_BACKUPS {
+    if registry.version() < WITH_FILES {
         let older = registry.raise(NEWEST, survey::upgraded(parts)).err();
         return Err(Unavailable(
             older.map_or("the cluster version is being raised".into(), |it| it.to_string()),

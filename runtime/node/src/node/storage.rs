@@ -50,6 +50,7 @@ impl Node {
     }
 
     /// Bytes by which the state of all groups can still grow: free pages in its file, and what its disk and its map have left.
+    /// Free pages do not count on a node that has had state files since its start.
     /// What was applied within the last seconds may not be counted yet: see [`Node::unflushed_bytes`]. Never waits.
     pub fn room_bytes(&self) -> u64 {
         self.tables().map_or(u64::MAX, |[_, state]| state.room_bytes())

@@ -10,14 +10,19 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::time::Duration;
 
 use polyraft_core::ids::GroupId;
 use rustix::fs::Advice;
+use rustix::io::Errno;
 
 use super::{FileStore, FileWrite, Folder};
 
 /// Files that are written before the first of them is synced. They share a commit of the file system's journal.
 const OPEN_MAX: usize = 32;
+/// Tries to open a file while the process has no descriptor left, and the pause after each.
+const OPEN_TRIES: usize = 100;
+const OPEN_PAUSE: Duration = Duration::from_millis(50);
 /// Buffers that one system call takes (`IOV_MAX` of Linux).
 const VECTORS_MAX: usize = 1024;
 
@@ -147,7 +152,27 @@ fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 fn entries(directory: &Path) -> io::Result<Vec<fs::DirEntry>> {
-    unless_absent(fs::read_dir(directory))?.into_iter().flatten().collect()
+    // Most groups have no folder, and need no descriptor to find that out.
+    if !directory.try_exists()? {
+        return Ok(Vec::new());
+    }
+    unless_absent(with_patience(|| fs::read_dir(directory)))?.into_iter().flatten().collect()
+}
+
+/// Waits a while for a descriptor if there is none: a read that fails takes its group out of service.
+#[allow(clippy::disallowed_methods)] // Every call here may block.
+fn with_patience<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    for _ in 0..OPEN_TRIES {
+        match open() {
+            Err(error)
+                if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) =>
+            {
+                std::thread::sleep(OPEN_PAUSE);
+            }
+            opened => return opened,
+        }
+    }
+    open()
 }
 
 /// Names that the runtime does not give are somebody else's, and are left alone.
@@ -171,7 +196,8 @@ impl FileStore for DiskFiles {
 
     fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
-        File::open(self.path(folder, file))?.read_exact_at(&mut bytes, range.start)?;
+        with_patience(|| File::open(self.path(folder, file)))?
+            .read_exact_at(&mut bytes, range.start)?;
         Ok(bytes)
     }
 
@@ -224,5 +250,19 @@ impl FileStore for DiskFiles {
 
     fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed).max(0) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn only_a_lack_of_descriptors_is_waited_for() {
+        let errors = Cell::new(&[Errno::MFILE, Errno::NFILE, Errno::ACCESS, Errno::IO][..]);
+        let open = || Err::<(), _>(errors.replace(&errors.get()[1..])[0].into());
+        assert_eq!(with_patience(open).unwrap_err().kind(), ErrorKind::PermissionDenied);
     }
 }

@@ -120,8 +120,8 @@ impl LmdbTable {
     pub(super) fn note_space(&self, disk: &Disk) {
         let Ok(used) = self.used_bytes() else { return };
         let map = self.inner.map_bytes_max as u64;
-        let (on_disk, in_map) =
-            ((disk.free + disk.own).saturating_sub(used), map.saturating_sub(used));
+        let own = if self.inner.has_files_beside.load(Relaxed) { used } else { disk.own };
+        let (on_disk, in_map) = ((disk.free + own).saturating_sub(used), map.saturating_sub(used));
         let is_below =
             |part: u64| on_disk < disk.short / part || in_map < SHORT_BYTES.min(map / 16) / part;
         self.inner.room_bytes.store(on_disk.min(in_map), Relaxed);
