@@ -49,6 +49,7 @@ pub fn half_of_the_cores() -> usize {
 pub fn start() -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(half_of_the_cores())
+        .thread_name("requests")
         .on_thread_park(before_sleep)
         .enable_all()
         .build()
