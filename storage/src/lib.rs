@@ -156,6 +156,9 @@ impl Storage<LogTable, LmdbTable> {
                 synced.map_err(|source| OpenError::Directory { path: path.into(), source })?;
             }
         }
+        if let Err(error) = data_dir::pairing::renew(dir) {
+            tracing::warn!(%error, "a copy of the log from before this start would not be refused");
+        }
         let journal = log_table(&log_dir, log, options)
             .and_then(|table| Journal::open(table, options.journal.clone()))
             .map_err(failed_in(&log_dir))?;

@@ -169,6 +169,7 @@ impl StoredNode {
             }
             Err(error) => return Err(error.into()),
         };
+        damage.extend(crate::data_dir::pairing::mismatch(dir).map(|error| error.to_string()));
         damage.extend(inspection::damaged_small_files(dir).map(|error| error.to_string()));
         let log = open_store(&dir.join("log"), &LOG_TABLES, &mut damage, |table| {
             let redo = Redo::open(table, REDO_TABLES, dir.join(REDO_FILE).as_path(), 0)?;

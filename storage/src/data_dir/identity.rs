@@ -156,6 +156,15 @@ pub enum IdentityError {
         /// The file.
         path: PathBuf,
     },
+    /// The log is on a disk of its own, and is another node's or an older copy.
+    #[error(
+        "{} is not the log that this node's state was last used with: is the right disk mounted? If that log is lost, start with an empty directory",
+        path.display()
+    )]
+    OtherLog {
+        /// The log's folder.
+        path: PathBuf,
+    },
 }
 
 /// Keeps other nodes out of a data directory, until dropped.
@@ -217,7 +226,9 @@ pub(super) fn lost_stores(dir: &Path) -> impl Iterator<Item = IdentityError> {
     let is_log_lost = is_missing_or_empty(&log) && (is_complete || !log.exists());
     let is_state_lost = is_complete && is_missing_or_empty(&state);
     let log = is_log_lost.then_some(IdentityError::LogMissing { path: log });
-    log.into_iter().chain(is_state_lost.then_some(IdentityError::StateMissing { path: state }))
+    let state = is_state_lost.then_some(IdentityError::StateMissing { path: state });
+    let other = super::pairing::mismatch(dir).filter(|_| !is_log_lost && !is_state_lost);
+    [log, state, other].into_iter().flatten()
 }
 
 /// A file that this user may not inspect is neither; opening it reports that.

@@ -7,6 +7,7 @@
 //! DIR/peers/              which data peers showed      peer_register
 //! DIR/founding            before the first group       bootstrap_file
 //! DIR/cluster             where the nodes are          cluster_file
+//! DIR/*/pair              which log has which state    pairing
 //! ```
 //!
 //! Not here: the log ([`crate::journal`]) and the state ([`crate::state`]).
@@ -16,6 +17,7 @@ pub mod cluster_file;
 pub mod fence_file;
 pub mod identity;
 pub mod inspection;
+pub(crate) mod pairing;
 pub mod peer_register;
 mod set_aside;
 pub(crate) mod starts_file;
