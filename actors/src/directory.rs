@@ -119,6 +119,8 @@ pub struct GroupCell {
     is_stored: AtomicBool,
     is_claimed: AtomicBool,
     pub(crate) storage: StorageFacts,
+    /// The damage that a backup has met, until the next one has been sent to another replica.
+    pub(crate) backup_damage: std::sync::Mutex<Option<String>>,
     has_left: AtomicBool,
     is_retired: AtomicBool,
     is_damaged: AtomicBool,
@@ -163,6 +165,7 @@ impl GroupCell {
             is_stored: AtomicBool::new(false),
             is_claimed: AtomicBool::new(false),
             storage: StorageFacts::default(),
+            backup_damage: Default::default(),
             has_left: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),

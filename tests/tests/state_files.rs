@@ -188,6 +188,21 @@ async fn files_are_backed_up_moved_read_from_afar_and_deleted_with_their_group()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_that_meets_damage_takes_another_replica() {
+    let (cluster, dir) =
+        (LocalCluster::start(3, || Segments(0)).await.unwrap(), tempfile::tempdir().unwrap());
+    let (node, group) = (cluster.node(1), cluster.node(1).ensure_group("log").await.unwrap());
+    propose(&group, APPEND, 9, &data(1, 300_000)).await;
+    wait_until(DEADLINE, "a replica", || group.is_here()).await;
+    until_durable(&group).await;
+    let path = node.config().data_dir().join(format!("state/files/{}-1/9", group.id().get()));
+    fs::File::options().write(true).open(path).unwrap().write_all_at(b"rot", 10).unwrap();
+    let backup = node.backup(&dir, BackupOptions::default()).await.unwrap();
+    assert!(backup.manifest.missing.is_empty(), "{:?}", backup.manifest.missing);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_comparison_names_the_file_and_the_place_that_differ() {
     let cluster = start(Shape::new(3, 1)).await;
     let group = cluster.leading(1).await;

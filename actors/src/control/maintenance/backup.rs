@@ -3,7 +3,7 @@
 //! Promise: a part can be asked for again until the next one is. A confirmed snapshot has every write that was acknowledged
 //! before it was opened.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
 use polyraft_core::error::with_causes;
@@ -20,6 +20,7 @@ use crate::directory::own_export::OwnExport;
 use crate::directory::{GroupAddrs, GroupCell};
 use crate::messages::group::ConfirmIndex;
 use crate::messages::snapshot::{ReadChunk, ReadSnapshot};
+use crate::messages::store_kind::{StoreKind, note_damage};
 use crate::node::node_parts::NodeParts;
 use crate::node::transfers::Source;
 use crate::runtime::mailbox::deliver_fact;
@@ -46,6 +47,12 @@ impl Source {
         let read = self.reading.insert(reading).await;
         self.reading = None;
         let read = read.map_err(|_| restarted())?;
+        if let Some(damage) = read.as_ref().err().filter(|error| error.is_damage()) {
+            // It stays in service: it may be the last one.
+            note_damage(StoreKind::State, damage);
+            *self.cell.backup_damage.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(with_causes(damage));
+        }
         let (chunk, cut) = read.map_err(|error| Unavailable(with_causes(&error)))?;
         let configuration = (*self.cell.status().configuration).clone();
         let cut = cut.map(|(applied, term)| Cut { applied, term, configuration });
@@ -58,6 +65,8 @@ impl Source {
 
 pub(super) async fn open(parts: &Arc<NodeParts>, call: OpenBackup) -> Outcome<Opened> {
     let (cell, addrs) = running(parts, call.group)?;
+    let damage = cell.backup_damage.lock().unwrap_or_else(PoisonError::into_inner).take();
+    damage.map_or(Ok(()), |why| Err(Unavailable(why)))?;
     let needed = if call.confirms { confirmed(&cell).await? } else { cell.status().commit };
     if needed == LogIndex::ZERO {
         return Err(Unavailable("the group has never had a leader".into()));

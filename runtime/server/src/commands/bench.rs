@@ -225,7 +225,7 @@ async fn run_size(args: &BenchArgs, scenarios: &[Scenario], bytes: u64) -> Resul
         .build()
         .map_err(BenchError::Threads)?;
     let nodes = match args.endpoints.is_empty() {
-        true => &format!("{} nodes in one process, mTLS, every commit synced", args.cluster.nodes),
+        true => &format!("{}, mTLS, every commit synced", args.cluster),
         false => "puts to servers that run already",
     };
     say(&format!(

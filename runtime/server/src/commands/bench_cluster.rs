@@ -41,6 +41,22 @@ pub(super) struct ClusterArgs {
     pub machine: BenchMachine,
 }
 
+impl std::fmt::Display for ClusterArgs {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{} nodes in one process", self.nodes)?;
+        if let Some(cores) = self.cores {
+            write!(out, ", threads for {cores} cores")?;
+        }
+        if self.delay_ms > 0 {
+            write!(out, ", {} ms apart", self.delay_ms)?;
+        }
+        if self.machine != BenchMachine::default() {
+            write!(out, ", commands kept in {}", format!("{:?}", self.machine).to_lowercase())?;
+        }
+        Ok(())
+    }
+}
+
 /// Running nodes.
 pub(super) struct BenchCluster {
     nodes: Vec<Node>,

@@ -96,16 +96,16 @@ impl DiskFiles {
 
     fn begin_write(&self, write: &FileWrite, changed: &mut BTreeSet<PathBuf>) -> io::Result<File> {
         let FileWrite { folder, file, offset, .. } = *write;
-        if offset == 0 {
-            self.make_room(folder, file, changed)?;
-        }
         let path = self.path(folder, file);
         let named = |error: io::Error| match error.kind() {
-            ErrorKind::NotFound | ErrorKind::UnexpectedEof => {
+            ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::IsADirectory => {
                 io::Error::other(format!("{}: {error}", path.display()))
             }
             _ => error,
         };
+        if offset == 0 {
+            self.make_room(folder, file, changed).map_err(named)?;
+        }
         let file =
             File::options().write(true).create(offset == 0).truncate(false).mode(0o600).open(&path);
         let file = file.map_err(named)?;
