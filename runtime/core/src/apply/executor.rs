@@ -283,9 +283,9 @@ impl Executor {
         self.state.only_appends == Some(true)
     }
 
-    /// See [`GroupState::freeze`].
+    /// [`GroupState::freeze`] of [`Self::state`].
     pub fn freeze(&mut self) -> Option<StateFlush> {
-        let flush = self.state.state.freeze()?;
+        let flush = self.state().freeze()?;
         self.state.only_appends = None;
         Some(flush)
     }

@@ -51,7 +51,7 @@ pub struct SavedGroup {
     pub index: u64,
     /// That entry's term.
     pub term: u64,
-    /// When it was last written to, as of the start of its turn; 0 if never, or not since that replica was opened.
+    /// When it was last written to, as of the start of its turn; 0 if never.
     pub written_ms: u64,
     /// Whether it had a quorum. If not, acknowledged writes may be missing.
     pub is_confirmed: bool,

@@ -92,7 +92,7 @@ pub(super) fn run(
     let mut table = Table::new([">group", "name", ">entry", ">bytes", "last written"]);
     for it in &verified.manifest.groups {
         let written =
-            if it.written_ms == 0 { "unknown".to_owned() } else { time(it.written_ms).to_string() };
+            if it.written_ms == 0 { "never".to_owned() } else { time(it.written_ms).to_string() };
         table.push([
             it.group.to_string(),
             it.title.escape_debug().to_string(),
