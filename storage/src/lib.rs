@@ -18,6 +18,7 @@
 pub mod data_dir;
 mod deprecated;
 mod field_reader;
+pub mod file_store;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -35,10 +36,10 @@ use polyraft_core::ids::NodeId;
 use polyraft_core::ports::StorageError;
 
 use crate::data_dir::identity::{DataIdentity, IdentityError, REDO_FILE};
+use crate::file_store::DiskFiles;
 use crate::journal::{JOURNAL, Journal, JournalOptions, LOG_TABLES, REDO};
 use crate::redo::memory_file::MemoryFile;
 use crate::redo::{Redo, RedoTables};
-use crate::state::file_store::DiskFiles;
 use crate::state::state_store::{STATE_TABLES, TableStateStore};
 use crate::table::lmdb::{LmdbOptions, LmdbTable};
 use crate::table::memory::MemoryTable;

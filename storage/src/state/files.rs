@@ -19,8 +19,8 @@ use polyraft_core::ports::files::{self, FileEnds, end_key, piece_key, piece_of};
 use polyraft_core::ports::{StateFlush, StorageError};
 use rustix::io::Errno;
 
+use crate::file_store::{FileStore, FileWrite, Folder};
 use crate::state::applied_row::{AppliedRow, Side};
-use crate::state::file_store::{FileStore, FileWrite, Folder};
 use crate::state::snapshots::applied_row;
 use crate::state::state_store::TableStateStore;
 use crate::table::TableStore;

@@ -1,7 +1,6 @@
 //! The state of every group's state machine.
 
 mod applied_row;
-pub mod file_store;
 pub(crate) mod files;
 mod parts;
 mod received_files;

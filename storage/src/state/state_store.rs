@@ -32,8 +32,8 @@ use polyraft_core::ports::{
 use smallvec::SmallVec;
 
 use crate::field_reader::Malformed;
+use crate::file_store::{FileStore, Folder, MemoryFiles};
 use crate::state::applied_row::{AppliedRow, Placement, Side};
-use crate::state::file_store::{FileStore, Folder, MemoryFiles};
 use crate::state::unflushed::Unflushed;
 use crate::state::write_buffer::{self, WriteBuffer};
 use crate::state::{files, parts};

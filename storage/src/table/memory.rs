@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::ports::StorageError;
 
-use crate::state::file_store::MemoryFiles;
+use crate::file_store::MemoryFiles;
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;

@@ -14,7 +14,7 @@ use polyraft_core::ports::{Chunk, Cut, StateSnapshots, StateStore};
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::snapshot::sender::SnapshotSender;
 use polyraft_storage::MemoryDisks;
-use polyraft_storage::state::file_store::FileStore;
+use polyraft_storage::file_store::FileStore;
 use polyraft_storage::state::state_store::TableStateStore;
 use polyraft_storage::table::memory::{FailedCommit, MemoryTable};
 use polyraft_tests::sim::core::Dice;
