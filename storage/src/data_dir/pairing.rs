@@ -11,6 +11,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+
 use crate::data_dir::identity::IdentityError;
 
 const LOG: &str = "log/pair";
@@ -27,8 +29,7 @@ pub(crate) fn mismatch(dir: &Path) -> Option<IdentityError> {
 /// Gives both stores a new number, if the log is apart or has ever been. A failure, as on a full disk, leaves a pair that fits.
 pub(crate) fn renew(dir: &Path) -> io::Result<()> {
     let (log, state) = (dir.join(LOG), dir.join(STATE));
-    let is_apart =
-        dir.join("log").is_symlink() || dir.join("log").metadata()?.dev() != dir.metadata()?.dev();
+    let is_apart = is_apart(dir)?;
     let Some([old, _]) = read(&log).filter(|pair| is_apart || *pair != UNPAIRED) else {
         return Ok(());
     };
@@ -36,6 +37,14 @@ pub(crate) fn renew(dir: &Path) -> io::Result<()> {
     write(&state, [old, new])?;
     write(&log, [new, new])?;
     write(&state, [new, new])
+}
+
+/// A link, another file system, or a bind mount.
+fn is_apart(dir: &Path) -> io::Result<bool> {
+    let log = dir.join("log");
+    let is_mount = statx(CWD, &log, AtFlags::empty(), StatxFlags::empty())
+        .is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
+    Ok(is_mount || log.is_symlink() || log.metadata()?.dev() != dir.metadata()?.dev())
 }
 
 fn read(path: &Path) -> Option<[u64; 2]> {
