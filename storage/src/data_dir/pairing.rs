@@ -98,9 +98,9 @@ mod tests {
 
         // Interrupted after the first step, and after the second.
         for is_told in [false, true] {
-            let [old, _] = read(&node.join(LOG)).unwrap();
+            let [old, _] = read(&copy.join("pair")).unwrap();
             write(&node.join(STATE), [old, 7]).unwrap();
-            write(&node.join(LOG), [if is_told { 7 } else { old }; 2]).unwrap();
+            write(&copy.join("pair"), [if is_told { 7 } else { old }; 2]).unwrap();
             start(node, copy).unwrap();
         }
     }
