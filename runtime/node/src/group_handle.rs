@@ -72,7 +72,8 @@ pub struct GroupHandle {
     deadline: Duration,
     metrics: Arc<CallMetrics>,
     /// `None` on a simulated node.
-    files: Option<Arc<FileReader>>,
+    /// Weak, or a handle would keep the data directory of a dropped node locked.
+    files: Option<std::sync::Weak<FileReader>>,
     trace: Option<TraceContext>,
     priority: Priority,
 }
@@ -82,7 +83,7 @@ impl GroupHandle {
         group: GroupRouter,
         deadline: Duration,
         metrics: Arc<CallMetrics>,
-        files: Option<Arc<FileReader>>,
+        files: Option<std::sync::Weak<FileReader>>,
     ) -> Self {
         Self { group, deadline, metrics, files, trace: None, priority: Priority::Normal }
     }

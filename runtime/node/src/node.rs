@@ -561,7 +561,7 @@ impl Node {
 
     fn handle_of(&self, group: GroupRouter) -> GroupHandle {
         let deadline = self.inner.config.limits().proposal_deadline;
-        let files = self.adapters().map(|adapters| adapters.files.clone());
+        let files = self.adapters().map(|adapters| Arc::downgrade(&adapters.files));
         GroupHandle::new(group, deadline, self.inner.metrics.clone(), files)
     }
 

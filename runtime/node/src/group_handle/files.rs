@@ -5,7 +5,7 @@
 //! the rest, mostly in memory ─ a query ─────┴→ the caller
 //! ```
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use polyraft_core::apply::feed::Cursor;
@@ -85,7 +85,7 @@ impl GroupHandle {
         let (group, deadline, began) = (self.id(), self.deadline, Instant::now());
         let (bytes_max, timed_out) =
             (bytes_max.min(STATE_VALUE_BYTES_MAX), ReadError::TimedOut { group, deadline });
-        let durable = match self.files.as_ref().filter(|_| self.is_here()) {
+        let durable = match self.files.as_ref().and_then(Weak::upgrade).filter(|_| self.is_here()) {
             Some(files) => {
                 timeout(deadline, files.read((group, file), (position, bytes_max))).await
             }
