@@ -20,7 +20,7 @@ const STATE: &str = "state/pair";
 /// What an absent or empty file says.
 const UNPAIRED: [u64; 2] = [0, 0];
 
-/// The refusal of a log that does not belong to the state. What cannot be read is reported by whoever opens the stores.
+/// The error for a log that does not belong to the state. A file that cannot be read gives none.
 pub(crate) fn mismatch(dir: &Path) -> Option<IdentityError> {
     let (accepted, [shown, _]) = (read(&dir.join(STATE))?, read(&dir.join(LOG))?);
     (!accepted.contains(&shown)).then(|| IdentityError::OtherLog { path: dir.join("log") })

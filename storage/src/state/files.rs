@@ -143,7 +143,7 @@ impl<T: TableStore> TableStateStore<T> {
                     let what = format!("it was cut short, to {bytes} of {} bytes", end.stored);
                     return Err(files::damage(folder.group, file, what));
                 }
-                // What stays behind the end does no harm.
+                // If this fails, the bytes behind the end stay, and are never read.
                 Some(bytes) if bytes > end.stored && !is_receiving => {
                     drop(self.files.truncate(folder, file, end.stored))
                 }

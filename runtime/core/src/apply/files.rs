@@ -26,7 +26,7 @@ struct Tally {
     highest: Option<u64>,
 }
 
-/// A read of a file as a query of the runtime. It is told from a [cursor](super::feed::Cursor) by having a file.
+/// A read of a file as a query of the runtime. Unlike a [cursor](super::feed::Cursor), it names a file.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct FileQuery {
     /// The file.

@@ -198,7 +198,7 @@ pub trait StateFiles: Sync {
     /// As for [`StateStore::flush`](super::StateStore::flush).
     fn prepare(&self, group: GroupId) -> Result<bool, StorageError>;
 
-    /// What the snapshot that a group receives has of its files.
+    /// The ends of the files that a group's incoming snapshot has so far.
     fn received(&self, group: GroupId) -> FileEnds;
 }
 

@@ -21,7 +21,7 @@ use crate::ports::{Chunk, StorageError};
 /// A file counts at least as this much of a chunk: the receiver syncs each.
 const FILE_BYTES_MIN: u64 = 16 << 10;
 
-/// A snapshot fails if what the receiver lacks has not shrunk in so many chunks.
+/// A snapshot fails if the receiver's lag has not shrunk within this many chunks.
 const STALLED_CHUNKS_MAX: u32 = 256;
 
 type Rows = Vec<(Bytes, Option<Bytes>)>;
@@ -65,7 +65,7 @@ impl FileSender {
     ) -> Result<Rows, StorageError> {
         let mut first = match self.first.take() {
             Some(first) => first,
-            // The receiver's other files are gone, which it is told.
+            // The receiver is told to remove the files that the sender no longer has.
             None => self.sent.clone().into_iter().chain(store.ends(group)?).collect(),
         };
         let mut rows = Vec::new();

@@ -13,7 +13,7 @@ const SHOWN_SHARE_MIN: f64 = 0.01;
 #[derive(Debug, Default)]
 pub(super) struct ThreadTimes(BTreeMap<String, Duration>);
 
-/// What one thread has used.
+/// The processor time of one thread.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct ThreadCost {
     pub name: String,
@@ -40,7 +40,7 @@ impl ThreadTimes {
         Self(times)
     }
 
-    /// What each thread has used since `before`.
+    /// Each thread's processor time since `before`.
     pub fn since(mut self, before: &Self) -> Self {
         for (name, time) in &mut self.0 {
             *time = time.saturating_sub(before.0.get(name).copied().unwrap_or_default());
