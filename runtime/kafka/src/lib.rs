@@ -1,0 +1,10 @@
+//! Kafka's protocol as a service of a polyraft server.
+
+mod admin;
+mod cluster;
+mod consumers;
+mod partition;
+mod protocol;
+mod records;
+pub mod security;
+mod topic_settings;
