@@ -7,4 +7,5 @@ mod partition;
 mod protocol;
 mod records;
 pub mod security;
+mod settings;
 mod topic_settings;

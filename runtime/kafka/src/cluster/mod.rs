@@ -1,1 +1,246 @@
-//! The module `cluster`.
+//! The cluster as Kafka's clients see it: brokers, leaders, topics and users.
+//!
+//! ```text
+//! each node ─its address, a full disk→ topic __kafka_cluster ─followed→ each node's copy
+//! ```
+//!
+//! The internal topics are created on first use, so a cluster that no client of Kafka's has called has none.
+//! Promise: no topic is created before every node has this service.
+//! Not here: requests.
+
+mod follower;
+mod internal_topics;
+mod machine;
+#[cfg(test)]
+pub mod testing;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use polyraft::{GroupHandle, Node, NodeId, Response, Role, Term, Topic, with_causes};
+use prost::Message;
+use tokio::sync::{Mutex, watch};
+
+pub use self::machine::ClusterMachine;
+use self::machine::{BrokerRow, Command, PRODUCER_IDS, Rows, SwapUser};
+use crate::settings::KafkaSettings;
+
+/// The kind of users' topics. Topics of other kinds are invisible to Kafka's clients.
+pub const PARTITION_KIND: &str = "kafka";
+/// The kind of the internal topic whose partitions coordinate consumer groups.
+pub const GROUPS_KIND: &str = "kafka-groups";
+/// The kind of the internal topic with brokers, users and producer ids.
+pub const CLUSTER_KIND: &str = "kafka-cluster";
+/// The cluster version from which every node has this service.
+pub const CLUSTER_VERSION: u32 = 10;
+
+/// Longest wait for the registry before a topic is called unknown.
+const FIND_MAX: Duration = Duration::from_secs(2);
+
+/// A node that listens for Kafka's clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Broker {
+    /// The node's id.
+    pub id: i32,
+    pub host: String,
+    pub port: i32,
+    /// The node's label `rack`, or else `zone`.
+    pub rack: Option<String>,
+}
+
+/// The cluster cannot do it now. A retry may help.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Unavailable(pub String);
+
+impl Unavailable {
+    fn of(error: impl std::error::Error) -> Self {
+        Self(with_causes(&error))
+    }
+}
+
+/// This node's copy of the shared state.
+#[derive(Default)]
+struct Shared {
+    is_read: bool,
+    brokers: BTreeMap<u64, BrokerRow>,
+    users: Arc<BTreeMap<String, Bytes>>,
+}
+
+/// One node's view of the cluster.
+pub struct Cluster {
+    /// The runtime.
+    pub node: Node,
+    /// The defaults on a node without a listener.
+    pub settings: KafkaSettings,
+    own: watch::Sender<BrokerRow>,
+    shared: watch::Sender<Shared>,
+    /// Held while an internal topic is created.
+    creating: Mutex<()>,
+    producer_ids: Mutex<Range<u64>>,
+}
+
+/// The leader epoch of a term. A restore sets terms to the clock's milliseconds, which 31 bits cannot hold: from then on an epoch
+/// stands for 4,096 terms. It never falls, and each restore raises it.
+pub fn leader_epoch(term: Term) -> i32 {
+    const EXACT: u64 = 1 << 30;
+    let epoch = if term.get() < EXACT { term.get() } else { EXACT + (term.get() >> 12) };
+    i32::try_from(epoch).unwrap_or(i32::MAX)
+}
+
+impl Cluster {
+    /// `advertised` is the host and port of this node's listener, if it has one. [`Self::run`] must be spawned.
+    pub(crate) fn new(node: Node, settings: KafkaSettings, advertised: Option<(String, u16)>) -> Arc<Self> {
+        let (host, port) = advertised.unwrap_or_default();
+        let own = watch::Sender::new(BrokerRow { host, port: port.into(), is_full: false });
+        let (shared, creating, producer_ids) = Default::default();
+        Arc::new(Self { node, settings, own, shared, creating, producer_ids })
+    }
+
+    /// Kafka's cluster id: the cluster's name.
+    pub fn id(&self) -> String {
+        self.node.cluster().to_owned()
+    }
+
+    /// This broker's id.
+    pub fn own_id(&self) -> i32 {
+        self.node.id().get() as i32
+    }
+
+    /// The brokers that this node has a link to, and itself, by id.
+    pub fn brokers(&self) -> Vec<Broker> {
+        self.live_nodes().into_iter().filter_map(|node| self.broker(node)).collect()
+    }
+
+    /// The broker on `node`, live or not.
+    pub fn broker(&self, node: NodeId) -> Option<Broker> {
+        let row = match node == self.node.id() {
+            true => self.own.borrow().clone(),
+            false => self.shared.borrow().brokers.get(&node.get())?.clone(),
+        };
+        let id = i32::try_from(node.get()).ok().filter(|_| !row.host.is_empty())?;
+        Some(Broker { id, host: row.host, port: row.port as i32, rack: self.rack(node) })
+    }
+
+    fn rack(&self, node: NodeId) -> Option<String> {
+        let metadata = self.node.metadata();
+        let labels = metadata.labels(node)?;
+        [&labels.rack, &labels.zone].into_iter().find(|label| !label.is_empty()).cloned()
+    }
+
+    fn live_nodes(&self) -> BTreeSet<NodeId> {
+        let linked = self.node.links().into_iter().filter(|link| link.connected);
+        linked.map(|link| link.peer).chain([self.node.id()]).collect()
+    }
+
+    /// A group's leader, and its leader epoch.
+    pub fn leader(&self, group: &GroupHandle) -> Option<(NodeId, i32)> {
+        let (status, reported) = (group.status(), group.leadership());
+        let is_newest = reported.as_ref().is_none_or(|led| led.term <= status.term);
+        if group.is_here() && status.role == Role::Leader && is_newest {
+            return Some((self.node.id(), leader_epoch(status.term)));
+        }
+        reported.map(|led| (led.leader, leader_epoch(led.term)))
+    }
+
+    /// A user's topic, from this node's copy of the registry.
+    pub fn topic(&self, name: &str) -> Option<Topic> {
+        self.node.metadata().topic(name).filter(|topic| topic.kind() == PARTITION_KIND).cloned()
+    }
+
+    /// Reads the registry, so that this node knows what another has just created. Gives up after two seconds.
+    pub async fn catch_up(&self) {
+        let _ = tokio::time::timeout(FIND_MAX, self.node.read_metadata()).await;
+    }
+
+    /// Voters of a topic that is created without a number: three, or all nodes.
+    pub fn default_voters(&self) -> u8 {
+        let members = self.node.metadata().nodes().values().filter(|node| node.is_member()).count();
+        members.clamp(1, 3) as u8
+    }
+
+    /// Tells all nodes whether this one's disk takes records.
+    pub fn set_full(&self, is_full: bool) {
+        self.own.send_if_modified(|own| std::mem::replace(&mut own.is_full, is_full) != is_full);
+    }
+
+    /// The live nodes whose disks take no records.
+    pub fn full_nodes(&self) -> Vec<NodeId> {
+        let is_full = |(node, row): (&u64, &BrokerRow)| row.is_full.then_some(NodeId::new(*node));
+        let mut full: Vec<_> = self.shared.borrow().brokers.iter().filter_map(is_full).collect();
+        if !full.is_empty() {
+            let live = self.live_nodes();
+            full.retain(|node| live.contains(node) && *node != self.node.id());
+        }
+        full.extend(self.own.borrow().is_full.then(|| self.node.id()));
+        full
+    }
+
+    /// The encoded users by name, as this node has read them last.
+    pub fn users(&self) -> Arc<BTreeMap<String, Bytes>> {
+        self.shared.borrow().users.clone()
+    }
+
+    /// The same with every change that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// No quorum answers.
+    pub async fn read_users(&self) -> Result<Arc<BTreeMap<String, Bytes>>, Unavailable> {
+        let rows = self.shared_group().await?.read("").await.map_err(Unavailable::of)?;
+        Ok(Arc::new(Rows::decode(rows).map_err(Unavailable::of)?.users))
+    }
+
+    /// Replaces, adds or removes a user. False if it is no longer `old`.
+    ///
+    /// # Errors
+    /// No quorum answers, and the outcome is unknown; or there are too many users.
+    pub async fn swap_user(&self, name: &str, old: Option<Bytes>, new: Option<Bytes>) -> Result<bool, Unavailable> {
+        match self.propose(Command::SwapUser(SwapUser { name: name.into(), old, new })).await? {
+            Response::Accepted(_) => Ok(true),
+            Response::Rejected(why) if why.is_empty() => Ok(false),
+            Response::Rejected(why) => Err(Unavailable(String::from_utf8_lossy(&why).into())),
+        }
+    }
+
+    /// An id that no other producer has had.
+    ///
+    /// # Errors
+    /// This node has none left, and no quorum answers.
+    pub async fn producer_id(&self) -> Result<i64, Unavailable> {
+        let take = async {
+            let mut ids = self.producer_ids.lock().await;
+            loop {
+                if let Some(id) = ids.next() {
+                    return Ok(id as i64);
+                }
+                let answer = self.propose(Command::TakeProducerIds(PRODUCER_IDS)).await?;
+                let first = machine::number(answer.body()).ok_or(Unavailable("no ids came".into()))?;
+                *ids = first..first + PRODUCER_IDS;
+            }
+        };
+        let deadline = self.node.config().limits().proposal_deadline;
+        tokio::time::timeout(deadline, take).await.map_err(Unavailable::of)?
+    }
+
+    async fn propose(&self, command: Command) -> Result<Response, Unavailable> {
+        let applied = self.shared_group().await?.propose(command).await;
+        Ok(applied.map_err(Unavailable::of)?.response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn epochs_fit_after_a_restore_and_rise_with_each() {
+        let epoch = |term| leader_epoch(Term::new(term));
+        let (first_ms, year_2100_ms) = (1_800_000_000_000, 4_100_000_000_000);
+        assert_eq!(epoch(7), 7);
+        assert!(epoch(1 << 29) < epoch(first_ms) && epoch(first_ms) < epoch(first_ms + 5_000));
+        assert!(epoch(year_2100_ms) < i32::MAX);
+    }
+}

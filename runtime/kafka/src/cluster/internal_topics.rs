@@ -1,0 +1,117 @@
+//! The two internal topics: created on first use, and given three voters once there are three nodes.
+
+use std::time::Duration;
+
+use polyraft::{GroupHandle, MetadataError, Topic, TopicSpec};
+use tokio::time::{sleep, timeout};
+
+use super::{CLUSTER_KIND, CLUSTER_VERSION, Cluster, GROUPS_KIND, Shared, Unavailable};
+
+/// Longest that a caller waits for an internal topic.
+const READY_MAX: Duration = Duration::from_secs(10);
+/// Longest that the first client waits for the addresses of the other nodes.
+const ADDRESSES_MAX: Duration = Duration::from_secs(2);
+/// Between two looks at the cluster version.
+const VERSION_POLL: Duration = Duration::from_millis(50);
+
+struct Internal {
+    name: &'static str,
+    kind: &'static str,
+    partitions: u32,
+}
+
+const SHARED: Internal = Internal { name: "__kafka_cluster", kind: CLUSTER_KIND, partitions: 1 };
+const GROUPS: Internal = Internal { name: "__consumer_offsets", kind: GROUPS_KIND, partitions: 16 };
+
+impl Cluster {
+    /// Waits until every node has this service, and this one has read the brokers and the users.
+    ///
+    /// # Errors
+    /// That takes more than ten seconds.
+    pub async fn ready(&self) -> Result<(), Unavailable> {
+        if self.shared.borrow().is_read {
+            return Ok(());
+        }
+        self.ensure(&SHARED).await?;
+        let mut shared = self.shared.subscribe();
+        if timeout(READY_MAX, shared.wait_for(|it| it.is_read)).await.is_err() {
+            return Err(Unavailable(format!("no replica of the topic {} answers", SHARED.name)));
+        }
+        let live = self.live_nodes();
+        let has_all = |it: &Shared| live.iter().all(|node| it.brokers.contains_key(&node.get()));
+        let _ = timeout(ADDRESSES_MAX, shared.wait_for(has_all)).await;
+        Ok(())
+    }
+
+    /// The topic whose partitions coordinate consumer groups.
+    ///
+    /// # Errors
+    /// It does not exist, and cannot be created now.
+    pub async fn groups_topic(&self) -> Result<Topic, Unavailable> {
+        self.ensure(&GROUPS).await
+    }
+
+    /// The same, if this node has read of it.
+    pub fn existing_groups_topic(&self) -> Option<Topic> {
+        self.existing(&GROUPS)
+    }
+
+    pub(super) async fn shared_group(&self) -> Result<GroupHandle, Unavailable> {
+        let group = self.node.partition(&self.ensure(&SHARED).await?, 0);
+        group.ok_or_else(|| Unavailable(format!("the topic {} has not started", SHARED.name)))
+    }
+
+    pub(super) fn existing_shared_group(&self) -> Option<GroupHandle> {
+        self.node.partition(&self.existing(&SHARED)?, 0)
+    }
+
+    /// Gives the internal topics more voters, if the cluster has grown.
+    pub(super) async fn grow(&self) -> Result<(), MetadataError> {
+        for topic in [&SHARED, &GROUPS].into_iter().filter_map(|it| self.existing(it)) {
+            let mut config = topic.config().clone();
+            if config.spread.voters < self.default_voters() {
+                config.spread.voters = self.default_voters();
+                self.node.alter_topic(topic.id(), topic.epoch(), config).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn existing(&self, internal: &Internal) -> Option<Topic> {
+        self.node.metadata().topic(internal.name).filter(|it| it.kind() == internal.kind).cloned()
+    }
+
+    async fn ensure(&self, internal: &Internal) -> Result<Topic, Unavailable> {
+        if let Some(topic) = self.existing(internal) {
+            return Ok(topic);
+        }
+        timeout(READY_MAX, self.create(internal)).await.unwrap_or_else(|_| {
+            Err(Unavailable(format!(
+                "the topic {} cannot be created: it needs the registry, and cluster version {CLUSTER_VERSION}; the cluster has {}",
+                internal.name,
+                self.node.cluster_version()
+            )))
+        })
+    }
+
+    async fn create(&self, internal: &Internal) -> Result<Topic, Unavailable> {
+        let _alone = self.creating.lock().await;
+        while self.existing(internal).is_none() {
+            let registry = self.node.read_metadata().await.map_err(Unavailable::of)?;
+            if registry.version() < CLUSTER_VERSION {
+                sleep(VERSION_POLL).await;
+                continue;
+            }
+            if registry.topic(internal.name).is_some() {
+                break;
+            }
+            let spec = TopicSpec::new(internal.name, internal.kind).partitions(internal.partitions);
+            match self.node.create_topic(spec.voters(self.default_voters())).await {
+                Ok(_) | Err(MetadataError::TopicExists(_)) => {}
+                Err(error) => return Err(Unavailable::of(error)),
+            }
+        }
+        let taken = || Unavailable(format!("a topic of another kind has the name {}", internal.name));
+        self.existing(internal).ok_or_else(taken)
+    }
+}

@@ -1,0 +1,70 @@
+//! A cluster of real nodes in one process, without listeners.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyraft::{LocalCluster, StateMachine};
+use tokio::task::JoinSet;
+
+use super::{CLUSTER_KIND, Cluster, ClusterMachine};
+use crate::security::Caller;
+use crate::settings::KafkaSettings;
+
+/// Longest that a test waits for a state.
+const WAIT_MAX: Duration = Duration::from_secs(120);
+
+pub struct TestCluster {
+    pub local: LocalCluster,
+    /// Node `n` is at `n - 1`.
+    pub brokers: Vec<Arc<Cluster>>,
+    _tasks: JoinSet<()>,
+}
+
+impl TestCluster {
+    /// `machine` gets a node's id and a topic's kind. Returns when every node knows all brokers.
+    pub async fn start(
+        nodes: u64,
+        machine: impl Fn(u64, &str) -> Box<dyn StateMachine> + Send + Sync + 'static,
+    ) -> Self {
+        let local = LocalCluster::start_with(nodes, move |config, group| {
+            match group.partition().map_or("", |partition| partition.kind) {
+                CLUSTER_KIND => Box::new(ClusterMachine),
+                kind => machine(config.node_id().get(), kind),
+            }
+        });
+        let local = local.await.unwrap();
+        let settings = KafkaSettings { group_initial_delay: Duration::ZERO, ..KafkaSettings::default() };
+        let broker = |node: &polyraft::Node| {
+            let address = (format!("node-{}", node.id()), 9092);
+            Cluster::new(node.clone(), settings.clone(), Some(address))
+        };
+        let brokers: Vec<_> = local.nodes().iter().map(broker).collect();
+        let tasks = brokers.iter().cloned().map(Cluster::run).collect();
+        for broker in &brokers {
+            until(async || {
+                broker.ready().await.ok().filter(|()| broker.brokers().len() == brokers.len())
+            })
+            .await;
+        }
+        Self { local, brokers, _tasks: tasks }
+    }
+}
+
+/// A client with all rights.
+pub fn caller() -> Caller {
+    Caller::unrestricted("test".into(), SocketAddr::from(([127, 0, 0, 1], 1)))
+}
+
+/// Calls `attempt` until it has a result.
+pub async fn until<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    let attempts = async {
+        loop {
+            if let Some(result) = attempt().await {
+                return result;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(WAIT_MAX, attempts).await.expect("the state comes in time")
+}
