@@ -107,9 +107,9 @@ pub(crate) fn host_and_port(address: &str) -> Option<(&str, u16)> {
 fn advertise<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     let Some(address) = Option::<String>::deserialize(from)? else { return Ok(None) };
     match host_and_port(&address) {
-        Some(("0.0.0.0" | "::", _) | (_, 0)) | None => {
-            Err(D::Error::custom("expected the host:port that clients connect to, without a scheme"))
-        }
+        Some(("0.0.0.0" | "::", _) | (_, 0)) | None => Err(D::Error::custom(
+            "expected the host:port that clients connect to, without a scheme",
+        )),
         Some(_) => Ok(Some(address)),
     }
 }
@@ -121,7 +121,9 @@ fn partitions<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
 
 fn initial_delay<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     let delay = Some(config_text::duration::deserialize(from)?);
-    delay.filter(|it| *it <= INITIAL_DELAY_MAX).ok_or_else(|| D::Error::custom("must be 1m at most"))
+    delay
+        .filter(|it| *it <= INITIAL_DELAY_MAX)
+        .ok_or_else(|| D::Error::custom("must be 1m at most"))
 }
 
 fn default_listen() -> SocketAddr {
@@ -153,7 +155,11 @@ mod tests {
         let check = |text: &str| read(&format!("listen = \":9092\"\n{text}")).unwrap().check();
         assert!(matches!(check(""), Err(SettingsError::Anonymous(_))));
         assert!(check("tls = { cert = \"a\", key = \"b\" }").is_err());
-        for text in ["sasl = true", "allow_anonymous = true", "tls = { cert = \"a\", key = \"b\", ca = \"c\" }"] {
+        for text in [
+            "sasl = true",
+            "allow_anonymous = true",
+            "tls = { cert = \"a\", key = \"b\", ca = \"c\" }",
+        ] {
             assert_eq!(check(text), Ok(()), "{text}");
         }
         assert_eq!(read("").unwrap().check(), Ok(()));
@@ -161,7 +167,16 @@ mod tests {
 
     #[test]
     fn the_advertised_address_is_one_that_clients_can_dial() {
-        for address in ["PLAINTEXT://a:9092", "a", ":9092", "0.0.0.0:9092", "[::]:1", "a:0", "a:65536", "::1:9092"] {
+        for address in [
+            "PLAINTEXT://a:9092",
+            "a",
+            ":9092",
+            "0.0.0.0:9092",
+            "[::]:1",
+            "a:0",
+            "a:65536",
+            "::1:9092",
+        ] {
             let error = read(&format!("advertise = {address:?}")).unwrap_err();
             assert!(error.contains(address) && error.contains("host:port"), "{error}");
         }

@@ -111,7 +111,8 @@ impl Cluster {
                 Err(error) => return Err(Unavailable::of(error)),
             }
         }
-        let taken = || Unavailable(format!("a topic of another kind has the name {}", internal.name));
+        let taken =
+            || Unavailable(format!("a topic of another kind has the name {}", internal.name));
         self.existing(internal).ok_or_else(taken)
     }
 }

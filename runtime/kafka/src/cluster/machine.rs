@@ -88,9 +88,16 @@ impl From<Command> for Bytes {
 pub struct ClusterMachine;
 
 impl StateMachine for ClusterMachine {
-    fn apply(&mut self, state: &mut dyn State, at: &ApplyContext, command: &[u8]) -> Result<Response, ApplyError> {
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
         let command = Envelope::decode(command).ok().and_then(|envelope| envelope.command);
-        match command.ok_or_else(|| ApplyError::Decode { what: "a command for Kafka's brokers".into() })? {
+        match command
+            .ok_or_else(|| ApplyError::Decode { what: "a command for Kafka's brokers".into() })?
+        {
             Command::PutBroker(PutBroker { node, row }) => {
                 state.put(&[b"b", &node.to_be_bytes()[..]].concat(), row.encode_to_vec().into())?;
                 Ok(Response::Accepted(Bytes::new()))
@@ -114,7 +121,10 @@ pub fn number(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
-fn swap_user(state: &mut dyn State, SwapUser { name, old, new }: SwapUser) -> Result<Response, ApplyError> {
+fn swap_user(
+    state: &mut dyn State,
+    SwapUser { name, old, new }: SwapUser,
+) -> Result<Response, ApplyError> {
     let key = [b"u", name.as_bytes()].concat();
     if state.get(&key)? != old {
         return Ok(Response::Rejected(Bytes::new()));
@@ -129,7 +139,9 @@ fn swap_user(state: &mut dyn State, SwapUser { name, old, new }: SwapUser) -> Re
         true
     })?;
     if bytes > USERS_BYTES_MAX {
-        return Err(ApplyError::reject(format!("all users may take {USERS_BYTES_MAX} bytes together; remove some")));
+        return Err(ApplyError::reject(format!(
+            "all users may take {USERS_BYTES_MAX} bytes together; remove some"
+        )));
     }
     Ok(Response::Accepted(Bytes::new()))
 }
@@ -138,8 +150,12 @@ fn rows(state: &dyn State) -> Result<Rows, ApplyError> {
     let mut rows = Rows::default();
     state.scan(Unbounded, Unbounded, false, &mut |key, value| {
         match key {
-            [b'b', node @ ..] => rows.brokers.extend(number(node).zip(BrokerRow::decode(&value[..]).ok())),
-            [b'u', name @ ..] => drop(rows.users.insert(String::from_utf8_lossy(name).into(), value.clone())),
+            [b'b', node @ ..] => {
+                rows.brokers.extend(number(node).zip(BrokerRow::decode(&value[..]).ok()))
+            }
+            [b'u', name @ ..] => {
+                drop(rows.users.insert(String::from_utf8_lossy(name).into(), value.clone()))
+            }
             _ => {}
         }
         true

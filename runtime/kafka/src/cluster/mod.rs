@@ -93,7 +93,11 @@ pub fn leader_epoch(term: Term) -> i32 {
 
 impl Cluster {
     /// `advertised` is the host and port of this node's listener, if it has one. [`Self::run`] must be spawned.
-    pub(crate) fn new(node: Node, settings: KafkaSettings, advertised: Option<(String, u16)>) -> Arc<Self> {
+    pub(crate) fn new(
+        node: Node,
+        settings: KafkaSettings,
+        advertised: Option<(String, u16)>,
+    ) -> Arc<Self> {
         let (host, port) = advertised.unwrap_or_default();
         let own = watch::Sender::new(BrokerRow { host, port: port.into(), is_full: false });
         let (shared, creating, producer_ids) = Default::default();
@@ -197,7 +201,12 @@ impl Cluster {
     ///
     /// # Errors
     /// No quorum answers, and the outcome is unknown; or there are too many users.
-    pub async fn swap_user(&self, name: &str, old: Option<Bytes>, new: Option<Bytes>) -> Result<bool, Unavailable> {
+    pub async fn swap_user(
+        &self,
+        name: &str,
+        old: Option<Bytes>,
+        new: Option<Bytes>,
+    ) -> Result<bool, Unavailable> {
         match self.propose(Command::SwapUser(SwapUser { name: name.into(), old, new })).await? {
             Response::Accepted(_) => Ok(true),
             Response::Rejected(why) if why.is_empty() => Ok(false),
@@ -217,7 +226,8 @@ impl Cluster {
                     return Ok(id as i64);
                 }
                 let answer = self.propose(Command::TakeProducerIds(PRODUCER_IDS)).await?;
-                let first = machine::number(answer.body()).ok_or(Unavailable("no ids came".into()))?;
+                let first =
+                    machine::number(answer.body()).ok_or(Unavailable("no ids came".into()))?;
                 *ids = first..first + PRODUCER_IDS;
             }
         };

@@ -34,7 +34,8 @@ impl TestCluster {
             }
         });
         let local = local.await.unwrap();
-        let settings = KafkaSettings { group_initial_delay: Duration::ZERO, ..KafkaSettings::default() };
+        let settings =
+            KafkaSettings { group_initial_delay: Duration::ZERO, ..KafkaSettings::default() };
         let broker = |node: &polyraft::Node| {
             let address = (format!("node-{}", node.id()), 9092);
             Cluster::new(node.clone(), settings.clone(), Some(address))
