@@ -20,9 +20,10 @@
 //! | `/backup/…`, `/restore/…`, `/cluster/recoveries/…`, `/cluster/comparisons/…`, `/cluster/replacements/…` | operate, destroy | see `maintenance_routes` |
 //! | `/chaos/…` | destroy | fault injection, if it is enabled: see [`crate::admin::chaos_routes`] |
 //!
-//! Roles, their tokens and the audit log are described in [`crate::access`].
+//! Roles, their tokens and the audit log are described in [`crate::access`]. Services add routes of their own with
+//! [`Host::add_admin_routes`](crate::host::Host::add_admin_routes).
 //!
-//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, `/topics`, `/balance` and `/backup`.
+//! Promise: no read-only route waits for a group, a disk or a peer, except below `/cluster`, `/topics`, `/balance`, `/backup` and `/kafka`.
 //! Those ask other nodes for some seconds at most, or half a minute for a plan.
 
 mod balance_routes;
@@ -107,16 +108,28 @@ impl Admin {
         listener: TcpListener,
         stopped: impl Future<Output = ()> + Send + 'static,
     ) {
+        self.serve_services(kinds, Router::new(), listener, stopped).await;
+    }
+
+    /// As [`Self::serve`], for a node with groups of these kinds, and with the routes that its services have `added`.
+    #[doc(hidden)]
+    pub async fn serve_services(
+        self,
+        kinds: Kinds,
+        added: Router,
+        listener: TcpListener,
+        stopped: impl Future<Output = ()> + Send + 'static,
+    ) {
         let rates = GroupRates::default();
         let watch = rates.clone().watch(self.node.clone());
         let listener = Listener::new(listener, "admin", descriptors::for_admin());
         tokio::select! {
-            () = listener.serve(self.routes(rates, kinds), stopped) => {}
+            () = listener.serve(self.routes(rates, kinds, added), stopped) => {}
             never = watch => match never {},
         }
     }
 
-    fn routes(self, rates: GroupRates, kinds: Kinds) -> Router {
+    fn routes(self, rates: GroupRates, kinds: Kinds, added: Router) -> Router {
         let access = self.access.clone();
         let open = Router::new().route("/livez", get(livez)).route("/readyz", get(readyz));
         let read = Router::new()
@@ -142,6 +155,7 @@ impl Admin {
             .with_state(self)
             .merge(access.guard(AccessRole::Read, groups))
             .merge(cluster)
+            .merge(added)
             .merge(destroy.unwrap_or_default());
         access.audited(routes)
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! group's name ─Kinds→ kind → Service ─┬ machines: before the node starts
-//!                                      └ start:    listeners and background tasks
+//!                                      └ start:    listeners, admin routes and background tasks
 //! ```
 //!
 //! Promise: a service makes the state machines of its own kind only.
@@ -10,12 +10,13 @@
 
 use std::collections::BTreeMap;
 
+use axum::Router;
 use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::{GroupSpec, Node, NodeConfig, StartError, StateMachine};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::access::Access;
+use crate::access::{Access, AccessRole};
 use crate::kinds::{KEYSPACE, Kinds};
 use crate::otlp::Otlp;
 
@@ -45,6 +46,7 @@ pub struct Host {
     pub access: Access,
     /// The process's metrics.
     pub metrics: PrometheusHandle,
+    admin_routes: Router,
     stopping: watch::Sender<bool>,
     tasks: JoinSet<()>,
 }
@@ -67,11 +69,27 @@ impl Host {
         let (kinds, machines) = machines_by_kind(&services);
         let node = Node::start(config, machines).await?;
         let (stopping, tasks) = (watch::Sender::new(false), JoinSet::new());
-        let mut host = Self { node, kinds, access, metrics, stopping, tasks };
+        let admin_routes = Router::new();
+        let mut host = Self { node, kinds, access, metrics, admin_routes, stopping, tasks };
         for service in services {
             service.start(&mut host, otlp);
         }
         Ok(host)
+    }
+
+    /// Adds routes to the admin interface, for callers with the role `needs`. The audit log covers them. Call it from
+    /// [`Service::start`]: the interface starts after the services.
+    ///
+    /// # Panics
+    /// `routes` is empty, or one of them was added before.
+    pub fn add_admin_routes(&mut self, needs: AccessRole, routes: Router) {
+        let added = std::mem::take(&mut self.admin_routes);
+        self.admin_routes = added.merge(self.access.guard(needs, routes));
+    }
+
+    /// The routes that the services have added, each behind the check of its role.
+    pub fn admin_routes(&self) -> Router {
+        self.admin_routes.clone()
     }
 
     /// Runs a task that a stop waits for. It must end within [`DRAIN_MAX`](crate::listener::DRAIN_MAX) after
