@@ -53,3 +53,52 @@ impl Caller {
         self.grants.as_deref().is_none_or(|grants| grants.iter().any(fits))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::security::testing::grant;
+
+    fn caller(right: Right, scope: Scope, prefix: &str) -> Caller {
+        Caller::restricted(String::new(), ([127, 0, 0, 1], 1).into(), [grant(right, scope, prefix)])
+    }
+
+    /// Read, write, admin and describe.
+    fn rights(caller: &Caller, resource: Resource<'_>) -> [bool; 4] {
+        let may = |right| caller.may(right, resource);
+        [may(Right::Read), may(Right::Write), may(Right::Admin), caller.may_see(resource)]
+    }
+
+    #[test]
+    fn a_grant_allows_its_right_within_its_prefix_and_scope() {
+        for (right, expected) in [
+            (Right::Read, [true, false, false, true]),
+            (Right::Write, [false, true, false, true]),
+            (Right::Admin, [true; 4]),
+        ] {
+            let [topics, groups] = [Scope::Topics, Scope::Groups].map(|it| caller(right, it, "ab"));
+            for (name, expected) in
+                [("ab", expected), ("abc", expected), ("a", [false; 4]), ("cab", [false; 4])]
+            {
+                assert_eq!(rights(&topics, Resource::Topic(name)), expected);
+                assert_eq!(rights(&groups, Resource::Group(name)), expected);
+                assert_eq!(rights(&topics, Resource::Group(name)), [false; 4]);
+                assert_eq!(rights(&groups, Resource::Topic(name)), [false; 4]);
+            }
+            assert_eq!(topics.may_write_any_topic(), expected[1]);
+            assert!(!groups.may_write_any_topic());
+        }
+    }
+
+    #[test]
+    fn the_cluster_needs_admin_on_all_topics() {
+        assert_eq!(rights(&caller(Right::Admin, Scope::Topics, ""), Resource::Cluster), [true; 4]);
+        for lesser in [
+            caller(Right::Admin, Scope::Topics, "a"),
+            caller(Right::Admin, Scope::Groups, ""),
+            caller(Right::Read, Scope::Topics, ""),
+        ] {
+            assert_eq!(rights(&lesser, Resource::Cluster), [false; 4]);
+        }
+    }
+}
