@@ -49,6 +49,8 @@ pub struct GroupRouter {
     pub session: Option<(Arc<str>, Option<u64>)>,
     /// The only term in which its proposals count.
     pub term: Option<Term>,
+    /// Whether its proposals leave out their topic's minimum.
+    pub ignores_topic_minimum: bool,
     directory: Arc<Directory>,
     clock: Arc<dyn Clock>,
 }
@@ -96,8 +98,8 @@ impl GroupRouter {
     }
 
     fn new(id: GroupId, found: Found, directory: Arc<Directory>, clock: Arc<dyn Clock>) -> Self {
-        let (condition, session, term) = Default::default();
-        Self { id, found, condition, session, term, directory, clock }
+        let (condition, session, term, ignores_topic_minimum) = Default::default();
+        Self { id, found, condition, session, term, ignores_topic_minimum, directory, clock }
     }
 
     /// The group with this name, with a replica here or, once this node knows the registry, anywhere.

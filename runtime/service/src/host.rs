@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::access::{Access, AccessRole};
-use crate::kinds::{KEYSPACE, Kinds};
+use crate::kinds::{KEYSPACE, Kinds, TopicRule};
 use crate::otlp::Otlp;
 
 /// Makes a group's state machine whenever a replica starts or is rebuilt.
@@ -30,6 +30,11 @@ pub trait Service: Send {
 
     /// The factory of its groups' state machines. Called once, before the node starts.
     fn machines(&self) -> Machines;
+
+    /// What operators may do with its topics. Default: everything.
+    fn topic_rule(&self) -> TopicRule {
+        |_, _| Ok(())
+    }
 
     /// Spawns its listeners and background tasks. The node is running.
     fn start(self: Box<Self>, host: &mut Host, otlp: Option<&Otlp>);
@@ -129,6 +134,7 @@ fn machines_by_kind(services: &[Box<dyn Service>]) -> (Kinds, Machines) {
     assert_eq!(by_kind.len(), services.len(), "two services have the same kind");
     assert!(by_kind.keys().all(|kind| !kind.contains('/')), "a kind has a slash");
     assert!(by_kind.contains_key(KEYSPACE), "no service has keyspaces");
-    let kinds = Kinds::new(by_kind.keys().copied());
+    let rules = services.iter().map(|it| (it.kind(), it.topic_rule()));
+    let kinds = Kinds::new(by_kind.keys().copied()).with_rules(rules);
     (kinds.clone(), Box::new(move |group| by_kind[kinds.of(group.name())](group)))
 }

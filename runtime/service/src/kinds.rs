@@ -2,14 +2,32 @@
 //!
 //! Promise: a group is a keyspace unless its name begins with `__t/KIND/` and the server has a service for `KIND`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use polyraft::{Registry, TopicConfig};
 use serde::{Deserialize, Serialize};
 
 /// The kind of the groups that serve the etcd API.
 pub const KEYSPACE: &str = "keyspace";
 /// Precedes the kind in a group's name.
 const PREFIX: &str = "__t/";
+
+/// What an operator is about to do with a topic.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum TopicAction<'a> {
+    /// Create it with this configuration.
+    Create(&'a TopicConfig),
+    /// Give it this configuration.
+    Alter(&'a TopicConfig),
+    /// Add partitions.
+    Grow,
+    /// Delete it.
+    Delete,
+}
+
+/// A service's say in what operators do with its topics. The error tells them why not.
+pub type TopicRule = fn(&Registry, TopicAction<'_>) -> Result<(), String>;
 
 /// The kinds that a server has services for. The default has keyspaces only.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,12 +36,23 @@ const PREFIX: &str = "__t/";
 pub struct Kinds {
     /// All but [`KEYSPACE`].
     others: BTreeSet<String>,
+    #[serde(skip)]
+    rules: BTreeMap<String, TopicRule>,
 }
 
 impl Kinds {
     pub(crate) fn new<'a>(kinds: impl IntoIterator<Item = &'a str>) -> Self {
         let others = kinds.into_iter().filter(|kind| *kind != KEYSPACE);
-        Self { others: others.map(str::to_owned).collect() }
+        Self { others: others.map(str::to_owned).collect(), rules: BTreeMap::new() }
+    }
+
+    pub(crate) fn with_rules<'a>(self, rules: impl Iterator<Item = (&'a str, TopicRule)>) -> Self {
+        Self { rules: rules.map(|(kind, rule)| (kind.to_owned(), rule)).collect(), ..self }
+    }
+
+    /// Asks the service of `kind`.
+    pub(crate) fn check(&self, kind: &str, registry: &Registry, action: TopicAction<'_>) -> Result<(), String> {
+        self.rules.get(kind).map_or(Ok(()), |rule| rule(registry, action))
     }
 
     /// The kind of the group with this name.

@@ -1,4 +1,4 @@
-//! Listener: a TCP port that serves routes over HTTP/1.1 and HTTP/2, and so gRPC.
+//! Listener: a TCP port that serves routes over HTTP/1.1 and HTTP/2, and so gRPC, or hands its connections to a service.
 //!
 //! ```text
 //! accept ─→ a place? ─no→ closed, counted
@@ -89,6 +89,42 @@ pub struct Place {
     _permits: Arc<(Option<OwnedSemaphorePermit>, Option<SemaphorePermit<'static>>)>,
 }
 
+/// A connection of [`Listener::serve_streams`].
+#[non_exhaustive]
+pub struct Connection {
+    /// What the client sends.
+    pub reader: Box<dyn AsyncRead + Send + Unpin>,
+    /// What it gets.
+    pub writer: Box<dyn AsyncWrite + Send + Unpin>,
+    /// Its address.
+    pub peer: SocketAddr,
+    /// Whether it has TLS.
+    pub is_tls: bool,
+    /// The common name of its certificate.
+    pub user: Option<CertifiedUser>,
+    /// Becomes true when the listener stops. The connection is cut [`DRAIN_MAX`] later.
+    pub stop: watch::Receiver<bool>,
+}
+
+impl Connection {
+    async fn open(
+        stream: TcpStream,
+        &Client { peer, .. }: &Client,
+        tls: Option<Arc<ClientTls>>,
+        mut stop: watch::Receiver<bool>,
+    ) -> Option<Self> {
+        let Some(tls) = tls else {
+            let (reader, writer) = stream.into_split();
+            let (reader, writer) = (Box::new(reader), Box::new(writer));
+            return Some(Self { reader, writer, peer, is_tls: false, user: None, stop });
+        };
+        let (stream, user) = in_time(tls.accept(stream), &mut stop).await?;
+        let (reader, writer) = tokio::io::split(stream);
+        let (reader, writer) = (Box::new(reader), Box::new(writer));
+        Some(Self { reader, writer, peer, is_tls: true, user, stop })
+    }
+}
+
 /// What a port serves.
 #[derive(Clone)]
 struct Handlers {
@@ -126,7 +162,7 @@ pub struct Listener {
 
 impl Listener {
     /// Serves what connects to `socket`, each connection on a permit of `places`. `api` names it in metrics:
-    /// `etcd` or `admin`.
+    /// `etcd`, `kafka` or `admin`.
     pub fn new(socket: TcpListener, api: &'static str, places: &'static Semaphore) -> Self {
         polyraft::metric_catalogue::describe_table(crate::metric_catalogue::METRICS);
         let own = (Arc::new(Semaphore::new(0)), None);
@@ -158,7 +194,36 @@ impl Listener {
     /// # Cancellation
     /// Dropping the future closes the port and every connection.
     pub async fn serve(self, routes: Router, stopped: impl Future<Output = ()>) {
-        let routes = Handlers { routes: routes.with_state(()), shortcut: self.shortcut };
+        let routes = Handlers { routes: routes.with_state(()), shortcut: self.shortcut.clone() };
+        let serve = |stream, client, tls, stop| serve_client(stream, client, tls, routes.clone(), stop);
+        self.serve_each(serve, stopped).await;
+    }
+
+    /// As [`Self::serve`], for a protocol other than HTTP: `serve` gets each connection once it is secured.
+    ///
+    /// # Cancellation
+    /// As for [`Self::serve`].
+    pub async fn serve_streams<F: Future<Output = ()> + Send>(
+        self,
+        serve: impl FnOnce(Connection) -> F + Clone + Send + 'static,
+        stopped: impl Future<Output = ()>,
+    ) {
+        let serve = move |stream, client, tls, stop| {
+            let serve = serve.clone();
+            async move {
+                if let Some(connection) = Connection::open(stream, &client, tls, stop).await {
+                    serve(connection).await;
+                }
+            }
+        };
+        self.serve_each(serve, stopped).await;
+    }
+
+    async fn serve_each<F: Future<Output = ()> + Send + 'static>(
+        self,
+        serve: impl Fn(TcpStream, Client, Option<Arc<ClientTls>>, watch::Receiver<bool>) -> F,
+        stopped: impl Future<Output = ()>,
+    ) {
         let refused = metrics::counter!("polyraft_connections_refused_total", "api" => self.api);
         let (stopping, stop) = watch::channel(false);
         let mut connections = JoinSet::new();
@@ -175,10 +240,11 @@ impl Listener {
                 refused.increment(1);
                 continue;
             }
-            let (tls, routes) = (self.tls.clone(), routes.clone());
+            // An answer in two writes would wait 40 ms for the client's delayed acknowledgement of the first.
+            let _ = stream.set_nodelay(true);
             let client =
                 Client { peer, user: None, place: Place { _permits: Arc::new((own, common)) } };
-            connections.spawn(serve_client(stream, client, tls, routes, stop.clone()));
+            connections.spawn(serve(stream, client, self.tls.clone(), stop.clone()));
         }
         // Clients find another node at once, instead of waiting in the backlog.
         drop(self.socket);
@@ -233,8 +299,6 @@ async fn serve_client(
     routes: Handlers,
     mut stop: watch::Receiver<bool>,
 ) {
-    // An answer in two writes would wait 40 ms for the client's delayed acknowledgement of the first.
-    let _ = stream.set_nodelay(true);
     let Some(tls) = tls else {
         if in_time(opened(&stream), &mut stop).await.is_some() {
             serve_stream(stream, client, routes, stop).await;

@@ -97,7 +97,7 @@ impl GroupRouter {
             Found::Here(cell) => cell.topic,
             Found::Remote(remote) => remote.topic,
         };
-        if let Some(topic) = topic {
+        if let Some(topic) = topic.filter(|_| !self.ignores_topic_minimum) {
             let minimum = self.directory.policies.min_in_sync(topic);
             let minimum = minimum.ok_or(ProposeError::Expired { group, deadline })?;
             return Ok(Condition { min_in_sync: condition.min_in_sync.max(minimum), ..condition });
@@ -159,6 +159,35 @@ impl GroupRouter {
             }
             (outcome, _) => outcome,
         }
+    }
+
+    /// Proposes a unit in one attempt, which counts only in [`Self::term`]. The first poll queues it, or fails.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    ///
+    /// # Cancellation
+    /// As for [`Self::propose`].
+    pub async fn propose_once(
+        &self,
+        unit: Unit,
+        deadline: Duration,
+        trace: Option<TraceContext>,
+        priority: Priority,
+    ) -> Result<AppliedUnit, ProposeError> {
+        let wait = Wait::new(deadline);
+        let (deadline, trace) = (wait.deadline, trace.map(|it| TracedUnit::new(it, self.clock.now())));
+        let condition = self.full_condition(deadline)?;
+        let addrs = self.cell().filter(|cell| !cell.has_left()).and_then(|cell| cell.addrs());
+        let addrs = addrs.ok_or(ProposeError::Stopped { group: self.id })?;
+        let mut ticket = self.ticket(&unit)?;
+        let stamp = ticket.as_ref().map(|ticket| ticket.stamp.clone());
+        let proposal = Proposal { unit, deadline, trace, priority, condition, stamp };
+        let outcome = self.propose_here(&addrs, proposal, wait).await;
+        if let (Err(ProposeError::SessionExpired { index, .. }), Some(ticket)) = (&outcome, &mut ticket) {
+            ticket.renew(*index); // For the node's next call.
+        }
+        outcome
     }
 
     /// The identity of a call; `None` for one that gets a single attempt.

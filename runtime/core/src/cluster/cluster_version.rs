@@ -19,6 +19,7 @@
 //! | 7 | sessions, the change feed, snapshots of own storage, machine versions, skipped commands |
 //! | 8 | backups, restores, recoveries, comparisons of replicas |
 //! | 9 | state files, which earlier versions would drop from snapshots and backups |
+//! | 10 | the server's topics for Kafka's clients, which earlier versions would take for keyspaces |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of an earlier one neither start on a member's
 //! data directory nor connect.
@@ -38,4 +39,4 @@ pub const WITH_BACKUPS: u32 = 8;
 /// The version that brought state files.
 pub const WITH_FILES: u32 = 9;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 9;
+pub const NEWEST: u32 = 10;

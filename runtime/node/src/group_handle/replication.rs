@@ -40,6 +40,21 @@ impl GroupHandle {
         handle
     }
 
+    /// The same handle, whose proposals need not meet their topic's minimum of voters in sync. They still commit on a majority.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(partition: polyraft::GroupHandle) -> Result<(), polyraft::ProposeError> {
+    /// partition.without_topic_minimum().propose("delete old records").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn without_topic_minimum(&self) -> Self {
+        let mut handle = self.clone();
+        handle.group.ignores_topic_minimum = true;
+        handle
+    }
+
     /// The leader and the replicas in sync, as the leader has reported them: a tick and a network delay ago. `None` during
     /// an election, and once the leader's node has been silent for an election timeout. Never waits.
     ///

@@ -24,7 +24,7 @@ use crate::admin::metadata::{changed, current, viewed};
 use crate::cluster::group_state::ROWS_MAX;
 use crate::cluster::topic_request::{Pin, TopicChange};
 use crate::cluster::topic_view::{TopicList, TopicView};
-use crate::kinds::{KEYSPACE, Kinds};
+use crate::kinds::{KEYSPACE, Kinds, TopicAction};
 
 /// Most partitions whose leaders one request asks for their lag.
 const LAG_ROWS_MAX: usize = 100;
@@ -132,17 +132,22 @@ async fn attempt(
 ) -> Outcome {
     let topic = match change {
         TopicChange::Create { kind, partitions, pins, config } => {
-            let spec = TopicSpec::new(name, served(kinds, kind)?).partitions(partitions);
+            let kind = served(kinds, kind)?;
             let config = config.apply(TopicConfig::default()).map_err(conflict)?;
+            kinds.check(&kind, registry, TopicAction::Create(&config)).map_err(conflict)?;
+            let spec = TopicSpec::new(name, kind).partitions(partitions);
             changed(node, "", node.create_topic(completed(spec, config, pins)).await).await?
         }
         TopicChange::Alter { epoch, config } => {
             let topic = find(registry, name, epoch)?;
             let config = config.apply(topic.config().clone()).map_err(conflict)?;
+            kinds.check(topic.kind(), registry, TopicAction::Alter(&config)).map_err(conflict)?;
             changed(node, "", node.alter_topic(topic.id(), topic.epoch(), config).await).await?
         }
         TopicChange::AddPartitions { epoch, total, pins } => {
-            grow(node, find(registry, name, epoch)?, total, pins).await?
+            let topic = find(registry, name, epoch)?;
+            kinds.check(topic.kind(), registry, TopicAction::Grow).map_err(conflict)?;
+            grow(node, topic, total, pins).await?
         }
         TopicChange::MoveLeader { partition, to } => {
             return move_leader(node, registry, name, partition, to.map(NodeId::new)).await;
@@ -155,6 +160,7 @@ async fn attempt(
 /// A topic that is gone is no error: the request may be a repetition.
 async fn remove(
     State(node): State<Node>,
+    Extension(kinds): Extension<Kinds>,
     Path(name): Path<String>,
     query: RawQuery,
     Json(Removal { epoch }): Json<Removal>,
@@ -164,6 +170,7 @@ async fn remove(
     let Some(topic) = registry.topic(&name) else {
         return Ok(format!("there is no topic {name:?}: nothing to delete\n"));
     };
+    kinds.check(topic.kind(), &registry, TopicAction::Delete).map_err(conflict)?;
     changed(&node, "", node.delete_topic(topic.id(), epoch.unwrap_or(topic.epoch())).await).await?;
     Ok(format!("topic {name:?} is deleted\n"))
 }

@@ -37,6 +37,9 @@ const LOG_TARGET: &str = "polyraft_server::client_tls";
 /// Shortest time between two log lines about refused clients.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The table of the configuration, unless another is named.
+const TABLE: &str = "server.client_tls";
+
 /// The `[server.client_tls]` table. The files may be PEM or DER, and are read again when they change.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ClientTlsConfig {
@@ -57,12 +60,19 @@ pub struct ClientTlsConfig {
 
 /// Why a file of `[server.client_tls]` cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("server.client_tls.{key}: {} cannot be used", path.display())]
+#[error("{table}.{key}: {} cannot be used", path.display())]
 pub struct ClientTlsError {
+    table: &'static str,
     key: &'static str,
     path: PathBuf,
     #[source]
     source: Box<dyn Error + Send + Sync>,
+}
+
+impl ClientTlsError {
+    fn in_table(self, table: &'static str) -> Self {
+        Self { table, ..self }
+    }
 }
 
 /// The common name of a client's certificate.
@@ -88,6 +98,7 @@ struct Content {
 
 /// The TLS settings in use.
 pub struct ClientTls {
+    table: &'static str,
     config: ClientTlsConfig,
     state: Mutex<State>,
 }
@@ -108,11 +119,19 @@ impl ClientTls {
     /// # Errors
     /// One cannot be used.
     pub fn load(config: &ClientTlsConfig) -> Result<Self, ClientTlsError> {
-        let tried = config.read()?;
-        let in_force = config.judge(&tried)?;
+        Self::load_table(TABLE, config)
+    }
+
+    /// As [`Self::load`], for the table of the configuration with this name.
+    ///
+    /// # Errors
+    /// As for [`Self::load`].
+    pub fn load_table(table: &'static str, config: &ClientTlsConfig) -> Result<Self, ClientTlsError> {
+        let tried = config.read().map_err(|error| error.in_table(table))?;
+        let in_force = config.judge(&tried).map_err(|error| error.in_table(table))?;
         tell_dates(&tried.cert);
         let state = Mutex::new(State { in_force, tried, seen: None, refused: None });
-        Ok(Self { config: config.clone(), state })
+        Ok(Self { table, config: config.clone(), state })
     }
 
     /// Whether the files can be used today.
@@ -120,9 +139,19 @@ impl ClientTls {
     /// # Errors
     /// As for [`Self::load`], or clients refuse the certificate for its dates: a node starts with it all the same.
     pub fn check(config: &ClientTlsConfig) -> Result<(), ClientTlsError> {
-        let content = config.read()?;
-        config.judge(&content)?;
-        check_dates(&content.cert).map_err(wrong("cert", &config.cert))
+        Self::check_table(TABLE, config)
+    }
+
+    /// As [`Self::check`], for the table of the configuration with this name.
+    ///
+    /// # Errors
+    /// As for [`Self::check`].
+    pub fn check_table(table: &'static str, config: &ClientTlsConfig) -> Result<(), ClientTlsError> {
+        let checked = config.read().and_then(|content| {
+            config.judge(&content)?;
+            check_dates(&content.cert).map_err(wrong("cert", &config.cert))
+        });
+        checked.map_err(|error| error.in_table(table))
     }
 
     /// Loads the files again, and logs and counts the outcome.
@@ -160,7 +189,7 @@ impl ClientTls {
                 "ok"
             }
             Err(error) => {
-                let error = &error as &dyn Error;
+                let error = &error.in_table(self.table) as &dyn Error;
                 tracing::error!(target: LOG_TARGET, error, "certificates for clients refused; the old ones stay");
                 "failed"
             }
@@ -203,7 +232,8 @@ impl ClientTls {
         let mut state = self.lock();
         if state.refused.is_none_or(|last| last.elapsed() >= REFUSAL_INTERVAL) {
             state.refused = Some(Instant::now());
-            tracing::warn!(target: LOG_TARGET, %peer, %error, cure = cure_for(error), "a client's TLS handshake failed");
+            let cure = cure_for(error).replace(TABLE, self.table);
+            tracing::warn!(target: LOG_TARGET, %peer, %error, cure, "a client's TLS handshake failed");
         }
     }
 
@@ -253,7 +283,7 @@ impl ClientTlsConfig {
         let lists = content.crl.as_deref().map(lists_in).transpose();
         let lists = lists.map_err(wrong("crl", list_path))?.unwrap_or_default();
         if !lists.is_empty() && !lists.iter().any(|list| is_list_of(list, &authorities)) {
-            let rule = "none of its lists is of an authority in server.client_tls.ca: nobody would be revoked";
+            let rule = "none of its lists is of an authority in the file `ca`: nobody would be revoked";
             return Err(wrong("crl", list_path)(rule));
         }
         let mut roots = RootCertStore::empty();
@@ -286,7 +316,7 @@ fn cure_for(error: &rustls::Error) -> &'static str {
              extendedKeyUsage, without critical policies, and signed with SHA-256 or SHA-384. An intermediate authority must \
              add an extension"
         }
-        InvalidMessage(_) => "the client must use https://",
+        InvalidMessage(_) => "the client must use https://, or Kafka's SSL or SASL_SSL",
         AlertReceived(alert) if *alert != rustls::AlertDescription::HandshakeFailure => {
             "the client must trust server.client_tls.cert, under the name that it dials"
         }
@@ -339,7 +369,7 @@ fn wrong<E: Into<Box<dyn Error + Send + Sync>>>(
     path: &Path,
 ) -> impl FnOnce(E) -> ClientTlsError {
     let path = path.to_owned();
-    move |source| ClientTlsError { key, path, source: source.into() }
+    move |source| ClientTlsError { table: TABLE, key, path, source: source.into() }
 }
 
 /// Of several, the last one, as in etcd.
