@@ -1,1 +1,20 @@
-//! The module `records`.
+//! Record batches in Kafka's message format 2.
+//!
+//!     header (61 bytes) | records, compressed as a whole or not at all
+//!
+//! Promise: a batch that passes `check` is one that consumers can read. Its records stay as the
+//! producer sent them, in their compression.
+//! Not here: offsets, sequence numbers and storage (`partition`).
+//! Source: "Message Format" in Kafka's documentation; KIP-98.
+
+mod header;
+mod inflater;
+mod lookup;
+mod record;
+#[cfg(test)]
+pub mod testing;
+mod validation;
+
+pub use header::{BatchHeader, HEADER_BYTES};
+pub use lookup::first_at_or_after;
+pub use validation::{Invalid, Rules, check};

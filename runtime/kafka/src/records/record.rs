@@ -1,0 +1,217 @@
+//! Walks over the records of a batch. Numbers are zigzag varints; a negative length means null.
+//!
+//! ```text
+//! length | attributes (1 byte) | timestamp delta | offset delta | key | value | count | headers
+//! ```
+//!
+//! A key, a value, and both halves of a header are a length and that many bytes.
+//!
+//! Promise: every length is checked, and no key, value or header is kept.
+//! Not here: rules for offsets and timestamps (`validation`), and the codecs (`inflater`).
+
+use std::ops::ControlFlow;
+
+use super::header::{BatchHeader, CODEC_BITS, Codec};
+use super::inflater::{InflateError, Inflater};
+
+/// What the server needs to know about a record.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Record {
+    /// Its place in the batch, from 0.
+    pub index: i32,
+    pub offset_delta: i32,
+    /// The producer's timestamp, also in a batch with log append time.
+    pub timestamp: i64,
+}
+
+/// Why the records of a batch cannot be read. A retry fails in the same way.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecordError {
+    #[error("the compression type is {0}, but must be from 0 to 4")]
+    UnknownCodec(i16),
+    #[error(transparent)]
+    Inflate(#[from] InflateError),
+    #[error("the batch ends before its last record does")]
+    Truncated,
+    #[error("bytes follow the last record that the batch declares")]
+    Surplus,
+    #[error("a record has a varint with too many bits")]
+    Varint,
+    #[error("a record declares {declared} bytes, but its fields take {actual}")]
+    Length { declared: i32, actual: usize },
+    #[error("a record declares {0} headers")]
+    HeaderCount(i32),
+    #[error("a record has a header with a null key")]
+    NullHeaderKey,
+}
+
+/// Calls `visit` for each record in `payload`, the bytes after `header`, until it breaks.
+pub(super) fn walk<T>(
+    header: &BatchHeader,
+    payload: &[u8],
+    inflated_bytes_max: usize,
+    visit: impl FnMut(Record) -> ControlFlow<T>,
+) -> Result<Option<T>, RecordError> {
+    match header.codec() {
+        None => Err(RecordError::UnknownCodec(header.attributes & CODEC_BITS)),
+        Some(Codec::None) => walk_source(header, Plain { payload, at: 0 }, visit),
+        Some(codec) => {
+            let inflater = Inflater::new(codec, payload, inflated_bytes_max)?;
+            walk_source(header, Inflated { inflater, piece: Vec::new(), at: 0 }, visit)
+        }
+    }
+}
+
+fn walk_source<T>(
+    header: &BatchHeader,
+    mut source: impl Source,
+    mut visit: impl FnMut(Record) -> ControlFlow<T>,
+) -> Result<Option<T>, RecordError> {
+    for index in 0..header.records {
+        let (timestamp_delta, offset_delta) = source.record()?;
+        // Consumers wrap too.
+        let timestamp = header.first_timestamp.wrapping_add(timestamp_delta);
+        if let ControlFlow::Break(found) = visit(Record { index, offset_delta, timestamp }) {
+            return Ok(Some(found));
+        }
+    }
+    match source.byte() {
+        Ok(_) => Err(RecordError::Surplus),
+        Err(RecordError::Truncated) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The uncompressed bytes of the records. Reading past their end is `Truncated`.
+trait Source {
+    fn byte(&mut self) -> Result<u8, RecordError>;
+    fn skip(&mut self, bytes: usize) -> Result<(), RecordError>;
+    fn position(&self) -> usize;
+
+    /// The timestamp delta and the offset delta of the next record.
+    #[inline(always)]
+    fn record(&mut self) -> Result<(i64, i32), RecordError> {
+        let declared = self.varint()?;
+        let start = self.position();
+        let _attributes = self.byte()?;
+        let deltas = (self.zigzag(64)?, self.varint()?);
+        let _has_key = self.skip_field()?;
+        let _has_value = self.skip_field()?;
+        let headers = self.varint()?;
+        if headers < 0 {
+            return Err(RecordError::HeaderCount(headers));
+        }
+        for _ in 0..headers {
+            if !self.skip_field()? {
+                return Err(RecordError::NullHeaderKey);
+            }
+            self.skip_field()?;
+        }
+        let actual = self.position() - start;
+        if usize::try_from(declared) != Ok(actual) {
+            return Err(RecordError::Length { declared, actual });
+        }
+        Ok(deltas)
+    }
+
+    /// Skips a length and that many bytes. False for null.
+    #[inline(always)]
+    fn skip_field(&mut self) -> Result<bool, RecordError> {
+        match usize::try_from(self.varint()?) {
+            Ok(length) => self.skip(length).map(|()| true),
+            Err(_) => Ok(false),
+        }
+    }
+
+    #[inline(always)]
+    fn varint(&mut self) -> Result<i32, RecordError> {
+        self.zigzag(32).map(|value| value as i32)
+    }
+
+    /// A signed number of at most `bits` bits.
+    #[inline(always)]
+    fn zigzag(&mut self, bits: u32) -> Result<i64, RecordError> {
+        let (mut value, mut shift) = (0_u64, 0);
+        loop {
+            let byte = self.byte()?;
+            if bits - shift < 7 && byte >> (bits - shift) != 0 {
+                return Err(RecordError::Varint);
+            }
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok((value >> 1) as i64 ^ -((value & 1) as i64));
+            }
+            shift += 7;
+        }
+    }
+}
+
+struct Plain<'a> {
+    payload: &'a [u8],
+    at: usize,
+}
+
+impl Source for Plain<'_> {
+    #[inline(always)]
+    fn byte(&mut self) -> Result<u8, RecordError> {
+        let Some(&byte) = self.payload.get(self.at) else { return Err(RecordError::Truncated) };
+        self.at += 1;
+        Ok(byte)
+    }
+
+    #[inline(always)]
+    fn skip(&mut self, bytes: usize) -> Result<(), RecordError> {
+        if bytes > self.payload.len() - self.at {
+            return Err(RecordError::Truncated);
+        }
+        self.at += bytes;
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn position(&self) -> usize {
+        self.at
+    }
+}
+
+struct Inflated<'a> {
+    inflater: Inflater<'a>,
+    piece: Vec<u8>,
+    /// The next unread byte of `piece`.
+    at: usize,
+}
+
+impl Inflated<'_> {
+    #[cold]
+    fn next_piece(&mut self) -> Result<(), RecordError> {
+        self.inflater.next_piece(&mut self.piece)?;
+        self.at = 0;
+        if self.piece.is_empty() { Err(RecordError::Truncated) } else { Ok(()) }
+    }
+}
+
+impl Source for Inflated<'_> {
+    #[inline(always)]
+    fn byte(&mut self) -> Result<u8, RecordError> {
+        if self.at == self.piece.len() {
+            self.next_piece()?;
+        }
+        self.at += 1;
+        Ok(self.piece[self.at - 1])
+    }
+
+    #[inline(always)]
+    fn skip(&mut self, mut bytes: usize) -> Result<(), RecordError> {
+        while bytes > self.piece.len() - self.at {
+            bytes -= self.piece.len() - self.at;
+            self.next_piece()?;
+        }
+        self.at += bytes;
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn position(&self) -> usize {
+        self.inflater.inflated_bytes() - (self.piece.len() - self.at)
+    }
+}
