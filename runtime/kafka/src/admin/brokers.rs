@@ -1,0 +1,75 @@
+//! DescribeCluster, and what it shares with Metadata: the controller and the caller's authorized operations.
+//!
+//! Not here: which nodes are brokers (`cluster`).
+
+use crate::cluster::{Broker, Cluster};
+use crate::protocol::describe_cluster::{
+    DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
+};
+use crate::security::{Caller, Resource, Right};
+
+/// The operations of a client that has not asked for them.
+pub const OPERATIONS_OMITTED: i32 = i32::MIN;
+
+// One bit for each of Kafka's ACL operations.
+const READ: i32 = 1 << 3;
+const WRITE: i32 = 1 << 4;
+const CREATE: i32 = 1 << 5;
+const DELETE: i32 = 1 << 6;
+const ALTER: i32 = 1 << 7;
+const DESCRIBE: i32 = 1 << 8;
+const CLUSTER_ACTION: i32 = 1 << 9;
+const DESCRIBE_CONFIGS: i32 = 1 << 10;
+const ALTER_CONFIGS: i32 = 1 << 11;
+const IDEMPOTENT_WRITE: i32 = 1 << 12;
+
+/// Lists the brokers. It needs no grant.
+pub async fn describe_cluster(
+    cluster: &Cluster,
+    caller: &Caller,
+    _version: i16,
+    request: DescribeClusterRequest,
+) -> DescribeClusterResponse {
+    learn_addresses(cluster).await;
+    let brokers = cluster.brokers();
+    let describe =
+        |Broker { id, host, port, rack }| DescribeClusterBroker { broker_id: id, host, port, rack };
+    DescribeClusterResponse {
+        cluster_id: cluster.id(),
+        controller_id: controller(&brokers),
+        brokers: brokers.into_iter().map(describe).collect(),
+        cluster_authorized_operations: match request.include_cluster_authorized_operations {
+            true => cluster_operations(caller),
+            false => OPERATIONS_OMITTED,
+        },
+        ..Default::default()
+    }
+}
+
+/// Waits until this node has read the addresses of the others once. If that fails it knows only itself, and clients ask again.
+pub async fn learn_addresses(cluster: &Cluster) {
+    if let Err(error) = cluster.ready().await {
+        tracing::debug!(%error, "the other brokers are not known yet");
+    }
+}
+
+/// The broker to which clients send admin requests. Any would do, but all nodes should name the same.
+pub fn controller(brokers: &[Broker]) -> i32 {
+    brokers.iter().map(|broker| broker.id).min().unwrap_or(-1)
+}
+
+/// What the caller may do with the cluster.
+pub fn cluster_operations(caller: &Caller) -> i32 {
+    let all = CREATE | ALTER | DESCRIBE | CLUSTER_ACTION | DESCRIBE_CONFIGS | ALTER_CONFIGS;
+    if caller.may(Right::Admin, Resource::Cluster) { all | IDEMPOTENT_WRITE } else { 0 }
+}
+
+/// What the caller may do with a topic that it may see.
+pub fn topic_operations(caller: &Caller, name: &str) -> i32 {
+    let with = |right, bits| if caller.may(right, Resource::Topic(name)) { bits } else { 0 };
+    DESCRIBE
+        | DESCRIBE_CONFIGS
+        | with(Right::Read, READ)
+        | with(Right::Write, WRITE)
+        | with(Right::Admin, CREATE | DELETE | ALTER | ALTER_CONFIGS)
+}

@@ -1,0 +1,160 @@
+//! ElectLeaders: moves leaders to their preferred replicas.
+//!
+//! Promise: no election loses a record. An unclean one therefore does nothing: Raft elects a leader whenever a majority is there.
+
+use polyraft::{GroupId, LeaderError, Node, NodeId, NodeState, Registry};
+use tokio::task::JoinSet;
+use tokio::task::coop::consume_budget;
+
+use super::failure::{self, Failure};
+use super::names::{self, Partition};
+use super::registry_calls::RegistryCalls;
+use super::replicas::{Replicas, broker_id};
+use crate::cluster::{Broker, Cluster};
+use crate::protocol::ErrorCode;
+use crate::protocol::elect_leaders::{
+    ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
+    TopicPartitions,
+};
+use crate::security::Caller;
+
+// Kafka's types of elections.
+const PREFERRED: i8 = 0;
+const UNCLEAN: i8 = 1;
+
+const TRANSFERS_AT_ONCE: usize = 64;
+
+/// A transfer of leadership, with the places of its topic and its partition in the response.
+type Transfer = ((usize, usize), GroupId, NodeId);
+
+/// Holds elections for the named partitions, or for all that need one.
+pub async fn elect_leaders(
+    cluster: &Cluster,
+    caller: &Caller,
+    _version: i16,
+    request: ElectLeadersRequest,
+) -> ElectLeadersResponse {
+    let (calls, kind) = (RegistryCalls::new(cluster, request.timeout_ms), request.election_type);
+    let registry = async {
+        failure::require_cluster_admin(caller)?;
+        if !matches!(kind, PREFERRED | UNCLEAN) {
+            return Err(Failure::invalid_request(format!("election type {kind}: use 0 or 1")));
+        }
+        calls.read().await
+    };
+    let (registry, is_for_all) = (registry.await, request.topic_partitions.is_none());
+    let asked = request.topic_partitions.or_else(|| registry.as_deref().ok().map(all_partitions));
+    let (brokers, mut results, mut transfers) = (cluster.brokers(), Vec::new(), Vec::new());
+    for TopicPartitions { topic, partitions } in asked.unwrap_or_default() {
+        let mut partition_result = Vec::new();
+        for index in partitions {
+            consume_budget().await;
+            let decided = registry.as_ref().map_err(Failure::clone).and_then(|registry| {
+                decide(
+                    cluster,
+                    &brokers,
+                    registry,
+                    Partition::named(registry, &topic, index)?,
+                    kind,
+                )
+            });
+            match &decided {
+                Ok((group, to)) => {
+                    transfers.push(((results.len(), partition_result.len()), *group, *to))
+                }
+                Err(failure) if is_for_all && failure.code == ErrorCode::ELECTION_NOT_NEEDED => {
+                    continue;
+                }
+                Err(_) => {}
+            }
+            // A transfer counts as late until it is complete.
+            let late = |_| {
+                Err::<(), _>(Failure::new(
+                    ErrorCode::REQUEST_TIMED_OUT,
+                    "the leader has not moved yet",
+                ))
+            };
+            let (error_code, error_message) = failure::fields(decided.and_then(late));
+            partition_result.push(PartitionResult {
+                partition_id: index,
+                error_code,
+                error_message,
+            });
+        }
+        results.push(ReplicaElectionResult { topic, partition_result });
+    }
+    let _ = calls.within(transfer_all(&cluster.node, transfers, &mut results)).await;
+    let error_code = failure::fields(registry).0;
+    ElectLeadersResponse { error_code, replica_election_results: results, ..Default::default() }
+}
+
+fn all_partitions(registry: &Registry) -> Vec<TopicPartitions> {
+    let topics = names::topics(registry).map(|topic| TopicPartitions {
+        topic: topic.name().to_owned(),
+        partitions: (0..topic.partitions() as i32).collect(),
+    });
+    topics.collect()
+}
+
+/// The partition's group and the node that should take over.
+fn decide(
+    cluster: &Cluster,
+    brokers: &[Broker],
+    registry: &Registry,
+    partition: Partition<'_>,
+    kind: i8,
+) -> Result<(GroupId, NodeId), Failure> {
+    let group = cluster.node.partition(partition.topic, partition.index);
+    let leader = group.and_then(|group| cluster.leader(&group)).map(|(node, _)| node);
+    let is_live = |node: NodeId| brokers.iter().any(|broker| broker.id == broker_id(node));
+    let leader = leader.filter(|node| is_live(*node));
+    let led = cluster.node.leadership(partition.group);
+    let preferred = Replicas::of(registry, partition, led.as_deref()).desired.first().copied();
+    let may_lead = |node: NodeId| {
+        let is_member = registry.nodes().get(&node).is_some_and(|it| it.state == NodeState::Member);
+        is_member && is_live(node)
+    };
+    let (code, why) = match (leader, preferred) {
+        (Some(leader), _) if kind == UNCLEAN || Some(leader) == preferred => {
+            (ErrorCode::ELECTION_NOT_NEEDED, format!("broker {leader} leads already"))
+        }
+        _ if kind == UNCLEAN => {
+            let why = "a majority of the replicas must run: there are no unclean elections";
+            (ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE, why.to_owned())
+        }
+        (Some(_), Some(preferred)) if may_lead(preferred) => {
+            return Ok((partition.group, preferred));
+        }
+        _ => {
+            let why = "the preferred leader is down or drained, or the partition has no majority";
+            (ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, why.to_owned())
+        }
+    };
+    Err(Failure::new(code, why))
+}
+
+async fn transfer_all(
+    node: &Node,
+    transfers: Vec<Transfer>,
+    results: &mut [ReplicaElectionResult],
+) {
+    let (mut waiting, mut under_way) = (transfers.into_iter(), JoinSet::new());
+    loop {
+        for (place, group, to) in waiting.by_ref().take(TRANSFERS_AT_ONCE - under_way.len()) {
+            let node = node.clone();
+            under_way.spawn(async move { (place, node.move_leader(group, to).await) });
+        }
+        let Some(Ok(((topic, partition), outcome))) = under_way.join_next().await else { return };
+        let result = &mut results[topic].partition_result[partition];
+        (result.error_code, result.error_message) = failure::fields(outcome.map_err(failure_of));
+    }
+}
+
+fn failure_of(error: LeaderError) -> Failure {
+    let code = match error {
+        LeaderError::UnknownGroup(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        LeaderError::TimedOut { .. } => ErrorCode::REQUEST_TIMED_OUT,
+        _ => ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE,
+    };
+    Failure::new(code, error.to_string())
+}
