@@ -9,3 +9,4 @@ mod records;
 pub mod security;
 mod settings;
 mod topic_settings;
+mod user_routes;

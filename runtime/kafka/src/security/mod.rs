@@ -26,4 +26,4 @@ pub use grant::{Grant, Resource, Right, Scope};
 pub(crate) use session::Session;
 pub use user::UserView;
 pub use user_change::UserSetup;
-pub(crate) use user_change::{Changed, UserChange, UserRefusal};
+pub(crate) use user_change::{Changed, USERS_BYTES_MAX, UserChange};

@@ -11,8 +11,8 @@ use super::credentials::{Credentials, ITERATIONS, SALT_BYTES};
 use super::grant::{Grant, Resource, Right, Scope};
 use super::user::{StoredGrant, User, Users};
 
-/// Every node keeps all users in memory.
-const USERS_MAX: usize = 10_000;
+/// Of all users together, which every node keeps in memory. Enough for 10,000 with a password and two grants.
+pub(crate) const USERS_BYTES_MAX: usize = 4 << 20;
 /// A request's check reads all grants of its user.
 const GRANTS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 128;
@@ -55,7 +55,9 @@ pub(crate) enum UserRefusal {
     Name(String),
     #[error("there is no Kafka user {0:?}: create it with `polyraft kafka user set`")]
     Unknown(String),
-    #[error("there are {USERS_MAX} Kafka users, which is the limit: remove one first")]
+    #[error(
+        "all Kafka users together may take {USERS_BYTES_MAX} bytes: remove users or grants first"
+    )]
     TooManyUsers,
     #[error(
         "Kafka user {0:?} has a password: give a new one with --password-file, or remove it with --remove-password \
@@ -92,8 +94,9 @@ impl UserChange {
                 return Ok(Changed { user: None, outcome });
             }
         };
-        let outcome = format!("Kafka user {name:?} {outcome}");
-        Ok(Changed { user: Some(user.encode_to_vec().into()), outcome })
+        let user = Bytes::from(user.encode_to_vec());
+        check_room(users, name, &user)?;
+        Ok(Changed { user: Some(user), outcome: format!("Kafka user {name:?} {outcome}") })
     }
 }
 
@@ -103,9 +106,6 @@ fn set(
     found: Option<User>,
     UserSetup { credentials, remove_password }: &UserSetup,
 ) -> Result<(User, String), UserRefusal> {
-    if found.is_none() && users.len() >= USERS_MAX {
-        return Err(UserRefusal::TooManyUsers);
-    }
     let mut user = found.unwrap_or_else(|| User::joining(users));
     let outcome = match (credentials, user.credentials.is_some()) {
         (Some(_), _) if *remove_password => return Err(UserRefusal::Contradiction),
@@ -161,6 +161,17 @@ fn start(grant: &Grant) -> Resource<'_> {
     match grant.scope {
         Scope::Topics => Resource::Topic(&grant.prefix),
         Scope::Groups => Resource::Group(&grant.prefix),
+    }
+}
+
+fn check_room(users: &Users, name: &str, user: &Bytes) -> Result<(), UserRefusal> {
+    // A row's key is one byte and the name.
+    let row_bytes = |name: &str, user: &Bytes| 1 + name.len() + user.len();
+    let others = users.iter().filter(|(other, _)| *other != name);
+    let others_bytes: usize = others.map(|(other, user)| row_bytes(other, user)).sum();
+    match others_bytes + row_bytes(name, user) <= USERS_BYTES_MAX {
+        true => Ok(()),
+        false => Err(UserRefusal::TooManyUsers),
     }
 }
 
@@ -280,11 +291,19 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_stops_only_growth() {
-        let mut users: Users = (1..USERS_MAX).map(|n| (n.to_string(), Bytes::new())).collect();
-        change(&mut users, "ann", setup(None, false));
-        assert_eq!(refusal(&users, "bob", setup(None, false)), UserRefusal::TooManyUsers);
+    fn the_limit_of_all_users_stops_only_growth() {
+        let mut users = Users::new();
         set_password(&mut users, "ann", "one");
+        let room = USERS_BYTES_MAX - users["ann"].len() - 2 * (1 + "ann".len());
+        users.insert("big".into(), vec![0; room].into());
+        assert_eq!(refusal(&users, "bob", setup(None, false)), UserRefusal::TooManyUsers);
+        set_password(&mut users, "ann", "two");
+    }
+
+    #[test]
+    fn a_users_grants_are_bounded() {
+        let mut users = Users::new();
+        change(&mut users, "ann", setup(None, false));
         let read = |n: usize| UserChange::Grant(grant(Right::Read, Scope::Topics, &n.to_string()));
         for n in (0..GRANTS_MAX).chain([0]) {
             change(&mut users, "ann", read(n));

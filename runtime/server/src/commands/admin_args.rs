@@ -26,7 +26,7 @@ pub(super) const TOKEN_ARGUMENT: &str = "--token-file";
 pub(super) const VIEW_PATH: &str = "/cluster?stale=true";
 /// Longest wait for a node that asks others first. One of an older version waits 10 s for a quorum.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(25);
-/// The same for topics and balancing: a plan waits 30 s for the registry.
+/// The same for topics, balancing and Kafka's users: a plan waits 30 s for the registry.
 const METADATA_ANSWER_MAX: Duration = Duration::from_secs(45);
 /// Clears a terminal, and goes to its first line.
 const CLEAR: &str = "\x1b[2J\x1b[H";
@@ -121,7 +121,7 @@ pub(super) async fn fetch<T: DeserializeOwned>(
 ) -> Result<(T, Vec<u8>), CommandError> {
     let body = match path {
         VIEW_PATH => admin_client::get_within(admin, path, token, ANSWER_MAX).await?,
-        _ if path.starts_with("/topics") || path.starts_with("/balance") => {
+        _ if ["/topics", "/balance", "/kafka"].iter().any(|start| path.starts_with(start)) => {
             admin_client::get_within(admin, path, token, METADATA_ANSWER_MAX).await?
         }
         _ => admin_client::get_as(admin, path, token).await?,
@@ -132,10 +132,10 @@ pub(super) async fn fetch<T: DeserializeOwned>(
 }
 
 /// A node's answer in words. A proxy or another program may also answer with success, but not with lines that
-/// begin with `start` and a word, and speak of a node, a keyspace, a group, a topic or the balancer.
+/// begin with `start` and a word, and speak of a node, a keyspace, a group, a topic, the balancer or a Kafka user.
 pub(super) fn sentences(admin: &str, body: &[u8], start: &str) -> Result<String, AdminError> {
     let text = String::from_utf8_lossy(body);
-    let is_on_topic = ["node", "keyspace", "group", "topic", "the balancer"]
+    let is_on_topic = ["node", "keyspace", "group", "topic", "the balancer", "Kafka user"]
         .iter()
         .any(|word| text.contains(word));
     match text.strip_prefix(start).filter(|_| is_on_topic) {

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-use super::{CommandError, backup, balance, cluster, inspect, topic};
+use super::{CommandError, backup, balance, cluster, inspect, kafka, topic};
 
 /// Subcommands for a cluster and its data.
 #[derive(Debug, Subcommand)]
@@ -11,6 +11,8 @@ pub enum ClusterCommands {
     Cluster(cluster::ClusterArgs),
     /// Show, create, change and delete topics: sets of partitions that the cluster places.
     Topic(Box<topic::TopicArgs>),
+    /// Show and change who may use Kafka's protocol.
+    Kafka(kafka::KafkaArgs),
     /// Show each node's replicas and leaders and the moves under way, or control the balancer.
     Balance(balance::BalanceArgs),
     /// Show what a stopped node has stored: groups, terms, logs, sizes, damage and single entries.
@@ -23,6 +25,7 @@ pub(super) async fn run(command: ClusterCommands) -> Result<(), CommandError> {
     match command {
         ClusterCommands::Cluster(args) => cluster::run(args).await,
         ClusterCommands::Topic(args) => topic::run(*args).await,
+        ClusterCommands::Kafka(args) => kafka::run(args).await,
         ClusterCommands::Balance(args) => balance::run(args).await,
         ClusterCommands::Inspect(args) => inspect::run(&args),
         ClusterCommands::Backup(args) => backup::run(args),

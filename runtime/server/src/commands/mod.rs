@@ -30,6 +30,8 @@ mod drain_goal;
 mod goals;
 mod groups;
 mod inspect;
+mod kafka;
+mod kafka_password;
 mod keyspace;
 mod man;
 mod node;
@@ -91,7 +93,7 @@ pub enum Command {
     Chaos(chaos::ChaosArgs),
     /// Show a node and its groups.
     Status(status::StatusArgs),
-    /// `cluster`, `topic`, `balance`, `inspect` and `backup`.
+    /// `cluster`, `topic`, `kafka`, `balance`, `inspect` and `backup`.
     #[command(flatten)]
     Cluster(cluster_commands::ClusterCommands),
     /// Show, create, move, import and remove keyspaces of a running cluster.

@@ -7,6 +7,7 @@ mod dev;
 mod fenced;
 mod growth;
 mod idle_clients;
+mod kafka_users;
 mod log;
 mod members;
 mod node_check;
