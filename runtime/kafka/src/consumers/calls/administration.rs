@@ -1,0 +1,127 @@
+//! ListGroups, DescribeGroups and DeleteGroups.
+//!
+//! Promise: a group that a request names twice is answered once, so a small request cannot ask for an endless response.
+
+use std::collections::BTreeSet;
+
+use tokio::task::{consume_budget, yield_now};
+
+use super::{check_right, check_sight, code};
+use crate::consumers::commands::DeleteGroup;
+use crate::consumers::coordinator::answer;
+use crate::consumers::coordinators::Coordinators;
+use crate::consumers::group::{Group, Phase};
+use crate::consumers::limits::PARTITIONS;
+use crate::protocol::ErrorCode;
+use crate::protocol::delete_groups::{
+    DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
+};
+use crate::protocol::describe_groups::{
+    DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup,
+};
+use crate::protocol::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
+use crate::security::{Caller, Resource, Right};
+
+/// The bits of Kafka's ACL operations.
+const READ: i32 = 1 << 3;
+const DELETE: i32 = 1 << 6;
+const DESCRIBE: i32 = 1 << 8;
+
+impl Coordinators {
+    /// The groups that this node coordinates. Clients ask every broker.
+    pub async fn list_groups(
+        &self,
+        caller: &Caller,
+        _version: i16,
+        request: ListGroupsRequest,
+    ) -> ListGroupsResponse {
+        let filter = request.states_filter;
+        let is_named =
+            |phase: &Phase| filter.iter().any(|it| it.trim().eq_ignore_ascii_case(phase.name()));
+        let phases: Vec<_> =
+            Phase::ALL.into_iter().filter(|it| filter.is_empty() || is_named(it)).collect();
+        let mut response = ListGroupsResponse::default();
+        for index in 0..PARTITIONS {
+            match self.list(caller, index, &phases).await {
+                Ok(groups) => response.groups.extend(groups),
+                Err(ErrorCode::NOT_COORDINATOR) => {}
+                Err(error_code) => return ListGroupsResponse { error_code, ..Default::default() },
+            }
+            yield_now().await;
+        }
+        response
+    }
+
+    /// An unknown group has the state `Dead`, and no error.
+    pub async fn describe_groups(
+        &self,
+        caller: &Caller,
+        _version: i16,
+        request: DescribeGroupsRequest,
+    ) -> DescribeGroupsResponse {
+        let (mut response, mut named) = (DescribeGroupsResponse::default(), BTreeSet::new());
+        for id in request.groups.iter().filter(|id| named.insert(*id)) {
+            let refusal = |error_code| DescribedGroup { error_code, ..DescribedGroup::default() };
+            let mut group = self.describe(caller, id).await.unwrap_or_else(refusal);
+            if request.include_authorized_operations && group.error_code == ErrorCode::NONE {
+                let bit = |right, bit| if caller.may(right, Resource::Group(id)) { bit } else { 0 };
+                group.authorized_operations =
+                    DESCRIBE | bit(Right::Read, READ) | bit(Right::Admin, DELETE);
+            }
+            response.groups.push(DescribedGroup { group_id: id.clone(), ..group });
+            consume_budget().await;
+        }
+        response
+    }
+
+    /// Deletes empty groups with their offsets.
+    pub async fn delete_groups(
+        &self,
+        caller: &Caller,
+        _version: i16,
+        request: DeleteGroupsRequest,
+    ) -> DeleteGroupsResponse {
+        let (mut response, mut named) = (DeleteGroupsResponse::default(), BTreeSet::new());
+        for id in request.groups_names.iter().filter(|id| named.insert(*id)) {
+            let error_code = code(self.delete(caller, id).await);
+            response.results.push(DeletableGroupResult { group_id: id.clone(), error_code });
+            consume_budget().await;
+        }
+        response
+    }
+
+    async fn list(
+        &self,
+        caller: &Caller,
+        index: u32,
+        phases: &[Phase],
+    ) -> Result<Vec<ListedGroup>, ErrorCode> {
+        let sees_all = caller.may_see(Resource::Cluster);
+        self.of_partition(index).await?.with(|table| {
+            let groups = table.groups().filter(|(id, group)| {
+                phases.contains(&group.phase()) && (sees_all || caller.may_see(Resource::Group(id)))
+            });
+            let listed = groups.map(|(id, group)| ListedGroup {
+                group_id: id.to_string(),
+                protocol_type: group.protocol_type().to_owned(),
+                group_state: group.phase().name().to_owned(),
+            });
+            Ok(listed.collect())
+        })
+    }
+
+    async fn describe(&self, caller: &Caller, id: &str) -> Result<DescribedGroup, ErrorCode> {
+        check_sight(caller, id)?;
+        let dead = || DescribedGroup { group_state: "Dead".into(), ..DescribedGroup::default() };
+        self.of_group(id)
+            .await?
+            .with(|table| Ok(table.group(id).map_or_else(dead, Group::describe)))
+    }
+
+    async fn delete(&self, caller: &Caller, id: &str) -> Result<(), ErrorCode> {
+        check_right(caller, Right::Admin, id)?;
+        let how = DeleteGroup { unless_offsets: false };
+        let deleted = self.of_group(id).await?.with(|table| table.delete(id, how))?;
+        answer(deleted).await.map(drop)
+    }
+}
