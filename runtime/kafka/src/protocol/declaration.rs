@@ -92,6 +92,20 @@ macro_rules! message {
                 writer.no_tagged_fields();
             }
         }
+
+        #[cfg(test)]
+        impl Sample for $name {
+            fn sample(sampler: &mut Sampler) -> Self {
+                let mut message = Self::default();
+                $($(if ($versions).contains(&sampler.version))? {
+                    message.$field = Sample::sample(sampler);
+                    $(if sampler.version < $nullable {
+                        message.$field.get_or_insert_default();
+                    })?
+                })*
+                message
+            }
+        }
     };
 }
 
@@ -109,6 +123,8 @@ pub(super) mod prelude {
     pub use bytes::Bytes;
 
     pub use crate::protocol::reader::{Decode, Reader};
+    #[cfg(test)]
+    pub use crate::protocol::sample::{Sample, Sampler};
     pub use crate::protocol::writer::{Encode, Writer};
     pub use crate::protocol::{ApiKey, ErrorCode, Malformed, Request};
 

@@ -13,6 +13,10 @@ mod error_code;
 mod frame;
 mod messages;
 mod reader;
+#[cfg(test)]
+mod sample;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 pub use api_key::ApiKey;
