@@ -13,6 +13,8 @@ mod lookup;
 mod record;
 #[cfg(test)]
 pub mod testing;
+#[cfg(test)]
+mod tests;
 mod validation;
 
 pub use header::{BatchHeader, HEADER_BYTES};
