@@ -43,6 +43,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Waits until this node has read the shared state. Unlike [`Self::ready`] it creates nothing.
+    pub async fn in_use(&self) {
+        let _ = self.shared.subscribe().wait_for(|it| it.is_read).await;
+    }
+
     /// The topic whose partitions coordinate consumer groups.
     ///
     /// # Errors

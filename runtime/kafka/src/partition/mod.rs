@@ -1,1 +1,106 @@
-//! The module `partition`.
+//! A partition: a log of record batches in a group's state files, with an index in its rows.
+//!
+//! ```text
+//! commands → machine → files, rows, tail        tail or index → a place → the file, read outside the group
+//! ```
+//!
+//! Promise: a read of old data delays no append.
+//! Not here: Kafka's requests (`log`).
+
+mod commands;
+mod index;
+mod machine;
+mod producers;
+mod rows;
+mod tail;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use polyraft::{GroupHandle, ReadError};
+use prost::Message;
+
+pub use self::commands::{Outcome, Roll, Trim};
+pub use self::index::{Answer, Place, Query};
+pub use self::machine::PartitionMachine;
+use self::rows::INDEX_INTERVAL_BYTES;
+pub use self::tail::{IN_FLIGHT_BYTES_MAX, Tail, Tails, Waiter};
+use crate::records::{BatchHeader, HEADER_BYTES};
+
+/// A partition, on any node.
+#[derive(Clone)]
+pub struct Partition {
+    pub group: GroupHandle,
+}
+
+/// The offsets that can be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bounds {
+    pub start: i64,
+    pub end: i64,
+}
+
+/// The whole batches at the front of `data`, with their positions in it.
+pub fn batches(data: &[u8]) -> impl Iterator<Item = (usize, BatchHeader)> {
+    headers(data).take_while(|(at, header)| at + header.bytes <= data.len())
+}
+
+/// The same, and also a batch that is cut off after its header.
+fn headers(data: &[u8]) -> impl Iterator<Item = (usize, BatchHeader)> {
+    let parse = |at: usize| Some((at, BatchHeader::parse(data.get(at..)?)?));
+    std::iter::successors(parse(0), move |(at, header)| parse(at + header.bytes))
+}
+
+impl Place {
+    /// The most that a read from here can return.
+    pub fn bytes_left(&self) -> usize {
+        (self.segment.bytes - self.position) as usize
+    }
+}
+
+impl Partition {
+    pub fn new(group: GroupHandle) -> Self {
+        Self { group }
+    }
+
+    /// As this node's replica has them, or else the nearest.
+    pub async fn stale_bounds(&self) -> Result<Bounds, ReadError> {
+        let Answer { start, end, .. } = self.ask_stale(Query::default()).await?;
+        Ok(Bounds { start, end })
+    }
+
+    /// The answer reflects every append that was acknowledged before the call.
+    pub async fn ask(&self, query: Query) -> Result<Answer, ReadError> {
+        self.decode(self.group.read(query.encode_to_vec()).await?)
+    }
+
+    pub async fn ask_stale(&self, query: Query) -> Result<Answer, ReadError> {
+        self.decode(self.group.read_stale(query.encode_to_vec()).await?)
+    }
+
+    fn decode(&self, answer: Bytes) -> Result<Answer, ReadError> {
+        Answer::decode(answer).map_err(|error| ReadError::Query { group: self.group.id(), what: error.to_string() })
+    }
+
+    /// Whole batches of one segment, from the one with `offset` on, up to `bytes_max`. With `at_least_one` the first may be
+    /// larger. Empty if retention has just removed the segment.
+    pub async fn read(&self, place: Place, offset: i64, bytes_max: usize, at_least_one: bool) -> Result<Bytes, ReadError> {
+        let slack = if place.is_exact { 0 } else { INDEX_INTERVAL_BYTES as usize };
+        let data = self.read_bytes(place, 0, slack + bytes_max.max(HEADER_BYTES)).await?;
+        let Some((from, first)) = headers(&data).find(|(_, it)| it.last_offset() >= offset) else {
+            return Ok(Bytes::new());
+        };
+        let data = data.slice(from..data.len().min(from + bytes_max));
+        match batches(&data).last() {
+            Some((at, last)) => Ok(data.slice(..at + last.bytes)),
+            None if at_least_one => self.read_bytes(place, from, first.bytes).await,
+            None => Ok(Bytes::new()),
+        }
+    }
+
+    /// Nothing is read that was appended after `place` was found.
+    async fn read_bytes(&self, place: Place, skipped: usize, bytes: usize) -> Result<Bytes, ReadError> {
+        let (position, bytes) = (place.position + skipped as u64, bytes.min(place.bytes_left() - skipped));
+        Ok(self.group.read_file(place.segment.base as u64, position, bytes).await?.unwrap_or_default())
+    }
+}

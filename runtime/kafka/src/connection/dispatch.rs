@@ -1,0 +1,283 @@
+//! Dispatch: which handler gets a request, and who the client is.
+//!
+//! Promise: before its sign-in a client gets only ApiVersions and the SASL calls.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use polyraft_service::listener::Connection;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::frames::Frame;
+use super::{End, Pending, Reply, Server};
+use crate::admin;
+use crate::metrics::{CloseReason, METERS};
+use crate::protocol::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+use crate::protocol::fetch::FetchRequest;
+use crate::protocol::produce::ProduceRequest;
+use crate::protocol::sasl_authenticate::SaslAuthenticateRequest;
+use crate::protocol::sasl_handshake::SaslHandshakeRequest;
+use crate::protocol::{ApiKey, ErrorCode, Malformed, Request, RequestHeader, decode_header, decode_request, encode_response};
+use crate::security::{Caller, Session};
+
+/// Delays the answer to a wrong password.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
+/// Longest that a sign-in waits for a quorum. Then it uses the users that this node has.
+const USERS_WAIT_MAX: Duration = Duration::from_secs(2);
+
+type Users = Arc<BTreeMap<String, Bytes>>;
+
+/// One connection's.
+pub struct Dispatcher {
+    server: Arc<Server>,
+    /// `None` only while a blocking thread has it.
+    session: Option<Session>,
+    /// Those of a sign-in, until this node's copy has changed too.
+    fresh_users: Option<(Users, Users)>,
+    stop: watch::Receiver<bool>,
+}
+
+/// A request that is not decoded yet.
+struct Call {
+    key: ApiKey,
+    version: i16,
+    correlation_id: i32,
+    frame: Frame,
+    began: Instant,
+}
+
+impl From<Malformed> for End {
+    fn from(error: Malformed) -> Self {
+        Self::Because(CloseReason::Malformed, error.to_string())
+    }
+}
+
+impl Call {
+    fn request<R: Request>(&mut self) -> Result<R, End> {
+        Ok(decode_request(std::mem::take(&mut self.frame.bytes), self.version)?)
+    }
+
+    fn reply<R: Request>(&self, response: &R::Response) -> Reply {
+        METERS.count_request(self.key, self.began.elapsed());
+        Reply { chunks: encode_response::<R>(response, self.version, self.correlation_id), _memory: None }
+    }
+
+    /// The response of `handler`, which runs when the responses before it are written.
+    fn later<R: Request, F>(mut self, handler: impl FnOnce(R) -> F) -> Result<Pending, End>
+    where
+        F: Future<Output = R::Response> + Send + 'static,
+    {
+        let response = handler(self.request()?);
+        Ok(Box::pin(async move { Ok(self.reply::<R>(&response.await)) }))
+    }
+}
+
+fn now(reply: Reply) -> Result<Pending, End> {
+    Ok(Box::pin(ready(Ok(reply))))
+}
+
+fn unauthenticated(why: impl Into<String>) -> End {
+    End::Because(CloseReason::Unauthenticated, why.into())
+}
+
+async fn stopped(mut stop: watch::Receiver<bool>) {
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+impl Dispatcher {
+    pub fn new(server: Arc<Server>, connection: &Connection) -> Self {
+        let certified = connection.user.as_ref().map(|user| user.0.clone());
+        let session = match server.logs.cluster.settings.sasl {
+            true => Session::new(connection.peer, connection.is_tls, certified),
+            false => Session::open(connection.peer),
+        };
+        Self { server, session: Some(session), fresh_users: None, stop: connection.stop.clone() }
+    }
+
+    pub fn is_authenticated(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::is_authenticated)
+    }
+
+    pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
+        stopped(self.stop.clone())
+    }
+
+    /// Whether the request may begin before earlier ones are answered.
+    pub fn overlaps(&self, frame: &Frame) -> bool {
+        frame.bytes.starts_with(&ApiKey::Produce.code().to_be_bytes())
+    }
+
+    /// Fails after a sign-in that has failed.
+    pub fn check_sign_in(&self) -> Result<(), End> {
+        match self.session.as_ref().is_none_or(Session::has_failed) {
+            true => Err(unauthenticated("its sign-in has failed")),
+            false => Ok(()),
+        }
+    }
+
+    pub async fn dispatch(&mut self, mut frame: Frame) -> Result<Pending, End> {
+        if self.session()?.expects_raw_token() {
+            let token = self.sign_in(move |session, users| session.raw_token(users, frame.bytes)).await?;
+            let token = token.ok_or_else(|| unauthenticated("its sign-in has failed"))?;
+            let length = Bytes::copy_from_slice(&(token.len() as u32).to_be_bytes());
+            return now(Reply { chunks: vec![length, token], _memory: None });
+        }
+        let RequestHeader { api_key, version, correlation_id, client_id } = decode_header(&mut frame.bytes)?;
+        let unknown = || End::Because(CloseReason::Malformed, format!("API {api_key} is not served"));
+        let key = ApiKey::from_code(api_key).ok_or_else(unknown)?;
+        let mut call = Call { key, version, correlation_id, frame, began: Instant::now() };
+        match key {
+            ApiKey::ApiVersions => now(api_versions(call)?),
+            ApiKey::SaslHandshake => {
+                let response = self.session()?.handshake(version, call.request()?);
+                now(call.reply::<SaslHandshakeRequest>(&response))
+            }
+            ApiKey::SaslAuthenticate => {
+                let request = call.request()?;
+                let response = self.sign_in(move |session, users| session.authenticate(users, request)).await?;
+                now(call.reply::<SaslAuthenticateRequest>(&response))
+            }
+            _ => {
+                let caller = self.caller(key, client_id).await?;
+                match key {
+                    ApiKey::Produce => self.produce(call, &caller).await,
+                    ApiKey::Fetch => self.fetch(call, caller),
+                    _ => handle(self.server.clone(), call, caller),
+                }
+            }
+        }
+    }
+
+    fn session(&mut self) -> Result<&mut Session, End> {
+        self.session.as_mut().ok_or(End::Quietly)
+    }
+
+    /// Clients try another broker when their connection ends, so that is the answer while this one knows too little.
+    async fn ready(&self) -> Result<(), End> {
+        let ready = self.server.logs.cluster.ready().await;
+        ready.map_err(|error| End::Because(CloseReason::Stalled, format!("this node cannot serve yet: {error}")))
+    }
+
+    async fn caller(&mut self, key: ApiKey, client_id: String) -> Result<Caller, End> {
+        if !self.is_authenticated() {
+            return Err(unauthenticated(format!("it sent {} without signing in; server.kafka.sasl is set", key.name())));
+        }
+        self.ready().await?;
+        let copy = self.server.logs.cluster.users();
+        self.fresh_users.take_if(|(_, replaced)| !Arc::ptr_eq(replaced, &copy));
+        let users = self.fresh_users.as_ref().map_or(copy, |(fresh, _)| fresh.clone());
+        let caller = self.session()?.caller(&users, client_id);
+        caller.ok_or_else(|| unauthenticated("its user was removed, or has a new password"))
+    }
+
+    /// Takes a step of SASL on a blocking thread: hashing a password takes milliseconds.
+    async fn sign_in<T: Send + 'static>(&mut self, step: impl FnOnce(&mut Session, &Users) -> T + Send + 'static) -> Result<T, End> {
+        self.ready().await?;
+        let cluster = &self.server.logs.cluster;
+        let turn = self.server.sign_ins.clone().acquire_owned();
+        let copy = cluster.users();
+        let fresh = timeout(USERS_WAIT_MAX, cluster.read_users()).await.ok().and_then(Result::ok);
+        let users = fresh.filter(|fresh| *fresh != copy).unwrap_or_else(|| copy.clone());
+        self.fresh_users = (!Arc::ptr_eq(&users, &copy)).then(|| (users.clone(), copy));
+        let (mut session, turn) = (self.session.take().ok_or(End::Quietly)?, turn.await);
+        let done = tokio::task::spawn_blocking(move || (step(&mut session, &users), session, turn)).await;
+        let (answer, session, _) = done.map_err(|_| End::Quietly)?;
+        if self.session.insert(session).has_failed() {
+            sleep(REFUSAL_PAUSE).await;
+        }
+        Ok(answer)
+    }
+
+    async fn produce(&self, mut call: Call, caller: &Caller) -> Result<Pending, End> {
+        let request: ProduceRequest = call.request()?;
+        let is_answered = request.acks != 0;
+        let response = self.server.logs.produce(caller, call.version, request).await;
+        call.frame.memory = None;
+        Ok(Box::pin(async move {
+            let response = response.await;
+            let reply = call.reply::<ProduceRequest>(&response);
+            let mut partitions = response.responses.iter().flat_map(|it| &it.partition_responses);
+            match is_answered {
+                true => Ok(reply),
+                false if partitions.all(|it| it.error_code == ErrorCode::NONE) => Ok(Reply::default()),
+                // Only this makes a producer that expects no answers read the metadata again.
+                false => Err(End::Quietly),
+            }
+        }))
+    }
+
+    fn fetch(&self, mut call: Call, caller: Caller) -> Result<Pending, End> {
+        let (logs, request, stop) = (self.server.logs.clone(), call.request()?, self.stopped());
+        call.frame.memory = None;
+        Ok(Box::pin(async move {
+            let fetched = logs.fetch(&caller, call.version, request, stop).await;
+            Ok(Reply { _memory: fetched.memory, ..call.reply::<FetchRequest>(&fetched.response) })
+        }))
+    }
+}
+
+/// A version that is too new is answered in the layout of version 0, so that the client can choose another.
+fn api_versions(mut call: Call) -> Result<Reply, End> {
+    let mut error_code = ErrorCode::NONE;
+    if call.key.versions().contains(&call.version) {
+        call.request::<ApiVersionsRequest>()?;
+    } else {
+        (call.version, error_code) = (0, ErrorCode::UNSUPPORTED_VERSION);
+    }
+    let versions = |key: &ApiKey| {
+        let (min_version, max_version) = key.versions().into_inner();
+        ApiVersion { api_key: key.code(), min_version, max_version }
+    };
+    let api_keys = ApiKey::ALL.iter().map(versions).collect();
+    Ok(call.reply::<ApiVersionsRequest>(&ApiVersionsResponse { error_code, api_keys, throttle_time_ms: 0 }))
+}
+
+/// The APIs whose handlers have the same form.
+fn handle(server: Arc<Server>, call: Call, caller: Caller) -> Result<Pending, End> {
+    let version = call.version;
+    macro_rules! handlers {
+        ($($key:ident => $handler:path, $($context:ident).+;)*) => {
+            match call.key {
+                $(ApiKey::$key => call.later(|it| async move { $handler(&server.$($context).+, &caller, version, it).await }),)*
+                ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate | ApiKey::Produce | ApiKey::Fetch => {
+                    unreachable!("dispatch serves these")
+                }
+            }
+        };
+    }
+    use crate::consumers::Coordinators as Groups;
+    use crate::log::Logs;
+    handlers! {
+        InitProducerId => Logs::init_producer_id, logs;
+        ListOffsets => Logs::list_offsets, logs;
+        OffsetForLeaderEpoch => Logs::offset_for_leader_epoch, logs;
+        DeleteRecords => Logs::delete_records, logs;
+        DescribeLogDirs => Logs::describe_log_dirs, logs;
+        FindCoordinator => Groups::find_coordinator, coordinators;
+        JoinGroup => Groups::join_group, coordinators;
+        SyncGroup => Groups::sync_group, coordinators;
+        Heartbeat => Groups::heartbeat, coordinators;
+        LeaveGroup => Groups::leave_group, coordinators;
+        OffsetCommit => Groups::offset_commit, coordinators;
+        OffsetFetch => Groups::offset_fetch, coordinators;
+        ListGroups => Groups::list_groups, coordinators;
+        DescribeGroups => Groups::describe_groups, coordinators;
+        DeleteGroups => Groups::delete_groups, coordinators;
+        OffsetDelete => Groups::offset_delete, coordinators;
+        Metadata => admin::metadata, logs.cluster;
+        DescribeCluster => admin::describe_cluster, logs.cluster;
+        CreateTopics => admin::create_topics, logs.cluster;
+        DeleteTopics => admin::delete_topics, logs.cluster;
+        CreatePartitions => admin::create_partitions, logs.cluster;
+        DescribeConfigs => admin::describe_configs, logs.cluster;
+        AlterConfigs => admin::alter_configs, logs.cluster;
+        IncrementalAlterConfigs => admin::incremental_alter_configs, logs.cluster;
+        ElectLeaders => admin::elect_leaders, logs.cluster;
+        AlterPartitionReassignments => admin::alter_partition_reassignments, logs.cluster;
+        ListPartitionReassignments => admin::list_partition_reassignments, logs.cluster;
+    }
+}

@@ -1,0 +1,171 @@
+//! A client's connection: requests in, responses out, in the same order.
+//!
+//! ```text
+//! frames → dispatch ─ a queue of responses to come → writer
+//! ```
+//!
+//! Produce requests overlap. Any other request runs alone, as in Kafka.
+//! Promise: a malformed or oversized request ends its connection, and costs nothing else. A client that sends faster than the
+//! cluster commits is not read meanwhile.
+//! Not here: accepting and TLS (`polyraft_service::listener`).
+
+mod dispatch;
+mod frames;
+#[cfg(test)]
+mod tests;
+
+use std::io::IoSlice;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use polyraft_service::listener::Connection;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::timeout;
+
+use self::dispatch::Dispatcher;
+use self::frames::{Frames, RequestMemory};
+use crate::consumers::Coordinators;
+use crate::log::Logs;
+use crate::metrics::{CloseReason, METERS};
+
+/// Produce requests of one connection that may wait for their responses.
+const IN_FLIGHT_MAX: u32 = 64;
+/// Longest that a client may read nothing of a response.
+const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
+/// Of one vectored write.
+const CHUNKS_MAX: usize = 64;
+/// Between two warnings about ended connections.
+const WARNING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the connections of one node share.
+pub struct Server {
+    logs: Arc<Logs>,
+    coordinators: Arc<Coordinators>,
+    memory: RequestMemory,
+    /// One permit per password that is being checked.
+    sign_ins: Arc<Semaphore>,
+    warned: Mutex<Option<Instant>>,
+}
+
+/// Why a connection ends.
+#[derive(Debug)]
+enum End {
+    /// The client has left or was idle, or the node stops.
+    Quietly,
+    Because(CloseReason, String),
+}
+
+/// A response; without chunks for `acks=0`.
+#[derive(Default)]
+struct Reply {
+    chunks: Vec<Bytes>,
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+type Pending = Pin<Box<dyn Future<Output = Result<Reply, End>> + Send>>;
+/// With its request's turn.
+type Queued = (Pending, OwnedSemaphorePermit);
+
+impl From<std::io::Error> for End {
+    fn from(_: std::io::Error) -> Self {
+        Self::Quietly
+    }
+}
+
+/// Counts a connection while it is open.
+struct Counted;
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        METERS.connections.decrement(1);
+    }
+}
+
+impl Server {
+    pub fn new(logs: Arc<Logs>, coordinators: Arc<Coordinators>) -> Arc<Self> {
+        std::sync::LazyLock::force(&METERS);
+        let sign_ins = Arc::new(Semaphore::new(polyraft_service::process::request_threads::half_of_the_cores()));
+        Arc::new(Self { logs, coordinators, memory: RequestMemory::new(), sign_ins, warned: Mutex::default() })
+    }
+
+    /// Serves a connection until its end. After a stop it answers what it has read.
+    pub async fn serve(self: Arc<Self>, connection: Connection) {
+        METERS.connections.increment(1);
+        let (_counted, peer) = (Counted, connection.peer);
+        let dispatcher = Dispatcher::new(self.clone(), &connection);
+        let frames = Frames::new(connection.reader, self.memory.clone());
+        let (queue, responses) = mpsc::channel(IN_FLIGHT_MAX as usize);
+        let reading = async {
+            self.report(peer, read_requests(frames, dispatcher, queue).await);
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = reading => {}
+            end = write_responses(connection.writer, responses) => self.report(peer, end),
+        }
+    }
+
+    fn report(&self, peer: SocketAddr, end: End) {
+        let End::Because(reason, why) = end else { return };
+        METERS.count_closed(reason);
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!(%peer, why, "a Kafka client's connection is ended");
+        }
+    }
+}
+
+async fn read_requests(mut frames: Frames, mut dispatcher: Dispatcher, queue: mpsc::Sender<Queued>) -> End {
+    let turns = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
+    loop {
+        let served = async {
+            let frame = tokio::select! {
+                biased;
+                frame = frames.next(dispatcher.is_authenticated()) => frame?,
+                () = dispatcher.stopped() => return Err(End::Quietly),
+            };
+            let count = if dispatcher.overlaps(&frame) { 1 } else { IN_FLIGHT_MAX };
+            let turn = turns.clone().acquire_many_owned(count).await.map_err(|_| End::Quietly)?;
+            let pending = dispatcher.dispatch(frame).await?;
+            queue.send((pending, turn)).await.map_err(|_| End::Quietly)?;
+            dispatcher.check_sign_in()
+        };
+        if let Err(end) = served.await {
+            return end;
+        }
+    }
+}
+
+async fn write_responses(mut writer: Box<dyn AsyncWrite + Send + Unpin>, mut responses: mpsc::Receiver<Queued>) -> End {
+    while let Some((pending, _turn)) = responses.recv().await {
+        if let Err(end) = async { write(&mut writer, &mut pending.await?.chunks).await }.await {
+            return end;
+        }
+    }
+    let _ = timeout(WRITE_STALL_MAX, writer.shutdown()).await;
+    End::Quietly
+}
+
+async fn write(writer: &mut (impl AsyncWrite + Unpin), mut chunks: &mut [Bytes]) -> Result<(), End> {
+    let stalled = |_| End::Because(CloseReason::Stalled, format!("it has read nothing for {WRITE_STALL_MAX:?}"));
+    while let Some(first) = chunks.iter().position(|chunk| !chunk.is_empty()) {
+        chunks = &mut chunks[first..];
+        let slices: Vec<_> = chunks.iter().take(CHUNKS_MAX).map(|chunk| IoSlice::new(chunk)).collect();
+        let mut written = timeout(WRITE_STALL_MAX, writer.write_vectored(&slices)).await.map_err(stalled)??;
+        if written == 0 {
+            return Err(End::Quietly);
+        }
+        for chunk in chunks.iter_mut().take(CHUNKS_MAX) {
+            let done = written.min(chunk.len());
+            chunk.advance(done);
+            written -= done;
+        }
+    }
+    Ok(timeout(WRITE_STALL_MAX, writer.flush()).await.map_err(stalled)??)
+}

@@ -1,0 +1,249 @@
+//! Fetch.
+//!
+//! ```text
+//! each partition's tail → places → reads, a few at once → enough? ─no→ wait for appends or the deadline → once more
+//! ```
+//!
+//! Promise: no fetch waits for memory. While slow consumers hold it all, responses are small. `OFFSET_OUT_OF_RANGE`, which makes
+//! a consumer reset, comes only from a linearizable read.
+//! Fetch sessions are declined, so each request names all its partitions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use polyraft::{NodeId, Topic};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Logs, Replica, all_of, code_of_read, topic};
+use crate::metrics::METERS;
+use crate::partition::{Answer, Partition, Place, Query, Waiter, batches};
+use crate::protocol::fetch::*;
+use crate::protocol::{ApiKey, ErrorCode};
+use crate::security::{Caller, Resource, Right};
+
+/// What the large responses of a node hold together until they are written.
+pub const MEMORY_BYTES: usize = 256 << 20;
+/// A response of this size, or of one batch, takes none of that.
+const SMALL_BYTES_MAX: usize = 256 << 10;
+/// Of a response, and of one partition in it, unless its first batch is larger.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const PARTITION_BYTES_MAX: usize = 4 << 20;
+/// Of one request. The runtime reads 16 files at once for all.
+const READS_AT_ONCE: usize = 8;
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Partitions that are looked up before other requests get the thread.
+const LOOKED_UP_AT_ONCE: usize = 1_024;
+
+/// A partition that has records for the response.
+struct Unread {
+    /// Its topic and itself, in the response.
+    at: (usize, usize),
+    partition: Partition,
+    offset: i64,
+    bytes_max: usize,
+    /// Of its tail.
+    known: Answer,
+}
+
+/// A response, and the memory that it holds.
+pub struct Fetched {
+    pub response: FetchResponse,
+    pub memory: Option<OwnedSemaphorePermit>,
+    bytes: usize,
+    /// It has an error, or more records are there already.
+    is_urgent: bool,
+}
+
+impl Logs {
+    /// `stop` ends a long poll early.
+    pub async fn fetch(&self, caller: &Caller, version: i16, request: FetchRequest, stop: impl Future<Output = ()>) -> Fetched {
+        if request.session_id != 0 && request.session_epoch > 0 {
+            let error_code = ErrorCode::FETCH_SESSION_ID_NOT_FOUND;
+            return Fetched::new(FetchResponse { error_code, ..Default::default() });
+        }
+        let until = Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
+        let may_wait = request.max_wait_ms > 0 && request.min_bytes > 0 && !request.topics.is_empty();
+        let waiter = may_wait.then(|| Waiter::new(request.min_bytes));
+        let mut fetched = self.gather(caller, version, &request, waiter.as_ref()).await;
+        if let Some(waiter) = waiter.filter(|_| !fetched.is_urgent && fetched.bytes < request.min_bytes as usize) {
+            waiter.count(fetched.bytes as u64);
+            drop(fetched);
+            tokio::select! {
+                _ = timeout_at(until, waiter.wait()) => {}
+                () = stop => {}
+            }
+            fetched = self.gather(caller, version, &request, None).await;
+        }
+        METERS.fetched_bytes.increment(fetched.bytes as u64);
+        fetched
+    }
+
+    async fn gather(&self, caller: &Caller, version: i16, request: &FetchRequest, waiter: Option<&Arc<Waiter>>) -> Fetched {
+        let registry = self.cluster.node.metadata();
+        let (mut fetched, mut unread) = (Fetched::new(FetchResponse::default()), Vec::new());
+        let mut looked_up = 0;
+        for (topic_at, FetchTopic { topic: name, partitions }) in request.topics.iter().enumerate() {
+            let topic = topic(&registry, name, caller.may(Right::Read, Resource::Topic(name)));
+            let mut answers = Vec::with_capacity(partitions.len());
+            for (partition_at, asked) in partitions.iter().enumerate() {
+                let mut answer = blank(asked.partition, request.isolation_level);
+                match topic.and_then(|topic| self.serving(topic, asked, version)) {
+                    Ok(replica) => {
+                        answer.preferred_read_replica = self.nearer(&replica, &request.rack_id).unwrap_or(-1);
+                        unread.extend(look_up(replica, asked, waiter, (topic_at, partition_at), &mut answer));
+                    }
+                    Err(error) => fail(&mut answer, error),
+                }
+                fetched.is_urgent |= answer.error_code != ErrorCode::NONE || answer.preferred_read_replica != -1;
+                answers.push(answer);
+                looked_up += 1;
+                if looked_up % LOOKED_UP_AT_ONCE == 0 {
+                    tokio::task::yield_now().await;
+                }
+            }
+            fetched.response.responses.push(FetchableTopicResponse { topic: name.clone(), partitions: answers });
+        }
+        let room;
+        (room, fetched.memory) = self.room(request.max_bytes, &unread);
+        fetched.read(unread, room, version).await;
+        fetched
+    }
+
+    /// Followers serve from version 11 on, as in Kafka.
+    fn serving(&self, topic: &Topic, asked: &FetchPartition, version: i16) -> Result<Replica, ErrorCode> {
+        let replica = self.replica(topic, asked.partition, asked.current_leader_epoch)?;
+        let is_in_sync = || replica.partition.group.leadership().is_some_and(|led| led.is_in_sync(self.cluster.node.id()));
+        let serves = replica.is_leader || version >= 11 && is_in_sync();
+        serves.then_some(replica).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    }
+
+    /// A replica in sync in the client's rack, if this one leads and is not there.
+    fn nearer(&self, replica: &Replica, rack: &str) -> Option<i32> {
+        let in_rack = |node: NodeId| self.cluster.broker(node).filter(|it| it.rack.as_deref() == Some(rack));
+        if rack.is_empty() || !replica.is_leader || in_rack(self.cluster.node.id()).is_some() {
+            return None;
+        }
+        let led = replica.partition.group.leadership()?;
+        let mut in_sync = led.replicas.iter().map(|it| it.node).filter(|node| led.is_in_sync(*node));
+        in_sync.find_map(in_rack).map(|broker| broker.id)
+    }
+
+    /// The bytes that a response may have, and the memory for them.
+    fn room(&self, max_bytes: i32, unread: &[Unread]) -> (usize, Option<OwnedSemaphorePermit>) {
+        let wanted = unread.iter().map(Unread::bytes).sum::<usize>();
+        let wanted = wanted.min(max_bytes.max(0) as usize).min(RESPONSE_BYTES_MAX);
+        if wanted <= SMALL_BYTES_MAX {
+            return (wanted, None);
+        }
+        match self.fetch_memory.clone().try_acquire_many_owned(wanted as u32) {
+            Ok(memory) => (wanted, Some(memory)),
+            Err(_) => (SMALL_BYTES_MAX, None),
+        }
+    }
+}
+
+fn blank(partition_index: i32, isolation_level: i8) -> PartitionData {
+    let aborted_transactions = (isolation_level == 1).then(Vec::new);
+    PartitionData { partition_index, aborted_transactions, ..Default::default() }
+}
+
+fn set_bounds(answer: &mut PartitionData, Answer { start, end, .. }: Answer) {
+    (answer.log_start_offset, answer.high_watermark, answer.last_stable_offset) = (start, end, end);
+}
+
+fn fail(answer: &mut PartitionData, error: ErrorCode) {
+    METERS.count_error(ApiKey::Fetch, error);
+    answer.error_code = error;
+    set_bounds(answer, Answer { start: -1, end: -1, ..Answer::default() });
+}
+
+/// `None` if the answer is complete without records.
+fn look_up(
+    replica: Replica,
+    asked: &FetchPartition,
+    waiter: Option<&Arc<Waiter>>,
+    at: (usize, usize),
+    answer: &mut PartitionData,
+) -> Option<Unread> {
+    let (offset, known) = (asked.fetch_offset, replica.tail.locate(asked.fetch_offset, waiter));
+    set_bounds(answer, known);
+    let bytes_max = (asked.partition_max_bytes.max(0) as usize).min(PARTITION_BYTES_MAX);
+    let has_more = offset != known.end && answer.preferred_read_replica == -1;
+    has_more.then_some(Unread { at, partition: replica.partition, offset, bytes_max, known })
+}
+
+impl Unread {
+    /// The most that it returns, but for one large batch.
+    fn bytes(&self) -> usize {
+        self.known.place.as_ref().map_or(usize::MAX, Place::bytes_left).min(self.bytes_max)
+    }
+
+    async fn read(self, bytes_max: usize, at_least_one: bool) -> Result<(Answer, Bytes), ErrorCode> {
+        let Self { partition, offset, mut known, .. } = self;
+        let is_within = |known: &Answer| (known.start..=known.end).contains(&offset);
+        let query = Query { offset: Some(offset), ..Query::default() };
+        let has_room = bytes_max > 0 || at_least_one;
+        if is_within(&known) && known.place.is_none() && has_room {
+            known = partition.ask_stale(query).await.map_err(code_of_read)?;
+        }
+        if !is_within(&known) {
+            known = partition.ask(query).await.map_err(code_of_read)?;
+        }
+        match known.place.filter(|_| has_room) {
+            _ if !is_within(&known) => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
+            Some(place) => Ok((known, partition.read(place, offset, bytes_max, at_least_one).await.map_err(code_of_read)?)),
+            None => Ok((known, Bytes::new())),
+        }
+    }
+}
+
+impl Fetched {
+    fn new(response: FetchResponse) -> Self {
+        Self { response, memory: None, bytes: 0, is_urgent: false }
+    }
+
+    /// Fills the response in the request's order. Only its first batch may exceed a limit.
+    async fn read(&mut self, unread: Vec<Unread>, room: usize, version: i16) {
+        let mut unread = unread.into_iter().peekable();
+        while unread.peek().is_some() {
+            let (mut left, mut reads, mut places) = (room.saturating_sub(self.bytes), Vec::new(), Vec::new());
+            // Reads run together if all fit, and none may turn out to be the first with records.
+            while let Some(next) = unread.next_if(|it| reads.is_empty() || it.bytes() <= left && reads.len() < READS_AT_ONCE) {
+                let (bytes, is_first) = (next.bytes().min(left), self.bytes == 0 && reads.is_empty());
+                let is_whole = next.known.place.is_some_and(|place| place.bytes_left() <= bytes);
+                left -= bytes;
+                places.push(next.at);
+                reads.push(next.read(bytes, is_first));
+                if is_first && !is_whole {
+                    break;
+                }
+            }
+            for (at, read) in places.into_iter().zip(all_of(reads).await) {
+                self.add(at, read, version);
+            }
+        }
+    }
+
+    fn add(&mut self, (topic, partition): (usize, usize), read: Result<(Answer, Bytes), ErrorCode>, version: i16) {
+        let answer = &mut self.response.responses[topic].partitions[partition];
+        let read = read.and_then(|read| match version < 10 && batches(&read.1).any(|(_, it)| it.is_zstd()) {
+            true => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
+            false => Ok(read),
+        });
+        match read {
+            Ok((known, records)) => {
+                set_bounds(answer, known);
+                let next = batches(&records).last().map(|(_, last)| last.last_offset() + 1);
+                self.is_urgent |= next != Some(known.end);
+                self.bytes += records.len();
+                answer.records = Some(records);
+            }
+            Err(error) => {
+                fail(answer, error);
+                self.is_urgent = true;
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The requests that write and read partitions.
+//!
+//! Promise: they are served by the partition's leader, or for a fetch by a replica that is in sync, as Kafka's clients expect.
+//! Not here: what a partition stores (`partition`), and sockets (`connection`).
+
+mod delete_records;
+mod fetch;
+mod inflation;
+mod log_dirs;
+mod offsets;
+mod produce;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use polyraft::{GroupStatus, ProposeError, ReadError, Registry, Role, Topic};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use self::inflation::Inflation;
+use crate::cluster::{Cluster, PARTITION_KIND, leader_epoch};
+use crate::partition::{Partition, Tail, Tails};
+use crate::protocol::ErrorCode;
+
+/// Partitions of one request that are asked at once.
+const ASKED_AT_ONCE: usize = 64;
+/// The shortest and the longest time that a request's `timeout_ms` can mean.
+const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+
+/// The partitions of one node.
+pub struct Logs {
+    pub cluster: Arc<Cluster>,
+    pub tails: Arc<Tails>,
+    inflation: Inflation,
+    /// One permit per byte that large fetch responses may hold.
+    fetch_memory: Arc<Semaphore>,
+}
+
+/// A replica on this node.
+#[derive(Clone)]
+struct Replica {
+    partition: Partition,
+    tail: Arc<Tail>,
+    is_leader: bool,
+    epoch: i32,
+}
+
+impl Logs {
+    pub fn new(cluster: Arc<Cluster>, tails: Arc<Tails>) -> Arc<Self> {
+        let fetch_memory = Arc::new(Semaphore::new(fetch::MEMORY_BYTES));
+        Arc::new(Self { cluster, tails, inflation: Inflation::new(), fetch_memory })
+    }
+
+    /// `known_epoch` is the client's leader epoch, or negative.
+    fn replica(&self, topic: &Topic, index: i32, known_epoch: i32) -> Result<Replica, ErrorCode> {
+        let index = u32::try_from(index).ok().filter(|index| *index < topic.partitions());
+        let index = index.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+        let tail = self.tails.get(topic.id(), index).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        let group = self.cluster.node.group_by_id(tail.group).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        let GroupStatus { role, term, .. } = group.status();
+        let (is_leader, epoch) = (role == Role::Leader, leader_epoch(term));
+        match known_epoch {
+            known if (0..epoch).contains(&known) => Err(ErrorCode::FENCED_LEADER_EPOCH),
+            known if known > epoch => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
+            _ => Ok(Replica { partition: Partition::new(group), tail, is_leader, epoch }),
+        }
+    }
+
+    fn leader(&self, topic: &Topic, index: i32, known_epoch: i32) -> Result<Replica, ErrorCode> {
+        let replica = self.replica(topic, index, known_epoch)?;
+        replica.is_leader.then_some(replica).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    }
+}
+
+/// The topic of this name, if the client is allowed to use it.
+fn topic<'a>(registry: &'a Registry, name: &str, is_allowed: bool) -> Result<&'a Topic, ErrorCode> {
+    if !is_allowed {
+        return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+    }
+    // A node that has just started knows no topic yet. Clients would take that for a deletion.
+    let unknown = match registry.revision() {
+        0 => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+        _ => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+    };
+    registry.topic(name).filter(|topic| topic.kind() == PARTITION_KIND).ok_or(unknown)
+}
+
+fn deadline(timeout_ms: i32) -> Duration {
+    Duration::from_millis(timeout_ms.max(0) as u64).clamp(TIMEOUTS.0, TIMEOUTS.1)
+}
+
+fn code_of_proposal(error: &ProposeError) -> ErrorCode {
+    match error {
+        ProposeError::NotEnoughReplicas { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
+        ProposeError::NotReplicated { .. } => ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+        ProposeError::TooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
+        ProposeError::Faulted { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
+        ProposeError::Overloaded { .. } | ProposeError::Expired { .. } => ErrorCode::REQUEST_TIMED_OUT,
+        _ if error.may_have_committed() => ErrorCode::REQUEST_TIMED_OUT,
+        _ => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    }
+}
+
+/// Every client answers both codes by reading the metadata and trying again.
+fn code_of_read(error: ReadError) -> ErrorCode {
+    match error {
+        ReadError::Damaged { .. } | ReadError::Faulted { .. } | ReadError::Query { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
+        _ => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    }
+}
+
+/// The results of `calls` in their order. A few run at once, and dropping the future ends them.
+async fn all_of<T: Send + 'static>(calls: Vec<impl Future<Output = T> + Send + 'static>) -> Vec<T> {
+    let (mut running, mut results) = (JoinSet::new(), Vec::with_capacity(calls.len()));
+    if calls.len() == 1 {
+        let call = calls.into_iter().next().expect("there is one");
+        return vec![call.await];
+    }
+    for (at, call) in calls.into_iter().enumerate() {
+        if running.len() == ASKED_AT_ONCE {
+            results.extend(running.join_next().await.map(|it| it.expect("a call does not panic")));
+        }
+        running.spawn(async move { (at, call.await) });
+    }
+    results.extend(running.join_all().await);
+    results.sort_unstable_by_key(|(at, _)| *at);
+    results.into_iter().map(|(_, result)| result).collect()
+}

@@ -1,0 +1,218 @@
+//! Produce, and InitProducerId.
+//!
+//! ```text
+//! check each batch → wait for room in its partition → submit    then, beside the connection's next requests: the outcomes
+//! ```
+//!
+//! Promise: one connection's batches for a partition are appended in the order in which they came.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use polyraft::{Ack, GroupHandle, NodeId, ProposeError, Topic};
+use prost::Message;
+use tokio::task::JoinHandle;
+
+use super::{Logs, Replica, code_of_proposal, deadline, topic};
+use crate::metrics::METERS;
+use crate::partition::{IN_FLIGHT_BYTES_MAX, Outcome, Roll};
+use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+use crate::protocol::produce::*;
+use crate::protocol::{ApiKey, ErrorCode};
+use crate::records::{BatchHeader, Invalid, Rules};
+use crate::security::{Caller, Resource, Right};
+use crate::topic_settings::TopicSettings;
+use crate::wall_clock::now_ms;
+
+/// A batch counts as this many bytes at least among those in flight.
+const CHARGE_MIN: usize = 1 << 10;
+/// Bytes that are checked before other requests get the thread.
+const CHECKED_AT_ONCE: usize = 512 << 10;
+/// Delays the answer to a batch that found the runtime's queue full, and with it the client.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
+
+type Appended = Result<PartitionProduceResponse, Invalid>;
+type Submitted = Result<JoinHandle<Appended>, Invalid>;
+
+/// What the partitions of one topic in a request have in common.
+struct Target<'a> {
+    topic: &'a Topic,
+    settings: TopicSettings,
+    rules: Rules,
+    waits_for_all: bool,
+    deadline: Duration,
+    full_nodes: &'a [NodeId],
+}
+
+fn refusal(code: ErrorCode, message: impl Into<String>) -> Invalid {
+    Invalid { code, message: message.into(), record: None }
+}
+
+impl Logs {
+    /// Submits the batches of a request. The future that it returns has the response.
+    pub async fn produce(
+        &self,
+        caller: &Caller,
+        version: i16,
+        request: ProduceRequest,
+    ) -> impl Future<Output = ProduceResponse> + Send + use<> {
+        let (registry, full_nodes) = (self.cluster.node.metadata(), self.cluster.full_nodes());
+        let (refused, mut checked_bytes) = (refusal_of(&request, version), 0);
+        let mut topics = Vec::with_capacity(request.topic_data.len());
+        for TopicProduceData { name, partition_data } in request.topic_data {
+            let found = topic(&registry, &name, caller.may(Right::Write, Resource::Topic(&name)));
+            let found = refused.clone().map_or(found.map_err(|code| refusal(code, "")), Err);
+            let target = found.map(|it| Target::new(it, version, (request.acks, request.timeout_ms), &full_nodes));
+            let mut partitions = Vec::with_capacity(partition_data.len());
+            for PartitionProduceData { index, records } in partition_data {
+                let batch = records.unwrap_or_default();
+                checked_bytes += batch.len().max(CHARGE_MIN);
+                partitions.push(match &target {
+                    Ok(target) => (index, self.submit(target, index, batch).await),
+                    Err(refused) => (index, Err(refused.clone())),
+                });
+                if checked_bytes > CHECKED_AT_ONCE {
+                    checked_bytes = 0;
+                    tokio::task::yield_now().await;
+                }
+            }
+            topics.push((name, partitions));
+        }
+        response(topics)
+    }
+
+    async fn submit(&self, target: &Target<'_>, index: i32, batch: Bytes) -> Submitted {
+        let Replica { partition, tail, .. } = self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""))?;
+        target.admit(&partition.group, batch.len())?;
+        let (header, batch) = self.inflation.check(batch, &target.rules).await?;
+        if header.is_transactional() {
+            return Err(no_transactions());
+        }
+        let charge = batch.len().clamp(CHARGE_MIN, IN_FLIGHT_BYTES_MAX) as u32;
+        let room = tail.in_flight.clone().acquire_many_owned(charge).await;
+        let applied = target.handle(&partition.group).submit_here(Roll::of(&target.settings).append(&batch));
+        let is_log_time = target.settings.log_append_time;
+        // A task of its own returns the room even if the client reads no answers.
+        Ok(tokio::spawn(async move {
+            let applied = applied.await;
+            drop(room);
+            if matches!(applied, Err(ProposeError::Overloaded { .. })) {
+                tokio::time::sleep(OVERLOAD_PAUSE).await;
+            }
+            let applied = applied.map_err(|error| refusal(code_of_proposal(&error), error.to_string()))?;
+            appended(applied.response.body(), &header, is_log_time)
+        }))
+    }
+
+    /// A new id each time. A producer that is not transactional raises its epoch by itself.
+    pub async fn init_producer_id(&self, caller: &Caller, _: i16, request: InitProducerIdRequest) -> InitProducerIdResponse {
+        let id = if request.transactional_id.is_some() {
+            Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        } else if !caller.may_write_any_topic() {
+            Err(ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
+        } else if (request.producer_id == -1) != (request.producer_epoch == -1) {
+            Err(ErrorCode::INVALID_REQUEST)
+        } else {
+            self.cluster.producer_id().await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+        };
+        match id {
+            Ok(producer_id) => InitProducerIdResponse { producer_id, ..Default::default() },
+            Err(error_code) => InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() },
+        }
+    }
+}
+
+impl<'a> Target<'a> {
+    fn new(topic: &'a Topic, version: i16, (acks, timeout_ms): (i16, i32), full_nodes: &'a [NodeId]) -> Self {
+        let (settings, now) = (TopicSettings::of(topic), now_ms() as i64);
+        let rules = Rules {
+            produce_version: version,
+            timestamps: now.saturating_sub_unsigned(settings.timestamp_before_max_ms)
+                ..=now.saturating_add_unsigned(settings.timestamp_after_max_ms),
+            log_append_time: settings.log_append_time.then_some(now),
+            inflated_bytes_max: 0,
+        };
+        Self { topic, settings, rules, waits_for_all: acks == -1, deadline: deadline(timeout_ms), full_nodes }
+    }
+
+    fn admit(&self, group: &GroupHandle, bytes: usize) -> Result<(), Invalid> {
+        let max = self.settings.max_message_bytes;
+        if bytes > max {
+            let rule = format!("a record batch has {bytes} bytes; the topic's max.message.bytes is {max}");
+            return Err(refusal(ErrorCode::MESSAGE_TOO_LARGE, rule));
+        }
+        let has_replica = |node: &&NodeId| group.status().configuration.replica_on(**node).is_some();
+        match self.full_nodes.iter().find(has_replica) {
+            Some(node) => {
+                let rule = format!("the disk of broker {node} is full: delete records or topics, or lower their retention");
+                Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, rule))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn handle(&self, group: &GroupHandle) -> GroupHandle {
+        match (self.waits_for_all, group.with_deadline(self.deadline)) {
+            (true, group) if self.settings.ack == Ack::Quorum => group,
+            (true, group) => group.with_ack(self.settings.ack),
+            (false, group) => group.without_topic_minimum(),
+        }
+    }
+}
+
+/// Why all partitions of a request are refused.
+fn refusal_of(request: &ProduceRequest, version: i16) -> Option<Invalid> {
+    if version < 3 {
+        return Some(refusal(ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT, ""));
+    }
+    if request.transactional_id.is_some() {
+        return Some(no_transactions());
+    }
+    let rule = || format!("acks = {}: must be 0, 1 or -1", request.acks);
+    (!(-1..=1).contains(&request.acks)).then(|| refusal(ErrorCode::INVALID_REQUIRED_ACKS, rule()))
+}
+
+fn no_transactions() -> Invalid {
+    refusal(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "this server has no transactions: unset transactional.id")
+}
+
+fn appended(answer: &[u8], header: &BatchHeader, is_log_time: bool) -> Appended {
+    let outcome = Outcome::decode(answer).map_err(|_| refusal(ErrorCode::UNKNOWN_SERVER_ERROR, String::from_utf8_lossy(answer)))?;
+    if outcome.error != 0 {
+        let BatchHeader { producer_id, producer_epoch, base_sequence, .. } = header;
+        let rule = format!("sequence {base_sequence} in epoch {producer_epoch} does not follow the last batch of producer {producer_id}");
+        return Err(refusal(ErrorCode(outcome.error as i16), rule));
+    }
+    METERS.produced_bytes.increment(header.bytes as u64);
+    METERS.produced_records.increment(header.records as u64);
+    Ok(PartitionProduceResponse {
+        base_offset: outcome.base_offset,
+        log_append_time_ms: if is_log_time { outcome.timestamp } else { -1 },
+        log_start_offset: outcome.start,
+        ..Default::default()
+    })
+}
+
+async fn response(topics: Vec<(String, Vec<(i32, Submitted)>)>) -> ProduceResponse {
+    let mut responses = Vec::with_capacity(topics.len());
+    for (name, partitions) in topics {
+        let mut partition_responses = Vec::with_capacity(partitions.len());
+        for (index, submitted) in partitions {
+            let appended = match submitted {
+                Ok(task) => task.await.unwrap_or_else(|_| Err(refusal(ErrorCode::REQUEST_TIMED_OUT, ""))),
+                Err(refused) => Err(refused),
+            };
+            partition_responses.push(PartitionProduceResponse { index, ..appended.unwrap_or_else(failure) });
+        }
+        responses.push(TopicProduceResponse { name, partition_responses });
+    }
+    ProduceResponse { responses, throttle_time_ms: 0 }
+}
+
+fn failure(Invalid { code, message, record }: Invalid) -> PartitionProduceResponse {
+    METERS.count_error(ApiKey::Produce, code);
+    let error_message = Some(message).filter(|message| !message.is_empty());
+    let of_record = |batch_index| BatchIndexAndErrorMessage { batch_index, batch_index_error_message: error_message.clone() };
+    let record_errors = record.map(of_record).into_iter().collect();
+    PartitionProduceResponse { error_code: code, base_offset: -1, record_errors, error_message, ..Default::default() }
+}

@@ -1,0 +1,121 @@
+//! A partition's commands and their answer.
+//!
+//! | first byte | rest |
+//! |---|---|
+//! | 1 | [`Roll`] in two big-endian numbers of 8 bytes, then one record batch |
+//! | 2 | [`Trim`] |
+//!
+//! Settings travel in the command, because replicas read the registry at different times.
+
+use bytes::{Buf, BufMut, Bytes};
+use polyraft::ApplyError;
+use prost::Message;
+
+use super::rows::{self, Segment};
+use crate::records::BatchHeader;
+use crate::topic_settings::TopicSettings;
+
+const APPEND: u8 = 1;
+const TRIM: u8 = 2;
+/// A segment has at most this part of what retention keeps, since retention removes whole segments.
+const SEGMENTS_KEPT: u64 = 8;
+/// Retention makes no segment smaller or younger than this.
+const ROLL_MIN: Roll = Roll { bytes: 1 << 20, ms: 1_000 };
+
+pub enum Command<'a> {
+    Append(Roll, BatchHeader, &'a [u8]),
+    Trim(Trim),
+}
+
+/// When a new segment begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Roll {
+    pub bytes: u64,
+    pub ms: u64,
+}
+
+/// Removes the oldest records.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Trim {
+    /// Records below this offset go; -1 is the end.
+    #[prost(sint64, tag = "1")]
+    pub offset: i64,
+    /// Segments go whose records are all older than this time.
+    #[prost(uint64, tag = "2")]
+    pub before_ms: u64,
+    /// Segments go as long as this many bytes remain.
+    #[prost(uint64, optional, tag = "3")]
+    pub bytes_kept: Option<u64>,
+}
+
+/// The answer to an accepted command. That to a rejected one has only `error`.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Outcome {
+    /// Kafka's code.
+    #[prost(int32, tag = "1")]
+    pub error: i32,
+    /// The log's start.
+    #[prost(int64, tag = "2")]
+    pub start: i64,
+    /// Of the batch.
+    #[prost(int64, tag = "3")]
+    pub base_offset: i64,
+    /// The batch's largest, as it was first appended.
+    #[prost(sint64, tag = "4")]
+    pub timestamp: i64,
+}
+
+impl Roll {
+    pub fn of(settings: &TopicSettings) -> Self {
+        let part = |kept: Option<u64>, min: u64| kept.map_or(u64::MAX, |it| min.max(it / SEGMENTS_KEPT));
+        Self {
+            bytes: settings.segment_bytes.min(part(settings.retention_bytes, ROLL_MIN.bytes)),
+            ms: settings.segment_ms.min(part(settings.retention_ms, ROLL_MIN.ms)),
+        }
+    }
+
+    /// The command that appends a checked batch.
+    pub fn append(self, batch: &[u8]) -> Bytes {
+        let mut command = Vec::with_capacity(17 + batch.len());
+        command.put_u8(APPEND);
+        command.put_u64(self.bytes);
+        command.put_u64(self.ms);
+        command.put_slice(batch);
+        command.into()
+    }
+}
+
+impl Trim {
+    /// What a topic's retention removes at this time.
+    pub fn of(settings: &TopicSettings, now_ms: u64) -> Self {
+        let before_ms = settings.retention_ms.map_or(0, |kept| now_ms.saturating_sub(kept));
+        Self { offset: 0, before_ms, bytes_kept: settings.retention_bytes }
+    }
+
+    pub fn command(&self) -> Bytes {
+        [&[TRIM], &self.encode_to_vec()[..]].concat().into()
+    }
+
+    /// Whether it removes the oldest segment of a log with this start and size.
+    pub fn takes(&self, oldest: &Segment, start: i64, bytes: u64) -> bool {
+        let newest_ms = u64::try_from(oldest.max_timestamp).ok().filter(|ms| *ms > 0);
+        oldest.end <= start
+            || newest_ms.unwrap_or(oldest.appended_ms) < self.before_ms
+            || self.bytes_kept.is_some_and(|kept| bytes - oldest.bytes >= kept)
+    }
+}
+
+impl<'a> Command<'a> {
+    pub fn decode(command: &'a [u8]) -> Result<Self, ApplyError> {
+        let unknown = || ApplyError::Decode { what: "a command for a partition".into() };
+        match command.split_first().ok_or_else(unknown)? {
+            (&APPEND, mut rest) if rest.len() > 16 => {
+                let roll = Roll { bytes: rest.get_u64(), ms: rest.get_u64() };
+                let header = BatchHeader::parse(rest).filter(|it| it.bytes == rest.len() && it.last_offset_delta >= 0);
+                Ok(Self::Append(roll, header.ok_or_else(unknown)?, rest))
+            }
+            (&TRIM, rest) => rows::decode(rest).map(Self::Trim),
+            _ => Err(unknown()),
+        }
+    }
+}

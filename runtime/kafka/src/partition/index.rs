@@ -1,0 +1,114 @@
+//! A partition's queries: where an offset, a time or a leader epoch is in the log. They read rows, and no file.
+
+use std::collections::VecDeque;
+
+use polyraft::{ApplyError, State};
+use prost::Message;
+
+use super::rows::{EPOCHS, EpochRow, Head, INDEX, IndexRow, Segment};
+
+/// The empty query asks only for the log's start and end.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Query {
+    /// Asks for the place of this offset, or of the log's start if that is later.
+    #[prost(sint64, optional, tag = "1")]
+    pub offset: Option<i64>,
+    /// With `offset`: for the place from which the first record with this time or a later one is near.
+    #[prost(sint64, optional, tag = "2")]
+    pub timestamp: Option<i64>,
+    /// Asks for the epochs around this one.
+    #[prost(sint32, optional, tag = "3")]
+    pub epoch: Option<i32>,
+    /// Asks for the largest timestamp.
+    #[prost(bool, tag = "4")]
+    pub max_timestamp: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Answer {
+    #[prost(int64, tag = "1")]
+    pub start: i64,
+    #[prost(int64, tag = "2")]
+    pub end: i64,
+    #[prost(message, optional, tag = "3")]
+    pub place: Option<Place>,
+    /// The last epoch with records up to the one asked for.
+    #[prost(int32, optional, tag = "4")]
+    pub epoch_before: Option<i32>,
+    /// The first epoch with records after it.
+    #[prost(int32, optional, tag = "5")]
+    pub epoch_after: Option<i32>,
+    /// The first offset of that epoch.
+    #[prost(int64, tag = "6")]
+    pub epoch_after_start: i64,
+    #[prost(sint64, optional, tag = "7")]
+    pub max_timestamp: Option<i64>,
+}
+
+/// Where a read begins: at a batch, and less than an index interval before the one that is wanted.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Place {
+    #[prost(message, required, tag = "1")]
+    pub segment: Segment,
+    #[prost(uint64, tag = "2")]
+    pub position: u64,
+    /// It is the wanted batch itself.
+    #[prost(bool, tag = "3")]
+    pub is_exact: bool,
+}
+
+pub struct Index<'a> {
+    pub state: &'a dyn State,
+    pub head: &'a Head,
+    pub closed: &'a VecDeque<Segment>,
+}
+
+impl Index<'_> {
+    pub fn answer(&self, query: Query) -> Result<Answer, ApplyError> {
+        let mut answer = Answer { start: self.head.start, end: self.head.end, ..Answer::default() };
+        if let Some(offset) = query.offset {
+            answer.place = self.place(offset.max(self.head.start), query.timestamp)?;
+        }
+        if let Some(next) = query.epoch.map(|epoch| i64::from(epoch) + 1) {
+            let before = EPOCHS.last::<EpochRow>(self.state, 0..next)?;
+            answer.epoch_before = before.map(|(epoch, _)| epoch as i32);
+            if let Some((epoch, row)) = EPOCHS.first::<EpochRow>(self.state, next..i64::MAX, 1)?.pop() {
+                answer.epoch_after = Some(epoch as i32);
+                answer.epoch_after_start = row.start.max(self.head.start);
+            }
+        }
+        if query.max_timestamp {
+            answer.max_timestamp = self.segments_from(self.head.start).map(|it| it.max_timestamp).max();
+        }
+        Ok(answer)
+    }
+
+    fn segments_from(&self, offset: i64) -> impl Iterator<Item = &Segment> {
+        let first = self.closed.partition_point(|segment| segment.end <= offset);
+        self.closed.range(first..).chain(self.head.active.iter().filter(move |it| it.end > offset))
+    }
+
+    fn place(&self, offset: i64, timestamp: Option<i64>) -> Result<Option<Place>, ApplyError> {
+        let mut segments = self.segments_from(offset);
+        let Some(&segment) = segments.find(|it| Some(it.max_timestamp) >= timestamp) else { return Ok(None) };
+        let mut offset = offset.max(segment.base);
+        if let Some(timestamp) = timestamp {
+            // The last offset before whose index row all records are older.
+            let mut too_late = segment.end;
+            while too_late - offset > 1 {
+                let middle = offset.midpoint(too_late);
+                match self.row(&segment, middle)?.1.max_timestamp_before < timestamp {
+                    true => offset = middle,
+                    false => too_late = middle,
+                }
+            }
+        }
+        let (indexed, row) = self.row(&segment, offset)?;
+        Ok(Some(Place { segment, position: row.position, is_exact: indexed == offset }))
+    }
+
+    fn row(&self, segment: &Segment, offset: i64) -> Result<(i64, IndexRow), ApplyError> {
+        let row = INDEX.last(self.state, segment.base..offset + 1)?;
+        row.ok_or_else(|| ApplyError::other(format!("segment {} has no index", segment.base)))
+    }
+}

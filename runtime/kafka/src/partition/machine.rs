@@ -1,0 +1,160 @@
+//! The state machine of a partition: it gives batches their offsets, and removes old segments.
+//!
+//! Promise: offsets have no gaps, and a batch gets all of its offsets or none. Replicas have identical files: segments roll by
+//! the log's time.
+//! Not here: checking a batch (`records`), and the queries (`index`).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
+use prost::Message;
+
+use super::commands::{Command, Outcome, Roll, Trim};
+use super::index::Index;
+use super::producers::{self, Verdict};
+use super::rows::{self, EPOCHS, EpochRow, HEAD, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, SEGMENTS, Segment};
+use super::tail::{Summary, Tail};
+use crate::cluster::leader_epoch;
+use crate::protocol::ErrorCode;
+use crate::records::BatchHeader;
+
+/// With this many segments the last one grows on. The runtime allows 16,384 files.
+const SEGMENTS_MAX: usize = 16_000;
+/// One command removes no further segment after this many rows. The next sweep goes on.
+const TRIMMED_ROWS_MAX: usize = 4_096;
+
+pub struct PartitionMachine {
+    head: Head,
+    closed: VecDeque<Segment>,
+    /// Of all segments.
+    bytes: u64,
+    tail: Arc<Tail>,
+}
+
+impl PartitionMachine {
+    pub fn new(tail: Arc<Tail>) -> Self {
+        Self { head: Head::default(), closed: VecDeque::new(), bytes: 0, tail }
+    }
+
+    fn summary(&self) -> Summary {
+        let oldest = self.closed.front().copied().or(self.head.active);
+        Summary { start: self.head.start, end: self.head.end, bytes: self.bytes, oldest, active: self.head.active }
+    }
+
+    fn append(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+        roll: Roll,
+        (header, batch): (BatchHeader, &[u8]),
+    ) -> Result<Outcome, ApplyError> {
+        let accepted = |start, base_offset, timestamp| Outcome { error: 0, start, base_offset, timestamp };
+        match producers::admit(state, &mut self.head, &header, at.time_ms)? {
+            Verdict::Append => {}
+            Verdict::Duplicate(it) => return Ok(accepted(self.head.start, it.base_offset, it.timestamp)),
+            Verdict::Refuse(error) => return Ok(refusal(error)),
+        }
+        let (base, epoch) = (self.head.end, leader_epoch(at.term));
+        if std::mem::replace(&mut self.head.epoch, epoch) != epoch {
+            EPOCHS.put(state, epoch.into(), &EpochRow { start: base })?;
+        }
+        let mut segment = self.segment_for(state, roll, batch.len() as u64, at.time_ms)?;
+        // Neither the offset nor the epoch is under the batch's checksum.
+        let parts = [&base.to_be_bytes(), &batch[8..12], &epoch.to_be_bytes(), &batch[16..]];
+        let position = state.append_to_file(segment.base as u64, &parts)?;
+        if position == 0 || position - self.head.indexed >= INDEX_INTERVAL_BYTES {
+            INDEX.put(state, base, &IndexRow { position, max_timestamp_before: segment.max_timestamp })?;
+            self.head.indexed = position;
+        }
+        segment.end = base + i64::from(header.last_offset_delta) + 1;
+        segment.bytes += batch.len() as u64;
+        segment.max_timestamp = segment.max_timestamp.max(header.max_timestamp);
+        segment.appended_ms = at.time_ms;
+        (self.head.end, self.head.active) = (segment.end, Some(segment));
+        self.bytes += batch.len() as u64;
+        state.put(HEAD, self.head.encode_to_vec().into())?;
+        self.tail.appended(self.summary(), base, position);
+        Ok(accepted(self.head.start, base, header.max_timestamp))
+    }
+
+    /// The active segment, or a new one after it.
+    fn segment_for(&mut self, state: &mut dyn State, roll: Roll, bytes: u64, now_ms: u64) -> Result<Segment, ApplyError> {
+        if let Some(active) = self.head.active {
+            let is_due = active.bytes + bytes > roll.bytes || now_ms.saturating_sub(active.created_ms) > roll.ms;
+            if !is_due || self.closed.len() + 1 >= SEGMENTS_MAX {
+                return Ok(active);
+            }
+            SEGMENTS.put(state, active.base, &active)?;
+            self.closed.push_back(active);
+        }
+        Ok(Segment { base: self.head.end, max_timestamp: -1, created_ms: now_ms, ..Segment::default() })
+    }
+
+    fn trim(&mut self, state: &mut dyn State, trim: Trim) -> Result<Outcome, ApplyError> {
+        let offset = if trim.offset == -1 { self.head.end } else { trim.offset };
+        if !(0..=self.head.end).contains(&offset) {
+            return Ok(refusal(ErrorCode::OFFSET_OUT_OF_RANGE));
+        }
+        self.head.start = self.head.start.max(offset);
+        let mut rows = 0;
+        while let Some(oldest) = self.summary().due(&trim).filter(|_| rows < TRIMMED_ROWS_MAX) {
+            rows += self.remove(state, &oldest)?;
+        }
+        let epochs = EPOCHS.first::<EpochRow>(state, 0..i64::MAX, TRIMMED_ROWS_MAX)?;
+        for pair in epochs.windows(2).take_while(|pair| pair[1].1.start <= self.head.start) {
+            EPOCHS.delete(state, pair[0].0)?;
+        }
+        state.put(HEAD, self.head.encode_to_vec().into())?;
+        self.tail.reset(self.summary());
+        Ok(Outcome { start: self.head.start, ..Outcome::default() })
+    }
+
+    /// Removes the oldest segment. Returns how many rows that took.
+    fn remove(&mut self, state: &mut dyn State, oldest: &Segment) -> Result<usize, ApplyError> {
+        let indexed = INDEX.first::<IndexRow>(state, oldest.base..oldest.end, usize::MAX)?;
+        indexed.iter().try_for_each(|(offset, _)| INDEX.delete(state, *offset))?;
+        state.remove_file(oldest.base as u64)?;
+        match self.closed.pop_front() {
+            Some(_) => SEGMENTS.delete(state, oldest.base)?,
+            None => self.head.active = None,
+        }
+        self.bytes -= oldest.bytes;
+        self.head.start = self.head.start.max(oldest.end);
+        Ok(indexed.len() + 2)
+    }
+}
+
+fn refusal(error: ErrorCode) -> Outcome {
+    Outcome { error: error.0.into(), ..Outcome::default() }
+}
+
+impl StateMachine for PartitionMachine {
+    fn open(&mut self, state: &dyn State) -> Result<(), ApplyError> {
+        self.head = rows::decode(&state.get(HEAD)?.unwrap_or_default())?;
+        let closed = SEGMENTS.first(state, 0..i64::MAX, SEGMENTS_MAX)?;
+        self.closed = closed.into_iter().map(|(_, segment)| segment).collect();
+        self.bytes = self.closed.iter().chain(&self.head.active).map(|it| it.bytes).sum();
+        self.tail.reset(self.summary());
+        Ok(())
+    }
+
+    fn apply(&mut self, state: &mut dyn State, at: &ApplyContext, command: &[u8]) -> Result<Response, ApplyError> {
+        let outcome = match Command::decode(command)? {
+            Command::Append(roll, header, batch) => self.append(state, at, roll, (header, batch))?,
+            Command::Trim(trim) => self.trim(state, trim)?,
+        };
+        let body = outcome.encode_to_vec().into();
+        Ok(if outcome.error == 0 { Response::Accepted(body) } else { Response::Rejected(body) })
+    }
+
+    fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
+        let index = Index { state, head: &self.head, closed: &self.closed };
+        Ok(index.answer(rows::decode(query)?)?.encode_to_vec().into())
+    }
+
+    fn state_bytes(&self) -> Option<u64> {
+        Some(self.bytes)
+    }
+}

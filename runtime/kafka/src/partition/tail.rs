@@ -1,0 +1,155 @@
+//! Tails: what each replica on this node has applied, in memory, for fetches and retention.
+//!
+//! ```text
+//! apply ─→ Tail: start, end, the last batches' places ─→ wakes the long polls that have enough
+//! ```
+//!
+//! Promise: a fetch at the end of a log, and a sweep that finds nothing due, wake no group.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use polyraft::{GroupId, TopicId};
+use tokio::sync::{Notify, Semaphore};
+
+use super::commands::Trim;
+use super::index::{Answer, Place};
+use super::rows::Segment;
+
+/// Batches whose places are kept.
+const RECENT_MAX: usize = 32;
+/// Bytes that producers may have in flight to one partition. More wait, and so do their connections.
+pub const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
+
+/// The tails of one node.
+#[derive(Default)]
+pub struct Tails(Mutex<HashMap<(TopicId, u32), Weak<Tail>>>);
+
+/// It lasts as long as its state machine.
+pub struct Tail {
+    pub group: GroupId,
+    pub topic: TopicId,
+    pub index: u32,
+    /// One permit per byte of [`IN_FLIGHT_BYTES_MAX`].
+    pub in_flight: Arc<Semaphore>,
+    applied: Mutex<Applied>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Summary {
+    pub start: i64,
+    pub end: i64,
+    /// Of all segments.
+    pub bytes: u64,
+    pub oldest: Option<Segment>,
+    pub active: Option<Segment>,
+}
+
+#[derive(Default)]
+struct Applied {
+    summary: Summary,
+    /// The base offsets and positions of the active segment's last batches.
+    recent: VecDeque<(i64, u64)>,
+    waiters: Vec<Weak<Waiter>>,
+}
+
+/// A long poll on any number of partitions.
+pub struct Waiter {
+    missing_bytes: AtomicI64,
+    enough: Notify,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Tails {
+    /// The tail for a new state machine. It replaces that of the partition's earlier one.
+    pub fn open(&self, group: GroupId, topic: TopicId, index: u32) -> Arc<Tail> {
+        let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
+        let tail = Arc::new(Tail { group, topic, index, in_flight, applied: Mutex::default() });
+        lock(&self.0).insert((topic, index), Arc::downgrade(&tail));
+        tail
+    }
+
+    pub fn get(&self, topic: TopicId, index: u32) -> Option<Arc<Tail>> {
+        lock(&self.0).get(&(topic, index))?.upgrade()
+    }
+
+    /// It also forgets those whose machines are gone.
+    pub fn all(&self) -> Vec<Arc<Tail>> {
+        let mut all = Vec::new();
+        lock(&self.0).retain(|_, tail| tail.upgrade().map(|tail| all.push(tail)).is_some());
+        all
+    }
+}
+
+impl Summary {
+    /// The oldest segment, if `trim` removes it.
+    pub fn due(&self, trim: &Trim) -> Option<Segment> {
+        self.oldest.filter(|oldest| trim.takes(oldest, self.start, self.bytes))
+    }
+}
+
+impl Tail {
+    pub fn summary(&self) -> Summary {
+        lock(&self.applied).summary
+    }
+
+    /// The log's start and end, and the place of `offset` if that is among the last batches. `waiter` is told of all later ones.
+    pub fn locate(&self, offset: i64, waiter: Option<&Arc<Waiter>>) -> Answer {
+        let Applied { summary, recent, waiters } = &mut *lock(&self.applied);
+        if let Some(waiter) = waiter {
+            if waiters.len() == waiters.capacity() {
+                waiters.retain(|waiter| waiter.strong_count() > 0);
+            }
+            waiters.push(Arc::downgrade(waiter));
+        }
+        let batch = recent.iter().rfind(|(base, _)| (*base..summary.end).contains(&offset));
+        let place = summary.active.zip(batch);
+        let place = place.map(|(segment, &(_, position))| Place { segment, position, is_exact: true });
+        Answer { start: summary.start, end: summary.end, place, ..Answer::default() }
+    }
+
+    pub(super) fn appended(&self, summary: Summary, base_offset: i64, position: u64) {
+        let applied = &mut *lock(&self.applied);
+        if position == 0 {
+            applied.recent.clear();
+        } else if applied.recent.len() == RECENT_MAX {
+            applied.recent.pop_front();
+        }
+        applied.recent.push_back((base_offset, position));
+        applied.summary = summary;
+        let bytes = summary.active.map_or(0, |active| active.bytes - position);
+        applied.waiters.retain(|it| it.upgrade().is_some_and(|waiter| !waiter.count(bytes)));
+    }
+
+    /// After any change but an append.
+    pub(super) fn reset(&self, summary: Summary) {
+        let applied = &mut *lock(&self.applied);
+        if applied.summary.active != summary.active {
+            applied.recent.clear();
+        }
+        applied.summary = summary;
+    }
+}
+
+impl Waiter {
+    pub fn new(min_bytes: i32) -> Arc<Self> {
+        Arc::new(Self { missing_bytes: AtomicI64::new(min_bytes.into()), enough: Notify::new() })
+    }
+
+    /// Counts bytes that can be read. True once they are enough.
+    pub fn count(&self, bytes: u64) -> bool {
+        let is_enough = self.missing_bytes.fetch_sub(bytes as i64, Relaxed) <= bytes as i64;
+        if is_enough {
+            self.enough.notify_one();
+        }
+        is_enough
+    }
+
+    pub async fn wait(&self) {
+        self.enough.notified().await;
+    }
+}

@@ -1,0 +1,137 @@
+//! The service: the state machines of its three kinds, its listener and its background tasks.
+//!
+//! Every node has the state machines and retention. Only one with `[server.kafka]` listens.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use polyraft::{Node, Registry, StateMachine};
+use polyraft_service::host::{Host, Machines, Service};
+use polyraft_service::kinds::{TopicAction, TopicRule};
+use polyraft_service::listener::Listener;
+use polyraft_service::listener::client_tls::ClientTls;
+use polyraft_service::otlp::Otlp;
+use polyraft_service::process::descriptors;
+use tokio::net::TcpListener;
+
+use crate::cluster::{CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND};
+use crate::connection::Server;
+use crate::consumers::{Coordinators, GroupsMachine};
+use crate::log::Logs;
+use crate::partition::{PartitionMachine, Tails};
+use crate::retention::Retention;
+use crate::settings::{KafkaSettings, host_and_port};
+use crate::{disk, metric_catalogue, topic_settings, user_routes};
+
+/// A bound port for Kafka's clients.
+pub struct KafkaPort {
+    /// The `[server.kafka]` table.
+    pub settings: KafkaSettings,
+    /// Bound to its `listen`.
+    pub socket: TcpListener,
+    /// Loaded from its `tls`.
+    pub tls: Option<Arc<ClientTls>>,
+    /// Connections that only this port may have.
+    pub places_kept: u32,
+}
+
+struct Partitions {
+    port: Option<KafkaPort>,
+    tails: Arc<Tails>,
+}
+
+/// The kind of an internal topic.
+struct Internal(&'static str, fn() -> Box<dyn StateMachine>);
+
+/// The services for Kafka's clients, which a node needs even without a port.
+pub fn services(port: Option<KafkaPort>) -> Vec<Box<dyn Service>> {
+    vec![
+        Box::new(Partitions { port, tails: Arc::default() }),
+        Box::new(Internal(GROUPS_KIND, || Box::new(GroupsMachine::default()))),
+        Box::new(Internal(CLUSTER_KIND, || Box::new(ClusterMachine))),
+    ]
+}
+
+impl Service for Partitions {
+    fn kind(&self) -> &'static str {
+        PARTITION_KIND
+    }
+
+    fn machines(&self) -> Machines {
+        let tails = self.tails.clone();
+        Box::new(move |group| {
+            // A group that only looks like a partition gets a tail that nobody reads.
+            let name = group.partition().map(|it| (it.topic, it.index));
+            let (topic, index) = name.unwrap_or((polyraft::TopicId::new(0), 0));
+            Box::new(PartitionMachine::new(tails.open(group.id(), topic, index)))
+        })
+    }
+
+    fn topic_rule(&self) -> TopicRule {
+        |registry: &Registry, action| match action {
+            TopicAction::Create(_) if registry.version() < CLUSTER_VERSION => Err(format!(
+                "topics for Kafka's clients need cluster version {CLUSTER_VERSION}; the cluster has {}",
+                registry.version()
+            )),
+            TopicAction::Create(config) | TopicAction::Alter(config) => topic_settings::check(&config.settings),
+            _ => Ok(()),
+        }
+    }
+
+    fn start(self: Box<Self>, host: &mut Host, _: Option<&Otlp>) {
+        let Self { port, tails } = *self;
+        polyraft::metric_catalogue::describe_table(metric_catalogue::METRICS);
+        let advertised = port.as_ref().and_then(|port| advertised(port, &host.node));
+        let settings = port.as_ref().map(|port| port.settings.clone()).unwrap_or_default();
+        let cluster = Cluster::new(host.node.clone(), settings, advertised);
+        host.until_stopped(cluster.clone().run());
+        host.until_stopped(disk::watch(cluster.clone()));
+        host.until_stopped(Retention::new(host.node.clone(), tails.clone()).run());
+        for (role, routes) in user_routes::routes(cluster.clone()) {
+            host.add_admin_routes(role, routes);
+        }
+        let Some(KafkaPort { socket, tls, places_kept, .. }) = port else { return };
+        let coordinators = Coordinators::new(cluster.clone());
+        host.until_stopped(coordinators.clone().run());
+        let server = Server::new(Logs::new(cluster, tails), coordinators);
+        let listener = Listener::new(socket, "kafka", descriptors::for_clients()).keeping(places_kept).secured(tls);
+        host.spawn(listener.serve_streams(move |connection| server.serve(connection), host.stopped()));
+    }
+}
+
+impl Service for Internal {
+    fn kind(&self) -> &'static str {
+        self.0
+    }
+
+    fn machines(&self) -> Machines {
+        let machine = self.1;
+        Box::new(move |_| machine())
+    }
+
+    fn topic_rule(&self) -> TopicRule {
+        |_, action| match action {
+            TopicAction::Alter(_) => Ok(()),
+            _ => Err("a topic of this kind holds the consumer groups or the users of Kafka's clients: it can only be altered".into()),
+        }
+    }
+
+    fn start(self: Box<Self>, _: &mut Host, _: Option<&Otlp>) {}
+}
+
+/// The host and port at which clients reach this node.
+fn advertised(port: &KafkaPort, node: &Node) -> Option<(String, u16)> {
+    let host_of = |address: &str| host_and_port(address).map(|(host, port)| (host.to_owned(), port));
+    if let Some(address) = &port.settings.advertise {
+        return host_of(address);
+    }
+    let bound: SocketAddr = port.socket.local_addr().ok()?;
+    if !bound.ip().is_unspecified() {
+        return Some((bound.ip().to_string(), bound.port()));
+    }
+    let own = node.address_of(node.id()).and_then(|address| host_of(&address));
+    if own.is_none() {
+        tracing::error!("Kafka's clients cannot be told this node's address: set server.kafka.advertise");
+    }
+    own.map(|(host, _)| (host, bound.port()))
+}
