@@ -39,7 +39,9 @@ pub async fn watch(cluster: Arc<Cluster>) {
         };
         let is_full = tokio::task::spawn_blocking(poll).await.unwrap_or(was_full);
         match (std::mem::replace(&mut was_full, is_full), is_full) {
-            (false, true) => tracing::warn!("the disk is nearly full: partitions with a replica here refuse records"),
+            (false, true) => tracing::warn!(
+                "the disk is nearly full: partitions with a replica here refuse records"
+            ),
             (true, false) => tracing::info!("the disk takes records again"),
             _ => {}
         }
@@ -56,7 +58,10 @@ fn poll(dir: &Path, unflushed_bytes: u64, was_full: bool) -> io::Result<bool> {
     let (reserve, reserve_bytes) = (dir.join(RESERVE_FILE), RESERVE_BYTES_MAX.min(margin / 2));
     let has_reserve = reserve.exists();
     if has_reserve && free < margin / 8 && fs::remove_file(&reserve).is_ok() {
-        tracing::warn!(free, "the disk is full: its reserve is used, so that records can be deleted");
+        tracing::warn!(
+            free,
+            "the disk is full: its reserve is used, so that records can be deleted"
+        );
     } else if !has_reserve && free > margin + 2 * reserve_bytes {
         // A file system that cannot allocate keeps the empty file, and is not asked again.
         let allocate = |file: File| Ok(fallocate(file, FallocateFlags::empty(), 0, reserve_bytes)?);

@@ -1,12 +1,36 @@
 //! Kafka's protocol as a service of a polyraft server.
+//!
+//! ```text
+//! service → connection ─┬→ log ───────┬→ partition → records → protocol
+//!                       ├→ consumers ─┤
+//!                       └→ admin ─────┴→ cluster → security
+//! ```
+//!
+//! This crate is internal to `polyraft-server`, which re-exports the stable part. It uses only the public API of `polyraft`.
+//!
+//! Not here: transactions and compacted topics, which are refused.
+
+// They panic where nobody reads: see `polyraft_service::process::output`.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod admin;
 mod cluster;
+mod connection;
 mod consumers;
+mod disk;
+mod log;
+pub mod metric_catalogue;
+mod metrics;
 mod partition;
 mod protocol;
 mod records;
+mod retention;
 pub mod security;
+mod service;
 mod settings;
 mod topic_settings;
 mod user_routes;
+mod wall_clock;
+
+pub use service::{KafkaPort, services};
+pub use settings::{KafkaSettings, SettingsError};

@@ -3,11 +3,29 @@
 use polyraft::metric_catalogue::{Label, label, table};
 
 /// APIs with series of their own; the last is every other one.
-pub(crate) const APIS: [&str; 8] =
-    ["Produce", "Fetch", "ListOffsets", "Metadata", "JoinGroup", "Heartbeat", "OffsetCommit", "other"];
-pub(crate) const ERRORS: [&str; 9] =
-    ["not_leader", "timed_out", "not_enough_replicas", "storage", "invalid", "denied", "out_of_range", "sequence", "other"];
-pub(crate) const CLOSE_REASONS: [&str; 4] = ["malformed", "oversized", "unauthenticated", "stalled"];
+pub(crate) const APIS: [&str; 8] = [
+    "Produce",
+    "Fetch",
+    "ListOffsets",
+    "Metadata",
+    "JoinGroup",
+    "Heartbeat",
+    "OffsetCommit",
+    "other",
+];
+pub(crate) const ERRORS: [&str; 9] = [
+    "not_leader",
+    "timed_out",
+    "not_enough_replicas",
+    "storage",
+    "invalid",
+    "denied",
+    "out_of_range",
+    "sequence",
+    "other",
+];
+pub(crate) const CLOSE_REASONS: [&str; 4] =
+    ["malformed", "oversized", "unauthenticated", "stalled"];
 
 const API: Label = label("api", &APIS);
 const DATA_API: Label = label("api", &["Produce", "Fetch"]);

@@ -36,7 +36,9 @@ impl Meters {
             let duration = histogram!("polyraft_kafka_request_duration_seconds", "api" => api);
             (counter!("polyraft_kafka_requests_total", "api" => api), duration)
         };
-        let errors = |api| ERRORS.map(|it| counter!("polyraft_kafka_errors_total", "api" => api, "error" => it));
+        let errors = |api| {
+            ERRORS.map(|it| counter!("polyraft_kafka_errors_total", "api" => api, "error" => it))
+        };
         Self {
             connections: gauge!("polyraft_kafka_connections"),
             produced_bytes: counter!("polyraft_kafka_produced_bytes_total"),
@@ -44,7 +46,8 @@ impl Meters {
             fetched_bytes: counter!("polyraft_kafka_fetched_bytes_total"),
             requests: APIS.map(requests),
             errors: ["Produce", "Fetch"].map(errors),
-            closed: CLOSE_REASONS.map(|it| counter!("polyraft_kafka_connections_closed_total", "reason" => it)),
+            closed: CLOSE_REASONS
+                .map(|it| counter!("polyraft_kafka_connections_closed_total", "reason" => it)),
         }
     }
 
@@ -68,11 +71,15 @@ impl Meters {
 fn error_name(error: ErrorCode) -> &'static str {
     use ErrorCode as E;
     match error {
-        E::NOT_LEADER_OR_FOLLOWER | E::FENCED_LEADER_EPOCH | E::UNKNOWN_LEADER_EPOCH => "not_leader",
+        E::NOT_LEADER_OR_FOLLOWER | E::FENCED_LEADER_EPOCH | E::UNKNOWN_LEADER_EPOCH => {
+            "not_leader"
+        }
         E::REQUEST_TIMED_OUT => "timed_out",
         E::NOT_ENOUGH_REPLICAS | E::NOT_ENOUGH_REPLICAS_AFTER_APPEND => "not_enough_replicas",
         E::KAFKA_STORAGE_ERROR => "storage",
-        E::CORRUPT_MESSAGE | E::INVALID_RECORD | E::INVALID_TIMESTAMP | E::MESSAGE_TOO_LARGE => "invalid",
+        E::CORRUPT_MESSAGE | E::INVALID_RECORD | E::INVALID_TIMESTAMP | E::MESSAGE_TOO_LARGE => {
+            "invalid"
+        }
         E::TOPIC_AUTHORIZATION_FAILED | E::TRANSACTIONAL_ID_AUTHORIZATION_FAILED => "denied",
         E::OFFSET_OUT_OF_RANGE => "out_of_range",
         E::OUT_OF_ORDER_SEQUENCE_NUMBER | E::INVALID_PRODUCER_EPOCH => "sequence",

@@ -38,7 +38,8 @@ impl Retention {
             let bytes = self.sweep();
             let overdue = self.due.values().map(|(_, since)| since.elapsed()).max();
             metrics::gauge!("polyraft_kafka_log_bytes").set(bytes as f64);
-            metrics::gauge!("polyraft_kafka_retention_overdue_seconds").set(overdue.unwrap_or_default().as_secs() as f64);
+            metrics::gauge!("polyraft_kafka_retention_overdue_seconds")
+                .set(overdue.unwrap_or_default().as_secs() as f64);
             sleep(SWEEP_INTERVAL).await;
         }
     }
@@ -48,17 +49,21 @@ impl Retention {
         while let Some(Ok(group)) = self.trims.try_join_next() {
             self.trimming.remove(&group);
         }
-        let (registry, now_ms, earlier) = (self.node.metadata(), now_ms(), std::mem::take(&mut self.due));
+        let (registry, now_ms, earlier) =
+            (self.node.metadata(), now_ms(), std::mem::take(&mut self.due));
         let (mut trims, mut bytes) = (HashMap::<TopicId, Option<Trim>>::new(), 0);
         for tail in self.tails.all() {
             let summary = tail.summary();
             bytes += summary.bytes;
-            let of_topic = || registry.topic_by_id(tail.topic).map(|it| Trim::of(&TopicSettings::of(it), now_ms));
+            let of_topic = || {
+                registry.topic_by_id(tail.topic).map(|it| Trim::of(&TopicSettings::of(it), now_ms))
+            };
             if let Some(trim) = *trims.entry(tail.topic).or_insert_with(of_topic)
                 && let Some(oldest) = summary.due(&trim)
             {
                 let known = earlier.get(&tail.group).filter(|(base, _)| *base == oldest.base);
-                self.due.insert(tail.group, known.copied().unwrap_or((oldest.base, Instant::now())));
+                self.due
+                    .insert(tail.group, known.copied().unwrap_or((oldest.base, Instant::now())));
                 self.propose(&tail, trim);
             }
         }
@@ -67,7 +72,10 @@ impl Retention {
 
     fn propose(&mut self, tail: &Tail, trim: Trim) {
         let Some(group) = self.node.group_by_id(tail.group) else { return };
-        if group.status().role != Role::Leader || self.trims.len() >= TRIMS_MAX || !self.trimming.insert(tail.group) {
+        if group.status().role != Role::Leader
+            || self.trims.len() >= TRIMS_MAX
+            || !self.trimming.insert(tail.group)
+        {
             return;
         }
         self.trims.spawn(async move {

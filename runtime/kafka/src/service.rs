@@ -14,7 +14,9 @@ use polyraft_service::otlp::Otlp;
 use polyraft_service::process::descriptors;
 use tokio::net::TcpListener;
 
-use crate::cluster::{CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND};
+use crate::cluster::{
+    CLUSTER_KIND, CLUSTER_VERSION, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND,
+};
 use crate::connection::Server;
 use crate::consumers::{Coordinators, GroupsMachine};
 use crate::log::Logs;
@@ -73,7 +75,9 @@ impl Service for Partitions {
                 "topics for Kafka's clients need cluster version {CLUSTER_VERSION}; the cluster has {}",
                 registry.version()
             )),
-            TopicAction::Create(config) | TopicAction::Alter(config) => topic_settings::check(&config.settings),
+            TopicAction::Create(config) | TopicAction::Alter(config) => {
+                topic_settings::check(&config.settings)
+            }
             _ => Ok(()),
         }
     }
@@ -94,8 +98,12 @@ impl Service for Partitions {
         let coordinators = Coordinators::new(cluster.clone());
         host.until_stopped(coordinators.clone().run());
         let server = Server::new(Logs::new(cluster, tails), coordinators);
-        let listener = Listener::new(socket, "kafka", descriptors::for_clients()).keeping(places_kept).secured(tls);
-        host.spawn(listener.serve_streams(move |connection| server.serve(connection), host.stopped()));
+        let listener = Listener::new(socket, "kafka", descriptors::for_clients())
+            .keeping(places_kept)
+            .secured(tls);
+        host.spawn(
+            listener.serve_streams(move |connection| server.serve(connection), host.stopped()),
+        );
     }
 }
 
@@ -110,9 +118,11 @@ impl Service for Internal {
     }
 
     fn topic_rule(&self) -> TopicRule {
-        |_, action| match action {
+        |_, action| {
+            match action {
             TopicAction::Alter(_) => Ok(()),
             _ => Err("a topic of this kind holds the consumer groups or the users of Kafka's clients: it can only be altered".into()),
+        }
         }
     }
 
@@ -121,7 +131,8 @@ impl Service for Internal {
 
 /// The host and port at which clients reach this node.
 fn advertised(port: &KafkaPort, node: &Node) -> Option<(String, u16)> {
-    let host_of = |address: &str| host_and_port(address).map(|(host, port)| (host.to_owned(), port));
+    let host_of =
+        |address: &str| host_and_port(address).map(|(host, port)| (host.to_owned(), port));
     if let Some(address) = &port.settings.advertise {
         return host_of(address);
     }
@@ -131,7 +142,9 @@ fn advertised(port: &KafkaPort, node: &Node) -> Option<(String, u16)> {
     }
     let own = node.address_of(node.id()).and_then(|address| host_of(&address));
     if own.is_none() {
-        tracing::error!("Kafka's clients cannot be told this node's address: set server.kafka.advertise");
+        tracing::error!(
+            "Kafka's clients cannot be told this node's address: set server.kafka.advertise"
+        );
     }
     own.map(|(host, _)| (host, bound.port()))
 }

@@ -76,6 +76,9 @@ pub enum SettingsError {
     /// Revocation lists without their authorities.
     #[error("server.kafka.tls: crl needs ca beside it")]
     ListsWithoutAuthority,
+    /// A broker's id is its node's, and has 31 bits.
+    #[error("node_id = {0}: a node with server.kafka needs an id up to 2147483647")]
+    NodeId(u64),
 }
 
 impl KafkaSettings {

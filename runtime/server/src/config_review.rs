@@ -56,7 +56,8 @@ fn listeners(server: &ServerSettings) -> Vec<(String, SocketAddr)> {
     let own = own.map(|(key, address)| (format!("server.{key}"), address));
     let endpoints = server.endpoints.iter().enumerate();
     let endpoints = endpoints.map(|(at, e)| (format!("server.endpoints[{at}].listen"), e.listen));
-    own.into_iter().chain(endpoints).collect()
+    let kafka = server.kafka.iter().map(|kafka| ("server.kafka.listen".to_owned(), kafka.listen));
+    own.into_iter().chain(endpoints).chain(kafka).collect()
 }
 
 fn shared_ports(server: &ServerSettings) -> Vec<Finding> {

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::{BuildError, PrometheusHandle};
 use polyraft::{ConfigErrors, GroupSpec, Node, NodeConfig, StartError};
+use polyraft_kafka::{KafkaPort, SettingsError};
 use polyraft_service::access::{Access, AccessError};
 use polyraft_service::admin::Admin;
 use polyraft_service::admin::event_log::EventLog;
@@ -27,13 +28,15 @@ use polyraft_service::host::{Host, Service};
 use polyraft_service::listener;
 use polyraft_service::listener::client_tls::{ClientTls, ClientTlsError};
 use polyraft_service::otlp::Otlp;
-use polyraft_service::process::recorder;
+use polyraft_service::process::{descriptors, recorder};
 use tokio::net::TcpListener;
 
 use self::etcd_service::EtcdService;
 use crate::access_token::AccessToken;
 pub use crate::server_config::{ServerConfig, ServerSettings};
 
+/// The table with the TLS of Kafka's port.
+pub(crate) const KAFKA_TLS: &str = "server.kafka.tls";
 /// Between two attempts to bootstrap the cluster's registry.
 const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest that the runtime is given to stop: a disk may stall.
@@ -58,6 +61,9 @@ pub enum InstanceError {
     /// The TLS files for clients cannot be used.
     #[error(transparent)]
     ClientTls(#[from] ClientTlsError),
+    /// The keys of `[server.kafka]` do not fit each other.
+    #[error(transparent)]
+    Kafka(#[from] SettingsError),
     /// An address cannot be bound.
     #[error("cannot listen on {address} for the {what}")]
     Listen {
@@ -94,6 +100,8 @@ pub struct Instance {
     admin_address: SocketAddr,
     groups_expected: usize,
     client_tls: Option<Arc<ClientTls>>,
+    kafka_address: Option<SocketAddr>,
+    kafka_tls: Option<Arc<ClientTls>>,
 }
 
 /// How many groups the configuration gives this node.
@@ -119,7 +127,7 @@ impl Instance {
         Self::start_with(config, server.into(), metrics, chaos_token, otlp, Vec::new()).await
     }
 
-    /// As [`Self::start`], with `services` beside the etcd API.
+    /// As [`Self::start`], with `services` beside those for etcd's and Kafka's clients.
     async fn start_with(
         config: NodeConfig,
         server: ServerSettings,
@@ -133,6 +141,9 @@ impl Instance {
         let config = otlp.iter().fold(config, |config, otlp| config.with_trace_sink(otlp.sink()));
         let admin_listen = server.admin_listen;
         let access = Access::load(&server.admin_access, admin_listen, chaos_token)?;
+        let (kafka, kafka_address) = bind_kafka(&server, &config)?.unzip();
+        let kafka_tls = kafka.as_ref().and_then(|port| port.tls.clone());
+        services.extend(polyraft_kafka::services(kafka));
         let etcd = EtcdService::bind(server, client_tls.clone())?;
         let client_address = etcd.client.address;
         let endpoint_addresses = etcd.endpoints.iter().map(|(_, port)| port.address).collect();
@@ -147,6 +158,8 @@ impl Instance {
             admin_address,
             groups_expected,
             client_tls,
+            kafka_address,
+            kafka_tls,
         };
         instance.bootstrap_registry();
         instance.watch_certificates();
@@ -169,6 +182,11 @@ impl Instance {
         &self.endpoint_addresses
     }
 
+    /// Where Kafka's protocol is served, if it is.
+    pub fn kafka_address(&self) -> Option<SocketAddr> {
+        self.kafka_address
+    }
+
     /// Where the admin interface is served.
     pub fn admin_address(&self) -> SocketAddr {
         self.admin_address
@@ -187,6 +205,11 @@ impl Instance {
     /// TLS of the client ports, if there is any.
     pub fn client_tls(&self) -> Option<Arc<ClientTls>> {
         self.client_tls.clone()
+    }
+
+    /// The same with that of Kafka's port.
+    pub(crate) fn all_client_tls(&self) -> Vec<Arc<ClientTls>> {
+        self.client_tls.iter().chain(&self.kafka_tls).cloned().collect()
     }
 
     /// Transfers leaderships while requests are still answered; then as [`Self::stop_with_peers`].
@@ -215,7 +238,12 @@ impl Instance {
             access: host.access.clone(),
             summary: SummarySource::new(events),
         };
-        host.spawn(admin.serve_kinds(host.kinds.clone(), listener, host.stopped()));
+        host.spawn(admin.serve_services(
+            host.kinds.clone(),
+            host.admin_routes(),
+            listener,
+            host.stopped(),
+        ));
     }
 
     /// Bootstraps the cluster's registry, so that a node which loses its data returns by itself. A node that is
@@ -235,10 +263,31 @@ impl Instance {
 
     /// Uses new certificates for clients once their files have changed.
     fn watch_certificates(&mut self) {
-        let Some(tls) = self.client_tls.clone() else { return };
         let interval = self.host.node.config().tls_reload_interval();
-        self.host.until_stopped(async move { tls.watch(interval).await });
+        for tls in self.all_client_tls() {
+            self.host.until_stopped(tls.watch(interval));
+        }
     }
+}
+
+fn bind_kafka(
+    server: &ServerSettings,
+    config: &NodeConfig,
+) -> Result<Option<(KafkaPort, SocketAddr)>, InstanceError> {
+    let Some(settings) = server.kafka.clone() else { return Ok(None) };
+    settings.check()?;
+    if i32::try_from(config.node_id().get()).is_err() {
+        return Err(SettingsError::NodeId(config.node_id().get()).into());
+    }
+    let tls = settings
+        .tls
+        .as_ref()
+        .map(|tls| ClientTls::load_table(KAFKA_TLS, tls))
+        .transpose()?
+        .map(Arc::new);
+    let (socket, address) = listen("clients of Kafka's protocol", settings.listen)?;
+    let places_kept = descriptors::kept_by_each(server.client_ports());
+    Ok(Some((KafkaPort { settings, socket, tls, places_kept }, address)))
 }
 
 fn listen(

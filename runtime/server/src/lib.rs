@@ -1,17 +1,18 @@
-//! polyraft, the binary: thousands of etcd v3 keyspaces on one small cluster.
+//! polyraft, the binary: thousands of etcd v3 keyspaces and Kafka partitions on one small cluster.
 //!
 //! ```text
 //! commands (dev, node, …) → Instance ─┬ Node        the runtime, as any embedder has it
 //!                                     ├ etcd        gRPC, a keyspace per group ─→ mvcc
+//!                                     ├ kafka       Kafka's protocol, a partition per group
 //!                                     ├ admin       HTTP: health, metrics, status page, chaos
-//!                                     ├ listener    the TCP port of each of these two
+//!                                     ├ listener    the TCP port of each of these
 //!                                     └ otlp        traces, to a collector
 //!            systemd                  readiness and watchdog, to the service manager
 //!                                  chaos          a cluster under load and faults, judged
 //! ```
 //!
-//! This crate has the commands, the settings and [`instance::Instance`]. It re-exports the rest from `polyraft-service` and
-//! `polyraft-etcd`.
+//! This crate has the commands, the settings and [`instance::Instance`]. It re-exports the rest from `polyraft-service`,
+//! `polyraft-etcd` and `polyraft-kafka`.
 //!
 //! Not here: anything about Raft, disks or QUIC; the runtime is used through its public API.
 
@@ -71,6 +72,11 @@ pub mod etcd {
     #[cfg(feature = "fuzzing")]
     #[doc(hidden)]
     pub use polyraft_etcd::{check_delete_range, check_put, check_range, check_txn, is_read_only};
+}
+
+/// The settings of the listener for Kafka's clients.
+pub mod kafka {
+    pub use polyraft_kafka::{KafkaSettings, SettingsError};
 }
 
 /// A TCP port that serves HTTP/1.1 and HTTP/2.

@@ -8,6 +8,7 @@ pub fn all() -> Vec<Metric> {
         polyraft::metric_catalogue::METRICS,
         polyraft_service::metric_catalogue::METRICS,
         polyraft_etcd::metric_catalogue::METRICS,
+        polyraft_kafka::metric_catalogue::METRICS,
     ];
     let mut all = tables.concat();
     all.sort_by_key(|metric| metric.name);

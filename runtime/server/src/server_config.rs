@@ -1,4 +1,4 @@
-//! The `[server]` table of a node's configuration: what the etcd API and the admin interface need.
+//! The `[server]` table of a node's configuration: what the services and the admin interface need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use polyraft::config_text;
 use polyraft_etcd::{Bounds, PROGRESS_INTERVAL};
+use polyraft_kafka::KafkaSettings;
 use polyraft_service::access::AdminAccessConfig;
 use polyraft_service::listener::client_tls::ClientTlsConfig;
 use serde::de::Error;
@@ -121,6 +122,9 @@ pub struct ServerSettings {
     /// may read, and nobody may do more.
     #[serde(default)]
     pub admin_access: AdminAccessConfig,
+    /// The listener for Kafka's clients. Default: none.
+    #[serde(default)]
+    pub kafka: Option<KafkaSettings>,
 }
 
 impl Default for ServerSettings {
@@ -143,6 +147,7 @@ impl Default for ServerSettings {
             operators_keyspace: None,
             keyspace_by_user: BTreeMap::new(),
             admin_access: AdminAccessConfig::default(),
+            kafka: None,
         }
     }
 }
@@ -155,6 +160,11 @@ impl ServerSettings {
         bounds.txn_ops_max = self.txn_ops_max;
         bounds.token_lifetime = self.token_lifetime;
         bounds
+    }
+
+    /// The ports that clients connect to.
+    pub(crate) fn client_ports(&self) -> usize {
+        1 + self.endpoints.len() + usize::from(self.kafka.is_some())
     }
 
     /// The keyspaces that only their endpoints serve; `None` without `isolate_keyspaces`.
@@ -171,6 +181,7 @@ impl<'de> Deserialize<'de> for ConsistentSettings {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let settings = ServerSettings::deserialize(from)?;
         settings.admin_access.check_listen(settings.admin_listen).map_err(D::Error::custom)?;
+        settings.kafka.iter().try_for_each(KafkaSettings::check).map_err(D::Error::custom)?;
         Ok(Self(settings))
     }
 }

@@ -51,7 +51,12 @@ impl Kinds {
     }
 
     /// Asks the service of `kind`.
-    pub(crate) fn check(&self, kind: &str, registry: &Registry, action: TopicAction<'_>) -> Result<(), String> {
+    pub(crate) fn check(
+        &self,
+        kind: &str,
+        registry: &Registry,
+        action: TopicAction<'_>,
+    ) -> Result<(), String> {
         self.rules.get(kind).map_or(Ok(()), |rule| rule(registry, action))
     }
 

@@ -195,7 +195,8 @@ impl Listener {
     /// Dropping the future closes the port and every connection.
     pub async fn serve(self, routes: Router, stopped: impl Future<Output = ()>) {
         let routes = Handlers { routes: routes.with_state(()), shortcut: self.shortcut.clone() };
-        let serve = |stream, client, tls, stop| serve_client(stream, client, tls, routes.clone(), stop);
+        let serve =
+            |stream, client, tls, stop| serve_client(stream, client, tls, routes.clone(), stop);
         self.serve_each(serve, stopped).await;
     }
 

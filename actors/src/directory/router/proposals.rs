@@ -176,7 +176,8 @@ impl GroupRouter {
         priority: Priority,
     ) -> Result<AppliedUnit, ProposeError> {
         let wait = Wait::new(deadline);
-        let (deadline, trace) = (wait.deadline, trace.map(|it| TracedUnit::new(it, self.clock.now())));
+        let (deadline, trace) =
+            (wait.deadline, trace.map(|it| TracedUnit::new(it, self.clock.now())));
         let condition = self.full_condition(deadline)?;
         let addrs = self.cell().filter(|cell| !cell.has_left()).and_then(|cell| cell.addrs());
         let addrs = addrs.ok_or(ProposeError::Stopped { group: self.id })?;
@@ -184,7 +185,9 @@ impl GroupRouter {
         let stamp = ticket.as_ref().map(|ticket| ticket.stamp.clone());
         let proposal = Proposal { unit, deadline, trace, priority, condition, stamp };
         let outcome = self.propose_here(&addrs, proposal, wait).await;
-        if let (Err(ProposeError::SessionExpired { index, .. }), Some(ticket)) = (&outcome, &mut ticket) {
+        if let (Err(ProposeError::SessionExpired { index, .. }), Some(ticket)) =
+            (&outcome, &mut ticket)
+        {
             ticket.renew(*index); // For the node's next call.
         }
         outcome

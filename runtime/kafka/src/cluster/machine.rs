@@ -15,10 +15,10 @@ use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
 use prost::Message;
 
+use crate::security::USERS_BYTES_MAX;
+
 /// Producer ids that a node takes at once.
 pub const PRODUCER_IDS: u64 = 1_024;
-/// Bytes of all users together. Every node keeps them in memory.
-const USERS_BYTES_MAX: usize = 4 << 20;
 
 /// What a node says of itself.
 #[derive(Clone, PartialEq, Message)]

@@ -21,7 +21,10 @@ use crate::protocol::fetch::FetchRequest;
 use crate::protocol::produce::ProduceRequest;
 use crate::protocol::sasl_authenticate::SaslAuthenticateRequest;
 use crate::protocol::sasl_handshake::SaslHandshakeRequest;
-use crate::protocol::{ApiKey, ErrorCode, Malformed, Request, RequestHeader, decode_header, decode_request, encode_response};
+use crate::protocol::{
+    ApiKey, ErrorCode, Malformed, Request, RequestHeader, decode_header, decode_request,
+    encode_response,
+};
 use crate::security::{Caller, Session};
 
 /// Delays the answer to a wrong password.
@@ -63,7 +66,10 @@ impl Call {
 
     fn reply<R: Request>(&self, response: &R::Response) -> Reply {
         METERS.count_request(self.key, self.began.elapsed());
-        Reply { chunks: encode_response::<R>(response, self.version, self.correlation_id), _memory: None }
+        Reply {
+            chunks: encode_response::<R>(response, self.version, self.correlation_id),
+            _memory: None,
+        }
     }
 
     /// The response of `handler`, which runs when the responses before it are written.
@@ -121,13 +127,16 @@ impl Dispatcher {
 
     pub async fn dispatch(&mut self, mut frame: Frame) -> Result<Pending, End> {
         if self.session()?.expects_raw_token() {
-            let token = self.sign_in(move |session, users| session.raw_token(users, frame.bytes)).await?;
+            let token =
+                self.sign_in(move |session, users| session.raw_token(users, frame.bytes)).await?;
             let token = token.ok_or_else(|| unauthenticated("its sign-in has failed"))?;
             let length = Bytes::copy_from_slice(&(token.len() as u32).to_be_bytes());
             return now(Reply { chunks: vec![length, token], _memory: None });
         }
-        let RequestHeader { api_key, version, correlation_id, client_id } = decode_header(&mut frame.bytes)?;
-        let unknown = || End::Because(CloseReason::Malformed, format!("API {api_key} is not served"));
+        let RequestHeader { api_key, version, correlation_id, client_id } =
+            decode_header(&mut frame.bytes)?;
+        let unknown =
+            || End::Because(CloseReason::Malformed, format!("API {api_key} is not served"));
         let key = ApiKey::from_code(api_key).ok_or_else(unknown)?;
         let mut call = Call { key, version, correlation_id, frame, began: Instant::now() };
         match key {
@@ -138,7 +147,9 @@ impl Dispatcher {
             }
             ApiKey::SaslAuthenticate => {
                 let request = call.request()?;
-                let response = self.sign_in(move |session, users| session.authenticate(users, request)).await?;
+                let response = self
+                    .sign_in(move |session, users| session.authenticate(users, request))
+                    .await?;
                 now(call.reply::<SaslAuthenticateRequest>(&response))
             }
             _ => {
@@ -159,12 +170,17 @@ impl Dispatcher {
     /// Clients try another broker when their connection ends, so that is the answer while this one knows too little.
     async fn ready(&self) -> Result<(), End> {
         let ready = self.server.logs.cluster.ready().await;
-        ready.map_err(|error| End::Because(CloseReason::Stalled, format!("this node cannot serve yet: {error}")))
+        ready.map_err(|error| {
+            End::Because(CloseReason::Stalled, format!("this node cannot serve yet: {error}"))
+        })
     }
 
     async fn caller(&mut self, key: ApiKey, client_id: String) -> Result<Caller, End> {
         if !self.is_authenticated() {
-            return Err(unauthenticated(format!("it sent {} without signing in; server.kafka.sasl is set", key.name())));
+            return Err(unauthenticated(format!(
+                "it sent {} without signing in; server.kafka.sasl is set",
+                key.name()
+            )));
         }
         self.ready().await?;
         let copy = self.server.logs.cluster.users();
@@ -175,7 +191,10 @@ impl Dispatcher {
     }
 
     /// Takes a step of SASL on a blocking thread: hashing a password takes milliseconds.
-    async fn sign_in<T: Send + 'static>(&mut self, step: impl FnOnce(&mut Session, &Users) -> T + Send + 'static) -> Result<T, End> {
+    async fn sign_in<T: Send + 'static>(
+        &mut self,
+        step: impl FnOnce(&mut Session, &Users) -> T + Send + 'static,
+    ) -> Result<T, End> {
         self.ready().await?;
         let cluster = &self.server.logs.cluster;
         let turn = self.server.sign_ins.clone().acquire_owned();
@@ -184,7 +203,8 @@ impl Dispatcher {
         let users = fresh.filter(|fresh| *fresh != copy).unwrap_or_else(|| copy.clone());
         self.fresh_users = (!Arc::ptr_eq(&users, &copy)).then(|| (users.clone(), copy));
         let (mut session, turn) = (self.session.take().ok_or(End::Quietly)?, turn.await);
-        let done = tokio::task::spawn_blocking(move || (step(&mut session, &users), session, turn)).await;
+        let done =
+            tokio::task::spawn_blocking(move || (step(&mut session, &users), session, turn)).await;
         let (answer, session, _) = done.map_err(|_| End::Quietly)?;
         if self.session.insert(session).has_failed() {
             sleep(REFUSAL_PAUSE).await;
@@ -203,7 +223,9 @@ impl Dispatcher {
             let mut partitions = response.responses.iter().flat_map(|it| &it.partition_responses);
             match is_answered {
                 true => Ok(reply),
-                false if partitions.all(|it| it.error_code == ErrorCode::NONE) => Ok(Reply::default()),
+                false if partitions.all(|it| it.error_code == ErrorCode::NONE) => {
+                    Ok(Reply::default())
+                }
                 // Only this makes a producer that expects no answers read the metadata again.
                 false => Err(End::Quietly),
             }
@@ -233,7 +255,11 @@ fn api_versions(mut call: Call) -> Result<Reply, End> {
         ApiVersion { api_key: key.code(), min_version, max_version }
     };
     let api_keys = ApiKey::ALL.iter().map(versions).collect();
-    Ok(call.reply::<ApiVersionsRequest>(&ApiVersionsResponse { error_code, api_keys, throttle_time_ms: 0 }))
+    Ok(call.reply::<ApiVersionsRequest>(&ApiVersionsResponse {
+        error_code,
+        api_keys,
+        throttle_time_ms: 0,
+    }))
 }
 
 /// The APIs whose handlers have the same form.

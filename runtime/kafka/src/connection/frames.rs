@@ -67,7 +67,8 @@ impl Frames {
             false => (SILENCE_MAX, SMALL_BYTES_MAX),
         };
         timeout(idle_max, self.reader.fill_buf()).await.map_err(|_| End::Quietly)??;
-        let length = timeout(SILENCE_MAX, self.reader.read_u32()).await.map_err(|_| stalled(4))?? as usize;
+        let length =
+            timeout(SILENCE_MAX, self.reader.read_u32()).await.map_err(|_| stalled(4))?? as usize;
         if length > bytes_max {
             return Err(oversized(length, bytes_max));
         }
@@ -84,7 +85,11 @@ impl Frames {
         let fill = async {
             while let missing @ 1.. = length - bytes.len() {
                 let mut rest = bytes.limit(missing);
-                if timeout(SILENCE_MAX, self.reader.read_buf(&mut rest)).await.map_err(|_| stalled(length))?? == 0 {
+                if timeout(SILENCE_MAX, self.reader.read_buf(&mut rest))
+                    .await
+                    .map_err(|_| stalled(length))??
+                    == 0
+                {
                     return Err(End::Quietly);
                 }
             }
@@ -102,7 +107,9 @@ fn stalled(length: usize) -> End {
 fn oversized(length: usize, bytes_max: usize) -> End {
     let why = match &(length as u32).to_be_bytes() {
         [0x16, 0x03, ..] => "it speaks TLS, but server.kafka.tls is not set".to_owned(),
-        b"GET " | b"POST" | b"PRI " => "it speaks HTTP, but this port is for Kafka's protocol".to_owned(),
+        b"GET " | b"POST" | b"PRI " => {
+            "it speaks HTTP, but this port is for Kafka's protocol".to_owned()
+        }
         _ => format!("a request has {length} bytes; at most {bytes_max} are allowed"),
     };
     End::Because(CloseReason::Oversized, why)

@@ -88,8 +88,16 @@ impl Drop for Counted {
 impl Server {
     pub fn new(logs: Arc<Logs>, coordinators: Arc<Coordinators>) -> Arc<Self> {
         std::sync::LazyLock::force(&METERS);
-        let sign_ins = Arc::new(Semaphore::new(polyraft_service::process::request_threads::half_of_the_cores()));
-        Arc::new(Self { logs, coordinators, memory: RequestMemory::new(), sign_ins, warned: Mutex::default() })
+        let sign_ins = Arc::new(Semaphore::new(
+            polyraft_service::process::request_threads::half_of_the_cores(),
+        ));
+        Arc::new(Self {
+            logs,
+            coordinators,
+            memory: RequestMemory::new(),
+            sign_ins,
+            warned: Mutex::default(),
+        })
     }
 
     /// Serves a connection until its end. After a stop it answers what it has read.
@@ -121,7 +129,11 @@ impl Server {
     }
 }
 
-async fn read_requests(mut frames: Frames, mut dispatcher: Dispatcher, queue: mpsc::Sender<Queued>) -> End {
+async fn read_requests(
+    mut frames: Frames,
+    mut dispatcher: Dispatcher,
+    queue: mpsc::Sender<Queued>,
+) -> End {
     let turns = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
     loop {
         let served = async {
@@ -142,7 +154,10 @@ async fn read_requests(mut frames: Frames, mut dispatcher: Dispatcher, queue: mp
     }
 }
 
-async fn write_responses(mut writer: Box<dyn AsyncWrite + Send + Unpin>, mut responses: mpsc::Receiver<Queued>) -> End {
+async fn write_responses(
+    mut writer: Box<dyn AsyncWrite + Send + Unpin>,
+    mut responses: mpsc::Receiver<Queued>,
+) -> End {
     while let Some((pending, _turn)) = responses.recv().await {
         if let Err(end) = async { write(&mut writer, &mut pending.await?.chunks).await }.await {
             return end;
@@ -152,12 +167,19 @@ async fn write_responses(mut writer: Box<dyn AsyncWrite + Send + Unpin>, mut res
     End::Quietly
 }
 
-async fn write(writer: &mut (impl AsyncWrite + Unpin), mut chunks: &mut [Bytes]) -> Result<(), End> {
-    let stalled = |_| End::Because(CloseReason::Stalled, format!("it has read nothing for {WRITE_STALL_MAX:?}"));
+async fn write(
+    writer: &mut (impl AsyncWrite + Unpin),
+    mut chunks: &mut [Bytes],
+) -> Result<(), End> {
+    let stalled = |_| {
+        End::Because(CloseReason::Stalled, format!("it has read nothing for {WRITE_STALL_MAX:?}"))
+    };
     while let Some(first) = chunks.iter().position(|chunk| !chunk.is_empty()) {
         chunks = &mut chunks[first..];
-        let slices: Vec<_> = chunks.iter().take(CHUNKS_MAX).map(|chunk| IoSlice::new(chunk)).collect();
-        let mut written = timeout(WRITE_STALL_MAX, writer.write_vectored(&slices)).await.map_err(stalled)??;
+        let slices: Vec<_> =
+            chunks.iter().take(CHUNKS_MAX).map(|chunk| IoSlice::new(chunk)).collect();
+        let mut written =
+            timeout(WRITE_STALL_MAX, writer.write_vectored(&slices)).await.map_err(stalled)??;
         if written == 0 {
             return Err(End::Quietly);
         }

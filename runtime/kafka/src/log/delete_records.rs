@@ -11,7 +11,12 @@ use crate::protocol::delete_records::*;
 use crate::security::{Caller, Resource, Right};
 
 impl Logs {
-    pub async fn delete_records(&self, caller: &Caller, _: i16, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+    pub async fn delete_records(
+        &self,
+        caller: &Caller,
+        _: i16,
+        request: DeleteRecordsRequest,
+    ) -> DeleteRecordsResponse {
         let (registry, deadline) = (self.cluster.node.metadata(), deadline(request.timeout_ms));
         let mut calls = Vec::new();
         for DeleteRecordsTopic { name, partitions } in &request.topics {
@@ -20,7 +25,8 @@ impl Logs {
                 let replica = topic.and_then(|topic| self.leader(topic, partition_index, -1));
                 calls.push(async move {
                     let start = async { Box::pin(delete(replica?, offset, deadline)).await }.await;
-                    let (low_watermark, error_code) = (start.unwrap_or(-1), start.err().unwrap_or(ErrorCode::NONE));
+                    let (low_watermark, error_code) =
+                        (start.unwrap_or(-1), start.err().unwrap_or(ErrorCode::NONE));
                     DeleteRecordsPartitionResult { partition_index, low_watermark, error_code }
                 });
             }
@@ -30,7 +36,10 @@ impl Logs {
             name,
             partitions: results.by_ref().take(Vec::len(&partitions)).collect(),
         };
-        DeleteRecordsResponse { throttle_time_ms: 0, topics: request.topics.into_iter().map(of_topic).collect() }
+        DeleteRecordsResponse {
+            throttle_time_ms: 0,
+            topics: request.topics.into_iter().map(of_topic).collect(),
+        }
     }
 }
 

@@ -58,16 +58,26 @@ pub struct Fetched {
 
 impl Logs {
     /// `stop` ends a long poll early.
-    pub async fn fetch(&self, caller: &Caller, version: i16, request: FetchRequest, stop: impl Future<Output = ()>) -> Fetched {
+    pub async fn fetch(
+        &self,
+        caller: &Caller,
+        version: i16,
+        request: FetchRequest,
+        stop: impl Future<Output = ()>,
+    ) -> Fetched {
         if request.session_id != 0 && request.session_epoch > 0 {
             let error_code = ErrorCode::FETCH_SESSION_ID_NOT_FOUND;
             return Fetched::new(FetchResponse { error_code, ..Default::default() });
         }
-        let until = Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
-        let may_wait = request.max_wait_ms > 0 && request.min_bytes > 0 && !request.topics.is_empty();
+        let until =
+            Instant::now() + Duration::from_millis(request.max_wait_ms.max(0) as u64).min(WAIT_MAX);
+        let may_wait =
+            request.max_wait_ms > 0 && request.min_bytes > 0 && !request.topics.is_empty();
         let waiter = may_wait.then(|| Waiter::new(request.min_bytes));
         let mut fetched = self.gather(caller, version, &request, waiter.as_ref()).await;
-        if let Some(waiter) = waiter.filter(|_| !fetched.is_urgent && fetched.bytes < request.min_bytes as usize) {
+        if let Some(waiter) =
+            waiter.filter(|_| !fetched.is_urgent && fetched.bytes < request.min_bytes as usize)
+        {
             waiter.count(fetched.bytes as u64);
             drop(fetched);
             tokio::select! {
@@ -80,30 +90,48 @@ impl Logs {
         fetched
     }
 
-    async fn gather(&self, caller: &Caller, version: i16, request: &FetchRequest, waiter: Option<&Arc<Waiter>>) -> Fetched {
+    async fn gather(
+        &self,
+        caller: &Caller,
+        version: i16,
+        request: &FetchRequest,
+        waiter: Option<&Arc<Waiter>>,
+    ) -> Fetched {
         let registry = self.cluster.node.metadata();
         let (mut fetched, mut unread) = (Fetched::new(FetchResponse::default()), Vec::new());
         let mut looked_up = 0;
-        for (topic_at, FetchTopic { topic: name, partitions }) in request.topics.iter().enumerate() {
+        for (topic_at, FetchTopic { topic: name, partitions }) in request.topics.iter().enumerate()
+        {
             let topic = topic(&registry, name, caller.may(Right::Read, Resource::Topic(name)));
             let mut answers = Vec::with_capacity(partitions.len());
             for (partition_at, asked) in partitions.iter().enumerate() {
                 let mut answer = blank(asked.partition, request.isolation_level);
                 match topic.and_then(|topic| self.serving(topic, asked, version)) {
                     Ok(replica) => {
-                        answer.preferred_read_replica = self.nearer(&replica, &request.rack_id).unwrap_or(-1);
-                        unread.extend(look_up(replica, asked, waiter, (topic_at, partition_at), &mut answer));
+                        answer.preferred_read_replica =
+                            self.nearer(&replica, &request.rack_id).unwrap_or(-1);
+                        unread.extend(look_up(
+                            replica,
+                            asked,
+                            waiter,
+                            (topic_at, partition_at),
+                            &mut answer,
+                        ));
                     }
                     Err(error) => fail(&mut answer, error),
                 }
-                fetched.is_urgent |= answer.error_code != ErrorCode::NONE || answer.preferred_read_replica != -1;
+                fetched.is_urgent |=
+                    answer.error_code != ErrorCode::NONE || answer.preferred_read_replica != -1;
                 answers.push(answer);
                 looked_up += 1;
                 if looked_up % LOOKED_UP_AT_ONCE == 0 {
                     tokio::task::yield_now().await;
                 }
             }
-            fetched.response.responses.push(FetchableTopicResponse { topic: name.clone(), partitions: answers });
+            fetched
+                .response
+                .responses
+                .push(FetchableTopicResponse { topic: name.clone(), partitions: answers });
         }
         let room;
         (room, fetched.memory) = self.room(request.max_bytes, &unread);
@@ -112,21 +140,34 @@ impl Logs {
     }
 
     /// Followers serve from version 11 on, as in Kafka.
-    fn serving(&self, topic: &Topic, asked: &FetchPartition, version: i16) -> Result<Replica, ErrorCode> {
+    fn serving(
+        &self,
+        topic: &Topic,
+        asked: &FetchPartition,
+        version: i16,
+    ) -> Result<Replica, ErrorCode> {
         let replica = self.replica(topic, asked.partition, asked.current_leader_epoch)?;
-        let is_in_sync = || replica.partition.group.leadership().is_some_and(|led| led.is_in_sync(self.cluster.node.id()));
+        let is_in_sync = || {
+            replica
+                .partition
+                .group
+                .leadership()
+                .is_some_and(|led| led.is_in_sync(self.cluster.node.id()))
+        };
         let serves = replica.is_leader || version >= 11 && is_in_sync();
         serves.then_some(replica).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)
     }
 
     /// A replica in sync in the client's rack, if this one leads and is not there.
     fn nearer(&self, replica: &Replica, rack: &str) -> Option<i32> {
-        let in_rack = |node: NodeId| self.cluster.broker(node).filter(|it| it.rack.as_deref() == Some(rack));
+        let in_rack =
+            |node: NodeId| self.cluster.broker(node).filter(|it| it.rack.as_deref() == Some(rack));
         if rack.is_empty() || !replica.is_leader || in_rack(self.cluster.node.id()).is_some() {
             return None;
         }
         let led = replica.partition.group.leadership()?;
-        let mut in_sync = led.replicas.iter().map(|it| it.node).filter(|node| led.is_in_sync(*node));
+        let mut in_sync =
+            led.replicas.iter().map(|it| it.node).filter(|node| led.is_in_sync(*node));
         in_sync.find_map(in_rack).map(|broker| broker.id)
     }
 
@@ -180,7 +221,11 @@ impl Unread {
         self.known.place.as_ref().map_or(usize::MAX, Place::bytes_left).min(self.bytes_max)
     }
 
-    async fn read(self, bytes_max: usize, at_least_one: bool) -> Result<(Answer, Bytes), ErrorCode> {
+    async fn read(
+        self,
+        bytes_max: usize,
+        at_least_one: bool,
+    ) -> Result<(Answer, Bytes), ErrorCode> {
         let Self { partition, offset, mut known, .. } = self;
         let is_within = |known: &Answer| (known.start..=known.end).contains(&offset);
         let query = Query { offset: Some(offset), ..Query::default() };
@@ -193,7 +238,13 @@ impl Unread {
         }
         match known.place.filter(|_| has_room) {
             _ if !is_within(&known) => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
-            Some(place) => Ok((known, partition.read(place, offset, bytes_max, at_least_one).await.map_err(code_of_read)?)),
+            Some(place) => Ok((
+                known,
+                partition
+                    .read(place, offset, bytes_max, at_least_one)
+                    .await
+                    .map_err(code_of_read)?,
+            )),
             None => Ok((known, Bytes::new())),
         }
     }
@@ -208,10 +259,14 @@ impl Fetched {
     async fn read(&mut self, unread: Vec<Unread>, room: usize, version: i16) {
         let mut unread = unread.into_iter().peekable();
         while unread.peek().is_some() {
-            let (mut left, mut reads, mut places) = (room.saturating_sub(self.bytes), Vec::new(), Vec::new());
+            let (mut left, mut reads, mut places) =
+                (room.saturating_sub(self.bytes), Vec::new(), Vec::new());
             // Reads run together if all fit, and none may turn out to be the first with records.
-            while let Some(next) = unread.next_if(|it| reads.is_empty() || it.bytes() <= left && reads.len() < READS_AT_ONCE) {
-                let (bytes, is_first) = (next.bytes().min(left), self.bytes == 0 && reads.is_empty());
+            while let Some(next) = unread
+                .next_if(|it| reads.is_empty() || it.bytes() <= left && reads.len() < READS_AT_ONCE)
+            {
+                let (bytes, is_first) =
+                    (next.bytes().min(left), self.bytes == 0 && reads.is_empty());
                 let is_whole = next.known.place.is_some_and(|place| place.bytes_left() <= bytes);
                 left -= bytes;
                 places.push(next.at);
@@ -226,11 +281,18 @@ impl Fetched {
         }
     }
 
-    fn add(&mut self, (topic, partition): (usize, usize), read: Result<(Answer, Bytes), ErrorCode>, version: i16) {
+    fn add(
+        &mut self,
+        (topic, partition): (usize, usize),
+        read: Result<(Answer, Bytes), ErrorCode>,
+        version: i16,
+    ) {
         let answer = &mut self.response.responses[topic].partitions[partition];
-        let read = read.and_then(|read| match version < 10 && batches(&read.1).any(|(_, it)| it.is_zstd()) {
-            true => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
-            false => Ok(read),
+        let read = read.and_then(|read| {
+            match version < 10 && batches(&read.1).any(|(_, it)| it.is_zstd()) {
+                true => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
+                false => Ok(read),
+            }
         });
         match read {
             Ok((known, records)) => {

@@ -41,7 +41,9 @@ impl Inflation {
             let (batch, rules) = (batch.clone(), Rules { inflated_bytes_max, ..rules.clone() });
             move || records::check(batch, &rules)
         };
-        let is_final = |checked: &Checked| !checked.as_ref().is_err_and(|it| it.code == ErrorCode::MESSAGE_TOO_LARGE);
+        let is_final = |checked: &Checked| {
+            !checked.as_ref().is_err_and(|it| it.code == ErrorCode::MESSAGE_TOO_LARGE)
+        };
         if !BatchHeader::parse(&batch).is_some_and(|header| header.is_compressed()) {
             return attempt(INFLATED_BYTES_MAX)();
         }
@@ -64,7 +66,10 @@ impl Inflation {
     }
 }
 
-async fn run<T: Send + 'static>(turns: &Arc<Semaphore>, work: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run<T: Send + 'static>(
+    turns: &Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     let turn = turns.clone().acquire_owned().await;
     let done = tokio::task::spawn_blocking(move || (work(), turn).0).await;
     done.expect("reading a batch does not panic")

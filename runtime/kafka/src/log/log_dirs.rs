@@ -9,19 +9,32 @@ use crate::security::{Caller, Resource};
 
 impl Logs {
     /// A client without the right gets no directory, as in Kafka.
-    pub async fn describe_log_dirs(&self, caller: &Caller, _: i16, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+    pub async fn describe_log_dirs(
+        &self,
+        caller: &Caller,
+        _: i16,
+        request: DescribeLogDirsRequest,
+    ) -> DescribeLogDirsResponse {
         if !caller.may_see(Resource::Cluster) {
             return DescribeLogDirsResponse::default();
         }
         let asked: Option<BTreeSet<_>> = request.topics.as_ref().map(|topics| {
-            topics.iter().flat_map(|it| it.partitions.iter().map(|index| (it.topic.as_str(), *index))).collect()
+            topics
+                .iter()
+                .flat_map(|it| it.partitions.iter().map(|index| (it.topic.as_str(), *index)))
+                .collect()
         });
         let (registry, mut topics) = (self.cluster.node.metadata(), BTreeMap::<_, Vec<_>>::new());
         for tail in self.tails.all() {
             let Some(topic) = registry.topic_by_id(tail.topic) else { continue };
-            let (partition_index, partition_size) = (tail.index as i32, tail.summary().bytes as i64);
+            let (partition_index, partition_size) =
+                (tail.index as i32, tail.summary().bytes as i64);
             if asked.as_ref().is_none_or(|asked| asked.contains(&(topic.name(), partition_index))) {
-                let partition = DescribeLogDirsPartition { partition_index, partition_size, ..Default::default() };
+                let partition = DescribeLogDirsPartition {
+                    partition_index,
+                    partition_size,
+                    ..Default::default()
+                };
                 topics.entry(topic.name()).or_default().push(partition);
             }
         }
@@ -30,7 +43,11 @@ impl Logs {
             DescribeLogDirsTopic { name: name.into(), partitions }
         });
         let log_dir = self.cluster.node.config().data_dir().display().to_string();
-        let result = DescribeLogDirsResult { error_code: ErrorCode::NONE, log_dir, topics: topics.collect() };
+        let result = DescribeLogDirsResult {
+            error_code: ErrorCode::NONE,
+            log_dir,
+            topics: topics.collect(),
+        };
         DescribeLogDirsResponse { throttle_time_ms: 0, results: vec![result] }
     }
 }

@@ -56,7 +56,8 @@ impl Logs {
         let index = u32::try_from(index).ok().filter(|index| *index < topic.partitions());
         let index = index.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
         let tail = self.tails.get(topic.id(), index).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
-        let group = self.cluster.node.group_by_id(tail.group).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
+        let group =
+            self.cluster.node.group_by_id(tail.group).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let GroupStatus { role, term, .. } = group.status();
         let (is_leader, epoch) = (role == Role::Leader, leader_epoch(term));
         match known_epoch {
@@ -95,7 +96,9 @@ fn code_of_proposal(error: &ProposeError) -> ErrorCode {
         ProposeError::NotReplicated { .. } => ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
         ProposeError::TooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
         ProposeError::Faulted { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
-        ProposeError::Overloaded { .. } | ProposeError::Expired { .. } => ErrorCode::REQUEST_TIMED_OUT,
+        ProposeError::Overloaded { .. } | ProposeError::Expired { .. } => {
+            ErrorCode::REQUEST_TIMED_OUT
+        }
         _ if error.may_have_committed() => ErrorCode::REQUEST_TIMED_OUT,
         _ => ErrorCode::NOT_LEADER_OR_FOLLOWER,
     }
@@ -104,7 +107,9 @@ fn code_of_proposal(error: &ProposeError) -> ErrorCode {
 /// Every client answers both codes by reading the metadata and trying again.
 fn code_of_read(error: ReadError) -> ErrorCode {
     match error {
-        ReadError::Damaged { .. } | ReadError::Faulted { .. } | ReadError::Query { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
+        ReadError::Damaged { .. } | ReadError::Faulted { .. } | ReadError::Query { .. } => {
+            ErrorCode::KAFKA_STORAGE_ERROR
+        }
         _ => ErrorCode::NOT_LEADER_OR_FOLLOWER,
     }
 }

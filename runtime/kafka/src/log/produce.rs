@@ -62,7 +62,9 @@ impl Logs {
         for TopicProduceData { name, partition_data } in request.topic_data {
             let found = topic(&registry, &name, caller.may(Right::Write, Resource::Topic(&name)));
             let found = refused.clone().map_or(found.map_err(|code| refusal(code, "")), Err);
-            let target = found.map(|it| Target::new(it, version, (request.acks, request.timeout_ms), &full_nodes));
+            let target = found.map(|it| {
+                Target::new(it, version, (request.acks, request.timeout_ms), &full_nodes)
+            });
             let mut partitions = Vec::with_capacity(partition_data.len());
             for PartitionProduceData { index, records } in partition_data {
                 let batch = records.unwrap_or_default();
@@ -82,7 +84,8 @@ impl Logs {
     }
 
     async fn submit(&self, target: &Target<'_>, index: i32, batch: Bytes) -> Submitted {
-        let Replica { partition, tail, .. } = self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""))?;
+        let Replica { partition, tail, .. } =
+            self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""))?;
         target.admit(&partition.group, batch.len())?;
         let (header, batch) = self.inflation.check(batch, &target.rules).await?;
         if header.is_transactional() {
@@ -90,7 +93,8 @@ impl Logs {
         }
         let charge = batch.len().clamp(CHARGE_MIN, IN_FLIGHT_BYTES_MAX) as u32;
         let room = tail.in_flight.clone().acquire_many_owned(charge).await;
-        let applied = target.handle(&partition.group).submit_here(Roll::of(&target.settings).append(&batch));
+        let applied =
+            target.handle(&partition.group).submit_here(Roll::of(&target.settings).append(&batch));
         let is_log_time = target.settings.log_append_time;
         // A task of its own returns the room even if the client reads no answers.
         Ok(tokio::spawn(async move {
@@ -99,13 +103,19 @@ impl Logs {
             if matches!(applied, Err(ProposeError::Overloaded { .. })) {
                 tokio::time::sleep(OVERLOAD_PAUSE).await;
             }
-            let applied = applied.map_err(|error| refusal(code_of_proposal(&error), error.to_string()))?;
+            let applied =
+                applied.map_err(|error| refusal(code_of_proposal(&error), error.to_string()))?;
             appended(applied.response.body(), &header, is_log_time)
         }))
     }
 
     /// A new id each time. A producer that is not transactional raises its epoch by itself.
-    pub async fn init_producer_id(&self, caller: &Caller, _: i16, request: InitProducerIdRequest) -> InitProducerIdResponse {
+    pub async fn init_producer_id(
+        &self,
+        caller: &Caller,
+        _: i16,
+        request: InitProducerIdRequest,
+    ) -> InitProducerIdResponse {
         let id = if request.transactional_id.is_some() {
             Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
         } else if !caller.may_write_any_topic() {
@@ -117,13 +127,20 @@ impl Logs {
         };
         match id {
             Ok(producer_id) => InitProducerIdResponse { producer_id, ..Default::default() },
-            Err(error_code) => InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() },
+            Err(error_code) => {
+                InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() }
+            }
         }
     }
 }
 
 impl<'a> Target<'a> {
-    fn new(topic: &'a Topic, version: i16, (acks, timeout_ms): (i16, i32), full_nodes: &'a [NodeId]) -> Self {
+    fn new(
+        topic: &'a Topic,
+        version: i16,
+        (acks, timeout_ms): (i16, i32),
+        full_nodes: &'a [NodeId],
+    ) -> Self {
         let (settings, now) = (TopicSettings::of(topic), now_ms() as i64);
         let rules = Rules {
             produce_version: version,
@@ -132,19 +149,30 @@ impl<'a> Target<'a> {
             log_append_time: settings.log_append_time.then_some(now),
             inflated_bytes_max: 0,
         };
-        Self { topic, settings, rules, waits_for_all: acks == -1, deadline: deadline(timeout_ms), full_nodes }
+        Self {
+            topic,
+            settings,
+            rules,
+            waits_for_all: acks == -1,
+            deadline: deadline(timeout_ms),
+            full_nodes,
+        }
     }
 
     fn admit(&self, group: &GroupHandle, bytes: usize) -> Result<(), Invalid> {
         let max = self.settings.max_message_bytes;
         if bytes > max {
-            let rule = format!("a record batch has {bytes} bytes; the topic's max.message.bytes is {max}");
+            let rule =
+                format!("a record batch has {bytes} bytes; the topic's max.message.bytes is {max}");
             return Err(refusal(ErrorCode::MESSAGE_TOO_LARGE, rule));
         }
-        let has_replica = |node: &&NodeId| group.status().configuration.replica_on(**node).is_some();
+        let has_replica =
+            |node: &&NodeId| group.status().configuration.replica_on(**node).is_some();
         match self.full_nodes.iter().find(has_replica) {
             Some(node) => {
-                let rule = format!("the disk of broker {node} is full: delete records or topics, or lower their retention");
+                let rule = format!(
+                    "the disk of broker {node} is full: delete records or topics, or lower their retention"
+                );
                 Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, rule))
             }
             None => Ok(()),
@@ -173,14 +201,20 @@ fn refusal_of(request: &ProduceRequest, version: i16) -> Option<Invalid> {
 }
 
 fn no_transactions() -> Invalid {
-    refusal(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "this server has no transactions: unset transactional.id")
+    refusal(
+        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        "this server has no transactions: unset transactional.id",
+    )
 }
 
 fn appended(answer: &[u8], header: &BatchHeader, is_log_time: bool) -> Appended {
-    let outcome = Outcome::decode(answer).map_err(|_| refusal(ErrorCode::UNKNOWN_SERVER_ERROR, String::from_utf8_lossy(answer)))?;
+    let outcome = Outcome::decode(answer)
+        .map_err(|_| refusal(ErrorCode::UNKNOWN_SERVER_ERROR, String::from_utf8_lossy(answer)))?;
     if outcome.error != 0 {
         let BatchHeader { producer_id, producer_epoch, base_sequence, .. } = header;
-        let rule = format!("sequence {base_sequence} in epoch {producer_epoch} does not follow the last batch of producer {producer_id}");
+        let rule = format!(
+            "sequence {base_sequence} in epoch {producer_epoch} does not follow the last batch of producer {producer_id}"
+        );
         return Err(refusal(ErrorCode(outcome.error as i16), rule));
     }
     METERS.produced_bytes.increment(header.bytes as u64);
@@ -199,10 +233,13 @@ async fn response(topics: Vec<(String, Vec<(i32, Submitted)>)>) -> ProduceRespon
         let mut partition_responses = Vec::with_capacity(partitions.len());
         for (index, submitted) in partitions {
             let appended = match submitted {
-                Ok(task) => task.await.unwrap_or_else(|_| Err(refusal(ErrorCode::REQUEST_TIMED_OUT, ""))),
+                Ok(task) => {
+                    task.await.unwrap_or_else(|_| Err(refusal(ErrorCode::REQUEST_TIMED_OUT, "")))
+                }
                 Err(refused) => Err(refused),
             };
-            partition_responses.push(PartitionProduceResponse { index, ..appended.unwrap_or_else(failure) });
+            partition_responses
+                .push(PartitionProduceResponse { index, ..appended.unwrap_or_else(failure) });
         }
         responses.push(TopicProduceResponse { name, partition_responses });
     }
@@ -212,7 +249,16 @@ async fn response(topics: Vec<(String, Vec<(i32, Submitted)>)>) -> ProduceRespon
 fn failure(Invalid { code, message, record }: Invalid) -> PartitionProduceResponse {
     METERS.count_error(ApiKey::Produce, code);
     let error_message = Some(message).filter(|message| !message.is_empty());
-    let of_record = |batch_index| BatchIndexAndErrorMessage { batch_index, batch_index_error_message: error_message.clone() };
+    let of_record = |batch_index| BatchIndexAndErrorMessage {
+        batch_index,
+        batch_index_error_message: error_message.clone(),
+    };
     let record_errors = record.map(of_record).into_iter().collect();
-    PartitionProduceResponse { error_code: code, base_offset: -1, record_errors, error_message, ..Default::default() }
+    PartitionProduceResponse {
+        error_code: code,
+        base_offset: -1,
+        record_errors,
+        error_message,
+        ..Default::default()
+    }
 }

@@ -67,7 +67,8 @@ pub struct Outcome {
 
 impl Roll {
     pub fn of(settings: &TopicSettings) -> Self {
-        let part = |kept: Option<u64>, min: u64| kept.map_or(u64::MAX, |it| min.max(it / SEGMENTS_KEPT));
+        let part =
+            |kept: Option<u64>, min: u64| kept.map_or(u64::MAX, |it| min.max(it / SEGMENTS_KEPT));
         Self {
             bytes: settings.segment_bytes.min(part(settings.retention_bytes, ROLL_MIN.bytes)),
             ms: settings.segment_ms.min(part(settings.retention_ms, ROLL_MIN.ms)),
@@ -111,7 +112,8 @@ impl<'a> Command<'a> {
         match command.split_first().ok_or_else(unknown)? {
             (&APPEND, mut rest) if rest.len() > 16 => {
                 let roll = Roll { bytes: rest.get_u64(), ms: rest.get_u64() };
-                let header = BatchHeader::parse(rest).filter(|it| it.bytes == rest.len() && it.last_offset_delta >= 0);
+                let header = BatchHeader::parse(rest)
+                    .filter(|it| it.bytes == rest.len() && it.last_offset_delta >= 0);
                 Ok(Self::Append(roll, header.ok_or_else(unknown)?, rest))
             }
             (&TRIM, rest) => rows::decode(rest).map(Self::Trim),

@@ -72,13 +72,16 @@ impl Index<'_> {
         if let Some(next) = query.epoch.map(|epoch| i64::from(epoch) + 1) {
             let before = EPOCHS.last::<EpochRow>(self.state, 0..next)?;
             answer.epoch_before = before.map(|(epoch, _)| epoch as i32);
-            if let Some((epoch, row)) = EPOCHS.first::<EpochRow>(self.state, next..i64::MAX, 1)?.pop() {
+            if let Some((epoch, row)) =
+                EPOCHS.first::<EpochRow>(self.state, next..i64::MAX, 1)?.pop()
+            {
                 answer.epoch_after = Some(epoch as i32);
                 answer.epoch_after_start = row.start.max(self.head.start);
             }
         }
         if query.max_timestamp {
-            answer.max_timestamp = self.segments_from(self.head.start).map(|it| it.max_timestamp).max();
+            answer.max_timestamp =
+                self.segments_from(self.head.start).map(|it| it.max_timestamp).max();
         }
         Ok(answer)
     }
@@ -90,7 +93,9 @@ impl Index<'_> {
 
     fn place(&self, offset: i64, timestamp: Option<i64>) -> Result<Option<Place>, ApplyError> {
         let mut segments = self.segments_from(offset);
-        let Some(&segment) = segments.find(|it| Some(it.max_timestamp) >= timestamp) else { return Ok(None) };
+        let Some(&segment) = segments.find(|it| Some(it.max_timestamp) >= timestamp) else {
+            return Ok(None);
+        };
         let mut offset = offset.max(segment.base);
         if let Some(timestamp) = timestamp {
             // The last offset before whose index row all records are older.

@@ -14,7 +14,9 @@ use prost::Message;
 use super::commands::{Command, Outcome, Roll, Trim};
 use super::index::Index;
 use super::producers::{self, Verdict};
-use super::rows::{self, EPOCHS, EpochRow, HEAD, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, SEGMENTS, Segment};
+use super::rows::{
+    self, EPOCHS, EpochRow, HEAD, Head, INDEX, INDEX_INTERVAL_BYTES, IndexRow, SEGMENTS, Segment,
+};
 use super::tail::{Summary, Tail};
 use crate::cluster::leader_epoch;
 use crate::protocol::ErrorCode;
@@ -40,7 +42,13 @@ impl PartitionMachine {
 
     fn summary(&self) -> Summary {
         let oldest = self.closed.front().copied().or(self.head.active);
-        Summary { start: self.head.start, end: self.head.end, bytes: self.bytes, oldest, active: self.head.active }
+        Summary {
+            start: self.head.start,
+            end: self.head.end,
+            bytes: self.bytes,
+            oldest,
+            active: self.head.active,
+        }
     }
 
     fn append(
@@ -50,10 +58,13 @@ impl PartitionMachine {
         roll: Roll,
         (header, batch): (BatchHeader, &[u8]),
     ) -> Result<Outcome, ApplyError> {
-        let accepted = |start, base_offset, timestamp| Outcome { error: 0, start, base_offset, timestamp };
+        let accepted =
+            |start, base_offset, timestamp| Outcome { error: 0, start, base_offset, timestamp };
         match producers::admit(state, &mut self.head, &header, at.time_ms)? {
             Verdict::Append => {}
-            Verdict::Duplicate(it) => return Ok(accepted(self.head.start, it.base_offset, it.timestamp)),
+            Verdict::Duplicate(it) => {
+                return Ok(accepted(self.head.start, it.base_offset, it.timestamp));
+            }
             Verdict::Refuse(error) => return Ok(refusal(error)),
         }
         let (base, epoch) = (self.head.end, leader_epoch(at.term));
@@ -65,7 +76,11 @@ impl PartitionMachine {
         let parts = [&base.to_be_bytes(), &batch[8..12], &epoch.to_be_bytes(), &batch[16..]];
         let position = state.append_to_file(segment.base as u64, &parts)?;
         if position == 0 || position - self.head.indexed >= INDEX_INTERVAL_BYTES {
-            INDEX.put(state, base, &IndexRow { position, max_timestamp_before: segment.max_timestamp })?;
+            INDEX.put(
+                state,
+                base,
+                &IndexRow { position, max_timestamp_before: segment.max_timestamp },
+            )?;
             self.head.indexed = position;
         }
         segment.end = base + i64::from(header.last_offset_delta) + 1;
@@ -80,16 +95,28 @@ impl PartitionMachine {
     }
 
     /// The active segment, or a new one after it.
-    fn segment_for(&mut self, state: &mut dyn State, roll: Roll, bytes: u64, now_ms: u64) -> Result<Segment, ApplyError> {
+    fn segment_for(
+        &mut self,
+        state: &mut dyn State,
+        roll: Roll,
+        bytes: u64,
+        now_ms: u64,
+    ) -> Result<Segment, ApplyError> {
         if let Some(active) = self.head.active {
-            let is_due = active.bytes + bytes > roll.bytes || now_ms.saturating_sub(active.created_ms) > roll.ms;
+            let is_due = active.bytes + bytes > roll.bytes
+                || now_ms.saturating_sub(active.created_ms) > roll.ms;
             if !is_due || self.closed.len() + 1 >= SEGMENTS_MAX {
                 return Ok(active);
             }
             SEGMENTS.put(state, active.base, &active)?;
             self.closed.push_back(active);
         }
-        Ok(Segment { base: self.head.end, max_timestamp: -1, created_ms: now_ms, ..Segment::default() })
+        Ok(Segment {
+            base: self.head.end,
+            max_timestamp: -1,
+            created_ms: now_ms,
+            ..Segment::default()
+        })
     }
 
     fn trim(&mut self, state: &mut dyn State, trim: Trim) -> Result<Outcome, ApplyError> {
@@ -140,9 +167,16 @@ impl StateMachine for PartitionMachine {
         Ok(())
     }
 
-    fn apply(&mut self, state: &mut dyn State, at: &ApplyContext, command: &[u8]) -> Result<Response, ApplyError> {
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
         let outcome = match Command::decode(command)? {
-            Command::Append(roll, header, batch) => self.append(state, at, roll, (header, batch))?,
+            Command::Append(roll, header, batch) => {
+                self.append(state, at, roll, (header, batch))?
+            }
             Command::Trim(trim) => self.trim(state, trim)?,
         };
         let body = outcome.encode_to_vec().into();

@@ -79,12 +79,19 @@ impl Partition {
     }
 
     fn decode(&self, answer: Bytes) -> Result<Answer, ReadError> {
-        Answer::decode(answer).map_err(|error| ReadError::Query { group: self.group.id(), what: error.to_string() })
+        Answer::decode(answer)
+            .map_err(|error| ReadError::Query { group: self.group.id(), what: error.to_string() })
     }
 
     /// Whole batches of one segment, from the one with `offset` on, up to `bytes_max`. With `at_least_one` the first may be
     /// larger. Empty if retention has just removed the segment.
-    pub async fn read(&self, place: Place, offset: i64, bytes_max: usize, at_least_one: bool) -> Result<Bytes, ReadError> {
+    pub async fn read(
+        &self,
+        place: Place,
+        offset: i64,
+        bytes_max: usize,
+        at_least_one: bool,
+    ) -> Result<Bytes, ReadError> {
         let slack = if place.is_exact { 0 } else { INDEX_INTERVAL_BYTES as usize };
         let data = self.read_bytes(place, 0, slack + bytes_max.max(HEADER_BYTES)).await?;
         let Some((from, first)) = headers(&data).find(|(_, it)| it.last_offset() >= offset) else {
@@ -99,8 +106,18 @@ impl Partition {
     }
 
     /// Nothing is read that was appended after `place` was found.
-    async fn read_bytes(&self, place: Place, skipped: usize, bytes: usize) -> Result<Bytes, ReadError> {
-        let (position, bytes) = (place.position + skipped as u64, bytes.min(place.bytes_left() - skipped));
-        Ok(self.group.read_file(place.segment.base as u64, position, bytes).await?.unwrap_or_default())
+    async fn read_bytes(
+        &self,
+        place: Place,
+        skipped: usize,
+        bytes: usize,
+    ) -> Result<Bytes, ReadError> {
+        let (position, bytes) =
+            (place.position + skipped as u64, bytes.min(place.bytes_left() - skipped));
+        Ok(self
+            .group
+            .read_file(place.segment.base as u64, position, bytes)
+            .await?
+            .unwrap_or_default())
     }
 }

@@ -47,14 +47,21 @@ pub enum Verdict {
 }
 
 /// Judges a batch for the log's end, and records it if it is to be appended.
-pub fn admit(state: &mut dyn State, head: &mut Head, header: &BatchHeader, now_ms: u64) -> Result<Verdict, ApplyError> {
+pub fn admit(
+    state: &mut dyn State,
+    head: &mut Head,
+    header: &BatchHeader,
+    now_ms: u64,
+) -> Result<Verdict, ApplyError> {
     if header.producer_id < 0 {
         return Ok(Verdict::Append);
     }
     let known = PRODUCERS.get::<Producer>(state, header.producer_id)?;
     let verdict = match &known {
         Some(producer) => producer.judge(header),
-        None if header.base_sequence == 0 || header.producer_id < head.expired_below => Verdict::Append,
+        None if header.base_sequence == 0 || header.producer_id < head.expired_below => {
+            Verdict::Append
+        }
         // Its first batch has failed, and this one would overtake the retry.
         None => Verdict::Refuse(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER),
     };
@@ -69,7 +76,8 @@ pub fn admit(state: &mut dyn State, head: &mut Head, header: &BatchHeader, now_m
 }
 
 fn expire(state: &mut dyn State, head: &mut Head, now_ms: u64) -> Result<(), ApplyError> {
-    let rows = PRODUCERS.first::<Producer>(state, head.expiry_cursor..i64::MAX, EXAMINED_AT_ONCE)?;
+    let rows =
+        PRODUCERS.first::<Producer>(state, head.expiry_cursor..i64::MAX, EXAMINED_AT_ONCE)?;
     head.expiry_cursor = rows.get(EXAMINED_AT_ONCE - 1).map_or(0, |(id, _)| id + 1);
     for (id, producer) in rows {
         if now_ms.saturating_sub(producer.seen_ms) > EXPIRY_MS {
@@ -104,7 +112,12 @@ impl Producer {
         let kept = if epoch == self.epoch { BATCHES_KEPT - 1 } else { 0 };
         self.batches.drain(..self.batches.len().saturating_sub(kept));
         let (sequence, last_delta) = (header.base_sequence, header.last_offset_delta);
-        self.batches.push(Batch { sequence, last_delta, base_offset, timestamp: header.max_timestamp });
+        self.batches.push(Batch {
+            sequence,
+            last_delta,
+            base_offset,
+            timestamp: header.max_timestamp,
+        });
         Self { epoch, seen_ms, ..self }
     }
 }

@@ -103,11 +103,20 @@ impl Table {
         key
     }
 
-    pub fn get<M: Message + Default>(self, state: &dyn State, number: i64) -> Result<Option<M>, ApplyError> {
+    pub fn get<M: Message + Default>(
+        self,
+        state: &dyn State,
+        number: i64,
+    ) -> Result<Option<M>, ApplyError> {
         state.get(&self.key(number))?.map(|row| decode(&row)).transpose()
     }
 
-    pub fn put(self, state: &mut dyn State, number: i64, row: &impl Message) -> Result<(), ApplyError> {
+    pub fn put(
+        self,
+        state: &mut dyn State,
+        number: i64,
+        row: &impl Message,
+    ) -> Result<(), ApplyError> {
         Ok(state.put(&self.key(number), row.encode_to_vec().into())?)
     }
 
@@ -126,7 +135,11 @@ impl Table {
     }
 
     /// The last row with one of these numbers.
-    pub fn last<M: Message + Default>(self, state: &dyn State, numbers: Range<i64>) -> Result<Option<(i64, M)>, ApplyError> {
+    pub fn last<M: Message + Default>(
+        self,
+        state: &dyn State,
+        numbers: Range<i64>,
+    ) -> Result<Option<(i64, M)>, ApplyError> {
         Ok(self.scan(state, numbers, 1, true)?.pop())
     }
 

@@ -108,7 +108,8 @@ impl Tail {
         }
         let batch = recent.iter().rfind(|(base, _)| (*base..summary.end).contains(&offset));
         let place = summary.active.zip(batch);
-        let place = place.map(|(segment, &(_, position))| Place { segment, position, is_exact: true });
+        let place =
+            place.map(|(segment, &(_, position))| Place { segment, position, is_exact: true });
         Answer { start: summary.start, end: summary.end, place, ..Answer::default() }
     }
 

@@ -1,9 +1,9 @@
 //! `polyraft dev`: a whole cluster in one process.
 //!
 //! Node `i`, from 0, serves clients on `client-port + 100·i`, peers (QUIC) on the port after it, and
-//! its admin interface on the one after that. Everything listens on the loopback interface alone.
+//! its admin interface on the one after that. Kafka's clients get the first free ports from 9092 on.
+//! Everything listens on the loopback interface alone.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::io::IsTerminal;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -14,6 +14,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use polyraft::{ClusterConfig, GroupId, GroupSpec, NodeConfig, NodeId, Profile, TlsPaths};
 use polyraft_etcd::DEFAULT_KEYSPACE;
+use polyraft_kafka::KafkaSettings;
 use polyraft_service::otlp::Otlp;
 use polyraft_service::process::output::{complain, say};
 
@@ -27,6 +28,8 @@ use crate::report::{GroupReport, NodeReport};
 
 /// Ports between one node and the next.
 const PORTS_PER_NODE: u32 = 100;
+/// Kafka's usual port.
+const KAFKA_PORT: u16 = 9092;
 /// Between two polls of the nodes while the cluster forms.
 const FORMATION_POLL: Duration = Duration::from_millis(25);
 
@@ -45,6 +48,9 @@ pub struct DevArgs {
     /// The first node's etcd port.
     #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..))]
     client_port: u16,
+    /// The first node's Kafka port; the others follow at distances of 100. Default: the first free ports from 9092 on.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    kafka_port: Option<u16>,
     #[command(flatten)]
     chaos: ChaosArgs,
 }
@@ -56,6 +62,8 @@ struct Ports {
     client: SocketAddr,
     quic: SocketAddr,
     admin: SocketAddr,
+    /// `None`: any that is free.
+    kafka: Option<SocketAddr>,
 }
 
 impl Ports {
@@ -67,13 +75,16 @@ impl Ports {
         };
         taken(self.client, TcpListener::bind(self.client).map(drop))?;
         taken(self.quic, UdpSocket::bind(self.quic).map(drop))?;
+        self.kafka
+            .iter()
+            .try_for_each(|kafka| taken(*kafka, TcpListener::bind(kafka).map(drop)))?;
         taken(self.admin, TcpListener::bind(self.admin).map(drop))
     }
 }
 
 pub(super) async fn run(args: DevArgs) -> Result<(), CommandError> {
     let mut signals = StopSignals::new()?;
-    let ports = ports(args.nodes, args.client_port)?;
+    let mut ports = ports(args.nodes, args.client_port, args.kafka_port)?;
     ports.iter().try_for_each(Ports::check_free)?;
     let token = args.chaos.token()?;
     let otlp = Otlp::from_env()?;
@@ -81,6 +92,7 @@ pub(super) async fn run(args: DevArgs) -> Result<(), CommandError> {
     let shape = DevShape { nodes: args.nodes, keyspaces: args.keyspaces };
     let data = DevData::open(&args.data_dir, shape)?;
     let instances = start_all(&ports, &data, args.keyspaces, token, otlp.as_ref()).await?;
+    ports.iter_mut().zip(&instances).for_each(|(own, it)| own.kafka = it.kafka_address());
     let formed = tokio::select! {
         () = formation(&instances) => true,
         () = signals.next() => false,
@@ -100,18 +112,31 @@ pub(super) async fn run(args: DevArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn ports(nodes: u64, client_port: u16) -> Result<Vec<Ports>, CommandError> {
+fn ports(
+    nodes: u64,
+    client_port: u16,
+    kafka_port: Option<u16>,
+) -> Result<Vec<Ports>, CommandError> {
     (0..nodes)
         .map(|i| {
             let node = i + 1;
-            let first = u32::from(client_port) + PORTS_PER_NODE * i as u32;
-            let at = |offset: u32| {
-                let port = first + offset;
+            let after = |first: u16, offset: u32| {
+                let port = u32::from(first) + PORTS_PER_NODE * i as u32 + offset;
                 u16::try_from(port)
                     .map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
                     .map_err(|_| CommandError::Port { node, port })
             };
-            Ok(Ports { node: NodeId::new(node), client: at(0)?, quic: at(1)?, admin: at(2)? })
+            let (at, kafka) = (
+                |offset| after(client_port, offset),
+                kafka_port.map(|it| after(it, 0)).transpose()?,
+            );
+            Ok(Ports {
+                node: NodeId::new(node),
+                client: at(0)?,
+                quic: at(1)?,
+                admin: at(2)?,
+                kafka,
+            })
         })
         .collect()
 }
@@ -129,22 +154,22 @@ async fn start_all(
     otlp: Option<&Otlp>,
 ) -> Result<Vec<Instance>, CommandError> {
     let metrics = install_metrics()?;
-    let client_urls: BTreeMap<_, _> =
-        ports.iter().map(|p| (p.node.to_string(), format!("http://{}", p.client))).collect();
     let mut instances = Vec::with_capacity(ports.len());
     for own in ports {
-        let server = ServerSettings {
-            client_listen: own.client,
-            admin_listen: own.admin,
-            client_urls: client_urls.clone(),
-            ..ServerSettings::default()
+        let start = async |kafka| {
+            let (config, server) =
+                (node_config(ports, own, data, keyspaces)?, settings(ports, own, kafka));
+            Instance::start(config, server, metrics.clone(), chaos_token.clone(), otlp).await
         };
-        let started = match node_config(ports, own, data, keyspaces) {
-            Ok(config) => {
-                let (metrics, token) = (metrics.clone(), chaos_token.clone());
-                Instance::start(config, server, metrics, token, otlp).await
+        let kafka = own.kafka.unwrap_or_else(|| free_kafka_address(ports));
+        let started = match start(kafka).await {
+            // Another process was faster.
+            Err(InstanceError::Listen { address, .. })
+                if own.kafka.is_none() && address == kafka =>
+            {
+                start(SocketAddr::new(kafka.ip(), 0)).await
             }
-            Err(error) => Err(error),
+            started => started,
         };
         match started {
             Ok(instance) => instances.push(instance),
@@ -155,6 +180,26 @@ async fn start_all(
         }
     }
     Ok(instances)
+}
+
+fn free_kafka_address(ports: &[Ports]) -> SocketAddr {
+    let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+    let is_planned = |address| ports.iter().any(|it| [it.client, it.admin].contains(&address));
+    let mut candidates = (KAFKA_PORT..KAFKA_PORT + 100).map(at);
+    candidates.find(|it| !is_planned(*it) && TcpListener::bind(it).is_ok()).unwrap_or(at(0))
+}
+
+fn settings(ports: &[Ports], own: &Ports, kafka_listen: SocketAddr) -> ServerSettings {
+    let urls = ports.iter().map(|p| (p.node.to_string(), format!("http://{}", p.client)));
+    let mut kafka = KafkaSettings::default();
+    kafka.listen = kafka_listen;
+    ServerSettings {
+        client_listen: own.client,
+        admin_listen: own.admin,
+        client_urls: urls.collect(),
+        kafka: Some(kafka),
+        ..ServerSettings::default()
+    }
 }
 
 fn node_config(
@@ -234,11 +279,16 @@ fn banner(ports: &[Ports], args: &DevArgs, program: &str) -> String {
         args.keyspaces,
         args.data_dir.display()
     );
+    let kafka = |p: &Ports| p.kafka.map(|address| address.to_string()).unwrap_or_default();
     for p in ports {
         let _ = writeln!(
             text,
-            "  node {}   etcd http://{}   admin http://{}   quic {}/udp",
-            p.node, p.client, p.admin, p.quic
+            "  node {}   etcd http://{}   admin http://{}   quic {}/udp   kafka {}",
+            p.node,
+            p.client,
+            p.admin,
+            p.quic,
+            kafka(p)
         );
     }
     let all: Vec<_> = ports.iter().map(|p| p.client.to_string()).collect();
@@ -250,17 +300,19 @@ fn banner(ports: &[Ports], args: &DevArgs, program: &str) -> String {
         etcdctl --endpoints {first} put hello world
         etcdctl --endpoints {last} get hello
         etcdctl --endpoints {all} endpoint status -w table
+        echo hello | kcat -b {kafka} -t greetings -P && kcat -b {kafka} -t greetings -C -e
         curl http://{admin}/readyz
         a browser at http://{admin}/ for the status page
         {program} status --admin http://{admin}/
 
-  Clients choose a keyspace by the gRPC metadata `polyraft-keyspace`; these use `default`.
+  etcd's clients choose a keyspace by the gRPC metadata `polyraft-keyspace`; these use `default`.
   Ctrl-C stops the cluster; starting again continues it.
 ",
         first = first.client,
         last = last.client,
         all = all.join(","),
         admin = first.admin,
+        kafka = kafka(first),
     );
     text
 }
@@ -271,7 +323,7 @@ mod tests {
 
     #[test]
     fn each_node_has_three_ports_of_its_own() {
-        let ports = ports(3, 2379).unwrap();
+        let ports = ports(3, 2379, None).unwrap();
         let numbers: Vec<_> =
             ports.iter().map(|p| (p.client.port(), p.quic.port(), p.admin.port())).collect();
         assert_eq!(numbers, [(2379, 2380, 2381), (2479, 2480, 2481), (2579, 2580, 2581)]);
@@ -279,10 +331,10 @@ mod tests {
 
     #[test]
     fn ports_past_the_last_are_refused() {
-        assert!(ports(1, 65533).is_ok());
-        let error = ports(1, 65534).unwrap_err().to_string();
+        assert!(ports(1, 65533, None).is_ok());
+        let error = ports(1, 65534, None).unwrap_err().to_string();
         assert!(error.contains("node 1") && error.contains("65536"), "{error}");
-        assert!(ports(3, 65500).is_err());
+        assert!(ports(3, 65500, None).is_err() && ports(3, 2379, Some(65500)).is_err());
     }
 
     #[test]
@@ -299,13 +351,18 @@ mod tests {
             keyspaces: 16,
             data_dir: "./polyraft-data".into(),
             client_port: 2379,
+            kafka_port: None,
             chaos: ChaosArgs::default(),
         };
-        let text = banner(&ports(3, 2379).unwrap(), &args, "target/release/polyraft");
+        let text = banner(&ports(3, 2379, Some(9092)).unwrap(), &args, "target/release/polyraft");
         assert!(text.lines().count() <= 24, "{text}");
-        for address in
-            ["127.0.0.1:2379", "127.0.0.1:2481", "127.0.0.1:2580", "http://127.0.0.1:2381/ for"]
-        {
+        for address in [
+            "127.0.0.1:2379",
+            "127.0.0.1:2481",
+            "127.0.0.1:2580",
+            "http://127.0.0.1:2381/ for",
+            "kcat -b 127.0.0.1:9092",
+        ] {
             assert!(text.contains(address), "{text}");
         }
     }

@@ -15,7 +15,7 @@ use super::chaos_args::ChaosArgs;
 use super::signals::{ReloadSignals, StopSignals};
 use crate::access_token::AccessToken;
 use crate::config_review::{Finding, Severity, review};
-use crate::instance::{Instance, InstanceError, ServerSettings, install_metrics};
+use crate::instance::{Instance, InstanceError, KAFKA_TLS, ServerSettings, install_metrics};
 use crate::server_config::ConsistentSettings;
 use crate::systemd::Notifier;
 
@@ -48,6 +48,9 @@ fn check(
     let access = AdminAccessConfig { audit_file: None, ..server.admin_access.clone() };
     if let Some(Err(error)) = server.client_tls.as_ref().map(ClientTls::check) {
         problems.push(with_causes(&error));
+    }
+    if let Some(tls) = server.kafka.as_ref().and_then(|kafka| kafka.tls.as_ref()) {
+        problems.extend(ClientTls::check_table(KAFKA_TLS, tls).err().map(|it| with_causes(&it)));
     }
     if let Err(error) = Access::load(&access, server.admin_listen, token) {
         problems.push(with_causes(&error));
@@ -117,6 +120,7 @@ pub(super) async fn run(args: NodeArgs) -> Result<(), CommandError> {
         cluster = instance.node().cluster(),
         keyspaces = instance.groups_expected(),
         clients = %instance.client_address(),
+        kafka = instance.kafka_address().map(tracing::field::display),
         admin = %instance.admin_address(),
         "serving"
     );

@@ -59,7 +59,7 @@ impl ReloadSignals {
     /// and whenever it is. What becomes of it is logged, and of certificates in its status.
     pub fn reload(mut self, instance: &Instance) {
         let (node, access) = (instance.node().clone(), instance.access().clone());
-        let client_tls = instance.client_tls();
+        let client_tls = instance.all_client_tls();
         tokio::spawn(async move {
             while self.hangup.recv().await.is_some() {
                 let (node, access, tls) = (node.clone(), access.clone(), client_tls.clone());

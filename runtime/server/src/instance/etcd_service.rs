@@ -73,7 +73,7 @@ impl Service for EtcdService {
         host.until_stopped(compactor.run(node.clone(), lessor.clone()));
         let leased = all.clone();
         host.until_stopped(async move { lessor.run_for(&leased).await });
-        let kept = descriptors::kept_by_each(1 + endpoints.len());
+        let kept = descriptors::kept_by_each(settings.client_ports());
         let single = endpoints.into_iter().map(|(name, port)| (all.only(&name, urls(&port)), port));
         for (keyspaces, port) in single.chain([(all.clone(), client)]) {
             let shortcut =

@@ -126,7 +126,10 @@ impl ClientTls {
     ///
     /// # Errors
     /// As for [`Self::load`].
-    pub fn load_table(table: &'static str, config: &ClientTlsConfig) -> Result<Self, ClientTlsError> {
+    pub fn load_table(
+        table: &'static str,
+        config: &ClientTlsConfig,
+    ) -> Result<Self, ClientTlsError> {
         let tried = config.read().map_err(|error| error.in_table(table))?;
         let in_force = config.judge(&tried).map_err(|error| error.in_table(table))?;
         tell_dates(&tried.cert);
@@ -146,7 +149,10 @@ impl ClientTls {
     ///
     /// # Errors
     /// As for [`Self::check`].
-    pub fn check_table(table: &'static str, config: &ClientTlsConfig) -> Result<(), ClientTlsError> {
+    pub fn check_table(
+        table: &'static str,
+        config: &ClientTlsConfig,
+    ) -> Result<(), ClientTlsError> {
         let checked = config.read().and_then(|content| {
             config.judge(&content)?;
             check_dates(&content.cert).map_err(wrong("cert", &config.cert))
@@ -283,7 +289,8 @@ impl ClientTlsConfig {
         let lists = content.crl.as_deref().map(lists_in).transpose();
         let lists = lists.map_err(wrong("crl", list_path))?.unwrap_or_default();
         if !lists.is_empty() && !lists.iter().any(|list| is_list_of(list, &authorities)) {
-            let rule = "none of its lists is of an authority in the file `ca`: nobody would be revoked";
+            let rule =
+                "none of its lists is of an authority in the file `ca`: nobody would be revoked";
             return Err(wrong("crl", list_path)(rule));
         }
         let mut roots = RootCertStore::empty();
