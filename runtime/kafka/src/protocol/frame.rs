@@ -48,7 +48,7 @@ pub fn decode_header(frame: &mut Bytes) -> Result<RequestHeader, Malformed> {
     Ok(RequestHeader { api_key, version, correlation_id, client_id })
 }
 
-/// Byte fields of the result are slices of `body`. Bytes after the message are ignored, as in Kafka.
+/// Byte fields of the result are slices of `body`. Trailing bytes are ignored, as in Kafka.
 pub fn decode_request<R: Request>(body: Bytes, version: i16) -> Result<R, Malformed> {
     R::decode(&mut body_reader(R::KEY, body, version)?)
 }

@@ -20,8 +20,9 @@ const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 /// Snappy's densest element turns 3 bytes into 64.
 const SNAPPY_RATIO_MAX: usize = 22;
 
-/// Begins the header of the xerial framing, followed by two versions of 4 bytes.
+/// Begins the header of the xerial framing. Two versions follow, which Kafka ignores.
 pub(super) const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
+const XERIAL_HEADER_BYTES: usize = 16;
 
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 const LZ4_INDEPENDENT_BLOCKS: u8 = 0x20;
@@ -131,10 +132,7 @@ impl<'a> SnappyBlocks<'a> {
     fn next(&mut self) -> io::Result<Option<(&'a [u8], usize)>> {
         // The header comes again where streams were concatenated.
         while self.framed && self.input.starts_with(XERIAL_MAGIC) {
-            let version = field(self.take(16)?, 8).map_or(0, i32::from_be_bytes);
-            if version < 1 {
-                return Err(damaged(format!("the snappy framing has the version {version}")));
-            }
+            self.take(XERIAL_HEADER_BYTES)?;
         }
         if self.input.is_empty() {
             return Ok(None);

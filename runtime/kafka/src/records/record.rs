@@ -52,14 +52,17 @@ pub(super) fn walk<T>(
     inflated_bytes_max: usize,
     visit: impl FnMut(Record) -> ControlFlow<T>,
 ) -> Result<Option<T>, RecordError> {
-    match header.codec() {
-        None => Err(RecordError::UnknownCodec(header.attributes & CODEC_BITS)),
-        Some(Codec::None) => walk_source(header, Plain { payload, at: 0 }, visit),
-        Some(codec) => {
+    match known_codec(header)? {
+        Codec::None => walk_source(header, Plain { payload, at: 0 }, visit),
+        codec => {
             let inflater = Inflater::new(codec, payload, inflated_bytes_max)?;
             walk_source(header, Inflated { inflater, piece: Vec::new(), at: 0 }, visit)
         }
     }
+}
+
+pub(super) fn known_codec(header: &BatchHeader) -> Result<Codec, RecordError> {
+    header.codec().ok_or(RecordError::UnknownCodec(header.attributes & CODEC_BITS))
 }
 
 fn walk_source<T>(
@@ -131,18 +134,17 @@ trait Source {
     /// A signed number of at most `bits` bits.
     #[inline(always)]
     fn zigzag(&mut self, bits: u32) -> Result<i64, RecordError> {
-        let (mut value, mut shift) = (0_u64, 0);
-        loop {
-            let byte = self.byte()?;
+        let mut byte = self.byte()?;
+        let (mut value, mut shift) = (u64::from(byte & 0x7f), 7);
+        while byte >= 0x80 {
+            byte = self.byte()?;
             if bits - shift < 7 && byte >> (bits - shift) != 0 {
                 return Err(RecordError::Varint);
             }
             value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok((value >> 1) as i64 ^ -((value & 1) as i64));
-            }
             shift += 7;
         }
+        Ok((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 }
 

@@ -18,7 +18,7 @@ use super::header::{
     MAGIC, MAGIC_AT, MAX_TIMESTAMP_AT, NO_TIMESTAMP, PREFIX_BYTES, checksum, field, seal,
 };
 use super::inflater::InflateError;
-use super::record::{Record, RecordError, walk};
+use super::record::{Record, RecordError, known_codec, walk};
 use crate::protocol::ErrorCode;
 
 /// The length of an empty message in format 0. No batch of any format is shorter.
@@ -124,6 +124,7 @@ fn check_integrity(header: &BatchHeader, batch: &[u8]) -> Result<(), Invalid> {
 }
 
 fn check_header(header: &BatchHeader) -> Result<(), Invalid> {
+    known_codec(header)?;
     let BatchHeader { records, last_offset_delta, producer_id, base_sequence, .. } = *header;
     let message = if records <= 0 {
         format!("the batch declares {records} records, but must have at least 1")

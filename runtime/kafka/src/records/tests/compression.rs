@@ -39,8 +39,8 @@ fn zstd_needs_produce_version_7() {
 }
 
 #[test]
-fn an_unknown_codec_is_refused() {
-    let sent = changed(|header| header.attributes = 5);
+fn an_unknown_codec_outranks_other_faults_of_the_header() {
+    let sent = changed(|header| header.attributes = 5 | CONTROL_BIT);
     assert_refused(sent, ErrorCode::UNKNOWN_SERVER_ERROR, "compression type is 5");
 }
 
@@ -85,6 +85,13 @@ fn snappy_may_be_raw() {
     check(densest.clone(), &RULES).unwrap();
     let strict = Rules { inflated_bytes_max: 500_000, ..RULES };
     assert_eq!(check(densest, &strict).unwrap_err().code, ErrorCode::MESSAGE_TOO_LARGE);
+}
+
+#[test]
+fn the_versions_of_the_snappy_framing_are_ignored() {
+    let mut stream = compress(Codec::Snappy, &payload(RECORDS));
+    stream[8..16].fill(0);
+    check(of_stream(Codec::Snappy, &stream), &RULES).unwrap();
 }
 
 #[test]
