@@ -35,57 +35,49 @@ pub async fn elect_leaders(
     request: ElectLeadersRequest,
 ) -> ElectLeadersResponse {
     let (calls, kind) = (RegistryCalls::new(cluster, request.timeout_ms), request.election_type);
-    let registry = async {
-        failure::require_cluster_admin(caller)?;
-        if !matches!(kind, PREFERRED | UNCLEAN) {
-            return Err(Failure::invalid_request(format!("election type {kind}: use 0 or 1")));
-        }
-        calls.read().await
+    let registry = match failure::require_cluster_admin(caller) {
+        Ok(()) if matches!(kind, PREFERRED | UNCLEAN) => calls.read().await,
+        Ok(()) => Err(Failure::invalid_request(format!("election type {kind}: use 0 or 1"))),
+        Err(denied) => Err(denied),
     };
-    let (registry, is_for_all) = (registry.await, request.topic_partitions.is_none());
+    let (brokers, is_for_all) = (cluster.brokers(), request.topic_partitions.is_none());
     let asked = request.topic_partitions.or_else(|| registry.as_deref().ok().map(all_partitions));
-    let (brokers, mut results, mut transfers) = (cluster.brokers(), Vec::new(), Vec::new());
-    for TopicPartitions { topic, partitions } in asked.unwrap_or_default() {
-        let mut partition_result = Vec::new();
-        for index in partitions {
-            consume_budget().await;
-            let decided = registry.as_ref().map_err(Failure::clone).and_then(|registry| {
-                decide(
-                    cluster,
-                    &brokers,
-                    registry,
-                    Partition::named(registry, &topic, index)?,
-                    kind,
-                )
-            });
-            match &decided {
-                Ok((group, to)) => {
-                    transfers.push(((results.len(), partition_result.len()), *group, *to))
-                }
-                Err(failure) if is_for_all && failure.code == ErrorCode::ELECTION_NOT_NEEDED => {
-                    continue;
-                }
-                Err(_) => {}
-            }
-            // A transfer counts as late until it is complete.
-            let late = |_| {
-                Err::<(), _>(Failure::new(
-                    ErrorCode::REQUEST_TIMED_OUT,
-                    "the leader has not moved yet",
-                ))
-            };
-            let (error_code, error_message) = failure::fields(decided.and_then(late));
-            partition_result.push(PartitionResult {
-                partition_id: index,
-                error_code,
-                error_message,
-            });
-        }
-        results.push(ReplicaElectionResult { topic, partition_result });
-    }
+    let (mut results, transfers) = plan(asked.unwrap_or_default(), is_for_all, |topic, index| {
+        let registry = registry.as_ref().map_err(Failure::clone)?;
+        decide(cluster, &brokers, registry, Partition::named(registry, topic, index)?, kind)
+    })
+    .await;
     let _ = calls.within(transfer_all(&cluster.node, transfers, &mut results)).await;
     let error_code = failure::fields(registry).0;
     ElectLeadersResponse { error_code, replica_election_results: results, ..Default::default() }
+}
+
+/// The transfers to make, and the results in which each of them counts as late until it is complete.
+async fn plan(
+    asked: Vec<TopicPartitions>,
+    omits_needless: bool,
+    decide: impl Fn(&str, i32) -> Result<(GroupId, NodeId), Failure>,
+) -> (Vec<ReplicaElectionResult>, Vec<Transfer>) {
+    let (mut results, mut transfers) = (Vec::new(), Vec::new());
+    for TopicPartitions { topic, partitions } in asked {
+        let mut partition_result = Vec::new();
+        for partition_id in partitions {
+            consume_budget().await;
+            let Failure { code, message } = match decide(&topic, partition_id) {
+                Err(failure) => failure,
+                Ok((group, to)) => {
+                    transfers.push(((results.len(), partition_result.len()), group, to));
+                    Failure::new(ErrorCode::REQUEST_TIMED_OUT, "the leader has not moved yet")
+                }
+            };
+            if !(omits_needless && code == ErrorCode::ELECTION_NOT_NEEDED) {
+                let (error_code, error_message) = (code, Some(message));
+                partition_result.push(PartitionResult { partition_id, error_code, error_message });
+            }
+        }
+        results.push(ReplicaElectionResult { topic, partition_result });
+    }
+    (results, transfers)
 }
 
 fn all_partitions(registry: &Registry) -> Vec<TopicPartitions> {
