@@ -163,6 +163,7 @@ class KafkaBrokers:
             "controller.listener.names": "CONTROLLER",
             "listeners": f"{clients},CONTROLLER://127.0.0.1:{self.controller_ports[index]}",
             "advertised.listeners": clients,
+            "broker.rack": f"r{index + 1}",
             "log.dirs": home / "data",
             "log.cleaner.dedupe.buffer.size": 8 << 20,
             "default.replication.factor": copies,

@@ -1,0 +1,182 @@
+package main
+
+// One series of requests, and the comparison of each pair of responses.
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+const stepsPerEpisode = 80
+
+// An abandoned is the value of a panic that ends an episode. It is empty if the reason is already reported.
+type abandoned string
+
+// A side is one of the two servers, with the names that it has chosen itself.
+type side struct {
+	connection
+	// Member ids and producer ids, by the episode's names for them.
+	members   map[string]string
+	producers map[string]int64
+	// The leader epoch of each partition.
+	epochs map[place]int32
+}
+
+type episode struct {
+	*rand.Rand
+	seed     uint64
+	sides    [2]*side
+	versions map[int16]versionRange
+	results  *report
+	verbose  bool
+	// What is unusual about the next request.
+	notes     []string
+	topics    map[string]*topic
+	producers []*producer
+	group     group
+	barriers  int
+}
+
+func newEpisode(seed uint64, addresses [2]string, versions map[int16]versionRange, results *report, verbose bool) *episode {
+	e := &episode{Rand: rand.New(rand.NewPCG(seed, 0)), seed: seed, versions: versions, results: results, verbose: verbose}
+	for at, address := range addresses {
+		e.sides[at] = &side{connection{address: address}, map[string]string{}, map[string]int64{}, map[place]int32{}}
+	}
+	e.topics = map[string]*topic{}
+	e.group.name = e.name("group")
+	return e
+}
+
+func (e *episode) run() {
+	defer func() {
+		for _, s := range e.sides {
+			s.close()
+		}
+		switch reason := recover().(type) {
+		case nil:
+		case abandoned:
+			if reason != "" {
+				e.results.addDifference(string(reason), fmt.Sprintf("seed %d", e.seed))
+			}
+		default:
+			panic(reason)
+		}
+	}()
+	e.prepare()
+	steps := [][]func(){e.logSteps(), e.logSteps(), e.groupSteps(), e.topicSteps()}
+	main := steps[e.seed%4]
+	for range stepsPerEpisode {
+		if e.chance(85) {
+			pick(e, main...)()
+		} else {
+			pick(e, pick(e, steps...)...)()
+		}
+	}
+	e.cleanUp()
+}
+
+func (e *episode) name(suffix string) string { return fmt.Sprintf("e%d-%s", e.seed, suffix) }
+
+func (e *episode) chance(percent int) bool { return e.IntN(100) < percent }
+
+func pick[T any](e *episode, choices ...T) T { return choices[e.IntN(len(choices))] }
+
+// unusual is true now and then, and notes it for the report.
+func (e *episode) unusual(percent int, note string) bool {
+	if !e.chance(percent) {
+		return false
+	}
+	e.note(note)
+	return true
+}
+
+func (e *episode) note(note string) {
+	if !slices.Contains(e.notes, note) {
+		e.notes = append(e.notes, note)
+	}
+}
+
+// versioned gives the request a random version.
+func versioned[R kmsg.Request](e *episode, request R) R {
+	versions := e.versions[request.Key()]
+	request.SetVersion(versions.min + int16(e.IntN(int(versions.max-versions.min+1))))
+	return request
+}
+
+// both sends the request to both servers, compares the responses, and returns Kafka's.
+// `adapt` puts a server's own names into the request.
+func (e *episode) both(request kmsg.Request, adapt ...func(*side)) kmsg.Response {
+	responses := e.send(request, adapt...)
+	e.compare(request, responses)
+	return responses[0]
+}
+
+func (e *episode) send(request kmsg.Request, adapt ...func(*side)) (responses [2]kmsg.Response) {
+	for at, s := range e.sides {
+		for _, change := range adapt {
+			change(s)
+		}
+		responses[at] = s.call(request)
+	}
+	return responses
+}
+
+var listKeys = regexp.MustCompile(`\[[^]]*]`)
+
+func (e *episode) compare(request kmsg.Request, responses [2]kmsg.Response) {
+	api, notes := kmsg.NameForKey(request.Key()), e.notes
+	e.notes = nil
+	kafka, polyraft := e.flatten(e.sides[0], responses[0]), e.flatten(e.sides[1], responses[1])
+	if e.verbose {
+		fmt.Printf("%s %v\n    %v\n", describe(request), notes, kafka)
+	}
+	e.count(api, kafka, polyraft)
+	path, differ := firstDifference(kafka, polyraft)
+	if !differ {
+		return
+	}
+	found := difference{api, notes, listKeys.ReplaceAllString(path, ""), kafka[path], polyraft[path]}
+	if found.isIntended() {
+		e.results.Lock()
+		e.results.intended++
+		e.results.Unlock()
+	} else {
+		e.results.addDifference(found.kind(), fmt.Sprintf("seed %d %v: %s\nat %s\nKafka:    %.600s\npolyraft: %.600s",
+			e.seed, notes, describe(request), path, fmt.Sprint(kafka), fmt.Sprint(polyraft)))
+	}
+	if !onlyReads(request) && !(kafka.refusesAll() && polyraft.refusesAll()) {
+		panic(abandoned(""))
+	}
+}
+
+func (e *episode) count(api string, kafka, polyraft fields) {
+	e.results.Lock()
+	defer e.results.Unlock()
+	e.results.requests++
+	for path, value := range kafka {
+		if strings.HasSuffix(path, "ErrorCode") && polyraft[path] == value {
+			e.results.agreed[api+value] = true
+		}
+	}
+}
+
+// firstDifference prefers an error code, since other differences follow from it.
+func firstDifference(kafka, polyraft fields) (string, bool) {
+	paths := slices.Concat(slices.Sorted(maps.Keys(kafka)), slices.Sorted(maps.Keys(polyraft)))
+	paths = slices.DeleteFunc(paths, func(path string) bool { return kafka[path] == polyraft[path] })
+	if len(paths) == 0 {
+		return "", false
+	}
+	return paths[max(0, slices.IndexFunc(paths, func(path string) bool { return strings.HasSuffix(path, "ErrorCode") }))], true
+}
+
+func onlyReads(request kmsg.Request) bool {
+	return slices.Contains([]kmsg.Key{kmsg.Metadata, kmsg.DescribeConfigs, kmsg.Fetch, kmsg.ListOffsets, kmsg.OffsetFetch,
+		kmsg.OffsetForLeaderEpoch, kmsg.DescribeGroups, kmsg.ListGroups, kmsg.Heartbeat}, kmsg.Key(request.Key()))
+}

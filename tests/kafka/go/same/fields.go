@@ -1,0 +1,181 @@
+package main
+
+// A response as a flat list of the fields that are compared.
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// Values by path, such as Topics[a].Partitions[0].ErrorCode.
+type fields map[string]string
+
+var (
+	// Texts for people, hints, and what each server chooses itself.
+	notCompared = []string{"Version", "UnknownTags", "ThrottleMillis", "ErrorMessage", "Documentation", "TopicID", "ClusterID",
+		"Brokers", "ControllerID", "ClientHost", "SessionID", "CurrentLeader", "ConfigSynonyms"}
+	// The first of these that a struct has identifies it in a list. The order of a list is not compared.
+	identifying = []string{"Topic", "Partition", "Group", "ResourceName", "Name", "MemberID"}
+	began       = time.Now()
+)
+
+const noError = "NONE"
+
+// refusesAll tells whether the request has changed nothing.
+func (f fields) refusesAll() bool {
+	codes := 0
+	for path, value := range f {
+		if strings.HasSuffix(path, "ErrorCode") {
+			if codes++; value == noError {
+				return false
+			}
+		}
+	}
+	return codes > 0
+}
+
+type flattener struct {
+	episode *episode
+	side    *side
+	key     kmsg.Key
+	fields  fields
+}
+
+func (e *episode) flatten(s *side, response kmsg.Response) fields {
+	if response == nil {
+		return fields{"ErrorCode": "connection closed"}
+	}
+	f := flattener{e, s, kmsg.Key(response.Key()), fields{}}
+	f.addStruct("", reflect.ValueOf(response).Elem(), place{})
+	return f.fields
+}
+
+// addStruct adds only the error code of a struct that has an error.
+func (f *flattener) addStruct(prefix string, value reflect.Value, at place) {
+	if code := value.FieldByName("ErrorCode"); code.IsValid() && code.Int() != 0 {
+		f.fields[prefix+"ErrorCode"] = kerr.TypedErrorForCode(int16(code.Int())).Message
+		return
+	}
+	if name := value.FieldByName("Topic"); name.IsValid() {
+		at.topic = text(name)
+	}
+	if index := value.FieldByName("Partition"); index.IsValid() {
+		at.partition = int32(index.Int())
+	}
+	for index := range value.NumField() {
+		name, field := value.Type().Field(index).Name, value.Field(index)
+		switch {
+		case slices.Contains(notCompared, name):
+		case name == "RecordBatches":
+			f.addBatches(prefix, field.Bytes(), at)
+		case field.Kind() == reflect.Struct:
+			f.addStruct(prefix+name+".", field, at)
+		case field.Kind() == reflect.Slice && field.Type().Elem().Kind() == reflect.Struct:
+			f.addList(prefix+name, field, at)
+		default:
+			f.fields[prefix+name] = f.scalar(name, field, at)
+		}
+	}
+}
+
+func (f *flattener) addList(path string, list reflect.Value, at place) {
+	seen := map[string]int{}
+	for index := range list.Len() {
+		item, key := list.Index(index), ""
+		for _, name := range identifying {
+			if field := item.FieldByName(name); field.IsValid() && key == "" {
+				key = f.scalar(name, field, at)
+			}
+		}
+		isOtherSetting := strings.HasSuffix(path, "Configs") && !slices.Contains(comparedSettings, key)
+		isOtherGroup := f.key == kmsg.ListGroups && key != f.episode.group.name
+		if isOtherSetting || isOtherGroup {
+			continue
+		}
+		if seen[key]++; seen[key] > 1 {
+			key += fmt.Sprint("#", seen[key])
+		}
+		f.addStruct(path+"["+key+"].", item, at)
+	}
+}
+
+func (f *flattener) scalar(name string, field reflect.Value, at place) string {
+	switch {
+	case name == "ErrorCode":
+		return noError
+	case name == "MemberID" || name == "LeaderID":
+		return f.side.memberName(field.String())
+	case name == "ProducerID":
+		return f.side.producerName(field.Int())
+	case name == "LeaderEpoch" && f.key != kmsg.OffsetFetch:
+		return f.side.epochName(int32(field.Int()), at)
+	case name == "Timestamp" || name == "LogAppendTime":
+		return timeName(field.Int())
+	}
+	return text(field)
+}
+
+func text(field reflect.Value) string {
+	switch {
+	case field.Kind() == reflect.Pointer && field.IsNil():
+		return "null"
+	case field.Kind() == reflect.Slice && field.Type().Elem().Kind() == reflect.Uint8:
+		return fmt.Sprintf("%q", field.Bytes())
+	}
+	return fmt.Sprint(reflect.Indirect(field).Interface())
+}
+
+func (s *side) memberName(id string) string {
+	for name, known := range s.members {
+		if known == id {
+			return name
+		}
+	}
+	if id == "" || id == unknownMember {
+		return id
+	}
+	return "new member"
+}
+
+func (s *side) producerName(id int64) string {
+	for name, known := range s.producers {
+		if known == id {
+			return name
+		}
+	}
+	return fmt.Sprint(id)
+}
+
+// Kafka's first leader epoch is 0, and polyraft's is a Raft term.
+func (s *side) epochName(epoch int32, at place) string {
+	if current, known := s.epochs[at]; known && epoch == current {
+		return "current"
+	}
+	return fmt.Sprint(epoch)
+}
+
+// timeName hides a reading of the server's clock.
+func timeName(ms int64) string {
+	switch {
+	case ms < 0:
+		return fmt.Sprint(ms)
+	case ms >= began.UnixMilli() && ms <= time.Now().UnixMilli():
+		return "now"
+	}
+	return fmt.Sprintf("T%+d", ms-firstTimestamp)
+}
+
+var clutter = regexp.MustCompile(`,?"UnknownTags":\{}|"\w+ID":\[(0,){15}0],?|"`)
+
+func describe(request kmsg.Request) string {
+	encoded, _ := json.Marshal(request)
+	return fmt.Sprintf("%s %.700s", kmsg.NameForKey(request.Key()), clutter.ReplaceAll(encoded, nil))
+}
