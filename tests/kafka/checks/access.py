@@ -29,7 +29,9 @@ class Authority:
 
     def _request(self, name: str, more: list[str]) -> tuple[Path, Path]:
         cert, key = self.folder / f"{name}.pem", self.folder / f"{name}.key"
-        run(["openssl", "req", "-x509", *NEW_KEY, "-subj", f"/CN={name}", "-keyout", str(key), "-out", str(cert), *more])
+        run(
+            ["openssl", "req", "-x509", *NEW_KEY, "-subj", f"/CN={name}", "-keyout", str(key), "-out", str(cert), *more]
+        )
         return cert, key
 
 

@@ -200,7 +200,9 @@ def reassignment(brokers: Brokers) -> None:
 
 def performance(brokers: Brokers) -> None:
     topic = create(brokers, "--partitions 3")
-    sent = tool(brokers, "ProducerPerformance", f"--topic {topic} --num-records 5000 --record-size 1024 --throughput -1")
+    sent = tool(
+        brokers, "ProducerPerformance", f"--topic {topic} --num-records 5000 --record-size 1024 --throughput -1"
+    )
     contains(sent, "5000 records sent")
     # The default gives up after ten seconds without a record, which a busy machine may need to join the group.
     read = tool(brokers, "ConsumerPerformance", f"--topic {topic} --num-records 5000 --timeout 100000")
@@ -218,7 +220,9 @@ def cluster(brokers: Brokers) -> None:
 def refusals(brokers: Brokers) -> None:
     if not brokers.is_polyraft:
         return
-    compacted = complaint(brokers, "TopicCommand", f"--create --topic {unique('tools')} --config cleanup.policy=compact")
+    compacted = complaint(
+        brokers, "TopicCommand", f"--create --topic {unique('tools')} --config cleanup.policy=compact"
+    )
     contains(compacted, "InvalidConfigurationException", "cleanup.policy")
     load = f"--topic {unique('tools')} --num-records 1 --record-size 1 --throughput -1"
     contains(complaint(brokers, "ProducerPerformance", f"{load} --transactional-id t"), "TransactionalIdAuthorization")

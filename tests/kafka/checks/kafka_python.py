@@ -89,7 +89,9 @@ def offsets_by_time(brokers: Brokers) -> None:
         found = reader.offsets_for_times({partition: start_ms + 5})[partition]
         equal((found.offset, found.timestamp), (1, start_ms + 10))
         equal(reader.offsets_for_times({partition: start_ms + 21}), {partition: None})
-        equal((reader.beginning_offsets([partition]), reader.end_offsets([partition])), ({partition: 0}, {partition: 3}))
+        equal(
+            (reader.beginning_offsets([partition]), reader.end_offsets([partition])), ({partition: 0}, {partition: 3})
+        )
 
 
 def commits(brokers: Brokers) -> None:

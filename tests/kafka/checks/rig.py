@@ -175,11 +175,11 @@ def contains(text: str, *parts: str) -> None:
 
 def eventually(check: Callable[[], T], *also_retried: type[Exception]) -> T:
     """Repeats a check until it raises no Failure: as in Kafka, a broker may learn of a change a little later."""
-    deadline = time.monotonic() + WAIT_S / 2
+    deadline, retried = time.monotonic() + WAIT_S / 2, (Failure, *also_retried)
     while True:
         try:
             return check()
-        except (Failure, *also_retried):
+        except retried:
             if time.monotonic() > deadline:
                 raise
         time.sleep(0.1)

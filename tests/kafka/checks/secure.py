@@ -55,7 +55,9 @@ class Login:
             settings |= {"ssl.keystore.type": "PEM", "ssl.keystore.location": file.with_suffix(".pem")}
         if self.mechanism:
             module = "plain.PlainLoginModule" if self.mechanism == "PLAIN" else "scram.ScramLoginModule"
-            jaas = f'org.apache.kafka.common.security.{module} required username="{self.user}" password="{self.password}";'
+            jaas = (
+                f'org.apache.kafka.common.security.{module} required username="{self.user}" password="{self.password}";'
+            )
             settings |= {"sasl.mechanism": self.mechanism, "sasl.jaas.config": jaas}
         file.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
         connection = ["--bootstrap-server", self.cluster.bootstrap, "--command-config", str(file)]
