@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use polyraft::{GroupHandle, ProposeError, ReadError, Response};
+use polyraft::{GroupHandle, LeaderGuard, ProposeError, ReadError, Response, Term};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::yield_now;
@@ -22,6 +22,7 @@ use super::table::Table;
 use crate::protocol::ErrorCode;
 
 pub struct Coordinator {
+    pub term: Term,
     /// Its proposals count only in this node's term.
     partition: GroupHandle,
     /// `None` once it is closed.
@@ -57,7 +58,8 @@ pub async fn answer<T>(receiver: oneshot::Receiver<T>) -> Result<T, ErrorCode> {
 
 impl Coordinator {
     /// Reads all groups. This node must have applied everything that was proposed before.
-    pub async fn load(partition: GroupHandle, initial_delay: Duration) -> Result<Self, Failure> {
+    pub async fn load(leader: &LeaderGuard, initial_delay: Duration) -> Result<Self, Failure> {
+        let (term, partition) = (leader.term(), leader.group().clone());
         let (mut table, mut after) = (Table::new(initial_delay), None);
         loop {
             let page =
@@ -69,7 +71,7 @@ impl Coordinator {
             if after.is_none() {
                 let (has_writes, has_earlier_timer) = Default::default();
                 let table = Mutex::new(Some(table));
-                return Ok(Self { partition, table, has_writes, has_earlier_timer });
+                return Ok(Self { term, partition, table, has_writes, has_earlier_timer });
             }
         }
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::{GroupHandle, Role, with_causes};
+use polyraft::{LeaderGuard, Role, with_causes};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -93,17 +93,17 @@ impl Coordinators {
         while self.cluster.existing_groups_topic().is_some_and(|it| it.id() == topic.id()) {
             if let Some(partition) = self.cluster.node.partition(&topic, index) {
                 while let Some(leader) = partition.lead().await {
-                    leader.run(self.coordinate(leader.group(), index)).await;
+                    leader.run(self.coordinate(&leader, index)).await;
                 }
             }
             sleep(RELOAD_PAUSE).await;
         }
     }
 
-    async fn coordinate(&self, partition: &GroupHandle, index: u32) {
+    async fn coordinate(&self, leader: &LeaderGuard, index: u32) {
         let mut has_failed = false;
         loop {
-            let outcome = self.serve(partition, index, has_failed).await;
+            let outcome = self.serve(leader, index, has_failed).await;
             // A write also fails when the leadership ends. That drops this future during the pause, and is no news.
             sleep(RELOAD_PAUSE).await;
             if let Err(error) = outcome {
@@ -116,15 +116,15 @@ impl Coordinators {
 
     async fn serve(
         &self,
-        partition: &GroupHandle,
+        leader: &LeaderGuard,
         index: u32,
         has_failed: bool,
     ) -> Result<(), Failure> {
         if has_failed {
-            partition.propose(Change::Barrier(()).of("")).await?;
+            leader.group().propose(Change::Barrier(()).of("")).await?;
         }
         let initial_delay = self.cluster.settings.group_initial_delay;
-        let coordinator = Arc::new(Coordinator::load(partition.clone(), initial_delay).await?);
+        let coordinator = Arc::new(Coordinator::load(leader, initial_delay).await?);
         let offer = Offer(&self.loaded[index as usize]);
         offer.0.send_replace(Some(coordinator.clone()));
         tokio::select! {

@@ -11,6 +11,7 @@
 
 mod join;
 mod member;
+pub mod member_id;
 mod subscription;
 mod sync;
 #[cfg(test)]
@@ -127,7 +128,8 @@ impl Group {
     pub fn restore(membership: Membership, now: Instant) -> Self {
         let Membership { generation, protocol_type, protocol, leader, members } = membership;
         let phase = if members.is_empty() { Phase::Empty } else { Phase::Stable };
-        let members = members.into_iter().map(|it| (it.id.clone(), Member::new(it, now))).collect();
+        let restore = |stored| Member { is_restored: true, ..Member::new(stored, now) };
+        let members = members.into_iter().map(|it| (it.id.clone(), restore(it))).collect();
         let mut group =
             Self { phase, generation, protocol_type, protocol, leader, members, ..Self::default() };
         group.recount();
@@ -266,10 +268,16 @@ impl Group {
     fn member(&mut self, who: Identity<'_>) -> Result<&mut Member, ErrorCode> {
         let own = self.members.get(who.member_id).and_then(|it| it.stored.instance_id.as_deref());
         if let Some(claimed) = who.instance_id.filter(|claimed| own != Some(claimed)) {
-            let holder = self.static_member(claimed);
-            return Err(
-                holder.map_or(ErrorCode::UNKNOWN_MEMBER_ID, |_| ErrorCode::FENCED_INSTANCE_ID)
-            );
+            let holder = self.static_member(claimed).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+            // An earlier coordinator gave this id to the holder's successor, in a rebalance that it never stored. Fencing
+            // would end that consumer, which can simply join again.
+            let is_lost =
+                holder.is_restored && member_id::is_later(who.member_id, &holder.stored.id);
+            return Err(if is_lost {
+                ErrorCode::UNKNOWN_MEMBER_ID
+            } else {
+                ErrorCode::FENCED_INSTANCE_ID
+            });
         }
         self.members.get_mut(who.member_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)
     }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft::Term;
 use tokio::time::{Instant, sleep};
 
 use super::{check_right, check_sight, code};
 use crate::cluster::Broker;
 use crate::consumers::coordinator::{Coordinator, answer, now};
 use crate::consumers::coordinators::{Coordinators, partition_of};
-use crate::consumers::group::{Identity, Join};
+use crate::consumers::group::{Identity, Join, member_id};
 use crate::consumers::limits::{
     CLIENT_ID_BYTES_MAX, GROUP_BYTES_MAX, MEMBERS_MAX, NAME_BYTES_MAX, PROTOCOLS_MAX,
     SESSION_TIMEOUTS_MS,
@@ -186,7 +187,7 @@ impl Coordinators {
         check_join(&request)?;
         let coordinator = self.of_group(&request.group_id).await?;
         let (id, is_disk_full) = (request.group_id.clone(), self.is_disk_full());
-        let join = join_of(caller, version, request);
+        let join = join_of(caller, version, request, coordinator.term);
         answer(coordinator.with(|table| table.join(&id, join, is_disk_full, now()))?).await
     }
 
@@ -263,11 +264,11 @@ fn check_join(request: &JoinGroupRequest) -> Result<(), ErrorCode> {
 }
 
 /// Copies the metadata, because a slice would keep the whole request in memory.
-fn join_of(caller: &Caller, version: i16, request: JoinGroupRequest) -> Join {
+fn join_of(caller: &Caller, version: i16, request: JoinGroupRequest, term: Term) -> Join {
     let cut = (0..=CLIENT_ID_BYTES_MAX).rev().find_map(|bytes| caller.client_id.get(..bytes));
     let (client_id, is_id_fresh) = (cut.unwrap_or_default(), request.member_id.is_empty());
     let id = match is_id_fresh {
-        true => fresh_id(request.group_instance_id.as_deref().unwrap_or(client_id)),
+        true => member_id::fresh(request.group_instance_id.as_deref().unwrap_or(client_id), term),
         false => request.member_id,
     };
     let rebalance_timeout_ms =
@@ -287,11 +288,4 @@ fn join_of(caller: &Caller, version: i16, request: JoinGroupRequest) -> Join {
         assignment: Bytes::new(),
     };
     Join { member, is_id_fresh, is_id_required: version >= 4, protocol_type: request.protocol_type }
-}
-
-/// The prefix and a random UUID, as in Kafka.
-fn fresh_id(prefix: &str) -> String {
-    let hex = format!("{:032x}", rand::random::<u128>());
-    let parts = [prefix, &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]];
-    parts.join("-")
 }

@@ -23,13 +23,23 @@ pub struct Member {
     pub is_new: bool,
     /// It has sent no SyncGroup in this generation.
     pub owes_sync: bool,
+    /// It got its id from an earlier coordinator.
+    pub is_restored: bool,
 }
 
 impl Member {
     /// A member that has just been heard, and waits for nothing.
     pub fn new(stored: StoredMember, now: Instant) -> Self {
         let deadline = now + millis(stored.session_timeout_ms);
-        Self { stored, deadline, joining: None, syncing: None, is_new: false, owes_sync: false }
+        Self {
+            stored,
+            deadline,
+            joining: None,
+            syncing: None,
+            is_new: false,
+            owes_sync: false,
+            is_restored: false,
+        }
     }
 
     /// Restarts the session's timer.
