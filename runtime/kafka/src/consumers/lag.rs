@@ -16,6 +16,7 @@ use super::coordinator::{Coordinator, Failure};
 use super::gauges::LagShare;
 use super::group::{Group, Phase};
 use crate::cluster::Cluster;
+use crate::partition::Partition;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 /// Pages of offsets and partitions' ends that one round reads.
@@ -122,7 +123,7 @@ impl Tally {
             return None;
         }
         let group = cluster.node.partition(topic, committed.partition.index)?;
-        drop(group.with_deadline(ANSWER_MAX));
-        0u64.checked_sub(offset)
+        let bounds = Partition::new(group.with_deadline(ANSWER_MAX)).stale_bounds().await.ok()?;
+        u64::try_from(bounds.end).ok()?.checked_sub(offset)
     }
 }

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyraft::{NodeId, StateMachine, Topic, TopicSpec};
+use polyraft::{GroupId, NodeId, StateMachine, Topic, TopicId, TopicSpec};
 use tokio::task::JoinSet;
 
 use super::commands::Question;
 use super::coordinators::partition_of;
+use super::lag::Lags;
 use super::limits::{NAME_BYTES_MAX, OFFSET_METADATA_BYTES_MAX, PARTITIONS};
 use super::{Coordinators, GroupsMachine, sweep};
 use crate::cluster::PARTITION_KIND;
 use crate::cluster::testing::{TestCluster, caller, until};
+use crate::partition::{PartitionMachine, Roll, Tails};
 use crate::protocol::ErrorCode;
 use crate::protocol::delete_groups::DeleteGroupsRequest;
 use crate::protocol::describe_groups::{DescribeGroupsRequest, DescribedGroup};
@@ -28,7 +30,9 @@ use crate::protocol::offset_delete::{
 };
 use crate::protocol::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use crate::protocol::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use crate::records::testing::batch;
 use crate::security::{Caller, Grant, Right, Scope};
+use crate::topic_settings::TopicSettings;
 
 const GROUP: &str = "billing";
 /// A subscription to the topic `orders`.
@@ -54,7 +58,13 @@ struct Client {
 
 impl Nodes {
     async fn start(count: u64) -> Self {
-        let machine = |_, _: &str| Box::new(GroupsMachine) as Box<dyn StateMachine>;
+        let tail = || Tails::default().open(GroupId::new(1), TopicId::new(1), 0);
+        let machine = move |_, kind: &str| -> Box<dyn StateMachine> {
+            match kind {
+                PARTITION_KIND => Box::new(PartitionMachine::new(tail())),
+                _ => Box::new(GroupsMachine),
+            }
+        };
         let cluster = TestCluster::start(count, machine).await;
         let coordinators: Vec<_> = cluster.brokers.iter().cloned().map(Coordinators::new).collect();
         let tasks = coordinators.iter().cloned().map(Coordinators::run).collect();
@@ -450,4 +460,35 @@ async fn the_sweep_removes_what_is_due_and_otherwise_proposes_nothing() {
     })
     .await;
     assert_eq!(coordinator.read(Question::Groups(()).of("", None)).await.unwrap().groups, []);
+}
+
+/// A command that the runtime refuses stands in for one whose outcome is unknown.
+#[tokio::test]
+async fn a_failed_write_reloads_the_groups_without_a_rebalance() {
+    let nodes = Nodes::start(1).await;
+    let mut member = nodes.client(0).await;
+    member.consume().await;
+    let failed = member.node.of_group(GROUP).await.unwrap();
+    let oversized = vec![0; polyraft::limits::COMMAND_BYTES_MAX + 1];
+    assert_eq!(failed.write(oversized.into()).await, Err(ErrorCode::NOT_COORDINATOR));
+    until(async || (member.commit(&[("orders", 0, 1, 0)]).await == [NONE]).then_some(())).await;
+    assert_eq!(member.beat().await, NONE);
+    assert_eq!(failed.with(|_| Ok(())), Err(ErrorCode::NOT_COORDINATOR));
+}
+
+#[tokio::test]
+async fn lag_is_summed_over_the_subscribed_partitions_while_there_are_members() {
+    let nodes = Nodes::start(1).await;
+    for (topic, index) in nodes.topics.iter().flat_map(|topic| [(topic, 0), (topic, 1)]) {
+        let append =
+            Roll::of(&TopicSettings::of(topic)).append(&batch(None, &[(0, &b"v"[..]); 10]));
+        nodes.cluster.local.node(1).partition(topic, index).unwrap().propose(append).await.unwrap();
+    }
+    let mut member = nodes.client(0).await;
+    member.consume().await;
+    member.commit(&[("orders", 0, 3, 0), ("orders", 1, 8, 0), ("other", 0, 0, 0)]).await;
+    let (coordinator, mut lags) = (member.node.of_group(GROUP).await.unwrap(), Lags::default());
+    assert_eq!(lags.round(&coordinator, &member.node.cluster).await.unwrap(), 7 + 2);
+    member.leave().await;
+    assert_eq!(lags.round(&coordinator, &member.node.cluster).await.unwrap(), 0);
 }
