@@ -77,9 +77,11 @@ fn error_name(error: ErrorCode) -> &'static str {
         E::REQUEST_TIMED_OUT => "timed_out",
         E::NOT_ENOUGH_REPLICAS | E::NOT_ENOUGH_REPLICAS_AFTER_APPEND => "not_enough_replicas",
         E::KAFKA_STORAGE_ERROR => "storage",
-        E::CORRUPT_MESSAGE | E::INVALID_RECORD | E::INVALID_TIMESTAMP | E::MESSAGE_TOO_LARGE => {
-            "invalid"
-        }
+        E::UNKNOWN_SERVER_ERROR
+        | E::CORRUPT_MESSAGE
+        | E::INVALID_RECORD
+        | E::INVALID_TIMESTAMP
+        | E::MESSAGE_TOO_LARGE => "invalid",
         E::TOPIC_AUTHORIZATION_FAILED | E::TRANSACTIONAL_ID_AUTHORIZATION_FAILED => "denied",
         E::OFFSET_OUT_OF_RANGE => "out_of_range",
         E::OUT_OF_ORDER_SEQUENCE_NUMBER | E::INVALID_PRODUCER_EPOCH => "sequence",

@@ -68,12 +68,12 @@ impl Service for EtcdService {
         let (node, scheme) = (host.node.clone(), if tls.is_some() { "https" } else { "http" });
         let urls = |port: &Port| etcd::advertised(port.urls.clone(), &node, port.address, scheme);
         let all = keyspaces(host, &settings, urls(&client));
+        let kept = descriptors::kept_by_each(settings.client_ports());
         let compactor =
             Compactor::new(settings.auto_compaction, settings.auto_compaction_by_keyspace);
         host.until_stopped(compactor.run(node.clone(), lessor.clone()));
         let leased = all.clone();
         host.until_stopped(async move { lessor.run_for(&leased).await });
-        let kept = descriptors::kept_by_each(settings.client_ports());
         let single = endpoints.into_iter().map(|(name, port)| (all.only(&name, urls(&port)), port));
         for (keyspaces, port) in single.chain([(all.clone(), client)]) {
             let shortcut =
