@@ -17,10 +17,9 @@ pub mod testing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{GroupHandle, Node, NodeId, Response, Role, Term, Topic, with_causes};
+use polyraft::{GroupHandle, Node, NodeId, Response, Role, Term, with_causes};
 use prost::Message;
 use tokio::sync::{Mutex, watch};
 
@@ -36,9 +35,6 @@ pub const GROUPS_KIND: &str = "kafka-groups";
 pub const CLUSTER_KIND: &str = "kafka-cluster";
 /// The cluster version from which every node has this service.
 pub const CLUSTER_VERSION: u32 = 10;
-
-/// Longest wait for the registry before a topic is called unknown.
-const FIND_MAX: Duration = Duration::from_secs(2);
 
 /// A node that listens for Kafka's clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -148,16 +144,6 @@ impl Cluster {
             return Some((self.node.id(), leader_epoch(status.term)));
         }
         reported.map(|led| (led.leader, leader_epoch(led.term)))
-    }
-
-    /// A user's topic, from this node's copy of the registry.
-    pub fn topic(&self, name: &str) -> Option<Topic> {
-        self.node.metadata().topic(name).filter(|topic| topic.kind() == PARTITION_KIND).cloned()
-    }
-
-    /// Reads the registry, so that this node knows what another has just created. Gives up after two seconds.
-    pub async fn catch_up(&self) {
-        let _ = tokio::time::timeout(FIND_MAX, self.node.read_metadata()).await;
     }
 
     /// Voters of a topic that is created without a number: three, or all nodes.

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::{LocalCluster, StateMachine};
+use polyraft::{LocalCluster, StateMachine, Topic};
 use tokio::task::JoinSet;
 
-use super::{CLUSTER_KIND, Cluster, ClusterMachine};
+use super::{CLUSTER_KIND, Cluster, ClusterMachine, PARTITION_KIND};
 use crate::security::Caller;
 use crate::settings::KafkaSettings;
 
@@ -49,6 +49,13 @@ impl TestCluster {
             .await;
         }
         Self { local, brokers, _tasks: tasks }
+    }
+}
+
+impl Cluster {
+    /// A user's topic, from this node's copy of the registry.
+    pub fn topic(&self, name: &str) -> Option<Topic> {
+        self.node.metadata().topic(name).filter(|topic| topic.kind() == PARTITION_KIND).cloned()
     }
 }
 
