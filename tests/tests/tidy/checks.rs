@@ -39,6 +39,7 @@ const ABOVE_NODE: &[&str] = &[
     "anyhow",
     "polyraft-service",
     "polyraft-etcd",
+    "polyraft-kafka",
     "polyraft-server",
 ];
 
@@ -55,12 +56,13 @@ pub enum Tree {
     Harness,
     Service,
     Etcd,
+    Kafka,
     Server,
     Tests,
 }
 
 impl Tree {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Core,
         Self::Actors,
         Self::Storage,
@@ -71,6 +73,7 @@ impl Tree {
         Self::Harness,
         Self::Service,
         Self::Etcd,
+        Self::Kafka,
         Self::Server,
         Self::Tests,
     ];
@@ -87,6 +90,7 @@ impl Tree {
             Self::Harness => "runtime/harness/",
             Self::Service => "runtime/service/",
             Self::Etcd => "runtime/etcd/",
+            Self::Kafka => "runtime/kafka/",
             Self::Server => "runtime/server/",
             Self::Tests => "tests/",
         }
@@ -104,6 +108,7 @@ impl Tree {
                 "polyraft-transport",
                 "polyraft-service",
                 "polyraft-etcd",
+                "polyraft-kafka",
                 "polyraft-server",
             ],
             Self::Storage => &[
@@ -115,6 +120,7 @@ impl Tree {
                 "polyraft-transport",
                 "polyraft-service",
                 "polyraft-etcd",
+                "polyraft-kafka",
                 "polyraft-server",
             ],
             Self::Transport => &[
@@ -126,6 +132,7 @@ impl Tree {
                 "polyraft-storage",
                 "polyraft-service",
                 "polyraft-etcd",
+                "polyraft-kafka",
                 "polyraft-server",
             ],
             Self::Node => ABOVE_NODE,
@@ -139,9 +146,10 @@ impl Tree {
                 "polyraft-storage",
                 "polyraft-transport",
                 "polyraft-etcd",
+                "polyraft-kafka",
                 "polyraft-server",
             ],
-            Self::Api | Self::Chaos | Self::Etcd | Self::Server => &[
+            Self::Api | Self::Chaos | Self::Etcd | Self::Kafka | Self::Server => &[
                 "raft",
                 "heed*",
                 "quinn*",

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::{LocalCluster, StateMachine, Topic};
+use polyraft::{GroupSpec, LocalCluster, StateMachine, Topic};
 use tokio::task::JoinSet;
 
 use super::{CLUSTER_KIND, Cluster, ClusterMachine, PARTITION_KIND};
@@ -27,15 +27,22 @@ impl TestCluster {
         nodes: u64,
         machine: impl Fn(u64, &str) -> Box<dyn StateMachine> + Send + Sync + 'static,
     ) -> Self {
-        let local = LocalCluster::start_with(nodes, move |config, group| {
-            match group.partition().map_or("", |partition| partition.kind) {
-                CLUSTER_KIND => Box::new(ClusterMachine),
-                kind => machine(config.node_id().get(), kind),
-            }
+        Self::start_with(nodes, false, move |node, group| machine(node, kind(group))).await
+    }
+
+    /// The same for machines that need their group, and for brokers with `sasl`.
+    pub async fn start_with(
+        nodes: u64,
+        sasl: bool,
+        machine: impl Fn(u64, &GroupSpec) -> Box<dyn StateMachine> + Send + Sync + 'static,
+    ) -> Self {
+        let local = LocalCluster::start_with(nodes, move |config, group| match kind(group) {
+            CLUSTER_KIND => Box::new(ClusterMachine),
+            _ => machine(config.node_id().get(), group),
         });
         let local = local.await.unwrap();
         let settings =
-            KafkaSettings { group_initial_delay: Duration::ZERO, ..KafkaSettings::default() };
+            KafkaSettings { sasl, group_initial_delay: Duration::ZERO, ..KafkaSettings::default() };
         let broker = |node: &polyraft::Node| {
             let address = (format!("node-{}", node.id()), 9092);
             Cluster::new(node.clone(), settings.clone(), Some(address))
@@ -50,6 +57,10 @@ impl TestCluster {
         }
         Self { local, brokers, _tasks: tasks }
     }
+}
+
+fn kind(group: &GroupSpec) -> &str {
+    group.partition().map_or("", |partition| partition.kind)
 }
 
 impl Cluster {
