@@ -94,7 +94,12 @@ impl Service for Partitions {
         for (role, routes) in user_routes::routes(cluster.clone()) {
             host.add_admin_routes(role, routes);
         }
-        let Some(KafkaPort { socket, tls, places_kept, .. }) = port else { return };
+        let Some(KafkaPort { socket, tls, places_kept, .. }) = port else {
+            return host.until_stopped(async move {
+                cluster.in_use().await;
+                tracing::warn!("this node has no [server.kafka]: Kafka's clients cannot reach the partitions that it leads");
+            });
+        };
         let coordinators = Coordinators::new(cluster.clone());
         host.until_stopped(coordinators.clone().run());
         let server = Server::new(Logs::new(cluster, tails), coordinators);
