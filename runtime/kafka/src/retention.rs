@@ -6,20 +6,22 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::{GroupId, Node, Priority, Role, TopicId};
+use polyraft::{GroupHandle, GroupId, Priority, Registry, Role};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::cluster::Cluster;
 use crate::partition::{Tail, Tails, Trim};
 use crate::topic_settings::TopicSettings;
 use crate::wall_clock::now_ms;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const REGISTRY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Proposals at once. The others wait for the next sweep.
 const TRIMS_MAX: usize = 1_024;
 
 pub struct Retention {
-    node: Node,
+    cluster: Arc<Cluster>,
     tails: Arc<Tails>,
     trims: JoinSet<GroupId>,
     trimming: HashSet<GroupId>,
@@ -28,54 +30,68 @@ pub struct Retention {
 }
 
 impl Retention {
-    pub fn new(node: Node, tails: Arc<Tails>) -> Self {
-        Self { node, tails, trims: JoinSet::new(), trimming: HashSet::new(), due: HashMap::new() }
+    pub fn new(cluster: Arc<Cluster>, tails: Arc<Tails>) -> Self {
+        Self {
+            cluster,
+            tails,
+            trims: JoinSet::new(),
+            trimming: HashSet::new(),
+            due: HashMap::new(),
+        }
     }
 
     /// Runs until it is dropped.
     pub async fn run(mut self) {
         loop {
-            let bytes = self.sweep();
-            let overdue = self.due.values().map(|(_, since)| since.elapsed()).max();
-            metrics::gauge!("polyraft_kafka_log_bytes").set(bytes as f64);
-            metrics::gauge!("polyraft_kafka_retention_overdue_seconds")
-                .set(overdue.unwrap_or_default().as_secs() as f64);
+            while let Some(Ok(group)) = self.trims.try_join_next() {
+                self.trimming.remove(&group);
+            }
+            let led = self.sweep();
+            if !led.is_empty()
+                && let Some(registry) = self.current_settings().await
+            {
+                led.into_iter().for_each(|(group, tail)| self.propose(&registry, group, &tail));
+            }
             sleep(SWEEP_INTERVAL).await;
         }
     }
 
-    /// Returns the bytes of all replicas here.
-    fn sweep(&mut self) -> u64 {
-        while let Some(Ok(group)) = self.trims.try_join_next() {
-            self.trimming.remove(&group);
-        }
-        let (registry, now_ms, earlier) =
-            (self.node.metadata(), now_ms(), std::mem::take(&mut self.due));
-        let (mut trims, mut bytes) = (HashMap::<TopicId, Option<Trim>>::new(), 0);
+    /// Sets the gauges, and returns the partitions that are due and led here.
+    fn sweep(&mut self) -> Vec<(GroupHandle, Arc<Tail>)> {
+        let (node, earlier) = (&self.cluster.node, std::mem::take(&mut self.due));
+        let (registry, mut trims, mut bytes, mut led) =
+            (node.metadata(), HashMap::new(), 0, Vec::new());
         for tail in self.tails.all() {
             let summary = tail.summary();
             bytes += summary.bytes;
-            let of_topic = || {
-                registry.topic_by_id(tail.topic).map(|it| Trim::of(&TopicSettings::of(it), now_ms))
-            };
-            if let Some(trim) = *trims.entry(tail.topic).or_insert_with(of_topic)
-                && let Some(oldest) = summary.due(&trim)
-            {
-                let known = earlier.get(&tail.group).filter(|(base, _)| *base == oldest.base);
-                self.due
-                    .insert(tail.group, known.copied().unwrap_or((oldest.base, Instant::now())));
-                self.propose(&tail, trim);
-            }
+            let trim = trims.entry(tail.topic).or_insert_with(|| trim_of(&registry, &tail));
+            let Some(oldest) = trim.and_then(|trim| summary.due(&trim)) else { continue };
+            let known = earlier.get(&tail.group).filter(|(base, _)| *base == oldest.base);
+            self.due.insert(tail.group, known.copied().unwrap_or((oldest.base, Instant::now())));
+            let group = node.group_by_id(tail.group).filter(|it| it.status().role == Role::Leader);
+            led.extend(group.map(|group| (group, tail)));
         }
-        bytes
+        let overdue = self.due.values().map(|(_, since)| since.elapsed().as_secs()).max();
+        metrics::gauge!("polyraft_kafka_log_bytes").set(bytes as f64);
+        metrics::gauge!("polyraft_kafka_retention_overdue_seconds")
+            .set(overdue.unwrap_or(0) as f64);
+        led
     }
 
-    fn propose(&mut self, tail: &Tail, trim: Trim) {
-        let Some(group) = self.node.group_by_id(tail.group) else { return };
-        if group.status().role != Role::Leader
-            || self.trims.len() >= TRIMS_MAX
-            || !self.trimming.insert(tail.group)
-        {
+    /// An old copy may lack a longer retention, and a removal is final. Only a full disk is worse.
+    async fn current_settings(&self) -> Option<Arc<Registry>> {
+        let read = timeout(REGISTRY_WAIT_MAX, self.cluster.node.read_metadata()).await;
+        let old_copy =
+            || (!self.cluster.full_nodes().is_empty()).then(|| self.cluster.node.metadata());
+        read.ok().and_then(Result::ok).or_else(old_copy)
+    }
+
+    fn propose(&mut self, registry: &Registry, group: GroupHandle, tail: &Tail) {
+        let Some(trim) = trim_of(registry, tail).filter(|it| tail.summary().due(it).is_some())
+        else {
+            return;
+        };
+        if self.trims.len() >= TRIMS_MAX || !self.trimming.insert(tail.group) {
             return;
         }
         self.trims.spawn(async move {
@@ -86,4 +102,8 @@ impl Retention {
             group.id()
         });
     }
+}
+
+fn trim_of(registry: &Registry, tail: &Tail) -> Option<Trim> {
+    Some(Trim::of(&TopicSettings::of(registry.topic_by_id(tail.topic)?), now_ms()))
 }

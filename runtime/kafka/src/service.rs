@@ -90,7 +90,7 @@ impl Service for Partitions {
         let cluster = Cluster::new(host.node.clone(), settings, advertised);
         host.until_stopped(cluster.clone().run());
         host.until_stopped(disk::watch(cluster.clone()));
-        host.until_stopped(Retention::new(host.node.clone(), tails.clone()).run());
+        host.until_stopped(Retention::new(cluster.clone(), tails.clone()).run());
         for (role, routes) in user_routes::routes(cluster.clone()) {
             host.add_admin_routes(role, routes);
         }

@@ -17,6 +17,7 @@ pub mod testing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use polyraft::{GroupHandle, Node, NodeId, Response, Role, Term, with_causes};
@@ -35,6 +36,9 @@ pub const GROUPS_KIND: &str = "kafka-groups";
 pub const CLUSTER_KIND: &str = "kafka-cluster";
 /// The cluster version from which every node has this service.
 pub const CLUSTER_VERSION: u32 = 10;
+
+/// Older ids are not given out. A partition takes an id below one that has expired for an old producer's, and checks it less.
+const PRODUCER_IDS_AGE_MAX: Duration = Duration::from_secs(3_600);
 
 /// A node that listens for Kafka's clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,7 +80,8 @@ pub struct Cluster {
     shared: watch::Sender<Shared>,
     /// Held while an internal topic is created.
     creating: Mutex<()>,
-    producer_ids: Mutex<Range<u64>>,
+    /// The rest of this node's block, and when it took that.
+    producer_ids: Mutex<(Range<u64>, Option<Instant>)>,
 }
 
 /// The leader epoch of a term. A restore sets terms to the clock's milliseconds, which 31 bits cannot hold: from then on an epoch
@@ -206,15 +211,16 @@ impl Cluster {
     /// This node has none left, and no quorum answers.
     pub async fn producer_id(&self) -> Result<i64, Unavailable> {
         let take = async {
-            let mut ids = self.producer_ids.lock().await;
+            let (ids, taken) = &mut *self.producer_ids.lock().await;
             loop {
-                if let Some(id) = ids.next() {
+                let is_fresh = taken.is_some_and(|at| at.elapsed() < PRODUCER_IDS_AGE_MAX);
+                if let Some(id) = ids.next().filter(|_| is_fresh) {
                     return Ok(id as i64);
                 }
                 let answer = self.propose(Command::TakeProducerIds(PRODUCER_IDS)).await?;
                 let first =
                     machine::number(answer.body()).ok_or(Unavailable("no ids came".into()))?;
-                *ids = first..first + PRODUCER_IDS;
+                (*ids, *taken) = (first..first + PRODUCER_IDS, Some(Instant::now()));
             }
         };
         let deadline = self.node.config().limits().proposal_deadline;

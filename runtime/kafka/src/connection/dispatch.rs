@@ -112,11 +112,6 @@ impl Dispatcher {
         stopped(self.stop.clone())
     }
 
-    /// Whether the request may begin before earlier ones are answered.
-    pub fn overlaps(&self, frame: &Frame) -> bool {
-        frame.bytes.starts_with(&ApiKey::Produce.code().to_be_bytes())
-    }
-
     /// Fails after a sign-in that has failed.
     pub fn check_sign_in(&self) -> Result<(), End> {
         match self.session.as_ref().is_none_or(Session::has_failed) {

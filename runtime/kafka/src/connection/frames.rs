@@ -34,6 +34,12 @@ pub struct RequestMemory {
     large: Arc<Semaphore>,
 }
 
+/// The first bytes of a request.
+pub struct Begun {
+    pub bytes: Vec<u8>,
+    length: usize,
+}
+
 pub struct Frame {
     pub bytes: Bytes,
     pub memory: Option<OwnedSemaphorePermit>,
@@ -61,7 +67,8 @@ impl Frames {
         Self { reader: BufReader::with_capacity(BUFFER_BYTES, reader), memory }
     }
 
-    pub async fn next(&mut self, is_authenticated: bool) -> Result<Frame, End> {
+    /// Reads the next request up to where it needs memory, so that one which is only announced takes none from others.
+    pub async fn begin(&mut self, is_authenticated: bool) -> Result<Begun, End> {
         let (idle_max, bytes_max) = match is_authenticated {
             true => (IDLE_MAX, REQUEST_BYTES_MAX),
             false => (SILENCE_MAX, SMALL_BYTES_MAX),
@@ -72,9 +79,12 @@ impl Frames {
         if length > bytes_max {
             return Err(oversized(length, bytes_max));
         }
-        // A client that only announces a request takes no memory from others.
         let mut bytes = Vec::new();
         self.read(&mut bytes, length.min(SMALL_BYTES_MAX)).await?;
+        Ok(Begun { bytes, length })
+    }
+
+    pub async fn finish(&mut self, Begun { mut bytes, length }: Begun) -> Result<Frame, End> {
         let memory = if length > SMALL_BYTES_MAX { self.memory.take(length).await } else { None };
         self.read(&mut bytes, length).await?;
         Ok(Frame { bytes: bytes.into(), memory })

@@ -31,6 +31,7 @@ use self::frames::{Frames, RequestMemory};
 use crate::consumers::Coordinators;
 use crate::log::Logs;
 use crate::metrics::{CloseReason, METERS};
+use crate::protocol::ApiKey;
 
 /// Produce requests of one connection that may wait for their responses.
 const IN_FLIGHT_MAX: u32 = 64;
@@ -137,14 +138,15 @@ async fn read_requests(
     let turns = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
     loop {
         let served = async {
-            let frame = tokio::select! {
+            let begun = tokio::select! {
                 biased;
-                frame = frames.next(dispatcher.is_authenticated()) => frame?,
                 () = dispatcher.stopped() => return Err(End::Quietly),
+                begun = frames.begin(dispatcher.is_authenticated()) => begun?,
             };
-            let count = if dispatcher.overlaps(&frame) { 1 } else { IN_FLIGHT_MAX };
+            let is_produce = begun.bytes.starts_with(&ApiKey::Produce.code().to_be_bytes());
+            let count = if is_produce { 1 } else { IN_FLIGHT_MAX };
             let turn = turns.clone().acquire_many_owned(count).await.map_err(|_| End::Quietly)?;
-            let pending = dispatcher.dispatch(frame).await?;
+            let pending = dispatcher.dispatch(frames.finish(begun).await?).await?;
             queue.send((pending, turn)).await.map_err(|_| End::Quietly)?;
             dispatcher.check_sign_in()
         };

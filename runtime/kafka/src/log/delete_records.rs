@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prost::Message;
 
-use super::{Logs, Replica, all_of, code_of_proposal, deadline, topic};
+use super::{Logs, Replica, code_of_proposal, deadline, on_each, topic};
 use crate::partition::{Outcome, Trim};
 use crate::protocol::ErrorCode;
 use crate::protocol::delete_records::*;
@@ -18,28 +18,30 @@ impl Logs {
         request: DeleteRecordsRequest,
     ) -> DeleteRecordsResponse {
         let (registry, deadline) = (self.cluster.node.metadata(), deadline(request.timeout_ms));
-        let mut calls = Vec::new();
+        let mut replicas = Vec::new();
         for DeleteRecordsTopic { name, partitions } in &request.topics {
             let topic = topic(&registry, name, caller.may(Right::Admin, Resource::Topic(name)));
             for &DeleteRecordsPartition { partition_index, offset } in partitions {
                 let replica = topic.and_then(|topic| self.leader(topic, partition_index, -1));
-                calls.push(async move {
-                    let start = async { Box::pin(delete(replica?, offset, deadline)).await }.await;
-                    let (low_watermark, error_code) =
-                        (start.unwrap_or(-1), start.err().unwrap_or(ErrorCode::NONE));
-                    DeleteRecordsPartitionResult { partition_index, low_watermark, error_code }
-                });
+                replicas.push((replica, offset));
             }
         }
-        let mut results = all_of(calls).await.into_iter();
-        let of_topic = |DeleteRecordsTopic { name, partitions }| DeleteRecordsTopicResult {
-            name,
-            partitions: results.by_ref().take(Vec::len(&partitions)).collect(),
+        let mut starts =
+            on_each(replicas, deadline, move |it, offset| delete(it, offset, deadline)).await;
+        let result = |(asked, start): (&DeleteRecordsPartition, Result<i64, ErrorCode>)| {
+            DeleteRecordsPartitionResult {
+                partition_index: asked.partition_index,
+                low_watermark: start.unwrap_or(-1),
+                error_code: start.err().unwrap_or(ErrorCode::NONE),
+            }
         };
-        DeleteRecordsResponse {
-            throttle_time_ms: 0,
-            topics: request.topics.into_iter().map(of_topic).collect(),
-        }
+        let topics = request.topics.into_iter().map(|DeleteRecordsTopic { name, partitions }| {
+            DeleteRecordsTopicResult {
+                name,
+                partitions: partitions.iter().zip(&mut starts).map(result).collect(),
+            }
+        });
+        DeleteRecordsResponse { throttle_time_ms: 0, topics: topics.collect() }
     }
 }
 

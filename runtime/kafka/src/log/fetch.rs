@@ -16,7 +16,7 @@ use polyraft::{NodeId, Topic};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Logs, Replica, all_of, code_of_read, topic};
+use super::{Logs, Replica, all_of, code_of_read, known_in, topic};
 use crate::metrics::METERS;
 use crate::partition::{Answer, Partition, Place, Query, Waiter, batches};
 use crate::protocol::fetch::*;
@@ -32,6 +32,12 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const PARTITION_BYTES_MAX: usize = 4 << 20;
 /// Of one request. The runtime reads 16 files at once for all.
 const READS_AT_ONCE: usize = 8;
+/// A response is sent as it is when its reads have cost this much. One at a tail costs 1.
+const COST_MAX: usize = 16_384;
+/// Of a read through the index, which takes 64 KiB more than it returns.
+const INDEXED_COST: usize = 16;
+/// Of one whose first batch does not fit into the rest of the response.
+const MISS_COST: usize = COST_MAX / 8;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Partitions that are looked up before other requests get the thread.
 const LOOKED_UP_AT_ONCE: usize = 1_024;
@@ -257,8 +263,8 @@ impl Fetched {
 
     /// Fills the response in the request's order. Only its first batch may exceed a limit.
     async fn read(&mut self, unread: Vec<Unread>, room: usize, version: i16) {
-        let mut unread = unread.into_iter().peekable();
-        while unread.peek().is_some() {
+        let (mut unread, mut cost) = (unread.into_iter().peekable(), 0);
+        while unread.peek().is_some() && cost < COST_MAX {
             let (mut left, mut reads, mut places) =
                 (room.saturating_sub(self.bytes), Vec::new(), Vec::new());
             // Reads run together if all fit, and none may turn out to be the first with records.
@@ -269,16 +275,21 @@ impl Fetched {
                     (next.bytes().min(left), self.bytes == 0 && reads.is_empty());
                 let is_whole = next.known.place.is_some_and(|place| place.bytes_left() <= bytes);
                 left -= bytes;
-                places.push(next.at);
+                places.push((next.at, bytes < next.bytes() && bytes > 0));
+                cost += if next.known.place.is_none() && bytes > 0 { INDEXED_COST } else { 1 };
                 reads.push(next.read(bytes, is_first));
                 if is_first && !is_whole {
                     break;
                 }
             }
-            for (at, read) in places.into_iter().zip(all_of(reads).await) {
+            for ((at, is_cut), read) in places.into_iter().zip(all_of(reads).await) {
+                if is_cut && read.as_ref().is_ok_and(|(_, records)| records.is_empty()) {
+                    cost += MISS_COST;
+                }
                 self.add(at, read, version);
             }
         }
+        self.is_urgent |= unread.peek().is_some();
     }
 
     fn add(
@@ -288,12 +299,6 @@ impl Fetched {
         version: i16,
     ) {
         let answer = &mut self.response.responses[topic].partitions[partition];
-        let read = read.and_then(|read| {
-            match version < 10 && batches(&read.1).any(|(_, it)| it.is_zstd()) {
-                true => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
-                false => Ok(read),
-            }
-        });
         match read {
             Ok((known, records)) => {
                 set_bounds(answer, known);
@@ -303,7 +308,7 @@ impl Fetched {
                 answer.records = Some(records);
             }
             Err(error) => {
-                fail(answer, error);
+                fail(answer, known_in(version >= 6, error));
                 self.is_urgent = true;
             }
         }

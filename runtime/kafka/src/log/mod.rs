@@ -16,10 +16,11 @@ use std::time::Duration;
 use polyraft::{GroupStatus, ProposeError, ReadError, Registry, Role, Topic};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 
 use self::inflation::Inflation;
 use crate::cluster::{Cluster, PARTITION_KIND, leader_epoch};
-use crate::partition::{Partition, Tail, Tails};
+use crate::partition::{Answer, Partition, Query, Tail, Tails};
 use crate::protocol::ErrorCode;
 
 /// Partitions of one request that are asked at once.
@@ -34,6 +35,8 @@ pub struct Logs {
     inflation: Inflation,
     /// One permit per byte that large fetch responses may hold.
     fetch_memory: Arc<Semaphore>,
+    /// The same for the batches that wait for their commit.
+    produce_memory: Arc<Semaphore>,
 }
 
 /// A replica on this node.
@@ -48,7 +51,8 @@ struct Replica {
 impl Logs {
     pub fn new(cluster: Arc<Cluster>, tails: Arc<Tails>) -> Arc<Self> {
         let fetch_memory = Arc::new(Semaphore::new(fetch::MEMORY_BYTES));
-        Arc::new(Self { cluster, tails, inflation: Inflation::new(), fetch_memory })
+        let produce_memory = Arc::new(Semaphore::new(produce::MEMORY_BYTES));
+        Arc::new(Self { cluster, tails, inflation: Inflation::new(), fetch_memory, produce_memory })
     }
 
     /// `known_epoch` is the client's leader epoch, or negative.
@@ -70,6 +74,15 @@ impl Logs {
     fn leader(&self, topic: &Topic, index: i32, known_epoch: i32) -> Result<Replica, ErrorCode> {
         let replica = self.replica(topic, index, known_epoch)?;
         replica.is_leader.then_some(replica).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    }
+}
+
+impl Replica {
+    /// A linearizable answer that belongs to [`Self::epoch`]. An offset of a later epoch would look like a truncation to the client.
+    async fn ask(&self, query: Query) -> Result<Answer, ErrorCode> {
+        let answer = self.partition.ask(query).await.map_err(code_of_read)?;
+        let is_current = leader_epoch(self.partition.group.status().term) == self.epoch;
+        is_current.then_some(answer).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)
     }
 }
 
@@ -112,6 +125,41 @@ fn code_of_read(error: ReadError) -> ErrorCode {
         }
         _ => ErrorCode::NOT_LEADER_OR_FOLLOWER,
     }
+}
+
+/// Old clients would not retry `KAFKA_STORAGE_ERROR`.
+fn known_in(version_has_storage_error: bool, error: ErrorCode) -> ErrorCode {
+    match error {
+        ErrorCode::KAFKA_STORAGE_ERROR if !version_has_storage_error => {
+            ErrorCode::NOT_LEADER_OR_FOLLOWER
+        }
+        error => error,
+    }
+}
+
+/// `call` on each replica that was found, in their order. All share one deadline.
+async fn on_each<
+    A: Send + 'static,
+    T: Send + 'static,
+    F: Future<Output = Result<T, ErrorCode>> + Send + 'static,
+>(
+    replicas: Vec<(Result<Replica, ErrorCode>, A)>,
+    deadline: Duration,
+    call: impl Fn(Replica, A) -> F + Clone + Send + 'static,
+) -> impl Iterator<Item = Result<T, ErrorCode>> {
+    let until = Instant::now() + deadline;
+    let in_time = |(replica, argument): (Result<Replica, ErrorCode>, A)| {
+        let call = call.clone();
+        async move {
+            let replica = replica.and_then(|it| {
+                (Instant::now() < until).then_some(it).ok_or(ErrorCode::REQUEST_TIMED_OUT)
+            })?;
+            let called = Box::pin(call(replica, argument));
+            timeout_at(until, called).await.map_err(|_| ErrorCode::REQUEST_TIMED_OUT)?
+        }
+    };
+    let calls: Vec<_> = replicas.into_iter().map(in_time).collect();
+    all_of(calls).await.into_iter()
 }
 
 /// The results of `calls` in their order. A few run at once, and dropping the future ends them.

@@ -2,11 +2,12 @@
 //!
 //! Promise: both are linearizable. A new leader's stale end offset would make consumers read records again.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use polyraft::ReadError;
 
-use super::{Logs, Replica, TIMEOUTS, all_of, code_of_read, topic};
+use super::{Logs, Replica, TIMEOUTS, code_of_read, on_each, topic};
 use crate::partition::{Answer, Partition, Place, Query, batches};
 use crate::protocol::ErrorCode;
 use crate::protocol::list_offsets::*;
@@ -19,6 +20,8 @@ const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 /// The replica id with which tools ask a follower.
 const ANY_REPLICA: i32 = -2;
+/// The epoch and the offset for an epoch that the partition has not reached.
+const UNKNOWN_END: (i32, i64) = (-1, -1);
 /// Of one read in a search by time.
 const SEARCH_BYTES: usize = 256 << 10;
 
@@ -29,66 +32,60 @@ impl Logs {
         self: &Arc<Self>,
         caller: &Caller,
         version: i16,
-        request: ListOffsetsRequest,
+        mut request: ListOffsetsRequest,
     ) -> ListOffsetsResponse {
-        let (registry, mut calls) = (self.cluster.node.metadata(), Vec::new());
+        let (registry, repeated) = (self.cluster.node.metadata(), take_repeated(&mut request));
+        let (lowest, mut replicas) =
+            (if version < 7 { EARLIEST } else { MAX_TIMESTAMP }, Vec::new());
         for ListOffsetsTopic { name, partitions } in &request.topics {
-            let topic = topic(&registry, name, caller.may_see(Resource::Topic(name)));
-            for &ListOffsetsPartition { partition_index, current_leader_epoch, timestamp } in
-                partitions
-            {
-                let replica = topic.and_then(|topic| match request.replica_id {
-                    _ if timestamp < if version < 7 { EARLIEST } else { MAX_TIMESTAMP } => {
+            let is_allowed = caller.may_see(Resource::Topic(name));
+            let (topic, repeated) = (topic(&registry, name, is_allowed), repeated.get(name));
+            for asked in partitions {
+                let (index, epoch) = (asked.partition_index, asked.current_leader_epoch);
+                let replica = match topic {
+                    _ if is_allowed && repeated.is_some_and(|it| it.contains(&index)) => {
+                        Err(ErrorCode::INVALID_REQUEST)
+                    }
+                    _ if is_allowed && asked.timestamp < lowest => {
                         Err(ErrorCode::UNSUPPORTED_VERSION)
                     }
-                    ANY_REPLICA => self.replica(topic, partition_index, current_leader_epoch),
-                    _ => self.leader(topic, partition_index, current_leader_epoch),
-                });
-                let logs = self.clone();
-                calls.push(async move {
-                    let found = async { logs.find_in_time(replica?, timestamp).await }.await;
-                    Found {
-                        partition_index,
-                        ..found
-                            .unwrap_or_else(|error_code| Found { error_code, ..Found::default() })
+                    Ok(topic) if request.replica_id == ANY_REPLICA => {
+                        self.replica(topic, index, epoch)
                     }
-                });
+                    topic => topic.and_then(|topic| self.leader(topic, index, epoch)),
+                };
+                replicas.push((replica, (self.clone(), asked.timestamp)));
             }
         }
-        let mut found = all_of(calls).await.into_iter();
-        let of_topic = |ListOffsetsTopic { name, partitions }| ListOffsetsTopicResponse {
-            name,
-            partitions: found.by_ref().take(Vec::len(&partitions)).collect(),
+        let mut found = on_each(replicas, TIMEOUTS.1, |it, (logs, time)| logs.find(it, time)).await;
+        let result = |(asked, found): (&ListOffsetsPartition, Result<Found, ErrorCode>)| Found {
+            partition_index: asked.partition_index,
+            ..found.unwrap_or_else(|error_code| Found { error_code, ..Found::default() })
         };
-        ListOffsetsResponse {
-            throttle_time_ms: 0,
-            topics: request.topics.into_iter().map(of_topic).collect(),
-        }
+        let topics = request.topics.into_iter().map(|ListOffsetsTopic { name, partitions }| {
+            ListOffsetsTopicResponse {
+                name,
+                partitions: partitions.iter().zip(&mut found).map(result).collect(),
+            }
+        });
+        ListOffsetsResponse { throttle_time_ms: 0, topics: topics.collect() }
     }
 
-    async fn find_in_time(&self, replica: Replica, timestamp: i64) -> Result<Found, ErrorCode> {
-        let found = tokio::time::timeout(TIMEOUTS.1, Box::pin(self.find(replica, timestamp))).await;
-        found.map_err(|_| ErrorCode::REQUEST_TIMED_OUT)?.map_err(code_of_read)
-    }
-
-    async fn find(
-        &self,
-        Replica { partition, epoch, .. }: Replica,
-        timestamp: i64,
-    ) -> Result<Found, ReadError> {
-        let query = Query {
-            epoch: Some(-1),
-            max_timestamp: timestamp == MAX_TIMESTAMP,
-            ..Query::default()
+    async fn find(self: Arc<Self>, replica: Replica, timestamp: i64) -> Result<Found, ErrorCode> {
+        let max_timestamp = timestamp == MAX_TIMESTAMP;
+        let query = Query { epoch: Some(-1), max_timestamp, ..Query::default() };
+        let Answer { start, end, epoch_after, max_timestamp, .. } = replica.ask(query).await?;
+        let at = |offset, epoch: Option<i32>| Found {
+            offset,
+            leader_epoch: epoch.unwrap_or(replica.epoch),
+            ..Found::default()
         };
-        let Answer { start, end, epoch_after, max_timestamp, .. } = partition.ask(query).await?;
-        let at = |offset, leader_epoch| Found { offset, leader_epoch, ..Found::default() };
         match (timestamp, max_timestamp) {
-            (LATEST, _) => Ok(at(end, epoch)),
-            (EARLIEST, _) => Ok(at(start, epoch_after.filter(|_| start < end).unwrap_or(epoch))),
+            (LATEST, _) => Ok(at(end, None)),
+            (EARLIEST, _) => Ok(at(start, epoch_after.filter(|_| start < end))),
             (MAX_TIMESTAMP, None | Some(..0)) => Ok(Found::default()),
             (MAX_TIMESTAMP, Some(timestamp)) | (timestamp, _) => {
-                self.search(&partition, timestamp, start).await
+                self.search(&replica.partition, timestamp, start).await.map_err(code_of_read)
             }
         }
     }
@@ -133,53 +130,50 @@ impl Logs {
         _: i16,
         request: OffsetForLeaderEpochRequest,
     ) -> OffsetForLeaderEpochResponse {
-        let (registry, mut calls) = (self.cluster.node.metadata(), Vec::new());
+        let (registry, mut replicas) = (self.cluster.node.metadata(), Vec::new());
         for OffsetForLeaderTopic { topic: name, partitions } in &request.topics {
             let topic = topic(&registry, name, caller.may_see(Resource::Topic(name)));
-            for &OffsetForLeaderPartition { partition, current_leader_epoch, leader_epoch } in
-                partitions
-            {
-                let replica =
-                    topic.and_then(|topic| self.leader(topic, partition, current_leader_epoch));
-                calls.push(async move {
-                    match async { Box::pin(end_of_epoch(replica?, leader_epoch)).await }.await {
-                        Ok((leader_epoch, end_offset)) => EpochEndOffset {
-                            partition,
-                            leader_epoch,
-                            end_offset,
-                            ..Default::default()
-                        },
-                        Err(error_code) => {
-                            EpochEndOffset { partition, error_code, ..Default::default() }
-                        }
-                    }
-                });
+            for asked in partitions {
+                let leader =
+                    |topic| self.leader(topic, asked.partition, asked.current_leader_epoch);
+                replicas.push((topic.and_then(leader), asked.leader_epoch));
             }
         }
-        let mut ends = all_of(calls).await.into_iter();
-        let of_topic = |OffsetForLeaderTopic { topic, partitions }| OffsetForLeaderTopicResult {
-            topic,
-            partitions: ends.by_ref().take(Vec::len(&partitions)).collect(),
+        let mut ends = on_each(replicas, TIMEOUTS.1, end_of_epoch).await;
+        let result = |(asked, end): (&OffsetForLeaderPartition, Result<(i32, i64), ErrorCode>)| {
+            let (error_code, (leader_epoch, end_offset)) =
+                (end.err().unwrap_or(ErrorCode::NONE), end.unwrap_or(UNKNOWN_END));
+            EpochEndOffset { error_code, partition: asked.partition, leader_epoch, end_offset }
         };
-        OffsetForLeaderEpochResponse {
-            throttle_time_ms: 0,
-            topics: request.topics.into_iter().map(of_topic).collect(),
-        }
+        let topics =
+            request.topics.into_iter().map(|OffsetForLeaderTopic { topic, partitions }| {
+                OffsetForLeaderTopicResult {
+                    topic,
+                    partitions: partitions.iter().zip(&mut ends).map(result).collect(),
+                }
+            });
+        OffsetForLeaderEpochResponse { throttle_time_ms: 0, topics: topics.collect() }
     }
 }
 
-/// The last epoch up to `asked`, and the offset after its last record. Source: KIP-101, KIP-279, KIP-320.
-async fn end_of_epoch(
-    Replica { partition, epoch, .. }: Replica,
-    asked: i32,
-) -> Result<(i32, i64), ErrorCode> {
-    if !(0..=epoch).contains(&asked) {
-        return Ok((-1, -1));
+/// Leaves the first mention of each partition in the request, and returns those that had more.
+fn take_repeated(request: &mut ListOffsetsRequest) -> HashMap<String, HashSet<i32>> {
+    let (mut seen, mut repeated) = (HashMap::<_, HashSet<_>>::new(), HashMap::new());
+    for ListOffsetsTopic { name, partitions } in &mut request.topics {
+        let (seen, mut again) = (seen.entry(name.clone()).or_default(), Vec::new());
+        again.extend(partitions.extract_if(.., |it| !seen.insert(it.partition_index)));
+        let of_topic: &mut HashSet<_> = repeated.entry(name.clone()).or_default();
+        of_topic.extend(again.iter().map(|it| it.partition_index));
     }
-    let answer = partition
-        .ask(Query { epoch: Some(asked), ..Query::default() })
-        .await
-        .map_err(code_of_read)?;
-    let found = answer.epoch_before.filter(|_| asked < epoch).unwrap_or(asked);
+    repeated
+}
+
+/// The last epoch up to `asked`, and the offset after its last record. Source: KIP-101, KIP-279, KIP-320.
+async fn end_of_epoch(replica: Replica, asked: i32) -> Result<(i32, i64), ErrorCode> {
+    let answer = replica.ask(Query { epoch: Some(asked), ..Query::default() }).await?;
+    if !(0..=replica.epoch).contains(&asked) {
+        return Ok(UNKNOWN_END);
+    }
+    let found = answer.epoch_before.filter(|_| asked < replica.epoch).unwrap_or(asked);
     Ok((found, answer.epoch_after.map_or(answer.end, |_| answer.epoch_after_start)))
 }

@@ -12,8 +12,9 @@ use bytes::Bytes;
 use polyraft::{Ack, GroupHandle, NodeId, ProposeError, Topic};
 use prost::Message;
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
 
-use super::{Logs, Replica, code_of_proposal, deadline, topic};
+use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
 use crate::metrics::METERS;
 use crate::partition::{IN_FLIGHT_BYTES_MAX, Outcome, Roll};
 use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -24,10 +25,16 @@ use crate::security::{Caller, Resource, Right};
 use crate::topic_settings::TopicSettings;
 use crate::wall_clock::now_ms;
 
+/// Bytes of the batches that wait for their commit, on a node.
+pub const MEMORY_BYTES: usize = 256 << 20;
+/// Longest that a request waits for room in its partitions. Meanwhile it holds memory that other requests may need.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A batch counts as this many bytes at least among those in flight.
 const CHARGE_MIN: usize = 1 << 10;
 /// Bytes that are checked before other requests get the thread.
 const CHECKED_AT_ONCE: usize = 512 << 10;
+/// What a compressed batch counts as among those.
+const INFLATED_BYTES_GUESS: usize = 64 << 10;
 /// Delays the answer to a batch that found the runtime's queue full, and with it the client.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
 
@@ -39,7 +46,9 @@ struct Target<'a> {
     topic: &'a Topic,
     settings: TopicSettings,
     rules: Rules,
-    waits_for_all: bool,
+    acks: i16,
+    /// The end of its wait for room.
+    room_until: Instant,
     deadline: Duration,
     full_nodes: &'a [NodeId],
 }
@@ -58,17 +67,25 @@ impl Logs {
     ) -> impl Future<Output = ProduceResponse> + Send + use<> {
         let (registry, full_nodes) = (self.cluster.node.metadata(), self.cluster.full_nodes());
         let (refused, mut checked_bytes) = (refusal_of(&request, version), 0);
+        let room_until = Instant::now() + ROOM_WAIT_MAX;
         let mut topics = Vec::with_capacity(request.topic_data.len());
         for TopicProduceData { name, partition_data } in request.topic_data {
             let found = topic(&registry, &name, caller.may(Right::Write, Resource::Topic(&name)));
             let found = refused.clone().map_or(found.map_err(|code| refusal(code, "")), Err);
             let target = found.map(|it| {
-                Target::new(it, version, (request.acks, request.timeout_ms), &full_nodes)
+                Target::new(
+                    it,
+                    version,
+                    (request.acks, request.timeout_ms, room_until),
+                    &full_nodes,
+                )
             });
             let mut partitions = Vec::with_capacity(partition_data.len());
             for PartitionProduceData { index, records } in partition_data {
                 let batch = records.unwrap_or_default();
-                checked_bytes += batch.len().max(CHARGE_MIN);
+                let is_compressed = BatchHeader::parse(&batch).is_some_and(|it| it.is_compressed());
+                checked_bytes +=
+                    batch.len().max(if is_compressed { INFLATED_BYTES_GUESS } else { CHARGE_MIN });
                 partitions.push(match &target {
                     Ok(target) => (index, self.submit(target, index, batch).await),
                     Err(refused) => (index, Err(refused.clone())),
@@ -80,19 +97,32 @@ impl Logs {
             }
             topics.push((name, partitions));
         }
-        response(topics)
+        response(topics, version)
     }
 
     async fn submit(&self, target: &Target<'_>, index: i32, batch: Bytes) -> Submitted {
-        let Replica { partition, tail, .. } =
-            self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""))?;
+        let replica = self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""));
+        if !(-1..=1).contains(&target.acks)
+            && (0..target.topic.partitions() as i32).contains(&index)
+        {
+            let rule = format!("acks = {}: must be 0, 1 or -1", target.acks);
+            return Err(refusal(ErrorCode::INVALID_REQUIRED_ACKS, rule));
+        }
+        let Replica { partition, tail, .. } = replica?;
         target.admit(&partition.group, batch.len())?;
         let (header, batch) = self.inflation.check(batch, &target.rules).await?;
-        if header.is_transactional() {
-            return Err(no_transactions());
-        }
         let charge = batch.len().clamp(CHARGE_MIN, IN_FLIGHT_BYTES_MAX) as u32;
-        let room = tail.in_flight.clone().acquire_many_owned(charge).await;
+        let room = async {
+            let of_partition = tail.in_flight.clone().acquire_many_owned(charge).await;
+            (of_partition, self.produce_memory.clone().acquire_many_owned(charge).await)
+        };
+        let overloaded = |_| {
+            refusal(
+                ErrorCode::REQUEST_TIMED_OUT,
+                "the partition is overloaded; the batch was not appended",
+            )
+        };
+        let room = timeout_at(target.room_until, room).await.map_err(overloaded)?;
         let applied =
             target.handle(&partition.group).submit_here(Roll::of(&target.settings).append(&batch));
         let is_log_time = target.settings.log_append_time;
@@ -138,7 +168,7 @@ impl<'a> Target<'a> {
     fn new(
         topic: &'a Topic,
         version: i16,
-        (acks, timeout_ms): (i16, i32),
+        (acks, timeout_ms, room_until): (i16, i32, Instant),
         full_nodes: &'a [NodeId],
     ) -> Self {
         let (settings, now) = (TopicSettings::of(topic), now_ms() as i64);
@@ -153,7 +183,8 @@ impl<'a> Target<'a> {
             topic,
             settings,
             rules,
-            waits_for_all: acks == -1,
+            acks,
+            room_until,
             deadline: deadline(timeout_ms),
             full_nodes,
         }
@@ -180,7 +211,7 @@ impl<'a> Target<'a> {
     }
 
     fn handle(&self, group: &GroupHandle) -> GroupHandle {
-        match (self.waits_for_all, group.with_deadline(self.deadline)) {
+        match (self.acks == -1, group.with_deadline(self.deadline)) {
             (true, group) if self.settings.ack == Ack::Quorum => group,
             (true, group) => group.with_ack(self.settings.ack),
             (false, group) => group.without_topic_minimum(),
@@ -193,18 +224,12 @@ fn refusal_of(request: &ProduceRequest, version: i16) -> Option<Invalid> {
     if version < 3 {
         return Some(refusal(ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT, ""));
     }
-    if request.transactional_id.is_some() {
-        return Some(no_transactions());
-    }
-    let rule = || format!("acks = {}: must be 0, 1 or -1", request.acks);
-    (!(-1..=1).contains(&request.acks)).then(|| refusal(ErrorCode::INVALID_REQUIRED_ACKS, rule()))
-}
-
-fn no_transactions() -> Invalid {
-    refusal(
-        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-        "this server has no transactions: unset transactional.id",
-    )
+    let batches = request.topic_data.iter().flat_map(|it| &it.partition_data);
+    let mut headers = batches.filter_map(|it| BatchHeader::parse(it.records.as_ref()?));
+    let is_transactional =
+        request.transactional_id.is_some() || headers.any(|it| it.is_transactional());
+    let rule = "this server has no transactions: unset transactional.id";
+    is_transactional.then(|| refusal(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, rule))
 }
 
 fn appended(answer: &[u8], header: &BatchHeader, is_log_time: bool) -> Appended {
@@ -227,7 +252,7 @@ fn appended(answer: &[u8], header: &BatchHeader, is_log_time: bool) -> Appended 
     })
 }
 
-async fn response(topics: Vec<(String, Vec<(i32, Submitted)>)>) -> ProduceResponse {
+async fn response(topics: Vec<(String, Vec<(i32, Submitted)>)>, version: i16) -> ProduceResponse {
     let mut responses = Vec::with_capacity(topics.len());
     for (name, partitions) in topics {
         let mut partition_responses = Vec::with_capacity(partitions.len());
@@ -238,15 +263,17 @@ async fn response(topics: Vec<(String, Vec<(i32, Submitted)>)>) -> ProduceRespon
                 }
                 Err(refused) => Err(refused),
             };
-            partition_responses
-                .push(PartitionProduceResponse { index, ..appended.unwrap_or_else(failure) });
+            partition_responses.push(PartitionProduceResponse {
+                index,
+                ..appended.unwrap_or_else(|it| failure(it, version))
+            });
         }
         responses.push(TopicProduceResponse { name, partition_responses });
     }
     ProduceResponse { responses, throttle_time_ms: 0 }
 }
 
-fn failure(Invalid { code, message, record }: Invalid) -> PartitionProduceResponse {
+fn failure(Invalid { code, message, record }: Invalid, version: i16) -> PartitionProduceResponse {
     METERS.count_error(ApiKey::Produce, code);
     let error_message = Some(message).filter(|message| !message.is_empty());
     let of_record = |batch_index| BatchIndexAndErrorMessage {
@@ -255,7 +282,7 @@ fn failure(Invalid { code, message, record }: Invalid) -> PartitionProduceRespon
     };
     let record_errors = record.map(of_record).into_iter().collect();
     PartitionProduceResponse {
-        error_code: code,
+        error_code: known_in(version >= 4, code),
         base_offset: -1,
         record_errors,
         error_message,

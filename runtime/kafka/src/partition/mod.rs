@@ -97,9 +97,11 @@ impl Partition {
         let Some((from, first)) = headers(&data).find(|(_, it)| it.last_offset() >= offset) else {
             return Ok(Bytes::new());
         };
-        let data = data.slice(from..data.len().min(from + bytes_max));
-        match batches(&data).last() {
-            Some((at, last)) => Ok(data.slice(..at + last.bytes)),
+        let fitting = &data[from..data.len().min(from + bytes_max)];
+        match batches(fitting).last().map(|(at, last)| &fitting[..at + last.bytes]) {
+            // A slice would keep all that was read in memory.
+            Some(whole) if whole.len() < data.len() / 2 => Ok(Bytes::copy_from_slice(whole)),
+            Some(whole) => Ok(data.slice_ref(whole)),
             None if at_least_one => self.read_bytes(place, from, first.bytes).await,
             None => Ok(Bytes::new()),
         }

@@ -52,7 +52,7 @@ impl Brokers {
         cluster.brokers[0].node.create_topic(spec).await.unwrap();
         let (mut addresses, mut logs) = (Vec::new(), Vec::new());
         for (broker, tails) in cluster.brokers.iter().zip(tails) {
-            tasks.spawn(Retention::new(broker.node.clone(), tails.clone()).run());
+            tasks.spawn(Retention::new(broker.clone(), tails.clone()).run());
             logs.push(Logs::new(broker.clone(), tails));
             let server =
                 Server::new(logs[logs.len() - 1].clone(), Coordinators::new(broker.clone()));

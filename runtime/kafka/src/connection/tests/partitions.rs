@@ -85,6 +85,35 @@ async fn a_fetch_has_whole_batches_within_its_limits_and_at_least_one() {
 }
 
 #[tokio::test]
+async fn a_fetch_that_repeats_an_old_offset_is_cut_short() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let mut client = brokers.lead(1, 0).await;
+    for _ in 0..40 {
+        client.produce(1, record(b"x")).await.unwrap();
+    }
+    let mut request = fetch(&[1], 100);
+    request.topics[0].partitions = vec![request.topics[0].partitions[0].clone(); 100_000];
+    client.send(&request).await;
+    let served = client.fetched().await.iter().filter(|it| **it == Ok(vec![1])).count();
+    assert!((1_024..1_040).contains(&served), "{served}");
+}
+
+#[tokio::test]
+async fn a_partition_without_room_holds_up_a_connection_only_for_a_while() {
+    let brokers = Brokers::start(1, false, |it| it.partitions(2)).await;
+    let (_, mut client) = (brokers.lead(1, 1).await, brokers.lead(1, 0).await);
+    let tail = brokers.logs[0].tails.get(brokers.broker(1).topic("t").unwrap().id(), 0).unwrap();
+    let _taken = tail.in_flight.acquire_many(crate::partition::IN_FLIGHT_BYTES_MAX as u32).await;
+    for index in 0..2 {
+        client.send(&produce(1, index, record(b"x"))).await;
+    }
+    assert_eq!(
+        [client.produced().await, client.produced().await],
+        [Err(ErrorCode::REQUEST_TIMED_OUT), Ok(0)]
+    );
+}
+
+#[tokio::test]
 async fn a_long_poll_ends_when_its_bytes_have_come() {
     let brokers = Brokers::start(1, false, |it| it.partitions(2)).await;
     let (mut consumer, mut producer) = (brokers.lead(1, 1).await, brokers.lead(1, 0).await);
