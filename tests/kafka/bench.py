@@ -155,13 +155,14 @@ class Bench:
 
 def delete(client: Client, servers: Servers, topic: str) -> None:
     """Waits until the records have left the disk."""
+
+    def stored() -> bool:
+        records = sum(map(script.disk_bytes, servers.folder.glob("data-*/state/files")))
+        return records > 0 or any(servers.folder.glob(f"broker*/data/{topic}-*"))
+
+    require(stored(), f"no file of {topic} is found")
     client.delete_topic(topic)
-
-    def gone() -> bool:
-        stored = sum(script.disk_bytes(files) for files in servers.folder.glob("data-*/files"))
-        return stored == 0 and not any(servers.folder.glob(f"broker*/data/{topic}-*"))
-
-    wait_for(f"the files of {topic} to be deleted", gone, timeout_s=180, poll_s=0.5)
+    wait_for(f"the files of {topic} to be deleted", lambda: not stored(), timeout_s=180, poll_s=0.5)
 
 
 def chosen(options: argparse.Namespace, names: list[str]) -> list[str]:

@@ -96,6 +96,7 @@ class Node:
         self.config_file = folder / f"node-{node_id}.toml"
         self.log_file = folder / f"node-{node_id}.log"
         self.data_dir = folder / f"data-{node_id}"
+        self.records_dir = self.data_dir / "state" / "files"
         self.peer, self.etcd, self.admin, self.kafka = (f"{HOST}:{port}" for port in ports)
         self.command = [*command, "--config", str(self.config_file)]
         self.token = token

@@ -50,8 +50,10 @@ def deaf(cluster: Cluster) -> Iterator[int]:
 def cold(cluster: Cluster) -> Iterator[int]:
     client = Client(cluster.bootstrap)
     [end] = client.offsets("noisy", 1)
+    paths = list(cluster.node(1).records_dir.glob("*/*"))
+    require(paths, "node 1 has no files of records")
     while True:
-        for path in (cluster.node(1).data_dir / "files").glob("*/*"):
+        for path in paths:
             with path.open("rb") as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         offset = 0

@@ -28,7 +28,7 @@ TOPIC = "retained"
 RECORDS_PER_BATCH = 16
 # The time that a file may outlive its limit: until the next sweep, and the flush after that.
 DELAY_MAX_S = 15
-SMALL_DISK_BYTES = 320 * MIB
+DISK_BYTES = {"size": 1024 * MIB, "full": 320 * MIB, "foreign": 512 * MIB}
 
 
 class Writer:
@@ -81,7 +81,7 @@ def check(options: argparse.Namespace, folder: Path) -> None:
     for case in options.only or CASES:
         say(f"{case}:")
         cluster = Cluster(options.binary, folder / case, base_port=options.base_port)
-        with on_disks(cluster, 1024 * MIB if case == "size" else SMALL_DISK_BYTES) as disks:
+        with on_disks(cluster, DISK_BYTES[case.split("-")[0]]) as disks:
             if case == "size":
                 keep_size(cluster, options.small)
             else:
@@ -91,7 +91,7 @@ def check(options: argparse.Namespace, folder: Path) -> None:
 
 
 def record_bytes(cluster: Cluster) -> list[int]:
-    return [script.disk_bytes(node.data_dir / "files") for node in cluster.nodes]
+    return [script.disk_bytes(node.records_dir) for node in cluster.nodes]
 
 
 def keep_size(cluster: Cluster, small: bool) -> None:
@@ -110,6 +110,7 @@ def keep_size(cluster: Cluster, small: bool) -> None:
     kept_max = limit + segment + MIB
     waited = wait_for("the records to shrink to the limit", lambda: max(record_bytes(cluster)) <= kept_max, poll_s=0.5)
     say(f"  {waited:.1f} s after the last write: {mebibytes(record_bytes(cluster))} of records")
+    require(peak >= limit, f"no node's files ever had the limit, only {peak} bytes")
     require(peak <= kept_max + rate * DELAY_MAX_S, f"records outlived the limit by over {DELAY_MAX_S} s")
     kept = len(writer.read_back()) // RECORDS_PER_BATCH * len(writer.batch)
     require(kept >= limit - len(writer.batch), f"only {kept} bytes are left, and retention.bytes is {limit}")
@@ -120,7 +121,9 @@ def fill_and_recover(cluster: Cluster, disks: list[Disk], case: str, retention_s
     writer = Writer(cluster, {"segment.bytes": 8 * MIB, "retention.ms": retention_s * 1000 if by_time else -1})
     expiry = time.monotonic() + retention_s
     if case.startswith("foreign"):
-        wait_for("128 MiB of records", lambda: writer.write() == NONE and writer.written_bytes >= 128 * MIB, 300, 0)
+        # More than a node keeps free, so that deleting them is enough.
+        while writer.written_bytes < 128 * MIB:
+            require(writer.write() != STORAGE_ERROR, f"the disks are full after only {writer.written_bytes} bytes")
         for disk in disks:
             disk.fill()
     wait_for("KAFKA_STORAGE_ERROR", lambda: writer.write() == STORAGE_ERROR, 300, 0)
