@@ -9,8 +9,10 @@ mod fetch;
 mod membership;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use polyraft::{Registry, Topic};
+use tokio::time::timeout;
 
 use super::coordinators::Coordinators;
 use super::rows::PartitionId;
@@ -18,25 +20,27 @@ use crate::cluster::PARTITION_KIND;
 use crate::protocol::ErrorCode;
 use crate::security::{Caller, Resource, Right};
 
-impl Coordinators {
-    /// The registry. It is read anew if this node's copy lacks one of the topics, or the partition that goes with it.
-    async fn registry_with(
-        &self,
-        wanted: Vec<(&str, Option<i32>)>,
-    ) -> Result<Arc<Registry>, ErrorCode> {
-        let copy = self.cluster.node.metadata();
-        if wanted
-            .into_iter()
-            .all(|(name, index)| partition_id(topic(&copy, name), index.unwrap_or(0)).is_some())
-        {
-            return Ok(copy);
-        }
-        self.current_registry().await
-    }
+/// Longest that a call waits for the registry. Its connection's heartbeats wait behind it.
+const REGISTRY_WAIT_MAX: Duration = Duration::from_secs(2);
 
-    async fn current_registry(&self) -> Result<Arc<Registry>, ErrorCode> {
-        self.cluster.node.read_metadata().await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)
+impl Coordinators {
+    /// The registry as a quorum confirms it. Without a quorum it is this node's copy, if that `suffices`.
+    async fn current_registry(
+        &self,
+        suffices: impl FnOnce(&Registry) -> bool,
+    ) -> Result<Arc<Registry>, ErrorCode> {
+        let node = &self.cluster.node;
+        if let Ok(Ok(registry)) = timeout(REGISTRY_WAIT_MAX, node.read_metadata()).await {
+            return Ok(registry);
+        }
+        let copy = node.metadata();
+        suffices(&copy).then_some(copy).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
     }
+}
+
+fn has_partitions(registry: &Registry, name: &str, indexes: &[i32]) -> bool {
+    let topic = topic(registry, name);
+    indexes.iter().all(|index| partition_id(topic, *index).is_some())
 }
 
 fn check_right(caller: &Caller, right: Right, group: &str) -> Result<(), ErrorCode> {

@@ -21,6 +21,9 @@ use super::group::Group;
 use super::table::Table;
 use crate::protocol::ErrorCode;
 
+/// Before a batch that found the node overloaded is proposed again.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(20);
+
 pub struct Coordinator {
     pub term: Term,
     /// Its proposals count only in this node's term.
@@ -54,6 +57,20 @@ pub fn now() -> Instant {
 /// Waits for the answer to a call. Without one, the coordinator was closed.
 pub async fn answer<T>(receiver: oneshot::Receiver<T>) -> Result<T, ErrorCode> {
     receiver.await.map_err(|_| ErrorCode::NOT_COORDINATOR)
+}
+
+/// Proposes again while the runtime has no room. Nothing was proposed then, so the groups need no reload, which would restart
+/// their rebalances and sessions for as long as producers keep the node busy.
+pub async fn outlast_overload<T, F>(mut propose: impl FnMut() -> F) -> Result<T, ProposeError>
+where
+    F: Future<Output = Result<T, ProposeError>>,
+{
+    loop {
+        match propose().await {
+            Err(ProposeError::Overloaded { .. }) => tokio::time::sleep(OVERLOAD_PAUSE).await,
+            outcome => return outcome,
+        }
+    }
 }
 
 impl Coordinator {
@@ -132,8 +149,8 @@ impl Coordinator {
                 self.has_writes.notified().await;
                 continue;
             }
-            let commands = writes.iter().map(|write| write.command.clone()).collect();
-            let applied = self.partition.propose_batch(commands).await?;
+            let commands = || writes.iter().map(|write| write.command.clone()).collect();
+            let applied = outlast_overload(|| self.partition.propose_batch(commands())).await?;
             for (write, response) in writes.into_iter().zip(applied.responses) {
                 self.visit(|table| table.on_written(write, response, now()))?;
                 tokio::task::consume_budget().await;

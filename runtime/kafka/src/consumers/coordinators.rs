@@ -42,6 +42,11 @@ pub fn partition_of(group: &str) -> u32 {
     crc32c::crc32c(group.as_bytes()) % PARTITIONS
 }
 
+/// The same for an id that may be too long.
+pub fn checked_partition_of(group: &str) -> Result<u32, ErrorCode> {
+    (group.len() <= NAME_BYTES_MAX).then(|| partition_of(group)).ok_or(ErrorCode::INVALID_GROUP_ID)
+}
+
 impl Coordinators {
     /// [`Self::run`] must be spawned.
     pub fn new(cluster: Arc<Cluster>) -> Arc<Self> {
@@ -62,10 +67,7 @@ impl Coordinators {
 
     /// The coordinator of a group, if it is on this node.
     pub(super) async fn of_group(&self, group: &str) -> Result<Arc<Coordinator>, ErrorCode> {
-        if group.len() > NAME_BYTES_MAX {
-            return Err(ErrorCode::INVALID_GROUP_ID);
-        }
-        self.of_partition(partition_of(group)).await
+        self.of_partition(checked_partition_of(group)?).await
     }
 
     pub(super) async fn of_partition(&self, index: u32) -> Result<Arc<Coordinator>, ErrorCode> {

@@ -323,6 +323,9 @@ impl Group {
     /// Takes a member out, and answers its waiting calls with `error`.
     fn remove(&mut self, id: &str, error: ErrorCode, step: &mut Step) -> Option<Member> {
         let mut member = self.members.remove(id)?;
+        if self.leader == id {
+            self.leader = self.members.keys().next().cloned().unwrap_or_default();
+        }
         let told_id = if error == ErrorCode::UNKNOWN_MEMBER_ID { "" } else { id };
         step.refuse_join(member.joining.take(), error, told_id);
         step.refuse_sync(member.syncing.take(), error);

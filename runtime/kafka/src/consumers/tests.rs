@@ -1,5 +1,7 @@
 //! The handlers on real nodes, without sockets.
 
+mod strain;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -137,6 +139,8 @@ impl Client {
             generation_id,
             member_id,
             assignments,
+            protocol_type: Some("consumer".into()),
+            protocol_name: Some("range".into()),
             ..Default::default()
         };
         self.node.sync_group(&self.caller, 5, request).await.assignment
@@ -368,6 +372,8 @@ async fn invalid_joins_and_transactions_are_refused() {
     ] {
         assert_eq!(node.join_group(caller, 7, request).await.error_code, error);
     }
+    let synced = node.sync_group(caller, 5, SyncGroupRequest::default()).await;
+    assert_eq!(synced.error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     let found = node
         .find_coordinator(caller, 3, FindCoordinatorRequest { key: "t".into(), key_type: 1 })
         .await;

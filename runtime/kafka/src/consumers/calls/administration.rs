@@ -2,14 +2,17 @@
 //!
 //! Promise: a group that a request names twice is answered once, so a small request cannot ask for an endless response.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use polyraft::Response;
+use tokio::sync::oneshot::Receiver;
 use tokio::task::{consume_budget, yield_now};
 
 use super::{check_right, check_sight, code};
 use crate::consumers::commands::DeleteGroup;
-use crate::consumers::coordinator::answer;
-use crate::consumers::coordinators::Coordinators;
+use crate::consumers::coordinator::{Coordinator, answer};
+use crate::consumers::coordinators::{Coordinators, checked_partition_of};
 use crate::consumers::group::{Group, Phase};
 use crate::consumers::limits::PARTITIONS;
 use crate::protocol::ErrorCode;
@@ -26,6 +29,11 @@ use crate::security::{Caller, Resource, Right};
 const READ: i32 = 1 << 3;
 const DELETE: i32 = 1 << 6;
 const DESCRIBE: i32 = 1 << 8;
+/// Deletions that are queued together. Each removes up to a page of rows.
+const DELETIONS_AT_ONCE: usize = 128;
+
+/// The coordinators that one request has looked for, by partition. It waits only once for one that is loading.
+type Found = BTreeMap<u32, Result<Arc<Coordinator>, ErrorCode>>;
 
 impl Coordinators {
     /// The groups that this node coordinates. Clients ask every broker.
@@ -60,9 +68,10 @@ impl Coordinators {
         request: DescribeGroupsRequest,
     ) -> DescribeGroupsResponse {
         let (mut response, mut named) = (DescribeGroupsResponse::default(), BTreeSet::new());
+        let mut found = Found::new();
         for id in request.groups.iter().filter(|id| named.insert(*id)) {
             let refusal = |error_code| DescribedGroup { error_code, ..DescribedGroup::default() };
-            let mut group = self.describe(caller, id).await.unwrap_or_else(refusal);
+            let mut group = self.describe(caller, id, &mut found).await.unwrap_or_else(refusal);
             if request.include_authorized_operations && group.error_code == ErrorCode::NONE {
                 let bit = |right, bit| if caller.may(right, Resource::Group(id)) { bit } else { 0 };
                 group.authorized_operations =
@@ -82,10 +91,17 @@ impl Coordinators {
         request: DeleteGroupsRequest,
     ) -> DeleteGroupsResponse {
         let (mut response, mut named) = (DeleteGroupsResponse::default(), BTreeSet::new());
-        for id in request.groups_names.iter().filter(|id| named.insert(*id)) {
-            let error_code = code(self.delete(caller, id).await);
-            response.results.push(DeletableGroupResult { group_id: id.clone(), error_code });
-            consume_budget().await;
+        let mut found = Found::new();
+        for ids in request.groups_names.chunks(DELETIONS_AT_ONCE) {
+            let mut queued = Vec::new();
+            for id in ids.iter().filter(|id| named.insert(*id)) {
+                queued.push((id.clone(), self.queue_deletion(caller, id, &mut found).await));
+            }
+            for (group_id, deletion) in queued {
+                let error_code = code(async { answer(deletion?).await }.await);
+                response.results.push(DeletableGroupResult { group_id, error_code });
+            }
+            yield_now().await;
         }
         response
     }
@@ -110,18 +126,35 @@ impl Coordinators {
         })
     }
 
-    async fn describe(&self, caller: &Caller, id: &str) -> Result<DescribedGroup, ErrorCode> {
+    async fn describe(
+        &self,
+        caller: &Caller,
+        id: &str,
+        found: &mut Found,
+    ) -> Result<DescribedGroup, ErrorCode> {
         check_sight(caller, id)?;
         let dead = || DescribedGroup { group_state: "Dead".into(), ..DescribedGroup::default() };
-        self.of_group(id)
+        self.find_once(id, found)
             .await?
             .with(|table| Ok(table.group(id).map_or_else(dead, Group::describe)))
     }
 
-    async fn delete(&self, caller: &Caller, id: &str) -> Result<(), ErrorCode> {
+    async fn queue_deletion(
+        &self,
+        caller: &Caller,
+        id: &str,
+        found: &mut Found,
+    ) -> Result<Receiver<Response>, ErrorCode> {
         check_right(caller, Right::Admin, id)?;
         let how = DeleteGroup { unless_offsets: false };
-        let deleted = self.of_group(id).await?.with(|table| table.delete(id, how))?;
-        answer(deleted).await.map(drop)
+        self.find_once(id, found).await?.with(|table| table.delete(id, how))
+    }
+
+    async fn find_once(&self, id: &str, found: &mut Found) -> Result<Arc<Coordinator>, ErrorCode> {
+        let index = checked_partition_of(id)?;
+        if let Some(outcome) = found.get(&index) {
+            return outcome.clone();
+        }
+        found.entry(index).or_insert(self.of_partition(index).await).clone()
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! Promise: the valid partitions of a request are one command, and each partition's answer has its own code.
 
+use polyraft::Registry;
 use prost::Message;
 use tokio::task::consume_budget;
 
-use super::{check_right, code, partition_id, readable_topic};
+use super::{check_right, code, has_partitions, partition_id, readable_topic};
 use crate::consumers::commands::{Change, Commit, Committed, PartitionOffset, Partitions};
 use crate::consumers::coordinator::{answer, now};
 use crate::consumers::coordinators::Coordinators;
@@ -95,8 +96,13 @@ impl Coordinators {
         caller: &Caller,
         topics: &[(&str, Vec<i32>)],
     ) -> Result<Verdicts, ErrorCode> {
-        let wanted = topics.iter().map(|(name, indexes)| (*name, indexes.iter().copied().max()));
-        let (registry, mut verdicts) = (self.registry_with(wanted.collect()).await?, Vec::new());
+        let has_all = |registry: &Registry| {
+            topics.iter().all(|(name, indexes)| has_partitions(registry, name, indexes))
+        };
+        let (mut registry, mut verdicts) = (self.cluster.node.metadata(), Vec::new());
+        if !has_all(&registry) {
+            registry = self.current_registry(has_all).await?;
+        }
         for (name, indexes) in topics {
             let topic = readable_topic(caller, &registry, name);
             let judge = |index: &i32| {

@@ -1,14 +1,15 @@
 //! OffsetFetch.
 //!
 //! Promise: the answer has every commit that was acknowledged before the call. "No offset" makes a consumer reset its position,
-//! so it is never said from a stale copy of the registry. A stored offset appears once, however often it is asked for.
+//! so it is never said from a stale copy of the registry. While the registry has a quorum, a topic that was made again never
+//! shows its predecessor's offsets. A stored offset appears once, however often it is asked for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{Registry, TopicId};
 use tokio::task::consume_budget;
 
-use super::{check_sight, partition_id, topic};
+use super::{check_sight, has_partitions, partition_id, topic};
 use crate::consumers::commands::{PartitionOffset, Partitions, Question};
 use crate::consumers::coordinator::Coordinator;
 use crate::consumers::coordinators::Coordinators;
@@ -58,9 +59,10 @@ impl Coordinators {
     ) -> Result<Vec<OffsetFetchResponseTopic>, ErrorCode> {
         let (seen, hidden): (Vec<_>, Vec<_>) =
             topics.iter().partition(|it| caller.may_see(Resource::Topic(&it.name)));
-        let wanted =
-            seen.iter().map(|it| (it.name.as_str(), it.partition_indexes.iter().copied().max()));
-        let registry = self.registry_with(wanted.collect()).await?;
+        let has_all = |registry: &Registry| {
+            seen.iter().all(|it| has_partitions(registry, &it.name, &it.partition_indexes))
+        };
+        let registry = self.current_registry(has_all).await?;
         let mut offsets = read_named(coordinator, group, &registry, &seen).await?;
         let mut answers = Vec::new();
         for OffsetFetchRequestTopic { name, partition_indexes } in seen {
@@ -102,10 +104,8 @@ impl Coordinators {
                 break;
             }
         }
-        let mut registry = self.cluster.node.metadata();
-        if by_topic.keys().any(|id| registry.topic_by_id(*id).is_none()) {
-            registry = self.current_registry().await?;
-        }
+        let has_all = |it: &Registry| by_topic.keys().all(|id| it.topic_by_id(*id).is_some());
+        let registry = self.current_registry(has_all).await?;
         let topics = by_topic.into_iter().filter_map(|(id, partitions)| {
             let name = registry.topic_by_id(id)?.name().to_owned();
             caller

@@ -80,10 +80,14 @@ impl Coordinators {
     pub async fn sync_group(
         &self,
         caller: &Caller,
-        _version: i16,
+        version: i16,
         request: SyncGroupRequest,
     ) -> SyncGroupResponse {
         let synced = async move {
+            if version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none())
+            {
+                return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            }
             let coordinator = self.for_member(caller, &request.group_id).await?;
             let synced = coordinator.with(|table| table.sync(&request, now()))?;
             drop(request);

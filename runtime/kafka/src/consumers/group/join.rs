@@ -45,6 +45,8 @@ impl Group {
         let sent_id = if join.is_id_fresh { String::new() } else { join.member.id.clone() };
         if let Err(error) = self.admit(ticket, join, step) {
             step.refuse_join(Some(ticket), error, &sent_id);
+            // The rebalance may have waited only for this id.
+            self.complete_join_if_ready(step);
         }
         self.recount();
     }
@@ -106,7 +108,7 @@ impl Group {
             (self.protocol_type, self.leader) = (join.protocol_type, id.clone());
         }
         if let Some(delay) = &mut self.delay {
-            delay.has_grown = self.generation == 0;
+            delay.has_grown = true;
         }
         let mut member = Member::new(join.member, step.now);
         (member.joining, member.is_new) = (Some(ticket), true);
@@ -151,9 +153,9 @@ impl Group {
         step: &mut Step,
     ) -> Result<(), ErrorCode> {
         self.check_room(&join.member, Some(old_id), step)?;
+        let (member_id, leader) = (join.member.id.clone(), self.leader.clone());
         let old = self.remove(old_id, ErrorCode::FENCED_INSTANCE_ID, step);
         let old = old.ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
-        let (member_id, leader) = (join.member.id.clone(), self.leader.clone());
         if leader == old_id {
             self.leader.clone_from(&member_id);
         }

@@ -202,6 +202,38 @@ fn the_first_rebalance_waits_while_members_keep_coming() {
 }
 
 #[test]
+fn a_group_that_has_emptied_waits_like_a_new_one() {
+    let mut script = Script::stable([newcomer("gone")]);
+    script.pass(SESSION_S);
+    let a = script.join(newcomer("a"));
+    for id in ["b", "c"] {
+        script.pass(2);
+        script.join(newcomer(id));
+    }
+    script.pass(5);
+    assert_eq!(script.told(a), (3, "a", vec!["a", "b", "c"]));
+}
+
+#[test]
+fn a_rebalance_stops_waiting_for_a_member_that_is_refused() {
+    let mut script = Script::stable([newcomer("a")]);
+    script.join(Join { is_id_required: true, ..newcomer("b") });
+    let a = script.join(known("a"));
+    let large = known("b").offering(&["range"], vec![0; GROUP_BYTES_MAX]);
+    assert_eq!(script.join_error(large), ErrorCode::GROUP_MAX_SIZE_REACHED);
+    assert_eq!(script.told(a), (2, "a", vec!["a"]));
+}
+
+#[test]
+fn a_remaining_member_succeeds_the_leader() {
+    let mut script = Script::stable(["b", "c"].map(newcomer));
+    script.step(|group, step| group.leave(&[dynamic("b")], step));
+    let a = script.join(newcomer("a"));
+    script.join(known("c"));
+    assert_eq!(script.told(a), (2, "c", vec![]));
+}
+
+#[test]
 fn the_first_rebalance_ends_with_the_rebalance_timeout_all_the_same() {
     let mut script = Script::new();
     for second in 0..REBALANCE_S {
