@@ -3,6 +3,7 @@
 //! Not here: which nodes are brokers (`cluster`).
 
 use crate::cluster::{Broker, Cluster};
+use crate::protocol::ErrorCode;
 use crate::protocol::describe_cluster::{
     DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
@@ -10,6 +11,10 @@ use crate::security::{Caller, Resource, Right};
 
 /// The operations of a client that has not asked for them.
 pub const OPERATIONS_OMITTED: i32 = i32::MIN;
+
+// Kafka's types of endpoints.
+const BROKERS: i8 = 1;
+const CONTROLLERS: i8 = 2;
 
 // One bit for each of Kafka's ACL operations.
 const READ: i32 = 1 << 3;
@@ -30,6 +35,19 @@ pub async fn describe_cluster(
     _version: i16,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
+    if request.endpoint_type != BROKERS {
+        let error_code = match request.endpoint_type {
+            CONTROLLERS => ErrorCode::MISMATCHED_ENDPOINT_TYPE,
+            _ => ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
+        };
+        let why =
+            format!("endpoint type {}: there are only brokers ({BROKERS})", request.endpoint_type);
+        return DescribeClusterResponse {
+            error_code,
+            error_message: Some(why),
+            ..Default::default()
+        };
+    }
     learn_addresses(cluster).await;
     let brokers = cluster.brokers();
     let describe =

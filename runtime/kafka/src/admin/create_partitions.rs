@@ -5,7 +5,7 @@
 use polyraft::{NodeId, PartitionSpec, Registry, Topic};
 use tokio::task::coop::consume_budget;
 
-use super::create_topics::PARTITIONS_MAX;
+use super::create_topics::{PARTITIONS_MAX, check_total};
 use super::failure::{self, Failure};
 use super::registry_calls::{RegistryCalls, TopicChange};
 use super::{names, replica_order, replicas};
@@ -26,6 +26,7 @@ pub async fn create_partitions(
 ) -> CreatePartitionsResponse {
     let calls = RegistryCalls::new(cluster, request.timeout_ms);
     let (registry, mut results, mut grown) = (calls.read().await, Vec::new(), Vec::new());
+    let mut added = 0;
     for (asked, is_repeated) in names::distinct(request.topics, |it| it.name.clone()).await {
         consume_budget().await;
         let outcome = async {
@@ -36,6 +37,9 @@ pub async fn create_partitions(
             let registry = registry.as_ref().map_err(Failure::clone)?;
             let topic = names::topic(registry, &asked.name)?;
             let pins = check(registry, topic, &asked)?;
+            let total = added + asked.count as usize - topic.partitions() as usize;
+            check_total(total)?;
+            added = total;
             if !request.validate_only {
                 let changed = grow(calls, registry, topic, &asked).await?;
                 if let (Some(topic), Some(pins)) = (&changed, pins) {

@@ -102,7 +102,8 @@ async fn drafts(
     drafts
 }
 
-fn check_total(partitions: usize) -> Result<(), Failure> {
+/// Refuses a request that adds this many partitions, if they are too many.
+pub fn check_total(partitions: usize) -> Result<(), Failure> {
     if partitions <= PARTITIONS_MAX {
         return Ok(());
     }

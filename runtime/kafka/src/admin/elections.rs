@@ -2,6 +2,8 @@
 //!
 //! Promise: no election loses a record. An unclean one therefore does nothing: Raft elects a leader whenever a majority is there.
 
+use std::collections::BTreeMap;
+
 use polyraft::{GroupId, LeaderError, Node, NodeId, NodeState, Registry};
 use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
@@ -24,8 +26,8 @@ const UNCLEAN: i8 = 1;
 
 const TRANSFERS_AT_ONCE: usize = 64;
 
-/// A transfer of leadership, with the places of its topic and its partition in the response.
-type Transfer = ((usize, usize), GroupId, NodeId);
+/// Each group's next leader, and the places of its topic and its partition in the response: several if it is named again.
+type Transfers = BTreeMap<GroupId, (NodeId, Vec<(usize, usize)>)>;
 
 /// Holds elections for the named partitions, or for all that need one.
 pub async fn elect_leaders(
@@ -57,8 +59,8 @@ async fn plan(
     asked: Vec<TopicPartitions>,
     omits_needless: bool,
     decide: impl Fn(&str, i32) -> Result<(GroupId, NodeId), Failure>,
-) -> (Vec<ReplicaElectionResult>, Vec<Transfer>) {
-    let (mut results, mut transfers) = (Vec::new(), Vec::new());
+) -> (Vec<ReplicaElectionResult>, Transfers) {
+    let (mut results, mut transfers) = (Vec::new(), Transfers::new());
     for TopicPartitions { topic, partitions } in asked {
         let mut partition_result = Vec::new();
         for partition_id in partitions {
@@ -66,7 +68,8 @@ async fn plan(
             let Failure { code, message } = match decide(&topic, partition_id) {
                 Err(failure) => failure,
                 Ok((group, to)) => {
-                    transfers.push(((results.len(), partition_result.len()), group, to));
+                    let (_, places) = transfers.entry(group).or_insert((to, Vec::new()));
+                    places.push((results.len(), partition_result.len()));
                     Failure::new(ErrorCode::REQUEST_TIMED_OUT, "the leader has not moved yet")
                 }
             };
@@ -125,20 +128,20 @@ fn decide(
     Err(Failure::new(code, why))
 }
 
-async fn transfer_all(
-    node: &Node,
-    transfers: Vec<Transfer>,
-    results: &mut [ReplicaElectionResult],
-) {
+async fn transfer_all(node: &Node, transfers: Transfers, results: &mut [ReplicaElectionResult]) {
     let (mut waiting, mut under_way) = (transfers.into_iter(), JoinSet::new());
     loop {
-        for (place, group, to) in waiting.by_ref().take(TRANSFERS_AT_ONCE - under_way.len()) {
+        for (group, (to, places)) in waiting.by_ref().take(TRANSFERS_AT_ONCE - under_way.len()) {
             let node = node.clone();
-            under_way.spawn(async move { (place, node.move_leader(group, to).await) });
+            under_way.spawn(async move { (places, node.move_leader(group, to).await) });
         }
-        let Some(Ok(((topic, partition), outcome))) = under_way.join_next().await else { return };
-        let result = &mut results[topic].partition_result[partition];
-        (result.error_code, result.error_message) = failure::fields(outcome.map_err(failure_of));
+        let Some(Ok((places, outcome))) = under_way.join_next().await else { return };
+        let fields = failure::fields(outcome.map_err(failure_of));
+        for (topic, partition) in places {
+            consume_budget().await;
+            let result = &mut results[topic].partition_result[partition];
+            (result.error_code, result.error_message) = fields.clone();
+        }
     }
 }
 
@@ -149,4 +152,17 @@ fn failure_of(error: LeaderError) -> Failure {
         _ => ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE,
     };
     Failure::new(code, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_partition_that_is_named_again_moves_once() {
+        let asked = vec![TopicPartitions { topic: "t".into(), partitions: vec![0, 0] }; 2];
+        let (group, to) = (GroupId::new(1), NodeId::new(2));
+        let (_, transfers) = plan(asked, false, |_, _| Ok((group, to))).await;
+        assert_eq!(transfers, [(group, (to, vec![(0, 0), (0, 1), (1, 0), (1, 1)]))].into());
+    }
 }

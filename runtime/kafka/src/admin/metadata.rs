@@ -134,7 +134,7 @@ async fn create_missing(
         consume_budget().await;
         if !caller.may(Right::Write, Resource::Topic(name)) {
             codes.insert(name.clone(), ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-        } else if missing.len() < CREATED_MAX {
+        } else if missing.len() < created_max(cluster.settings.default_partitions) {
             let (name, num_partitions, replication_factor) = (name.clone(), -1, -1);
             missing.push(CreatableTopic {
                 name,
@@ -155,6 +155,11 @@ async fn create_missing(
         codes.insert(asked.name.clone(), code);
     }
     codes
+}
+
+/// More topics would all be refused for the sum of their partitions, each time the client asks.
+fn created_max(partitions: u32) -> usize {
+    (create_topics::PARTITIONS_MAX / partitions.max(1) as usize).clamp(1, CREATED_MAX)
 }
 
 /// Finds the topics that a request names.
@@ -264,4 +269,14 @@ fn is_unknown(answer: &MetadataResponseTopic) -> bool {
 
 fn may_see(caller: &Caller, name: &str) -> bool {
     caller.may_see(Resource::Topic(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fewer_topics_are_created_at_once_if_they_are_large() {
+        assert_eq!([1, 100, 128, 10_000].map(created_max), [100, 100, 78, 1]);
+    }
 }

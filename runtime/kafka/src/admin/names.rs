@@ -59,14 +59,13 @@ pub struct Partition<'a> {
 }
 
 impl<'a> Partition<'a> {
-    /// The partition that a client names.
+    /// The partition that a client names. A failure omits the topic's name, which a response would repeat for each index.
     pub fn named(registry: &'a Registry, name: &str, index: i32) -> Result<Self, Failure> {
-        let topic = topic(registry, name)?;
+        let unknown = |why: &str| Failure::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, why);
+        let topic = registry.topic(name).filter(is_served);
+        let topic = topic.ok_or_else(|| unknown("the topic does not exist"))?;
         let found = u32::try_from(index).ok().and_then(|index| Self::of(registry, topic, index));
-        found.ok_or_else(|| {
-            let why = format!("topic {name:?} has no partition {index}");
-            Failure::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, why)
-        })
+        found.ok_or_else(|| unknown(&format!("the topic has no partition {index}")))
     }
 
     /// The partitions of a topic, ascending.

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use polyraft::{NodeId, Registry, Topic};
+use polyraft::{GroupId, NodeId, Registry, Topic};
 use tokio::task::coop::consume_budget;
 
 use super::failure::{self, Failure};
@@ -37,10 +37,10 @@ pub async fn alter_partition_reassignments(
     let (calls, mut responses) = (RegistryCalls::new(cluster, request.timeout_ms), Vec::new());
     let outcome = async {
         failure::require_cluster_admin(caller)?;
-        let registry = calls.read().await?;
+        let (registry, mut seen) = (calls.read().await?, HashSet::new());
         for topic in request.topics {
             consume_budget().await;
-            let partitions = reassign_topic(calls, &registry, &topic).await;
+            let partitions = reassign_topic(calls, &registry, &topic, &mut seen).await;
             responses.push(ReassignableTopicResponse { name: topic.name, partitions });
         }
         Ok(())
@@ -61,13 +61,14 @@ async fn reassign_topic(
     calls: RegistryCalls<'_>,
     registry: &Registry,
     asked: &ReassignableTopic,
+    seen: &mut HashSet<GroupId>,
 ) -> Vec<ReassignablePartitionResponse> {
-    let (mut moves, mut seen) = (Vec::new(), HashSet::new());
+    let mut moves = Vec::new();
     for partition in &asked.partitions {
         consume_budget().await;
-        moves.push(match seen.insert(partition.partition_index) {
-            true => check(registry, &asked.name, partition),
-            false => Err(Failure::duplicate("partition")),
+        moves.push(match check(registry, &asked.name, partition) {
+            Ok((it, _)) if !seen.insert(it.group) => Err(Failure::duplicate("partition")),
+            outcome => outcome,
         });
     }
     move_groups(calls, &mut moves).await;

@@ -83,7 +83,7 @@ api_keys! {
     AlterPartitionReassignments = 45, 0..=0, Some(0);
     ListPartitionReassignments = 46, 0..=0, Some(0);
     OffsetDelete = 47, 0..=0, None;
-    DescribeCluster = 60, 0..=0, Some(0);
+    DescribeCluster = 60, 0..=1, Some(0);
 }
 
 impl ApiKey {

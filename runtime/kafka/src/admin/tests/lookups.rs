@@ -1,6 +1,7 @@
 //! Metadata and DescribeCluster.
 
 use super::*;
+use crate::protocol::describe_cluster::DescribeClusterRequest;
 
 /// Asks again while the registry is too slow to confirm that a topic is unknown.
 async fn ask(
@@ -134,4 +135,16 @@ async fn every_node_follows_the_loss_of_brokers() {
     };
     let late = create_topics(third, &caller(), 7, request).await.topics.remove(0);
     assert_eq!(late.error_code, ErrorCode::REQUEST_TIMED_OUT);
+}
+
+#[tokio::test]
+async fn a_cluster_has_only_brokers_to_describe() {
+    let cluster = start(1).await;
+    let (mismatched, unsupported) =
+        (ErrorCode::MISMATCHED_ENDPOINT_TYPE, ErrorCode::UNSUPPORTED_ENDPOINT_TYPE);
+    for (endpoint_type, expected) in [(1, (NONE, 1)), (2, (mismatched, 0)), (3, (unsupported, 0))] {
+        let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
+        let described = describe_cluster(&cluster.brokers[0], &caller(), 1, request).await;
+        assert_eq!((described.error_code, described.brokers.len()), expected);
+    }
 }

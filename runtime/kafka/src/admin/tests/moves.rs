@@ -136,3 +136,19 @@ async fn a_move_to_a_stopped_broker_is_listed_until_it_is_cancelled() {
     assert_eq!(reassign(broker, &[(0, None)]).await, [NONE]);
     assert_eq!(settled(broker).await, [[1, 2]]);
 }
+
+#[tokio::test]
+async fn repetitions_cause_neither_moves_nor_long_answers() {
+    let cluster = start(1).await;
+    let broker = &cluster.brokers[0];
+    create(broker, topic("t", 1, 1)).await;
+    let partitions = vec![ReassignablePartition { partition_index: 0, replicas: Some(vec![1]) }];
+    let names = ["t".to_owned(), "t".to_owned(), "\u{1}".repeat(200)];
+    let topics = names.map(|name| ReassignableTopic { name, partitions: partitions.clone() });
+    let request =
+        AlterPartitionReassignmentsRequest { topics: topics.into(), ..Default::default() };
+    let response = alter_partition_reassignments(broker, &caller(), 0, request).await;
+    let results: Vec<_> = response.responses.into_iter().flat_map(|it| it.partitions).collect();
+    assert_eq!(Vec::from_iter(results.iter().map(|it| it.error_code)), [NONE, INVALID, UNKNOWN]);
+    assert!(results[2].error_message.as_ref().unwrap().len() < 50);
+}

@@ -168,3 +168,17 @@ async fn topics_are_deleted_by_name_and_by_id() {
     let registry = broker.node.metadata();
     assert_eq!(names::topics(&registry).map(|it| it.name()).collect::<Vec<_>>(), ["a3", "hidden"]);
 }
+
+#[tokio::test]
+async fn the_limit_on_added_partitions_is_for_the_whole_request() {
+    let cluster = start(1).await;
+    let (broker, mut topics) = (&cluster.brokers[0], Vec::new());
+    for (name, count) in [("a", 6_001), ("b", 4_002), ("c", 4_001)] {
+        create(broker, topic(name, 1, 1)).await;
+        topics.push(CreatePartitionsTopic { name: name.into(), count, assignments: None });
+    }
+    let request = CreatePartitionsRequest { topics, validate_only: true, ..Default::default() };
+    let results = create_partitions(broker, &caller(), 3, request).await.results;
+    let codes: Vec<_> = results.iter().map(|it| it.error_code).collect();
+    assert_eq!(codes, [NONE, ErrorCode::POLICY_VIOLATION, NONE]);
+}

@@ -6,6 +6,7 @@ api! {
     request {
         DescribeClusterRequest {
             include_cluster_authorized_operations: bool,
+            endpoint_type: i8 [1..] = 1,
         }
     }
 
@@ -14,6 +15,7 @@ api! {
             throttle_time_ms: i32,
             error_code: ErrorCode,
             error_message: Option<String>,
+            endpoint_type: i8 [1..] = 1,
             cluster_id: String,
             controller_id: i32 = -1,
             brokers: Vec<DescribeClusterBroker>,
