@@ -65,13 +65,12 @@ class Disk:
         witness.unlink(missing_ok=True)
 
     def fill(self) -> None:
-        """Takes every byte that is left, with a file that is not the node's."""
-        piece = 1 << 20
-        with (self.mount / "foreign").open("ab", buffering=0) as foreign:
+        """Takes every byte that is left at once, with a file that is not the node's."""
+        piece = max(1, self.free_bytes())
+        with (self.mount / "foreign").open("ab") as foreign:
             while piece:
                 try:
-                    foreign.write(bytes(piece))
-                    os.fdatasync(foreign.fileno())
+                    os.posix_fallocate(foreign.fileno(), os.fstat(foreign.fileno()).st_size, piece)
                 except OSError as error:
                     if error.errno != errno.ENOSPC:
                         raise
