@@ -164,6 +164,10 @@ readonly SERVER='{"server":{"watch_progress_interval":"5s","quota_per_keyspace":
     "operators_keyspace":"default","keyspace_by_user":{"billing":"billing"},"auto_compaction_by_keyspace":{"billing":"off"}},
     "topology":{"nodes":{"2":{"zone":"b","rack":3,"weight":200}}},"inSync":{"lag_entries_max":1000000},
     "balance":{"by":"bytes","interval":"10m","bytes_per_second":33554432}}'
+readonly KAFKA='{"kafka":{"enabled":true,"sasl":true,"autoCreateTopics":false,"defaultPartitions":12,
+    "tls":{"secret":"brokers","clientCertificates":true}}}'
+readonly KAFKA_OUTSIDE='{"firstNode":4,"kafka":{"enabled":true,"port":9094,"allowAnonymous":true,"tls":{"certManager":true},
+    "advertise":"kafka-{id}.example.com:9094","nodeServices":{"type":"LoadBalancer","annotations":{"host":"kafka-{id}"}}}}'
 
 chart() {
     chart_with "$1/defaults" '{}'
@@ -195,6 +199,27 @@ chart() {
         echo "refused: $values"
         sed -n 's/^\(- at\|.*terminationGrace\)/    &/p' "$1/refused.log" | tail -1
     done
+}
+
+# kafka_refuses TEXT VALUES: with these values of an enabled `kafka`, the chart fails and says this.
+kafka_refuses() {
+    local said
+    if said="$(helm_install "{\"kafka\":{\"enabled\":true,$2}}" 2>&1)"; then
+        echo "accepted: $2"
+        return 1
+    fi
+    grep -o -m1 "$1" <<<"$said"
+}
+
+kafka() {
+    chart_with "$1/outside" "$KAFKA_OUTSIDE"
+    grep -x 'POLYRAFT_SERVER__KAFKA__ADVERTISE=kafka-6.example.com:9094' "$1/outside/split/environment"
+    grep -o '"host": "kafka-5"' "$1/outside/split/"Service-*-kafka-5.json
+    kafka_refuses 'or else kafka.allowAnonymous' '"tls":{"secret":"a"}'
+    kafka_refuses 'clientCertificates needs' '"tls":{"clientCertificates":true}'
+    kafka_refuses 'either secret or certManager' '"sasl":true,"tls":{"secret":"a","certManager":true}'
+    kafka_refuses 'must contain {id}' '"sasl":true,"advertise":"example.com:9092"'
+    kafka_refuses '/kafka/port' '"sasl":true,"port":2379'
 }
 
 # ---- the binary as it is deployed ------------------------------------------------------------
@@ -251,10 +276,30 @@ wait "$node"
 RUN
 }
 
+# `polyraft node --check` accepts what the last pod gets with Kafka's port on: its file, its variables and its Secret.
+check_kafka() {
+    local root="$1" split="$2" variables
+    mapfile -t variables <"$split/environment"
+    cp "$split/node.toml" "$root/etc/polyraft/node.toml"
+    mkdir "$root/etc/polyraft/kafka"
+    cp -p "$root/etc/polyraft/certs/node-1.pem" "$root/etc/polyraft/kafka/tls.crt"
+    cp -p "$root/etc/polyraft/certs/node-1.key" "$root/etc/polyraft/kafka/tls.key"
+    cp -p "$root/etc/polyraft/certs/ca.pem" "$root/etc/polyraft/kafka/ca.crt"
+    env -i PATH=/usr/sbin:/usr/bin "${variables[@]}" unshare --net chroot --userspec=65532:65532 --groups=65532 "$root" \
+        /usr/local/bin/polyraft node --config /etc/polyraft/node.toml --check >"$split/in-force.toml"
+    grep -E '^advertise = ".*-3\..*-peers\..*\.svc\.cluster\.local:9092"' "$split/in-force.toml"
+    grep -x 'sasl = true' "$split/in-force.toml"
+    grep -x 'auto_create_topics = false' "$split/in-force.toml"
+    grep -x 'default_partitions = 12' "$split/in-force.toml"
+    grep -x 'ca = "/etc/polyraft/kafka/ca.crt"' "$split/in-force.toml"
+}
+
 deployed() {
     make_root "$1/root-chart" polyraft
     chart_with "$1/chart" "$SERVER" >/dev/null
     run_node "$1/root-chart" "$1/chart/split/node-2.toml" /etc/polyraft/certs "$(<"$1/chart/split/hook")"
+    chart_with "$1/kafka" "$KAFKA" >/dev/null
+    check_kafka "$1/root-chart" "$1/kafka/split"
     make_root "$1/root-compose" compose
     cp -r "$1/root-compose/etc/polyraft/certs" "$1/root-compose/certs"
     cp "$1/root-compose/etc/polyraft/tokens/read" "$1/root-compose/certs/read.token"
@@ -352,6 +397,13 @@ notices chart "$chart_files/monitoring.yaml" 's/sourceLabels/sourceLabel/'
 notices chart "$chart_files/certificates.yaml" 's/issuerRef/issuer/'
 notices chart deploy/helm/polyraft/values.schema.json 's/"additionalProperties": false/"additionalProperties": true/'
 notices chart grafana/rules/polyraft-alerts.yml 's/expr:/exrp:/'
+notices chart "$chart_files/statefulset.yaml" 's/if (.Values.kafka).enabled/if true/'
+
+check kafka
+notices kafka "$chart_files/statefulset.yaml" 's/(list . ".(POLYRAFT_NODE_ID)")/(list . "6")/'
+notices kafka "$chart_files/statefulset.yaml" 's#mountPath: /etc/polyraft/kafka#mountPath: /kafka#'
+notices kafka "$chart_files/kafka.yaml" 's/or .sasl/or true/'
+notices kafka "$chart_files/networkpolicy.yaml" 's/kafkaClients/absent/'
 
 if [[ -n "$binary" ]]; then
     check deployed
@@ -359,6 +411,7 @@ if [[ -n "$binary" ]]; then
     notices deployed deploy/compose/node.toml 's/^\[server\]/[sevrer]/'
     notices deployed "$chart_files/statefulset.yaml" 's#tokens/read#tokens/absent#'
     notices deployed "$chart_files/configmap.yaml" 's/profile = /profil = /'
+    notices deployed "$chart_files/_kafka.tpl" 's/tls.key/key.pem/'
 else
     results+=("deployed: NOT RUN, no --binary")
 fi

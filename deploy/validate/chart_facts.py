@@ -2,8 +2,8 @@
 
     python3 chart_facts.py OBJECTS.json GRAFANA_FOLDER OUT_FOLDER
 
-Writes each object, the nodes' configuration, the preStop command and the rules of each PrometheusRule to OUT_FOLDER,
-where other tools judge them. Prints every fact that does not hold, and fails if there is one.
+Writes each object, the nodes' configuration, the preStop command, the environment of the last pod and the rules of each
+PrometheusRule to OUT_FOLDER, where other tools judge them. Prints every fact that does not hold, and fails if there is one.
 """
 
 import json
@@ -12,6 +12,8 @@ import sys
 import tomllib
 from collections.abc import Iterator
 from typing import Any
+
+POD_INDEX = "apps.kubernetes.io/pod-index"
 
 
 def facts(objects, grafana):
@@ -59,7 +61,8 @@ def facts(objects, grafana):
     yield from configuration_facts(node)
     (files,) = [o["data"] for o in of("ConfigMap") if "node.toml" in o["data"]]
     yield from label_facts(node, files, container)
-    issued = {certificate["spec"]["secretName"] for certificate in of("Certificate")}
+    yield from kafka_facts(objects, node, pod)
+    issued = {it["spec"]["secretName"] for it in of("Certificate") if "uris" in it["spec"]}
     sources = [source for volume in pod["volumes"] for source in volume.get("projected", {}).get("sources", [])]
     yield "every certificate that is issued is mounted", issued == {source["secret"]["name"] for source in sources}
     for service in of("Service"):
@@ -67,7 +70,8 @@ def facts(objects, grafana):
             service["spec"]["ipFamilyPolicy"] == "PreferDualStack"
         )
         name = service["metadata"]["name"]
-        yield f"Service {name} selects the pods", service["spec"]["selector"].items() == selector
+        selected = {key: value for key, value in service["spec"]["selector"].items() if key != POD_INDEX}
+        yield f"Service {name} selects the pods", selected.items() == selector
     for budget in of("PodDisruptionBudget"):
         yield "one pod at a time is evicted", budget["spec"]["maxUnavailable"] == 1
         yield "the budget is of the pods", budget["spec"]["selector"]["matchLabels"].items() == selector
@@ -136,6 +140,43 @@ def label_facts(node: dict[str, Any], files: dict[str, str], container: dict[str
             yield f"the {label} is the machine's", field == f"metadata.labels['topology.kubernetes.io/{label}']"
 
 
+def environment(container: dict[str, Any], node_id: int) -> dict[str, str]:
+    """The variables of a node's pod, but for those that come from its machine."""
+    given = {e["name"]: e["value"].replace("$(POLYRAFT_NODE_ID)", str(node_id)) for e in container["env"] if "value" in e}
+    return {"POLYRAFT_NODE_ID": str(node_id), **given}
+
+
+def kafka_facts(objects: list[dict[str, Any]], node: dict[str, Any], pod: dict[str, Any]) -> Iterator[tuple[str, bool]]:
+    """The same of Kafka's port."""
+    services, policies, certificates = (
+        [o["spec"] for o in objects if o["kind"] == kind] for kind in ("Service", "NetworkPolicy", "Certificate")
+    )
+    kafka, (container,) = node["server"].get("kafka"), pod["containers"]
+    if kafka is None:
+        yield "while Kafka is off, earlier releases can start", "kafka" not in json.dumps([pod, services]).lower()
+        return
+    port = int(kafka["listen"].removeprefix(":"))
+    yield "the pods have Kafka's port", {"name": "kafka", "containerPort": port, "protocol": "TCP"} in container["ports"]
+    served = {"name": "kafka", "port": port, "targetPort": "kafka", "protocol": "TCP"}
+    yield "so does every Service", all(served in service["ports"] for service in services)
+    yield "it is admitted by a rule of its own", all(
+        any(rule["ports"] == [{"port": port, "protocol": "TCP"}] for rule in policy["ingress"]) for policy in policies
+    )
+    ids = [peer["id"] for peer in node["cluster"]["nodes"]]
+    addresses = {environment(container, id)["POLYRAFT_SERVER__KAFKA__ADVERTISE"] for id in ids}
+    yield "each node advertises an address of its own", len(addresses) == len(ids)
+    reached = sorted(int(service["selector"][POD_INDEX]) for service in services if POD_INDEX in service["selector"])
+    yield "each node has a Service, or none has", reached in ([], ids)
+    folders = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
+    mounted = {folders[volume["name"]]: volume["secret"]["secretName"] for volume in pod["volumes"] if "secret" in volume}
+    secrets = {mounted.get(file.rpartition("/")[0]) for file in kafka.get("tls", {}).values()}
+    yield "the files of its TLS are mounted", None not in secrets
+    for certificate in (it for it in certificates if "uris" not in it):
+        yield "it shows the certificate that is issued", secrets == {certificate["secretName"]}
+        hosts = {address.rpartition(":")[0] for address in addresses}
+        yield "which is valid for every node", hosts <= set(certificate["dnsNames"])
+
+
 def configuration_facts(node):
     """The same of the nodes' configuration."""
     nodes, groups, server = node["cluster"]["nodes"], node["cluster"]["groups"], node["server"]
@@ -159,7 +200,10 @@ def main(objects, grafana, out):
         if o["kind"] == "PrometheusRule":
             (out / f"{name}.rules.yml").write_text(json.dumps(o["spec"]))
         if o["kind"] == "StatefulSet":
-            hook = o["spec"]["template"]["spec"]["containers"][0]["lifecycle"]["preStop"]
+            (container,) = o["spec"]["template"]["spec"]["containers"]
+            variables = environment(container, o["spec"]["ordinals"]["start"] + o["spec"]["replicas"] - 1)
+            (out / "environment").write_text("".join(f"{key}={value}\n" for key, value in variables.items()))
+            hook = container["lifecycle"]["preStop"]
             (out / "hook").write_text(" ".join(hook.get("exec", {}).get("command", [])))
         if o["kind"] == "ConfigMap" and "node.toml" in o["data"]:
             for file, text in o["data"].items():

@@ -32,6 +32,35 @@ server:
   # Certificates count only in their users' keyspaces, and `etcdctl member` needs an admin token.
   isolate_keyspaces: true
 
+# Kafka's protocol: runtime/server/KAFKA.md. Releases without it refuse its settings, so upgrade the image first.
+kafka:
+  # It needs one of sasl, tls.clientCertificates and allowAnonymous.
+  enabled: false
+  port: 9092
+  # Every client signs in, and gets only what it was granted. `polyraft kafka user` needs the role `operate` below.
+  sasl: false
+  # Any client that reaches the port may read, write and delete every topic.
+  allowAnonymous: false
+  autoCreateTopics: true
+  defaultPartitions: 1
+  # The nodes' own certificates have no host names, so clients cannot verify them.
+  tls:
+    # A Secret with tls.crt and tls.key, valid for the Service and for each advertised name. "" means none.
+    secret: ""
+    # Instead, the issuer of certificates.certManager makes that Secret.
+    certManager: false
+    # Every client needs a certificate from the authority in the Secret's ca.crt.
+    clientCertificates: false
+  # The host:port at which all clients reach a node, with {id} for its id: "kafka-{id}.example.com:9092". "" means the
+  # DNS name of its pod, which only clients in this Kubernetes cluster resolve.
+  advertise: ""
+  # A Service per node, for the advertised names to point to.
+  nodeServices:
+    # ClusterIP | LoadBalancer. "" means none.
+    type: ""
+    # In their values, {id} is the node's id.
+    annotations: {}
+
 # The nodes' [labels], by which replicas are spread: deploy/README.md, "Zones in Kubernetes".
 topology:
   # Take region and zone from each pod's machine. Needs Kubernetes 1.35.
@@ -109,6 +138,9 @@ networkPolicy:
   # Who may reach the etcd API: a list of NetworkPolicyPeer. Users are asked for passwords only once `etcdctl auth enable`
   # was run in their keyspace.
   clients:
+    - podSelector: {}
+  # Who may reach Kafka's port, if it is enabled.
+  kafkaClients:
     - podSelector: {}
   # Who may reach the admin interface.
   monitoring:

@@ -45,7 +45,8 @@ fn every_profile_has_an_example_that_loads() {
 
 #[test]
 fn the_configurations_of_the_example_and_of_compose_load() {
-    load(&deploy().join("node.example.toml"));
+    let (_, example) = load(&deploy().join("node.example.toml"));
+    assert!(example.kafka.is_none(), "Kafka's port is off by default");
     let (config, server) = load(&deploy().join("compose/node.toml"));
     assert_eq!(config.cluster().nodes().len(), 3);
     assert!(!server.client_listen.ip().is_loopback(), "other containers are clients");
@@ -69,4 +70,5 @@ fn the_commented_settings_of_the_example_load_where_they_stand() {
     assert_eq!(config.cluster().join(), ["polyraft.example:7400"]);
     assert_eq!(server.operators_keyspace.as_deref(), Some("default"));
     assert_eq!((server.endpoints.len(), server.keyspace_by_user.len()), (1, 1));
+    assert!(server.kafka.is_some_and(|kafka| kafka.tls.is_some()));
 }

@@ -74,6 +74,7 @@ data:
     {{ $key | quote }} = {{ $value | quote }}
     {{- end }}
     {{- end }}
+    {{- include "polyraft.kafkaConfig" . }}
 
     [server.admin_access]
     {{- range .Values.adminTokens.roles }}

@@ -18,6 +18,10 @@ spec:
     - from: {{- toYaml . | nindent 8 }}
       ports: [{ port: 2379, protocol: TCP }]
     {{- end }}
+    {{- with and (.Values.kafka).enabled .Values.networkPolicy.kafkaClients }}
+    - from: {{- toYaml . | nindent 8 }}
+      ports: [{ port: {{ include "polyraft.kafkaPort" $ }}, protocol: TCP }]
+    {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
     - from: {{- toYaml . | nindent 8 }}
       ports: [{ port: 2381, protocol: TCP }]

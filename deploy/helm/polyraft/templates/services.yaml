@@ -12,6 +12,9 @@ spec:
   ports:
     - { name: peers, port: 7400, targetPort: peers, protocol: UDP }
     - { name: admin, port: 2381, targetPort: admin, protocol: TCP }
+    {{- with include "polyraft.kafkaPort" . }}
+    - { name: kafka, port: {{ . }}, targetPort: kafka, protocol: TCP }
+    {{- end }}
 ---
 # Clients connect to any node that is ready.
 apiVersion: v1
@@ -30,3 +33,6 @@ spec:
   selector: {{- include "polyraft.selector" . | nindent 4 }}
   ports:
     - { name: etcd, port: 2379, targetPort: clients, protocol: TCP, appProtocol: kubernetes.io/h2c }
+    {{- with include "polyraft.kafkaPort" . }}
+    - { name: kafka, port: {{ . }}, targetPort: kafka, protocol: TCP }
+    {{- end }}

@@ -112,6 +112,10 @@ spec:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/{{ . }}']" }
             {{- end }}
             {{- end }}
+            {{- if (.Values.kafka).enabled }}
+            - name: POLYRAFT_SERVER__KAFKA__ADVERTISE
+              value: {{ include "polyraft.kafkaAddress" (list . "$(POLYRAFT_NODE_ID)") | quote }}
+            {{- end }}
             {{- if $checks }}
             # A container has one hook, and the image no shell: the node itself waits for its address to disappear.
             - { name: STOP_DELAY, value: "{{ int64 .Values.preStopSeconds }}s" }
@@ -120,6 +124,9 @@ spec:
             - { name: clients, containerPort: 2379, protocol: TCP }
             - { name: admin, containerPort: 2381, protocol: TCP }
             - { name: peers, containerPort: 7400, protocol: UDP }
+            {{- with include "polyraft.kafkaPort" . }}
+            - { name: kafka, containerPort: {{ . }}, protocol: TCP }
+            {{- end }}
           # Until the journal has been replayed: ten minutes.
           startupProbe:
             httpGet: { path: /livez, port: admin }
@@ -165,11 +172,18 @@ spec:
             {{- end }}
             - { name: certs, mountPath: /etc/polyraft/certs, readOnly: true }
             - { name: tokens, mountPath: /etc/polyraft/tokens, readOnly: true }
+            {{- if include "polyraft.kafkaSecret" . }}
+            - { name: kafka, mountPath: /etc/polyraft/kafka, readOnly: true }
+            {{- end }}
       volumes:
         - name: config
           configMap: { name: {{ include "polyraft.name" . }} }
         - name: tokens
           secret: { secretName: {{ .Values.adminTokens.secret }}, defaultMode: 0440 }
+        {{- with include "polyraft.kafkaSecret" . }}
+        - name: kafka
+          secret: { secretName: {{ quote . }}, defaultMode: 0440 }
+        {{- end }}
         - name: certs
           {{- if .Values.certificates.certManager.enabled }}
           projected:
