@@ -389,7 +389,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The {{ $labels.store }} store of node {{ $labels.node }} of {{ $labels.cluster }} is short of space'
-          description: 'Its disk or its map is nearly full. The node refuses puts; deletions and compactions go on.'
+          description: 'Its disk or its map is nearly full. The node refuses puts and records; deletions and compactions go on.'
           runbook_url: https://runbooks.example/polyraft/PolyraftStorageShort.md
       - alert: PolyraftHistoryNotCompacted
         expr: polyraft_history_revisions > 100000 and resets(polyraft_history_revisions[2h]) == 0 and delta(polyraft_history_revisions[2h]) > 0
@@ -557,3 +557,50 @@ groups:
           summary: 'Injected faults act on node {{ $labels.node }} of {{ $labels.cluster }}'
           description: '{{ $value }} faults were injected and not ended. Other alerts may be their effect.'
           runbook_url: https://runbooks.example/polyraft/PolyraftFaultsInForce.md
+  - name: polyraft-kafka
+    rules:
+      - alert: PolyraftKafkaDiskFull
+        expr: polyraft_kafka_disk_full >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The disk of node {{ $labels.node }} of {{ $labels.cluster }} takes no records'
+          description: 'Every partition with a replica there refuses producers. Consumers, retention and deletions go on.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftKafkaDiskFull.md
+      - alert: PolyraftKafkaRecordsRefused
+        expr: cluster:polyraft_kafka_errors:refused_rate_5m > 0.1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.cluster }} keeps refusing records: {{ $labels.error }}'
+          description: '{{ $value | humanize }} batches a second get this error. Their producers drop them, or retry until they give up.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftKafkaRecordsRefused.md
+      - alert: PolyraftKafkaRetentionOverdue
+        expr: polyraft_kafka_retention_overdue_seconds > 60
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Retention is overdue on node {{ $labels.node }} of {{ $labels.cluster }}'
+          description: 'A partition has held a segment for {{ $value | humanizeDuration }} too long. Its disk space is not freed.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftKafkaRetentionOverdue.md
+      - alert: PolyraftKafkaConsumerLagGrowing
+        expr: node:polyraft_kafka_consumer_lag_max_records:growth_10m > 1000
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A consumer group at node {{ $labels.node }} of {{ $labels.cluster }} falls further behind'
+          description: 'Its lag grew by {{ $value | humanize }} records or more in ten minutes. Retention may remove records that it has not read.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftKafkaConsumerLagGrowing.md
+      - alert: PolyraftKafkaGroupsRebalancing
+        expr: avg_over_time(polyraft_kafka_consumer_groups{state="rebalancing"}[10m]) > 0.5
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Consumer groups at node {{ $labels.node }} of {{ $labels.cluster }} keep rebalancing'
+          description: 'On average {{ $value | humanize }} groups are in a rebalance, during which their members may consume nothing.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftKafkaGroupsRebalancing.md

@@ -39,3 +39,12 @@ groups:
         expr: |
           histogram_quantile(0.99, sum by (cluster, node, peer, le) (rate(polyraft_heartbeat_interval_seconds_bucket[5m])))
             / on (cluster, node) group_left () max by (cluster, node) (polyraft_config_election_timeout_seconds)
+      # ---- Kafka ---------------------------------------------------------------------------------
+      # The lowest recent lag, less the highest of ten minutes before: a lag that rises and falls has no growth.
+      - record: node:polyraft_kafka_consumer_lag_max_records:growth_10m
+        expr: |
+          min_over_time(polyraft_kafka_consumer_lag_max_records[5m])
+            - max_over_time(polyraft_kafka_consumer_lag_max_records[5m] offset 15m)
+      # Errors that a producer cannot cure by finding the leader. The alerts on proposals watch timeouts and missing replicas.
+      - record: cluster:polyraft_kafka_errors:refused_rate_5m
+        expr: sum by (cluster, error) (rate(polyraft_kafka_errors_total{api="Produce", error=~"storage|invalid|denied|sequence|other"}[5m]))

@@ -254,7 +254,7 @@ tests:
           - exp_labels: {cluster: 'demo', node: '1', severity: 'critical', store: 'state'}
             exp_annotations:
               summary: 'The state store of node 1 of demo is short of space'
-              description: 'Its disk or its map is nearly full. The node refuses puts; deletions and compactions go on.'
+              description: 'Its disk or its map is nearly full. The node refuses puts and records; deletions and compactions go on.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftStorageShort.md'
   # PolyraftHistoryNotCompacted: it only grows at node 1, is compacted after an hour at node 2, and stands still at node 3
   - interval: 1m

@@ -42,7 +42,8 @@ fn recorded_below(folder: &Path, into: &mut BTreeMap<String, MetricKind>) {
 fn the_tables_name_exactly_what_the_code_records() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let library = (&["actors", "runtime/node"][..], METRICS.to_vec());
-    let server = (&["runtime/service", "runtime/etcd", "runtime/server"][..], all());
+    let server =
+        (&["runtime/service", "runtime/etcd", "runtime/kafka", "runtime/server"][..], all());
     let mut found = BTreeMap::new();
     for (crates, families) in [library, server] {
         for folder in crates {
