@@ -8,6 +8,10 @@
 
 #[path = "metrics/disasters.rs"]
 mod disasters;
+#[path = "metrics/kafka.rs"]
+mod kafka;
+#[path = "../etcd-client/src/kafka_client.rs"]
+mod kafka_client;
 #[path = "metrics/topics.rs"]
 mod topics;
 
@@ -749,6 +753,7 @@ async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
     fill_a_log(&mut scraper).await;
     fill_a_map(&mut scraper).await;
     wear_a_node_out(&mut scraper).await;
+    kafka::disturb(&mut scraper).await;
     check_exported(&scraper.scrape_over_http(&cluster).await);
     let never: Vec<_> = families()
         .iter()

@@ -4,7 +4,7 @@
 //! stage "processes"  dead, restarted, in turn         stage "disks"    slow, still, full, broken
 //! stage "identity"   certificates, data                stage "entries"  one keyspace: lag, actors
 //! stage "room"       maps that are nearly full         stage "history"  one keyspace: no compaction
-//! stage "topics"     minimum in sync, balancer
+//! stage "topics"     minimum in sync, balancer          stage "kafka"    its clients, retention, no room
 //! ```
 //!
 //! Promise: troubles on one stage follow each other, so that none masks another; stages play at the same
@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use crate::kafka_traffic::Habit;
 use crate::stage::Layout;
 use crate::traffic::Amount;
 use crate::trouble::Trouble::{self, *};
@@ -36,11 +37,11 @@ const TRAFFIC: Amount =
     Amount { keyspaces: 4, clients: 9, pause: Duration::from_millis(200), value_bytes: 128 };
 
 const fn layout(name: &'static str, tables: &'static str) -> Layout {
-    Layout { name, keyspaces: 4, profile: "dev", tables, traffic: TRAFFIC }
+    Layout { name, keyspaces: 4, profile: "dev", tables, traffic: TRAFFIC, kafka: false }
 }
 
 /// The stages.
-pub const LAYOUTS: [Layout; 7] = [
+pub const LAYOUTS: [Layout; 8] = [
     layout("processes", ""),
     layout("disks", ""),
     layout("topics", ""),
@@ -56,6 +57,7 @@ pub const LAYOUTS: [Layout; 7] = [
     },
     layout("room", "[storage]\nstate_map_bytes = \"48MiB\"\n"),
     Layout { keyspaces: 1, traffic: Amount { keyspaces: 1, ..TRAFFIC }, ..layout("history", "") },
+    Layout { kafka: true, ..layout("kafka", "[storage]\nstate_map_bytes = \"48MiB\"\n") },
 ];
 
 const fn scenario(
@@ -68,7 +70,7 @@ const fn scenario(
 }
 
 /// Every scenario, in the order of its stage.
-pub const SCENARIOS: [Scenario; 33] = [
+pub const SCENARIOS: [Scenario; 36] = [
     // The first on its stage: the rule's wait begins with the cluster.
     scenario(
         "history",
@@ -286,4 +288,21 @@ pub const SCENARIOS: [Scenario; 33] = [
         Operated("balance --pause", Some("balance --apply")),
         &["PolyraftBalancingPaused"],
     ),
+    scenario(
+        "kafka",
+        "clients misbehave",
+        Misbehaving(&[Habit::Corrupt, Habit::Lagging, Habit::Rejoining]),
+        &[
+            "PolyraftKafkaRecordsRefused",
+            "PolyraftKafkaConsumerLagGrowing",
+            "PolyraftKafkaGroupsRebalancing",
+        ],
+    ),
+    scenario(
+        "kafka",
+        "records expire without a quorum",
+        Killed(&[1, 2]),
+        &["PolyraftKafkaRetentionOverdue"],
+    ),
+    scenario("kafka", "there is no room for records", Filled, &["PolyraftKafkaDiskFull"]),
 ];

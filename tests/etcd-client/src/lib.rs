@@ -24,6 +24,8 @@ pub mod endpoints;
 pub mod etcd_process;
 pub mod failpoints;
 pub mod filled_prefix;
+pub mod kafka_client;
+pub mod kafka_traffic;
 pub mod keyspaces;
 pub mod large_calls;
 pub mod ledger;

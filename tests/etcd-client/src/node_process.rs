@@ -1,5 +1,6 @@
 //! A cluster of three `polyraft node` processes on this machine, to be killed.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -125,6 +126,20 @@ impl Cluster {
     /// The token's file cannot be written.
     pub fn enable_chaos(&mut self, token: &str) -> Result<PathBuf, ProcessError> {
         self.layout.enable_chaos(&mut self.nodes, token).map_err(io("writing a secret"))
+    }
+
+    /// Nodes serve Kafka's protocol from their next start. Returns their addresses.
+    ///
+    /// # Errors
+    /// There is no free port.
+    pub fn enable_kafka(&mut self) -> Result<Vec<SocketAddr>, ProcessError> {
+        let enable = |node: &mut Daemon| {
+            let address = free_address().map_err(io("finding a port"))?;
+            let name = "POLYRAFT_SERVER__KAFKA__LISTEN";
+            node.environment.push((name.into(), address.to_string().into()));
+            Ok(address)
+        };
+        self.nodes.iter_mut().map(enable).collect()
     }
 
     /// From now on nodes are started as arguments of `command`, which must become what it runs.

@@ -9,6 +9,7 @@
 //! Not here: what each trouble is ([`crate::trouble`]), and what must be seen of it.
 
 use std::error::Error;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
 use crate::admin;
+use crate::kafka_traffic::{Habit, KafkaTraffic};
 use crate::keyspaces;
 use crate::node_process::{Cluster, Settings, Stopped};
 use crate::traffic::{Amount, Traffic};
@@ -43,6 +45,8 @@ pub struct Layout {
     pub tables: &'static str,
     /// Traffic at rest.
     pub traffic: Amount,
+    /// Whether it also serves a producer and a consumer of Kafka's.
+    pub kafka: bool,
 }
 
 /// One cluster that runs.
@@ -57,6 +61,11 @@ pub struct Stage {
     pub(crate) flood: Option<Traffic>,
     /// A watch whose events nobody takes.
     pub(crate) unread: Option<WatchStream>,
+    /// Empty without [`Layout::kafka`].
+    brokers: Vec<SocketAddr>,
+    _kafka_traffic: KafkaTraffic,
+    /// Kafka's clients that misbehave.
+    pub(crate) misbehaving: Option<KafkaTraffic>,
     traffic: Option<Traffic>,
     again: JoinSet<()>,
 }
@@ -78,11 +87,23 @@ impl Stage {
         let settings = Settings { groups: &groups, profile, tables };
         let mut cluster = Cluster::prepare_with(binary, &dir, settings)?;
         cluster.enable_chaos(TOKEN)?;
+        let brokers = if layout.kafka { cluster.enable_kafka()? } else { Vec::new() };
         cluster.start_all().await?;
         let traffic = Some(Traffic::start(cluster.endpoints(), layout.traffic)?);
-        let (paused, flood, unread, again) = (Vec::new(), None, None, JoinSet::new());
-        let binary = binary.to_owned();
-        Ok(Self { cluster, binary, dir, layout, paused, flood, unread, traffic, again })
+        Ok(Self {
+            paused: Vec::new(),
+            cluster,
+            binary: binary.to_owned(),
+            dir,
+            layout,
+            flood: None,
+            unread: None,
+            _kafka_traffic: KafkaTraffic::start(&brokers, &[Habit::Producer, Habit::Consumer]),
+            brokers,
+            misbehaving: None,
+            traffic,
+            again: JoinSet::new(),
+        })
     }
 
     /// The stage's name.
@@ -164,6 +185,11 @@ impl Stage {
         let all = WatchOptions::new().with_all_keys();
         self.unread = Some(client.watch("", Some(all)).await?);
         Ok(())
+    }
+
+    /// Starts further clients of Kafka's.
+    pub(crate) fn misbehave(&mut self, habits: &[Habit]) {
+        self.misbehaving = Some(KafkaTraffic::start(&self.brokers, habits));
     }
 
     /// Lets a node join that will never start.

@@ -16,6 +16,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::endpoints::connect;
+use crate::kafka_traffic::Habit;
 use crate::node_process::{CLUSTER, Stopped};
 use crate::stage::Stage;
 use crate::traffic::{Amount, Traffic};
@@ -66,6 +67,8 @@ pub enum Trouble {
     Uncompacted,
     /// A client watches the first keyspace on a node, and takes no event.
     Unread(usize),
+    /// Further clients of Kafka's, on a stage that serves them.
+    Misbehaving(&'static [Habit]),
     /// A lease of the first keyspace ends soon.
     Leased,
     /// A node shows a certificate of another authority.
@@ -133,6 +136,7 @@ impl Trouble {
             Self::Filled => flood(stage, FILLING_CLIENTS, Duration::ZERO, FILLING_VALUE_BYTES)?,
             Self::Uncompacted => flood(stage, 128, Duration::from_millis(10), 16)?,
             Self::Unread(at) => stage.watch_unread(at).await?,
+            Self::Misbehaving(habits) => stage.misbehave(habits),
             Self::Leased => {
                 let mut client = connect(&stage.cluster.endpoints()[0]).await?;
                 client.lease_grant(LEASE_SECONDS, None).await?;
@@ -177,6 +181,7 @@ impl Trouble {
             Self::Calm | Self::Restarted(..) | Self::Leased | Self::Operated(_, None) => {}
             Self::Operated(_, Some(arguments)) => operate(stage, arguments).await?,
             Self::Unread(_) => stage.unread = None,
+            Self::Misbehaving(_) => stage.misbehaving = None,
             Self::Killed(nodes) => {
                 for at in nodes {
                     stage.cluster.start(*at)?;

@@ -54,6 +54,7 @@ const LAYOUT: Layout = Layout {
         pause: Duration::from_millis(20),
         value_bytes: 256,
     },
+    kafka: true,
 };
 
 /// What a panel may be about, in turn. The last ones leave the cluster with less than it had.

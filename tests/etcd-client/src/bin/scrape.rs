@@ -103,7 +103,14 @@ async fn measure(
     let (keyspaces, began) = (usize::try_from(groups)?, Instant::now());
     let pause = Duration::from_millis(5);
     let traffic = Amount { keyspaces, clients: 16, pause, value_bytes: 128 };
-    let layout = Layout { name: "scrape", keyspaces: groups, profile: "dev", tables: "", traffic };
+    let layout = Layout {
+        name: "scrape",
+        keyspaces: groups,
+        profile: "dev",
+        tables: "",
+        traffic,
+        kafka: true,
+    };
     let stage = Stage::start(binary, dir, layout).await?;
     outcome::wait("every keyspace has a leader", WAIT_TIMEOUT, async || {
         let known = admin::keyspaces(stage.cluster.admin(0)).await.unwrap_or_default();
