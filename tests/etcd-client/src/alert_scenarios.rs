@@ -304,5 +304,11 @@ pub const SCENARIOS: [Scenario; 36] = [
         Killed(&[1, 2]),
         &["PolyraftKafkaRetentionOverdue"],
     ),
-    scenario("kafka", "there is no room for records", Filled, &["PolyraftKafkaDiskFull"]),
+    scenario(
+        "kafka",
+        "there is no room for records",
+        // Large values fill the map sooner.
+        Together(&[Filled, Flooded(4, Duration::ZERO, 200_000)]),
+        &["PolyraftKafkaDiskFull"],
+    ),
 ];
