@@ -60,7 +60,7 @@ pub async fn answer<T>(receiver: oneshot::Receiver<T>) -> Result<T, ErrorCode> {
 }
 
 /// Proposes again while the runtime has no room. Nothing was proposed then, so the groups need no reload, which would restart
-/// their rebalances and sessions for as long as producers keep the node busy.
+/// their rebalances and sessions.
 pub async fn outlast_overload<T, F>(mut propose: impl FnMut() -> F) -> Result<T, ProposeError>
 where
     F: Future<Output = Result<T, ProposeError>>,

@@ -1,7 +1,7 @@
 //! Sweep: removes expired offsets, those of deleted topics, and groups that have neither members nor offsets.
 //!
 //! Promise: it works page by page, and proposes nothing while nothing is due. An offset goes with its topic only after the
-//! registry has confirmed the deletion.
+//! registry has confirmed the deletion. None goes in the week after a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,7 +11,7 @@ use polyraft::{Registry, TopicId, with_causes};
 use super::commands::{Change, DeleteGroup, OffsetKeys, Partitions, Question, Surveyed};
 use super::coordinator::{Coordinator, Failure, answer};
 use super::group::Group;
-use super::limits::PAGE_ROWS_MAX;
+use super::limits::{OFFSET_RETENTION_MS, PAGE_ROWS_MAX};
 use super::rows::OffsetKey;
 use super::table::Table;
 use crate::cluster::Cluster;
@@ -36,6 +36,8 @@ pub async fn run(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Fai
 pub async fn sweep(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Failure> {
     let now_ms =
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    // A restore sets the term to the clock's milliseconds. Topics come back one by one, and consumers later still.
+    let is_just_restored = coordinator.term.get().saturating_add(OFFSET_RETENTION_MS) > now_ms;
     let (mut with_offsets, mut after) = (BTreeSet::new(), None);
     loop {
         let page = coordinator.read_stale(Question::Survey(now_ms).of("", after)).await?;
@@ -43,8 +45,10 @@ pub async fn sweep(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), F
             page.surveyed.iter().filter_map(|it| OffsetKey::parse(&it.key)).collect();
         with_offsets
             .extend(keys.chunk_by(|a, b| a.group == b.group).map(|it| it[0].group.to_owned()));
-        remove_expired(coordinator, &page.surveyed).await?;
-        remove_of_deleted_topics(coordinator, cluster, keys).await;
+        if !is_just_restored {
+            remove_expired(coordinator, &page.surveyed).await?;
+            remove_of_deleted_topics(coordinator, cluster, keys).await;
+        }
         after = page.last;
         if after.is_none() {
             return remove_unused_groups(coordinator, &with_offsets).await;

@@ -1,9 +1,10 @@
-//! Long requests, an overloaded node, and a registry that changes or does not answer.
+//! Long requests, an overloaded node, a restore, and a registry that changes or does not answer.
 
 use std::future::ready;
 use std::time::Duration;
 
 use polyraft::ProposeError;
+use polyraft::backup::RestoreOptions;
 use tokio::time::timeout;
 
 use super::*;
@@ -86,4 +87,26 @@ async fn a_commit_does_not_wait_long_for_a_registry_without_a_quorum() {
         (codes == [ErrorCode::COORDINATOR_NOT_AVAILABLE]).then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn restored_offsets_wait_for_their_topic() {
+    let (nodes, dir) = (Nodes::start(1).await, tempfile::tempdir().unwrap());
+    let (client, node, orders) =
+        (nodes.client(0).await, nodes.cluster.local.node(1), &nodes.topics[0]);
+    assert_eq!(client.commit(&[("orders", 0, 9, 0)]).await, [NONE]);
+    node.backup(&dir, Default::default()).await.unwrap();
+    assert_eq!(client.commit(&[("orders", 0, 10, 0)]).await, [NONE]);
+    node.delete_topic(orders.id(), orders.epoch()).await.unwrap();
+    let restore = async |name: String| {
+        let mut options = RestoreOptions::default();
+        (options.groups, options.replace) = (vec![name], true);
+        node.restore(&dir, options).await.unwrap();
+    };
+    let old = client.node.of_group(GROUP).await.unwrap().term;
+    restore(format!("__consumer_offsets/{}", partition_of(GROUP))).await;
+    until(async || client.node.of_group(GROUP).await.ok().filter(|it| it.term > old)).await;
+    client.sweep().await;
+    restore("orders".into()).await;
+    assert_eq!(client.fetch(None).await.unwrap(), ["orders/0 9 3 \"\" NONE"]);
 }
