@@ -70,6 +70,8 @@ class Rig(contextlib.ExitStack):
             nodes,
             base_port=self._take_ports(nodes * PORTS_PER_NODE),
             kafka=kafka,
+            # Its election timeout outlasts the stalls of a busy machine.
+            profile="dev",
             labels={node: {"rack": f"r{node}"} for node in range(1, nodes + 1)},
         )
         self.clusters.append(self.enter_context(cluster))
@@ -80,18 +82,21 @@ class Rig(contextlib.ExitStack):
         return self.enter_context(KafkaBrokers(self.folder / "kafka", ports[:count], ports[count:], settings))
 
     def run_steps(self, subject: T, steps: Sequence[Callable[[T], None]]) -> str:
-        """Runs every step, also after one has failed. Returns their names."""
+        """Runs every step, also after one has failed, and ends the nodes that it has started. Returns their names."""
         names = [step.__name__ for step in steps]
         require(set(self.only_steps) <= set(names), f"the steps are {', '.join(names)}")
         chosen = [step for step in steps if step.__name__ in (self.only_steps or names)]
         failures = []
         for step in chosen:
+            shared = len(self.clusters)
             try:
                 with time_limit(STEP_S):
                     step(subject)
             except Exception:
                 failures.append(f"--- {step.__name__}\n{traceback.format_exc()}")
-        failures += self.node_faults()
+            failures += self.node_faults()
+            while len(self.clusters) > shared:
+                self.clusters.pop().stop()
         require(not failures, "\n" + "\n".join(failures))
         return ", ".join(step.__name__ for step in chosen)
 

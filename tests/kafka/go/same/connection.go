@@ -22,6 +22,8 @@ var formatter = kmsg.NewRequestFormatter(kmsg.FormatterClientID("same"))
 type connection struct {
 	address string
 	socket  net.Conn
+	// Whether an answer may never come, as for a join of an episode that has ended.
+	mayHang bool
 }
 
 // call returns the response, or nil if the server closed the connection instead.
@@ -34,7 +36,7 @@ func (c *connection) call(request kmsg.Request) kmsg.Response {
 		c.socket = socket
 	}
 	frame, err := c.exchange(formatter.AppendRequest(nil, request, 1))
-	if errors.Is(err, os.ErrDeadlineExceeded) {
+	if errors.Is(err, os.ErrDeadlineExceeded) && !c.mayHang {
 		log.Fatalf("%s does not answer %s", c.address, describe(request))
 	}
 	if err != nil {

@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -38,6 +37,7 @@ type episode struct {
 	// What is unusual about the next request.
 	notes     []string
 	topics    map[string]*topic
+	trimmed   map[place]bool
 	producers []*producer
 	group     group
 	barriers  int
@@ -48,16 +48,14 @@ func newEpisode(seed uint64, addresses [2]string, versions map[int16]versionRang
 	for at, address := range addresses {
 		e.sides[at] = &side{connection{address: address}, map[string]string{}, map[string]int64{}, map[place]int32{}}
 	}
-	e.topics = map[string]*topic{}
+	e.topics, e.trimmed = map[string]*topic{}, map[place]bool{}
 	e.group.name = e.name("group")
 	return e
 }
 
 func (e *episode) run() {
+	defer e.cleanUp()
 	defer func() {
-		for _, s := range e.sides {
-			s.close()
-		}
 		switch reason := recover().(type) {
 		case nil:
 		case abandoned:
@@ -78,7 +76,6 @@ func (e *episode) run() {
 			pick(e, pick(e, steps...)...)()
 		}
 	}
-	e.cleanUp()
 }
 
 func (e *episode) name(suffix string) string { return fmt.Sprintf("e%d-%s", e.seed, suffix) }
@@ -137,21 +134,18 @@ func (e *episode) compare(request kmsg.Request, responses [2]kmsg.Response) {
 		fmt.Printf("%s %v\n    %v\n", describe(request), notes, kafka)
 	}
 	e.count(api, kafka, polyraft)
-	path, differ := firstDifference(kafka, polyraft)
-	if !differ {
+	for _, path := range differences(kafka, polyraft) {
+		found := difference{api, notes, listKeys.ReplaceAllString(path, ""), kafka[path], polyraft[path]}
+		if !found.isIntended() {
+			e.results.addDifference(found.kind(), fmt.Sprintf("seed %d %v: %s\nKafka:    %.600s\npolyraft: %.600s",
+				e.seed, notes, describe(request), kafka.without(polyraft), polyraft.without(kafka)))
+		} else if e.results.addIntended(); !isErrorCode(path) {
+			continue
+		}
+		if !onlyReads(request) && !sameOutcomes(kafka, polyraft) {
+			panic(abandoned(""))
+		}
 		return
-	}
-	found := difference{api, notes, listKeys.ReplaceAllString(path, ""), kafka[path], polyraft[path]}
-	if found.isIntended() {
-		e.results.Lock()
-		e.results.intended++
-		e.results.Unlock()
-	} else {
-		e.results.addDifference(found.kind(), fmt.Sprintf("seed %d %v: %s\nat %s\nKafka:    %.600s\npolyraft: %.600s",
-			e.seed, notes, describe(request), path, fmt.Sprint(kafka), fmt.Sprint(polyraft)))
-	}
-	if !onlyReads(request) && !(kafka.refusesAll() && polyraft.refusesAll()) {
-		panic(abandoned(""))
 	}
 }
 
@@ -160,20 +154,26 @@ func (e *episode) count(api string, kafka, polyraft fields) {
 	defer e.results.Unlock()
 	e.results.requests++
 	for path, value := range kafka {
-		if strings.HasSuffix(path, "ErrorCode") && polyraft[path] == value {
+		if isErrorCode(path) && polyraft[path] == value {
 			e.results.agreed[api+value] = true
 		}
 	}
 }
 
-// firstDifference prefers an error code, since other differences follow from it.
-func firstDifference(kafka, polyraft fields) (string, bool) {
-	paths := slices.Concat(slices.Sorted(maps.Keys(kafka)), slices.Sorted(maps.Keys(polyraft)))
-	paths = slices.DeleteFunc(paths, func(path string) bool { return kafka[path] == polyraft[path] })
-	if len(paths) == 0 {
-		return "", false
-	}
-	return paths[max(0, slices.IndexFunc(paths, func(path string) bool { return strings.HasSuffix(path, "ErrorCode") }))], true
+// differences returns their paths, error codes first, since other differences follow from those.
+func differences(kafka, polyraft fields) []string {
+	paths := slices.Concat(slices.Collect(maps.Keys(kafka.without(polyraft))), slices.Collect(maps.Keys(polyraft.without(kafka))))
+	slices.Sort(paths)
+	paths = slices.Compact(paths)
+	codes := slices.DeleteFunc(slices.Clone(paths), func(path string) bool { return !isErrorCode(path) })
+	return append(codes, slices.DeleteFunc(paths, isErrorCode)...)
+}
+
+// sameOutcomes tells whether the responses differ only in the reasons for refusals.
+func sameOutcomes(kafka, polyraft fields) bool {
+	return !slices.ContainsFunc(differences(kafka, polyraft), func(path string) bool {
+		return !isErrorCode(path) || kafka[path] == noError || polyraft[path] == noError
+	})
 }
 
 func onlyReads(request kmsg.Request) bool {

@@ -5,6 +5,7 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"reflect"
 	"regexp"
 	"slices"
@@ -29,17 +30,13 @@ var (
 
 const noError = "NONE"
 
-// refusesAll tells whether the request has changed nothing.
-func (f fields) refusesAll() bool {
-	codes := 0
-	for path, value := range f {
-		if strings.HasSuffix(path, "ErrorCode") {
-			if codes++; value == noError {
-				return false
-			}
-		}
-	}
-	return codes > 0
+func isErrorCode(path string) bool { return strings.HasSuffix(path, "ErrorCode") }
+
+// without leaves out the fields that are equal in `other`.
+func (f fields) without(other fields) fields {
+	rest := maps.Clone(f)
+	maps.DeleteFunc(rest, func(path, value string) bool { return other[path] == value })
+	return rest
 }
 
 type flattener struct {
@@ -173,7 +170,7 @@ func timeName(ms int64) string {
 	return fmt.Sprintf("T%+d", ms-firstTimestamp)
 }
 
-var clutter = regexp.MustCompile(`,?"UnknownTags":\{}|"\w+ID":\[(0,){15}0],?|"`)
+var clutter = regexp.MustCompile(`,?"UnknownTags":\{}|"\w+ID":\[(0,){15}0],?|"Records":"[^"]*"|"`)
 
 func describe(request kmsg.Request) string {
 	encoded, _ := json.Marshal(request)

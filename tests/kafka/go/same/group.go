@@ -66,7 +66,13 @@ func (e *episode) observe() {
 		e.collect(e.group.members...)
 	}
 	e.awaitCoordinator()
-	e.group.state = e.both(versioned(e, e.describeRequest())).(*kmsg.DescribeGroupsResponse).Groups[0].State
+	request := versioned(e, e.describeRequest())
+	responses := e.send(request)
+	e.group.state = responses[0].(*kmsg.DescribeGroupsResponse).Groups[0].State
+	if e.group.state == preparing || e.group.state == completing {
+		e.note("rebalancing")
+	}
+	e.compare(request, responses)
 }
 
 func (e *episode) joinRequest(m *member) *kmsg.JoinGroupRequest {
@@ -93,7 +99,7 @@ func (e *episode) startJoin(m *member, request *kmsg.JoinGroupRequest, isWaiting
 		own, responses := *request, make(chan kmsg.Response, 1)
 		own.MemberID, m.responses[at] = s.members[m.name], responses
 		go func() {
-			server := connection{address: s.address}
+			server := connection{address: s.address, mayHang: true}
 			defer server.close()
 			responses <- server.call(&own)
 		}()

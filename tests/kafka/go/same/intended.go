@@ -8,8 +8,23 @@ import (
 	"strings"
 )
 
-// An empty column matches anything.
-var intended = []struct{ api, note, kafka, polyraft, reason string }{}
+// The note is one that the episode has made about the request. An empty column matches anything.
+var intended = []struct{ api, note, field, kafka, polyraft, reason string }{
+	{"Produce", "first batch of the producer", "ErrorCode", noError, "OUT_OF_ORDER_SEQUENCE_NUMBER",
+		"A new producer must start at sequence 0. Otherwise a second batch could overtake a refused first one (KAFKA-15591)."},
+	{"Produce", "wrong offset of a record", "ErrorCode", "", "INVALID_RECORD",
+		"Batches are stored as they came. Kafka rewrites some of these and stores others with wrong offsets."},
+	{"Produce", "", "ErrorCode", "UNKNOWN_SERVER_ERROR", "INVALID_RECORD",
+		"Kafka has no error code of its own for some malformed batches."},
+	{"Produce", "retry", "LogAppendTime", "", "-1",
+		"For a duplicate, Kafka reports the producer's timestamp as a log append time."},
+	{"ListOffsets", "largest timestamp after a deletion", "", "", "",
+		"Kafka may return a record that DeleteRecords has deleted."},
+	{"DescribeGroups", "rebalancing", "MemberAssignment", "", `""`,
+		"During a rebalance no assignment is in force. Kafka 3 hides the old one too."},
+	{"IncrementalAlterConfigs", "no cleanup policy", "ErrorCode", "", "INVALID_CONFIG",
+		"The only cleanup.policy is delete."},
+}
 
 type difference struct {
 	api   string
@@ -23,7 +38,7 @@ func (d difference) isIntended() bool {
 	matches := func(column, value string) bool { return column == "" || column == value }
 	for _, row := range intended {
 		hasNote := row.note == "" || slices.Contains(d.notes, row.note)
-		if hasNote && matches(row.api, d.api) && matches(row.kafka, d.kafka) && matches(row.polyraft, d.polyraft) {
+		if hasNote && row.api == d.api && strings.HasSuffix(d.field, row.field) && matches(row.kafka, d.kafka) && matches(row.polyraft, d.polyraft) {
 			return true
 		}
 	}
@@ -32,7 +47,7 @@ func (d difference) isIntended() bool {
 
 // kind is equal for differences that probably have one cause.
 func (d difference) kind() string {
-	if strings.HasSuffix(d.field, "ErrorCode") {
+	if isErrorCode(d.field) {
 		return fmt.Sprintf("%s %s: Kafka %s, polyraft %s", d.api, d.field, d.kafka, d.polyraft)
 	}
 	return d.api + " " + d.field

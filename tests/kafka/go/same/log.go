@@ -98,6 +98,9 @@ func (e *episode) produceIdempotently() {
 	case p.epoch > 0 && e.unusual(10, "old epoch"):
 		b.ProducerEpoch--
 	}
+	if slices.ContainsFunc(earlier, func(old *batch) bool { return old.FirstSequence == b.FirstSequence }) {
+		e.note("retry")
+	}
 	if e.sendBatches([]place{at}, []*batch{b}) {
 		p.accepted[at] = append(earlier, b)
 	}
@@ -168,8 +171,8 @@ func (e *episode) listOffsets() {
 		if t := e.topics[at.topic]; timestamp == newest && t != nil && t.hasClockTimes {
 			timestamp = latest
 		}
-		if timestamp == newest {
-			e.note("largest timestamp")
+		if timestamp == newest && e.trimmed[at] {
+			e.note("largest timestamp after a deletion")
 		}
 		request.Topics[0].Partitions = append(request.Topics[0].Partitions,
 			kmsg.ListOffsetsRequestTopicPartition{Partition: at.partition, Timestamp: timestamp})
@@ -186,7 +189,8 @@ func (e *episode) deleteRecords() {
 	places := e.places()
 	request.Topics = []kmsg.DeleteRecordsRequestTopic{{Topic: places[0].topic}}
 	for _, at := range places {
-		offset := slices.Min([]int64{e.offset(at), pick(e, e.end(at)/3, e.end(at)+1)})
+		offset := min(e.offset(at), pick(e, e.end(at)/3, e.end(at)+1))
+		e.trimmed[at] = e.trimmed[at] || offset != 0
 		request.Topics[0].Partitions = append(request.Topics[0].Partitions,
 			kmsg.DeleteRecordsRequestTopicPartition{Partition: at.partition, Offset: offset})
 	}

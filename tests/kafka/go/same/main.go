@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-const concurrentEpisodes = 12
+const concurrentEpisodes = 20
 
 // A report collects the results of all episodes.
 type report struct {
@@ -37,6 +37,12 @@ func (r *report) addDifference(kind, example string) {
 	if r.counts[kind]++; r.counts[kind] == 1 {
 		r.examples[kind] = example
 	}
+}
+
+func (r *report) addIntended() {
+	r.Lock()
+	defer r.Unlock()
+	r.intended++
 }
 
 func main() {

@@ -58,7 +58,10 @@ func (e *episode) cleanUp() {
 	request := kmsg.NewPtrDeleteTopicsRequest()
 	request.Version = 5
 	request.TopicNames = append(slices.Sorted(maps.Keys(e.topics)), e.name("barrier"))
-	e.both(request)
+	for _, s := range e.sides {
+		s.call(request)
+		s.close()
+	}
 }
 
 func (e *episode) topicName() string {
