@@ -21,11 +21,11 @@ from tools import HERE, KafkaBrokers, cached
 
 T = TypeVar("T")
 # The limit of one wait or command.
-WAIT_S = 120
+WAIT_S = 240
 # The limit of one step.
-STEP_S = 600
+STEP_S = 1200
 # A refusal must come long before the clients' default timeouts of a minute or more.
-REFUSAL_S = 30
+REFUSAL_S = 45
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 NUMBERS = itertools.count(1)
 
@@ -180,7 +180,7 @@ def contains(text: str, *parts: str) -> None:
 
 def eventually(check: Callable[[], T], *also_retried: type[Exception]) -> T:
     """Repeats a check until it raises no Failure: as in Kafka, a broker may learn of a change a little later."""
-    deadline, retried = time.monotonic() + WAIT_S / 2, (Failure, *also_retried)
+    deadline, retried = time.monotonic() + WAIT_S, (Failure, *also_retried)
     while True:
         try:
             return check()

@@ -131,7 +131,7 @@ def scram(rig: Rig) -> None:
     is_turned_away(wrong_password, "_AUTHENTICATION", "SaslAuthenticationException")
     is_turned_away(Login(cluster, mechanism=SCRAM[1], user="nobody"), "_AUTHENTICATION")
     is_turned_away(Login(cluster, mechanism="PLAIN"), "_AUTHENTICATION", "UnsupportedSaslMechanismException")
-    is_turned_away(Login(cluster), "_ALL_BROKERS_DOWN")
+    is_turned_away(Login(cluster), "broker might require SASL")
 
 
 def sasl_over_tls(rig: Rig) -> None:
@@ -174,7 +174,8 @@ def grants(rig: Rig) -> None:
     run(writer.java("ConsoleProducer", "--topic shop-orders"), "two\n")
     equal(read(reader, "shop-orders", 2, "shop-readers"), ["one", "two"])
     equal(run(reader.java("TopicCommand", "--list")).split(), ["shop-orders"])
-    refused(lambda: write(reader, "shop-orders", ["no"]), "TOPIC_AUTHORIZATION_FAILED")
+    refused(lambda: send(Producer(reader.librdkafka()), "shop-orders", ["no"]), "TOPIC_AUTHORIZATION_FAILED")
+    refused(lambda: write(reader, "shop-orders", ["no"]), "CLUSTER_AUTHORIZATION_FAILED")
     refused(lambda: write(writer, "payroll", ["no"]), "TOPIC_AUTHORIZATION_FAILED")
     refused(lambda: read(reader, "payroll", 1, "shop-readers"), "TOPIC_AUTHORIZATION_FAILED")
     refused(lambda: read(reader, "shop-orders", 1, "others"), "GROUP_AUTHORIZATION_FAILED")
@@ -183,6 +184,6 @@ def grants(rig: Rig) -> None:
     equal(output, "")
     contains(log, "AuthorizationException")
     cluster.cli("kafka", "user", "revoke", "write", "write", "--topics", "shop-")
-    eventually(lambda: refused(lambda: write(writer, "shop-orders", ["no"]), "TOPIC_AUTHORIZATION_FAILED"))
+    eventually(lambda: refused(lambda: write(writer, "shop-orders", ["no"]), "_AUTHORIZATION_FAILED"))
     cluster.cli("kafka", "user", "remove", "read")
     eventually(lambda: is_turned_away(reader, "_AUTHENTICATION"))

@@ -22,6 +22,8 @@ def check(rig: Rig) -> str:
     source = cached("kafka-python", [HERE / "requirements.txt"], download)
     # The tests use the installed package, which is of the same release.
     shutil.copytree(next(source.glob("*/test")), rig.folder / "test")
+    # Otherwise Python's own package `test` hides it.
+    (rig.folder / "test" / "__init__.py").touch()
     environment = {
         "KAFKA_VERSION": KAFKA_VERSION,
         "POLYRAFT_LISTENERS": json.dumps(start_listeners(rig)),
