@@ -36,6 +36,10 @@ pub use taking::take;
 use crate::MaintenanceError;
 use crate::node::Node;
 
+/// The partitions of a topic with this key in its [settings](crate::TopicConfig::settings) are copied before all other groups,
+/// whatever its value. Use it for groups that refer to positions in others, so that no restored position is ahead.
+pub const FIRST_SETTING: &str = "polyraft.backup.first";
+
 /// The lowest rate of a backup, in bytes per second.
 pub const RATE_MIN: u64 = 1 << 20;
 

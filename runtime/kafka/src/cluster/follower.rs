@@ -44,7 +44,8 @@ impl Cluster {
             }
             // A replica that has just been added has no rows until its snapshot has come.
             let (applied, first) = (group.status().applied, LogIndex::ZERO.next());
-            match group.read_behind(next.max(first), "").await.map(Rows::decode) {
+            let known = self.shared.borrow().users_version.to_be_bytes().to_vec();
+            match group.read_behind(next.max(first), known).await.map(Rows::decode) {
                 Ok(Ok(rows)) => {
                     self.shared.send_modify(|shared| shared.update(rows));
                     next = applied.next();
@@ -85,10 +86,9 @@ impl Cluster {
 }
 
 impl Shared {
-    fn update(&mut self, Rows { brokers, users }: Rows) {
-        // Connections decode their user again whenever this is another allocation.
-        if *self.users != users {
-            self.users = Arc::new(users);
+    fn update(&mut self, Rows { brokers, users, users_version }: Rows) {
+        if self.users_version != users_version {
+            (self.users, self.users_version) = (Arc::new(users), users_version);
         }
         (self.brokers, self.is_read) = (brokers, true);
     }

@@ -111,6 +111,8 @@ impl Cluster {
                 break;
             }
             let spec = TopicSpec::new(internal.name, internal.kind).partitions(internal.partitions);
+            // A committed offset must not be beyond the end of its restored partition.
+            let spec = spec.setting(polyraft::backup::FIRST_SETTING, "true");
             match self.node.create_topic(spec.voters(self.default_voters())).await {
                 Ok(_) | Err(MetadataError::TopicExists(_)) => {}
                 Err(error) => return Err(Unavailable::of(error)),

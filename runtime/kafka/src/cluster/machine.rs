@@ -4,12 +4,13 @@
 //! |---|---|
 //! | `b`, the node's id in 8 bytes | [`BrokerRow`] |
 //! | `u`, the user's name | the user, as `security` encodes it |
+//! | `v` | the users' version: 8 bytes that differ after each change |
 //! | `p` | the next producer id, 8 bytes |
 //!
 //! Promise: no producer id is given twice, also after a restore or the loss of this state: ids keep up with the clock.
 
 use std::collections::BTreeMap;
-use std::ops::Bound::Unbounded;
+use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
@@ -33,13 +34,15 @@ pub struct BrokerRow {
     pub is_full: bool,
 }
 
-/// The whole state, and the answer to every query.
+/// The whole state, and the answer to every query. A query of 8 bytes gets no users if they still have that version.
 #[derive(Clone, PartialEq, Message)]
 pub struct Rows {
     #[prost(btree_map = "uint64, message", tag = "1")]
     pub brokers: BTreeMap<u64, BrokerRow>,
     #[prost(btree_map = "string, bytes", tag = "2")]
     pub users: BTreeMap<String, Bytes>,
+    #[prost(uint64, tag = "3")]
+    pub users_version: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -102,7 +105,12 @@ impl StateMachine for ClusterMachine {
                 state.put(&[b"b", &node.to_be_bytes()[..]].concat(), row.encode_to_vec().into())?;
                 Ok(Response::Accepted(Bytes::new()))
             }
-            Command::SwapUser(swap) => swap_user(state, swap),
+            Command::SwapUser(swap) => {
+                // With the time, since a restored state may have been at the same index.
+                let version = (at.time_ms << 20).wrapping_add(at.index.get());
+                state.put(b"v", Bytes::copy_from_slice(&version.to_be_bytes()))?;
+                swap_user(state, swap)
+            }
             Command::TakeProducerIds(count) => {
                 let stored = state.get(b"p")?.and_then(|row| number(&row)).unwrap_or(0);
                 let first = stored.max(at.time_ms * PRODUCER_IDS);
@@ -112,8 +120,8 @@ impl StateMachine for ClusterMachine {
         }
     }
 
-    fn query(&self, state: &dyn State, _: &[u8]) -> Result<Bytes, ApplyError> {
-        Ok(rows(state)?.encode_to_vec().into())
+    fn query(&self, state: &dyn State, known: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(rows(state, number(known))?.encode_to_vec().into())
     }
 }
 
@@ -146,9 +154,11 @@ fn swap_user(
     Ok(Response::Accepted(Bytes::new()))
 }
 
-fn rows(state: &dyn State) -> Result<Rows, ApplyError> {
-    let mut rows = Rows::default();
-    state.scan(Unbounded, Unbounded, false, &mut |key, value| {
+fn rows(state: &dyn State, known_version: Option<u64>) -> Result<Rows, ApplyError> {
+    let users_version = state.get(b"v")?.and_then(|row| number(&row)).unwrap_or(0);
+    let mut rows = Rows { users_version, ..Rows::default() };
+    let end = if known_version == Some(users_version) { Excluded(&b"u"[..]) } else { Unbounded };
+    state.scan(Unbounded, end, false, &mut |key, value| {
         match key {
             [b'b', node @ ..] => {
                 rows.brokers.extend(number(node).zip(BrokerRow::decode(&value[..]).ok()))

@@ -68,6 +68,7 @@ struct Shared {
     is_read: bool,
     brokers: BTreeMap<u64, BrokerRow>,
     users: Arc<BTreeMap<String, Bytes>>,
+    users_version: u64,
 }
 
 /// One node's view of the cluster.
@@ -184,8 +185,13 @@ impl Cluster {
     /// # Errors
     /// No quorum answers.
     pub async fn read_users(&self) -> Result<Arc<BTreeMap<String, Bytes>>, Unavailable> {
-        let rows = self.shared_group().await?.read("").await.map_err(Unavailable::of)?;
-        Ok(Arc::new(Rows::decode(rows).map_err(Unavailable::of)?.users))
+        let (version, users) = {
+            let shared = self.shared.borrow();
+            (shared.users_version, shared.users.clone())
+        };
+        let rows = self.shared_group().await?.read(version.to_be_bytes().to_vec()).await;
+        let rows = Rows::decode(rows.map_err(Unavailable::of)?).map_err(Unavailable::of)?;
+        Ok(if rows.users_version == version { users } else { Arc::new(rows.users) })
     }
 
     /// Replaces, adds or removes a user. False if it is no longer `old`.

@@ -78,6 +78,8 @@ impl Call {
         F: Future<Output = R::Response> + Send + 'static,
     {
         let response = handler(self.request()?);
+        // These wait for other clients, and keep only what their group's limit allows.
+        self.frame.memory.take_if(|_| matches!(R::KEY, ApiKey::JoinGroup | ApiKey::SyncGroup));
         Ok(Box::pin(async move { Ok(self.reply::<R>(&response.await)) }))
     }
 }
@@ -195,7 +197,7 @@ impl Dispatcher {
         let turn = self.server.sign_ins.clone().acquire_owned();
         let copy = cluster.users();
         let fresh = timeout(USERS_WAIT_MAX, cluster.read_users()).await.ok().and_then(Result::ok);
-        let users = fresh.filter(|fresh| *fresh != copy).unwrap_or_else(|| copy.clone());
+        let users = fresh.unwrap_or_else(|| copy.clone());
         self.fresh_users = (!Arc::ptr_eq(&users, &copy)).then(|| (users.clone(), copy));
         let (mut session, turn) = (self.session.take().ok_or(End::Quietly)?, turn.await);
         let done =

@@ -8,12 +8,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::retried;
 use polyraft_core::cluster::registry::codec;
+use polyraft_core::ids::GroupId;
 use tokio::sync::mpsc;
 
 use super::files::{self, blocking};
 use super::folder::Unfinished;
 use super::transfer::{self, Cluster, Meter, RETRY_MAX, Request, each};
-use super::{Backup, BackupError, BackupOptions, Manifest, MissingGroup, RATE_MIN, SavedGroup};
+use super::{
+    Backup, BackupError, BackupOptions, FIRST_SETTING, Manifest, MissingGroup, RATE_MIN, SavedGroup,
+};
 
 /// Groups that are read at once. Each holds a few MiB.
 const AT_ONCE: usize = 4;
@@ -41,11 +44,15 @@ pub async fn take(
     let wanted = catalogue.select(&asked)?;
     let (above, name) = (dir.to_owned(), catalogue.cluster.clone());
     let known = codec::decode_registry(&registry).unwrap_or_default();
+    let is_first = |it: &SavedGroup| {
+        let topic = known.partition_of(GroupId::new(it.group));
+        topic.is_some_and(|(topic, _)| topic.config().settings.contains_key(FIRST_SETTING))
+    };
+    let meter = Meter::new("copying", wanted.len(), bytes_per_second, &progress);
+    let (first, others) = wanted.into_iter().partition(is_first);
     let open = move || Unfinished::open(&above, (&name, &known), began_ms);
     let folder = Arc::new(blocking(open).await?);
-    let meter = Meter::new("copying", wanted.len(), bytes_per_second, &progress);
-    let (mut groups, missing) = save_all(cluster, &folder, wanted, &meter).await?;
-    groups.sort_by_key(|it| it.group);
+    let (groups, missing) = save_in_order(cluster, &folder, [first, others], &meter).await?;
     let manifest = Manifest {
         cluster: catalogue.cluster,
         cluster_version: catalogue.cluster_version,
@@ -69,6 +76,22 @@ pub async fn take(
         tracing::warn!(%error, "the backup is complete, but the cluster has not noted its time");
     }
     Ok(backup)
+}
+
+async fn save_in_order(
+    cluster: &impl Cluster,
+    folder: &Arc<Unfinished>,
+    stages: [Vec<SavedGroup>; 2],
+    meter: &Meter,
+) -> Result<(Vec<SavedGroup>, Vec<MissingGroup>), BackupError> {
+    let (mut groups, mut missing) = (Vec::new(), Vec::new());
+    for stage in stages {
+        let (saved, failed) = save_all(cluster, folder, stage, meter).await?;
+        groups.extend(saved);
+        missing.extend(failed);
+    }
+    groups.sort_by_key(|it| it.group);
+    Ok((groups, missing))
 }
 
 /// A group that fails is tried again after the others, unless it was removed meanwhile.
