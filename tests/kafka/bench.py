@@ -160,7 +160,7 @@ def delete(client: Client, servers: Servers, topic: str) -> None:
         records = sum(map(script.disk_bytes, servers.folder.glob("data-*/state/files")))
         return records > 0 or any(servers.folder.glob(f"broker*/data/{topic}-*"))
 
-    require(stored(), f"no file of {topic} is found")
+    wait_for(f"a file of {topic}", stored, poll_s=0.5)
     client.delete_topic(topic)
     wait_for(f"the files of {topic} to be deleted", lambda: not stored(), timeout_s=180, poll_s=0.5)
 

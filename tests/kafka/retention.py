@@ -28,7 +28,7 @@ TOPIC = "retained"
 RECORDS_PER_BATCH = 16
 # The time that a file may outlive its limit: until the next sweep, and the flush after that.
 DELAY_MAX_S = 15
-DISK_BYTES = {"size": 1024 * MIB, "full": 320 * MIB, "foreign": 512 * MIB}
+DISK_BYTES = {"size": 1200 * MIB, "full": 320 * MIB, "foreign": 512 * MIB}
 
 
 class Writer:
