@@ -8,13 +8,14 @@ use tokio::task::coop::consume_budget;
 
 use super::failure::{self, Failure};
 use super::{names, registry_calls};
-use crate::cluster::Cluster;
+use crate::cluster::{Broker, Cluster};
 use crate::protocol::ErrorCode;
 use crate::protocol::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use crate::security::{Caller, Resource};
+use crate::settings::KafkaSettings;
 use crate::topic_settings::{Rule, SETTINGS, Setting, quoted};
 
 /// Kafka's type of resource for topics.
@@ -162,14 +163,24 @@ fn broker_entries(cluster: &Cluster) -> Vec<Entry> {
         fact("node.id", &id, INT, "The node's id."),
         fact("num.partitions", &settings.default_partitions, INT, "The default for a new topic."),
     ];
-    let rack = cluster.broker(cluster.node.id()).and_then(|broker| broker.rack);
-    entries.extend(rack.map(|rack| fact("broker.rack", &rack, STRING, "The node's rack or zone.")));
+    if let Some(own) = cluster.broker(cluster.node.id()) {
+        let address = listener(settings, &own);
+        entries.push(fact("advertised.listeners", &address, LIST, "Where clients reach it."));
+        entries.extend(own.rack.map(|it| fact("broker.rack", &it, STRING, "Its rack or zone.")));
+    }
     let mut config = TopicConfig::default();
     config.spread = Spread::voters(voters);
     entries.extend(BROKER_DEFAULTS.iter().filter_map(|(name, of_topic)| {
         Some(Entry { name, ..Entry::of(Setting::named(of_topic).ok()?, &config) })
     }));
     entries
+}
+
+fn listener(settings: &KafkaSettings, Broker { host, port, .. }: &Broker) -> String {
+    let sasl = if settings.sasl { "SASL_" } else { "" };
+    let transport = if settings.tls.is_some() { "SSL" } else { "PLAINTEXT" };
+    let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+    format!("{sasl}{transport}://{host}:{port}")
 }
 
 impl Entry {

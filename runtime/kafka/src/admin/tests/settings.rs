@@ -170,6 +170,8 @@ async fn descriptions_have_sources_and_brokers_are_read_only() {
         describe(broker, &caller(), BROKER, "1", &["node.id", "message.max.bytes"]).await.configs;
     let facts: Vec<_> = facts.iter().map(|it| (it.value.as_deref(), it.read_only)).collect();
     assert_eq!(facts, [(Some("1"), true), (Some("1048588"), true)]);
+    let address = describe(broker, &caller(), BROKER, "1", &["advertised.listeners"]).await.configs;
+    assert_eq!(address[0].value.as_deref(), Some("PLAINTEXT://node-1:9092"));
     assert_eq!(describe(broker, &caller(), BROKER, "2", &[]).await.error_code, INVALID);
     let rate = "leader.replication.throttled.rate";
     for (change, code) in [
