@@ -125,8 +125,8 @@ impl Service for Internal {
     fn topic_rule(&self) -> TopicRule {
         |_, action| {
             match action {
-            TopicAction::Alter(_) => Ok(()),
-            _ => Err("a topic of this kind holds the consumer groups or the users of Kafka's clients: it can only be altered".into()),
+            TopicAction::Create(_) | TopicAction::Grow => Err("a topic of this kind is internal: the server creates it, with a fixed number of partitions".into()),
+            _ => Ok(()),
         }
         }
     }
