@@ -1,4 +1,4 @@
-"""Apache Kafka's own command-line tools, unchanged and with their defaults."""
+"""Apache Kafka's own command-line tools, unchanged. But for two timeouts, they keep their defaults."""
 
 import json
 import re
@@ -22,6 +22,9 @@ def check(rig: Rig) -> str:
 
 
 def command(brokers: Brokers, main_class: str, words: str, more: Sequence[object] = ()) -> list[str]:
+    if main_class == GROUPS:
+        # On a busy machine, the JVM needs more than the default of five seconds to connect.
+        words += " --timeout 100000"
     return java_tool(main_class, [*words.split(), *map(str, more), "--bootstrap-server", brokers.bootstrap])
 
 

@@ -49,7 +49,7 @@ func newEpisode(seed uint64, addresses [2]string, versions map[int16]versionRang
 		e.sides[at] = &side{connection{address: address}, map[string]string{}, map[string]int64{}, map[place]int32{}}
 	}
 	e.topics, e.trimmed = map[string]*topic{}, map[place]bool{}
-	e.group.name = e.name("group")
+	e.group = group{name: e.name("group"), state: dead}
 	return e
 }
 

@@ -17,6 +17,7 @@ const (
 	preparing     = "PreparingRebalance"
 	completing    = "CompletingRebalance"
 	stable        = "Stable"
+	dead          = "Dead"
 )
 
 type group struct {

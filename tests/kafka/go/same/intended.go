@@ -16,6 +16,8 @@ var intended = []struct{ api, note, field, kafka, polyraft, reason string }{
 		"Batches are stored as they came. Kafka rewrites some of these and stores others with wrong offsets."},
 	{"Produce", "", "ErrorCode", "UNKNOWN_SERVER_ERROR", "INVALID_RECORD",
 		"Kafka has no error code of its own for some malformed batches."},
+	{"Produce", "unreadable header and more", "ErrorCode", "", "",
+		"Each partition gets its own result. Kafka fails the whole request for a batch of an unknown format or codec."},
 	{"Produce", "bad acks", "ErrorCode", "", "INVALID_REQUIRED_ACKS",
 		"A bad value of acks is reported before a bad batch."},
 	{"Produce", "retry", "LogAppendTime", "", "-1",

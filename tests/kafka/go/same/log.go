@@ -27,6 +27,10 @@ func (e *episode) produce() {
 	if e.chance(25) {
 		e.spoil(batches[0])
 	}
+	isUnreadable := slices.Contains(e.notes, "unknown format") || slices.Contains(e.notes, "unknown codec")
+	if isUnreadable && (len(places) > 1 || !e.exists(places[0])) {
+		e.note("unreadable header and more")
+	}
 	e.sendBatches(places, batches)
 }
 

@@ -20,7 +20,8 @@ func (e *episode) commit() {
 	for _, at := range places {
 		offset := kmsg.OffsetCommitRequestTopicPartition{Partition: at.partition, Offset: e.Int64N(100) - 2,
 			LeaderEpoch: pick[int32](e, -1, 0, 3), Metadata: pick(e, nil, new(""), new("note"))}
-		if e.unusual(6, "long metadata") {
+		// A refused first commit leaves Kafka with a group that some requests see and others do not.
+		if e.group.state != dead && e.unusual(6, "long metadata") {
 			offset.Metadata = new(strings.Repeat("m", pick(e, 4096, 4097)))
 		}
 		request.Topics[0].Partitions = append(request.Topics[0].Partitions, offset)

@@ -101,9 +101,14 @@ func (e *episode) places() []place {
 	return []place{first}
 }
 
+func (e *episode) exists(at place) bool {
+	t := e.topics[at.topic]
+	return t != nil && at.partition >= 0 && int(at.partition) < len(t.ends)
+}
+
 func (e *episode) end(at place) int64 {
-	if t := e.topics[at.topic]; t != nil && at.partition >= 0 && int(at.partition) < len(t.ends) {
-		return t.ends[at.partition]
+	if e.exists(at) {
+		return e.topics[at.topic].ends[at.partition]
 	}
 	return 0
 }
@@ -223,6 +228,9 @@ func (e *episode) deleteTopics() {
 	e.both(request)
 	e.settle()
 	e.awaitCoordinator()
+	for _, p := range e.producers {
+		maps.DeleteFunc(p.accepted, func(at place, _ []*batch) bool { return !e.exists(at) })
+	}
 }
 
 func (e *episode) createPartitions() {
