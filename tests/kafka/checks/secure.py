@@ -131,7 +131,23 @@ def scram(rig: Rig) -> None:
     is_turned_away(wrong_password, "_AUTHENTICATION", "SaslAuthenticationException")
     is_turned_away(Login(cluster, mechanism=SCRAM[1], user="nobody"), "_AUTHENTICATION")
     is_turned_away(Login(cluster, mechanism="PLAIN"), "_AUTHENTICATION", "UnsupportedSaslMechanismException")
-    is_turned_away(Login(cluster), "broker might require SASL")
+    is_cut_off(Login(cluster))
+
+
+def is_cut_off(login: Login) -> None:
+    """librdkafka takes a closed connection for no error, so the nodes' metrics must show it."""
+
+    def closed() -> float:
+        name = "polyraft_kafka_connections_closed_total"
+        return sum(node.metrics().total(name, reason="unauthenticated") for node in login.cluster.nodes)
+
+    before, client = closed(), Producer(login.librdkafka())
+
+    def was_closed() -> bool:
+        refused(lambda: client.list_topics(timeout=1), "Failed to get metadata")
+        return closed() > before
+
+    wait_for("a connection to be closed", was_closed, WAIT_S)
 
 
 def sasl_over_tls(rig: Rig) -> None:

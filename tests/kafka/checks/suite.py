@@ -32,7 +32,14 @@ def check(rig: Rig) -> str:
         "PYTHONDONTWRITEBYTECODE": "1",
     }
     command = [sys.executable, "-m", "pytest", "-p", "checks.suite_plugin", "--timeout=300", "--quiet", "--tb=short"]
-    command += ["--show-capture=no", "--disable-warnings", "-rfEs", "-k", " or ".join(rig.only_steps), "test/integration"]
+    command += [
+        "--show-capture=no",
+        "--disable-warnings",
+        "-rfEs",
+        "-k",
+        " or ".join(rig.only_steps),
+        "test/integration",
+    ]
     code, output, errors = attempt(command, seconds=3 * STEP_S, cwd=rig.folder, env={**os.environ, **environment})
     require(code == 0 and not rig.node_faults(), "\n".join(["", output + errors, *rig.node_faults()]))
     return f"kafka-python {kafka.__version__}: {output.splitlines()[-1]}"
