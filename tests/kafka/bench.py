@@ -200,7 +200,7 @@ def check(options: argparse.Namespace, folder: Path) -> None:
             with KafkaBrokers(folder / "kafka", ports[:3], ports[3:], KAFKA_SETTINGS, KAFKA_JVM) as brokers:
                 servers = Servers(brokers.bootstrap, [each.pid for each in brokers.processes.values()], brokers.folder)
                 wait_for("three brokers", lambda: len(Client(servers.bootstrap).brokers()) == 3)
-                bench.measure(servers, kafkas, warm_up_runs=6)
+                bench.measure(servers, kafkas, warm_up_runs=18)
     if options.json:
         options.json.write_text(json.dumps([dataclasses.asdict(row) for row in bench.rows], indent=1))
     verdicts = list(goals(bench.rows))

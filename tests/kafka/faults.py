@@ -212,12 +212,7 @@ def backup(options: argparse.Namespace, folder: Path) -> None:
 def go_on(client: Client, workload: Workload, ends: list[int], offsets: list[int]) -> None:
     """A new producer and the old group work on the restored topic."""
     workload.start_producer(rate=200, prefix=1)
-    # The groups of a backup are not of one moment. A committed offset beyond the end would make the consumer reset.
-    if skipped := sum(max(0, offset - end) for end, offset in zip(ends, offsets)):
-        say(f"warning: committed offsets are beyond the partitions' ends, so the group skips {skipped} new records")
-    while any(end < offset for end, offset in zip(client.offsets(TOPIC, PARTITIONS), offsets)):
-        workload.follow()
-        time.sleep(0.5)
+    require(all(offset <= end for end, offset in zip(ends, offsets)), f"offsets {offsets} are beyond the ends {ends}")
     workload.start_consumer()
     workload.wait_progress(timeout_s=180)
     workload.finish()

@@ -49,7 +49,7 @@ struct Internal(&'static str, fn() -> Box<dyn StateMachine>);
 pub fn services(port: Option<KafkaPort>) -> Vec<Box<dyn Service>> {
     vec![
         Box::new(Partitions { port, tails: Arc::default() }),
-        Box::new(Internal(GROUPS_KIND, || Box::new(GroupsMachine::default()))),
+        Box::new(Internal(GROUPS_KIND, || Box::new(GroupsMachine))),
         Box::new(Internal(CLUSTER_KIND, || Box::new(ClusterMachine))),
     ]
 }

@@ -106,7 +106,9 @@ impl Tail {
             }
             waiters.push(Arc::downgrade(waiter));
         }
-        let batch = recent.iter().rfind(|(base, _)| (*base..summary.end).contains(&offset));
+        let batch = recent
+            .iter()
+            .rfind(|(base, _)| (summary.start.max(*base)..summary.end).contains(&offset));
         let place = summary.active.zip(batch);
         let place =
             place.map(|(segment, &(_, position))| Place { segment, position, is_exact: true });

@@ -1,7 +1,7 @@
 //! `polyraft dev`: a whole cluster in one process.
 //!
 //! Node `i`, from 0, serves clients on `client-port + 100·i`, peers (QUIC) on the port after it, and
-//! its admin interface on the one after that. Kafka's clients get the first free ports from 9092 on.
+//! its admin interface on the one after that. Kafka's clients get free ports.
 //! Everything listens on the loopback interface alone.
 
 use std::fmt::Write;
@@ -28,7 +28,8 @@ use crate::report::{GroupReport, NodeReport};
 
 /// Ports between one node and the next.
 const PORTS_PER_NODE: u32 = 100;
-/// Kafka's usual port.
+/// etcd's usual port, and Kafka's.
+const ETCD_PORT: u16 = 2379;
 const KAFKA_PORT: u16 = 9092;
 /// Between two polls of the nodes while the cluster forms.
 const FORMATION_POLL: Duration = Duration::from_millis(25);
@@ -46,9 +47,10 @@ pub struct DevArgs {
     #[arg(long, default_value = "./polyraft-data")]
     data_dir: PathBuf,
     /// The first node's etcd port.
-    #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = ETCD_PORT, value_parser = clap::value_parser!(u16).range(1..))]
     client_port: u16,
-    /// The first node's Kafka port; the others follow at distances of 100. Default: the first free ports from 9092 on.
+    /// The first node's Kafka port; the others follow at distances of 100. Default: free ports, from 9092 on unless
+    /// `--client-port` is changed.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     kafka_port: Option<u16>,
     #[command(flatten)]
@@ -182,11 +184,12 @@ async fn start_all(
     Ok(instances)
 }
 
+/// A cluster beside the usual one leaves the usual ports to that.
 fn free_kafka_address(ports: &[Ports]) -> SocketAddr {
     let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let is_planned = |address| ports.iter().any(|it| [it.client, it.admin].contains(&address));
+    let is_usual = ports[0].client.port() == ETCD_PORT;
     let mut candidates = (KAFKA_PORT..KAFKA_PORT + 100).map(at);
-    candidates.find(|it| !is_planned(*it) && TcpListener::bind(it).is_ok()).unwrap_or(at(0))
+    candidates.find(|it| is_usual && TcpListener::bind(it).is_ok()).unwrap_or(at(0))
 }
 
 fn settings(ports: &[Ports], own: &Ports, kafka_listen: SocketAddr) -> ServerSettings {
