@@ -1,7 +1,7 @@
 //! Rolling upgrades from each earlier release, under writes.
 //!
 //! ```text
-//! old old old → new new old ─downgrade→ old old old → new new new: cluster version 9, and no way back
+//! old old old → new new old ─downgrade→ old old old → new new new: cluster version 10, and no way back
 //! ```
 //!
 //! The tests need the binary of a release, built in a work tree of its commit:
@@ -131,7 +131,7 @@ async fn upgrade_from(variable: &str) {
     }
     rollout.upgrade(&ALL).await;
     for node in ALL {
-        wait_for("version 9", || rollout.cluster_version(node).filter(|version| *version == 9));
+        wait_for("version 10", || rollout.cluster_version(node).filter(|version| *version == 10));
     }
     for node in ALL {
         rollout.may_stop(node);
