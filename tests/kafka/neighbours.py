@@ -149,7 +149,8 @@ def check(options: argparse.Namespace, folder: Path) -> None:
     seconds, slack_ms = (4, 500) if options.small else (20, options.slack_ms)
     with Cluster(options.binary, folder, base_port=options.base_port) as cluster:
         prepare(cluster, (16 if options.small else 512) * MIB)
-        alone, slowed = probe(cluster, seconds), []
+        # The first is slowed by the flushes of what was just written.
+        alone, slowed = min(probe(cluster, seconds) for _ in range(2)), []
         say(f"| beside | produce p99 ms | put p99 ms | neighbour's MiB | node 1's anonymous MiB |\n{'|---' * 5}|")
         say(f"| nobody | {alone[0]:.1f} | {alone[1]:.1f} | | {script.anonymous_bytes(cluster.node(1).pid) // MIB} |")
         for name in options.only or NEIGHBOURS:
