@@ -32,5 +32,6 @@ mod topic_settings;
 mod user_routes;
 mod wall_clock;
 
+pub use cluster::{GROUPS_KIND, PARTITION_KIND};
 pub use service::{KafkaPort, services};
 pub use settings::{KafkaSettings, SettingsError};

@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use polyraft::backup::FIRST_SETTING;
 use polyraft::{Node, Registry, StateMachine};
 use polyraft_service::host::{Host, Machines, Service};
 use polyraft_service::kinds::{TopicAction, TopicRule};
@@ -94,12 +95,7 @@ impl Service for Partitions {
         for (role, routes) in user_routes::routes(cluster.clone()) {
             host.add_admin_routes(role, routes);
         }
-        let Some(KafkaPort { socket, tls, places_kept, .. }) = port else {
-            return host.until_stopped(async move {
-                cluster.in_use().await;
-                tracing::warn!("this node has no [server.kafka]: Kafka's clients cannot reach the partitions that it leads");
-            });
-        };
+        let Some(KafkaPort { socket, tls, places_kept, .. }) = port else { return };
         let coordinators = Coordinators::new(cluster.clone());
         host.until_stopped(coordinators.clone().run());
         let server = Server::new(Logs::new(cluster, tails), coordinators);
@@ -126,6 +122,9 @@ impl Service for Internal {
         |_, action| {
             match action {
             TopicAction::Create(_) | TopicAction::Grow => Err("a topic of this kind is internal: the server creates it, with a fixed number of partitions".into()),
+            TopicAction::Alter(config) if !config.settings.keys().eq([FIRST_SETTING]) => {
+                Err(format!("an internal topic has the setting {FIRST_SETTING} and no other; only its replicas can be altered"))
+            }
             _ => Ok(()),
         }
         }

@@ -86,7 +86,7 @@ impl Default for TopicSettings {
 /// The first unknown name or bad value, with the rule that it breaks.
 pub fn check(settings: &BTreeMap<String, String>) -> Result<(), String> {
     settings.iter().try_for_each(|(name, value)| match name.as_str() {
-        MIN_IN_SYNC => Err(format!("{MIN_IN_SYNC}={}: use min_in_sync instead", quoted(value))),
+        MIN_IN_SYNC => Err(format!("{MIN_IN_SYNC}={}: use --min-in-sync instead", quoted(value))),
         _ => Setting::named(name)?.check(value),
     })
 }
@@ -410,7 +410,7 @@ mod tests {
             ("min.cleanable.dirty.ratio", "NaN", "from 0 to 1"),
             ("leader.replication.throttled.replicas", "0:1,*", "a list such as"),
             ("polyraft.ack", "datacenters:0", "from 1 to 255"),
-            (MIN_IN_SYNC, "2", "use min_in_sync"),
+            (MIN_IN_SYNC, "2", "use --min-in-sync"),
         ] {
             let why = check(&stored(&[(name, value)])).unwrap_err();
             assert!([name, &quoted(value), rule].iter().all(|part| why.contains(part)), "{why}");

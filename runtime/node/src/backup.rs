@@ -72,6 +72,9 @@ pub struct RestoreOptions {
     pub groups: Vec<String>,
     /// Another name for the one group that is restored.
     pub rename: Option<String>,
+    /// The kinds of partitions that may get a new name. That name selects the state machine, which must understand their state.
+    /// Default: all.
+    pub kinds_renamed: Option<Vec<String>>,
     /// **Delete** what groups of the same names hold now. Without it only empty groups are filled.
     pub replace: bool,
     /// The name of the backup's cluster, if this one has another.

@@ -18,7 +18,7 @@ const POLL_MAX: Duration = Duration::from_secs(5);
 impl Cluster {
     /// Runs until it is dropped. It creates no topic.
     pub async fn run(self: Arc<Self>) {
-        tokio::join!(self.follow(), self.publish());
+        tokio::join!(self.follow(), self.publish(), self.warn_of_mismatches());
     }
 
     /// Waits until the internal topic exists.

@@ -27,8 +27,11 @@ impl Cluster {
     /// Waits until every node has this service, and this one has read the brokers and the users.
     ///
     /// # Errors
-    /// That takes more than ten seconds.
+    /// That takes more than ten seconds, or the node was removed.
     pub async fn ready(&self) -> Result<(), Unavailable> {
+        if self.node.is_removed() {
+            return Err(Unavailable("it was removed from the cluster".into()));
+        }
         if self.shared.borrow().is_read {
             return Ok(());
         }
@@ -91,11 +94,12 @@ impl Cluster {
             return Ok(topic);
         }
         timeout(READY_MAX, self.create(internal)).await.unwrap_or_else(|_| {
-            Err(Unavailable(format!(
-                "the topic {} cannot be created: it needs the registry, and cluster version {CLUSTER_VERSION}; the cluster has {}",
-                internal.name,
-                self.node.cluster_version()
-            )))
+            Err(Unavailable(match self.node.cluster_version() {
+                CLUSTER_VERSION.. => "no quorum of the registry has answered".to_owned(),
+                version => {
+                    format!("it needs cluster version {CLUSTER_VERSION}; the cluster has {version}")
+                }
+            }))
         })
     }
 

@@ -32,6 +32,9 @@ pub struct BrokerRow {
     /// Its disk takes no more records.
     #[prost(bool, tag = "3")]
     pub is_full: bool,
+    /// Its clients must sign in.
+    #[prost(bool, tag = "4")]
+    pub sasl: bool,
 }
 
 /// The whole state, and the answer to every query. A query of 8 bytes gets no users if they still have that version.

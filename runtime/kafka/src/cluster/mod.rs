@@ -11,13 +11,13 @@
 mod follower;
 mod internal_topics;
 mod machine;
+mod mismatches;
 #[cfg(test)]
 pub mod testing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use polyraft::{GroupHandle, Node, NodeId, Response, Role, Term, with_causes};
@@ -36,9 +36,6 @@ pub const GROUPS_KIND: &str = "kafka-groups";
 pub const CLUSTER_KIND: &str = "kafka-cluster";
 /// The cluster version from which every node has this service.
 pub const CLUSTER_VERSION: u32 = 10;
-
-/// Older ids are not given out. A partition takes an id below one that has expired for an old producer's, and checks it less.
-const PRODUCER_IDS_AGE_MAX: Duration = Duration::from_secs(3_600);
 
 /// A node that listens for Kafka's clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,8 +78,7 @@ pub struct Cluster {
     shared: watch::Sender<Shared>,
     /// Held while an internal topic is created.
     creating: Mutex<()>,
-    /// The rest of this node's block, and when it took that.
-    producer_ids: Mutex<(Range<u64>, Option<Instant>)>,
+    producer_ids: Mutex<Range<u64>>,
 }
 
 /// The leader epoch of a term. A restore sets terms to the clock's milliseconds, which 31 bits cannot hold: from then on an epoch
@@ -101,7 +97,12 @@ impl Cluster {
         advertised: Option<(String, u16)>,
     ) -> Arc<Self> {
         let (host, port) = advertised.unwrap_or_default();
-        let own = watch::Sender::new(BrokerRow { host, port: port.into(), is_full: false });
+        let own = watch::Sender::new(BrokerRow {
+            host,
+            port: port.into(),
+            is_full: false,
+            sasl: settings.sasl,
+        });
         let (shared, creating, producer_ids) = Default::default();
         Arc::new(Self { node, settings, own, shared, creating, producer_ids })
     }
@@ -116,9 +117,19 @@ impl Cluster {
         self.node.id().get() as i32
     }
 
-    /// The brokers that this node has a link to, and itself, by id.
+    /// The brokers that this node has a link to, and itself, by id. A node that is cut off from most names all, or its clients would
+    /// forget the others.
     pub fn brokers(&self) -> Vec<Broker> {
-        self.live_nodes().into_iter().filter_map(|node| self.broker(node)).collect()
+        let (mut nodes, members) = (self.live_nodes(), self.members());
+        if 2 * nodes.len() <= members.len() {
+            nodes.extend(members);
+        }
+        nodes.into_iter().filter_map(|node| self.broker(node)).collect()
+    }
+
+    fn members(&self) -> BTreeSet<NodeId> {
+        let metadata = self.node.metadata();
+        metadata.nodes().iter().filter(|(_, it)| it.is_member()).map(|(node, _)| *node).collect()
     }
 
     /// The broker on `node`, live or not.
@@ -154,8 +165,7 @@ impl Cluster {
 
     /// Voters of a topic that is created without a number: three, or all nodes.
     pub fn default_voters(&self) -> u8 {
-        let members = self.node.metadata().nodes().values().filter(|node| node.is_member()).count();
-        members.clamp(1, 3) as u8
+        self.members().len().clamp(1, 3) as u8
     }
 
     /// Tells all nodes whether this one's disk takes records.
@@ -217,16 +227,15 @@ impl Cluster {
     /// This node has none left, and no quorum answers.
     pub async fn producer_id(&self) -> Result<i64, Unavailable> {
         let take = async {
-            let (ids, taken) = &mut *self.producer_ids.lock().await;
+            let mut ids = self.producer_ids.lock().await;
             loop {
-                let is_fresh = taken.is_some_and(|at| at.elapsed() < PRODUCER_IDS_AGE_MAX);
-                if let Some(id) = ids.next().filter(|_| is_fresh) {
+                if let Some(id) = ids.next() {
                     return Ok(id as i64);
                 }
                 let answer = self.propose(Command::TakeProducerIds(PRODUCER_IDS)).await?;
                 let first =
                     machine::number(answer.body()).ok_or(Unavailable("no ids came".into()))?;
-                (*ids, *taken) = (first..first + PRODUCER_IDS, Some(Instant::now()));
+                *ids = first..first + PRODUCER_IDS;
             }
         };
         let deadline = self.node.config().limits().proposal_deadline;

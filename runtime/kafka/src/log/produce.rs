@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
 use crate::metrics::METERS;
-use crate::partition::{IN_FLIGHT_BYTES_MAX, Outcome, Roll};
+use crate::partition::{IN_FLIGHT_BYTES_MAX, Outcome, Roll, Tail};
 use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::protocol::produce::*;
 use crate::protocol::{ApiKey, ErrorCode};
@@ -109,6 +109,8 @@ impl Logs {
             return Err(refusal(ErrorCode::INVALID_REQUIRED_ACKS, rule));
         }
         let Replica { partition, tail, .. } = replica?;
+        let may_be_first =
+            BatchHeader::parse(&batch).is_some_and(|it| tail.first_batches.arrived(&it));
         target.admit(&partition.group, batch.len())?;
         let (header, batch) = self.inflation.check(batch, &target.rules).await?;
         let charge = batch.len().clamp(CHARGE_MIN, IN_FLIGHT_BYTES_MAX) as u32;
@@ -123,8 +125,8 @@ impl Logs {
             )
         };
         let room = timeout_at(target.room_until, room).await.map_err(overloaded)?;
-        let applied =
-            target.handle(&partition.group).submit_here(Roll::of(&target.settings).append(&batch));
+        let command = Roll::of(&target.settings).append(&batch, may_be_first);
+        let applied = target.handle(&partition.group).submit_here(command);
         let is_log_time = target.settings.log_append_time;
         // A task of its own returns the room even if the client reads no answers.
         Ok(tokio::spawn(async move {
@@ -135,7 +137,7 @@ impl Logs {
             }
             let applied =
                 applied.map_err(|error| refusal(code_of_proposal(&error), error.to_string()))?;
-            appended(applied.response.body(), &header, is_log_time)
+            appended(applied.response.body(), &header, is_log_time, &tail)
         }))
     }
 
@@ -232,9 +234,16 @@ fn refusal_of(request: &ProduceRequest, version: i16) -> Option<Invalid> {
     is_transactional.then(|| refusal(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, rule))
 }
 
-fn appended(answer: &[u8], header: &BatchHeader, is_log_time: bool) -> Appended {
+fn appended(answer: &[u8], header: &BatchHeader, is_log_time: bool, tail: &Tail) -> Appended {
     let outcome = Outcome::decode(answer)
         .map_err(|_| refusal(ErrorCode::UNKNOWN_SERVER_ERROR, String::from_utf8_lossy(answer)))?;
+    if outcome.error == i32::from(ErrorCode::UNKNOWN_PRODUCER_ID.0) {
+        tail.first_batches.refused(header);
+        let advice =
+            "the producer is new here, and its sequence is not 0: send its oldest batch again";
+        // Every client retries this code, in order.
+        return Err(refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER, advice));
+    }
     if outcome.error != 0 {
         let BatchHeader { producer_id, producer_epoch, base_sequence, .. } = header;
         let rule = format!(

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | 1 | [`Roll`] in two big-endian numbers of 8 bytes, then one record batch |
 //! | 2 | [`Trim`] |
+//! | 3 | as 1; an unknown producer may begin at any sequence |
 //!
 //! Settings travel in the command, because replicas read the registry at different times.
 
@@ -17,14 +18,22 @@ use crate::topic_settings::TopicSettings;
 
 const APPEND: u8 = 1;
 const TRIM: u8 = 2;
+const APPEND_FIRST: u8 = 3;
 /// A segment has at most this part of what retention keeps, since retention removes whole segments.
 const SEGMENTS_KEPT: u64 = 8;
 /// Retention makes no segment smaller or younger than this.
 const ROLL_MIN: Roll = Roll { bytes: 1 << 20, ms: 1_000 };
 
 pub enum Command<'a> {
-    Append(Roll, BatchHeader, &'a [u8]),
+    Append(Append<'a>),
     Trim(Trim),
+}
+
+pub struct Append<'a> {
+    pub roll: Roll,
+    pub header: BatchHeader,
+    pub batch: &'a [u8],
+    pub may_be_first: bool,
 }
 
 /// When a new segment begins.
@@ -76,9 +85,9 @@ impl Roll {
     }
 
     /// The command that appends a checked batch.
-    pub fn append(self, batch: &[u8]) -> Bytes {
+    pub fn append(self, batch: &[u8], may_be_first: bool) -> Bytes {
         let mut command = Vec::with_capacity(17 + batch.len());
-        command.put_u8(APPEND);
+        command.put_u8(if may_be_first { APPEND_FIRST } else { APPEND });
         command.put_u64(self.bytes);
         command.put_u64(self.ms);
         command.put_slice(batch);
@@ -99,7 +108,7 @@ impl Trim {
 
     /// Whether it removes the oldest segment of a log with this start and size.
     pub fn takes(&self, oldest: &Segment, start: i64, bytes: u64) -> bool {
-        let newest_ms = u64::try_from(oldest.max_timestamp).ok().filter(|ms| *ms > 0);
+        let newest_ms = u64::try_from(oldest.max_timestamp).ok();
         oldest.end <= start
             || newest_ms.unwrap_or(oldest.appended_ms) < self.before_ms
             || self.bytes_kept.is_some_and(|kept| bytes - oldest.bytes >= kept)
@@ -110,11 +119,12 @@ impl<'a> Command<'a> {
     pub fn decode(command: &'a [u8]) -> Result<Self, ApplyError> {
         let unknown = || ApplyError::Decode { what: "a command for a partition".into() };
         match command.split_first().ok_or_else(unknown)? {
-            (&APPEND, mut rest) if rest.len() > 16 => {
+            (&kind @ (APPEND | APPEND_FIRST), mut rest) if rest.len() > 16 => {
                 let roll = Roll { bytes: rest.get_u64(), ms: rest.get_u64() };
                 let header = BatchHeader::parse(rest)
                     .filter(|it| it.bytes == rest.len() && it.last_offset_delta >= 0);
-                Ok(Self::Append(roll, header.ok_or_else(unknown)?, rest))
+                let (header, may_be_first) = (header.ok_or_else(unknown)?, kind == APPEND_FIRST);
+                Ok(Self::Append(Append { roll, header, batch: rest, may_be_first }))
             }
             (&TRIM, rest) => rows::decode(rest).map(Self::Trim),
             _ => Err(unknown()),

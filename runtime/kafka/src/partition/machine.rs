@@ -11,7 +11,7 @@ use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
 use prost::Message;
 
-use super::commands::{Command, Outcome, Roll, Trim};
+use super::commands::{Append, Command, Outcome, Roll, Trim};
 use super::index::Index;
 use super::producers::{self, Verdict};
 use super::rows::{
@@ -55,12 +55,11 @@ impl PartitionMachine {
         &mut self,
         state: &mut dyn State,
         at: &ApplyContext,
-        roll: Roll,
-        (header, batch): (BatchHeader, &[u8]),
+        Append { roll, header, batch, may_be_first }: Append<'_>,
     ) -> Result<Outcome, ApplyError> {
         let accepted =
             |start, base_offset, timestamp| Outcome { error: 0, start, base_offset, timestamp };
-        match producers::admit(state, &mut self.head, &header, at.time_ms)? {
+        match producers::admit(state, &mut self.head, (&header, may_be_first), at.time_ms)? {
             Verdict::Append => {}
             Verdict::Duplicate(it) => {
                 return Ok(accepted(self.head.start, it.base_offset, it.timestamp));
@@ -153,6 +152,12 @@ impl PartitionMachine {
     }
 }
 
+impl Drop for PartitionMachine {
+    fn drop(&mut self) {
+        self.tail.close();
+    }
+}
+
 fn refusal(error: ErrorCode) -> Outcome {
     Outcome { error: error.0.into(), ..Outcome::default() }
 }
@@ -174,9 +179,7 @@ impl StateMachine for PartitionMachine {
         command: &[u8],
     ) -> Result<Response, ApplyError> {
         let outcome = match Command::decode(command)? {
-            Command::Append(roll, header, batch) => {
-                self.append(state, at, roll, (header, batch))?
-            }
+            Command::Append(append) => self.append(state, at, append)?,
             Command::Trim(trim) => self.trim(state, trim)?,
         };
         let body = outcome.encode_to_vec().into();

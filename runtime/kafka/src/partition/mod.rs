@@ -8,6 +8,7 @@
 //! Not here: Kafka's requests (`log`).
 
 mod commands;
+mod first_batches;
 mod index;
 mod machine;
 mod producers;

@@ -1,7 +1,8 @@
 //! Idempotent producers: each has a row with its epoch and its last five batches.
 //!
 //! Promise: a batch is appended once, and only after its predecessor, however often it is sent and to whichever leader.
-//! Source: KIP-98, KIP-360; KAFKA-15591 for the first batch.
+//! Not here: when a producer may begin at another sequence than 0 (`first_batches`).
+//! Source: KIP-98, KIP-360.
 
 use polyraft::{ApplyError, State};
 use prost::Message;
@@ -50,7 +51,7 @@ pub enum Verdict {
 pub fn admit(
     state: &mut dyn State,
     head: &mut Head,
-    header: &BatchHeader,
+    (header, may_be_first): (&BatchHeader, bool),
     now_ms: u64,
 ) -> Result<Verdict, ApplyError> {
     if header.producer_id < 0 {
@@ -59,11 +60,8 @@ pub fn admit(
     let known = PRODUCERS.get::<Producer>(state, header.producer_id)?;
     let verdict = match &known {
         Some(producer) => producer.judge(header),
-        None if header.base_sequence == 0 || header.producer_id < head.expired_below => {
-            Verdict::Append
-        }
-        // Its first batch has failed, and this one would overtake the retry.
-        None => Verdict::Refuse(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER),
+        None if header.base_sequence == 0 || may_be_first => Verdict::Append,
+        None => Verdict::Refuse(ErrorCode::UNKNOWN_PRODUCER_ID),
     };
     if matches!(verdict, Verdict::Append) {
         if known.is_none() {
@@ -82,7 +80,6 @@ fn expire(state: &mut dyn State, head: &mut Head, now_ms: u64) -> Result<(), App
     for (id, producer) in rows {
         if now_ms.saturating_sub(producer.seen_ms) > EXPIRY_MS {
             PRODUCERS.delete(state, id)?;
-            head.expired_below = head.expired_below.max(id + 1);
         }
     }
     Ok(())

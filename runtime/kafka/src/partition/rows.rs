@@ -46,11 +46,8 @@ pub struct Head {
     /// The position of its last indexed batch.
     #[prost(uint64, tag = "5")]
     pub indexed: u64,
-    /// Producers below this id may have had a row that has expired.
-    #[prost(int64, tag = "6")]
-    pub expired_below: i64,
     /// The producer id from which expired rows are looked for next.
-    #[prost(int64, tag = "7")]
+    #[prost(int64, tag = "6")]
     pub expiry_cursor: i64,
 }
 

@@ -14,6 +14,7 @@ use polyraft::{GroupId, TopicId};
 use tokio::sync::{Notify, Semaphore};
 
 use super::commands::Trim;
+use super::first_batches::FirstBatches;
 use super::index::{Answer, Place};
 use super::rows::Segment;
 
@@ -33,6 +34,7 @@ pub struct Tail {
     pub index: u32,
     /// One permit per byte of [`IN_FLIGHT_BYTES_MAX`].
     pub in_flight: Arc<Semaphore>,
+    pub first_batches: FirstBatches,
     applied: Mutex<Applied>,
 }
 
@@ -68,7 +70,8 @@ impl Tails {
     /// The tail for a new state machine. It replaces that of the partition's earlier one.
     pub fn open(&self, group: GroupId, topic: TopicId, index: u32) -> Arc<Tail> {
         let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
-        let tail = Arc::new(Tail { group, topic, index, in_flight, applied: Mutex::default() });
+        let (first_batches, applied) = Default::default();
+        let tail = Arc::new(Tail { group, topic, index, in_flight, first_batches, applied });
         lock(&self.0).insert((topic, index), Arc::downgrade(&tail));
         tail
     }
@@ -126,6 +129,12 @@ impl Tail {
         applied.summary = summary;
         let bytes = summary.active.map_or(0, |active| active.bytes - position);
         applied.waiters.retain(|it| it.upgrade().is_some_and(|waiter| !waiter.count(bytes)));
+    }
+
+    /// Ends the long polls: the topic is deleted, or the replica has left this node.
+    pub(super) fn close(&self) {
+        let waiters = std::mem::take(&mut lock(&self.applied).waiters);
+        waiters.iter().filter_map(Weak::upgrade).for_each(|waiter| waiter.enough.notify_one());
     }
 
     /// After any change but an append.

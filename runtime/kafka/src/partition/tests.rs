@@ -44,7 +44,7 @@ impl Log {
 
     fn produce(&mut self, producer: Producer, records: usize) -> Result<i64, ErrorCode> {
         let batch = batch(Some(producer), &vec![(1, &b"x"[..]); records]);
-        self.apply(&NEVER.append(&batch)).map(|outcome| outcome.base_offset)
+        self.apply(&NEVER.append(&batch, false)).map(|outcome| outcome.base_offset)
     }
 
     fn ask(&self, query: Query) -> Answer {
@@ -87,7 +87,7 @@ fn a_repeated_batch_gets_its_first_offset_also_after_a_restart_and_retention() {
 #[test]
 fn a_producer_and_each_of_its_epochs_begin_at_sequence_0() {
     let mut log = Log::new();
-    assert_eq!(log.produce((7, 0, 1), 1), OUT_OF_ORDER);
+    assert_eq!(log.produce((7, 0, 1), 1), Err(ErrorCode::UNKNOWN_PRODUCER_ID));
     assert_eq!(log.produce((7, 0, 0), 1), Ok(0));
     assert_eq!(log.produce((7, 1, 1), 1), OUT_OF_ORDER);
     assert_eq!(log.produce((7, 1, 0), 1), Ok(1), "not a duplicate of the earlier epoch's");
@@ -95,14 +95,14 @@ fn a_producer_and_each_of_its_epochs_begin_at_sequence_0() {
 }
 
 #[test]
-fn expired_producers_lose_their_rows_and_may_resume_anywhere() {
+fn expired_producers_lose_their_rows_and_may_resume() {
     let mut log = Log::new();
     (0..100).for_each(|id| assert_eq!(log.produce((id, 0, 0), 1), Ok(id)));
     log.time_ms += DAY_MS + 1;
     (200..250).for_each(|id| assert!(log.produce((id, 0, 0), 1).is_ok()));
     assert_eq!(log.state.rows().keys().filter(|key| key[0] == b'p').count(), 50);
-    assert_eq!(log.produce((100, 0, 5), 1), OUT_OF_ORDER, "it cannot have expired");
-    assert_eq!(log.produce((99, 0, i32::MAX - 1), 3), Ok(150));
+    let resumed = batch(Some((99, 0, i32::MAX - 1)), &[(1, &b"x"[..]); 3]);
+    assert_eq!(log.apply(&NEVER.append(&resumed, true)).unwrap().base_offset, 150);
     assert_eq!(log.produce((99, 0, 1), 1), Ok(153), "sequences wrap to 0");
 }
 
@@ -113,7 +113,7 @@ fn retention_removes_whole_segments_with_their_rows() {
     let bytes = of_time(0).len() as u64;
     for timestamp in 1..=10 {
         log.term += 1;
-        log.apply(&Roll { bytes: 2 * bytes, ..NEVER }.append(&of_time(timestamp))).unwrap();
+        log.apply(&Roll { bytes: 2 * bytes, ..NEVER }.append(&of_time(timestamp), false)).unwrap();
     }
     let mut trim = |trim: Trim| log.apply(&trim.command()).map(|it| (it.start, log.files()));
     assert_eq!(trim(Trim { before_ms: 4, ..Trim::default() }), Ok((2, vec![2, 4, 6, 8])));
@@ -126,7 +126,7 @@ fn retention_removes_whole_segments_with_their_rows() {
     assert_eq!(trim(Trim { before_ms: 11, ..Trim::default() }), Ok((10, vec![])));
     let kinds: Vec<_> = log.state.rows().keys().map(|key| key[0]).collect();
     assert_eq!((kinds, log.machine.state_bytes()), (b"eh".to_vec(), Some(0)));
-    assert_eq!(log.apply(&NEVER.append(&of_time(11))).unwrap().base_offset, 10);
+    assert_eq!(log.apply(&NEVER.append(&of_time(11), false)).unwrap().base_offset, 10);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn segments_roll_by_the_logs_time_and_at_an_eighth_of_retention() {
     let (mut log, roll) = (Log::new(), Roll::of(&settings));
     assert_eq!(roll, Roll { bytes: 10 << 20, ms: 10_000 });
     for _ in 0..5 {
-        log.apply(&roll.append(&batch(None, &[(1, b"x")]))).unwrap();
+        log.apply(&roll.append(&batch(None, &[(1, b"x")]), false)).unwrap();
         log.time_ms += 6_000;
     }
     assert_eq!(log.files(), [0, 2, 4]);
@@ -151,9 +151,10 @@ fn the_stored_form_does_not_change() {
     let (mut log, hex) =
         (Log::new(), |it: &[u8]| it.iter().map(|it| format!("{it:02x}")).collect::<String>());
     let batch = batch(Some((7, 1, 0)), &[(5, b"x")]);
-    (0..2).for_each(|_| assert!(log.apply(&NEVER.append(&batch)).is_ok()));
+    (0..2).for_each(|_| assert!(log.apply(&NEVER.append(&batch, false)).is_ok()));
     log.apply(
-        &Roll { bytes: 1, ms: 2 }.append(&crate::records::testing::batch(None, &[(6, b"y")])),
+        &Roll { bytes: 1, ms: 2 }
+            .append(&crate::records::testing::batch(None, &[(6, b"y")]), false),
     )
     .unwrap();
     let rows: Vec<_> =
@@ -167,7 +168,10 @@ fn the_stored_form_does_not_change() {
         "730000000000000000 10011845200a28e80730e807",
     ];
     assert_eq!(rows, stored);
-    assert_eq!(hex(&Roll { bytes: 1, ms: 2 }.append(b"")), "0100000000000000010000000000000002");
+    assert_eq!(
+        hex(&Roll { bytes: 1, ms: 2 }.append(b"", false)),
+        "0100000000000000010000000000000002"
+    );
     assert_eq!(
         hex(&Trim { offset: -1, before_ms: 2, bytes_kept: Some(0) }.command()),
         "02080110021800"
@@ -187,7 +191,7 @@ proptest! {
         for (at, (timestamps, bytes)) in shapes.iter().enumerate() {
             let value = vec![7; *bytes];
             let records: Vec<_> = timestamps.iter().map(|time| (time + 10 * at as i64, &value[..])).collect();
-            let outcome = log.apply(&Roll { bytes: 400_000, ..NEVER }.append(&batch(None, &records))).unwrap();
+            let outcome = log.apply(&Roll { bytes: 400_000, ..NEVER }.append(&batch(None, &records), false)).unwrap();
             prop_assert_eq!(outcome.base_offset, times.len() as i64);
             times.extend(records.iter().map(|(time, _)| *time));
             if at == reopened_at {

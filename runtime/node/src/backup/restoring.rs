@@ -172,7 +172,20 @@ fn select(
         (Some(name), count @ (0 | 2..)) => Err(BackupError::Options(format!(
             "one group can get the name {name:?}, not {count}: choose it"
         ))),
+        (Some(_), _) => check_kind(&groups[0], options).map(|()| groups),
         _ => Ok(groups),
+    }
+}
+
+fn check_kind(renamed: &SavedGroup, options: &RestoreOptions) -> Result<(), BackupError> {
+    match (crate::PartitionName::parse(&renamed.name), &options.kinds_renamed) {
+        (Some(it), Some(kinds)) if !kinds.iter().any(|kind| kind == it.kind) => {
+            Err(BackupError::Options(format!(
+                "{:?} is a partition of the kind {:?}, and can be restored only under its own name",
+                renamed.title, it.kind
+            )))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -1,13 +1,16 @@
 //! `polyraft cluster restore` and `polyraft keyspace import`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::Args;
-use polyraft::MaintenanceError;
-use polyraft::backup::{self, BackupError, RestoreOptions};
+use polyraft::backup::{self, BackupError, RestoreOptions, Restored};
+use polyraft::{MaintenanceError, PartitionName};
 use polyraft_etcd::mvcc::import::Snapshot;
+use polyraft_kafka::{GROUPS_KIND, PARTITION_KIND};
 use polyraft_service::cluster::keyspace_name;
+use polyraft_service::kinds::KEYSPACE;
 
 use super::CommandError;
 use super::admin_args::print;
@@ -103,6 +106,7 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
         .await?;
     let is_renamed = rename.is_some();
     (options.groups, options.rename) = (groups, rename);
+    options.kinds_renamed = Some(vec![KEYSPACE.to_owned()]);
     (options.from_cluster, options.accept_missing) = (from_cluster, accept_missing);
     let (began, done) = (Instant::now(), backup::restore(&remote, &dir, options).await);
     end_progress();
@@ -117,6 +121,11 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     let is_meant = |title: &String| is_renamed || done.restored.contains(title);
     print(&format!("{}\n{}", summary(&done.backup), unconfirmed(&done.backup.manifest, is_meant)))?;
     done.warnings.iter().try_for_each(|warning| print(&format!("warning: {warning}\n")))?;
+    if leaves_out_offsets(&done) {
+        print(
+            "warning: Kafka's consumer groups keep their offsets, and skip new records below them; reset these offsets\n",
+        )?;
+    }
     print(&format!("groups restored: {restored}{skipped}; {took:.1} s\n"))?;
     match lines(done.copying.iter().map(|title| format!("{title:?}"))) {
         names if names.is_empty() => Ok(()),
@@ -124,6 +133,17 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
             "these may not have all replicas yet; see `polyraft cluster status`:{names}"
         ))),
     }
+}
+
+/// Whether partitions of Kafka's clients were restored without the consumer groups.
+fn leaves_out_offsets(done: &Restored) -> bool {
+    let titles: BTreeSet<_> = done.restored.iter().chain(&done.skipped).collect();
+    let groups = done.backup.manifest.groups.iter().filter(|it| titles.contains(&it.title));
+    let kinds: BTreeSet<_> =
+        groups.filter_map(|it| Some(PartitionName::parse(&it.name)?.kind)).collect();
+    kinds.contains(PARTITION_KIND)
+        && !kinds.contains(GROUPS_KIND)
+        && titles.len() < done.backup.manifest.groups.len()
 }
 
 pub(super) async fn import(

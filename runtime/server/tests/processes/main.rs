@@ -7,6 +7,7 @@ mod dev;
 mod fenced;
 mod growth;
 mod idle_clients;
+mod kafka_topics;
 mod kafka_users;
 mod log;
 mod members;

@@ -10,8 +10,8 @@ import (
 
 // The note is one that the episode has made about the request. An empty column matches anything.
 var intended = []struct{ api, note, field, kafka, polyraft, reason string }{
-	{"Produce", "first batch of the producer", "ErrorCode", noError, "OUT_OF_ORDER_SEQUENCE_NUMBER",
-		"A new producer must start at sequence 0. Otherwise a second batch could overtake a refused first one (KAFKA-15591)."},
+	{"Produce", "first batch of the producer", "ErrorCode", noError, "NOT_LEADER_FOR_PARTITION",
+		"A new producer that does not start at sequence 0 must retry once, so that no batch overtakes a refused first one (KAFKA-15591)."},
 	{"Produce", "wrong offset of a record", "ErrorCode", "", "INVALID_RECORD",
 		"Batches are stored as they came. Kafka rewrites some of these and stores others with wrong offsets."},
 	{"Produce", "", "ErrorCode", "UNKNOWN_SERVER_ERROR", "INVALID_RECORD",

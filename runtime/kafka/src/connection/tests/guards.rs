@@ -46,6 +46,17 @@ async fn a_bad_request_ends_its_connection_after_the_answers_before_it() {
 }
 
 #[tokio::test]
+async fn a_node_that_is_cut_off_from_most_names_all_brokers() {
+    let brokers = Brokers::start(3, false, |it| it).await;
+    let (broker, count) = (brokers.broker(1), || brokers.broker(1).brokers().len());
+    brokers.broker(3).node.stop().await;
+    until(async || (count() == 2).then_some(())).await;
+    brokers.broker(2).node.stop().await;
+    until(async || broker.node.links().iter().all(|link| !link.connected).then_some(())).await;
+    assert_eq!(count(), 3);
+}
+
+#[tokio::test]
 async fn refused_batches_get_a_code_and_no_offset() {
     let brokers = Brokers::start(1, false, |it| it).await;
     let mut client = brokers.lead(1, 0).await;

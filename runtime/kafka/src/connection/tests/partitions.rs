@@ -119,6 +119,34 @@ async fn a_partition_without_room_holds_up_a_connection_only_for_a_while() {
 }
 
 #[tokio::test]
+async fn an_unknown_producer_resumes_only_with_the_oldest_batch_that_it_retries() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let mut client = brokers.lead(1, 0).await;
+    let (again, full) =
+        (Err(ErrorCode::NOT_LEADER_OR_FOLLOWER), Err(ErrorCode::KAFKA_STORAGE_ERROR));
+    // Producer 1's first batch fails twice, and is not overtaken. Producer 2 has nothing before sequence 5.
+    let first =
+        [(1, 0, full), (1, 1, again), (1, 0, full), (1, 1, again), (1, 0, Ok(0)), (1, 1, Ok(1))];
+    let second = [(2, 5, again), (2, 6, again), (2, 6, again), (2, 5, Ok(2)), (2, 6, Ok(3))];
+    for (producer, sequence, wanted) in first.into_iter().chain(second) {
+        brokers.broker(1).set_full(wanted == full);
+        let produced = client.produce(1, batch(Some((producer, 0, sequence)), &[(1, b"x")])).await;
+        assert_eq!(produced, wanted, "producer {producer}, sequence {sequence}");
+    }
+}
+
+#[tokio::test]
+async fn a_long_poll_ends_when_its_topic_is_deleted() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let (mut client, broker) = (brokers.lead(1, 0).await, brokers.broker(1));
+    client.send(&FetchRequest { max_wait_ms: i32::MAX, min_bytes: 1, ..fetch(&[0], 1) }).await;
+    let topic = broker.topic("t").unwrap();
+    broker.node.delete_topic(topic.id(), topic.epoch()).await.unwrap();
+    let fetched = timeout(Duration::from_secs(25), client.fetched()).await;
+    assert!(fetched.unwrap()[0].is_err());
+}
+
+#[tokio::test]
 async fn a_long_poll_ends_when_its_bytes_have_come() {
     let brokers = Brokers::start(1, false, |it| it.partitions(2)).await;
     let (mut consumer, mut producer) = (brokers.lead(1, 1).await, brokers.lead(1, 0).await);

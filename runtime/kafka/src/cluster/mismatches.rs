@@ -1,0 +1,72 @@
+//! Mismatches: settings of `[server.kafka]` that are right on each node, and wrong together. Every node warns of them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Cluster;
+use super::machine::BrokerRow;
+
+/// Between two checks.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Checks after which a warning is repeated.
+const REPEATED_AFTER: usize = 120;
+
+impl Cluster {
+    pub(super) async fn warn_of_mismatches(&self) {
+        self.in_use().await;
+        let mut known = Vec::new();
+        for check in 1.. {
+            let (mut brokers, members) = (self.shared.borrow().brokers.clone(), self.members());
+            brokers.retain(|node, _| members.iter().any(|member| member.get() == *node));
+            let found = mismatches(&brokers);
+            for mismatch in
+                found.iter().filter(|it| !known.contains(*it) || check % REPEATED_AFTER == 0)
+            {
+                tracing::warn!("{mismatch}");
+            }
+            known = found;
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
+
+fn mismatches(brokers: &BTreeMap<u64, BrokerRow>) -> Vec<String> {
+    let (mut found, mut addresses) = (Vec::new(), BTreeMap::new());
+    let has_sasl = brokers.values().any(|row| row.sasl);
+    for (node, BrokerRow { host, port, sasl, .. }) in brokers {
+        if host.is_empty() {
+            found.push(format!("node {node} has no [server.kafka]: Kafka's clients cannot reach the partitions that it leads"));
+            continue;
+        }
+        if has_sasl && !sasl {
+            found.push(format!("node {node} lacks server.kafka.sasl, which others have: its clients need no user or grant"));
+        }
+        if let Some(other) = addresses.insert((host, port), node) {
+            found.push(format!("nodes {other} and {node} both advertise {host}:{port}: give each its own server.kafka.advertise"));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_mismatch_names_its_nodes() {
+        let row =
+            |host: &str, sasl| BrokerRow { host: host.into(), port: 9092, is_full: false, sasl };
+        let found = |rows: &[BrokerRow]| mismatches(&(1..).zip(rows.iter().cloned()).collect());
+        assert_eq!(found(&[row("a", true), row("b", true)]), [""; 0]);
+        let found = found(&[row("a", true), row("a", true), row("c", false), row("", false)]);
+        let starts = [
+            "nodes 1 and 2 both advertise a:9092",
+            "node 3 lacks server.kafka.sasl",
+            "node 4 has no",
+        ];
+        assert!(
+            found.len() == 3 && found.iter().zip(starts).all(|(it, start)| it.starts_with(start)),
+            "{found:?}"
+        );
+    }
+}
