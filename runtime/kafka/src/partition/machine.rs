@@ -20,7 +20,6 @@ use super::rows::{
 use super::tail::{Summary, Tail};
 use crate::cluster::leader_epoch;
 use crate::protocol::ErrorCode;
-use crate::records::BatchHeader;
 
 /// With this many segments the last one grows on. The runtime allows 16,384 files.
 const SEGMENTS_MAX: usize = 16_000;
