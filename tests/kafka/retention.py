@@ -20,7 +20,7 @@ from pathlib import Path
 import script
 from cluster import Cluster, require, wait_for
 from disk import Disk, enter_own_mounts, on_disks
-from raw_client import EARLIEST, NONE, REQUEST_TIMED_OUT, STORAGE_ERROR, Client, batch, whole_batches
+from raw_client import EARLIEST, NONE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, STORAGE_ERROR, Client, batch, whole_batches
 from script import MIB, mebibytes, say
 
 CASES = ["size", "full-time", "full-delete", "foreign-time", "foreign-delete"]
@@ -61,12 +61,22 @@ class Writer:
     def span(self) -> range:
         return range(self.client.offsets(TOPIC, 1, EARLIEST)[0], self.client.offsets(TOPIC, 1)[0])
 
+    def _fetch(self, offset: int) -> tuple[int, bytes]:
+        """Follows the leader for 10 s, as a consumer does: a node without a free byte gives up its leaderships."""
+        for _ in range(50):
+            error, records = self.client.fetch(TOPIC, 0, offset, 4 * MIB)
+            if error != NOT_LEADER_OR_FOLLOWER:
+                break
+            time.sleep(0.2)
+            self.client.leaders(TOPIC)
+        return error, records
+
     def read_back(self) -> range:
         """Checks that the partition has no gap, and every acknowledged batch from its start on."""
         span = self.span()
         offset = span.start
         while offset < span.stop:
-            error, records = self.client.fetch(TOPIC, 0, offset, 4 * MIB)
+            error, records = self._fetch(offset)
             require(error == NONE and records, f"a fetch at {offset} of {span} gives error {error}, and no record")
             for offsets, content in whole_batches(records):
                 require(offsets.start == offset, f"a batch begins at {offsets.start}, not at {offset}")

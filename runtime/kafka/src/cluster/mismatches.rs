@@ -16,6 +16,8 @@ impl Cluster {
         self.in_use().await;
         let mut known = Vec::new();
         for check in 1.. {
+            // First, since the rows at a start may be those of the settings before.
+            tokio::time::sleep(INTERVAL).await;
             let (mut brokers, members) = (self.shared.borrow().brokers.clone(), self.members());
             brokers.retain(|node, _| members.iter().any(|member| member.get() == *node));
             let found = mismatches(&brokers);
@@ -25,7 +27,6 @@ impl Cluster {
                 tracing::warn!("{mismatch}");
             }
             known = found;
-            tokio::time::sleep(INTERVAL).await;
         }
     }
 }

@@ -179,13 +179,13 @@ impl Logs {
 
     /// The bytes that a response may have, and the memory for them.
     fn room(&self, max_bytes: i32, unread: &[Unread]) -> (usize, Option<OwnedSemaphorePermit>) {
-        let wanted = unread.iter().map(Unread::bytes).sum::<usize>();
-        let wanted = wanted.min(max_bytes.max(0) as usize).min(RESPONSE_BYTES_MAX);
+        let limit = (max_bytes.max(0) as usize).min(RESPONSE_BYTES_MAX);
+        let wanted = unread.iter().map(Unread::bytes).sum::<usize>().min(limit);
         if wanted <= SMALL_BYTES_MAX {
-            return (wanted, None);
+            return (limit, None);
         }
         match self.fetch_memory.clone().try_acquire_many_owned(wanted as u32) {
-            Ok(memory) => (wanted, Some(memory)),
+            Ok(memory) => (limit, Some(memory)),
             Err(_) => (SMALL_BYTES_MAX, None),
         }
     }

@@ -121,7 +121,7 @@ pub(super) async fn restore(args: RestoreArgs) -> Result<(), CommandError> {
     let is_meant = |title: &String| is_renamed || done.restored.contains(title);
     print(&format!("{}\n{}", summary(&done.backup), unconfirmed(&done.backup.manifest, is_meant)))?;
     done.warnings.iter().try_for_each(|warning| print(&format!("warning: {warning}\n")))?;
-    if leaves_out_offsets(&done) {
+    if !is_renamed && leaves_out_offsets(&done) {
         print(
             "warning: Kafka's consumer groups keep their offsets, and skip new records below them; reset these offsets\n",
         )?;

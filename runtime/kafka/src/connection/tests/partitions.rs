@@ -82,6 +82,10 @@ async fn a_fetch_has_whole_batches_within_its_limits_and_at_least_one() {
             .await;
         assert_eq!(client.fetched().await, wanted.map(Ok));
     }
+    let mut request = fetch(&[0, 0], batch.len());
+    request.topics[0].partitions[0].partition_max_bytes = 1;
+    client.send(&request).await;
+    assert_eq!(client.fetched().await, [Ok(vec![0]), Ok(vec![0])]);
     client.delete_before(99).await;
     let mut request = fetch(&[98, 0], 1 << 20);
     request.topics[0].partitions[1].partition_max_bytes = 1;
