@@ -16,6 +16,9 @@ use crate::topic_settings::TopicSettings;
 use crate::wall_clock::now_ms;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval is a multiple with more replicas than this, or the sweeps would be a tenth of an idle node's work.
+const REPLICAS_PER_INTERVAL: usize = 2_000;
+const INTERVALS_MAX: usize = 5;
 const REGISTRY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Proposals at once. The others wait for the next sweep.
 const TRIMS_MAX: usize = 1_024;
@@ -46,22 +49,24 @@ impl Retention {
             while let Some(Ok(group)) = self.trims.try_join_next() {
                 self.trimming.remove(&group);
             }
-            let led = self.sweep();
+            let tails = self.tails.all();
+            let intervals = (tails.len() / REPLICAS_PER_INTERVAL).clamp(1, INTERVALS_MAX);
+            let led = self.sweep(tails);
             if !led.is_empty()
                 && let Some(registry) = self.current_settings().await
             {
                 led.into_iter().for_each(|(group, tail)| self.propose(&registry, group, &tail));
             }
-            sleep(SWEEP_INTERVAL).await;
+            sleep(SWEEP_INTERVAL * intervals as u32).await;
         }
     }
 
     /// Sets the gauges, and returns the partitions that are due and led here.
-    fn sweep(&mut self) -> Vec<(GroupHandle, Arc<Tail>)> {
+    fn sweep(&mut self, tails: Vec<Arc<Tail>>) -> Vec<(GroupHandle, Arc<Tail>)> {
         let (node, earlier) = (&self.cluster.node, std::mem::take(&mut self.due));
         let (registry, mut trims, mut bytes, mut led) =
             (node.metadata(), HashMap::new(), 0, Vec::new());
-        for tail in self.tails.all() {
+        for tail in tails {
             let summary = tail.summary();
             bytes += summary.bytes;
             let trim = trims.entry(tail.topic).or_insert_with(|| trim_of(&registry, &tail));

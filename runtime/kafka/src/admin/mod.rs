@@ -1,6 +1,8 @@
 //! Metadata, and the requests of admin clients: topics, settings, elections and reassignments.
 //!
-//!     request → rights → Kafka's checks → a call on the node → the registry
+//! ```text
+//! request → rights → Kafka's checks → a call on the node → the registry
+//! ```
 //!
 //! Promise: any node serves any of them, and decides about changes on a linearizable read of the registry.
 //! Not here: the table of settings (`topic_settings`), consumer groups (`consumers`), records (`log`).

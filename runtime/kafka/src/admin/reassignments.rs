@@ -1,6 +1,8 @@
 //! AlterPartitionReassignments and ListPartitionReassignments: moves of partitions to other brokers.
 //!
-//!     move the groups → prefer the first node of each list → note order and replication factor in the topic
+//! ```text
+//! move the groups → prefer the first node of each list → note order and replication factor in the topic
+//! ```
 //!
 //! Promise: each step may be repeated, so a retry completes a request that has timed out.
 //! A reassigned partition is pinned: the balancer no longer moves or repairs it. The list includes the balancer's own moves.

@@ -1,6 +1,8 @@
 //! Kafka's wire format: frames, headers, and the messages of the APIs that the server serves.
 //!
-//!     frame ─decode_header→ body ─decode_request→ request … response ─encode_response→ chunks
+//! ```text
+//! frame ─decode_header→ body ─decode_request→ request … response ─encode_response→ chunks
+//! ```
 //!
 //! Promise: no input panics, and no length is trusted before it is checked against the input.
 //! Not here: sockets (`connection`), and the content of record batches (`records`).

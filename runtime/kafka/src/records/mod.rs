@@ -1,6 +1,8 @@
 //! Record batches in Kafka's message format 2.
 //!
-//!     header (61 bytes) | records, compressed as a whole or not at all
+//! ```text
+//! header (61 bytes) | records, compressed as a whole or not at all
+//! ```
 //!
 //! Promise: a batch that passes `check` is one that consumers can read. Its records stay as the
 //! producer sent them, in their compression.
