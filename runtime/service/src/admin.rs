@@ -96,19 +96,8 @@ impl Admin {
         listener: TcpListener,
         stopped: impl Future<Output = ()> + Send + 'static,
     ) -> std::io::Result<()> {
-        self.serve_kinds(Kinds::default(), listener, stopped).await;
+        self.serve_services(Kinds::default(), Router::new(), listener, stopped).await;
         Ok(())
-    }
-
-    /// As [`Self::serve`], for a node with groups of these kinds.
-    #[doc(hidden)]
-    pub async fn serve_kinds(
-        self,
-        kinds: Kinds,
-        listener: TcpListener,
-        stopped: impl Future<Output = ()> + Send + 'static,
-    ) {
-        self.serve_services(kinds, Router::new(), listener, stopped).await;
     }
 
     /// As [`Self::serve`], for a node with groups of these kinds, and with the routes that its services have `added`.

@@ -4,7 +4,7 @@
 //! registry has confirmed the deletion. None goes in the week after a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use polyraft::{Registry, TopicId, with_causes};
 
@@ -34,8 +34,7 @@ pub async fn run(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Fai
 
 /// One pass over all offsets and groups. What a full queue refuses is left to the next.
 pub async fn sweep(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Failure> {
-    let now_ms =
-        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    let now_ms = crate::wall_clock::now_ms();
     // A restore sets the term to the clock's milliseconds. Topics come back one by one, and consumers later still.
     let is_just_restored = coordinator.term.get().saturating_add(OFFSET_RETENTION_MS) > now_ms;
     let (mut with_offsets, mut after) = (BTreeSet::new(), None);
