@@ -99,7 +99,7 @@ pub struct Setting {
     default: &'static str,
     /// Its type and range.
     pub rule: Rule,
-    /// What it does here.
+    /// Its effect on this server.
     pub documentation: &'static str,
 }
 

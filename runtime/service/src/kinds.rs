@@ -12,7 +12,7 @@ pub const KEYSPACE: &str = "keyspace";
 /// Precedes the kind in a group's name.
 const PREFIX: &str = "__t/";
 
-/// What an operator is about to do with a topic.
+/// An operator's change to a topic, before it is made.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum TopicAction<'a> {

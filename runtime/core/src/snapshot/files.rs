@@ -65,7 +65,7 @@ impl FileSender {
     ) -> Result<Rows, StorageError> {
         let mut first = match self.first.take() {
             Some(first) => first,
-            // The receiver is told to remove the files that the sender no longer has.
+            // The receiver must remove the files that the sender no longer has.
             None => self.sent.clone().into_iter().chain(store.ends(group)?).collect(),
         };
         let mut rows = Vec::new();

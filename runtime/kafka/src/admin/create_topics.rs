@@ -58,7 +58,7 @@ pub async fn create_topics(
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
-/// Creates topics with different names, whoever asks. Returns what became of each, in the same order.
+/// Creates topics with different names, without checking grants. Returns the outcomes in the same order.
 pub async fn create(
     calls: RegistryCalls<'_>,
     asked: &[CreatableTopic],

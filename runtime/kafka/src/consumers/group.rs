@@ -74,14 +74,14 @@ pub enum Stored {
     Assignments {
         generation: i32,
     },
-    /// A static member has restarted. It is told the leader from before, so that it never takes itself for the leader.
+    /// A static member has restarted. Its answer names the earlier leader, so that it never takes itself for the leader.
     Replacement {
         member_id: String,
         leader: String,
     },
 }
 
-/// Who a request says it is from.
+/// The member that a request names as its sender.
 #[derive(Debug, Clone, Copy)]
 pub struct Identity<'a> {
     pub member_id: &'a str,

@@ -20,7 +20,7 @@ pub const MEMBERSHIP: u8 = b'm';
 pub const LAST_INCARNATION: &[u8] = b"n";
 pub const OFFSET: u8 = b'o';
 
-/// What a commit is checked against. It is apart from the members, which may have megabytes.
+/// The row that a commit is checked against. It is separate from the members, which may have megabytes.
 #[derive(Clone, PartialEq, Message)]
 pub struct Head {
     /// Tells this group's offsets from those of a deleted group with the same id.

@@ -100,7 +100,7 @@ impl Tail {
         lock(&self.applied).summary
     }
 
-    /// The log's start and end, and the place of `offset` if that is among the last batches. `waiter` is told of all later ones.
+    /// The log's start and end, and the place of `offset` if that is among the last batches. `waiter` counts all later ones.
     pub fn locate(&self, offset: i64, waiter: Option<&Arc<Waiter>>) -> Answer {
         let Applied { summary, recent, waiters } = &mut *lock(&self.applied);
         if let Some(waiter) = waiter {

@@ -1,4 +1,4 @@
-//! Who a client is and what it may do: users, their grants, and SASL.
+//! Authentication and authorisation: users, their grants, and SASL.
 //!
 //! ```text
 //! password ─command line→ Credentials ─UserChange→ user ─┬→ Session ─per request→ Caller
