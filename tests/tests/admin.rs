@@ -113,7 +113,7 @@ fn access(dir: &Path) -> Access {
 }
 
 /// What each kind of caller is answered: without a token, reader, operator, destroyer.
-const ANSWERS: [(&str, [u16; 4]); 17] = [
+const ANSWERS: [(&str, [u16; 4]); 19] = [
     ("GET /livez", [200; 4]),
     ("GET /readyz", [200; 4]),
     ("GET /status", [401, 200, 200, 200]),
@@ -126,6 +126,8 @@ const ANSWERS: [(&str, [u16; 4]); 17] = [
     ("GET /cluster", [401, 200, 200, 200]),
     ("POST /cluster/changes", [401, 403, 415, 415]),
     ("POST /cluster/removals", [401, 403, 403, 415]),
+    ("POST /cluster/raise-version", [401, 403, 403, 200]),
+    ("POST /cluster/raise-version?dry_run=true", [401, 403, 403, 400]),
     ("POST /cluster/skips/1/2/x", [401, 403, 403, 400]),
     ("POST /cluster/found?without=x", [401, 403, 403, 400]),
     ("GET /chaos/faults", [401, 403, 403, 200]),

@@ -3,6 +3,8 @@
 //! Method: seeds of each workload of `sim::nodes`. The histories of concurrent clients also go to a search that trusts no log.
 //! Broken variants show that the checks would notice.
 
+#[path = "node_simulation/cluster_version.rs"]
+mod cluster_version;
 #[path = "../../runtime/node/examples/job_queue.rs"]
 #[allow(dead_code, reason = "only its test runs here")]
 mod job_queue;
@@ -158,6 +160,7 @@ fn topics_keep_their_promises() {
         "resumed",
         "node dead",
         "upgraded",
+        "version raised",
     ];
     assert_holds(Workload::Topics, 30, &needed);
     // The seeds that are replayed anyway miss every other scenario.

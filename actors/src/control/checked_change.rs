@@ -16,7 +16,7 @@ use polyraft_core::cluster::registry::{
 use polyraft_core::cluster::risk::Risk;
 use tokio::time::{Instant, sleep};
 
-use crate::control::{registry_client, survey};
+use crate::control::{registry_client, survey, version_raise};
 use crate::node::node_parts::NodeParts;
 
 /// How long risks may take to pass: a node that was just started has to join, one that was killed to be missed.
@@ -90,20 +90,35 @@ async fn check(
 pub async fn tell_newest(parts: &Arc<NodeParts>, command: Command) -> Result<(), RegistryError> {
     let registry = current(parts).await?;
     if registry.version() < command.version() {
-        registry_client::insist(parts, registry.raise(NEWEST, survey::upgraded(parts))?).await?;
+        let raise = version_raise::to_at_least(parts, &registry, command.version())?;
+        registry_client::insist(parts, raise).await?;
     }
     registry_client::insist(parts, command).await.map(drop)
 }
 
-/// The registry as a quorum confirms it: bootstrapped if there is none, and of the newest version if every member
-/// supports it.
+/// Raises the cluster version to this build's, past all holds, and returns the cluster's version.
+///
+/// # Errors
+/// See [`RegistryError`]: a member that is down or not upgraded is named.
+///
+/// # Cancellation
+/// As for [`make`].
+pub async fn raise_version(parts: &Arc<NodeParts>) -> Result<u32, RegistryError> {
+    let registry = current(parts).await?;
+    if registry.version() < NEWEST {
+        registry_client::insist(parts, registry.raise(NEWEST, survey::upgraded(parts))?).await?;
+    }
+    Ok(registry.version().max(NEWEST))
+}
+
+/// The registry as a quorum confirms it: bootstrapped if there is none, and of the newest version that every member
+/// supports and allows.
 ///
 /// # Errors
 /// See [`RegistryError`].
 pub async fn current(parts: &Arc<NodeParts>) -> Result<Arc<Registry>, RegistryError> {
     if let Some(registry) = registry_client::confirmed(parts).await? {
-        let raise = registry.raise(NEWEST, survey::upgraded(parts)).ok();
-        let Some(raise) = raise.filter(|_| registry.version() < NEWEST) else {
+        let Some(raise) = version_raise::automatic(parts, &registry) else {
             return Ok(registry);
         };
         registry_client::insist(parts, raise).await?;

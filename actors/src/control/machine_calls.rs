@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_SESSIONS};
+use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::cluster::registry::{
     Command, GroupRecord, REGISTRY_GROUP, Refusal, Registry, RegistryError, ReplicaRecord,
     ReplicaState,
@@ -18,7 +18,7 @@ use polyraft_core::wire::registry_wire::RegistryBody;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::control::{checked_change, holds, registry_client, survey};
+use crate::control::{checked_change, holds, registry_client, survey, version_raise};
 use crate::node::node_parts::NodeParts;
 
 /// Longest wait for one answer.
@@ -70,8 +70,8 @@ pub async fn skip(
         let registry = checked_change::current(parts).await?;
         let record = record(&registry, group)?;
         if registry.version() < WITH_SESSIONS {
-            let older = registry.raise(NEWEST, survey::upgraded(parts)).err();
-            return Err(older.unwrap_or(Refusal::Outdated).into());
+            version_raise::to_at_least(parts, &registry, WITH_SESSIONS)?;
+            return Err(Refusal::Outdated.into());
         }
         if registry.skipped(group).any(|skipped| skipped == at) {
             return Ok(());

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::cluster::balancer::{self, Usage};
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_TOPICS};
+use polyraft_core::cluster::cluster_version::WITH_TOPICS;
 use polyraft_core::cluster::planner::Cluster;
 use polyraft_core::cluster::registry::{
     Accepted, Command, MetadataError, Refusal, Registry, RegistryError,
@@ -21,7 +21,7 @@ use polyraft_core::ids::NodeId;
 use polyraft_core::ports::Contact;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::control::{checked_change, registry_client, survey};
+use crate::control::{checked_change, registry_client, version_raise};
 use crate::node::node_parts::NodeParts;
 
 /// Longest that a call takes.
@@ -145,7 +145,7 @@ async fn prepared(
         if registry.version() >= WITH_TOPICS && (is_complete || is_late) {
             return Ok(registry);
         } else if is_late {
-            registry.raise(NEWEST, survey::upgraded(parts))?;
+            version_raise::to_at_least(parts, &registry, WITH_TOPICS)?;
         }
         sleep(PAUSE).await;
     }

@@ -14,3 +14,4 @@ pub mod reconciler;
 pub mod registry_client;
 mod steps;
 pub mod survey;
+pub mod version_raise;

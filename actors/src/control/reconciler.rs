@@ -17,7 +17,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use polyraft_core::cluster::bootstrap::DesiredGroup;
 use polyraft_core::cluster::cluster_map::ClusterMap;
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_TOPICS};
+use polyraft_core::cluster::cluster_version::WITH_TOPICS;
 use polyraft_core::cluster::peer_data::Replacement;
 use polyraft_core::cluster::reconciler::{self, LocalNode, LocalReplica, Progress, Step};
 use polyraft_core::cluster::registry::{
@@ -36,7 +36,7 @@ use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
-    balancing, caller_check, holds, leader_calls, readiness, registry_client, survey,
+    balancing, caller_check, holds, leader_calls, readiness, registry_client, survey, version_raise,
 };
 use crate::messages::group::GetProgress;
 use crate::messages::reconciler::{Called, RegistryArrived};
@@ -259,9 +259,11 @@ async fn reconcile(
         .policies
         .measure(&parts.settings.profile.labels, &parts.transport.link_status());
     let registry = read(&parts).await?;
+    if version_raise::stop_if_unsupported(&parts, &registry) {
+        return None;
+    }
     holds::follow(&parts, &registry).await;
-    let is_older = (1..NEWEST).contains(&registry.version());
-    let raise = is_older.then(|| registry.raise(NEWEST, survey::upgraded(&parts)).ok()).flatten();
+    let raise = version_raise::automatic(&parts, &registry);
     if registry.revision() == 0 || is_settled && registry.revision() == known && raise.is_none() {
         return Some((registry, false));
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_core::cluster::bootstrap::WaitReason;
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_SESSIONS};
+use polyraft_core::cluster::cluster_version::{WITH_REGISTRY, WITH_SESSIONS};
 use polyraft_core::cluster::registry::feed::{Position, Reader};
 use polyraft_core::cluster::registry::{
     Accepted, Command, FIRST_REPLICA, REGISTRY_GROUP, REGISTRY_NAME, Refusal, Registry,
@@ -534,9 +534,12 @@ async fn bootstrap(parts: &Arc<NodeParts>) -> Result<(), RegistryError> {
 async fn begin(parts: &NodeParts) -> Result<(), RegistryError> {
     let nodes = parts.listed.iter().map(|peer| (peer.node, peer.address.clone())).collect();
     let first = Command::Found { founder: parts.node, nodes };
-    // A new cluster starts at the newest version, if all nodes support it. This one has the only replica.
-    let raise = Command::RaiseVersion { version: NEWEST, nodes: survey::upgraded(parts) };
-    let is_new = listed(parts).is_subset(&survey::upgraded(parts));
+    // A new cluster starts at the newest version that all nodes support and allow. This one has the only replica.
+    let upgraded = survey::upgraded(parts);
+    let version = parts.allowed_version();
+    // Releases of version 1 do not know the command.
+    let is_new = listed(parts).is_subset(&upgraded) && version > WITH_REGISTRY;
+    let raise = Command::RaiseVersion { version, nodes: upgraded };
     match propose(parts, [first].into_iter().chain(is_new.then_some(raise)).collect())
         .await
         .remove(0)

@@ -58,6 +58,8 @@ pub(crate) struct Round<'a> {
     pub sequence: u64,
     /// How full its disk is; 0 if unknown.
     pub disk_percent: u32,
+    /// Where it holds the cluster version.
+    pub hold_version: Option<u32>,
     pub directory: &'a Directory,
     pub register: &'a dyn PeerRegister,
     pub transport: &'a dyn Transport,
@@ -83,6 +85,8 @@ struct Questions {
 struct Peer {
     /// How full its disk is, by its last heartbeat.
     disk_percent: u32,
+    /// Where it holds the cluster version, by its last heartbeat.
+    hold_version: Option<u32>,
     /// To be sent with the next heartbeat.
     denied: Vec<Lead>,
     /// What its last heartbeat said: the cluster version that it supports, and its journal's start and position.
@@ -113,6 +117,7 @@ impl Peer {
             disk_percent: 0,
             denied: Vec::new(),
             said: None,
+            hold_version: None,
             sent: interval(metrics::histogram!(
                 "polyraft_heartbeat_sent_interval_seconds",
                 &label()
@@ -168,6 +173,13 @@ impl NodeHeartbeats {
         peers.filter_map(|(node, peer)| Some((*node, peer.said?.0))).collect()
     }
 
+    /// The peers whose last heartbeat held the cluster version, and where.
+    pub(crate) fn version_holds(&self) -> BTreeMap<NodeId, u32> {
+        let table = self.table();
+        let peers = table.iter().flat_map(|table| &table.peers);
+        peers.filter_map(|(node, peer)| Some((*node, peer.hold_version?))).collect()
+    }
+
     /// How full a peer has last said that its disk is; 0 if it has not.
     pub(crate) fn disk_percent(&self, peer: NodeId) -> u32 {
         self.table().as_ref().and_then(|it| it.peers.get(&peer)).map_or(0, |it| it.disk_percent)
@@ -213,6 +225,7 @@ impl NodeHeartbeats {
         let Some(peer) = peers.get_mut(&from) else { return };
         support.on_heartbeat(from, &frame.beat, now);
         peer.heard.ends(now);
+        peer.hold_version = frame.hold_version;
         peer.said = Some((frame.version, (frame.beat.data, frame.beat.life), frame.sequence));
         peer.disk_percent = frame.disk_percent;
         let leads = |(group, term): &Lead| {
@@ -243,6 +256,7 @@ impl Table {
             can_lead,
             sequence,
             disk_percent,
+            hold_version,
             directory,
             register,
             transport,
@@ -265,6 +279,7 @@ impl Table {
                 asked,
                 denied,
                 version: NEWEST,
+                hold_version,
                 sequence,
                 reports,
                 disk_percent,

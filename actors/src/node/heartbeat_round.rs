@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use polyraft_core::cluster::leader_reports::LeaderReports;
 use polyraft_core::cluster::node_support::NodeSupport;
 use polyraft_core::ids::NodeId;
+use polyraft_core::mutation::Mutation;
 use polyraft_core::split_mix::mix;
 use polyraft_core::time::Moment;
 
@@ -46,6 +47,7 @@ impl NodeParts {
             disk_percent: self
                 .disk_usage()
                 .map_or(0, |(used, total)| used.saturating_mul(100).div_ceil(total) as u32),
+            hold_version: self.settings.hold_version.filter(|_| !Mutation::HoldUnannounced.is_on()),
             directory: &self.directory,
             register: &*self.register,
             transport: &*self.transport,

@@ -1,6 +1,6 @@
 //! Node parts: what outlives every actor of a node, and from which any actor can be rebuilt.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
@@ -129,6 +129,8 @@ pub struct NodeSettings {
     pub balance: BalanceConfig,
     /// How often replicas are compared.
     pub compare: CompareConfig,
+    /// The cluster version does not rise above this by itself.
+    pub hold_version: Option<u32>,
 }
 
 /// The actors that serve the whole node, in their current incarnations.
@@ -311,7 +313,7 @@ impl NodeParts {
         self.directory.elsewhere.is_removed() && self.cluster.map().has_registry()
     }
 
-    /// The cluster version: the registry's, or without one the lowest that this node's peers have announced.
+    /// The cluster version: the registry's, or without one the newest that this node and its peers support and allow.
     pub fn cluster_version(&self) -> u32 {
         let map = self.cluster.map();
         if map.has_registry() {
@@ -319,7 +321,19 @@ impl NodeParts {
         }
         let announced = self.directory.beats.versions();
         let of = |peer| announced.get(&peer).copied().unwrap_or(0);
-        self.peers().into_iter().map(of).fold(cluster_version::NEWEST, u32::min)
+        self.peers().into_iter().map(of).fold(self.allowed_version(), u32::min)
+    }
+
+    /// The nodes that hold the cluster version, this one included, each with the version that it allows.
+    pub fn version_holds(&self) -> BTreeMap<NodeId, u32> {
+        let mut holds = self.directory.beats.version_holds();
+        holds.extend(self.settings.hold_version.map(|version| (self.node, version)));
+        holds
+    }
+
+    /// This build's cluster version, or the lowest hold below it.
+    pub(crate) fn allowed_version(&self) -> u32 {
+        self.version_holds().into_values().fold(cluster_version::NEWEST, u32::min)
     }
 
     /// Whether this node has searched in vain for its cluster ever since its start. The nodes that it remembers may all

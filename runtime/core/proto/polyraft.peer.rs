@@ -224,6 +224,9 @@ pub struct Beat {
     /// how full the sender's disk is; 0 if it does not say
     #[prost(uint32, tag = "17")]
     pub disk_percent: u32,
+    /// the cluster version must not rise above this by itself
+    #[prost(uint32, optional, tag = "18")]
+    pub hold_version: ::core::option::Option<u32>,
 }
 /// Changes of the groups that the sender leads. Its field has a number of its own within frames, as that of
 /// `FoundingFrame`.

@@ -59,6 +59,8 @@ pub enum Mutation {
     EpochIgnored,
     /// The cluster version is raised before every member supports it.
     VersionRaisedEarly,
+    /// A node's heartbeats leave out that it holds the cluster version.
+    HoldUnannounced,
     /// The registry's changes leave out deleted rows.
     DeletionOmitted,
     /// A replica leaves before its successor has caught up.

@@ -244,5 +244,6 @@ pub fn settings(config: &NodeConfig) -> NodeSettings {
         in_sync: *config.in_sync(),
         balance: *config.balance(),
         compare: *config.compare(),
+        hold_version: config.cluster().hold_version(),
     }
 }

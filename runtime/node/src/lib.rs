@@ -96,6 +96,7 @@ pub use group_handle::{Applied, AppliedBatch, GroupHandle};
 pub use local_cluster::{LocalCluster, LocalClusterError};
 pub use metadata_watch::{MetadataEvent, MetadataWatch};
 pub use node::Node;
+pub use node::versions::Upgrade;
 pub use node_error::{CreateGroupError, NotReady, ReloadError, StartError};
 pub use node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
 pub use polyraft_actors::control::maintenance::comparison::{Comparison, Difference};

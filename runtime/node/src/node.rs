@@ -19,6 +19,7 @@ mod placement;
 mod replicas;
 mod storage;
 mod topics;
+pub(crate) mod versions;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -63,6 +64,21 @@ const TRANSFER_PAUSE: Duration = Duration::from_millis(50);
 
 /// A running node. A cheap clone. [`Node::stop`] ends it in good order; dropping the last clone ends
 /// it abruptly, as a crash would: nothing acknowledged is lost, and callers get `Unknown`.
+///
+/// | subject | main calls |
+/// |---|---|
+/// | start and stop | [`start`](Self::start), [`ready`](Self::ready), [`stop`](Self::stop), [`check_data_dir`](Self::check_data_dir) |
+/// | identity and settings | [`id`](Self::id), [`cluster`](Self::cluster), [`config`](Self::config), [`batching`](Self::batching), [`set_batching`](Self::set_batching), [`reload_certificates`](Self::reload_certificates) |
+/// | finding groups | [`group`](Self::group), [`group_by_id`](Self::group_by_id), [`groups`](Self::groups), [`find_group`](Self::find_group) |
+/// | changing groups | [`ensure_group`](Self::ensure_group), [`add_spread_group`](Self::add_spread_group), [`add_group`](Self::add_group), [`add_groups`](Self::add_groups), [`move_group`](Self::move_group), [`move_groups`](Self::move_groups), [`cancel_move`](Self::cancel_move), [`remove_group`](Self::remove_group), [`remove_groups`](Self::remove_groups) |
+/// | topics | [`create_topic`](Self::create_topic), [`create_topics`](Self::create_topics), [`alter_topic`](Self::alter_topic), [`add_partitions`](Self::add_partitions), [`delete_topic`](Self::delete_topic), [`partition`](Self::partition) |
+/// | metadata | [`metadata`](Self::metadata), [`read_metadata`](Self::read_metadata), [`watch_metadata`](Self::watch_metadata), [`registry`](Self::registry), [`known_nodes`](Self::known_nodes) |
+/// | nodes | [`add_node`](Self::add_node), [`drain`](Self::drain), [`undrain`](Self::undrain), [`risks_of`](Self::risks_of), [`change`](Self::change), [`force_change`](Self::force_change), [`cancel_removal`](Self::cancel_removal) |
+/// | leaders and balance | [`leadership`](Self::leadership), [`replication`](Self::replication), [`move_leader`](Self::move_leader), [`set_preferred_leader`](Self::set_preferred_leader), [`hand_over`](Self::hand_over), [`spread_group`](Self::spread_group), [`plan_balance`](Self::plan_balance), [`pause_balancing`](Self::pause_balancing), [`resume_balancing`](Self::resume_balancing) |
+/// | health | [`unready`](Self::unready), [`health`](Self::health), [`status`](Self::status), [`links`](Self::links), [`subscribe`](Self::subscribe), [`fenced`](Self::fenced), [`storage_failure`](Self::storage_failure) |
+/// | disk | [`storage_bytes`](Self::storage_bytes), [`is_short_of_space`](Self::is_short_of_space), [`defragment`](Self::defragment) |
+/// | backup and repair | [`backup`](Self::backup), [`restore`](Self::restore), [`compare_replicas`](Self::compare_replicas), [`replace_replica`](Self::replace_replica), [`skip_command`](Self::skip_command) |
+/// | upgrades | [`cluster_version`](Self::cluster_version), [`upgrade`](Self::upgrade), [`machine_version`](Self::machine_version) |
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use polyraft_core::cluster::cluster_map::{ClusterMap, ClusterMapStore, MappedNode};
-use polyraft_core::cluster::cluster_version::{WITH_CHECKS, WITH_REGISTRY};
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_CHECKS, WITH_REGISTRY};
 use polyraft_core::ids::NodeId;
 
 use crate::data_dir::identity::{
@@ -43,9 +43,17 @@ impl ClusterFile {
     /// What was saved last; an empty map in a directory without the file.
     ///
     /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// The file cannot be read, is damaged, or names a cluster version that this build does not support.
     pub fn load(&self) -> Result<ClusterMap, IdentityError> {
         let map = load_file(&self.dir, FILE, decode)?;
+        if map.version > NEWEST {
+            let dir = self.dir.clone();
+            return Err(IdentityError::NewerCluster {
+                dir,
+                stored: map.version,
+                supported: NEWEST,
+            });
+        }
         self.register.set_cluster_version(map.version);
         Ok(map)
     }
@@ -133,6 +141,17 @@ mod tests {
         assert_eq!(file.load().unwrap(), ClusterMap::default());
         file.save(&map()).unwrap();
         assert_eq!(file.load().unwrap(), map());
+    }
+
+    #[test]
+    fn a_later_cluster_version_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = file(dir.path());
+        file.save(&ClusterMap { version: NEWEST, ..map() }).unwrap();
+        file.load().expect("this build's version");
+        file.save(&ClusterMap { version: NEWEST + 1, ..map() }).unwrap();
+        let error = file.load().unwrap_err();
+        assert!(matches!(error, IdentityError::NewerCluster { supported: NEWEST, .. }), "{error}");
     }
 
     #[test]

@@ -90,6 +90,19 @@ pub enum IdentityError {
         /// The format this version reads.
         supported: u32,
     },
+    /// The cluster version was raised by a later release.
+    #[error(
+        "{} has cluster version {stored}, and this release supports up to {supported}: start a later release",
+        dir.display()
+    )]
+    NewerCluster {
+        /// The directory.
+        dir: PathBuf,
+        /// The cluster version on disk.
+        stored: u32,
+        /// The newest one that this build supports.
+        supported: u32,
+    },
     /// The identity file is damaged.
     #[error("{} is damaged: bring the newest data back, or start with an empty directory", path.display())]
     Damaged {

@@ -4,8 +4,9 @@
 //! node heartbeats announce what each node supports ─all members→ RaiseVersion → registry → every node's map and data directory
 //! ```
 //!
-//! An older node faults on a command that it does not know, and drops unknown fields. So each new command, and each
-//! change of what `apply` does, takes the next version and waits until the cluster has it.
+//! An older node faults on a command that it does not know, and drops unknown fields. So each new command, each
+//! change of what `apply` does, and **each new stored format** takes the next version and waits until the cluster has it.
+//! Operators hold the version during an upgrade, and until they raise it every node must be able to return to the previous release.
 //!
 //! | version | adds |
 //! |---|---|
@@ -21,8 +22,9 @@
 //! | 9 | state files, which earlier versions would drop from snapshots and backups |
 //! | 10 | the server's topics for Kafka's clients, which earlier versions would take for keyspaces |
 //!
-//! Promise: the registry's version never falls. From version 2 on, nodes of an earlier one neither start on a member's
-//! data directory nor connect.
+//! Promise: the registry's version never falls. From version 2 on, nodes of versions 0 and 1 neither start on a member's
+//! data directory nor connect. This build does not serve in a cluster of a later version than its own. Release 0.1.2 lacks that
+//! check, so version 11 must also raise the format of the data directory and the lowest wire version.
 
 /// The version that brought the registry and compressed batches.
 pub const WITH_REGISTRY: u32 = 1;

@@ -37,6 +37,8 @@ pub struct HeartbeatFrame {
     pub denied: Vec<Lead>,
     /// The newest [cluster version](crate::cluster::cluster_version) that the sender supports.
     pub version: u32,
+    /// The cluster version must not rise above this by itself.
+    pub hold_version: Option<u32>,
     /// The last durable record of its journal; 0 if it does not say.
     pub sequence: u64,
     /// How far the leader reports between the two nodes are.
@@ -76,6 +78,7 @@ impl HeartbeatFrame {
             is_stalled,
             decompresses: self.version >= WITH_REGISTRY,
             version: self.version,
+            hold_version: self.hold_version,
             sequence: self.sequence,
             disk_percent: self.disk_percent,
             report_sent: self.reports.sent,
@@ -109,6 +112,7 @@ impl HeartbeatFrame {
             asked,
             denied,
             version,
+            hold_version: raw.hold_version,
             sequence: raw.sequence,
             reports,
             disk_percent: raw.disk_percent,
@@ -153,6 +157,7 @@ mod tests {
             asked: vec![lead(1, 5), lead(2, 6)],
             denied: vec![lead(7, 1)],
             version: 2,
+            hold_version: Some(1),
             sequence: 8,
             disk_percent: 81,
             reports: ReportStatus { sent: 4, missed: 5, out: vec![GroupId::new(6)] },
@@ -167,6 +172,7 @@ mod tests {
             asked: vec![],
             denied: vec![],
             version: 0,
+            hold_version: None,
             sequence: 0,
             reports: ReportStatus::default(),
             disk_percent: 0,

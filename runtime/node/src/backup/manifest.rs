@@ -21,7 +21,7 @@ const BYTES_MAX: u64 = 512 << 20;
 pub struct Manifest {
     /// The name of the cluster.
     pub cluster: String,
-    /// The newest cluster version of the node that was asked. Earlier builds refuse the backup.
+    /// The cluster version when the backup ended. Builds that do not support it refuse the backup.
     pub cluster_version: u32,
     /// Confirmed groups have every write that was acknowledged before this time.
     pub began_ms: u64,

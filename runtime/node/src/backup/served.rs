@@ -9,12 +9,12 @@ use bytes::Bytes;
 use polyraft_actors::control::maintenance::{
     Outcome, Refused, Unavailable, call, is_connected, positions,
 };
-use polyraft_actors::control::{checked_change, registry_client, survey};
+use polyraft_actors::control::{checked_change, registry_client, survey, version_raise};
 use polyraft_actors::node::node_parts::NodeParts;
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_BACKUPS, WITH_FILES};
+use polyraft_core::cluster::cluster_version::{WITH_BACKUPS, WITH_FILES};
 use polyraft_core::cluster::reconciler::LAG_MAX;
 use polyraft_core::cluster::registry::{
-    Command, REGISTRY_GROUP, Registry, RegistryError, Restoration, codec,
+    Command, REGISTRY_GROUP, Refusal, Registry, RegistryError, Restoration, codec,
 };
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::proto::call::Kind;
@@ -67,8 +67,11 @@ async fn catalogue(node: &Node) -> Outcome<Bytes> {
     };
     let groups = health.groups.iter().filter(|(id, _)| **id != REGISTRY_GROUP);
     let groups = groups.map(|(id, it)| (id.get(), it.name.clone(), title(*id, &it.name))).collect();
-    let catalogue =
-        Catalogue { cluster: node.cluster().to_owned(), cluster_version: NEWEST, groups };
+    let catalogue = Catalogue {
+        cluster: node.cluster().to_owned(),
+        cluster_version: node.cluster_version(),
+        groups,
+    };
     let registry = health.registry.as_deref().map(codec::encode_registry).unwrap_or_default();
     Ok([&json(&catalogue)[..], b"\n", &registry].concat().into())
 }
@@ -131,10 +134,11 @@ async fn look(
 ) -> Outcome<(Target, Arc<Registry>)> {
     let registry = checked_change::current(parts).await?;
     if registry.version() < WITH_FILES {
-        let older = registry.raise(NEWEST, survey::upgraded(parts)).err();
-        return Err(Unavailable(
-            older.map_or("the cluster version is being raised".into(), |it| it.to_string()),
-        ));
+        return Err(match version_raise::to_at_least(parts, &registry, WITH_FILES) {
+            Ok(_) => Unavailable("the cluster version is being raised".into()),
+            Err(held @ Refusal::VersionHeld(_)) => Refused(held.to_string()),
+            Err(older) => Unavailable(older.to_string()),
+        });
     }
     registry.check_restoration(restoration).map_err(RegistryError::from)?;
     let advice = "Start that node, or remove it as dead";

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::retried;
+use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::cluster::registry::codec;
 use polyraft_core::ids::GroupId;
 use tokio::sync::mpsc;
@@ -55,7 +56,7 @@ pub async fn take(
     let (groups, missing) = save_in_order(cluster, &folder, [first, others], &meter).await?;
     let manifest = Manifest {
         cluster: catalogue.cluster,
-        cluster_version: catalogue.cluster_version,
+        cluster_version: final_version(cluster, catalogue.cluster_version).await,
         began_ms: folder.began_ms,
         ended_ms: now_ms(),
         is_of_all_groups: asked.is_empty(),
@@ -76,6 +77,20 @@ pub async fn take(
         tracing::warn!(%error, "the backup is complete, but the cluster has not noted its time");
     }
     Ok(backup)
+}
+
+/// The cluster version after all groups are saved. If it has risen from `first` meanwhile, some may have newer formats.
+async fn final_version(cluster: &impl Cluster, first: u32) -> u32 {
+    if first >= NEWEST {
+        return first;
+    }
+    match transfer::catalogue(cluster).await {
+        Ok((catalogue, _)) => catalogue.cluster_version.max(first),
+        Err(error) => {
+            tracing::warn!(%error, "the cluster version is unknown: earlier releases may refuse this backup");
+            NEWEST
+        }
+    }
 }
 
 async fn save_in_order(

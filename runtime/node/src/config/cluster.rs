@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_REGISTRY};
 use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::PeerAddress;
@@ -25,6 +26,7 @@ pub struct ClusterConfig {
     profile: Profile,
     timing: TimingConfig,
     read_leases: bool,
+    hold_version: Option<u32>,
     groups: Vec<GroupSpec>,
 }
 
@@ -77,6 +79,15 @@ impl ClusterConfig {
     /// clocks that run equally fast, within 10 %. Default: yes.
     pub fn read_leases(&self) -> bool {
         self.read_leases
+    }
+
+    /// The [cluster version](crate::Node::cluster_version) does not rise above this by itself, so that every node can return to
+    /// the release that it had before an upgrade. [`Upgrade::raise_version`](crate::Upgrade::raise_version) ends the upgrade.
+    ///
+    /// From 1 to this build's version. One node's setting holds the whole cluster. It does not lower the registry's version.
+    /// Default: none, so that the version rises with the last upgraded node.
+    pub fn hold_version(&self) -> Option<u32> {
+        self.hold_version
     }
 
     /// Groups that exist from the cluster's first start, ascending by id.
@@ -154,6 +165,7 @@ pub struct ClusterConfigBuilder {
     pub(crate) profile: Profile,
     pub(crate) timing: Option<TimingConfig>,
     pub(crate) read_leases: Option<bool>,
+    pub(crate) hold_version: Option<u32>,
     pub(crate) groups: Vec<GroupSpec>,
 }
 
@@ -217,6 +229,13 @@ impl ClusterConfigBuilder {
         self
     }
 
+    /// Keeps the cluster version from rising above `version` by itself; see [`ClusterConfig::hold_version`].
+    #[must_use]
+    pub fn hold_version(mut self, version: u32) -> Self {
+        self.hold_version = Some(version);
+        self
+    }
+
     /// Adds a group.
     #[must_use]
     pub fn group(mut self, group: GroupSpec) -> Self {
@@ -242,6 +261,12 @@ impl ClusterConfigBuilder {
         match &self.name {
             Some(name) => findings.require(is_name(name), "cluster.name", name, NAME_RULE),
             None => findings.missing("cluster.name"),
+        }
+        if let Some(version) = self.hold_version {
+            const _: () = assert!(NEWEST == 10, "the rule below names the newest version");
+            let is_known = (WITH_REGISTRY..=NEWEST).contains(&version);
+            let rule = "must be a cluster version from 1 to 10";
+            findings.require(is_known, "cluster.hold_version", version, rule);
         }
         self.check_nodes(findings);
         self.check_groups(findings);
@@ -322,6 +347,7 @@ impl ClusterConfigBuilder {
             join: self.join,
             profile: self.profile,
             read_leases: self.read_leases.unwrap_or(true),
+            hold_version: self.hold_version,
             timing: self.timing.unwrap_or_else(|| self.profile.timing()),
             groups: self.groups,
         }
@@ -403,6 +429,17 @@ mod tests {
             assert!(text.contains(wanted), "{wanted} is missing in {text}");
         }
         assert_eq!(errors.as_slice().len(), 12, "{text}");
+    }
+
+    #[test]
+    fn only_a_known_cluster_version_can_be_held() {
+        for good in [1, NEWEST] {
+            assert_eq!(three().hold_version(good).build().unwrap().hold_version(), Some(good));
+        }
+        for bad in [0, NEWEST + 1] {
+            let text = three().hold_version(bad).build().unwrap_err().to_string();
+            assert!(text.contains(&format!("cluster.hold_version = {bad}: must be")), "{text}");
+        }
     }
 
     #[test]

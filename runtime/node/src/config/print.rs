@@ -165,6 +165,7 @@ fn cluster(cluster: &ClusterConfig) -> Option<Value> {
         ("name", text(cluster.name())),
         ("profile", text(cluster.profile())),
         ("read_leases", Some(cluster.read_leases().into())),
+        ("hold_version", cluster.hold_version().map(Value::from)),
         ("nodes", Some(Value::Array(nodes.collect()))),
         ("join", Some(Value::Array(cluster.join().iter().map(|at| at.clone().into()).collect()))),
         ("groups", Some(Value::Array(groups.collect()))),

@@ -41,14 +41,6 @@ impl Node {
         self.parts().fencing.of_node().map(|fence| fence.to_string())
     }
 
-    /// Which commands all nodes understand. 0: a node of release 0.1.0 may be among them. 1: all know the registry.
-    /// 2: all check changes and keep the history of their starts. 3: all take long keys, and answers of any size.
-    /// 4: all know the etcd server's proofs of tokens. 5: all sweep its compacted versions in the background. 6: all know
-    /// topics. 7: all know sessions, feeds and snapshots of own storage. Once a registry has it, it never falls. Never waits.
-    pub fn cluster_version(&self) -> u32 {
-        self.parts().cluster_version()
-    }
-
     /// Which nodes are up, and which groups lack replicas or a quorum. Asks every connected node, needs no quorum, and
     /// takes 2.5 s at most.
     ///

@@ -6,6 +6,7 @@
 //! | `GET /cluster/check` | read | see [`crate::admin::cluster_check`] |
 //! | `POST /cluster/changes` | operate | a [`ClusterChange`], with the options of a [`ChangeRequest`] |
 //! | `POST /cluster/removals` | destroy | a [`ClusterRemoval`], likewise |
+//! | `POST /cluster/raise-version` | destroy | [`polyraft::Upgrade::raise_version`] |
 //! | `POST /cluster/skips/GROUP/ENTRY/COMMAND` | destroy | [`Node::skip_command`]; the numbers are in the path, so the audit line has them |
 //!
 //! Changes are answered once they are decided; `GET /cluster` tells how far they are carried out. 409: the change
@@ -51,6 +52,7 @@ pub(crate) fn routes(node: Node, kinds: Kinds, access: &Access) -> Router {
     let change = Router::new().route("/cluster/changes", post(change)).with_state(node.clone());
     let remove = Router::new()
         .route("/cluster/removals", post(remove))
+        .route("/cluster/raise-version", post(raise_version))
         .route("/cluster/skips/{group}/{entry}/{command}", post(skip))
         .with_state(node);
     access
@@ -128,12 +130,10 @@ async fn remove(
 async fn skip(
     State(node): State<Node>,
     Path((group, index, sub_index)): Path<(u64, u64, u32)>,
-    RawQuery(query): RawQuery,
+    query: RawQuery,
     body: String,
 ) -> Outcome {
-    if query.is_some() || !matches!(body.trim(), "" | "{}") {
-        return Err(bad_request("a skip takes no options, and has no dry run"));
-    }
+    refuse_options("a skip", query, &body)?;
     in_service(&node)?;
     let about = format!("group {group}, entry {index}, command {sub_index}");
     match node.skip_command(GroupId::new(group), LogIndex::new(index), sub_index).await {
@@ -143,6 +143,21 @@ async fn skip(
         }
         Err(error) => Err(conflict(format!("{about}: {error}"))),
     }
+}
+
+async fn raise_version(State(node): State<Node>, query: RawQuery, body: String) -> Outcome {
+    refuse_options("a raise of the version", query, &body)?;
+    in_service(&node)?;
+    let version = decided(&node, "", node.upgrade().raise_version().await).await?;
+    Ok(format!("the cluster version is {version}, the newest that node {} supports\n", node.id()))
+}
+
+/// A call that cannot be undone must not ignore an option, such as a dry run.
+fn refuse_options(call: &str, RawQuery(query): RawQuery, body: &str) -> Result<(), Answer> {
+    if query.is_some() || !matches!(body.trim(), "" | "{}") {
+        return Err(bad_request(&format!("{call} takes no options, and has no dry run")));
+    }
+    Ok(())
 }
 
 /// `?dry_run=true` must not be taken for the real change.

@@ -84,6 +84,9 @@ fn words(error: &RegistryError, name_of: impl FnOnce(GroupId) -> Option<String>)
         RegistryError::Refused(RegistryRefusal::BelowMinimum(_)) => {
             "it would have fewer voters than its topic's min_in_sync".to_owned()
         }
+        RegistryError::Refused(RegistryRefusal::VersionHeld(_)) => {
+            format!("{error}, with `polyraft cluster raise-version`")
+        }
         // A node of an earlier version names the registry by its id.
         other => other.to_string().replace(&format!("group {REGISTRY_GROUP}"), "the registry"),
     }

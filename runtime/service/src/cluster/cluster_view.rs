@@ -51,6 +51,9 @@ pub struct HealthView {
     pub age_ms: Option<u64>,
     /// The cluster version: what every member understands.
     pub cluster_version: u32,
+    /// The nodes that set `cluster.hold_version`, by id, with its value.
+    #[serde(default)]
+    pub version_holds: BTreeMap<u64, u32>,
     /// The nodes that are not removed, by id.
     pub nodes: BTreeMap<u64, NodeView>,
     /// The registry's own group, if there is one.
@@ -193,12 +196,14 @@ fn configured(node: &Node) -> ClusterReport {
 
 impl HealthView {
     fn of(node: &Node, health: &ClusterHealth) -> Self {
+        let holds = node.upgrade().holds().into_iter();
         let own = Self {
             node: node.id().get(),
             out_of_service: out_of_service(node),
             is_confirmed: health.is_confirmed,
             age_ms: health.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
             cluster_version: node.cluster_version(),
+            version_holds: holds.map(|(id, version)| (id.get(), version)).collect(),
             ..Self::default()
         };
         // Such a node has no links, and would call every other one down.

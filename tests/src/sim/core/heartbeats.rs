@@ -72,6 +72,7 @@ impl Heartbeats {
             asked,
             denied,
             version: cluster_version::NEWEST,
+            hold_version: None,
             sequence: 0,
             reports: Default::default(),
         }

@@ -85,6 +85,7 @@ impl Sabotage {
         Self::Code(Mutation::DuplicatesInBatch),
         Self::Code(Mutation::EpochIgnored),
         Self::Code(Mutation::VersionRaisedEarly),
+        Self::Code(Mutation::HoldUnannounced),
         Self::Code(Mutation::DeletionOmitted),
         Self::Code(Mutation::OldReplicaRemovedEarly),
         Self::Code(Mutation::RemoteLearnerPromoted),

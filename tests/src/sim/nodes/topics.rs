@@ -22,6 +22,7 @@ use std::time::Duration;
 use disks::Disks;
 use faults::Frames;
 use polyraft::{GroupId, Leadership, Node, NodeId, Spread, TopicSpec};
+use polyraft_core::cluster::cluster_version::WITH_TOPICS;
 use polyraft_core::mutation::Mutation;
 use revisions::Revisions;
 use tokio::task::JoinSet;
@@ -75,6 +76,7 @@ pub(super) fn symptom(sabotage: Sabotage, seed: u64) -> Option<&'static str> {
         EpochIgnored => (Metadata, "a stale epoch was accepted"),
         DeletionOmitted => (Metadata, "a watch differs"),
         VersionRaisedEarly => (Version, "the version was raised"),
+        HoldUnannounced => (Version, "the version was raised past the hold"),
         OldReplicaRemovedEarly => (Moves, "too few voters"),
         // It takes two learners: a growing group keeps an odd number of voters.
         RemoteLearnerPromoted => (Idle, "a remote copy votes"),
@@ -118,6 +120,8 @@ struct Topics {
     frames: Arc<Mutex<Frames>>,
     revisions: Revisions,
     writes: JoinSet<clients::Answer>,
+    /// The one node that holds the cluster version below that of topics, from its next start on.
+    holder: Option<NodeId>,
     /// Whether each step begins a write.
     is_loaded: bool,
     /// Of the topic that clients write to.
@@ -154,6 +158,7 @@ impl Topics {
             frames,
             revisions,
             writes,
+            holder: None,
             is_loaded,
             min_in_sync,
             poisons,
@@ -177,6 +182,7 @@ impl Topics {
     fn start(&mut self, node: NodeId, remains: NodeRemains) {
         let (poison, options) = (self.world.next_number(), &mut self.world.cluster.options);
         options.settings.profile.labels.datacenter = self.datacenters.of(node).to_owned();
+        options.settings.hold_version = (self.holder == Some(node)).then_some(WITH_TOPICS - 1);
         options.machine =
             Arc::new(move |_, _| Box::new(Ledger { fails_at: Some(poison), ..Ledger::default() }));
         self.poisons.insert(node, poison);

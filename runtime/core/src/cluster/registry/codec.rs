@@ -381,7 +381,8 @@ pub(crate) fn refusal_to_proto(refusal: Refusal) -> proto::Refusal {
         Refusal::RemovedGroup(group) => (Kind::RemovedGroup, none, group),
         Refusal::AddressTaken(node) => (Kind::AddressTaken, node, no_group),
         Refusal::OlderNode(node) => (Kind::OlderNode, node, no_group),
-        Refusal::OlderCluster => (Kind::OlderCluster, none, no_group),
+        // The registry knows of no holds: the caller's own node finds them.
+        Refusal::OlderCluster | Refusal::VersionHeld(_) => (Kind::OlderCluster, none, no_group),
         Refusal::NothingToCancel => (Kind::NothingToCancel, none, no_group),
         Refusal::FilesDiffer(node) => (Kind::FilesDiffer, node, no_group),
         Refusal::BeingDeleted(node) => (Kind::BeingDeleted, node, no_group),

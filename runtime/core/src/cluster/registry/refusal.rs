@@ -100,6 +100,11 @@ pub enum Refusal {
     /// A backup has a topic whose name another topic has now.
     #[error("another topic has this name by now: delete that first")]
     OtherTopic,
+    /// The change needs a later cluster version, and this node holds the version.
+    #[error(
+        "this needs a later cluster version, and node {0} sets cluster.hold_version: raise the version first"
+    )]
+    VersionHeld(NodeId),
 }
 
 /// How messages call a group.

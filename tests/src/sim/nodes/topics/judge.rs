@@ -27,6 +27,8 @@ impl Topics {
         for node in &self.world.cluster.nodes {
             let is_early = older.is_some() && node.api.cluster_version() >= WITH_TOPICS;
             assert!(!is_early, "the version was raised without {older:?}");
+            let is_past = self.holder.is_some() && node.api.cluster_version() >= WITH_TOPICS;
+            assert!(!is_past, "the version was raised past the hold of {:?}", self.holder);
             self.revisions.follow(node).await;
         }
     }

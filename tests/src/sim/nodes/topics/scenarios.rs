@@ -1,6 +1,7 @@
 //! The scenarios about acknowledgements, idle groups, leader reports, moves and the cluster version.
 
 use polyraft::{Ack, NodeId, ProposeError, REGISTRY_GROUP, Registry, RegistryRefusal, TopicSpec};
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_TOPICS};
 use polyraft_core::mutation::Mutation;
 
 use super::faults::Fault::{self, *};
@@ -155,12 +156,50 @@ impl Topics {
         assert_eq!(created, Err(RegistryRefusal::OlderNode(older).into()));
         let written = write.await.expect("no call panics");
         assert!(matches!(written, Err(ProposeError::OlderCluster { .. })), "{written:?}");
+        let raised = self.call("version raised", node.upgrade().raise_version()).await;
+        assert_eq!(raised, Err(RegistryRefusal::OlderNode(older).into()));
         if self.world.runs(older) {
             self.inflict(Crash, older).await;
         }
         self.world.note("upgraded", || older.to_string());
         lock(&self.frames).older = None;
+        self.holder = self.world.dice.per_mille(600).then_some(older);
         self.heal().await;
+        if let Some(holder) = self.holder {
+            self.hold_and_raise(holder).await;
+        }
         self.create(1).await;
+    }
+
+    /// One node's hold binds all, through faults of any node, until the operator raises the version.
+    async fn hold_and_raise(&mut self, holder: NodeId) {
+        self.until_version(WITH_TOPICS - 1).await;
+        for _ in 0..2 {
+            let victim = self.any_node().await.id();
+            let fault = self.world.dice.pick(&[Crash, Cut, Deaf, LostFrames]);
+            self.inflict(fault, victim).await;
+            self.steps(3_000).await;
+            self.heal().await;
+            self.steps(3_000).await;
+        }
+        self.until(Self::difference).await;
+        let node = self.any_node().await;
+        let created =
+            self.call("topic created", node.create_topic(TopicSpec::new("held", "ledger"))).await;
+        assert_eq!(created, Err(RegistryRefusal::VersionHeld(holder).into()));
+        // The running node keeps its setting.
+        self.holder = None;
+        let raised = self.call("version raised", node.upgrade().raise_version()).await;
+        assert_eq!(raised, Ok(NEWEST));
+        self.until_version(NEWEST).await;
+    }
+
+    async fn until_version(&mut self, version: u32) {
+        self.until(|this| {
+            let mut nodes = this.world.cluster.nodes.iter();
+            let other = nodes.find(|node| node.api.cluster_version() != version)?;
+            Some(format!("node {} has cluster version {}", other.id, other.api.cluster_version()))
+        })
+        .await;
     }
 }

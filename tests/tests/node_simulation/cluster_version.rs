@@ -1,0 +1,84 @@
+//! Goal: a held cluster version rises only at an operator's request. Method: scripted runs in virtual time. The workload
+//! `topics` holds the version under faults.
+
+use std::time::Duration;
+
+use polyraft::NodeId;
+use polyraft_actors::control::registry_client;
+use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::registry::Command;
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
+};
+
+const DEADLINE: Duration = Duration::from_secs(90);
+const HELD: u32 = NEWEST - 1;
+
+fn start_held(nodes: u64) -> MemoryCluster {
+    let mut options = MemoryOptions::new(Threads::One, 1);
+    options.settings = settings(Duration::from_millis(100), 2, 10);
+    options.settings.hold_version = Some(HELD);
+    MemoryCluster::start(nodes, options)
+}
+
+/// All nodes reach this version, and still have it a while later.
+async fn settles_at(cluster: &MemoryCluster, version: u32) {
+    let all_have_it = || cluster.nodes.iter().all(|node| node.api.cluster_version() == version);
+    wait_until("the cluster version", DEADLINE, all_have_it).await;
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert!(all_have_it(), "it has not stayed at {version}");
+}
+
+#[test]
+fn a_single_node_holds_the_version_before_and_after_it_has_a_registry() {
+    simulate(async {
+        let mut cluster = start_held(1);
+        let node = cluster.node(1).started().await.clone();
+        settles_at(&cluster, HELD).await;
+        assert!(!node.has_registry());
+        node.ensure_group("orders").await.unwrap();
+        settles_at(&cluster, HELD).await;
+        for _repeated in 0..2 {
+            assert_eq!(node.upgrade().raise_version().await, Ok(NEWEST));
+        }
+        settles_at(&cluster, NEWEST).await;
+        // The setting is still there, and lowers nothing.
+        let remains = cluster.crash_node(1).await;
+        cluster.restart(1, remains);
+        settles_at(&cluster, NEWEST).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn the_version_rises_by_itself_when_the_last_hold_is_gone() {
+    simulate(async {
+        let mut cluster = start_held(3);
+        cluster.node(1).started().await.ensure_group("orders").await.unwrap();
+        cluster.options.settings.hold_version = None;
+        for id in 1..=3 {
+            settles_at(&cluster, HELD).await;
+            let holders = (id..=3).map(|id| (NodeId::new(id), HELD));
+            assert_eq!(cluster.node(1).api.upgrade().holds(), holders.collect());
+            let remains = cluster.crash_node(id).await;
+            cluster.restart(id, remains);
+        }
+        settles_at(&cluster, NEWEST).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_node_stops_serving_in_a_cluster_of_a_later_version() {
+    simulate(async {
+        let cluster = start_held(1);
+        let node = cluster.node(1).started().await;
+        let orders = node.ensure_group("orders").await.unwrap();
+        let raise = Command::RaiseVersion { version: NEWEST + 1, nodes: [node.id()].into() };
+        registry_client::insist(&cluster.node(1).parts, raise).await.unwrap();
+        let says_why = || node.unready().iter().any(|why| why.ends_with("upgrade this node"));
+        wait_until("the node to leave service", DEADLINE, says_why).await;
+        orders.read("").await.expect_err("it may misread the rows");
+        cluster.stop().await;
+    });
+}
