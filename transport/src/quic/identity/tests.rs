@@ -9,7 +9,7 @@ use self::certificates::{Authority, CLUSTER, Leaf};
 use super::*;
 
 #[allow(dead_code, reason = "other tests use the rest")]
-#[path = "../../../tests/support/certificates.rs"]
+#[path = "../../../tests/transport/support/certificates.rs"]
 mod certificates;
 
 /// The files of node 1, right until a test changes them.

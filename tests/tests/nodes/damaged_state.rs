@@ -75,6 +75,9 @@ async fn is_faulted(group: &GroupHandle) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_row_is_counted_and_faults_its_group_and_is_not_served() {
+    if crate::own_process::passed_in_child() {
+        return;
+    }
     let metrics = install_metrics().expect("one recorder per process");
     let machines = Arc::new(|_, _: &_| Box::new(Ledger::default()) as Box<_>);
     let mut cluster = Cluster::prepare(Shape::new(3, 3), machines).await;

@@ -19,7 +19,7 @@ use polyraft_storage::state::state_store::TableStateStore;
 use polyraft_storage::table::memory::{FailedCommit, MemoryTable};
 use polyraft_tests::sim::core::Dice;
 
-use crate::segments::{APPEND, Files, REGRET, REMOVE, SIGN, Segments, command, data, digest};
+use super::segments::{APPEND, Files, REGRET, REMOVE, SIGN, Segments, command, data, digest};
 
 const GROUP: GroupId = GroupId::new(1);
 const SEEDS: u64 = 40;

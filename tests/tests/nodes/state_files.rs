@@ -2,9 +2,7 @@
 //! Method: a model with faults at every step, and real nodes in this process. The simulator's workload `files` has whole nodes
 //! under faults, and `polyraft-storage` cuts the power of a real file system.
 
-#[path = "state_files/model.rs"]
 mod model;
-#[path = "state_files/segments.rs"]
 mod segments;
 
 use std::fs;

@@ -203,6 +203,9 @@ async fn lies(seed: u64, panics: &AtomicU64) {
 
 #[test]
 fn a_lying_member_makes_nothing_panic() {
+    if crate::own_process::passed_in_child() {
+        return;
+    }
     let panics = Arc::new(AtomicU64::new(0));
     let count = panics.clone();
     let report = std::panic::take_hook();

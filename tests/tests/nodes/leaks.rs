@@ -29,6 +29,9 @@ async fn round(ends_in_order: bool) {
 /// SH-3: five rounds of start, use and end return threads and files to where they were.
 #[test]
 fn rounds_leak_neither_threads_nor_files() {
+    if crate::own_process::passed_in_child() {
+        return;
+    }
     // The test's own threads for blocking calls are gone at once: by default each stays for ten idle
     // seconds, and how many there were at the first count is chance.
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -3,18 +3,17 @@
 //! Method: real QUIC on loopback, through a UDP proxy that loses one direction or both.
 #![allow(clippy::unwrap_used, reason = "a test may fail where it stands")]
 
-mod support;
-
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use polyraft_core::ports::{Lane, Transport};
 use polyraft_transport::{Identity, Mtu, Refusal};
-use support::recorder::Event;
-use support::udp_proxy::UdpProxy;
-use support::{Authority, Leaf, QuicNode, at, config, id, join, runtime, wait_until};
 use tokio::runtime::Runtime;
+
+use crate::support::recorder::Event;
+use crate::support::udp_proxy::UdpProxy;
+use crate::support::{Authority, Leaf, QuicNode, at, config, id, join, runtime, wait_until};
 
 /// How many connections have been in use for a node's first link, one after the other.
 fn connections(node: &QuicNode) -> u64 {

@@ -3,7 +3,6 @@
 //! Method: whole nodes in virtual time. Changes go to the registry through any node; writes go on all the
 //! time, and the longest pause between two answers is measured.
 
-#[path = "members/machines.rs"]
 mod machines;
 
 use std::time::Duration;

@@ -7,7 +7,7 @@ use polyraft::{REGISTRY_GROUP, Spread, Topic, TopicSpec};
 use polyraft_tests::harness::cluster::{Cluster, Shape, insist};
 use polyraft_tests::harness::machines::add;
 
-use crate::{Scraper, inject};
+use super::{Scraper, inject};
 
 const OF_TOPICS: [&str; 2] = ["polyraft_partitions", "polyraft_topics"];
 const OF_STUCK_MOVES: [&str; 4] = [

@@ -6,13 +6,10 @@
 //! certificates, damaged data, a machine that fails. A family that never moved fails by name, as does one
 //! that the catalogue lacks, and one whose series grow with the groups.
 
-#[path = "metrics/disasters.rs"]
 mod disasters;
-#[path = "metrics/kafka.rs"]
 mod kafka;
-#[path = "../etcd-client/src/kafka_client.rs"]
+#[path = "../../etcd-client/src/kafka_client.rs"]
 mod kafka_client;
-#[path = "metrics/topics.rs"]
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -742,6 +739,9 @@ async fn series_with(groups: u64, scraper: &mut Scraper) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
+    if crate::own_process::passed_in_child() {
+        return;
+    }
     let mut scraper = Scraper::install();
     scraper.scrape();
     let mut cluster = Cluster::start(Shape::new(3, 2).with_proxies().with_chaos()).await;

@@ -106,6 +106,9 @@ async fn check(callers: Vec<JoinHandle<Caller>>, reader: &Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_drained_and_leaves_with_all_of_its_groups() {
+    if crate::own_process::passed_in_child() {
+        return;
+    }
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         PANICS.fetch_add(1, Ordering::Relaxed);

@@ -240,7 +240,7 @@ async fn another_clusters_data_is_refused() {
 fn an_unknown_key_is_refused_by_name() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
-    let example = include_str!("../../deploy/node.example.toml");
+    let example = include_str!("../../../deploy/node.example.toml");
     std::fs::write(&file, example).expect("an empty directory");
     NodeConfig::from_toml_file(&file).expect("the example is valid");
     std::fs::write(&file, format!("data_dri = \"/tmp\"\n{example}")).expect("a directory");

@@ -3,18 +3,6 @@
 //! Method: seeds of each workload of `sim::nodes`. The histories of concurrent clients also go to a search that trusts no log.
 //! Broken variants show that the checks would notice.
 
-#[path = "node_simulation/cluster_version.rs"]
-mod cluster_version;
-#[path = "../../runtime/node/examples/job_queue.rs"]
-#[allow(dead_code, reason = "only its test runs here")]
-mod job_queue;
-#[path = "node_simulation/placement.rs"]
-mod placement;
-#[path = "node_simulation/second_opinion.rs"]
-mod second_opinion;
-#[path = "node_simulation/test_kit.rs"]
-mod test_kit;
-
 use std::time::Duration;
 
 use polyraft::{GroupId, NodeId};
@@ -25,8 +13,9 @@ use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, simulate, wait_until,
 };
 use polyraft_tests::sim::nodes::{Counts, Fault, Report, Run, Sabotage, Workload};
-use second_opinion::wrong_keys;
 use tokio::time::Instant;
+
+use crate::second_opinion::wrong_keys;
 
 const SEEDS: u64 = 100;
 /// One in so many seeds is run a second time.

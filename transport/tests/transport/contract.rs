@@ -2,8 +2,6 @@
 //! Method: one suite, run on each; every wait is for a state.
 #![allow(clippy::unwrap_used, reason = "a test may fail where it stands")]
 
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,9 +10,12 @@ use bytes::Bytes;
 use polyraft_core::limits::FRAME_BYTES_MAX;
 use polyraft_core::ports::{Lane, SendError, Transport};
 use polyraft_transport::{MemoryNetwork, QuicTransport};
-use support::recorder::Event;
-use support::{Authority, DEADLINE, IDLE_TIMEOUT, Recorder, at, config, id, runtime, wait_until};
 use tokio::runtime::Runtime;
+
+use crate::support::recorder::Event;
+use crate::support::{
+    Authority, DEADLINE, IDLE_TIMEOUT, Recorder, at, config, id, runtime, wait_until,
+};
 
 /// Starts nodes on one kind of network.
 trait Rig: Sized {

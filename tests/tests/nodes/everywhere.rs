@@ -3,7 +3,6 @@
 //! Method: whole nodes in virtual time; callers on all of them, who try again once. The network's frames are read to
 //! count how far a call goes.
 
-#[path = "everywhere/embedding.rs"]
 mod embedding;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

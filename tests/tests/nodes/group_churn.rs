@@ -98,6 +98,9 @@ async fn round(nodes: &[Node], groups: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_come_and_go_without_a_trace() {
+    if crate::own_process::passed_in_child() {
+        return;
+    }
     let metrics = install_metrics().expect("one recorder per process");
     let groups = std::env::var("CHURN").map_or(30, |groups| groups.parse().expect("a number"));
     // A journal that forgets removed groups within each round.

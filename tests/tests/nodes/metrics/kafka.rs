@@ -17,8 +17,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::Scraper;
-use crate::kafka_client::{Client, Member, batch};
+use super::Scraper;
+use super::kafka_client::{Client, Member, batch};
 
 const TOPIC: &str = "events";
 const GROUP: &str = "readers";

@@ -4,8 +4,6 @@
 //! quinn client with a right certificate that writes wrong bytes.
 #![allow(clippy::unwrap_used, reason = "a test may fail where it stands")]
 
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,9 +16,10 @@ use polyraft_transport::{
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use support::recorder::Event;
-use support::{Authority, Leaf, QuicNode, at, config, id, join, runtime, wait_until};
 use tokio::runtime::Runtime;
+
+use crate::support::recorder::Event;
+use crate::support::{Authority, Leaf, QuicNode, at, config, id, join, runtime, wait_until};
 
 /// Node 1 under attack and its healthy peer 2; node 3 is a peer in name, for impostors to claim.
 struct Scene {
@@ -95,7 +94,7 @@ impl Scene {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(support::trusting::Trusting));
+            .with_custom_certificate_verifier(Arc::new(crate::support::trusting::Trusting));
         let mut tls = if certificate {
             let (chain, key) = self.authority.issue(&Leaf::of(3));
             let chain = CertificateDer::from_pem_slice(chain.as_bytes()).unwrap();
@@ -280,7 +279,7 @@ fn a_name_missing_or_doubled_does_not_even_start() {
     let other = config(2, "127.0.0.1:0", authority.identity(1));
     let started = QuicTransport::start(
         other,
-        Arc::new(support::Recorder::default()),
+        Arc::new(crate::support::Recorder::default()),
         runtime.handle().clone(),
     );
     assert!(matches!(started.err(), Some(StartError::Identity(_))));

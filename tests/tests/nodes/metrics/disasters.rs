@@ -6,7 +6,7 @@ use polyraft::{ApplyContext, ApplyError, LocalCluster, NodeId, Response, State, 
 use polyraft_tests::harness::cluster::{Cluster, Shape};
 use polyraft_tests::harness::stale_disks;
 
-use crate::Scraper;
+use super::Scraper;
 
 struct OwnId(NodeId);
 

@@ -1,5 +1,4 @@
 //! What the transport's tests share: certificates, a recording receiver, a lossy UDP proxy.
-#![allow(dead_code, reason = "each test binary uses its part")]
 #![allow(clippy::unwrap_used, reason = "a test may fail where it stands")]
 
 pub mod certificates;
@@ -15,7 +14,6 @@ use polyraft_core::ports::{PeerAddress, Transport};
 use polyraft_transport::{Identity, QuicConfig, QuicTransport, Refusal};
 use tokio::runtime::{Handle, Runtime};
 
-#[allow(unused_imports, reason = "each test binary uses its part")]
 pub use certificates::{Authority, Leaf};
 pub use recorder::Recorder;
 

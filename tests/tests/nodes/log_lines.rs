@@ -1,6 +1,6 @@
 //! Goal: no line per tick, message or proposal at `info` or above (OB-5).
 //! Method: every line of a cluster that serves two thousand proposals over two hundred ticks is counted,
-//! by what it says. Alone in its binary: a process has one log.
+//! by what it says. It runs in a process of its own, since a process has one log.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -66,6 +66,9 @@ fn take() -> BTreeMap<String, usize> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn serving_writes_no_lines() {
+    if crate::own_process::passed_in_child() {
+        return;
+    }
     tracing::subscriber::set_global_default(Counter).unwrap();
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     propose(&cluster, AT_ONCE).await;

@@ -1,7 +1,7 @@
 //! Goal: an entry and a read give the actors of a data group no more turns than they need, and busy groups share
 //! those of the links.
-//! Method: three whole nodes in virtual time, with one caller for each group. The tally counts for the whole process, so this file has
-//! one test.
+//! Method: three whole nodes in virtual time, with one caller for each group. The tally counts for the whole process, so the test has
+//! its own.
 
 use std::any::type_name;
 use std::time::Duration;
@@ -42,6 +42,9 @@ async fn entries_of_many_groups(cluster: &MemoryCluster) -> Tally {
 
 #[test]
 fn an_entry_takes_seven_turns_on_three_nodes_and_a_read_one() {
+    if crate::own_process::passed_in_child() {
+        return;
+    }
     simulate(async {
         let mut options = MemoryOptions::new(Threads::One, 1);
         // The leader's sync and the two acknowledgements come one by one.

@@ -1,0 +1,17 @@
+//! Tests that a seed or a recorded input determines: both simulators, golden traces and the corpora of the fuzzer.
+//!
+//! They use all of the processor, so they are kept apart from the tests that run in real time.
+
+mod cluster_version;
+mod core_seeds;
+mod divergent_tails;
+mod fuzz_corpus;
+#[path = "../../../runtime/node/examples/job_queue.rs"]
+#[allow(dead_code, reason = "only its test runs here")]
+mod job_queue;
+mod node_seeds;
+mod placement;
+mod second_opinion;
+mod stale_logs;
+mod test_kit;
+mod traces;
