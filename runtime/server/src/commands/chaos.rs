@@ -16,20 +16,19 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use polyraft_service::process::output::say;
 
-use super::CommandError;
-use super::admin_args::{NoCredentials, without_scheme};
-use super::signals::StopSignals;
+use super::client::admin_args::{NoCredentials, without_scheme};
+use super::error::CommandError;
+use super::error::chaos::ChaosCommandError;
+use super::serve::signals::StopSignals;
 use crate::access_token::{printable, read_word};
 use crate::chaos::chaos_report::ChaosReport;
 use crate::chaos::page::page;
-use crate::chaos::run::{Attachment, ChaosError, ChaosPlan, run as run_plan};
-use crate::chaos::scenario::{Scenario, ScenarioError};
+use crate::chaos::run::{Attachment, ChaosPlan, run as run_plan};
+use crate::chaos::scenario::Scenario;
 use crate::chaos::workload::Counts;
 
 /// Between two updates of the progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-/// What a run without a verdict ends with.
-pub(super) const NO_VERDICT: u8 = 2;
 
 /// Arguments of `polyraft chaos`.
 #[derive(Debug, Args)]
@@ -60,30 +59,6 @@ struct RunArgs {
     /// The file with the token that the running cluster's nodes require.
     #[arg(long, value_name = "FILE", requires = "attach")]
     token_file: Option<PathBuf>,
-}
-
-/// Why a scenario has no verdict; exit code 2.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ChaosCommandError {
-    /// The scenario cannot be run.
-    #[error(transparent)]
-    Scenario(#[from] ScenarioError),
-    /// The run came to no end.
-    #[error(transparent)]
-    Run(#[from] ChaosError),
-    /// It was interrupted.
-    #[error("stopped before the end")]
-    Stopped,
-    /// A file cannot be read or written.
-    #[error("cannot use {path}")]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: io::Error,
-    },
 }
 
 fn addresses(text: &str) -> Result<(SocketAddr, SocketAddr), String> {

@@ -2,7 +2,10 @@
 
 use clap::Subcommand;
 
-use super::{CommandError, backup, balance, cluster, inspect, kafka, topic};
+use super::backup::{self, inspect};
+use super::cluster;
+use super::error::CommandError;
+use super::topics::{balance, kafka, topic};
 
 /// Subcommands for a cluster and its data.
 #[derive(Debug, Subcommand)]

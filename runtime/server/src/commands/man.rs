@@ -4,10 +4,10 @@
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use clap::{Args, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
 
-use super::{Cli, CommandError};
+use super::error::CommandError;
 
 const NAME: &str = "polyraft";
 
@@ -26,27 +26,27 @@ pub struct ManArgs {
     dir: Option<PathBuf>,
 }
 
-pub(super) fn completions(args: CompletionsArgs) -> Result<(), CommandError> {
-    print(&script(args.shell))
+pub(super) fn completions(cli: Command, args: CompletionsArgs) -> Result<(), CommandError> {
+    print(&script(cli, args.shell))
 }
 
-pub(super) fn man(args: ManArgs) -> Result<(), CommandError> {
+pub(super) fn man(cli: Command, args: ManArgs) -> Result<(), CommandError> {
     match args.dir {
-        None => print(&page()?),
-        Some(dir) => clap_mangen::generate_to(Cli::command(), dir).map_err(CommandError::Output),
+        None => print(&page(cli)?),
+        Some(dir) => clap_mangen::generate_to(cli, dir).map_err(CommandError::Output),
     }
 }
 
-fn script(shell: Shell) -> Vec<u8> {
+fn script(mut cli: Command, shell: Shell) -> Vec<u8> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), NAME, &mut script);
+    clap_complete::generate(shell, &mut cli, NAME, &mut script);
     script
 }
 
-fn page() -> Result<Vec<u8>, CommandError> {
+fn page(cli: Command) -> Result<Vec<u8>, CommandError> {
     let mut page = Vec::new();
     // As in the pages of a directory, where `help` has none.
-    let command = Cli::command().disable_help_subcommand(true);
+    let command = cli.disable_help_subcommand(true);
     clap_mangen::Man::new(command).render(&mut page).map_err(CommandError::Output)?;
     Ok(page)
 }
@@ -58,9 +58,10 @@ fn print(bytes: &[u8]) -> Result<(), CommandError> {
 
 #[cfg(test)]
 mod tests {
-    use clap::ValueEnum;
+    use clap::{CommandFactory, ValueEnum};
 
     use super::*;
+    use crate::commands::Cli;
 
     fn subcommands() -> Vec<String> {
         Cli::command().get_subcommands().map(|command| command.get_name().to_owned()).collect()
@@ -69,7 +70,7 @@ mod tests {
     #[test]
     fn every_shell_gets_every_subcommand() {
         for shell in Shell::value_variants() {
-            let script = String::from_utf8(script(*shell)).unwrap();
+            let script = String::from_utf8(script(Cli::command(), *shell)).unwrap();
             for name in subcommands() {
                 assert!(script.contains(&name), "{shell}: {name}");
             }
@@ -78,16 +79,16 @@ mod tests {
 
     #[test]
     fn every_subcommand_has_a_page() {
-        let overview = String::from_utf8(page().unwrap()).unwrap();
+        let overview = String::from_utf8(page(Cli::command()).unwrap()).unwrap();
         let dir = tempfile::tempdir().unwrap();
-        man(ManArgs { dir: Some(dir.path().to_owned()) }).unwrap();
+        man(Cli::command(), ManArgs { dir: Some(dir.path().to_owned()) }).unwrap();
         assert_eq!(std::fs::read(dir.path().join("polyraft.1")).unwrap(), overview.as_bytes());
         for name in subcommands() {
             assert!(overview.contains(&format!("polyraft\\-{name}(1)")), "{name}");
             let page = std::fs::read_to_string(dir.path().join(format!("polyraft-{name}.1")));
             assert!(page.unwrap().contains(".SH SYNOPSIS"), "{name}");
         }
-        let absent = man(ManArgs { dir: Some(dir.path().join("absent")) });
+        let absent = man(Cli::command(), ManArgs { dir: Some(dir.path().join("absent")) });
         assert!(matches!(absent, Err(CommandError::Output(_))));
     }
 }

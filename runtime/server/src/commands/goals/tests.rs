@@ -2,8 +2,8 @@
 
 use polyraft_service::cluster::cluster_view::testing::APP;
 
+use super::drain::{obstacle, progress as node_drained};
 use super::*;
-use crate::commands::drain_goal::{obstacle, progress as node_drained};
 
 #[track_caller]
 fn assert_is(progress: Progress, kind: fn(String) -> Progress, part: &str) {

@@ -1,0 +1,167 @@
+//! `polyraft cluster backup` and `polyraft backup verify`.
+
+pub(super) mod compare;
+pub(super) mod inspect;
+pub(super) mod recover;
+pub(super) mod restore;
+
+use std::fmt::Write;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use clap::{Args, Subcommand};
+use indicatif::HumanBytes;
+use polyraft::backup::{self, Backup, BackupOptions, Manifest};
+
+use super::client::admin_args::{Table, print};
+use super::client::remote::{RemoteArgs, shown_progress};
+use super::client::wait::end_progress;
+use super::error::CommandError;
+
+/// Groups that a warning names.
+const NAMED_MAX: usize = 20;
+
+/// Arguments of `polyraft cluster backup`.
+#[derive(Debug, Args)]
+pub(super) struct TakeArgs {
+    /// The folder for backups, on this machine. Each one becomes a subfolder that is named by its time.
+    dir: PathBuf,
+    /// Only this keyspace, topic or TOPIC/INDEX. May be given several times.
+    #[arg(long = "group", value_name = "NAME")]
+    groups: Vec<String>,
+    /// Bytes per second, at least 1MiB.
+    #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = size)]
+    rate: u64,
+    /// Once this backup is complete, keep so many complete ones, and DELETE all older ones.
+    #[arg(long, value_name = "COUNT", conflicts_with = "groups")]
+    keep: Option<NonZeroUsize>,
+    #[command(flatten)]
+    remote: RemoteArgs,
+}
+
+/// Arguments of `polyraft backup`.
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    command: BackupCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Read all of a backup, check every checksum, and list its groups. Needs no cluster.
+    Verify {
+        /// The backup's folder, or the one above it, whose newest backup is taken.
+        dir: PathBuf,
+        /// Print its manifest as JSON.
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+fn size(text: &str) -> Result<u64, String> {
+    polyraft::config_text::parse_bytes(text).ok_or_else(|| "is a size such as 32MiB".to_owned())
+}
+
+pub(super) fn time(ms: u64) -> impl std::fmt::Display {
+    // The format ends with the year 9999.
+    humantime::format_rfc3339_seconds(
+        UNIX_EPOCH + Duration::from_millis(ms.min(253_402_300_799_000)),
+    )
+}
+
+pub(super) async fn take(args: TakeArgs) -> Result<(), CommandError> {
+    let (mut options, began) = (BackupOptions::default(), Instant::now());
+    (options.groups, options.bytes_per_second, options.keep) = (args.groups, args.rate, args.keep);
+    options.progress = shown_progress();
+    let taken = backup::take(&args.remote.open()?, &args.dir, options).await;
+    end_progress();
+    let taken = taken?;
+    let unchanged = taken.manifest.groups.iter().filter(|it| it.is_unchanged).count();
+    print(&format!(
+        "{}; {unchanged} unchanged; {:.1} s\n",
+        summary(&taken),
+        began.elapsed().as_secs_f64()
+    ))?;
+    conclude(&taken)
+}
+
+pub(super) fn run(
+    BackupArgs { command: BackupCommand::Verify { dir, json } }: BackupArgs,
+) -> Result<(), CommandError> {
+    let verified = backup::verify(dir)?;
+    if json {
+        print(&format!("{:#}\n", serde_json::json!(verified.manifest)))?;
+        return missing(&verified);
+    }
+    let mut table = Table::new([">group", "name", ">entry", ">bytes", "last written"]);
+    for it in &verified.manifest.groups {
+        let written =
+            if it.written_ms == 0 { "never".to_owned() } else { time(it.written_ms).to_string() };
+        table.push([
+            it.group.to_string(),
+            it.title.escape_debug().to_string(),
+            it.index.to_string(),
+            it.bytes.to_string(),
+            written,
+        ]);
+    }
+    print(&format!("{}\n{}; every checksum matches\n", table.text(), summary(&verified)))?;
+    conclude(&verified)
+}
+
+pub(super) fn summary(Backup { dir, manifest, .. }: &Backup) -> String {
+    let Manifest { cluster, began_ms, groups, is_of_all_groups, .. } = manifest;
+    let (bytes, some) = (
+        groups.iter().map(|it| it.bytes).sum(),
+        if *is_of_all_groups { "" } else { " (only those named)" },
+    );
+    format!(
+        "{}: cluster {cluster:?} as of {}, groups: {}{some}, {}",
+        dir.display(),
+        time(*began_ms),
+        groups.len(),
+        HumanBytes(bytes)
+    )
+}
+
+/// One line for each of the first few.
+pub(super) fn lines(all: impl Iterator<Item = String>) -> String {
+    let all = Vec::from_iter(all);
+    let mut text: String = all.iter().take(NAMED_MAX).map(|line| format!("\n  {line}")).collect();
+    if all.len() > NAMED_MAX {
+        let _ = write!(text, "\n  and {} more", all.len() - NAMED_MAX);
+    }
+    text
+}
+
+/// Empty if every group had a quorum.
+pub(super) fn unconfirmed(manifest: &Manifest, is_meant: impl Fn(&String) -> bool) -> String {
+    match lines(
+        manifest
+            .groups
+            .iter()
+            .filter(|it| !it.is_confirmed && is_meant(&it.title))
+            .map(|it| format!("{:?}", it.title)),
+    ) {
+        names if names.is_empty() => names,
+        names => format!(
+            "warning: these were saved without a quorum, and may lack acknowledged writes:{names}\n"
+        ),
+    }
+}
+
+fn conclude(backup: &Backup) -> Result<(), CommandError> {
+    print(&unconfirmed(&backup.manifest, |_| true))?;
+    missing(backup)
+}
+
+fn missing(backup: &Backup) -> Result<(), CommandError> {
+    match lines(backup.manifest.missing.iter().map(|it| format!("{:?}: {}", it.title, it.why))) {
+        names if names.is_empty() => Ok(()),
+        names => Err(CommandError::failed(format!(
+            "{} is incomplete: it lacks these groups:{names}",
+            backup.dir.display()
+        ))),
+    }
+}

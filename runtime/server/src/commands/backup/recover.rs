@@ -1,0 +1,156 @@
+//! `polyraft cluster recover`: the plan as a file and in words, and its application.
+
+use std::fmt::Write as _;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args};
+use polyraft::REGISTRY_GROUP;
+use polyraft::recovery::{Fate, RecoveryPlan};
+use polyraft_service::cluster::maintenance::RecoveryRequest;
+use polyraft_service::cluster::wording;
+
+use super::{lines, time};
+use crate::commands::client::admin_args::{Table, print, tell};
+use crate::commands::client::change_args::{agree, is_terminal};
+use crate::commands::client::remote::{Remote, RemoteArgs};
+use crate::commands::client::wait::end_progress;
+use crate::commands::error::CommandError;
+
+/// Arguments of `polyraft cluster recover`.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("step").args(["dead", "groups", "apply"]).required(true).multiple(true)))]
+pub(crate) struct RecoverArgs {
+    /// Plan a recovery without the data of these nodes, as in 2,3. They must be down, and stay down.
+    #[arg(long, value_name = "NODES", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
+    dead: Vec<u64>,
+    /// Plan it only for this keyspace, topic or TOPIC/INDEX. May be given several times.
+    #[arg(long = "group", value_name = "NAME")]
+    groups: Vec<String>,
+    /// Write the plan to this file, which must not exist. Without it the plan is only shown.
+    #[arg(long, value_name = "FILE")]
+    plan: Option<PathBuf>,
+    /// Carry out the plan in this file. ACKNOWLEDGED WRITES MAY BE LOST. Needs the role destroy.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["dead", "groups", "plan"])]
+    apply: Option<PathBuf>,
+    /// Skip the confirmation, which is asked for only on a terminal.
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    remote: RemoteArgs,
+}
+
+fn failed(path: &Path, why: impl std::fmt::Display) -> CommandError {
+    CommandError::failed(format!("{}: {why}", path.display()))
+}
+
+pub(crate) async fn run(args: RecoverArgs) -> Result<(), CommandError> {
+    let remote = args.remote.open()?;
+    if let Some(path) = &args.apply {
+        return apply(&remote, path, args.yes).await;
+    }
+    let request = RecoveryRequest { dead: args.dead, groups: args.groups };
+    let plan: RecoveryPlan = remote.post("/cluster/recoveries/plan", &request).await?;
+    end_progress();
+    let next = match &args.plan {
+        Some(path) => {
+            let file = std::fs::File::create_new(path);
+            let written = file.and_then(|mut file| writeln!(file, "{:#}", serde_json::json!(plan)));
+            written.map_err(|error| failed(path, error))?;
+            format!("to carry it out: polyraft cluster recover --apply {}", path.display())
+        }
+        None => "to carry it out, first write it to a file with --plan FILE".to_owned(),
+    };
+    print(&format!("{}\nnothing has changed; {next}\n", described(&plan)))
+}
+
+async fn apply(remote: &Remote, path: &Path, yes: bool) -> Result<(), CommandError> {
+    let text = polyraft::config_text::read_text_file(path).map_err(|error| failed(path, error))?;
+    let plan: RecoveryPlan = serde_json::from_str(&text).map_err(|error| {
+        failed(
+            path,
+            format_args!("not a plan that `polyraft cluster recover --plan` has written: {error}"),
+        )
+    })?;
+    if is_terminal() && !yes {
+        tell(&described(&plan));
+        agree().await?;
+    }
+    let done: RecoveryPlan = remote.post("/cluster/recoveries/apply", &plan).await?;
+    end_progress();
+    let count = |is_it: fn(&Fate) -> bool| done.groups.iter().filter(|it| is_it(&it.fate)).count();
+    let mut text = match done.groups.len() {
+        0 => "nothing is left to do: these groups have a quorum\n".to_owned(),
+        _ => format!(
+            "groups recovered: {}, lost and removed: {}, left faulted: {}\n",
+            count(|it| matches!(it, Fate::Recovered(_))),
+            count(|it| *it == Fate::Lost),
+            count(|it| matches!(it, Fate::Faulted(_)))
+        ),
+    };
+    if !done.dead.is_empty() {
+        let dead = wording::nodes(&Vec::from_iter(done.dead.keys().copied()));
+        let _ = writeln!(
+            text,
+            "the data of {dead} is given up: start each with an empty directory, or remove it with `polyraft cluster remove --dead`"
+        );
+    }
+    print(&text)?;
+    let faulted = done.groups.iter().filter(|it| matches!(it.fate, Fate::Faulted(_)));
+    match lines(faulted.map(|it| format!("{:?}", it.title))) {
+        names if names.is_empty() => Ok(()),
+        names => Err(CommandError::failed(format!(
+            "these stay down, and their nodes unready; restore them with --replace, or remove them:{names}"
+        ))),
+    }
+}
+
+fn described(plan: &RecoveryPlan) -> String {
+    let mut table = Table::new([
+        "group",
+        ">goes on from node",
+        ">up to entry",
+        ">not known as committed",
+        "what may be missing",
+    ]);
+    let mut notes = String::new();
+    for group in &plan.groups {
+        let is_registry = group.group == REGISTRY_GROUP.get();
+        let title = if is_registry {
+            "(registry)".to_owned()
+        } else {
+            group.title.escape_debug().to_string()
+        };
+        let none = |what: String| [title.clone(), "-".into(), "-".into(), "-".into(), what];
+        table.push(match &group.fate {
+            Fate::Recovered(it) => {
+                if !it.deleted_on.is_empty() {
+                    let _ = writeln!(
+                        notes,
+                        "{title}: the faulted replicas on {} are DELETED",
+                        wording::nodes(&it.deleted_on)
+                    );
+                }
+                let what =
+                    if is_registry { "changes of nodes, keyspaces and topics" } else { "writes" };
+                let missing = it
+                    .written_ms
+                    .map_or(format!("any {what}"), |ms| format!("{what} from {} on", time(ms)));
+                [
+                    title,
+                    it.node.to_string(),
+                    it.last.to_string(),
+                    (it.last - it.commit).to_string(),
+                    missing,
+                ]
+            }
+            Fate::Faulted(why) => none(format!("it stays down: {why}")),
+            _ => none("EVERYTHING: no replica is left, and it is removed".into()),
+        });
+    }
+    let dead = match Vec::from_iter(plan.dead.keys().copied()) {
+        dead if dead.is_empty() => String::new(),
+        dead => format!(" without the data of {}", wording::nodes(&dead)),
+    };
+    format!("recovery of cluster {:?}{dead}\n\n{}{notes}", plan.cluster, table.text())
+}
