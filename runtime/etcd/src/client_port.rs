@@ -5,7 +5,9 @@ use polyraft_service::otlp::Otlp;
 use tonic::service::Routes;
 
 use crate::gateway::gateway;
-use crate::grpc::{Keyspaces, http_routes, routes_until};
+use crate::grpc::routes_until;
+use crate::http::http_routes;
+use crate::routing::keyspaces::Keyspaces;
 
 /// All that clients find on their port: [`routes`](crate::routes), the same as JSON, gRPC's health checks, and what etcd serves there over
 /// plain HTTP (`/health`, `/version`, `/metrics`). Streams end once the node is `stopped`.

@@ -1,14 +1,21 @@
 //! The etcd v3 API as a service of a polyraft server: one keyspace per Raft group.
 //!
 //! ```text
-//! client_port ─┬→ gateway ─┐
-//!              └───────────┴→ grpc ─→ mvcc ─→ auth
+//! client_port → { gateway, http } → grpc → background → routing → watch → keyspace ─┬→ limits → wire
+//!                                                                                   └→ mvcc → auth
 //! ```
 //!
 //! | module | content |
 //! |---|---|
 //! | `gateway` | JSON and WebSockets, translated to gRPC calls |
-//! | `grpc` | etcd's services and their limits; the tasks that end leases and compact |
+//! | `http` | health, probes, version and metrics over plain HTTP |
+//! | `grpc` | etcd's services, and the routes to them |
+//! | `background` | the tasks that end leases and compact |
+//! | `routing` | from a request to its keyspace |
+//! | `watch` | a keyspace's events, for all who watch it |
+//! | `keyspace` | one keyspace's reads and writes |
+//! | `limits` | what keyspaces may take of a node, and the words of refusals |
+//! | `wire` | frames, parts and streams of answers |
 //! | [`mvcc`] | the state machine: keys, revisions, leases, users and roles |
 //! | `auth` | passwords, tokens and permissions |
 //!
@@ -20,18 +27,29 @@
 
 mod auth;
 pub mod auto_compaction;
+mod background;
 mod client_port;
 mod gateway;
 mod grpc;
+mod http;
+mod keyspace;
+mod limits;
 pub mod metric_catalogue;
 pub mod mvcc;
+mod routing;
+mod watch;
+mod wire;
 
+pub use background::compactor::Compactor;
+pub use background::lessor::Lessor;
 pub use client_port::client_routes;
-pub use grpc::{
-    Bounds, Compactor, DEFAULT_KEYSPACE, KEYSPACE_METADATA, Keyspaces, KvCalls, Lessor,
-    PROGRESS_INTERVAL, advertised, routes,
-};
+pub use grpc::kv_calls::KvCalls;
+pub use grpc::routes;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
-pub use grpc::{check_delete_range, check_put, check_range, check_txn, is_read_only};
+pub use keyspace::validate::{check_delete_range, check_put, check_range, check_txn, is_read_only};
+pub use limits::Bounds;
+pub use polyraft_api::etcd_words::{DEFAULT_KEYSPACE, KEYSPACE_METADATA};
 use polyraft_api::messages;
+pub use routing::client_urls::advertised;
+pub use routing::keyspaces::{Keyspaces, PROGRESS_INTERVAL};

@@ -1,4 +1,5 @@
-//! The check of imports: no top-level modules of a product crate import each other in a ring.
+//! The check of imports: no top-level modules of a product crate import each other in a ring. Nor do the
+//! modules of any folder in or below [`RING_FREE`], among which the folder's own module counts as `self`.
 //!
 //! An import is a path that begins with `crate::` or `super::`, in a `use` or in code. A name that the
 //! crate's root imports counts for the module that it comes from. Tests, comments and `deprecated.rs`
@@ -9,8 +10,24 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::checks::Finding;
 use super::source::{Lines, SourceFile, words};
 
-/// For each top-level module, the modules that it imports, each with the place of one import.
+/// Folders that have no ring at any depth.
+pub const RING_FREE: [&str; 9] = [
+"runtime/etcd/src/background/",
+"runtime/etcd/src/grpc/",
+"runtime/etcd/src/http/",
+"runtime/etcd/src/keyspace/",
+"runtime/etcd/src/limits/",
+"runtime/etcd/src/routing/",
+"runtime/etcd/src/watch/",
+"runtime/etcd/src/wire/",
+"runtime/server/src/commands/",
+];
+
+/// For each module, the modules that it imports, each with the place of one import.
 type Graph = BTreeMap<String, BTreeMap<String, String>>;
+
+/// Files, each with its module.
+type Modules<'a> = Vec<(&'a SourceFile, Vec<&'a str>)>;
 
 /// A word, `::` or another sign, and the byte at which it begins.
 type Token<'a> = (usize, &'a str);
@@ -27,10 +44,23 @@ struct Import<'a> {
 pub fn rings(files: &[SourceFile]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for folder in files.iter().filter_map(|file| product_crate(&file.path)) {
-        let graph = graph(files, &format!("{folder}/src/"));
+let src = format!("{folder}/src/");
+findings.extend(rings_of(&graph(files, &src), folder));
+let paths = files.iter().map(|file| &file.path);
+let paths = paths.filter(|path| RING_FREE.iter().any(|it| path.starts_with(it)));
+let inner = paths.filter_map(|path| Some(path.strip_prefix(&src)?.rsplit_once('/')?.0));
+for inner in inner.collect::<BTreeSet<_>>() {
+let graph = inner_graph(files, &src, &module_of(inner));
+findings.extend(rings_of(&graph, &format!("{src}{inner}")));
+}}
+findings
+}
+
+fn rings_of(graph: &Graph, folder: &str) -> Vec<Finding> {
+let mut findings = Vec::new();
         let mut named = BTreeSet::new();
         for module in graph.keys().map(String::as_str) {
-            let Some(ring) = shortest_ring(&graph, module) else { continue };
+            let Some(ring) = shortest_ring(graph, module) else { continue };
             if named.contains(module) {
                 continue;
             }
@@ -39,8 +69,7 @@ pub fn rings(files: &[SourceFile]) -> Vec<Finding> {
             findings.push(Finding::new(folder, rule));
             named.extend(ring);
         }
-    }
-    findings
+findings
 }
 
 /// The crate's folder, if `path` is the manifest of a product crate.
@@ -58,11 +87,16 @@ fn module_of(path: &str) -> Vec<&str> {
     }
 }
 
-/// The imports among the top-level modules in the folder `src`.
-fn graph(files: &[SourceFile], src: &str) -> Graph {
+/// The roots of the crate in the folder `src`, and its other files.
+fn modules<'a>(files: &'a [SourceFile], src: &str) -> (Modules<'a>, Modules<'a>) {
     let files = files.iter().filter(|file| file.is_rust() && file.name() != "deprecated.rs");
     let files = files.filter_map(|file| Some((file, module_of(file.path.strip_prefix(src)?))));
-    let (roots, files): (Vec<_>, Vec<_>) = files.partition(|(_, module)| module.is_empty());
+    files.partition(|(_, module)| module.is_empty())
+}
+
+/// The imports among the top-level modules in the folder `src`.
+fn graph(files: &[SourceFile], src: &str) -> Graph {
+let (roots, files) = modules(files, src);
     let mut owners: BTreeMap<_, _> = files.iter().map(|(_, path)| (path[0], path[0])).collect();
     for import in roots.iter().flat_map(|(root, _)| imports(&root.product, &[])) {
         if let Some(owner) = import.path.first().and_then(|first| owners.get(first)).copied() {
@@ -80,6 +114,42 @@ fn graph(files: &[SourceFile], src: &str) -> Graph {
         }
     }
     graph
+}
+
+/// The imports among the module `parent` and the modules in it.
+fn inner_graph(files: &[SourceFile], src: &str, parent: &[&str]) -> Graph {
+let (roots, mut files) = modules(files, src);
+files.retain(|(_, module)| module.starts_with(parent));
+let exports = roots.iter().flat_map(|(root, _)| imports(&root.product, &[]));
+let exports: BTreeMap<_, _> = exports.map(|import| (import.name, import.path)).collect();
+let children: BTreeSet<_> = files.iter().filter_map(|it| it.1.get(parent.len())).collect();
+let owner = |path: &[&str]| {
+let child = path.get(parent.len()).filter(|name| children.contains(name));
+child.map_or("self", |name| name).to_owned()
+};
+let mut graph = Graph::new();
+for (file, module) in &files {
+let (lines, from) = (Lines::of(&file.product), owner(module));
+let mut found = imports(&file.product, module);
+found.extend(relative_paths(&file.product, module));
+for Import { at, path, .. } in found {
+let path = path.first().and_then(|first| exports.get(first)).unwrap_or(&path);
+if path.starts_with(parent) && owner(path) != from {
+let place = format!("{}:{}: {}", file.path, lines.line_of(at), path.join("::"));
+graph.entry(from.clone()).or_default().entry(owner(path)).or_insert(place);
+}}}
+graph
+}
+
+/// The first word of each path in `code`, as an item of `module`: a module names those in it without a `use`.
+fn relative_paths<'a>(code: &'a str, module: &[&'a str]) -> Vec<Import<'a>> {
+let first_word = |tokens: &[Token<'a>]| match *tokens {
+[(_, earlier), (_, before), (at, name), (_, "::")] if before != "::" || earlier == "self" => {
+Some(Import { at, path: [module, &[name]].concat(), name })
+}
+_ => None,
+};
+tokens(code).windows(4).filter_map(first_word).collect()
 }
 
 /// The modules on the shortest way from `start` back to it, with `start` at both ends.

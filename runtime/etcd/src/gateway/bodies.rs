@@ -5,8 +5,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use tonic::{Code, Status};
 
-use crate::grpc::framing::{PREFIX_BYTES, prefix_of};
-use crate::grpc::statuses;
+use crate::limits::statuses;
+use crate::wire::framing::{PREFIX_BYTES, prefix_of};
 
 /// Largest request. More than the largest one of gRPC takes in base64.
 pub(super) const REQUEST_BYTES_MAX: usize = 8 << 20;
@@ -129,7 +129,7 @@ impl Frames {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grpc::received::produced;
+    use crate::wire::received::produced;
 
     async fn objects_in(text: &str, chunk: usize) -> Result<Vec<Bytes>, Status> {
         let chunks: Vec<_> = text.as_bytes().chunks(chunk).map(Bytes::copy_from_slice).collect();

@@ -10,8 +10,8 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::json_answers::text_of;
-use crate::grpc::framing::put_message;
-use crate::grpc::shares;
+use crate::limits::shares;
+use crate::wire::framing::put_message;
 
 /// Objects, lists and commas in a request. Each takes some hundred bytes once it is parsed.
 const VALUES_MAX: usize = 1 << 17;
@@ -99,8 +99,8 @@ fn join_lines(value: &mut Value, kind: &Kind) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::calls::method;
     use super::*;
+    use crate::gateway::calls::method;
 
     #[test]
     fn requests_may_be_written_in_every_way_that_clients_do() {

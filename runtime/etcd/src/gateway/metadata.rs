@@ -8,11 +8,11 @@ use axum::extract::{ConnectInfo, Request};
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, TE};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
+use polyraft_api::etcd_words::KEYSPACE_METADATA;
 use polyraft_service::listener::client_tls::CertifiedUser;
 use prost_reflect::MethodDescriptor;
 use tonic::Status;
 
-use crate::grpc::KEYSPACE_METADATA;
 use crate::grpc::kv_calls::Internal;
 
 /// The call that a gRPC client would make. It comes from the same peer, with the same certificate.

@@ -36,10 +36,10 @@ use tonic::{Code, Status};
 
 use self::bodies::{Frames, Objects, REQUEST_BYTES_MAX};
 use self::json::Translator;
-use crate::grpc::line_room::LineRoom;
-use crate::grpc::received::{Received, produced};
-use crate::grpc::room::{Room, in_pieces};
-use crate::grpc::statuses::{self, http_status};
+use crate::limits::line_room::LineRoom;
+use crate::limits::room::{Room, in_pieces};
+use crate::limits::statuses::{self, http_status};
+use crate::wire::received::{Received, produced};
 
 /// Responses that wait for a client that reads slowly.
 const QUEUE_MAX: usize = 1;

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::bodies::REQUEST_BYTES_MAX;
 use super::{Answer, Gateway, failure_line, failure_text, method_at, refusal};
-use crate::grpc::received::{PAUSE_MAX, Received, Sender, produced};
+use crate::wire::received::{PAUSE_MAX, Received, Sender, produced};
 
 /// Between two pings, which find a client that has vanished.
 const PING_INTERVAL: Duration = Duration::from_secs(30);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use tonic::Status;
 
-use super::framing::{PREFIX_BYTES, prefix_of};
+use crate::wire::framing::{PREFIX_BYTES, prefix_of};
 
 /// Whether a request says that its body is gRPC's.
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {

@@ -31,19 +31,18 @@ use prost::Message;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::framing::{PREFIX_BYTES, prefix_for, prefix_of, put_message};
 use super::grpc_gate::{check_len, is_grpc};
-use super::keyspaces::Keyspaces;
-use super::kv::KvService;
-use super::lease::LeaseService;
-use super::parts::InParts;
-use super::received::Received;
 use super::request_metrics::RequestMetrics;
-use super::room::{Room, in_pieces};
-use super::routes::RESPONSE_BYTES_MAX;
-use super::shares::blocking;
+use super::services::kv::KvService;
+use super::services::lease::LeaseService;
+use crate::limits::room::{Room, in_pieces};
+use crate::limits::shares::blocking;
 use crate::messages::etcdserverpb::kv_server::Kv;
 use crate::messages::etcdserverpb::lease_server::Lease;
+use crate::routing::keyspaces::Keyspaces;
+use crate::wire::framing::{PREFIX_BYTES, RESPONSE_BYTES_MAX, prefix_for, prefix_of, put_message};
+use crate::wire::parts::InParts;
+use crate::wire::received::Received;
 
 /// Larger answers are measured on another thread.
 const INLINE_BYTES_MAX: u64 = 512 << 10;
@@ -72,7 +71,7 @@ impl KvCalls {
     }
 
     /// For routes, which count their requests themselves.
-    pub(super) fn uncounted(keyspaces: Keyspaces) -> Arc<Self> {
+    pub(crate) fn uncounted(keyspaces: Keyspaces) -> Arc<Self> {
         Self::counted_in(keyspaces, None)
     }
 
@@ -82,7 +81,7 @@ impl KvCalls {
     }
 
     /// Begins to answer `request`, or gives it back.
-    pub(super) fn take<B: RequestBody>(
+    pub(crate) fn take<B: RequestBody>(
         self: Arc<Self>,
         request: Request<B>,
     ) -> Result<Answer, Box<Request<B>>> {
@@ -146,7 +145,7 @@ impl Shortcut for KvCalls {
 }
 
 /// The body of a request, from a connection or from the routes.
-pub(super) trait RequestBody:
+pub(crate) trait RequestBody:
     Body<Data = Bytes, Error: Into<axum::BoxError> + Send> + Unpin + Send + 'static
 {
 }
@@ -298,7 +297,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::grpc::api_tests::Lone;
+    use crate::grpc::tests::api::Lone;
     use crate::messages::etcdserverpb::{PutRequest, RangeRequest};
 
     fn framed(message: &impl Message) -> Vec<u8> {
@@ -353,7 +352,7 @@ mod tests {
             framed(&PutRequest { key: "a".into(), value: value.clone(), ..Default::default() });
         assert_eq!(ask(&node, "Put", &[&put], "identity").await.0.code(), Code::Ok);
         let get = framed(&RangeRequest { key: "a".into(), ..RangeRequest::default() });
-        let max = crate::grpc::Bounds::DEFAULT.frame_bytes_max();
+        let max = crate::limits::Bounds::DEFAULT.frame_bytes_max();
         let too_large = [&[0][..], &(max as u32 + 1).to_be_bytes()].concat();
         let (small, inflating) = (compressed(&get[PREFIX_BYTES..]), compressed(&vec![0; max + 1]));
         let cases: [(&str, &str, Vec<&[u8]>, Code); 14] = [

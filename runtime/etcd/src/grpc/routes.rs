@@ -13,21 +13,19 @@ use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 
-use super::auth::AuthService;
-use super::cluster::ClusterService;
-use super::election::ElectionService;
 use super::grpc_gate::{self, is_grpc};
-use super::health_service::health_service;
-use super::keyspaces::Keyspaces;
-use super::kv::KvService;
 use super::kv_calls::KvCalls;
-use super::lease::LeaseService;
-use super::lock::LockService;
-use super::long_polls;
-use super::maintenance::MaintenanceService;
 use super::request_metrics::{self, RequestMetrics};
+use super::services::auth::AuthService;
+use super::services::cluster::ClusterService;
+use super::services::election::ElectionService;
+use super::services::health::health_service;
+use super::services::kv::KvService;
+use super::services::lease::LeaseService;
+use super::services::lock::LockService;
+use super::services::maintenance::MaintenanceService;
+use super::services::watch::WatchService;
 use super::traced_calls::TracedCalls;
-use super::watch::WatchService;
 use crate::messages::etcdserverpb::auth_server::AuthServer;
 use crate::messages::etcdserverpb::cluster_server::ClusterServer;
 use crate::messages::etcdserverpb::kv_server::KvServer;
@@ -36,9 +34,9 @@ use crate::messages::etcdserverpb::maintenance_server::MaintenanceServer;
 use crate::messages::etcdserverpb::watch_server::WatchServer;
 use crate::messages::v3electionpb::election_server::ElectionServer;
 use crate::messages::v3lockpb::lock_server::LockServer;
-
-/// What gRPC's clients can take. `server.answer_bytes_max` comes first.
-pub(super) const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+use crate::routing::keyspaces::Keyspaces;
+use crate::wire::framing::RESPONSE_BYTES_MAX;
+use crate::wire::long_polls;
 
 /// The etcd v3 API over `keyspaces`, for a tonic server, traced if there is somewhere to trace to.
 pub fn routes(keyspaces: Keyspaces, otlp: Option<&Otlp>) -> Routes {

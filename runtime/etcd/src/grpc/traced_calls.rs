@@ -2,9 +2,10 @@
 
 use axum::http::HeaderMap;
 use axum::response::Response;
+use polyraft_api::etcd_words::{DEFAULT_KEYSPACE, KEYSPACE_METADATA};
 use polyraft_service::otlp::TracedApi;
 
-use super::{DEFAULT_KEYSPACE, KEYSPACE_METADATA, request_metrics};
+use super::request_metrics;
 
 /// Requests outside of what is served share a name: clients choose paths.
 const OTHER: &str = "other";

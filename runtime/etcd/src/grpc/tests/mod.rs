@@ -1,0 +1,10 @@
+//! Tests of a real node's client port.
+
+mod access;
+pub(crate) mod api;
+mod deletions;
+mod members;
+mod sizes;
+mod streams;
+mod tls;
+mod wire;

@@ -1,0 +1,11 @@
+//! The events of keyspaces, for watchers, locks and elections.
+//!
+//! Not here: the Watch service (`grpc::services::watch`).
+
+mod delivery;
+pub(crate) mod feed;
+pub(crate) mod feeds;
+pub(crate) mod interest;
+pub(crate) mod notice;
+pub(crate) mod outbox;
+mod past;

@@ -1,0 +1,21 @@
+//! Notice: what a feed tells a stream of watchers.
+
+use tonic::Status;
+
+use crate::messages::etcdserverpb::WatchResponse;
+use crate::messages::mvccpb::Event;
+
+/// What a stream of watchers receives, in order.
+#[derive(Debug)]
+pub(crate) enum Notice {
+    /// What happened to the keys of a watcher, up to a revision.
+    Events { watch: i64, events: Vec<Event>, revision: i64, may_be_cut: bool },
+    /// What a watcher wants next is compacted; the oldest revision that is not.
+    Compacted { watch: i64, oldest: i64 },
+    /// A watcher cannot go on behind a revision.
+    Cancelled { watch: i64, reason: String, revision: i64 },
+    /// What the stream says itself.
+    Answer(WatchResponse),
+    /// The last.
+    End(Status),
+}

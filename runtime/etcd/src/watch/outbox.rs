@@ -1,0 +1,182 @@
+//! Outbox: what waits for one client, bounded in number and in bytes.
+//!
+//! ```text
+//! feed, stream ─Notice→ [outbox] ─→ responses
+//! ```
+//!
+//! Promise: events of [`BYTES_MAX`] bytes wait at most, or those of one read if they are more. One more read may be on its way.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use super::delivery::Delivery;
+use super::notice::Notice;
+use crate::messages::mvccpb::{Event, KeyValue};
+
+/// Bytes of events that wait for a client; beyond that its watchers fall behind and catch up.
+const BYTES_MAX: usize = 16 << 20;
+
+/// The end where notices go in.
+#[derive(Clone)]
+pub(crate) struct Outbox {
+    notices: mpsc::Sender<(Waiting, Room)>,
+    /// A permit for each byte that may wait.
+    room: Arc<Semaphore>,
+    /// For the one watcher that reads to catch up.
+    reading: Arc<Semaphore>,
+}
+
+/// The end where they come out.
+pub(crate) struct Notices {
+    queue: mpsc::Receiver<(Waiting, Room)>,
+    begun: Option<(Delivery, Room)>,
+    /// Of the last notice. The next one is asked for only when that one is nearly sent.
+    held: Option<Held>,
+}
+
+/// What takes one place.
+enum Waiting {
+    Notice(Notice),
+    /// With what is kept until the client has read it.
+    Holding(Notice, Held),
+    Delivery(Delivery),
+}
+
+type Held = Box<dyn Send + Sync>;
+
+/// Held until the client has taken what waited.
+type Room = OwnedSemaphorePermit;
+
+/// An outbox with `places` places.
+pub(crate) fn outbox(places: usize) -> (Outbox, Notices) {
+    let (notices, queue) = mpsc::channel(places);
+    let (room, reading) = (Arc::new(Semaphore::new(BYTES_MAX)), Arc::new(Semaphore::new(1)));
+    (Outbox { notices, room, reading }, Notices { queue, begun: None, held: None })
+}
+
+impl Outbox {
+    /// Equal for all clones, and different from that of every other outbox that exists.
+    pub fn id(&self) -> usize {
+        Arc::as_ptr(&self.room).addr()
+    }
+
+    /// Puts a notice in, if there is room now.
+    pub fn try_send(&self, notice: Notice) -> bool {
+        self.try_put(Waiting::Notice(notice))
+    }
+
+    /// The same for the notices of a delivery, all or none.
+    pub(crate) fn try_deliver(&self, delivery: Delivery) -> bool {
+        self.try_put(Waiting::Delivery(delivery))
+    }
+
+    fn try_put(&self, waiting: Waiting) -> bool {
+        let room = self.room.clone().try_acquire_many_owned(room_of(&waiting));
+        room.is_ok_and(|room| self.notices.try_send((waiting, room)).is_ok())
+    }
+
+    /// Puts a notice in once there is room. Returns false if the client has gone.
+    pub async fn send(&self, notice: Notice) -> bool {
+        self.put(Waiting::Notice(notice)).await
+    }
+
+    /// The same, keeping `held` until the client has read the notice.
+    pub async fn send_holding(&self, notice: Notice, held: Held) -> bool {
+        self.put(Waiting::Holding(notice, held)).await
+    }
+
+    async fn put(&self, waiting: Waiting) -> bool {
+        let room = self.room.clone().acquire_many_owned(room_of(&waiting)).await;
+        let Ok(room) = room else { return false };
+        self.notices.send((waiting, room)).await.is_ok()
+    }
+
+    /// Waits until no other watcher of this client holds what it has read and the client has not.
+    pub async fn read_alone(&self) -> Option<OwnedSemaphorePermit> {
+        self.reading.clone().acquire_owned().await.ok()
+    }
+
+    /// Resolves once the client has gone.
+    pub async fn closed(&self) {
+        self.notices.closed().await;
+    }
+}
+
+impl Notices {
+    /// The next notice.
+    pub async fn recv(&mut self) -> Option<Notice> {
+        poll_fn(|context| self.poll_recv(context)).await
+    }
+
+    /// As [`Notices::recv`], for a stream.
+    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Notice>> {
+        self.held = None;
+        loop {
+            if let Some(notice) = self.begun.as_mut().and_then(|(delivery, _)| delivery.next()) {
+                return Poll::Ready(Some(notice));
+            }
+            self.begun = None;
+            match ready!(self.queue.poll_recv(context)) {
+                Some((Waiting::Delivery(delivery), room)) => self.begun = Some((delivery, room)),
+                Some((Waiting::Notice(notice), _)) => return Poll::Ready(Some(notice)),
+                Some((Waiting::Holding(notice, held), _)) => {
+                    self.held = Some(held);
+                    return Poll::Ready(Some(notice));
+                }
+                None => return Poll::Ready(None),
+            }
+        }
+    }
+}
+
+/// The room that its events take: all of it at most.
+fn room_of(waiting: &Waiting) -> u32 {
+    let of_pair = |kv: &KeyValue| kv.key.len() + kv.value.len();
+    let of_event = |event: &Event| {
+        let pairs = event.kv.iter().chain(&event.prev_kv);
+        size_of::<Event>() + pairs.map(of_pair).sum::<usize>()
+    };
+    let bytes = match waiting {
+        Waiting::Delivery(delivery) => delivery.events().map(of_event).sum(),
+        Waiting::Notice(Notice::Events { events, .. }) => events.iter().map(of_event).sum(),
+        // One at a time, which is charged elsewhere if it is large.
+        Waiting::Notice(_) | Waiting::Holding(..) => 0,
+    };
+    BYTES_MAX.min(bytes) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn events(bytes: usize) -> Notice {
+        let kv = KeyValue { value: vec![0; bytes].into(), ..KeyValue::default() };
+        let events = vec![Event { kv: Some(kv), ..Event::default() }];
+        Notice::Events { watch: 0, events, revision: 1, may_be_cut: false }
+    }
+
+    /// Goal: a client that reads nothing costs bounded memory, and gets everything in the end. Method: places for
+    /// more notices than there is room for their events.
+    #[tokio::test]
+    async fn events_wait_up_to_a_number_of_bytes() {
+        let (outbox, mut notices) = outbox(64);
+        let half = BYTES_MAX / 2;
+        assert!(outbox.try_send(events(half)) && !outbox.try_send(events(half)));
+        assert!(outbox.try_send(events(half / 2)), "there is room for a smaller one");
+        assert!(outbox.try_send(Notice::Compacted { watch: 0, oldest: 1 }));
+        let larger = outbox.send(events(2 * BYTES_MAX));
+        let taken = async {
+            for _ in 0..3 {
+                notices.recv().await.unwrap();
+            }
+            assert!(notices.recv().await.is_some(), "it waits alone");
+        };
+        assert!(tokio::join!(larger, taken).0);
+        assert!(outbox.try_send(events(half)));
+        drop(notices);
+        assert!(!outbox.send(events(1)).await);
+    }
+}
