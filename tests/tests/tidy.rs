@@ -40,9 +40,9 @@ fn dependencies_point_one_way() {
 
 #[test]
 fn modules_form_no_ring() {
-for folder in rings::RING_FREE {
-assert!(tree().iter().any(|file| file.path.starts_with(folder)), "{folder} is gone");
-}
+    for folder in rings::RING_FREE {
+        assert!(tree().iter().any(|file| file.path.starts_with(folder)), "{folder} is gone");
+    }
     assert_clean(&rings::rings(tree()));
 }
 
@@ -203,30 +203,30 @@ mod bad_samples {
     }
 
     #[test]
-fn rings_between_and_inside_the_listed_folders_are_found() {
-let rings = |folder, last| {
-let files = [
-("main.rs", "use commands::x::one::Exported;"),
-("commands/mod.rs", "mod x; mod y; fn run() { x::run(); }"),
-("commands/x/mod.rs", "mod one; mod two;"),
-("commands/x/one.rs", "use super::two::Two; use crate::commands::y::Y;"),
-last,
-];
-rings_with(folder, &files)
-};
-for (path, text, ring) in [
-("commands/y/mod.rs", "use super::x::one::One;", "commands:0: a ring: x -> y -> x"),
-("commands/y.rs", "use super::Error;", "self -> x -> y -> self"),
-("commands/x/two.rs", "use super::one::One;", "x:0: a ring: one -> two -> one"),
-("commands/x/two.rs", "use crate::Exported;", "one -> two -> one"),
-] {
-let has_ring = |text| rings("runtime/server", (path, text)).concat().contains(ring);
-assert!(has_ring(text) && !has_ring("use other::x::one;"), "{text}");
-assert_eq!(rings("storage", (path, text)), [""; 0], "{text}");
-}
-}
+    fn rings_between_and_inside_the_listed_folders_are_found() {
+        let rings = |folder, last| {
+            let files = [
+                ("main.rs", "use commands::x::one::Exported;"),
+                ("commands/mod.rs", "mod x; mod y; fn run() { x::run(); }"),
+                ("commands/x/mod.rs", "mod one; mod two;"),
+                ("commands/x/one.rs", "use super::two::Two; use crate::commands::y::Y;"),
+                last,
+            ];
+            rings_with(folder, &files)
+        };
+        for (path, text, ring) in [
+            ("commands/y/mod.rs", "use super::x::one::One;", "commands:0: a ring: x -> y -> x"),
+            ("commands/y.rs", "use super::Error;", "self -> x -> y -> self"),
+            ("commands/x/two.rs", "use super::one::One;", "x:0: a ring: one -> two -> one"),
+            ("commands/x/two.rs", "use crate::Exported;", "one -> two -> one"),
+        ] {
+            let has_ring = |text| rings("runtime/server", (path, text)).concat().contains(ring);
+            assert!(has_ring(text) && !has_ring("use other::x::one;"), "{text}");
+            assert_eq!(rings("storage", (path, text)), [""; 0], "{text}");
+        }
+    }
 
-#[test]
+    #[test]
     fn tests_comments_aliases_and_inner_modules_make_no_ring() {
         for files in [
             &[("b.rs", "/// See [`crate::a`].\nconst B: &str = \"crate::a\";")][..],

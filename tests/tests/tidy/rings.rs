@@ -12,15 +12,15 @@ use super::source::{Lines, SourceFile, words};
 
 /// Folders that have no ring at any depth.
 pub const RING_FREE: [&str; 9] = [
-"runtime/etcd/src/background/",
-"runtime/etcd/src/grpc/",
-"runtime/etcd/src/http/",
-"runtime/etcd/src/keyspace/",
-"runtime/etcd/src/limits/",
-"runtime/etcd/src/routing/",
-"runtime/etcd/src/watch/",
-"runtime/etcd/src/wire/",
-"runtime/server/src/commands/",
+    "runtime/etcd/src/background/",
+    "runtime/etcd/src/grpc/",
+    "runtime/etcd/src/http/",
+    "runtime/etcd/src/keyspace/",
+    "runtime/etcd/src/limits/",
+    "runtime/etcd/src/routing/",
+    "runtime/etcd/src/watch/",
+    "runtime/etcd/src/wire/",
+    "runtime/server/src/commands/",
 ];
 
 /// For each module, the modules that it imports, each with the place of one import.
@@ -44,32 +44,33 @@ struct Import<'a> {
 pub fn rings(files: &[SourceFile]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for folder in files.iter().filter_map(|file| product_crate(&file.path)) {
-let src = format!("{folder}/src/");
-findings.extend(rings_of(&graph(files, &src), folder));
-let paths = files.iter().map(|file| &file.path);
-let paths = paths.filter(|path| RING_FREE.iter().any(|it| path.starts_with(it)));
-let inner = paths.filter_map(|path| Some(path.strip_prefix(&src)?.rsplit_once('/')?.0));
-for inner in inner.collect::<BTreeSet<_>>() {
-let graph = inner_graph(files, &src, &module_of(inner));
-findings.extend(rings_of(&graph, &format!("{src}{inner}")));
-}}
-findings
+        let src = format!("{folder}/src/");
+        findings.extend(rings_of(&graph(files, &src), folder));
+        let paths = files.iter().map(|file| &file.path);
+        let paths = paths.filter(|path| RING_FREE.iter().any(|it| path.starts_with(it)));
+        let inner = paths.filter_map(|path| Some(path.strip_prefix(&src)?.rsplit_once('/')?.0));
+        for inner in inner.collect::<BTreeSet<_>>() {
+            let graph = inner_graph(files, &src, &module_of(inner));
+            findings.extend(rings_of(&graph, &format!("{src}{inner}")));
+        }
+    }
+    findings
 }
 
 fn rings_of(graph: &Graph, folder: &str) -> Vec<Finding> {
-let mut findings = Vec::new();
-        let mut named = BTreeSet::new();
-        for module in graph.keys().map(String::as_str) {
-            let Some(ring) = shortest_ring(graph, module) else { continue };
-            if named.contains(module) {
-                continue;
-            }
-            let imports = ring.windows(2).map(|edge| format!("\n    {}", graph[edge[0]][edge[1]]));
-            let rule = format!("a ring: {}{}", ring.join(" -> "), imports.collect::<String>());
-            findings.push(Finding::new(folder, rule));
-            named.extend(ring);
+    let mut findings = Vec::new();
+    let mut named = BTreeSet::new();
+    for module in graph.keys().map(String::as_str) {
+        let Some(ring) = shortest_ring(graph, module) else { continue };
+        if named.contains(module) {
+            continue;
         }
-findings
+        let imports = ring.windows(2).map(|edge| format!("\n    {}", graph[edge[0]][edge[1]]));
+        let rule = format!("a ring: {}{}", ring.join(" -> "), imports.collect::<String>());
+        findings.push(Finding::new(folder, rule));
+        named.extend(ring);
+    }
+    findings
 }
 
 /// The crate's folder, if `path` is the manifest of a product crate.
@@ -96,7 +97,7 @@ fn modules<'a>(files: &'a [SourceFile], src: &str) -> (Modules<'a>, Modules<'a>)
 
 /// The imports among the top-level modules in the folder `src`.
 fn graph(files: &[SourceFile], src: &str) -> Graph {
-let (roots, files) = modules(files, src);
+    let (roots, files) = modules(files, src);
     let mut owners: BTreeMap<_, _> = files.iter().map(|(_, path)| (path[0], path[0])).collect();
     for import in roots.iter().flat_map(|(root, _)| imports(&root.product, &[])) {
         if let Some(owner) = import.path.first().and_then(|first| owners.get(first)).copied() {
@@ -118,38 +119,42 @@ let (roots, files) = modules(files, src);
 
 /// The imports among the module `parent` and the modules in it.
 fn inner_graph(files: &[SourceFile], src: &str, parent: &[&str]) -> Graph {
-let (roots, mut files) = modules(files, src);
-files.retain(|(_, module)| module.starts_with(parent));
-let exports = roots.iter().flat_map(|(root, _)| imports(&root.product, &[]));
-let exports: BTreeMap<_, _> = exports.map(|import| (import.name, import.path)).collect();
-let children: BTreeSet<_> = files.iter().filter_map(|it| it.1.get(parent.len())).collect();
-let owner = |path: &[&str]| {
-let child = path.get(parent.len()).filter(|name| children.contains(name));
-child.map_or("self", |name| name).to_owned()
-};
-let mut graph = Graph::new();
-for (file, module) in &files {
-let (lines, from) = (Lines::of(&file.product), owner(module));
-let mut found = imports(&file.product, module);
-found.extend(relative_paths(&file.product, module));
-for Import { at, path, .. } in found {
-let path = path.first().and_then(|first| exports.get(first)).unwrap_or(&path);
-if path.starts_with(parent) && owner(path) != from {
-let place = format!("{}:{}: {}", file.path, lines.line_of(at), path.join("::"));
-graph.entry(from.clone()).or_default().entry(owner(path)).or_insert(place);
-}}}
-graph
+    let (roots, mut files) = modules(files, src);
+    files.retain(|(_, module)| module.starts_with(parent));
+    let exports = roots.iter().flat_map(|(root, _)| imports(&root.product, &[]));
+    let exports: BTreeMap<_, _> = exports.map(|import| (import.name, import.path)).collect();
+    let children: BTreeSet<_> = files.iter().filter_map(|it| it.1.get(parent.len())).collect();
+    let owner = |path: &[&str]| {
+        let child = path.get(parent.len()).filter(|name| children.contains(name));
+        child.map_or("self", |name| name).to_owned()
+    };
+    let mut graph = Graph::new();
+    for (file, module) in &files {
+        let (lines, from) = (Lines::of(&file.product), owner(module));
+        let mut found = imports(&file.product, module);
+        found.extend(relative_paths(&file.product, module));
+        for Import { at, path, .. } in found {
+            let path = path.first().and_then(|first| exports.get(first)).unwrap_or(&path);
+            if path.starts_with(parent) && owner(path) != from {
+                let place = format!("{}:{}: {}", file.path, lines.line_of(at), path.join("::"));
+                graph.entry(from.clone()).or_default().entry(owner(path)).or_insert(place);
+            }
+        }
+    }
+    graph
 }
 
 /// The first word of each path in `code`, as an item of `module`: a module names those in it without a `use`.
 fn relative_paths<'a>(code: &'a str, module: &[&'a str]) -> Vec<Import<'a>> {
-let first_word = |tokens: &[Token<'a>]| match *tokens {
-[(_, earlier), (_, before), (at, name), (_, "::")] if before != "::" || earlier == "self" => {
-Some(Import { at, path: [module, &[name]].concat(), name })
-}
-_ => None,
-};
-tokens(code).windows(4).filter_map(first_word).collect()
+    let first_word = |tokens: &[Token<'a>]| match *tokens {
+        [(_, earlier), (_, before), (at, name), (_, "::")]
+            if before != "::" || earlier == "self" =>
+        {
+            Some(Import { at, path: [module, &[name]].concat(), name })
+        }
+        _ => None,
+    };
+    tokens(code).windows(4).filter_map(first_word).collect()
 }
 
 /// The modules on the shortest way from `start` back to it, with `start` at both ends.
