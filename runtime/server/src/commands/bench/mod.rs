@@ -28,7 +28,6 @@ use polyraft::Priority;
 use polyraft_service::process::output::say;
 
 use self::args::BenchArgs;
-use self::cluster::ClusterArgs;
 use self::error::{BenchError, io};
 use self::load::{CallError, Callers, Load};
 use self::probe::{processor_time, sync_median};
@@ -214,6 +213,8 @@ async fn measure(
 mod tests {
     use clap::Parser;
 
+    use super::cluster::ClusterArgs;
+    use super::machine::BenchMachine;
     use super::*;
     use crate::commands::{Cli, Command};
 
@@ -273,7 +274,7 @@ mod tests {
                 nodes: 3,
                 cores: Some(4),
                 delay_ms: 1,
-                machine: crate::commands::bench::machine::BenchMachine::Rows,
+                machine: BenchMachine::Rows,
             },
             client_threads: 1,
             data_dir: Some(data.path().to_owned()),
