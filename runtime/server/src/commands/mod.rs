@@ -23,7 +23,7 @@ use self::serve::{certs, dev, node};
 pub use self::bench::probe as bench_probe;
 pub use self::error::CommandError;
 
-/// Thousands of etcd v3 keyspaces on one small cluster.
+/// Thousands of etcd v3 keyspaces and Kafka partitions on one small cluster.
 #[derive(Debug, Parser)]
 #[command(name = "polyraft", version)]
 pub struct Cli {
