@@ -48,7 +48,7 @@ fn drains_and_removals_name_every_keyspace_that_they_concern() {
 
     cluster.stop(3);
     let removal = "cluster remove 3 --dead --accept-data-loss --timeout 10s";
-    let said = cluster.fails(1, removal, "have no quorum for good");
+    let said = cluster.fails(1, removal, "have no quorum: bring node 3 back");
     assert!(said.contains("keyspace \"a\"") && said.contains("keyspace \"b\""), "{said}");
     cluster.succeeds(1, "keyspace remove a", "");
     cluster.succeeds(1, "keyspace remove b", "");

@@ -8,6 +8,7 @@ pub(super) mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use polyraft::{PartitionName, REGISTRY_GROUP};
 use polyraft_service::cluster::cluster_report::KeyspaceReport;
 use polyraft_service::cluster::cluster_view::{ClusterView, GroupView, HealthView, NodeView};
 use polyraft_service::cluster::wording;
@@ -177,10 +178,8 @@ fn working_unless_blocked(
 /// Why a group cannot get to where it is to be, the worst first. Each has the nodes that it waits for.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Blocker {
-    /// Too many voters were given up as dead.
-    Lost,
-    /// Too many voters came back with an empty disk.
-    Wiped(BTreeSet<u64>),
+    /// Too many voters were given up as dead, or came back with an empty disk.
+    Lost(BTreeSet<u64>),
     NoQuorum(BTreeSet<u64>),
     Needs(BTreeSet<u64>),
 }
@@ -193,19 +192,16 @@ fn blockers<'a>(
     let mut blocked: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (id, group) in groups {
         if let Some(blocker) = blocker(health, group) {
-            blocked.entry(blocker).or_default().push(wording::group(id, &group.name));
+            blocked.entry(blocker).or_default().push((id, group.name.as_str()));
         }
     }
-    let delete = "delete each such keyspace with `polyraft keyspace remove`";
-    let sentences = blocked.into_iter().map(|(blocker, names)| {
-        let (has, needs) = if names.len() == 1 { ("has", "needs") } else { ("have", "need") };
-        let names = wording::list(names, ", ");
+    let sentences = blocked.into_iter().map(|(blocker, groups)| {
+        let (has, needs) = if groups.len() == 1 { ("has", "needs") } else { ("have", "need") };
+        let names = wording::list(groups.iter().map(|(id, name)| title(*id, name)), ", ");
         match blocker {
-            Blocker::Lost => format!("{names} {has} no quorum for good: {delete}"),
-            Blocker::Wiped(nodes) => format!(
-                "{names} {has} no quorum: bring the data of {} back, or {delete}",
-                wording::nodes(&nodes)
-            ),
+            Blocker::Lost(nodes) => {
+                format!("{names} {has} no quorum: {}", ways_out(&nodes, &groups))
+            }
             Blocker::NoQuorum(nodes) => {
                 format!("{names} {has} no quorum: start {}", wording::nodes(&nodes))
             }
@@ -218,18 +214,40 @@ fn blockers<'a>(
     Some(wording::list(sentences, "; ")).filter(|text| !text.is_empty())
 }
 
+fn title(id: u64, name: &str) -> String {
+    match PartitionName::parse(name) {
+        Some(_) => format!("partition {name:?}"),
+        None => wording::group(id, name),
+    }
+}
+
+/// What to do about `groups`, which have no quorum without the data of `nodes`. What loses least comes first.
+fn ways_out(nodes: &BTreeSet<u64>, groups: &[(u64, &str)]) -> String {
+    let mut text = format!(
+        "bring {} back with the old data. If that is gone, use `polyraft cluster recover`, which may lose \
+         acknowledged writes (see deploy/RECOVERY.md)",
+        wording::nodes(nodes)
+    );
+    let removable = groups.iter().filter(|(id, _)| *id != REGISTRY_GROUP.get());
+    let removals = removable.map(|(_, name)| match PartitionName::parse(name) {
+        Some(_) => "`polyraft topic delete` loses all data of a partition's whole topic",
+        None => "`polyraft keyspace remove` loses all data of a keyspace",
+    });
+    let removals = Vec::from_iter(removals.collect::<BTreeSet<_>>());
+    if !removals.is_empty() {
+        text += &format!(". Only as the last resort: {}", removals.join(", and "));
+    }
+    text
+}
+
 fn blocker(health: &HealthView, group: &GroupView) -> Option<Blocker> {
-    let voters = |is: fn(&NodeView) -> bool| -> BTreeSet<u64> {
-        group.voters.iter().copied().filter(|id| health.nodes.get(id).is_some_and(is)).collect()
-    };
-    let dead = voters(|node| node.is_given_up);
-    let gone = voters(|node| node.is_given_up || node.has_new_disk);
-    let is_needed =
-        |nodes: &BTreeSet<u64>| !nodes.is_empty() && nodes.len() * 2 >= group.voters.len();
+    let is_gone =
+        |id: &u64| health.nodes.get(id).is_some_and(|it| it.is_given_up || it.has_new_disk);
+    let gone: BTreeSet<u64> = group.voters.iter().copied().filter(is_gone).collect();
+    let needs_gone = !gone.is_empty() && gone.len() * 2 >= group.voters.len();
     let down = &health.down(&group.voters) - &gone;
     match group.has_quorum {
-        false if is_needed(&dead) => return Some(Blocker::Lost),
-        false if is_needed(&gone) => return Some(Blocker::Wiped(&gone - &dead)),
+        false if needs_gone => return Some(Blocker::Lost(gone)),
         false if !down.is_empty() => return Some(Blocker::NoQuorum(down)),
         _ => {}
     }

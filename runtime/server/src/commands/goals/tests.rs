@@ -52,10 +52,40 @@ fn every_keyspace_without_a_quorum_is_named_with_advice_that_can_work() {
     assert_is(node_removed(&view, 3, false), Blocked, "keyspace \"app\", keyspace \"k100\", ");
     assert_is(node_removed(&view, 3, false), Blocked, "and 21 more have no quorum: start node 3");
     view.health_mut().nodes.get_mut(&3).unwrap().has_new_disk = true;
-    assert_is(moved(&view), Blocked, "bring the data of node 3 back, or delete");
+    assert_is(moved(&view), Blocked, "bring node 3 back with the old data");
     view.health_mut().nodes.get_mut(&3).unwrap().is_given_up = true;
-    assert_is(moved(&view), Blocked, "has no quorum for good: delete");
-    assert_is(node_removed(&view, 3, true), Blocked, "and 21 more have no quorum for good");
+    assert_is(moved(&view), Blocked, "has no quorum: bring node 3 back");
+    assert_is(
+        node_removed(&view, 3, true),
+        Blocked,
+        "and 21 more have no quorum: bring node 3 back",
+    );
+}
+
+#[test]
+fn after_a_lost_quorum_removal_is_the_last_advice_and_fits_the_group() {
+    let mut view = ClusterView::of_three();
+    place(&mut view, &[1, 2], &[2, 3]);
+    view.stop(3);
+    view.health_mut().nodes.get_mut(&3).unwrap().is_given_up = true;
+    let keyspace = view.app().clone();
+    let mut partition = keyspace.clone();
+    partition.name = format!("__t/log/{:032x}/0", 7);
+    let (remove, delete) = ("polyraft keyspace remove", "polyraft topic delete");
+    for (groups, title, removals) in [
+        (vec![(APP, &keyspace)], "keyspace", vec![remove]),
+        (vec![(100, &partition)], "partition", vec![delete]),
+        (vec![(APP, &keyspace), (100, &partition)], "keyspace", vec![remove, delete]),
+        (vec![(REGISTRY_GROUP.get(), &keyspace)], "the registry", vec![]),
+    ] {
+        let text = blockers(view.health_mut(), groups.into_iter()).unwrap();
+        let (first, rest) = text.split_once("`polyraft cluster recover`").unwrap();
+        assert!(first.starts_with(title) && first.contains("bring node 3 back"), "{text}");
+        assert_eq!(Vec::from_iter(rest.split('`').skip(1).step_by(2)), removals, "{text}");
+        for warning in ["last resort", "loses all data"] {
+            assert_eq!(rest.contains(warning), !removals.is_empty(), "{text}");
+        }
+    }
 }
 
 #[test]
