@@ -53,9 +53,9 @@ pub(crate) struct Commons {
     /// Of watchers, keep-alives, observers, and candidates that wait.
     pub streams: Shares,
     pub watchers: Shares,
-    pub pages: PageCounts,
-    pub growth: Growth,
-    pub spaces: Spaces,
+    pub(super) pages: PageCounts,
+    pub(super) growth: Growth,
+    pub(super) spaces: Spaces,
     /// Bytes of the writes that add data and are not answered yet.
     pub proposed: AtomicU64,
 }

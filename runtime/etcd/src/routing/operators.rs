@@ -7,7 +7,7 @@ use polyraft_service::access::Access;
 
 /// The keyspace whose users may change the cluster's nodes, and where that is written down.
 #[derive(Clone)]
-pub(super) struct Operators {
+pub(crate) struct Operators {
     pub keyspace: Arc<str>,
     pub access: Access,
     /// Members that this node was told are learners, and whose promotion it has not confirmed yet.

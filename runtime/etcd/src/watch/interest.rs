@@ -76,7 +76,7 @@ pub(crate) fn end_of_prefix(prefix: &[u8]) -> Bytes {
 
 /// Finds the watchers of a key, without a look at those of other keys and prefixes.
 #[derive(Debug, Default)]
-pub(crate) struct Index {
+pub(super) struct Index {
     keys: HashMap<Bytes, BTreeSet<u64>>,
     /// By the length of their stem, then by their stem.
     ranges: BTreeMap<usize, HashMap<Bytes, BTreeMap<u64, Box<Interest>>>>,

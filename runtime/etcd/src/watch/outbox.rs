@@ -69,7 +69,7 @@ impl Outbox {
     }
 
     /// The same for the notices of a delivery, all or none.
-    pub(crate) fn try_deliver(&self, delivery: Delivery) -> bool {
+    pub(super) fn try_deliver(&self, delivery: Delivery) -> bool {
         self.try_put(Waiting::Delivery(delivery))
     }
 

@@ -4,6 +4,7 @@ use tonic::{Request, Response, Status};
 
 use super::kv::delete_range;
 use super::queue;
+use crate::keyspace::validate;
 use crate::messages::etcdserverpb::DeleteRangeRequest;
 use crate::messages::v3lockpb::lock_server::Lock;
 use crate::messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
@@ -28,7 +29,7 @@ impl Lock for LockService {
     ) -> Result<Response<UnlockResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..Default::default() };
-        crate::keyspace::validate::check_delete_range(&delete)?;
+        validate::check_delete_range(&delete)?;
         let header = delete_range(&keyspace, delete).await?.header;
         Ok(Response::new(UnlockResponse { header }))
     }

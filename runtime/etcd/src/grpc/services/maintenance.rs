@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 use super::snapshot;
 use crate::grpc::etcd_version::{ETCD_API_VERSION, ETCD_MINOR_VERSION};
 use crate::keyspace::handle::KeyspaceHandle;
-use crate::keyspace::reads;
+use crate::keyspace::{deletions, reads};
 use crate::limits::Limit;
 use crate::messages::etcdserverpb::alarm_request::AlarmAction;
 use crate::messages::etcdserverpb::downgrade_request::DowngradeAction;
@@ -196,7 +196,7 @@ async fn settle(keyspace: &KeyspaceHandle) -> Result<(), Status> {
     };
     // A keyspace that is compacted all the time always has some garbage.
     let _ = tokio::time::timeout(SETTLE_MAX, swept).await;
-    crate::keyspace::deletions::flushed(group, SETTLE_MAX).await.then_some(()).ok_or_else(|| {
+    deletions::flushed(group, SETTLE_MAX).await.then_some(()).ok_or_else(|| {
         Limit::Disk.refuse(format!(
             "polyraft: the keyspace's state was not written within {SETTLE_MAX:?}; is the disk full? See /readyz"
         ))

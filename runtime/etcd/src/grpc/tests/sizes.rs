@@ -10,6 +10,7 @@ use tonic::transport::Channel;
 
 use super::api::{Lone, settings_with};
 use super::streams::serving;
+use crate::grpc::services::kv;
 use crate::grpc::services::lease::LeaseService;
 use crate::limits::room::Room;
 use crate::messages::etcdserverpb::auth_client::AuthClient;
@@ -75,8 +76,7 @@ async fn a_keyspace_is_compacted_by_its_own_setting_also_under_authentication() 
     let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
     auth.user_grant_role(grant).await.unwrap();
     auth.auth_enable(AuthEnableRequest {}).await.unwrap();
-    let keyspaces =
-        crate::routing::keyspaces::Keyspaces::new(node.instance.node().clone(), [].into());
+    let keyspaces = crate::Keyspaces::new(node.instance.node().clone(), [].into());
     let keyspace = keyspaces.pick(&tonic::Request::new(())).await.unwrap();
     // Each of the 6,400 versions has more than 20 bytes.
     let shrunk = async {
@@ -305,10 +305,7 @@ async fn the_keys_of_a_lease_are_charged_until_they_are_read() {
     }
     let request = LeaseTimeToLiveRequest { id: 7, keys: true };
     assert_eq!(leases.lease_time_to_live(request).await.unwrap().into_inner().keys, keys);
-    let service = LeaseService(crate::routing::keyspaces::Keyspaces::new(
-        node.instance.node().clone(),
-        [].into(),
-    ));
+    let service = LeaseService(crate::Keyspaces::new(node.instance.node().clone(), [].into()));
     let unread = service.lease_time_to_live(tonic::Request::new(request)).await.unwrap();
     assert!(unread.extensions().get::<Arc<Room>>().is_some());
     node.instance.stop().await;
@@ -319,17 +316,13 @@ async fn the_keys_of_a_lease_are_charged_until_they_are_read() {
 async fn long_writes_take_turns_and_end_with_their_clients() {
     let node = Lone::start(1).await;
     filled(&node, 1_024, 1).await;
-    let keyspaces =
-        crate::routing::keyspaces::Keyspaces::new(node.instance.node().clone(), [].into());
+    let keyspaces = crate::Keyspaces::new(node.instance.node().clone(), [].into());
     let keyspace = keyspaces.pick(&tonic::Request::new(())).await.unwrap();
     let counting = |counts: usize| {
         let count = op(Request::RequestRange(RangeRequest { count_only: true, ..under_k() }));
         let put = op(Request::RequestPut(PutRequest { key: "a".into(), ..Default::default() }));
         let success = [vec![count; counts], vec![put]].concat();
-        Box::pin(crate::grpc::services::kv::txn(
-            &keyspace,
-            TxnRequest { success, ..TxnRequest::default() },
-        ))
+        Box::pin(kv::txn(&keyspace, TxnRequest { success, ..TxnRequest::default() }))
     };
     let turn = keyspace.commons().long_writes.turn(keyspace.group().id()).await.unwrap();
     let (mut gone, mut waiting) = (counting(20), counting(20));
