@@ -84,7 +84,7 @@ fn reload_tokens(access: &Access) {
         Ok(()) => tracing::info!(target: LOG_TARGET, "tokens reloaded"),
         Err(error) => {
             let error = &error as &dyn std::error::Error;
-            tracing::error!(target: LOG_TARGET, error, "tokens refused; the old ones stay in force");
+            tracing::error!(target: LOG_TARGET, error = error, "tokens refused; the old ones stay in force");
         }
     }
 }
