@@ -4,6 +4,7 @@
 //	                 [--store tan|pebble] [--workers W]
 //
 // Three nodes and their callers share this process. Every commit is synced, and the state machine does nothing.
+// GOMAXPROCS is 16, or the number of cores if that is more, unless the environment sets it.
 // tests/BENCHMARKS.md says what is unequal.
 package main
 
@@ -14,6 +15,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -25,6 +27,8 @@ import (
 const (
 	warmUp  = time.Second
 	callMax = 30 * time.Second
+	// On 2 cores, Dragonboat is up to three times as fast with this GOMAXPROCS as with Go's default.
+	procsMin = 16
 )
 
 type options struct {
@@ -44,6 +48,9 @@ type measurement struct {
 func main() {
 	// Memory is not what is compared, and the collector would take a share of the cores.
 	debug.SetGCPercent(400)
+	if os.Getenv("GOMAXPROCS") == "" {
+		runtime.GOMAXPROCS(max(procsMin, runtime.NumCPU()))
+	}
 	o, err := parse(os.Args[1:])
 	if err == nil {
 		err = run(o)
@@ -102,7 +109,7 @@ func run(o options) error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%s with %d workers: %s\n", o.store, o.workers, text)
+	fmt.Printf("%s with %d workers and GOMAXPROCS=%d: %s\n", o.store, o.workers, runtime.GOMAXPROCS(0), text)
 	if o.out == "" {
 		return nil
 	}
