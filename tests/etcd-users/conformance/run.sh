@@ -2,6 +2,7 @@
 # etcd's own tests, from Debian's golang-etcd-server-dev, against a server of another process: a fresh one for each test.
 # usage: run.sh etcd|polyraft|refuser [FILE]     FILE: lines of "binary test"; default: tests.txt; `all`: all there are
 # NODES=1, JOBS=2 at once from PORT=24100 on. Prints one line per test and the total.
+# For polyraft, a test that ends as a line of differences.txt says is counted as an intended difference.
 # The tests are built once, into WORK (default: target/etcd-conformance of the repository).
 here=$(cd "$(dirname "$0")" && pwd); kind=$1 list=${2:-$here/tests.txt} sources=/usr/share/gocode/src/go.etcd.io/etcd
 W=$(realpath -m "${WORK:-$here/../../../target/etcd-conformance}")
@@ -30,7 +31,11 @@ one() { # binary, test, number of the job slot
     else NODES=${NODES:-1} PORT=$P "$here/../with-server.sh" "$kind" "${run[@]}" > "$D/log" 2>&1; fi
     # by what it prints, as the exit code also counts goroutines that the client left behind
     if grep -aq '^PASS' "$D/log" && ! grep -aq 'no tests to run' "$D/log"; then echo "ok   $1 $2"
-    else echo "FAIL $1 $2: $(grep -aE '_test.go:[0-9]+:|^panic|not get healthy|taken|no tests' "$D/log" | head -1 | cut -c1-230)"; fi
+    else
+        result="$1 $2: $(grep -aE '_test.go:[0-9]+:|^panic|not get healthy|taken|no tests' "$D/log" | head -1 | cut -c1-230)"
+        if [ "$kind" = polyraft ] && sed -E 's/: +[a-z0-9_]+\.go:[0-9]+:/:/' <<< "$result" | grep -qxFf "$here/differences.txt"
+        then echo "diff $result"; else echo "FAIL $result"; fi
+    fi
     cd "$W" && rm -rf "$D"
 }
 export -f one
@@ -38,4 +43,4 @@ slots=${JOBS:-2}
 for slot in $(seq 0 $((slots - 1))); do
     awk "NF && (NR % $slots) == $slot" "$list" | while read -r binary name; do one "$binary" "$name" "$slot" < /dev/null; done &
 done | tee "$W/result-$kind"
-awk '{n[$1]++} END {printf "%d passed, %d failed\n", n["ok"], n["FAIL"]; exit n["FAIL"] > 0}' "$W/result-$kind"
+awk '{n[$1]++} END {printf "%d passed, %d differ as intended, %d failed\n", n["ok"], n["diff"], n["FAIL"]; exit n["FAIL"] > 0}' "$W/result-$kind"
