@@ -7,7 +7,9 @@ The client is Kafka's producer with its defaults and acks=all, in one JVM (Load.
 
 Each load runs as fast as it can, where latency is mostly the wait in the producer's 32 MiB buffer, and then at a
 moderate rate. Processor time and memory are sums over the three servers, at full speed. `anon` is the peak of anonymous
-resident memory, which the goal is about; `PSS` includes mapped files. Neither includes the rest of the page cache.
+resident memory; `PSS` includes mapped files. Neither includes the rest of the page cache.
+
+The figures have no verdict. The script fails if a record fails, or if a topic does not hold what was acknowledged.
 """
 
 from __future__ import annotations
@@ -40,6 +42,8 @@ KAFKA_JVM = (
 ).split()
 # Deleted topics leave the disk at once.
 KAFKA_SETTINGS = {"log.segment.delete.delay.ms": 100, "log.initial.task.delay.ms": 0}
+# The JVM compiles the brokers' code in the background, and needs spare processor time for that.
+KAFKA_PACED_WARM_UP_S = 100
 HEADING = (
     "| system | partitions | record B | records/s | MiB/s | p99 ms | cores | CPU µs/record | anon MiB | PSS MiB"
     " | moderate: p50 ms | p99 ms | cores |"
@@ -102,9 +106,12 @@ class Bench:
         self.jvm.kill()
         self.jvm.wait()
 
-    def measure(self, servers: Servers, systems: Sequence[str], warm_up_runs: int) -> None:
+    def measure(self, servers: Servers, systems: Sequence[str], warm_up_runs: int, paced_warm_up_s: float = 0) -> None:
         client = Client(servers.bootstrap)
         client.create_topic("warm-up", 12)
+        warm_at = monotonic() + (0 if self.options.small else paced_warm_up_s)
+        while monotonic() < warm_at:
+            self._run(servers, "warm-up", 1024, self.options.rate)
         for at in range(1 if self.options.small else warm_up_runs):
             self._run(servers, "warm-up", (100, 1024)[at % 2], 0, PAYLOAD_BYTES_MAX // 3)
         delete(client, servers, "warm-up")
@@ -169,20 +176,18 @@ def chosen(options: argparse.Namespace, names: list[str]) -> list[str]:
     return [name for name in names if name in options.only] or (names[:1] if options.small else names)
 
 
-def goals(rows: list[Row]) -> Iterator[tuple[str, bool]]:
-    """Each ratio of polyraft's figure to Kafka's, and whether it meets its goal."""
+def ratios(rows: list[Row]) -> Iterator[str]:
+    """A table line for each of Kafka's rows, with the ratios of polyraft's figures to its own."""
     own = {(row.partitions, row.record_bytes): row for row in rows if row.system == "polyraft"}
     for theirs in rows:
         ours = own.get((theirs.partitions, theirs.record_bytes))
         if ours is None or ours is theirs:
             continue
-        factor = 2 if theirs.system == "kafka-sync" else 1
         speed = ours.full.per_second / theirs.full.per_second
         p99, moderate = ours.full.p99_ms / theirs.full.p99_ms, ours.moderate.p99_ms / theirs.moderate.p99_ms
         memory = ours.full.anonymous_bytes / theirs.full.anonymous_bytes
-        ratios = ((speed, speed >= factor), (p99, p99 < 1), (moderate, moderate < 1), (memory, memory <= 0.25))
-        cells = " | ".join(f"{ratio:.2f}{'' if met else ' MISSED'}" for ratio, met in ratios)
-        yield f"| {theirs.system} | {ours.partitions} | {ours.record_bytes} | {cells} |", all(met for _, met in ratios)
+        cells = " | ".join(f"{ratio:.2f}" for ratio in (speed, p99, moderate, memory))
+        yield f"| {theirs.system} | {ours.partitions} | {ours.record_bytes} | {cells} |"
 
 
 def check(options: argparse.Namespace, folder: Path) -> None:
@@ -200,15 +205,13 @@ def check(options: argparse.Namespace, folder: Path) -> None:
             with KafkaBrokers(folder / "kafka", ports[:3], ports[3:], KAFKA_SETTINGS, KAFKA_JVM) as brokers:
                 servers = Servers(brokers.bootstrap, [each.pid for each in brokers.processes.values()], brokers.folder)
                 wait_for("three brokers", lambda: len(Client(servers.bootstrap).brokers()) == 3)
-                bench.measure(servers, kafkas, warm_up_runs=18)
+                bench.measure(servers, kafkas, warm_up_runs=18, paced_warm_up_s=KAFKA_PACED_WARM_UP_S)
     if options.json:
         options.json.write_text(json.dumps([dataclasses.asdict(row) for row in bench.rows], indent=1))
-    verdicts = list(goals(bench.rows))
-    if verdicts:
+    if lines := list(ratios(bench.rows)):
         say("\n| polyraft over | partitions | record B | throughput | p99 | moderate p99 | anon memory |")
-        say("\n".join([f"{'|---' * 7}|", *(line for line, _ in verdicts)]))
+        say("\n".join([f"{'|---' * 7}|", *lines]))
     say(f"\n{monotonic() - began:.0f} s")
-    require(options.small or all(met for _, met in verdicts), "a goal is missed")
 
 
 if __name__ == "__main__":

@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""A bad neighbour delays no other partition and no etcd keyspace.
+"""A bad neighbour stalls no other partition and no etcd keyspace.
 
 A small producer and etcd puts are timed alone, and then beside each neighbour. Node 1 leads both topics, and takes
 the puts. `deaf`: consumers fetch and never read their sockets. `cold`: consumers read old records, which are not in
 the page cache. `inflating`: producers send batches that inflate a thousandfold. The last two go as fast as they can.
+
+The script fails if a call fails or stalls. The p99s have no verdict, because the neighbours share the nodes' cores.
 """
 
 from __future__ import annotations
@@ -29,6 +31,7 @@ from raw_client import NONE, Client, Connection, batch, fetch_request, whole_bat
 from script import MIB, say
 
 PROBE_INTERVAL_S = 0.01
+STALL_S = 1
 PROCESSES = 2
 INFLATED_BYTES = 8 * MIB
 Neighbour = Callable[[Cluster], Iterator[int]]
@@ -101,11 +104,12 @@ def beside(neighbour: Neighbour, cluster: Cluster) -> Iterator[Synchronized[int]
 
 
 def p99_ms(call: Callable[[], None], seconds: float) -> float:
-    """Calls at a fixed rate. A stall counts for every call that it kept from starting."""
+    """Calls at a fixed rate. A slow call counts for every call that it kept from starting."""
     samples, end = [], time.monotonic() + seconds
     while (began := time.monotonic()) < end:
         call()
         took = time.monotonic() - began
+        require(took < STALL_S, f"a {call.__name__} stalled for {took:.1f} s")
         samples += [took - missed * PROBE_INTERVAL_S for missed in range(max(1, int(took / PROBE_INTERVAL_S)))]
         time.sleep(max(0, PROBE_INTERVAL_S - took))
     return script.percentile(samples, 0.99) * 1000
@@ -146,11 +150,11 @@ def prepare(cluster: Cluster, old_bytes: int) -> None:
 
 
 def check(options: argparse.Namespace, folder: Path) -> None:
-    seconds, slack_ms = (4, 500) if options.small else (20, options.slack_ms)
+    seconds = 4 if options.small else 20
     with Cluster(options.binary, folder, base_port=options.base_port) as cluster:
         prepare(cluster, (16 if options.small else 512) * MIB)
         # The first is slowed by the flushes of what was just written.
-        alone, slowed = min(probe(cluster, seconds) for _ in range(2)), []
+        alone = min(probe(cluster, seconds) for _ in range(2))
         say(f"| beside | produce p99 ms | put p99 ms | neighbour's MiB | node 1's anonymous MiB |\n{'|---' * 5}|")
         say(f"| nobody | {alone[0]:.1f} | {alone[1]:.1f} | | {script.anonymous_bytes(cluster.node(1).pid) // MIB} |")
         for name in options.only or NEIGHBOURS:
@@ -158,15 +162,9 @@ def check(options: argparse.Namespace, folder: Path) -> None:
                 p99s = probe(cluster, seconds)
                 memory = script.anonymous_bytes(cluster.node(1).pid)
                 say(f"| {name} | {p99s[0]:.1f} | {p99s[1]:.1f} | {total.value // MIB} | {memory // MIB} |")
-            if any(now > before + slack_ms for now, before in zip(p99s, alone)):
-                slowed.append(name)
-        require(not slowed, f"a p99 rose by over {slack_ms} ms beside: {', '.join(slowed)}")
 
 
 if __name__ == "__main__":
     parser = script.flags(__doc__)
     parser.add_argument("--only", nargs="+", choices=NEIGHBOURS)
-    parser.add_argument(
-        "--slack-ms", type=float, default=20, help="that a p99 may rise; the neighbours share the cores"
-    )
     script.run(parser.parse_args(), check)

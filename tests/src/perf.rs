@@ -58,7 +58,7 @@ macro_rules! check {
 
 /// Every check.
 pub const CHECKS: &[Check] = &[
-    check!("TK-1", "tick jitter p99.9 < 5 ms at full load", heartbeats::tk_1),
+    check!("TK-1", "ticks and heartbeats at full load", heartbeats::tk_1),
     check!(
         "TK-1-policies",
         "TK-1 by the scheduling policy of the tick's thread",

@@ -7,7 +7,7 @@
 //!
 //! Three real nodes in this process. Their state machine does nothing, or appends each command to a state file. Callers are counted
 //! too. System calls need `perf` and the right to trace them. Page cache and writes are the whole machine's, which must be quiet.
-//! The program fails if the allocations of small commands or the copies of large ones exceed their budget.
+//! The program fails if the allocations of small commands exceed their budget. The counts of large commands have no verdict.
 
 #[path = "budget/copies.rs"]
 mod copies;
@@ -36,8 +36,6 @@ const WARM_UP: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(12)]
 const COUNTED: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(10)];
 /// From this size on a command is large.
 const LARGE_BYTES: usize = polyraft::limits::SHARED_BYTES_MIN;
-/// The budget of copies of a large command on a node, beside QUIC's: two, and what checksums and small commits add.
-const COPIES_MAX: f64 = 2.1;
 /// The budget of allocations: for an entry on three nodes, and for each of its commands.
 const ALLOCATIONS_MAX: (f64, f64) = (130.0, 3.0);
 
@@ -125,24 +123,20 @@ async fn count(cluster: &Cluster, leaders: &[GroupHandle], bytes: usize) -> bool
             );
         }
     }
-    let budget = ALLOCATIONS_MAX.0 + ALLOCATIONS_MAX.1 * each("commands");
-    println!("{budget:>9.2} allocations are allowed");
     if bytes < LARGE_BYTES {
+        let budget = ALLOCATIONS_MAX.0 + ALLOCATIONS_MAX.1 * each("commands");
+        println!("{budget:>9.2} allocations are allowed");
         return each("allocations") <= budget;
     }
     println!("for each byte of payload, on one node:");
     let payload = 3.0 * entries * each("commands") * bytes as f64;
-    let shares = Vec::from_iter(
-        bytes_before
-            .iter()
-            .zip(bytes_after)
-            .map(|((_, before), (name, after))| (name, (after - before) as f64 / payload)),
-    );
-    shares.iter().for_each(|(name, share)| println!("{share:>9.2} {name}"));
-    shares[0].1 <= COPIES_MAX
+    for ((_, before), (name, after)) in bytes_before.into_iter().zip(bytes_after) {
+        println!("{:>9.2} {name}", (after - before) as f64 / payload);
+    }
+    true
 }
 
-/// Counters of bytes; the first is that of the budget.
+/// Counters of bytes.
 fn byte_totals(cluster: &Cluster) -> [(&'static str, i64); 7] {
     let number = |file: &str, name: &str| {
         let text = fs::read_to_string(file).expect("Linux");

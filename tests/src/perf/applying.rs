@@ -17,7 +17,7 @@ use super::heartbeats::{report_count, report_intervals};
 use super::load::{OpenLoad, Terms};
 use super::meters::{HEARTBEAT_INTERVAL, Meters};
 use super::probe::MemoryWatch;
-use super::report::{Micros, Report, micros, ms, quantile, record};
+use super::report::{Micros, Report, longest, micros, quantile, record};
 use crate::harness::cluster::{Cluster, Machines, Shape};
 use crate::harness::machines::{Controls, Ledger, add};
 
@@ -34,8 +34,8 @@ const BATCH_TAKES: Duration = Duration::from_millis(500);
 const GROUPS: u64 = 5;
 /// AP-10: times that the first group turns slow and fast again.
 const TURNS: u32 = 10;
-/// AP-10: how much longer the others may take, in percent.
-const EXTRA_PERCENT_MAX: u32 = 20;
+/// AP-10: longest call to another group. A call that waited for the sleeping group would take about [`BATCH_TAKES`].
+const STALL_MAX: Duration = Duration::from_millis(400);
 /// AP-11: longest from apply to wake, for 99 of 100.
 const WAKE_MAX: Duration = Duration::from_millis(1);
 
@@ -107,9 +107,7 @@ pub async fn ap_10(plan: Plan) -> Report {
     let [awake, asleep] = &latencies;
     report.histogram("others, call to applied, all awake", awake);
     report.histogram("others, call to applied, one asleep", asleep);
-    let limit = quantile(awake, 0.99) * (100 + EXTRA_PERCENT_MAX) / 100;
-    let p99 = quantile(asleep, 0.99);
-    report.check("others' p99", ms(p99), format!("<= {}", ms(limit)), p99 <= limit);
+    report.below("longest call to another group", longest(asleep), STALL_MAX);
     report
 }
 

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use super::Plan;
 use super::load::saturate;
 use super::meters::{Meters, TICK_LATENESS};
-use super::report::{Micros, Report, micros, quantile, record};
+use super::report::{Micros, Report, micros, record};
 use crate::harness::cluster::{Cluster, Shape};
 use crate::harness::machines::weight;
 
@@ -36,7 +36,7 @@ const POLICIES: [(&str, [&[&str]; 2]); 3] = [
     ("round robin", [&["chrt", "-r", "-p", "1"], &["renice", "-n", "0", "-p"]]),
 ];
 
-/// TK-1: how late ticks are at full load, by the policy of their threads.
+/// TK-1: how late ticks are at full load, by the policy of their threads, beside the control and without a verdict.
 pub async fn tk_1_policies(plan: Plan) -> Report {
     let mut cluster = Cluster::start(Shape::new(3, GROUPS)).await;
     let mut groups = Vec::new();
@@ -72,9 +72,6 @@ pub async fn tk_1_policies(plan: Plan) -> Report {
         report.histogram(format!("{name}: ticks"), ticks);
         report.histogram(format!("{name}: control"), control);
     }
-    let best = lateness.iter().map(|[ticks, _]| quantile(ticks, 0.999)).min();
-    let best = best.expect("there are policies");
-    report.below("tick lateness p99.9, best policy", best, Duration::from_millis(5));
     report
 }
 

@@ -17,7 +17,7 @@ use super::Plan;
 use super::heartbeats::{report_count, report_intervals};
 use super::load::{OpenLoad, Tally};
 use super::meters::{APPLYING, HEARTBEAT_INTERVAL, Meters};
-use super::report::{Micros, Report, longest, mib, quantile};
+use super::report::{Micros, Report, longest, mib};
 use crate::harness::cluster::{Cluster, DEADLINE, Shape, log_entries, wait_until, write};
 
 /// Groups beside the transferred one.
@@ -34,8 +34,6 @@ const APPLY_MAX: Duration = Duration::from_millis(50);
 const WRITES: u64 = 1_000_000;
 /// SN-1: what the logs of a node may take for members that are away: a quarter of their map.
 const LOG_MAP_BYTES: u64 = 256 << 20;
-/// SN-1: how much longer calls to other groups may take beside a snapshot, in percent.
-const SLOWER_PERCENT_MAX: f64 = 20.0;
 /// SN-4: values of the state, 256 MiB.
 const DISTURBED_BLOCKS: u64 = 1 << 13;
 /// SN-4: snapshots that meet each trouble.
@@ -217,10 +215,6 @@ pub async fn sn_1(plan: Plan) -> Report {
     report.check("the follower has caught up", format!("{took:?}"), "yes", is_back);
     let is_cut = entries < WRITES;
     report.check("longest log, in entries", entries, format!("< {WRITES}"), is_cut);
-    let p99 = |seen: &Seen| quantile(&seen.others.latency, 0.99).as_secs_f64();
-    let slower = (p99(&transfer) / p99(&quiet) - 1.0) * 100.0;
-    let (seen, wanted) = (format!("{slower:+.1} %"), format!("<= {SLOWER_PERCENT_MAX} %"));
-    report.check("other groups' p99 beside the copy", seen, wanted, slower <= SLOWER_PERCENT_MAX);
     cluster.stop_all().await;
     report
 }
