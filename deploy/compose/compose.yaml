@@ -1,4 +1,4 @@
-# Three nodes, Prometheus and Grafana on one machine, to try things: deploy/README.md, "Compose".
+# Three nodes, Prometheus and Grafana on one machine, to try things: deploy/INSTALL.md, "Compose".
 #     docker compose -f deploy/compose/compose.yaml up --build
 name: polyraft
 

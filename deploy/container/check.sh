@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands below "Container" and "Compose" in deploy/README.md, taken from its text:
+# Runs the commands below "Container" and "Compose" in deploy/INSTALL.md, taken from its text:
 #
 #     deploy/container/check.sh PATH/polyraft
 #

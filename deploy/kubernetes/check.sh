@@ -3,7 +3,7 @@
 #
 #     deploy/kubernetes/check.sh PATH/polyraft [PATH/ledger]
 #
-# The commands are those of deploy/README.md, taken from its text: install three nodes, upgrade them, grow to five, go on
+# The commands are those of deploy/KUBERNETES.md and BACKUP.md: install three nodes, upgrade them, grow to five, go on
 # with the last three, and back them up. Each step prints the longest time without an acknowledged write. No such write may be lost, and no
 # `preStop` hook may fail. With `ledger`, a program of tests/etcd-client, eight more clients write as fast as they can,
 # and the cluster is also restarted and grown a second time.
@@ -198,7 +198,7 @@ helm() {
 export -f helm
 ln -s "$repository/deploy" deploy
 
-readme() { # heading, number, edit: runs that block of commands
+documented() { # heading, number, edit: runs that block of commands
     block "$1" "$2" | sed "${3:-}" >commands
     timeout "$((2 * WAIT_MAX_S))" bash -euxo pipefail commands >commands.log 2>&1 || fail "block $2 below $1"
 }
@@ -223,13 +223,13 @@ restart() {
 upgrade() {
     # The new image is the same under another tag.
     ctr --namespace k8s.io images tag docker.io/library/polyraft:{"$version",next} >/dev/null
-    readme '### Upgrades in Kubernetes' 1 's/# with --set image.tag=…/--set image.tag=next/'
+    documented '## Upgrades in Kubernetes' 1 's/# with --set image.tag=…/--set image.tag=next/'
     [[ "$(kubectl get pods -o 'jsonpath={..spec.containers[0].image}')" == "polyraft:next polyraft:next polyraft:next" ]] ||
         fail "not every pod has the new image"
 }
 
-readme '## Certificates first' 1
-readme '## Kubernetes' 1
+documented '## Certificates first' 1
+documented '## Install the chart' 1
 echo "installed after $SECONDS s"
 
 touch writes
@@ -244,22 +244,22 @@ until_it_works has_writes 0
 until_it_works has_snapshot
 [[ -z "$ledger" ]] || step "restart" restart
 step "upgrade" upgrade
-step "grow to 5" readme '### Changing the cluster in Kubernetes' 1
+step "grow to 5" documented '## Changing the cluster in Kubernetes' 1
 # The chart protects the pods that are ready.
 until_it_works kubectl wait --for=condition=Ready pod/db-polyraft-{4,5}
 if helm upgrade db deploy/helm/polyraft --reuse-values --set replicas=3 >upgrade.log 2>&1; then
     fail "members are stopped"
 fi
 grep -o 'node [45] would be stopped.*' upgrade.log || fail "the upgrade failed for another reason"
-step "shrink to 3" readme '### Changing the cluster in Kubernetes' 2
+step "shrink to 3" documented '## Changing the cluster in Kubernetes' 2
 members=(3 4 5)
 if [[ -n "$ledger" ]]; then
-    step "grow to 5 again" readme '### Changing the cluster in Kubernetes' 1 's/4 5;/6 7;/'
+    step "grow to 5 again" documented '## Changing the cluster in Kubernetes' 1 's/4 5;/6 7;/'
     members+=(6 7)
 fi
 echo '{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: backups},
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}' | kubectl apply -f - >/dev/null
-step "backup" readme '## Backups in Kubernetes' 1
+step "backup" documented '## Backups in Kubernetes' 1
 polyraft backup verify "disks/$(kubectl get pvc backups -o 'jsonpath={.spec.volumeName}' | cut -d- -f2)" || fail "the backup"
 touch finished
 wait "${clients[@]}"

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the procedures of deploy/README.md, BACKUP.md and RECOVERY.md word by word, on real nodes under writes:
+"""Runs the procedures of the pages in deploy/ word by word, on real nodes under writes:
 
     deploy/procedures/check.py --binary target/debug/polyraft [--only TEXT] [--jobs N] [--verbose]
 
@@ -26,6 +26,8 @@ from drills import Drill
 from operator_shell import Operator
 
 DEPLOY = Path(__file__).resolve().parent.parent
+# Every page but the two that have examples and no procedures.
+PAGES = sorted(page for page in DEPLOY.glob("*.md") if page.name not in ("TOPICS.md", "INSPECT.md"))
 DRILLS = [*disaster_drills.DRILLS, *drills.DRILLS]
 DRILL_MAX_S = 1100
 # Begins the last line of a drill's output: the blocks that it has run.
@@ -36,7 +38,7 @@ ELSEWHERE = {
     Block("A cluster on one machine"): "run by tests/e2e/documents.sh",
     Block("Container"): "run by deploy/container/check.sh, on stand-ins for the base images",
     Block("Compose"): "run by deploy/container/check.sh, on stand-ins for the base images",
-    Block("Kubernetes"): "run by deploy/kubernetes/check.sh",
+    Block("Install the chart"): "run by deploy/kubernetes/check.sh",
     Block("Changing the cluster in Kubernetes", 1): "run by deploy/kubernetes/check.sh",
     Block("Changing the cluster in Kubernetes", 2): "run by deploy/kubernetes/check.sh",
     Block("Backups in Kubernetes"): "run by deploy/kubernetes/check.sh",
@@ -44,29 +46,50 @@ ELSEWHERE = {
 }
 # Sections that explain, and have no commands of their own.
 PROSE = {
-    "Operating polyraft",
-    "The admin interface",
-    "The status page",
-    "Zones in Kubernetes",
-    "Timing",
-    "Sizing",
-    "Stopping and draining",
-    "Readiness",
-    "Changing the cluster",
-    "Replace a machine",
-    "Backup",
-    "The cluster version",
-    "Certificates",
-    "Monitoring",
-    "Incidents",
-    "A node that lost its data",
-    "What is checked",
     "Backups, restores and imports",
     "After a restore",
+    "Copies of data directories",
+    "What is checked",
+    "Values and variables",
+    "Node keys",
+    "Cluster keys",
+    "Timing",
+    "Replica keys",
+    "Batching keys",
+    "Resource keys",
+    "Admin keys",
+    "etcd keys",
+    "Kafka keys",
+    "Checking a file",
+    "Incidents",
+    "A node that lost its data",
+    "Installation",
+    "Kubernetes",
+    "Zones in Kubernetes",
+    "Monitoring",
+    "The status page",
+    "Readiness",
+    "Metrics, logs and traces",
+    "Stopping and draining",
+    "Changing the cluster",
+    "Replace a machine",
+    "Operating polyraft",
     "Lost quorums, and replicas that differ",
     "Recover from a lost quorum",
     "If a dead node starts with its old data",
     "Recover single groups",
+    "Security",
+    "The admin interface",
+    "Certificates",
+    "Sizing",
+    "Memory",
+    "Disk space",
+    "Sizing for Kafka",
+    "Choosing disks",
+    "Full disks",
+    "Large clusters",
+    "Releases",
+    "The cluster version",
 }
 
 
@@ -111,7 +134,7 @@ def main() -> bool:
     parser.add_argument("--verbose", action="store_true", help="print what the commands print")
     parser.add_argument("--inside", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
-    text = "".join((DEPLOY / name).read_text() for name in ("README.md", "BACKUP.md", "RECOVERY.md"))
+    text = "".join(page.read_text() for page in PAGES)
     guide = Document(text)
     chosen = {drill.name(): drill for drill in DRILLS if arguments.only in drill.name()}
     if not chosen or not arguments.binary.is_file() or arguments.jobs < 1:

@@ -148,9 +148,9 @@ until_it_works() {
 }
 
 block() { # heading, number: that block of commands of the guide
-    awk -v heading="$1" -v number="$2" '/^##/ { here = ($0 == heading) }
+    awk -v heading="$1" -v number="$2" 'FNR == 1 || /^##/ { here = ($0 == heading) }
         /^```/ { inside = here && /^```sh/ && ++n == number; next }
-        inside { print; found = 1 } END { exit !found }' "$repository"/deploy/{README,BACKUP}.md ||
+        inside { print; found = 1 } END { exit !found }' "$repository"/deploy/{INSTALL,KUBERNETES,BACKUP}.md ||
         fail "no commands below $1" >&2
 }
 

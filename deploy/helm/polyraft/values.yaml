@@ -7,7 +7,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Nodes, with the ids from firstNode on. Before you change these on a running cluster: deploy/README.md, "Changing the
+# Nodes, with the ids from firstNode on. Before you change these on a running cluster: deploy/KUBERNETES.md, "Changing the
 # cluster in Kubernetes".
 replicas: 3
 firstNode: 1
@@ -15,7 +15,7 @@ firstNode: 1
 cluster:
   # In every certificate and on every disk; it cannot be changed later.
   name: polyraft
-  # dev | lan | low_latency | wan: deploy/README.md, "Timing".
+  # dev | lan | low_latency | wan: deploy/CONFIGURATION.md, "Timing".
   profile: lan
   # Groups that exist from the first start: one etcd keyspace each.
   groups:
@@ -61,7 +61,7 @@ kafka:
     # In their values, {id} is the node's id.
     annotations: {}
 
-# The nodes' [labels], by which replicas are spread: deploy/README.md, "Zones in Kubernetes".
+# The nodes' [labels], by which replicas are spread: deploy/KUBERNETES.md, "Zones in Kubernetes".
 topology:
   # Take region and zone from each pod's machine. Needs Kubernetes 1.35.
   fromKubernetes: false
