@@ -23,6 +23,7 @@ pub mod file_store;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod journal;
+mod platform;
 pub mod redo;
 pub mod state;
 pub mod stored_node;

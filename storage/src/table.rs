@@ -15,6 +15,7 @@ pub mod lmdb;
 pub mod memory;
 pub mod open_files;
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod power_cut_tests;
 
 use std::ops::Bound;

@@ -19,8 +19,8 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use crate::data_dir::fence_file::FenceFile;
-use crate::data_dir::overwrite_in_place;
 use crate::data_dir::set_aside;
+use crate::platform::overwrite_in_place;
 
 /// The version of everything on disk, raised when a format changes incompatibly.
 pub const FORMAT_VERSION: u32 = 1;

@@ -21,17 +21,3 @@ pub(crate) mod pairing;
 pub mod peer_register;
 mod set_aside;
 pub(crate) mod starts_file;
-
-use std::fs::File;
-use std::path::Path;
-
-use rustix::fs::IFlags;
-
-/// Has a file system that never overwrites (btrfs) do so in a new directory: what was reserved there
-/// can then be written on a full disk. Rows have checksums of their own. Others refuse, and need it not.
-pub(crate) fn overwrite_in_place(directory: &Path) {
-    let Ok(directory) = File::open(directory) else { return };
-    if let Ok(flags) = rustix::fs::ioctl_getflags(&directory) {
-        let _ = rustix::fs::ioctl_setflags(&directory, flags | IFlags::NOCOW);
-    }
-}

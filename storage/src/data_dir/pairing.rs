@@ -11,9 +11,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-
 use crate::data_dir::identity::IdentityError;
+use crate::platform;
 
 const LOG: &str = "log/pair";
 const STATE: &str = "state/pair";
@@ -42,8 +41,7 @@ pub(crate) fn renew(dir: &Path) -> io::Result<()> {
 /// A link, another file system, or a bind mount.
 fn is_apart(dir: &Path) -> io::Result<bool> {
     let log = dir.join("log");
-    let is_mount = statx(CWD, &log, AtFlags::empty(), StatxFlags::empty())
-        .is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
+    let is_mount = platform::is_known_mount(&log);
     Ok(is_mount || log.is_symlink() || log.metadata()?.dev() != dir.metadata()?.dev())
 }
 

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSlice};
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -13,17 +12,17 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use polyraft_core::ids::GroupId;
-use rustix::fs::Advice;
 use rustix::io::Errno;
 
 use super::{FileStore, FileWrite, Folder};
+use crate::platform;
 
 /// Files that are written before the first of them is synced. They share a commit of the file system's journal.
 const OPEN_MAX: usize = 32;
 /// Tries to open a file while the process has no descriptor left, and the pause after each.
 const OPEN_TRIES: usize = 100;
 const OPEN_PAUSE: Duration = Duration::from_millis(50);
-/// Buffers that one system call takes (`IOV_MAX` of Linux).
+/// Buffers that one system call takes (`IOV_MAX` of Linux and macOS).
 const VECTORS_MAX: usize = 1024;
 
 /// The state files below one directory, which is made with the first of them.
@@ -115,13 +114,7 @@ impl DiskFiles {
         }
         let written = write_all(&file, write);
         self.count(before, file.metadata()?.len());
-        // This starts the writeback without waiting for it. Dirty pages stay in the cache.
-        let _ = rustix::fs::fadvise(
-            &file,
-            offset,
-            NonZeroU64::new(written? - offset),
-            Advice::DontNeed,
-        );
+        platform::start_writeback(&file, offset..written?);
         Ok(file)
     }
 }

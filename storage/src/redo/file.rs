@@ -1,4 +1,4 @@
-//! The redo log's file: a fixed number of blocks, written in place past the page cache.
+//! The redo log's file: a fixed number of blocks, written in place.
 //!
 //! ```text
 //! Redo ─write→ BlockFile ─┬─ RedoFile    (production)
@@ -6,25 +6,24 @@
 //! ```
 //!
 //! Its blocks exist and are written once before the first use, so that a write never has to change
-//! the file's metadata: one write that returns when it is durable (`O_DIRECT | O_DSYNC`) is one trip
-//! to the disk. Where a file system has no direct I/O, `O_DSYNC` alone has the same promise.
+//! the file's metadata: a durable write is one trip to the disk. On Linux it is also one system call, past
+//! the page cache (`platform`).
 //!
 //! Source: open(2); ext4 turns preallocated extents into written ones by journalled metadata.
 
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, IoSlice, Read, Write};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use polyraft_core::ports::StorageError;
-use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
 use rustix::io::Errno;
 
+use crate::platform;
 use crate::redo::frame::{BLOCK_BYTES, Block};
 
-/// Buffers that one system call takes (`IOV_MAX` of Linux).
+/// Buffers that one system call takes (`IOV_MAX` of Linux and macOS).
 const VECTORS_MAX: usize = 1024;
 
 /// A fixed number of blocks on a disk, written in place and durably.
@@ -100,7 +99,9 @@ impl BlockFile for RedoFile {
         File::open(path)
             .and_then(|mut file| file.read_to_end(&mut bytes))
             .map_err(|error| failed("reading the redo log", error))?;
-        let file = open_direct(path).map_err(|errno| failed("opening the redo log", errno))?;
+        let mut block = Block::ZERO;
+        let file = platform::open_for_blocks(path, &mut block.0)
+            .map_err(|errno| failed("opening the redo log", errno))?;
         let blocks = bytes.len() / BLOCK_BYTES;
         Ok((Self { file, blocks }, bytes))
     }
@@ -121,46 +122,22 @@ impl BlockFile for RedoFile {
             let offset = ((at + done) * BLOCK_BYTES) as u64;
             match rustix::io::pwritev(&self.file, &vectors, offset) {
                 Ok(bytes) if bytes > 0 && bytes % BLOCK_BYTES == 0 => done += bytes / BLOCK_BYTES,
-                Ok(_) => return Err(failed("writing the redo log", Errno::IO)),
+                Ok(_) => return Err(failed_write(Errno::IO)),
                 Err(Errno::INTR) => {}
-                Err(Errno::NOSPC | Errno::DQUOT) => {
-                    return Err(StorageError::Full { what: "the disk, in the redo log".into() });
-                }
-                Err(errno) => return Err(failed("writing the redo log", errno)),
+                Err(errno) => return Err(failed_write(errno)),
             }
         }
-        Ok(())
+        platform::finish_write(&self.file).map_err(failed_write)
     }
 }
 
-/// Some file systems refuse direct I/O when a file is opened, others at the first use; some demand that
-/// more than a block is written at a time.
-fn open_direct(path: &Path) -> Result<File, Errno> {
-    let open = |flags| {
-        rustix::fs::open(
-            path,
-            OFlags::RDWR | OFlags::DSYNC | OFlags::CLOEXEC | flags,
-            Mode::empty(),
-        )
-    };
-    let direct = open(OFlags::DIRECT).and_then(|file| {
-        let mut block = Block::ZERO;
-        rustix::io::pread(&file, &mut block.0, 0)?;
-        if takes_blocks(&file) { Ok(file) } else { Err(Errno::INVAL) }
-    });
-    match direct {
-        Err(Errno::INVAL | Errno::OPNOTSUPP) => Ok(open(OFlags::empty())?.into()),
-        opened => Ok(opened?.into()),
+fn failed_write(errno: Errno) -> StorageError {
+    match errno {
+        Errno::NOSPC | Errno::DQUOT => {
+            StorageError::Full { what: "the disk, in the redo log".into() }
+        }
+        _ => failed("writing the redo log", errno),
     }
-}
-
-/// Whether direct I/O takes single blocks. Kernels before 6.1 do not say.
-fn takes_blocks(file: &OwnedFd) -> bool {
-    let asked = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN);
-    let Ok(told) = asked else { return true };
-    let alignments = [told.stx_dio_offset_align, told.stx_dio_mem_align];
-    let is_told = StatxFlags::from_bits_retain(told.stx_mask).contains(StatxFlags::DIOALIGN);
-    !is_told || alignments.iter().all(|bytes| (1..=BLOCK_BYTES as u32).contains(bytes))
 }
 
 fn failed(doing: &'static str, source: impl Into<io::Error>) -> StorageError {

@@ -22,7 +22,6 @@ mod space;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::ops::{Bound, Deref};
-use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -33,13 +32,12 @@ use heed::types::Bytes as Raw;
 use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, MdbError, PutFlags, ReservedSpace};
 use heed::{RoTxn, RwTxn, WithoutTls};
 use polyraft_core::ports::StorageError;
-use rustix::fs::{FallocateFlags, MemfdFlags};
 use rustix::io::Errno;
 
 use self::defragment::Rewrite;
 use self::space::AHEAD_BYTES;
 use crate::data_dir::identity::DirectoryLock;
-use crate::data_dir::overwrite_in_place;
+use crate::platform;
 use crate::table::{
     TableId, TableRead, TableStore, TableWrite, WriteSize, bytes_of, is_empty_range,
 };
@@ -169,9 +167,9 @@ impl LmdbTable {
         let data = std::path::absolute(&data).unwrap_or(data);
         let names = tables.iter().map(|name| (*name).to_owned()).collect();
         if !data.exists() {
-            overwrite_in_place(path);
+            platform::overwrite_in_place(path);
         }
-        let readers = readers_in_memory(&path.join("lock.mdb"));
+        let readers = platform::prepare_lock_file(&path.join("lock.mdb"));
         let mut open = EnvOpenOptions::new().read_txn_without_tls();
         open.map_size(options.map_bytes.next_multiple_of(MAP_STEP_BYTES));
         open.max_readers(options.readers_max);
@@ -186,6 +184,7 @@ impl LmdbTable {
         let page_bytes = env.unnamed_database_stat().page_size.into();
         check_length(&file, (env.info().last_page_number as u64 + 1) * page_bytes)?;
         let tables = create_tables(&env, &tables)?;
+        finish_commit(&file)?;
         defragment::remove_leftovers(path);
         let inner = Inner {
             path: data,
@@ -300,7 +299,8 @@ impl LmdbTable {
                 StorageError::Full { what: "the disk, in a commit".into() }.into()
             }
             error => failed("committing", error).into(),
-        })
+        })?;
+        Ok(finish_commit(&inside.file)?)
     }
 
     /// Commits a transaction of one small row. LMDB reuses pages only two transactions after they
@@ -566,29 +566,9 @@ fn fill(space: &mut ReservedSpace<'_>, parts: &[&[u8]]) -> io::Result<()> {
     parts.iter().try_for_each(|part| space.write_all(part))
 }
 
-/// Puts LMDB's lock file into memory while the environment is opened. Readers write to a map of it, which
-/// on a full disk would end the process by a signal where the file system has no room for that. It is
-/// there for other processes, and the directory's own lock keeps those out.
-fn readers_in_memory(path: &Path) -> Option<LinkedMemory> {
-    let memory = rustix::fs::memfd_create("lmdb-readers", MemfdFlags::CLOEXEC).ok()?;
-    let target = PathBuf::from(format!("/proc/self/fd/{}", memory.as_raw_fd()));
-    // Without it the file stays where it was.
-    fs::metadata(&target).ok()?;
-    let _ = fs::remove_file(path);
-    std::os::unix::fs::symlink(&target, path).ok()?;
-    Some(LinkedMemory { _memory: memory, link: path.into() })
-}
-
-/// A file in memory under a name, which ends when this is dropped.
-struct LinkedMemory {
-    _memory: OwnedFd,
-    link: PathBuf,
-}
-
-impl Drop for LinkedMemory {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.link);
-    }
+/// Makes the last commit durable, where LMDB does not. A failure is never `Full`: the transaction is visible already.
+fn finish_commit(file: &File) -> Result<(), StorageError> {
+    platform::finish_write(file).map_err(|errno| failed_io("syncing a commit", errno.into()))
 }
 
 fn create_tables(env: &Env<WithoutTls>, names: &[&str]) -> Result<Vec<Rows>, StorageError> {
@@ -607,8 +587,7 @@ fn create_tables(env: &Env<WithoutTls>, names: &[&str]) -> Result<Vec<Rows>, Sto
 fn check_length(file: &File, needed: u64) -> Result<(), StorageError> {
     let length = file.metadata().map_err(|e| failed_io("sizing the file", e))?.len();
     // Where blocks cannot be reserved ahead, the last pages may be free ones that were never written.
-    let is_reserved = || rustix::fs::fallocate(file, FallocateFlags::empty(), 0, 1).is_ok();
-    if length >= needed || !is_reserved() {
+    if length >= needed || !platform::can_allocate(file) {
         return Ok(());
     }
     let what = format!(

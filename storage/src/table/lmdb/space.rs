@@ -7,10 +7,11 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering::Relaxed;
 
 use polyraft_core::ports::StorageError;
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::fs::fstatvfs;
 use rustix::io::Errno;
 
 use super::{LmdbTable, Opened, RESERVE_PAGES, ROW_BYTES, failed_io};
+use crate::platform;
 use crate::table::WriteSize;
 
 /// Blocks are reserved ahead for an eighth of the file, within these bounds.
@@ -59,7 +60,7 @@ impl Opened {
     fn allocate(&self, reserved: &mut u64, target: u64) -> Result<bool, StorageError> {
         let target = target.next_multiple_of(self.page_bytes);
         if target > *reserved {
-            match fallocate(&self.file, FallocateFlags::empty(), *reserved, target - *reserved) {
+            match platform::allocate(&self.file, *reserved..target) {
                 // Where blocks cannot be reserved, a full disk is met in the commit.
                 Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => *reserved = target,
                 Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG) => return Ok(false),
