@@ -17,6 +17,7 @@
 
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -148,6 +149,7 @@ fn status(node: &Node, groups_expected: usize) -> String {
 
 fn socket_address(address: &OsStr) -> std::io::Result<SocketAddr> {
     match address.as_bytes() {
+        #[cfg(target_os = "linux")]
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
         _ => SocketAddr::from_pathname(address),
     }
