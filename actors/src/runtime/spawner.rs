@@ -234,11 +234,16 @@ fn transport_pool(prefix: &str, threads: usize) -> io::Result<Runtime> {
 }
 
 /// For `top` and `perf`; actix gives all its threads one name. The system keeps 15 bytes.
+#[cfg(target_os = "linux")]
 fn name_thread(name: &str) {
     if let Ok(name) = std::ffi::CString::new(name) {
         let _ = rustix::thread::set_name(&name);
     }
 }
+
+/// The thread keeps the name that actix gave it.
+#[cfg(not(target_os = "linux"))]
+fn name_thread(_name: &str) {}
 
 /// Puts the current thread before all that are not of real time, where the process may
 /// (`CAP_SYS_NICE`, `LimitRTPRIO=`): the tick runs for microseconds at a time, and a late one delays

@@ -31,7 +31,10 @@ const TICKS_PER_SECOND: u64 = 100;
 
 /// Seconds from 1970 to the boot. Computed once: a clock that is set later must not look like a restart.
 static BOOTED_AT: LazyLock<f64> = LazyLock::new(|| {
+    #[cfg(target_os = "linux")]
     let since_boot = clock_gettime(ClockId::Boottime);
+    #[cfg(not(target_os = "linux"))]
+    let since_boot = clock_gettime(ClockId::Monotonic);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     now.as_secs_f64() - since_boot.tv_sec as f64 - since_boot.tv_nsec as f64 / 1e9
 });

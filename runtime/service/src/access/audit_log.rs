@@ -191,6 +191,7 @@ mod tests {
 
     /// Goal: an audit file that takes nothing does not keep callers waiting. Method: a pipe that is full, and
     /// whose reader stalls.
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn a_stalled_file_delays_an_answer_and_no_more() {
         let dir = tempfile::tempdir().unwrap();

@@ -4,7 +4,9 @@
 //! the small requests of other keyspaces.
 
 /// Turns them off for this process and its children, unless `MIMALLOC_ALLOW_THP` is set: then the allocator decides.
+/// Only Linux has them.
 pub fn disable() {
+    #[cfg(target_os = "linux")]
     if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
         // A sandbox may refuse it, which costs only latency.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
