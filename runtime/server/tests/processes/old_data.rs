@@ -6,7 +6,12 @@
 //!
 //! `tests/testdata/6c851b7` holds the same cluster after the binary of that commit used it further: with a registry,
 //! keyspaces that were created, moved and removed at run time, leases, users and compressed entries. `expected.json`
-//! has a digest of each keyspace, as the JSON gateway lists it.
+//! has a digest of each keyspace, as the JSON gateway lists it. [`topics_and_backup`] has the release after that.
+
+mod kafka_client;
+mod kafka_connection;
+mod kafka_records;
+mod topics_and_backup;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -181,10 +186,10 @@ async fn data_of_the_release_are_read_whole_and_go_on() {
     nodes.into_iter().for_each(Node::stop);
 }
 
-/// Goal: `inspect` reads the data of both releases, and tells damage by its exit code. Method: node 3, which was killed.
+/// Goal: `inspect` reads the data of all releases, and tells damage by its exit code. Method: node 3, which was killed.
 #[test]
 fn data_of_the_releases_are_inspected() {
-    for release in ["f8da836", "6c851b7"] {
+    for release in ["f8da836", "6c851b7", "52ba7fb"] {
         let dir = tempfile::tempdir().expect("a directory");
         unpack(release, dir.path());
         let data = dir.path().join("data-3");
@@ -329,7 +334,10 @@ fn digest(rows: &[Value]) -> String {
         fields.sort();
         format!("{{{}}}", fields.join(", "))
     };
-    let text = format!("[{}]", rows.iter().map(row).collect::<Vec<_>>().join(", "));
+    sha256(&format!("[{}]", rows.iter().map(row).collect::<Vec<_>>().join(", ")))
+}
+
+fn sha256(text: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
     digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
