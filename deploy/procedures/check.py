@@ -33,7 +33,7 @@ DRILL_MAX_S = 1100
 # Begins the last line of a drill's output: the blocks that it has run.
 RAN = "ran: "
 
-# Blocks that no drill can run, and what runs them instead. .ci/run starts all of it.
+# Blocks that no drill can run, and what runs them instead. `.ci/run full` starts all of it.
 ELSEWHERE = {
     Block("A cluster on one machine"): "run by tests/e2e/documents.sh",
     Block("Container"): "run by deploy/container/check.sh, on stand-ins for the base images",
@@ -61,6 +61,7 @@ PROSE = {
     "etcd keys",
     "Kafka keys",
     "Checking a file",
+    "Upgrades",
     "Incidents",
     "A node that lost its data",
     "Installation",

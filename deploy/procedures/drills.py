@@ -161,7 +161,16 @@ def older_copy(operator: Operator, node: int) -> None:
 
 
 def upgrade(operator: Operator, node: int) -> None:
-    operator.run("Upgrades", node=node)
+    def holds() -> dict[str, int]:
+        return dict(operator.get(node, "/cluster?stale=true")["health"]["version_holds"])
+
+    operator.run("Hold the version", node=node, version=10)
+    operator.run("Replace the binary", node=node)
+    assert holds()[str(node)] == 10
+    operator.run("Go back", node=node)
+    operator.run("Replace the binary", node=node)
+    assert str(node) not in holds()
+    operator.run("Raise the version", node=node)
 
 
 def renew(operator: Operator, node: int) -> None:

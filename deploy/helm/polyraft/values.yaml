@@ -17,6 +17,8 @@ cluster:
   name: polyraft
   # dev | lan | low_latency | wan: deploy/CONFIGURATION.md, "Timing".
   profile: lan
+  # The cluster version does not rise above this by itself, so that an upgrade can be undone: deploy/UPGRADE.md. 0: no hold.
+  holdVersion: 0
   # Groups that exist from the first start: one etcd keyspace each.
   groups:
     - { id: 1, name: default }

@@ -25,7 +25,7 @@ pub use self::error::CommandError;
 
 /// Thousands of etcd v3 keyspaces and Kafka partitions on one small cluster.
 #[derive(Debug, Parser)]
-#[command(name = "polyraft", version)]
+#[command(name = "polyraft", version = env!("VERSION_AND_COMMIT"))]
 pub struct Cli {
     /// How to write the log, which goes to the standard error stream.
     #[arg(long, global = true, value_enum, default_value_t)]

@@ -408,11 +408,11 @@ async fn every_node_serves_a_keyspace_wherever_its_replicas_are() {
 }
 
 /// Goal: nodes of release 0.1.0 are upgraded one after the other, under writes, and the cluster then grows. Method: the
-/// environment's `OLD` names the binary, built in a work tree of commit `f8da836`.
+/// environment's `OLD_F8DA836` names the binary; `.ci/run upgrades` sets it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binary of release 0.1.0"]
 async fn a_cluster_is_upgraded_node_by_node_and_then_grows() {
-    let old = std::env::var_os("OLD").expect("the binary of release 0.1.0");
+    let old = std::env::var_os("OLD_F8DA836").expect("the binary of release 0.1.0");
     let all = [1, 2, 3];
     let mut cluster = Cluster::new();
     all.iter().for_each(|node| cluster.start_as(Command::new(&old), *node, &all));

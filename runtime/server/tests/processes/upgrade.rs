@@ -1,11 +1,11 @@
 //! Rolling upgrades from each earlier release, under writes.
 //!
 //! ```text
-//! old old old → new new old ─downgrade→ old old old → new new new: cluster version 10, and no way back
+//! not held:  old old old → new new old → old old old → new new new, and the version rises by itself
+//! held:      old old old → new new new → old old old → new new new → `cluster raise-version`
 //! ```
 //!
-//! The tests need the binary of a release, built in a work tree of its commit:
-//! `OLD_F8DA836=… OLD_6C851B7=… cargo test --workspace --test processes -- --ignored upgrade::`.
+//! `.ci/run upgrades` builds the releases, and names their binaries in `OLD_F8DA836` and so on.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -21,6 +21,8 @@ use crate::cluster::{Cluster, output};
 use crate::process::{DEADLINE, POLL, Process, get, polyraft, wait_for};
 
 const ALL: [u64; 3] = [1, 2, 3];
+/// This build's cluster version.
+const NEWEST: u32 = 10;
 /// How long the writer waits for one node.
 const WRITE_MAX: Duration = Duration::from_secs(2);
 /// Writes that must be acknowledged after each restart.
@@ -31,6 +33,8 @@ struct Rollout {
     cluster: Cluster,
     /// The keys below this number were acknowledged.
     written: Arc<AtomicU64>,
+    /// Where upgraded nodes hold the cluster version.
+    hold: Option<u32>,
 }
 
 fn key(number: u64) -> String {
@@ -93,7 +97,7 @@ impl Rollout {
             if node != 1 {
                 self.may_stop(node);
             }
-            self.restart(node, polyraft(&[])).await;
+            self.restart(node, new_binary(self.hold)).await;
         }
     }
 
@@ -101,6 +105,19 @@ impl Rollout {
         let metrics = self.ask(node, "/metrics")?;
         let value = |line: &str| line.strip_prefix("polyraft_cluster_version ")?.parse().ok();
         metrics.lines().find_map(value)
+    }
+
+    /// The old binary refuses each node's directory, and does it no harm.
+    async fn has_no_way_back(&mut self, old: &OsStr) {
+        for node in ALL {
+            self.may_stop(node);
+            self.cluster.stop(node);
+            let refusal = self.refusal(old, node);
+            assert!(refusal.contains("format"), "{refusal}");
+            println!("the old binary on node {node}: {}", refusal.trim_end());
+            self.cluster.start(node, &ALL);
+            self.serves(node).await;
+        }
     }
 
     /// What the old binary says when it ends, as it must, on the directory of a stopped node.
@@ -114,34 +131,49 @@ impl Rollout {
     }
 }
 
-async fn upgrade_from(variable: &str) {
+/// This build, which holds the cluster version if one is given. The files stay valid for releases that lack the key.
+fn new_binary(hold: Option<u32>) -> Command {
+    let mut command = polyraft(&[]);
+    command.envs(hold.map(|version| ("POLYRAFT_CLUSTER__HOLD_VERSION", version.to_string())));
+    command
+}
+
+/// `variable` names the binary of a release, whose cluster version is `old_version`.
+async fn upgrade_from(variable: &str, old_version: u32, is_held: bool) {
     let old = std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} names no binary"));
-    let mut rollout = Rollout { cluster: Cluster::new(), written: Arc::default() };
+    let hold = is_held.then_some(old_version);
+    let mut rollout = Rollout { cluster: Cluster::new(), written: Arc::default(), hold };
     ALL.iter().for_each(|node| rollout.cluster.start_as(Command::new(&old), *node, &ALL));
     let endpoints = ALL.map(|node| rollout.cluster.endpoint(node));
     let writer = tokio::spawn(write(endpoints, rollout.written.clone()));
     for node in ALL {
         rollout.serves(node).await;
     }
-    rollout.upgrade(&[1, 2]).await;
-    assert!(wait_for("a cluster version", || rollout.cluster_version(1)) < 2);
-    for node in [2, 1] {
+    let upgraded = if is_held { &ALL[..] } else { &ALL[..2] };
+    rollout.upgrade(upgraded).await;
+    if is_held {
+        // A change of the registry would raise the version first. The old release must read what it stores.
+        rollout.cluster.with_keyspace("meanwhile", "1,2,3");
+    }
+    assert!(wait_for("a cluster version", || rollout.cluster_version(1)) <= old_version);
+    for node in upgraded.iter().copied().rev() {
         rollout.may_stop(node);
         rollout.restart(node, Command::new(&old)).await;
     }
     rollout.upgrade(&ALL).await;
-    for node in ALL {
-        wait_for("version 10", || rollout.cluster_version(node).filter(|version| *version == 10));
+    if is_held {
+        let held = format!("cluster version {old_version}, held by nodes 1,2,3");
+        rollout.cluster.succeeds(2, "cluster status", &held);
+        rollout.cluster.succeeds(2, "cluster raise-version", &format!("version is {NEWEST}"));
     }
     for node in ALL {
-        rollout.may_stop(node);
-        rollout.cluster.stop(node);
-        let refusal = rollout.refusal(&old, node);
-        assert!(refusal.contains("format"), "{refusal}");
-        println!("the old binary on node {node}: {}", refusal.trim_end());
-        rollout.cluster.start(node, &ALL);
+        wait_for("the raise", || rollout.cluster_version(node).filter(|it| *it == NEWEST));
         rollout.serves(node).await;
     }
+    if old_version < NEWEST {
+        rollout.has_no_way_back(&old).await;
+    }
+    rollout.cluster.succeeds(1, "cluster compare", "");
     writer.abort();
     println!("{} writes acknowledged, none lost", rollout.written.load(Ordering::Relaxed));
 }
@@ -149,11 +181,47 @@ async fn upgrade_from(variable: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binary of commit f8da836"]
 async fn a_cluster_of_f8da836_is_upgraded_under_writes() {
-    upgrade_from("OLD_F8DA836").await;
+    upgrade_from("OLD_F8DA836", 0, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binary of commit 6c851b7"]
 async fn a_cluster_of_6c851b7_is_upgraded_under_writes() {
-    upgrade_from("OLD_6C851B7").await;
+    upgrade_from("OLD_6C851B7", 1, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of commit 6c851b7"]
+async fn a_cluster_of_6c851b7_is_upgraded_with_its_version_held() {
+    upgrade_from("OLD_6C851B7", 1, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of commit 52ba7fb"]
+async fn a_cluster_of_52ba7fb_is_upgraded_with_its_version_held() {
+    upgrade_from("OLD_52BA7FB", 10, true).await;
+}
+
+/// Goal: the commands around a held version say what to do. Method: a new cluster in which only node 2 holds it.
+#[test]
+fn a_held_version_is_shown_and_raised_by_the_command() {
+    let mut cluster = Cluster::new();
+    for node in ALL {
+        cluster.start_as(new_binary((node == 2).then_some(8)), node, &ALL);
+    }
+    cluster.succeeds(1, "cluster status", "cluster version 8, held by node 2; `polyraft cluster");
+    cluster.succeeds(1, "cluster check --wait", "every group has all of its replicas");
+
+    let backups = cluster.path("backups").display().to_string();
+    cluster.succeeds(1, &format!("cluster backup {backups}"), "");
+    let backup = polyraft::backup::Backup::open(backups.as_ref()).expect("it is complete");
+    assert_eq!(backup.manifest.cluster_version, 8);
+    cluster.fails(1, &format!("cluster restore {backups}"), "node 2 sets cluster.hold_version");
+
+    cluster.stop(3);
+    wait_for("the loss of node 3", || (cluster.state_of(3) == "down").then_some(()));
+    cluster.fails(1, "cluster raise-version", "node 3 is down or runs an earlier version");
+    cluster.start(3, &ALL);
+    cluster.succeeds(3, "cluster raise-version", &format!("the cluster version is {NEWEST}"));
+    cluster.succeeds(2, "cluster status", &format!("cluster version {NEWEST}, held by node 2\n"));
 }

@@ -110,7 +110,7 @@ pub(crate) fn way_past(risks: &[Risk]) -> String {
         false => (
             "accept-data-loss",
             ". It restores no quorum: a keyspace without one stays where it is until its nodes return with their \
-             data, or until you delete it",
+             data, or until `polyraft cluster recover`",
         ),
     };
     let key = flag.replace('-', "_");

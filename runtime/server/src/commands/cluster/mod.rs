@@ -61,6 +61,11 @@ enum ClusterCommand {
     ///
     /// It is refused if no other node can lead one of its keyspaces. If the wait fails, the node stays draining.
     Drain(DrainArgs),
+    /// End an upgrade: raise the cluster version past `cluster.hold_version`. Needs the role destroy.
+    ///
+    /// AFTERWARDS NO NODE CAN RETURN TO A RELEASE THAT LACKS THE NEW VERSION. It is refused while a member is down or not
+    /// upgraded. Repeating it changes nothing.
+    RaiseVersion(RaiseVersionArgs),
     /// Bootstrap a new cluster's groups without nodes that are gone for good.
     ///
     /// A node without data creates its first groups only when every node of its configuration has answered:
@@ -97,6 +102,15 @@ enum ClusterCommand {
     Compare(compare::CompareArgs),
     /// DELETE one replica, and have a new one made on its node from the others. Needs the role destroy.
     Replace(compare::ReplaceArgs),
+}
+
+#[derive(Debug, Args)]
+struct RaiseVersionArgs {
+    /// Skip the confirmation, which is asked for only on a terminal.
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    change: ChangeArgs,
 }
 
 #[derive(Debug, Args)]
@@ -181,6 +195,7 @@ pub(super) async fn run(args: ClusterArgs) -> Result<(), CommandError> {
         ClusterCommand::Add(args) => add(args).await,
         ClusterCommand::Remove(args) => remove(args).await,
         ClusterCommand::Drain(args) => drain(args).await,
+        ClusterCommand::RaiseVersion(args) => raise_version(args).await,
         ClusterCommand::Found(found) => found_without(found).await,
         ClusterCommand::Skip(args) => skip(args).await,
         ClusterCommand::Backup(args) => backup::take(args).await,
@@ -242,6 +257,18 @@ async fn remove(args: RemoveArgs) -> Result<(), CommandError> {
         Some(_) => change.until(|view| goals::node_removed(view, node, dead)).await,
         None => Ok(()),
     }
+}
+
+async fn raise_version(args: RaiseVersionArgs) -> Result<(), CommandError> {
+    let RaiseVersionArgs { yes, mut change } = args;
+    if is_terminal() && !yes {
+        change
+            .confirm(
+                "once the cluster version has risen, no node can return to its previous release\n",
+            )
+            .await?;
+    }
+    change.send("/cluster/raise-version", &serde_json::Map::new()).await
 }
 
 async fn skip(args: SkipArgs) -> Result<(), CommandError> {

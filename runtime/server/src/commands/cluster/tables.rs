@@ -96,7 +96,7 @@ pub(crate) fn with_notes(table: String, notes: &str) -> String {
 }
 
 fn notes(health: &HealthView) -> String {
-    let mut notes = format!("cluster version {}\n", health.cluster_version);
+    let mut notes = version_line(health);
     notes.extend(health.staleness().map(|why| why + "\n"));
     let unknown = health.nodes.iter().filter_map(|(id, node)| Some((id, node.unknown.as_ref()?)));
     let unknown: Vec<_> = unknown.map(|(id, why)| format!("node {id}: {why}")).collect();
@@ -116,6 +116,23 @@ fn notes(health: &HealthView) -> String {
     let renewed = health.nodes.iter().filter(|(_, node)| node.has_new_disk);
     notes.extend(renewed.map(|(id, _)| new_disk(health, *id)));
     notes + &thin_keyspaces(health) + &health.bootstrap_warnings()
+}
+
+/// The cluster version, the nodes that keep it there, and whether an upgrade waits for the operator.
+fn version_line(health: &HealthView) -> String {
+    let version = health.cluster_version;
+    let holds = health.version_holds.iter().filter(|(_, allowed)| **allowed <= version);
+    let holders: Vec<u64> = holds.map(|(node, _)| *node).collect();
+    if holders.is_empty() {
+        return format!("cluster version {version}\n");
+    }
+    let advice = match health.nodes.values().map(|node| node.version).min().flatten() {
+        Some(supported) if supported > version => {
+            format!("; `polyraft cluster raise-version` raises it to {supported}")
+        }
+        _ => String::new(),
+    };
+    format!("cluster version {version}, held by {}{advice}\n", wording::nodes(&holders))
 }
 
 /// The keyspaces on named nodes that survive no failure. The removal of a node may have left them so.
@@ -169,6 +186,18 @@ cluster version 2
         assert_eq!(nodes(&view), expected);
         let listed = keyspaces(&view);
         assert!(listed.contains("degraded") && listed.contains("the registry lacks"), "{listed}");
+    }
+
+    #[test]
+    fn a_held_version_is_shown_and_its_raise_offered_once_all_nodes_are_upgraded() {
+        let mut view = ClusterView::of_three();
+        let health = view.health_mut();
+        health.version_holds = [(1, 1), (2, 2), (3, 3)].into();
+        for node in 1..=3 {
+            assert_eq!(version_line(health), "cluster version 2, held by nodes 1,2\n");
+            health.nodes.get_mut(&node).unwrap().version = Some(3);
+        }
+        assert!(version_line(health).ends_with("raise-version` raises it to 3\n"));
     }
 
     #[test]
