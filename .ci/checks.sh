@@ -10,6 +10,7 @@ export POLYRAFT="$PROGRAMS/polyraft"
 # What outlasts a checkout: linters, packages of conda-forge, and the binaries of releases.
 export TOOL_CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/polyraft"
 export RELEASES="f8da836 6c851b7 52ba7fb"
+export LAST_RELEASE="${RELEASES##* }"
 export PATH="$HOME/.cargo/bin:$TOOL_CACHE/go/bin:$PATH"
 
 # files PATTERN...: the files of the working tree, committed or not.
@@ -35,14 +36,27 @@ lint_scripts() {
         xargs "$bin/shellcheck" --external-sources
 }
 
+# lint_go all|changed: `go vet` compiles all that a module imports, which takes minutes for Kubernetes.
 lint_go() {
     local module
     if files '*.go' | xargs gofmt -d | grep ''; then
         return 1
     fi
     for module in $(files '*/go.mod'); do
-        go vet -C "$(dirname "$module")" ./...
+        module="$(dirname "$module")"
+        if [[ "$1" == all ]] || has_changed_go "$module"; then
+            go vet -C "$module" ./...
+        fi
     done
+}
+
+# has_changed_go FOLDER: whether a Go file of that module is new or changed since the last release.
+has_changed_go() {
+    local inner paths=("$1/*.go")
+    for inner in $(files "$1/*/go.mod"); do
+        paths+=(":!$(dirname "$inner")")
+    done
+    ! git diff --quiet "$LAST_RELEASE" -- "${paths[@]}" || [[ -n "$(git status --porcelain -- "${paths[@]}")" ]]
 }
 
 # Clippy and rustdoc also see the fuzzer; the tests have all other features.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Goal: deploy/README.md's commands for a container and for Compose work, with stand-ins for the base images.
+# Goal: deploy/INSTALL.md's commands for a container and for Compose work, with stand-ins for the base images.
 # Needs: micromamba, and a machine on which deploy/container/check.sh can run. Otherwise the exit code is 77.
 # Usage: tests/e2e/containers.sh PATH/TO/polyraft
 set -euo pipefail

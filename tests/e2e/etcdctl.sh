@@ -29,7 +29,7 @@ mirrored_etcd() {
         kill -0 "$etcd_pid"
         sleep 0.5
     done
-    commands runtime/server/README.md '### Moving from etcd, and back' 1 |
+    commands runtime/server/ETCD.md '## Moving from etcd, and back' 1 |
         sed "s/ETCD/$from/; s/POLYRAFT/$2/" >"$scratch/mirror"
     ETCDCTL_API=3 timeout 300 bash -x "$scratch/mirror" &
     mirror_pid="$!"

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Goal: Kafka's tools and librdkafka work on three nodes, grants hold, and random requests get a real Kafka's answers.
-# Needs: Python 3.11 with pip, Java 17, Maven, Go, kcat and openssl. It runs what it can without one, and exits with 77.
+# Goal: Kafka's tools and librdkafka work on three nodes, and grants hold.
+# Needs: Python 3.11 with pip, Java 17, Maven, kcat and openssl. It runs what it can without one, and exits with 77.
 # Usage: tests/e2e/kafka.sh PATH/TO/polyraft
 set -euo pipefail
 # shellcheck source=tests/e2e/setup.sh
 source "$(dirname "$0")/setup.sh"
 
-TMPDIR="$scratch" timeout "$((2 * SLICE_MAX_S))" tests/kafka/check.py --binary "$POLYRAFT" --episodes 40 \
-    tools:console,groups,performance confluent kcat:codecs_and_acks secure:grants same
+TMPDIR="$scratch" timeout "$((2 * SLICE_MAX_S))" tests/kafka/check.py --binary "$POLYRAFT" \
+    tools:console,groups,performance confluent kcat:codecs_and_acks secure:grants

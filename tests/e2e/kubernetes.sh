@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Goal: deploy/README.md's commands for Kubernetes work on a real one.
+# Goal: deploy/KUBERNETES.md's commands for Kubernetes work on a real one.
 # Needs: micromamba, and a machine on which deploy/kubernetes/check.sh can run. Otherwise the exit code is 77.
 # Usage: tests/e2e/kubernetes.sh PATH/TO/polyraft
 set -euo pipefail

@@ -41,8 +41,8 @@ with_conda() {
         echo "!!! $1 checks NOTHING on this machine. It needs micromamba."
         return 77
     fi
-    # A package cache of its own: no lock is shared with another script.
-    CONDA_PKGS_DIRS="$scratch/cache" timeout "$SLICE_MAX_S" micromamba create --quiet --yes \
+    # A package cache for each script, so that no two share a lock.
+    CONDA_PKGS_DIRS="${XDG_CACHE_HOME:-$HOME/.cache}/polyraft/conda-$(basename "$0" .sh)" timeout "$SLICE_MAX_S" micromamba create --quiet --yes \
         --root-prefix "$scratch/root" --prefix "$scratch/programs" --channel conda-forge "${@:2}"
     PATH="$scratch/programs/bin:$PATH" timeout "$((2 * SLICE_MAX_S))" "$1" "$POLYRAFT"
 }

@@ -1,6 +1,6 @@
 //! A few of Kafka's requests over a plain socket, about partition 0 of a topic.
 //!
-//! It uses old versions, which have no tagged fields, and needs only tokio: `tests/tests/metrics.rs` includes this file too.
+//! It uses old versions, which have no tagged fields, and needs only tokio: `tests/tests/nodes/metrics.rs` includes this file too.
 //! Not here: routing and retries. Source: Kafka's protocol guide.
 
 use std::io;

@@ -3,7 +3,7 @@
 //! Method: what is about protocol runs in virtual time on memory nodes, where every frame is seen and a
 //! count is exact; what is about threads runs in real time on threads of its own, with margins for a
 //! busy machine. The long versions are ignored by default:
-//! `cargo test -p polyraft-tests --release --test heartbeats -- --ignored`.
+//! `cargo test -p polyraft-tests --release --test nodes heartbeats:: -- --ignored`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

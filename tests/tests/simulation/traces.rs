@@ -2,7 +2,7 @@
 //!
 //! Method: replay every file of `testdata/traces`, each in a test of its own; see `polyraft_tests::sim::trace`.
 //! A new trace is a file of commands in its subject's folder, listed below. Rewrite what follows from the
-//! commands with `UPDATE_TRACES=1 cargo test -p polyraft-tests --test traces`, and review the diff.
+//! commands with `UPDATE_TRACES=1 cargo test -p polyraft-tests --test simulation traces::`, and review the diff.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

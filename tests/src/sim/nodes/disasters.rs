@@ -7,7 +7,7 @@
 //! then: every group has all its voters again, its replicas are equal, and each node reads what was acknowledged
 //! ```
 //!
-//! Not here: a backup's files (`tests/backups.rs`).
+//! Not here: a backup's files (`tests/nodes/backups.rs`).
 
 mod recovery;
 mod restore;
