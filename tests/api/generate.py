@@ -5,14 +5,17 @@ In a checkout of the release:
 
     RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json' cargo doc --workspace --no-deps --lib
 
-Then here: tests/api/generate.py CHECKOUT/target/doc tests/api/COMMIT
+The workspace's tests turn on the feature `testing` of `polyraft`.
+
+Then here: tests/api/generate.py CHECKOUT/target/doc tests/api/COMMIT [tests/api/EARLIER_COMMIT...]
 
 Each line of the output stands alone. Of a public crate it names every path, calls every function, reads every field, matches
 every enum, and implements every trait. Of an internal crate it names every path. A function with an argument of a crate that
-the tests do not depend on is only named.
+the tests do not depend on is only named. Lines and paths that the earlier releases have are left out.
 """
 
 import json
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,6 +25,7 @@ Json = dict[str, Any]
 
 PUBLIC = ["polyraft", "polyraft_api", "polyraft_chaos", "polyraft_server"]
 INTERNAL = ["polyraft_core", "polyraft_actors", "polyraft_storage", "polyraft_transport"]
+INTERNAL += ["polyraft_service", "polyraft_etcd", "polyraft_kafka", "polyraft_harness"]
 # Other types whose public path is known. Those of the standard library follow a rule.
 FOREIGN = {"Bytes": "bytes::Bytes", "Status": "tonic::Status", "Value": "serde_json::Value"}
 KEPT_TRAITS = {"Clone", "Copy", "Debug", "Default", "Display", "Eq", "Error", "FromStr", "Hash", "Ord", "Send", "Sync"}
@@ -167,6 +171,8 @@ class Writer:
             yield from [] if parameters else [f"fn f() {{ let _ = {path}; }}"]
             return
         call = f"{path}({', '.join(f'a{at}' for at in range(len(inputs)))}){'.await' * is_async}"
+        # Only an async function may leave out a lifetime in `impl Trait<Item = &T>`.
+        is_async = is_async or any(re.search(r"impl .* = \(?&(?!'static)", it) for it in inputs)
         yield f"{'async ' * is_async}fn f({', '.join(inputs)}) {{ let _: {self.inferred(signature['output'])} = {call}; }}"
 
     def pattern(self, path: str, kind: Json | str, is_open: bool) -> tuple[str, str]:
@@ -254,25 +260,37 @@ def is_non_exhaustive(item: Json) -> bool:
     return "non_exhaustive" in item["attrs"]
 
 
-def lines(release: Release, name: str) -> Iterator[str]:
+def read_known(folders: list[str]) -> set[str]:
+    """The lines in these folders, and each path that they import."""
+    text = "".join(file.read_text() for folder in folders for file in Path(folder).iterdir())
+    imports = re.findall(r"\{ use (\S+)::\{(.*?)\};", text)
+    paths = {f"{parent}::{name}" for parent, names in imports for name in names.split(", ")}
+    return paths | set(re.findall(r"const _: \(\) = \{ (.*) \};", text))
+
+
+def lines(release: Release, name: str, known: set[str]) -> Iterator[str]:
     names: dict[str, list[str]] = {}
     for path, crate, item in release.exports(name):
         parent, _, last = path.rpartition("::")
-        names.setdefault(parent, []).append(last)
+        if path not in known:
+            names.setdefault(parent, []).append(last)
         if name in PUBLIC and release.public[release.key(crate, item["id"])] == path:
-            yield from Writer(release, path, crate, item).uses()
+            yield from (line for line in Writer(release, path, crate, item).uses() if line not in known)
     for parent, children in names.items():
         yield f"use {parent}::{{{', '.join(sorted(set(children)))}}};"
 
 
 def main() -> None:
-    if len(sys.argv) != 3:
+    if len(sys.argv) < 3:
         sys.exit(__doc__)
     release, folder = Release(Path(sys.argv[1])), Path(sys.argv[2])
+    known = read_known(sys.argv[3:])
     folder.mkdir(exist_ok=True)
     for name in release.crates:
-        text = "".join(f"const _: () = {{ {line} }};\n" for line in lines(release, name))
-        (folder / f"{name}.txt").write_text("// Written by generate.py. Never edit it: it stands for programs of others.\n" + text)
+        text = "".join(f"const _: () = {{ {line} }};\n" for line in lines(release, name, known))
+        head = "// Written by generate.py. Never edit it: it stands for programs of others.\n"
+        if text:
+            (folder / f"{name}.txt").write_text(head + text)
 
 
 if __name__ == "__main__":

@@ -17,3 +17,16 @@ include!("../api/6c851b7/polyraft_core.txt");
 include!("../api/6c851b7/polyraft_actors.txt");
 include!("../api/6c851b7/polyraft_storage.txt");
 include!("../api/6c851b7/polyraft_transport.txt");
+
+// Only what that release added.
+include!("../api/52ba7fb/polyraft.txt");
+include!("../api/52ba7fb/polyraft_actors.txt");
+include!("../api/52ba7fb/polyraft_api.txt");
+include!("../api/52ba7fb/polyraft_chaos.txt");
+include!("../api/52ba7fb/polyraft_core.txt");
+include!("../api/52ba7fb/polyraft_etcd.txt");
+include!("../api/52ba7fb/polyraft_harness.txt");
+include!("../api/52ba7fb/polyraft_kafka.txt");
+include!("../api/52ba7fb/polyraft_server.txt");
+include!("../api/52ba7fb/polyraft_service.txt");
+include!("../api/52ba7fb/polyraft_storage.txt");
