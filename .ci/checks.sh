@@ -31,9 +31,9 @@ format() {
 lint_scripts() {
     local bin="$TOOL_CACHE/linters/bin"
     files '*.py' | xargs "$bin/ruff" check --no-cache --config .ci/ruff.toml
-    files '*.py' ':!tests' | xargs "$bin/mypy" --strict --ignore-missing-imports --cache-dir "$CARGO_TARGET_DIR/ci/mypy"
+    files '*.py' ':!tests' | xargs "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy"
     git grep --untracked -lE '^#(!.*[/ ](ba)?sh$| shellcheck shell=)' -- ':!*.md' ':!*.rs' ':!*.py' |
-        xargs "$bin/shellcheck" --external-sources
+        xargs "$bin/shellcheck" --external-sources --source-path=SCRIPTDIR
 }
 
 # lint_go all|changed: `go vet` compiles all that a module imports, which takes minutes for Kubernetes.

@@ -7,6 +7,8 @@
 # 65532 on a read-only root that holds nothing but it and its libraries. That needs root.
 # Every check is then shown to fail on copies that are broken on purpose; with --quick, on one of them.
 # Needs Debian's systemd, prometheus (for promtool), python3 with venv, nodejs, npm, curl, iproute2.
+# shellcheck disable=SC2329 # The checks are called by name.
+# shellcheck disable=SC2181 # A condition would turn `set -e` off in their subshells.
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -102,7 +104,7 @@ container() {
     [[ "$(grep '^FROM' "$file" | tail -1)" == *distroless* ]]
     # What is not ignored must be a workspace.
     mkdir -p "$1/context"
-    sed -n 's/^!//p' "$file.dockerignore" | xargs -I{} cp -r {} "$1/context"
+    sed -n 's/^!//p' "$file.dockerignore" | xargs -I{} cp -R {} "$1/context"
     sed -n '/^[a-z]/p' "$file.dockerignore" | (cd "$1/context" && xargs rm -rf)
     cargo metadata --quiet --offline --locked --no-deps --format-version 1 \
         --manifest-path "$1/context/Cargo.toml" >/dev/null
@@ -301,7 +303,7 @@ deployed() {
     chart_with "$1/kafka" "$KAFKA" >/dev/null
     check_kafka "$1/root-chart" "$1/kafka/split"
     make_root "$1/root-compose" compose
-    cp -r "$1/root-compose/etc/polyraft/certs" "$1/root-compose/certs"
+    cp -R "$1/root-compose/etc/polyraft/certs" "$1/root-compose/certs"
     cp "$1/root-compose/etc/polyraft/tokens/read" "$1/root-compose/certs/read.token"
     chown -R 65532:65532 "$1/root-compose/certs"
     run_node "$1/root-compose" deploy/compose/node.toml /certs
@@ -320,7 +322,7 @@ check() {
         cd "$tree"
         "$name" "$scratch/$name"
     )
-    [[ "$?" == 0 ]] && passed[$name]=yes || { result=FAILED && failed=1; }
+    if [[ "$?" == 0 ]]; then passed[$name]=yes; else result=FAILED failed=1; fi
     set -e
     results+=("$name: $result")
 }
@@ -333,7 +335,7 @@ notices() {
     [[ -z "$quick" || -z "${noticed[$name]:-}" ]] || return 0
     noticed[$name]=yes
     rm -rf "$broken" && mkdir "$broken"
-    cp -r "$tree" "$broken/tree"
+    cp -R "$tree" "$broken/tree"
     sed -i "$edit" "$broken/tree/$file"
     if cmp -s "$tree/$file" "$broken/tree/$file"; then
         result="NOT APPLICABLE"

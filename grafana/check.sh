@@ -76,7 +76,8 @@ compile() {
 refused() {
     local judge="$1" name="$2" sample="$scratch/sample" why
     rm -rf "$sample"
-    cp -r "$here" "$sample"
+    cp -R "$here" "$sample"
+    # shellcheck disable=SC2016 # JavaScript expands it.
     FROM="$4" TO="$5" node -e '
         const fs = require("fs"), file = process.argv[1], text = fs.readFileSync(file, "utf8");
         const { FROM, TO } = process.env;

@@ -168,6 +168,7 @@ transcript() {
         kill -0 "$server" 2> /dev/null || { tail -5 "$name.log"; exit 2; }
         sleep 0.25
     done
+    # shellcheck disable=SC2094 # `service` takes a name, and reads no file.
     { keys; leases; service "$name"; users; } > "$name"
     kill "$server"
     wait "$server"

@@ -19,11 +19,11 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
-import disaster_drills
-import drills
-from document import Block, Document
-from drills import Drill
-from operator_shell import Operator
+import disaster_drills  # noqa: E402
+import drills  # noqa: E402
+from document import Block, Document  # noqa: E402
+from drills import Drill  # noqa: E402
+from operator_shell import Operator  # noqa: E402
 
 DEPLOY = Path(__file__).resolve().parent.parent
 # Every page but the two that have examples and no procedures.

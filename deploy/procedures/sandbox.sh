@@ -93,7 +93,7 @@ furnish() { # the empty folder to work in, the binary
     local folder type options
     dir="$1"
     mount -t tmpfs -o mode=755 sandbox "$dir"
-    cd "$dir"
+    cd "$dir" || exit
     export HOME="$dir"
     unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
     mkdir etc etc-scratch bin repository

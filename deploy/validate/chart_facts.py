@@ -16,10 +16,10 @@ from typing import Any
 POD_INDEX = "apps.kubernetes.io/pod-index"
 
 
-def facts(objects, grafana):
+def facts(objects: list[dict[str, Any]], grafana: pathlib.Path) -> Iterator[tuple[str, bool]]:
     """Pairs of a fact and whether it holds."""
 
-    def of(kind):
+    def of(kind: str) -> list[dict[str, Any]]:
         return [o for o in objects if o["kind"] == kind]
 
     (workload,) = of("StatefulSet")
@@ -177,7 +177,7 @@ def kafka_facts(objects: list[dict[str, Any]], node: dict[str, Any], pod: dict[s
         yield "which is valid for every node", hosts <= set(certificate["dnsNames"])
 
 
-def configuration_facts(node):
+def configuration_facts(node: dict[str, Any]) -> Iterator[tuple[str, bool]]:
     """The same of the nodes' configuration."""
     nodes, groups, server = node["cluster"]["nodes"], node["cluster"]["groups"], node["server"]
     ids = [item["id"] for item in nodes + groups] + [id for group in groups for id in group.get("nodes", [])]
@@ -190,9 +190,9 @@ def configuration_facts(node):
     }
 
 
-def main(objects, grafana, out):
-    objects = json.loads(pathlib.Path(objects).read_text())
-    out = pathlib.Path(out)
+def main(objects_file: str, grafana: str, out_dir: str) -> None:
+    objects = json.loads(pathlib.Path(objects_file).read_text())
+    out = pathlib.Path(out_dir)
     out.mkdir(parents=True, exist_ok=True)
     for o in objects:
         name = f"{o['kind']}-{o['metadata']['name']}"

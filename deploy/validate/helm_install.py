@@ -18,7 +18,10 @@ import os
 import sys
 import tempfile
 import threading
+from typing import Any
 from urllib.parse import urlsplit
+
+Json = dict[str, Any]
 
 KUBERNETES = "v1.32.0"
 STATUS = {"kind": "Status", "apiVersion": "v1", "status": "Failure"}
@@ -33,12 +36,12 @@ KINDS = {
 }
 
 
-def plural(kind):
+def plural(kind: str) -> str:
     word = kind.lower()
     return word[:-1] + "ies" if word.endswith("y") else word + "s"
 
 
-def discovery(path):
+def discovery(path: str) -> Json | None:
     """What an API server says of itself at `path`, or None."""
     groups = [version.split("/") for version in KINDS if "/" in version]
     if path == "/version":
@@ -74,15 +77,15 @@ def discovery(path):
 
 
 class ApiServer(http.server.BaseHTTPRequestHandler):
-    created = []
+    created: list[Json] = []
     # Answers the chart's own look-up, and not Helm's later question whether it may create the object.
-    installed = []
-    pods = {}
+    installed: list[Json] = []
+    pods: dict[str, Json] = {}
 
-    def log_message(self, *_):
+    def log_message(self, format: str, *args: Any) -> None:
         pass
 
-    def answer(self, code, body):
+    def answer(self, code: int, body: Json) -> None:
         data = json.dumps(body).encode()
         self.send_response(code)
         self.send_header("Content-Type", "application/json")
@@ -90,7 +93,7 @@ class ApiServer(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(data)
 
-    def do_GET(self):
+    def do_GET(self) -> None:
         path = urlsplit(self.path).path
         known = discovery(path)
         if known is not None:
@@ -103,7 +106,7 @@ class ApiServer(http.server.BaseHTTPRequestHandler):
             return self.answer(200, {"kind": "SecretList", "apiVersion": "v1", "items": []})
         self.answer(404, {**STATUS, "reason": "NotFound", "code": 404})
 
-    def do_POST(self):
+    def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
         if self.headers["Content-Type"].startswith("application/json"):
             self.created.append(json.loads(body))
@@ -111,34 +114,34 @@ class ApiServer(http.server.BaseHTTPRequestHandler):
         # Anything else is Helm's record of the release, in protobuf; no part of the chart.
         self.answer(201, {"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "stored"}})
 
-    def do_PUT(self):
+    def do_PUT(self) -> None:
         self.rfile.read(int(self.headers["Content-Length"]))
         self.answer(200, {"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "stored"}})
 
 
-def load(library):
+def load(library: str) -> ctypes.CDLL:
     lib = ctypes.CDLL(library)
     lib.helm_sdkpy_last_error.restype = ctypes.c_char_p
     return lib
 
 
-def check(lib, code):
+def check(lib: ctypes.CDLL, code: int) -> None:
     if code != 0:
         sys.exit("helm: " + lib.helm_sdkpy_last_error().decode())
 
 
-def stateful_set(access_mode):
+def stateful_set(access_mode: str) -> Json:
     claim = {"metadata": {"name": "data"}, "spec": {"accessModes": [access_mode]}}
     spec = {"ordinals": {"start": 1}, "replicas": 3, "volumeClaimTemplates": [claim]}
     return {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db-polyraft"}, "spec": spec}
 
 
-def ready_pod(name):
+def ready_pod(name: str) -> Json:
     status = {"conditions": [{"type": "Ready", "status": "True"}]}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "status": status}
 
 
-def main(library, chart, values, access_mode=None):
+def main(library: str, chart: str, values: str, access_mode: str | None = None) -> None:
     if access_mode:
         names = [f"db-polyraft-{id}" for id in (1, 2, 3)]
         ApiServer.pods = {name: ready_pod(name) for name in names}

@@ -8,7 +8,7 @@ source "$(dirname "$0")/setup.sh"
 
 dir="$scratch/documented"
 mkdir -p "$dir/target/release"
-cp -r deploy "$dir"
+cp -R deploy "$dir"
 cp "$POLYRAFT" "$dir/target/release/polyraft"
 commands README.md '## Quick start' 1 >"$dir/start"
 commands README.md '## Quick start' 2 >"$dir/try"

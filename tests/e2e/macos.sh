@@ -15,7 +15,7 @@ TARGET=aarch64-apple-darwin
 RUST=1.94.0
 ZIG=0.15.2
 ZIGBUILD=0.24.0
-tools="$(realpath -m "${POLYRAFT_TOOLS:-$HOME/.cache/polyraft}")/macos-$RUST-$ZIG-$ZIGBUILD"
+tools="$(realpath -m "${XDG_CACHE_HOME:-$HOME/.cache}/polyraft")/macos-$RUST-$ZIG-$ZIGBUILD"
 
 if [[ ! -e "$tools/installed" ]]; then
     rm -rf "$tools"

@@ -156,7 +156,7 @@ fn own_host() -> String {
 
 /// Goal: whatever the release stored is read back by each node, and the cluster goes on from there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_of_the_release_are_read_whole_and_go_on() {
+async fn data_of_f8da836_are_read_whole_and_go_on() {
     let (dir, host) = (tempfile::tempdir().expect("a directory"), own_host());
     unpack("f8da836", dir.path());
     let nodes = [1, 2, 3].map(|id| Node::start(dir.path(), id, &host));
@@ -344,7 +344,7 @@ fn sha256(text: &str) -> String {
 
 /// Goal: keys, leases and users of a cluster with a registry are read back through each node, and it goes on from there.
 #[test]
-fn data_with_a_registry_leases_and_users_are_read_whole_and_go_on() {
+fn data_of_6c851b7_with_a_registry_leases_and_users_are_read_whole_and_go_on() {
     let (dir, host) = (tempfile::tempdir().expect("a directory"), own_host());
     unpack("6c851b7", dir.path());
     let nodes = [1, 2, 3].map(|id| Node::start(dir.path(), id, &host));

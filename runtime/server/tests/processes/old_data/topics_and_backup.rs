@@ -25,7 +25,7 @@ const NO_OFFSET: i64 = -1001;
 
 /// Goal: clients read all that was stored, and write on. Method: first the directories, then the backup in empty nodes.
 #[test]
-fn data_with_topics_and_their_backup_are_read_whole_and_go_on() {
+fn data_of_52ba7fb_with_topics_and_their_backup_are_read_whole_and_go_on() {
     let (dir, host) = (tempfile::tempdir().expect("a directory"), own_host());
     let dir = dir.path();
     unpack("52ba7fb", dir);
