@@ -82,9 +82,8 @@ impl Node {
     ) -> Result<Topic, MetadataError> {
         let added: Vec<PartitionSpec> = {
             let partitions = partitions.into_iter();
-            if let (count, _) = partitions.size_hint()
-                && count > BATCH_PARTITIONS_MAX
-            {
+            let (count, _) = partitions.size_hint();
+            if count > BATCH_PARTITIONS_MAX {
                 return Err(MetadataError::PartitionCount(count));
             }
             partitions.take(BATCH_PARTITIONS_MAX + 1).map(Into::into).collect()
