@@ -34,4 +34,7 @@ export CARGO_ZIGBUILD_CACHE_DIR="$tools/cache" ZIG_GLOBAL_CACHE_DIR="$tools/cach
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-target}/macos" CARGO_INCREMENTAL=0
 export CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=none
 export CFLAGS="-O0 -g0 -fno-sanitize=undefined" RUSTFLAGS="--deny warnings"
-cargo-zigbuild check --locked --target "$TARGET" --package polyraft-server --bin polyraft
+# mimalloc's C needs a header of Apple's SDK, which Zig lacks. This setting replaces its build script.
+cargo-zigbuild check --locked --target "$TARGET" --package polyraft-server --bin polyraft \
+    --config "target.$TARGET.mimalloc.rustc-link-lib=[]"
+echo "polyraft compiles for $TARGET. Not checked: mimalloc's C, and linking."
