@@ -86,7 +86,9 @@ pub(crate) fn versions(parts: &NodeParts) -> BTreeMap<NodeId, Option<u32>> {
 
 /// The nodes that support this build's cluster version, as far as this node can tell now.
 pub fn upgraded(parts: &NodeParts) -> BTreeSet<NodeId> {
-    let versions = versions(parts).into_iter();
+    let heard = parts.directory.beats.heard_on_link().clone();
+    let is_current = |node: &NodeId| *node == parts.node || heard.contains(node);
+    let versions = versions(parts).into_iter().filter(|(node, _)| is_current(node));
     versions.filter(|(_, version)| *version >= Some(NEWEST)).map(|(node, _)| node).collect()
 }
 

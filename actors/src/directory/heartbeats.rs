@@ -44,6 +44,8 @@ pub struct NodeHeartbeats {
     version: AtomicU64,
     /// The cluster version, as of the last heartbeat.
     cluster_version: AtomicU32,
+    /// Not in `table`, which is locked during calls of the transport: the transport's events change this.
+    heard_on_link: Mutex<BTreeSet<NodeId>>,
 }
 
 /// What one round of heartbeats says, and where it goes.
@@ -173,6 +175,12 @@ impl NodeHeartbeats {
         peers.filter_map(|(node, peer)| Some((*node, peer.said?.0))).collect()
     }
 
+    /// The peers that have sent a heartbeat on their present connection. Another one may have restarted since its last
+    /// heartbeat, with another release or hold.
+    pub(crate) fn heard_on_link(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.heard_on_link.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The peers whose last heartbeat held the cluster version, and where.
     pub(crate) fn version_holds(&self) -> BTreeMap<NodeId, u32> {
         let table = self.table();
@@ -238,6 +246,7 @@ impl NodeHeartbeats {
         let asked = frame.asked.into_iter().take(ASKED_MAX);
         peer.denied = asked.filter(|lead| !leads(lead)).collect();
         drop(table);
+        self.heard_on_link().insert(from);
         directory.leaders.on_status(from, &frame.reports, now);
         for group in frame.reports.out.into_iter().take(SCANNED_MAX) {
             directory.tell(group, MemberOut { node: from });

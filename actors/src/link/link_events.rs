@@ -315,6 +315,7 @@ impl TransportEvents for LinkEvents {
 
     fn on_disconnected(&self, peer: NodeId) {
         self.long().remove(&peer);
+        self.directory.beats.heard_on_link().remove(&peer);
         self.directory.elsewhere.connected(peer, false);
         self.reconnected(peer);
         if let Some(link) = self.directory.link(peer) {

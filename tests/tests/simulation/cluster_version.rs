@@ -1,12 +1,15 @@
 //! Goal: a held cluster version rises only at an operator's request. Method: scripted runs in virtual time. The workload
 //! `topics` holds the version under faults.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use polyraft::NodeId;
+use polyraft::{NodeId, RegistryRefusal};
 use polyraft_actors::control::registry_client;
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::cluster::registry::Command;
+use polyraft_core::wire::heartbeat_wire::is_heartbeat_frame;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
 };
@@ -14,11 +17,11 @@ use polyraft_tests::harness::memory_node::{
 const DEADLINE: Duration = Duration::from_secs(90);
 const HELD: u32 = NEWEST - 1;
 
-fn start_held(nodes: u64) -> MemoryCluster {
+fn held() -> MemoryOptions {
     let mut options = MemoryOptions::new(Threads::One, 1);
     options.settings = settings(Duration::from_millis(100), 2, 10);
     options.settings.hold_version = Some(HELD);
-    MemoryCluster::start(nodes, options)
+    options
 }
 
 /// All nodes reach this version, and still have it a while later.
@@ -32,7 +35,7 @@ async fn settles_at(cluster: &MemoryCluster, version: u32) {
 #[test]
 fn a_single_node_holds_the_version_before_and_after_it_has_a_registry() {
     simulate(async {
-        let mut cluster = start_held(1);
+        let mut cluster = MemoryCluster::start(1, held());
         let node = cluster.node(1).started().await.clone();
         settles_at(&cluster, HELD).await;
         assert!(!node.has_registry());
@@ -53,7 +56,7 @@ fn a_single_node_holds_the_version_before_and_after_it_has_a_registry() {
 #[test]
 fn the_version_rises_by_itself_when_the_last_hold_is_gone() {
     simulate(async {
-        let mut cluster = start_held(3);
+        let mut cluster = MemoryCluster::start(3, held());
         cluster.node(1).started().await.ensure_group("orders").await.unwrap();
         cluster.options.settings.hold_version = None;
         for id in 1..=3 {
@@ -68,10 +71,40 @@ fn the_version_rises_by_itself_when_the_last_hold_is_gone() {
     });
 }
 
+/// The node may have gone back to an earlier release.
+#[test]
+fn a_restarted_node_counts_as_upgraded_only_after_a_new_heartbeat() {
+    simulate(async {
+        let restarted = NodeId::new(3);
+        let is_muted = Arc::new(AtomicBool::new(false));
+        let mut options = held();
+        let mutes = is_muted.clone();
+        options.rewrite = Arc::new(move |from, _, frame| {
+            let is_lost = mutes.load(Relaxed) && from == restarted && is_heartbeat_frame(&frame);
+            (!is_lost).then_some(frame)
+        });
+        let mut cluster = MemoryCluster::start(3, options);
+        let node = cluster.node(1).started().await.clone();
+        node.ensure_group("orders").await.unwrap();
+        settles_at(&cluster, HELD).await;
+        is_muted.store(true, Relaxed);
+        let remains = cluster.crash_node(3).await;
+        cluster.restart(3, remains);
+        settles_at(&cluster, HELD).await;
+        assert!(node.links().iter().all(|link| link.connected));
+        let refusal = RegistryRefusal::OlderNode(restarted);
+        assert_eq!(node.upgrade().raise_version().await, Err(refusal.into()));
+        is_muted.store(false, Relaxed);
+        settles_at(&cluster, HELD).await;
+        assert_eq!(node.upgrade().raise_version().await, Ok(NEWEST));
+        cluster.stop().await;
+    });
+}
+
 #[test]
 fn a_node_stops_serving_in_a_cluster_of_a_later_version() {
     simulate(async {
-        let cluster = start_held(1);
+        let cluster = MemoryCluster::start(1, held());
         let node = cluster.node(1).started().await;
         let orders = node.ensure_group("orders").await.unwrap();
         let raise = Command::RaiseVersion { version: NEWEST + 1, nodes: [node.id()].into() };
