@@ -111,6 +111,12 @@ as_root() {
     fi
 }
 
+# The storage of systems other than Linux. Only a power cut can show a missing sync.
+portable_storage() {
+    without_warnings cargo test --locked -p polyraft-storage --features portable
+    cargo test --locked -p polyraft-storage --features portable --lib -- --ignored power_cut_tests:: | grep '^test result: ok\. [1-9]'
+}
+
 upgrades() {
     local release
     for release in $RELEASES; do

@@ -220,12 +220,18 @@ restart() {
     kubectl rollout status statefulset/db-polyraft --timeout=20m >/dev/null || fail "the restart"
 }
 
+is_held() {
+    kubectl exec db-polyraft-3 -- polyraft cluster status --token-file /etc/polyraft/tokens/read | grep 'held by nodes 1,2,3'
+}
+
 upgrade() {
     # The new image is the same under another tag.
     ctr --namespace k8s.io images tag docker.io/library/polyraft:{"$version",next} >/dev/null
-    documented '## Upgrades in Kubernetes' 1 's/# with --set image.tag=…/--set image.tag=next/'
+    documented '## Upgrades in Kubernetes' 1 '1i tag=next version=10'
     [[ "$(kubectl get pods -o 'jsonpath={..spec.containers[0].image}')" == "polyraft:next polyraft:next polyraft:next" ]] ||
         fail "not every pod has the new image"
+    until_it_works is_held
+    documented '## Upgrades in Kubernetes' 2
 }
 
 documented '## Certificates first' 1

@@ -42,7 +42,8 @@ ELSEWHERE = {
     Block("Changing the cluster in Kubernetes", 1): "run by deploy/kubernetes/check.sh",
     Block("Changing the cluster in Kubernetes", 2): "run by deploy/kubernetes/check.sh",
     Block("Backups in Kubernetes"): "run by deploy/kubernetes/check.sh",
-    Block("Upgrades in Kubernetes"): "run by deploy/kubernetes/check.sh",
+    Block("Upgrades in Kubernetes", 1): "run by deploy/kubernetes/check.sh",
+    Block("Upgrades in Kubernetes", 2): "run by deploy/kubernetes/check.sh",
 }
 # Sections that explain, and have no commands of their own.
 PROSE = {

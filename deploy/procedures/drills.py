@@ -168,7 +168,6 @@ def upgrade(operator: Operator, node: int) -> None:
     operator.run("Replace the binary", node=node)
     assert holds()[str(node)] == 10
     operator.run("Go back", node=node)
-    operator.run("Replace the binary", node=node)
     assert str(node) not in holds()
     operator.run("Raise the version", node=node)
 

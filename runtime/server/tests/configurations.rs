@@ -54,14 +54,14 @@ fn the_configurations_of_the_example_and_of_compose_load() {
 }
 
 fn load_text(text: &str) -> (NodeConfig, ServerSettings) {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), text).unwrap();
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(file.path(), text).expect("there is space");
     load(file.path())
 }
 
 /// The example, with the `# ` taken away from each heading and key.
 fn uncommented_example() -> String {
-    let example = std::fs::read_to_string(deploy().join("node.example.toml")).unwrap();
+    let example = std::fs::read_to_string(deploy().join("node.example.toml")).expect("it is there");
     let is_key = |text: &str| text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
     let is_setting = |text: &str| {
         text.starts_with('[') || text.split_once(" = ").is_some_and(|(key, _)| is_key(key))
@@ -84,7 +84,7 @@ fn the_commented_settings_of_the_example_load_where_they_stand() {
 
 /// The keys of CONFIGURATION.md, each with its cell "default".
 fn reference() -> BTreeMap<String, String> {
-    let page = std::fs::read_to_string(deploy().join("CONFIGURATION.md")).unwrap();
+    let page = std::fs::read_to_string(deploy().join("CONFIGURATION.md")).expect("it is there");
     let tables = page.split("\n\n").filter(|part| part.starts_with("| key | default |"));
     let mut defaults = BTreeMap::new();
     for row in tables.flat_map(|table| table.lines().skip(2)) {

@@ -43,9 +43,6 @@ data:
     [cluster]
     name = {{ .Values.cluster.name | quote }}
     profile = {{ .Values.cluster.profile | quote }}
-    {{- with .Values.cluster.holdVersion }}
-    hold_version = {{ int . }}
-    {{- end }}
     nodes = [
     {{- range $id := include "polyraft.ids" $ | splitList "," }}
       { id = {{ $id }}, address = "{{ include "polyraft.host" (list $ $id) }}:7400" },

@@ -105,6 +105,10 @@ spec:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
             - { name: POLYRAFT_TLS__CERT, value: /etc/polyraft/certs/node-$(POLYRAFT_NODE_ID).pem }
             - { name: POLYRAFT_TLS__KEY, value: /etc/polyraft/certs/node-$(POLYRAFT_NODE_ID).key }
+            {{- with .Values.cluster.holdVersion }}
+            # Not in the ConfigMap: pods of the old image read that too, and may refuse the key.
+            - { name: POLYRAFT_CLUSTER__HOLD_VERSION, value: {{ int . | quote }} }
+            {{- end }}
             {{- if (.Values.topology).fromKubernetes }}
             {{- range list "region" "zone" }}
             - name: POLYRAFT_LABELS__{{ upper . }}

@@ -214,7 +214,7 @@ fn a_held_version_is_shown_and_raised_by_the_command() {
 
     let backups = cluster.path("backups").display().to_string();
     cluster.succeeds(1, &format!("cluster backup {backups}"), "");
-    let backup = polyraft::backup::Backup::open(backups.as_ref()).expect("it is complete");
+    let backup = polyraft::backup::verify(&backups).expect("it is complete");
     assert_eq!(backup.manifest.cluster_version, 8);
     cluster.fails(1, &format!("cluster restore {backups}"), "node 2 sets cluster.hold_version");
 
