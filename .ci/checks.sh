@@ -23,6 +23,12 @@ without_warnings() {
     "$@" 2>&1 | awk '{ print; fflush() } /^warning/ { warned = 1 } END { exit warned }'
 }
 
+# own_mounts COMMAND...: in a mount namespace. Otherwise the namespace of another step would copy its mounts, and keep
+# their file systems alive after they are unmounted.
+own_mounts() {
+    unshare --mount bash -euo pipefail -c "$(declare -f); \"\$@\"" own_mounts "$@"
+}
+
 format() {
     cargo fmt --all --check
     cargo fmt --manifest-path tests/etcd-client/Cargo.toml --check

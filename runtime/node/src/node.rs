@@ -67,7 +67,7 @@ const TRANSFER_PAUSE: Duration = Duration::from_millis(50);
 ///
 /// | subject | main calls |
 /// |---|---|
-/// | start and stop | [`start`](Self::start), [`ready`](Self::ready), [`stop`](Self::stop), [`check_data_dir`](Self::check_data_dir) |
+/// | start and stop | [`start`](Self::start), [`ready`](Self::ready), [`stop`](Self::stop) |
 /// | identity and settings | [`id`](Self::id), [`cluster`](Self::cluster), [`config`](Self::config), [`batching`](Self::batching), [`set_batching`](Self::set_batching), [`reload_certificates`](Self::reload_certificates) |
 /// | finding groups | [`group`](Self::group), [`group_by_id`](Self::group_by_id), [`groups`](Self::groups), [`find_group`](Self::find_group) |
 /// | changing groups | [`ensure_group`](Self::ensure_group), [`add_spread_group`](Self::add_spread_group), [`add_group`](Self::add_group), [`add_groups`](Self::add_groups), [`move_group`](Self::move_group), [`move_groups`](Self::move_groups), [`cancel_move`](Self::cancel_move), [`remove_group`](Self::remove_group), [`remove_groups`](Self::remove_groups) |

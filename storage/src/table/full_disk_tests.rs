@@ -6,6 +6,7 @@ use std::io::Write;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::{StateStore, StorageError};
@@ -18,6 +19,7 @@ use crate::table::lmdb::{LmdbOptions, LmdbTable};
 use crate::table::{TableId, TableRead, TableStore, WriteSize};
 
 const ROWS: TableId = TableId(0);
+const UNMOUNT_MAX: Duration = Duration::from_secs(10);
 const VALUE_BYTES: usize = 64 << 10;
 /// Small enough to be filled at once, and the least that btrfs takes.
 const BTRFS_BYTES: u64 = 128 << 20;
@@ -71,7 +73,14 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg(self.dir.path()).status();
+        // A child process of another test holds this one's open files until its `exec`.
+        let began = Instant::now();
+        while began.elapsed() < UNMOUNT_MAX {
+            if Command::new("umount").arg(self.dir.path()).status().is_ok_and(|it| it.success()) {
+                return;
+            }
+        }
+        assert!(std::thread::panicking(), "{} is still mounted", self.dir.path().display());
     }
 }
 

@@ -27,9 +27,12 @@ fn recorded_below(folder: &Path, into: &mut BTreeMap<String, MetricKind>) {
     for entry in folder.read_dir().expect("the folder is there") {
         let path = entry.expect("the folder is readable").path();
         let name = path.file_name().and_then(|name| name.to_str()).expect("a plain name");
+        if name == "tests" || name.ends_with("_tests.rs") {
+            continue;
+        }
         if path.is_dir() {
             recorded_below(&path, into);
-        } else if name != "metric_catalogue.rs" && !name.ends_with("_tests.rs") {
+        } else if name != "metric_catalogue.rs" {
             let text = std::fs::read_to_string(path).expect("sources are text");
             // What a unit test records is no family of a node.
             recorded(text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default(), into);

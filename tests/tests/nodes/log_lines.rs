@@ -72,7 +72,7 @@ async fn serving_writes_no_lines() {
     tracing::subscriber::set_global_default(Counter).unwrap();
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     propose(&cluster, AT_ONCE).await;
-    tracing::info!("a line");
+    tracing::info!(target: "log_lines", "a line");
     assert_eq!(LINES.lock().expect("no line panics").get("log_lines: a line"), Some(&1));
     // Two nodes that dial each other at once settle a moment later which connection stays.
     let quiet = async || {
