@@ -107,7 +107,13 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
         bytes: usize,
     ) -> Result<Self, StorageError> {
         let known = generation(&table.read()?, tables)?;
-        if known == 0 {
+        let known_blocks = number(&table.read()?, tables, BLOCKS)?;
+        if known == 0 && known_blocks > 0 {
+            // Both rows are written together.
+            let what = format!("the generation of {place:?} is missing from the log's table");
+            let source = Box::new(io::Error::new(io::ErrorKind::InvalidData, what));
+            return Err(StorageError::Io { doing: "opening the redo log", source });
+        } else if known == 0 {
             // Nothing was acknowledged yet: what is there is of a store that is gone.
             F::create(place, bytes.div_ceil(BLOCK_BYTES))?;
         } else if !F::exists(place) {
@@ -116,8 +122,7 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
             return Err(StorageError::Io { doing: "opening the redo log", source });
         }
         let (file, bytes) = F::open(place)?;
-        let (blocks, known_blocks) =
-            (file.blocks() as u64, number(&table.read()?, tables, BLOCKS)?);
+        let blocks = file.blocks() as u64;
         if blocks < known_blocks {
             let what = format!(
                 "{place:?} was cut short, to {blocks} of {known_blocks} blocks, and may lack acknowledged writes: bring \

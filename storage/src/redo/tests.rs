@@ -441,3 +441,14 @@ fn a_log_that_was_cut_short_is_refused() {
     let refused = Store::open(&store.dir, &store.disk).unwrap_err();
     assert!(format!("{refused:?}").contains("cut short, to 2 of 16 blocks"), "{refused:?}");
 }
+
+#[test]
+fn a_store_without_its_generation_is_not_taken_for_a_new_one() {
+    let store = Store::new();
+    store.append(1, 10).unwrap();
+    let file = || std::fs::read(store.dir.path().join("redo")).unwrap();
+    let (before, size) = (file(), WriteSize::default());
+    store.disk.write(size, &mut |write| write.delete(TABLES.generation, GENERATION)).unwrap();
+    assert!(Store::open(&store.dir, &store.disk).is_err());
+    assert!(file() == before, "its frames are gone");
+}

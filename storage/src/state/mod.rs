@@ -2,6 +2,8 @@
 
 mod applied_row;
 pub(crate) mod files;
+#[cfg(test)]
+mod hidden_row_tests;
 mod parts;
 mod received_files;
 mod snapshots;

@@ -20,7 +20,8 @@ use polyraft_core::ports::{Chunk, Cut, Jump, StateSnapshots, StorageError};
 use crate::field_reader::Malformed;
 use crate::state::applied_row::{AppliedRow, Placement};
 use crate::state::state_store::{
-    APPLIED, BaseRange, FullKey, PREFIX_BYTES, TableStateStore, checked_value, put_value, table_of,
+    APPLIED, BaseRange, FullKey, PREFIX_BYTES, STATE, STATE_2, TableStateStore, checked_value,
+    put_value, table_of,
 };
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize};
 
@@ -31,12 +32,27 @@ fn corrupt(group: GroupId, rule: Malformed) -> StorageError {
     StorageError::Corrupt { group, what: rule.to_string() }
 }
 
-/// The group's row; that of an empty state if there is none.
+fn has_rows(read: &dyn TableRead, group: GroupId) -> Result<bool, StorageError> {
+    let (all, mut has_rows) = (BaseRange::new(group, Bound::Unbounded, Bound::Unbounded), false);
+    for table in [STATE, STATE_2] {
+        read.scan(table, all.from(), all.to(), false, &mut |_, _| {
+            has_rows = true;
+            false
+        })?;
+    }
+    Ok(has_rows)
+}
+
+/// The group's row; that of an empty state if there is none. It is written with the first rows and deleted after the last, so
+/// rows without it are damage.
 pub(super) fn applied_row(
     read: &dyn TableRead,
     group: GroupId,
 ) -> Result<AppliedRow, StorageError> {
     let row = read.get(APPLIED, &group.get().to_be_bytes())?;
+    if row.is_none() && has_rows(read, group)? {
+        return Err(corrupt(group, Malformed("state: it has rows, and no applied index")));
+    }
     let row = row.map(|row| AppliedRow::decode(group, row)).transpose();
     Ok(row.map_err(|rule| corrupt(group, rule))?.unwrap_or(AppliedRow::Applied {
         index: LogIndex::ZERO,

@@ -34,6 +34,7 @@ use smallvec::SmallVec;
 use crate::field_reader::Malformed;
 use crate::file_store::{FileStore, Folder, MemoryFiles};
 use crate::state::applied_row::{AppliedRow, Placement, Side};
+use crate::state::snapshots::applied_row;
 use crate::state::unflushed::Unflushed;
 use crate::state::write_buffer::{self, WriteBuffer};
 use crate::state::{files, parts};
@@ -168,23 +169,17 @@ impl<T: TableStore> TableStateStore<T> {
 impl<T: TableStore> StateStore for TableStateStore<T> {
     fn open(&self, group: GroupId) -> Result<Box<dyn GroupState>, StorageError> {
         let read = self.table.read()?;
-        let row = read.get(APPLIED, &group.get().to_be_bytes())?;
         let mut active = WriteBuffer::default();
-        let (applied, placement, installed) =
-            match row.map(|row| AppliedRow::decode(group, row)).transpose() {
-                Ok(Some(AppliedRow::Applied { index, term, placement, installed, has_parts })) => {
-                    if has_parts {
-                        parts::load(&read, group, index, &mut active)?;
-                    }
-                    ((index, term), placement, installed)
-                }
-                Ok(None) => Default::default(),
-                Ok(Some(AppliedRow::Resetting)) => {
-                    let what = "state: its reset was interrupted".into();
-                    return Err(StorageError::Corrupt { group, what });
-                }
-                Err(rule) => return Err(StorageError::Corrupt { group, what: rule.to_string() }),
-            };
+        let AppliedRow::Applied { index, term, placement, installed, has_parts } =
+            applied_row(&read, group)?
+        else {
+            let what = "state: its reset was interrupted".into();
+            return Err(StorageError::Corrupt { group, what });
+        };
+        if has_parts {
+            parts::load(&read, group, index, &mut active)?;
+        }
+        let applied = (index, term);
         drop(read);
         self.remember(group, placement);
         let state = BufferedState {
@@ -205,13 +200,9 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
             unflushed: Unflushed::of(self.unflushed.clone()),
         };
         let ends =
-            polyraft_core::apply::files::ends(&state, group, 0, usize::MAX).map_err(|error| {
-                match error {
-                    StateError::Storage(error) => error,
-                    error => {
-                        StorageError::Io { doing: "listing state files", source: error.into() }
-                    }
-                }
+            polyraft_core::apply::files::all_ends(&state, group).map_err(|error| match error {
+                StateError::Storage(error) => error,
+                error => StorageError::Io { doing: "listing state files", source: error.into() },
             })?;
         self.settle_files(state.files.1, &ends)?;
         Ok(Box::new(state))

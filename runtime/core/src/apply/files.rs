@@ -12,9 +12,9 @@ use prost::Message;
 use crate::apply::rows::{self, Kind};
 use crate::ids::GroupId;
 use crate::limits::{SHARED_BYTES_MIN, STATE_FILES_MAX, STATE_VALUE_BYTES_MAX};
-use crate::ports::GroupState;
 use crate::ports::files::{FileEnd, FileEnds, end_key, file_of, piece_key, piece_of};
 use crate::ports::state_machine::StateError;
+use crate::ports::{GroupState, StorageError};
 
 /// The row that describes a group's files.
 #[derive(Message)]
@@ -92,6 +92,20 @@ pub fn ends(
         },
     )?;
     ends.into_iter().collect()
+}
+
+/// All files of a state.
+///
+/// # Errors
+/// The state cannot be read, or the row of a file is missing.
+pub fn all_ends(state: &dyn GroupState, group: GroupId) -> Result<FileEnds, StateError> {
+    let ends = ends(state, group, 0, usize::MAX)?;
+    let Tally { count, .. } = rows::get(state, &rows::key(Kind::Files, &[]))?.unwrap_or_default();
+    if (ends.len() as u64) < count {
+        let what = format!("state: only {} of its {count} files have a row", ends.len());
+        return Err(StorageError::Corrupt { group, what }.into());
+    }
+    Ok(ends)
 }
 
 pub(super) fn end(
