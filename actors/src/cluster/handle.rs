@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, RwLock};
 use std::time::Duration;
 
-use polyraft_core::ids::GroupId;
+use polyraft_core::ids::{GroupId, ReplicaId};
 use polyraft_core::ports::PeerAddress;
 use polyraft_core::time::Moment;
 
@@ -27,6 +27,8 @@ pub(crate) struct ClusterHandle {
     pub held_at_seconds: AtomicU64,
     /// Groups that were bootstrapped here apart from the cluster's.
     pub apart: Mutex<BTreeSet<GroupId>>,
+    /// The replicas that the reconciler has last asked to have repaired.
+    pub damaged: tokio::sync::watch::Sender<Vec<(GroupId, ReplicaId)>>,
     /// Held during a change of topics or layouts.
     pub metadata_calls: tokio::sync::Mutex<()>,
     /// Of each group: when it was measured last, its busy time then, and its load in microseconds per second.

@@ -12,6 +12,7 @@ pub mod metadata_calls;
 pub mod readiness;
 pub mod reconciler;
 pub mod registry_client;
+mod repair;
 mod steps;
 pub mod survey;
 pub mod version_raise;

@@ -36,7 +36,8 @@ use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
-    balancing, caller_check, holds, leader_calls, readiness, registry_client, survey, version_raise,
+    balancing, caller_check, holds, leader_calls, readiness, registry_client, repair, survey,
+    version_raise,
 };
 use crate::messages::group::GetProgress;
 use crate::messages::reconciler::{Called, RegistryArrived};
@@ -462,6 +463,7 @@ impl Actor for Reconciler {
         ctx.run_interval(PASS_INTERVAL, |reconciler, ctx| reconciler.reconcile(ctx));
         ctx.spawn(balancing::run(self.parts.clone()).into_actor(self));
         ctx.spawn(comparison::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(repair::run(self.parts.clone()).into_actor(self));
     }
 }
 

@@ -241,6 +241,20 @@ async fn wait(answer: oneshot::Receiver<Result<Bytes, ReadError>>) -> Option<Byt
 async fn read(parts: &NodeParts, position: Position) -> Result<Bytes, String> {
     let here = read_here(parts, position.encode()).await;
     let Some(holder) = holder(parts).filter(|_| here.is_err()) else { return here };
+    read_of(parts, holder, position).await
+}
+
+/// Reads every row of a peer's replica, which checks them on the way.
+pub(crate) async fn read_all_of(parts: &NodeParts, holder: NodeId) -> Result<(), String> {
+    let mut reader = Reader::new(0);
+    while let Some(position) = reader.position() {
+        let update = reader.take(read_of(parts, holder, position).await?);
+        update.map_err(|error| format!("its answer is invalid: {error}"))?;
+    }
+    Ok(())
+}
+
+async fn read_of(parts: &NodeParts, holder: NodeId, position: Position) -> Result<Bytes, String> {
     match call_holder(parts, holder, RegistryBody::Follow(position)).await? {
         RegistryBody::State(state) => state,
         _ => Err(format!("node {holder} answers something else")),

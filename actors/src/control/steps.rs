@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::cluster::reconciler::Step;
-use polyraft_core::cluster::registry::{Accepted, Command, Placement, REGISTRY_GROUP, StoredGroup};
+use polyraft_core::cluster::registry::{Accepted, Command, Placement, StoredGroup};
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::ports::GroupIdentity;
@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::control::registry_client::{self, ANSWER_MAX, serving_here};
-use crate::directory::router::GroupRouter;
+use crate::control::registry_client::{self, serving_here};
+use crate::control::repair;
 use crate::messages::group::{ChangeMembers, ConfirmIndex, TransferLeader};
 use crate::messages::snapshot::FetchSnapshot;
 use crate::messages::supervisor::RemoveGroup;
@@ -74,7 +74,7 @@ pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
         is_in_force(&parts, group, seen).await.then_some(Command::Settle { group, generation })
     });
     commands.extend(settled.await.into_iter().flatten());
-    commands.extend(replacements(parts, damaged).await);
+    repair::request(parts, damaged);
     tell_all(parts, commands).await;
     in_batches(parts, deletions, delete).await;
 }
@@ -104,25 +104,6 @@ async fn create_paced(parts: &Arc<NodeParts>, mut creations: Vec<(GroupId, Strin
             sleep(parts.settings.tick).await;
         }
     }
-}
-
-/// Asks the registry to replace damaged replicas, but only those whose groups are served by others: what is left of
-/// the other groups may be needed yet.
-async fn replacements(
-    parts: &Arc<NodeParts>,
-    damaged: Vec<(GroupId, ReplicaId)>,
-) -> impl Iterator<Item = Command> {
-    let mut asked = JoinSet::new();
-    for (group, replica) in damaged {
-        let Some(cell) = parts.directory.group(group) else { continue };
-        let any = GroupRouter::here(group, cell, parts.directory.clone(), parts.clock.clone());
-        asked.spawn(async move {
-            // The registry itself has just answered.
-            let is_served = group == REGISTRY_GROUP || any.is_served(ANSWER_MAX).await;
-            is_served.then_some(Command::ReplaceReplica { group, replica })
-        });
-    }
-    asked.join_all().await.into_iter().flatten()
 }
 
 async fn tell_all(parts: &Arc<NodeParts>, mut commands: Vec<Command>) {

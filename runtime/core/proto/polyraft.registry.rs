@@ -595,6 +595,9 @@ pub struct Counts {
     /// when the last complete backup began
     #[prost(uint64, tag = "8")]
     pub backed_up_ms: u64,
+    /// of the hashes of all other rows, from cluster version 11 on
+    #[prost(fixed64, optional, tag = "9")]
+    pub sum: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {

@@ -99,6 +99,12 @@ pub enum Mutation {
     FileDeletedFirst,
     /// A snapshot leaves out what was appended to its files meanwhile.
     FileTailOmitted,
+    /// The registry's rows are loaded although they do not add up to their sum.
+    RegistrySumIgnored,
+    /// The registry's rows are served as the disk returns them.
+    RegistryPageUnchecked,
+    /// A damaged replica is deleted before the source of its successor has been read.
+    SourceUnverified,
 }
 
 thread_local! {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use polyraft_core::cluster::cluster_map::{ClusterMap, ClusterMapStore, MappedNode};
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_CHECKS, WITH_REGISTRY};
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_REGISTRY};
 use polyraft_core::ids::NodeId;
 
 use crate::data_dir::identity::{
@@ -61,9 +61,7 @@ impl ClusterFile {
 
 impl ClusterMapStore for ClusterFile {
     fn save(&self, map: &ClusterMap) -> io::Result<()> {
-        if map.version >= WITH_CHECKS {
-            raise_format(&self.dir)?;
-        }
+        raise_format(&self.dir, map.version)?;
         replace_file(&self.dir, FILE, encode(map).as_bytes())?;
         self.register.set_cluster_version(map.version);
         let has_data =

@@ -13,6 +13,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use polyraft_core::cluster::cluster_version::{WITH_CHECKS, WITH_REGISTRY_SUM};
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::NodeId;
 use rustix::fs::FlockOperation;
@@ -27,6 +28,8 @@ pub const FORMAT_VERSION: u32 = 1;
 /// The format of a directory whose cluster has version 2. Its records are the same, but earlier versions, which keep
 /// neither its starts nor its fences, refuse it.
 pub const FORMAT_WITH_STARTS: u32 = 2;
+/// The format of a directory whose cluster has version 11. Release 0.1.2, which does not check the cluster version, refuses it.
+pub const FORMAT_WITH_VERSION_CHECK: u32 = 3;
 
 const MAGIC: &str = "polyraft data directory";
 const CLUSTER_BYTES_MAX: usize = 255;
@@ -252,11 +255,16 @@ pub(crate) fn is_missing_or_empty(path: &Path) -> bool {
     }
 }
 
-/// Gives a directory that this process has claimed [`FORMAT_WITH_STARTS`], durably.
-pub(crate) fn raise_format(dir: &Path) -> io::Result<()> {
+/// Gives a directory that this process has claimed the format of its cluster's version, durably.
+pub(crate) fn raise_format(dir: &Path, cluster_version: u32) -> io::Result<()> {
+    let needed = match cluster_version {
+        WITH_REGISTRY_SUM.. => FORMAT_WITH_VERSION_CHECK,
+        WITH_CHECKS.. => FORMAT_WITH_STARTS,
+        _ => return Ok(()),
+    };
     match read_file(dir).map_err(io::Error::other)? {
-        Some((identity, format)) if format < FORMAT_WITH_STARTS => {
-            replace_file(dir, "identity", &encode(&identity, FORMAT_WITH_STARTS))
+        Some((identity, format)) if format < needed => {
+            replace_file(dir, "identity", &encode(&identity, needed))
         }
         _ => Ok(()),
     }
@@ -364,9 +372,13 @@ pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<(DataIdentity, u32), I
     let mut field = |name: &str| lines.next().and_then(|line| line.strip_prefix(name));
     field(MAGIC).ok_or_else(damaged)?;
     let stored: u32 = field("format ").and_then(|v| v.parse().ok()).ok_or_else(damaged)?;
-    if !(FORMAT_VERSION..=FORMAT_WITH_STARTS).contains(&stored) {
+    if !(FORMAT_VERSION..=FORMAT_WITH_VERSION_CHECK).contains(&stored) {
         let path = path.into();
-        return Err(IdentityError::FormatMismatch { path, stored, supported: FORMAT_WITH_STARTS });
+        return Err(IdentityError::FormatMismatch {
+            path,
+            stored,
+            supported: FORMAT_WITH_VERSION_CHECK,
+        });
     }
     let cluster = field("cluster ").ok_or_else(damaged)?.to_owned();
     let node = field("node ").and_then(|v| v.parse().ok()).ok_or_else(damaged)?;
@@ -562,10 +574,14 @@ mod tests {
         let format = || read_file(dir.path()).unwrap().unwrap().1;
         let (lock, first) = claim(dir.path(), "blue", NodeId::new(7)).unwrap();
         assert_eq!(format(), 1);
-        raise_format(dir.path()).unwrap();
+        raise_format(dir.path(), WITH_REGISTRY_SUM - 1).unwrap();
         drop(lock);
         let (_lock, second) = claim(dir.path(), "blue", NodeId::new(7)).unwrap();
         assert_eq!((format(), second.data), (2, first.data));
+        for version in [WITH_REGISTRY_SUM, WITH_CHECKS] {
+            raise_format(dir.path(), version).unwrap();
+            assert_eq!(format(), 3);
+        }
     }
 
     #[test]
@@ -573,6 +589,6 @@ mod tests {
         let mut text = format!("{MAGIC}\nformat 9\ncluster blue\nnode 7\nincarnation 1\n");
         text.push_str(&format!("crc32c {:08x}\n", crc32c::crc32c(text.as_bytes())));
         let error = decode(text.as_bytes(), Path::new("identity")).unwrap_err();
-        assert!(matches!(error, IdentityError::FormatMismatch { stored: 9, supported: 2, .. }));
+        assert!(matches!(error, IdentityError::FormatMismatch { stored: 9, supported: 3, .. }));
     }
 }

@@ -14,6 +14,7 @@ mod bootstrap;
 mod careless;
 mod chronicle;
 mod comparisons;
+mod damage;
 mod disasters;
 mod faults;
 mod files;
@@ -61,11 +62,13 @@ pub enum Workload {
     Comparisons,
     /// As `Snapshots`, of groups with state files.
     Files,
+    /// Hidden and stale rows of the registry, and repairs from damaged sources.
+    Damage,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -76,6 +79,7 @@ impl Workload {
         Self::Disasters,
         Self::Comparisons,
         Self::Files,
+        Self::Damage,
     ];
 
     /// Its name on the command line.
@@ -160,6 +164,7 @@ impl Run {
                 Workload::Topics => Box::pin(topics::play(self)).await,
                 Workload::Disasters => Box::pin(disasters::play(self)).await,
                 Workload::Comparisons => Box::pin(comparisons::play(self)).await,
+                Workload::Damage => Box::pin(damage::play(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,
             }
         };

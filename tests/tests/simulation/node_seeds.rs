@@ -135,6 +135,12 @@ fn equal_replicas_raise_no_alarm() {
 }
 
 #[test]
+fn damage_deletes_nothing_that_may_be_needed() {
+    let needed = ["row hidden", "row brought back", "replica kept", "replica replaced"];
+    assert_holds(Workload::Damage, 20, &needed);
+}
+
+#[test]
 fn state_files_survive_disturbed_snapshots() {
     assert_holds(Workload::Files, 10, &["transfer"]);
 }

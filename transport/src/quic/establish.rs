@@ -9,7 +9,6 @@
 //! A dialler learns only here that its own certificate was accepted: with TLS 1.3 its handshake is
 //! complete before the other side has judged it.
 
-use polyraft_core::cluster::cluster_version::WITH_CHECKS;
 use polyraft_core::cluster::peer_data::{ForeignData, Hello, Replacement};
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::Lane;
@@ -18,7 +17,7 @@ use quinn::{Connection, ConnectionError, ReadExactError, RecvStream, SendStream,
 
 use super::refusal::Refusal;
 use super::tie_break::Origin;
-use super::wire_version::{STARTS, WireVersion};
+use super::wire_version::WireVersion;
 use super::{Shared, hello};
 
 pub(crate) const PREAMBLE_BYTES: usize = 10;
@@ -116,7 +115,7 @@ pub(super) async fn admit(
         shared.events.on_older_copy(peer);
         return Err(Refusal::RefusedByPeer);
     }
-    if candidate.version < STARTS && register.cluster_version() >= WITH_CHECKS {
+    if candidate.version < WireVersion::oldest_in(register.cluster_version()) {
         return Err(Refusal::OlderVersion);
     }
     let hello = candidate.hello.clone();

@@ -196,7 +196,7 @@ impl Executor {
             self.state.key_bytes_max = STATE_KEY_BYTES_MAX;
         }
         self.feed = self.state.reserved(|state| Feed::load(state))?;
-        self.machine.open(&self.state).map_err(ApplyFault::Open)?;
+        self.state.reported(self.machine.open(&self.state)).map_err(ApplyFault::Open)?;
         let applied = self.applied();
         self.own_durable = self.machine.own_storage().map(|own| own.durable());
         self.state.is_read_only = self.own_durable.is_some();
@@ -378,6 +378,7 @@ impl Executor {
     }
 
     fn answered<T>(&self, answer: Result<T, ApplyError>) -> Result<T, QueryError> {
+        let answer = self.state.reported(answer);
         match self.state.damage.take() {
             Some(damage) => Err(QueryError::Damaged(damage)),
             None => answer.map_err(QueryError::Machine),

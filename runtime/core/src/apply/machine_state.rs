@@ -10,7 +10,7 @@ use crate::apply::files;
 use crate::ids::GroupId;
 use crate::limits::{STATE_KEY_BYTES_MAX_BEFORE_3, STATE_KEY_RESERVED, STATE_VALUE_BYTES_MAX};
 use crate::mutation::Mutation;
-use crate::ports::state_machine::{State, StateError};
+use crate::ports::state_machine::{ApplyError, State, StateError};
 use crate::ports::{GroupState, StorageError};
 
 pub(super) struct MachineState {
@@ -79,6 +79,14 @@ impl MachineState {
             self.damage.replace(Some(damage));
         }
         read
+    }
+
+    /// The same for damage that the machine has found by itself, and returns.
+    pub fn reported<T>(&self, result: Result<T, ApplyError>) -> Result<T, ApplyError> {
+        match result {
+            Err(ApplyError::State(error)) => Ok(self.noted(Err(error))?),
+            result => result,
+        }
     }
 
     fn check_length(&self, key: &[u8]) -> Result<(), StateError> {

@@ -21,10 +21,11 @@
 //! | 8 | backups, restores, recoveries, comparisons of replicas |
 //! | 9 | state files, which earlier versions would drop from snapshots and backups |
 //! | 10 | the server's topics for Kafka's clients, which earlier versions would take for keyspaces |
+//! | 11 | the sum of the registry's rows |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of versions 0 and 1 neither start on a member's
 //! data directory nor connect. This build does not serve in a cluster of a later version than its own. Release 0.1.2 lacks that
-//! check, so version 11 must also raise the format of the data directory and the lowest wire version.
+//! check, so version 11 also raises the format of the data directory and the lowest wire version.
 
 /// The version that brought the registry and compressed batches.
 pub const WITH_REGISTRY: u32 = 1;
@@ -40,5 +41,7 @@ pub const WITH_SESSIONS: u32 = 7;
 pub const WITH_BACKUPS: u32 = 8;
 /// The version that brought state files.
 pub const WITH_FILES: u32 = 9;
+/// The version that brought the sum of the registry's rows.
+pub const WITH_REGISTRY_SUM: u32 = 11;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 10;
+pub const NEWEST: u32 = 11;

@@ -9,7 +9,7 @@
 //! A pure function: whatever was lost, refused or half done is found again in the next pass.
 //!
 //! Promise: a replica is created empty only while the registry says that it is one of a new group's first;
-//! it is deleted only once the registry says that it is retired. Both hold if the registry's state was read
+//! it is deleted only once the registry says that it is retired, or has dropped its record. Both hold if the registry was read whole and
 //! linearizably since the process started, never goes back, and the steps of one pass are carried out or
 //! dropped before the next one.
 //! Not here: who votes, which the group's own log decides; the order of a change within Raft.

@@ -647,6 +647,7 @@ mod layouts;
 mod metadata_error;
 mod nodes;
 mod refusal;
+mod row_hashes;
 mod rows;
 mod skips;
 mod topics;

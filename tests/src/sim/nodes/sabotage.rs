@@ -92,6 +92,12 @@ impl Sabotage {
         Self::Code(Mutation::MovesWithoutGain),
     ];
 
+    const OF_DAMAGE: &[Self] = &[
+        Self::Code(Mutation::RegistrySumIgnored),
+        Self::Code(Mutation::RegistryPageUnchecked),
+        Self::Code(Mutation::SourceUnverified),
+    ];
+
     const OF_DISASTERS: &[Self] = &[
         Self::Code(Mutation::FirstSurvivorChosen),
         Self::Code(Mutation::OldMembersKept),
@@ -159,6 +165,7 @@ impl Sabotage {
             Workload::Files => &[Code(Mutation::FileTailOmitted)],
             Workload::Disasters => Self::OF_DISASTERS,
             Workload::Comparisons => &[Code(Mutation::EntriesMixed)],
+            Workload::Damage => Self::OF_DAMAGE,
             Workload::Sessions => &[
                 Code(Mutation::DuplicatesApplied),
                 Code(Mutation::ExpiredSessionAccepted),

@@ -465,6 +465,7 @@ fn counts(registry: &Registry) -> proto::Counts {
         replan: registry.replan,
         deleted_epoch: registry.deleted_epoch,
         backed_up_ms: registry.backed_up_ms,
+        sum: None,
     }
 }
 
@@ -477,8 +478,13 @@ fn set_counts(registry: &mut Registry, raw: proto::Counts) {
     (registry.deleted_epoch, registry.backed_up_ms) = (raw.deleted_epoch, raw.backed_up_ms);
 }
 
-pub(super) fn encode_counts(registry: &Registry) -> Bytes {
-    bytes(&counts(registry))
+pub(super) fn encode_counts(registry: &Registry, sum: Option<u64>) -> Bytes {
+    bytes(&proto::Counts { sum, ..counts(registry) })
+}
+
+/// The sum in a row of counts.
+pub(super) fn decode_sum(row: &[u8]) -> Result<Option<u64>, CodecError> {
+    Ok(proto::Counts::decode(row)?.sum)
 }
 
 pub(super) fn decode_counts(registry: &mut Registry, row: Bytes) -> Result<(), CodecError> {

@@ -17,6 +17,7 @@ use prost::Message;
 
 use super::Registry;
 use super::codec::{self, CodecError, proto};
+use super::row_hashes::RowHashes;
 use super::rows::Key;
 use crate::cluster::topic::{Topic, TopicId};
 use crate::ids::{GroupId, NodeId};
@@ -118,6 +119,7 @@ impl History {
     pub(super) fn answer(
         &self,
         state: &dyn State,
+        hashes: &RowHashes,
         revision: u64,
         at: &Position,
     ) -> Result<Bytes, StateError> {
@@ -143,6 +145,7 @@ impl History {
                 news.has_more = bytes >= PAGE_BYTES;
                 !news.has_more
             })?;
+            hashes.check_page(from, &news.rows, news.has_more)?;
         }
         Ok(proto::Snapshot { news: Some(news), ..Default::default() }.encode_to_vec().into())
     }

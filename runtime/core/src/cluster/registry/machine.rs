@@ -1,6 +1,7 @@
 //! The registry as a state machine: one row for each record.
 //!
-//! Promise: rows and memory say the same after every command. Only rows of changed records are written.
+//! Promise: rows and memory say the same after every command. Only rows of changed records are written. A row that the disk
+//! hides or brings back is reported as damage.
 
 use std::ops::Bound;
 
@@ -10,6 +11,8 @@ use prost::Message as _;
 use super::Registry;
 use super::codec::{self, CodecError, proto};
 use super::feed::{History, MetadataChange, Position};
+use super::row_hashes::RowHashes;
+use super::rows::Key;
 use crate::mutation::Mutation;
 use crate::ports::state_machine::{ApplyContext, ApplyError, Response, State, StateMachine};
 
@@ -18,6 +21,7 @@ use crate::ports::state_machine::{ApplyContext, ApplyError, Response, State, Sta
 pub struct RegistryMachine {
     registry: Registry,
     history: History,
+    hashes: RowHashes,
 }
 
 impl RegistryMachine {
@@ -29,6 +33,10 @@ impl RegistryMachine {
     fn write_rows(&mut self, state: &mut dyn State) -> Result<(), ApplyError> {
         let touched = std::mem::take(&mut self.registry.touched);
         let mut rows = self.registry.changed_rows(touched);
+        rows.iter().for_each(|row| self.hashes.set(row));
+        let counts = self.registry.counts_row(self.hashes.sum());
+        self.hashes.set(&counts);
+        rows.insert(0, counts);
         for row in &rows {
             match &row.value {
                 Some(value) => state.put(&row.key, value.clone())?,
@@ -43,13 +51,20 @@ impl RegistryMachine {
 
 impl StateMachine for RegistryMachine {
     fn open(&mut self, state: &dyn State) -> Result<(), ApplyError> {
-        let (mut registry, mut damage) = (Registry::default(), None);
+        *self = Self::default();
+        let (mut counts, mut read) = (Bytes::new(), Ok(()));
         state.scan(Bound::Unbounded, Bound::Unbounded, false, &mut |key, value| {
-            damage = registry.read_row(key, Some(value.clone())).err();
-            damage.is_none()
+            if Key::parse(key) == Some(Key::Counts) {
+                counts = value.clone();
+            }
+            let row = proto::Row { key: Bytes::copy_from_slice(key), value: Some(value.clone()) };
+            self.hashes.set(&row);
+            read = self.registry.read_row(key, row.value);
+            read.is_ok()
         })?;
-        *self = Self { registry, history: History::default() };
-        damage.map_or(Ok(()), |error| Err(not_ours("a row", &error)))
+        let sum = read.and_then(|()| codec::decode_sum(&counts));
+        let sum = sum.map_err(|error| not_ours("a row", &error))?;
+        Ok(self.hashes.check_loaded(self.registry.revision, sum)?)
     }
 
     fn apply(
@@ -83,7 +98,7 @@ impl StateMachine for RegistryMachine {
         Ok(match self.registry.revision {
             revision if revision == since && after.is_empty() => Bytes::new(),
             revision if takes_news => {
-                self.history.answer(state, revision, &Position { since, after })?
+                self.history.answer(state, &self.hashes, revision, &Position { since, after })?
             }
             _ => codec::encode_registry(&self.registry),
         })

@@ -11,6 +11,7 @@ use super::Registry;
 use super::codec::proto::Row;
 use super::codec::{self, CodecError};
 use super::index::Touched;
+use crate::cluster::cluster_version::WITH_REGISTRY_SUM;
 use crate::cluster::topic::TopicId;
 use crate::ids::{GroupId, NodeId};
 
@@ -51,9 +52,15 @@ impl Key {
 }
 
 impl Registry {
-    /// The rows that the last command has changed. One without a value is deleted.
+    /// The row of counts, given the sum of the other rows' hashes.
+    pub(super) fn counts_row(&self, sum: u64) -> Row {
+        let sum = (self.version() >= WITH_REGISTRY_SUM).then_some(sum);
+        Key::Counts.with(Some(codec::encode_counts(self, sum)))
+    }
+
+    /// The other rows that the last command has changed. One without a value is deleted.
     pub(super) fn changed_rows(&self, touched: Touched) -> Vec<Row> {
-        let mut rows = vec![Key::Counts.with(Some(codec::encode_counts(self)))];
+        let mut rows = Vec::new();
         for (id, record) in self.nodes.iter().filter(|(_, it)| it.generation == self.revision) {
             rows.push(Key::Node(*id).with(Some(codec::encode_node(self, *id, record))));
         }

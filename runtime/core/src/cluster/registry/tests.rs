@@ -1,5 +1,6 @@
 //! The registry against what it promises, for any order of commands; and its bytes.
 
+mod damage;
 mod disasters;
 mod topics;
 
