@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use polyraft_core::cluster::registry::{Command, REGISTRY_GROUP};
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
-use polyraft_core::maintenance::comparison::{RANGE_BYTES, ROWS_MAX};
-use polyraft_core::maintenance::proto::Hash;
+use polyraft_core::maintenance::full_read::FullRead;
 use polyraft_core::maintenance::proto::call::Kind;
+use polyraft_core::maintenance::proto::{Hash, Hashed};
 use polyraft_core::mutation::Mutation;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::control::maintenance::{self, Outcome, Refused, Unavailable, positions};
+use crate::control::maintenance::{self, Outcome, Refused, Unavailable};
 use crate::control::registry_client::{self, ANSWER_MAX};
 use crate::directory::GroupCell;
 use crate::directory::router::GroupRouter;
@@ -31,6 +31,10 @@ use crate::node::node_parts::NodeParts;
 const CALLS_MAX: usize = 32;
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
+/// A read of the source that has ended or paused for longer begins again.
+const READ_AGE_MAX: Duration = Duration::from_secs(10 * 60);
+/// How the error of the default `OwnStorage::visit_rows` ends, also from a node of release 0.1.2.
+const SHOWS_NO_ROWS: &str = "show its rows: it is not implemented";
 
 /// Names the replicas that are to be replaced. A pass of the reconciler repeats those that still are.
 pub(super) fn request(parts: &NodeParts, damaged: Vec<(GroupId, ReplicaId)>) {
@@ -51,7 +55,8 @@ pub(super) async fn run(parts: Arc<NodeParts>) {
         for &(group, replica) in requested.borrow_and_update().iter() {
             if begun.insert((group, replica)) {
                 let (parts, limits) = (parts.clone(), limits.clone());
-                repairs.spawn(Repair { parts, limits, group, replica, verified: None }.run());
+                let (read, last_read) = Default::default();
+                repairs.spawn(Repair { parts, limits, group, replica, read, last_read }.run());
             }
         }
     }
@@ -69,8 +74,9 @@ struct Repair {
     limits: Arc<Limits>,
     group: GroupId,
     replica: ReplicaId,
-    /// The node whose copy has been read to its end.
-    verified: Option<NodeId>,
+    read: FullRead,
+    /// The node whose copy is read, and when it answered last.
+    last_read: Option<(NodeId, Instant)>,
 }
 
 impl Repair {
@@ -92,7 +98,7 @@ impl Repair {
     fn cell(&self) -> Option<Arc<GroupCell>> {
         let cell = self.parts.directory.group(self.group).filter(|cell| cell.is_damaged())?;
         let stored = cell.with_status(|status| status.replica);
-        [self.replica, ReplicaId::NONE].contains(&stored).then_some(cell)
+        (stored == self.replica || stored.get() == 0).then_some(cell)
     }
 
     fn leader(&self) -> Option<NodeId> {
@@ -101,17 +107,16 @@ impl Repair {
 
     async fn attempt(&mut self, cell: Arc<GroupCell>) -> Outcome<()> {
         let leader = self.leader().ok_or_else(|| Unavailable("no leader is reported".into()))?;
-        if self.verified != Some(leader) && !Mutation::SourceUnverified.is_on() {
+        if !Mutation::SourceUnverified.is_on() {
             self.verify(leader).await?;
         }
-        self.verified = Some(leader);
         let (parts, group, replica) = (&self.parts, self.group, self.replica);
         let any = GroupRouter::here(group, cell, parts.directory.clone(), parts.clock.clone());
+        let _turn = self.limits.calls.acquire().await;
         // The registry shows its quorum by taking the command.
         if group != REGISTRY_GROUP && !any.is_served(ANSWER_MAX).await {
             return Err(Unavailable("the other replicas have no quorum".into()));
         }
-        let _turn = self.limits.calls.acquire().await;
         if self.leader() != Some(leader) {
             return Err(Unavailable("the leader has changed".into()));
         }
@@ -119,41 +124,39 @@ impl Repair {
         Ok(())
     }
 
-    /// Has a node read its copy. Damage takes that replica out of service before the node answers.
-    async fn verify(&self, source: NodeId) -> Outcome<()> {
-        let (parts, group) = (&self.parts, self.group);
+    /// Has a node read its copy, or the rest of it. Damage takes that replica out of service.
+    async fn verify(&mut self, source: NodeId) -> Outcome<()> {
+        let group = self.group;
         if group == REGISTRY_GROUP {
-            return registry_client::read_all_of(parts, source).await.map_err(Unavailable);
+            return registry_client::read_all_of(&self.parts, source).await.map_err(Unavailable);
         }
-        let why = match self.read_state(source).await {
-            Err(Refused(why)) => why,
-            read => return read,
-        };
-        let (replicas, _) = positions::of_group(parts, group, false).await;
-        if !replicas.serving().any(|(node, _)| node == source) {
-            return Err(Refused(why));
+        if self.last_read.is_none_or(|(node, at)| node != source || at.elapsed() > READ_AGE_MAX) {
+            tracing::info!(%group, %source, "verifying the source of a repair");
+            (self.read, self.last_read) = (FullRead::default(), Some((source, Instant::now())));
         }
-        // A machine with its own storage need not show its rows.
-        tracing::warn!(%group, why, "a damaged replica is replaced from a source that cannot be verified");
+        while let Some(question) = self.read.question(group) {
+            self.cell().ok_or_else(|| Unavailable("it is being deleted".into()))?;
+            match self.ask(source, question).await {
+                Err(Refused(why)) if why.ends_with(SHOWS_NO_ROWS) => {
+                    tracing::warn!(%group, why, "the source of a repair cannot be verified");
+                    break;
+                }
+                range => self.read.take(range?),
+            }
+            self.last_read = Some((source, Instant::now()));
+        }
         Ok(())
     }
 
-    /// All rows and state files, at the rate of snapshots.
-    async fn read_state(&self, source: NodeId) -> Outcome<()> {
+    /// One range, at the rate of snapshots.
+    async fn ask(&self, source: NodeId, question: Hash) -> Outcome<Hashed> {
+        let _turn = self.limits.calls.acquire().await;
+        let answer = maintenance::call(&self.parts, source, Kind::Hash(question)).await?;
+        let other = || Unavailable(format!("node {source} answers something else"));
+        let range = answer.hashed.ok_or_else(other)?;
         let rate = self.parts.settings.balance.bytes_per_second.max(1);
-        let mut question = Hash { group: self.group.get(), rows_max: ROWS_MAX, ..Hash::default() };
-        while self.cell().is_some() {
-            let _turn = self.limits.calls.acquire().await;
-            let answer = maintenance::call(&self.parts, source, Kind::Hash(question.clone())).await;
-            let other = || Unavailable(format!("node {source} answers something else"));
-            let range = answer?.hashed.ok_or_else(other)?;
-            let _paying = self.limits.rate.lock().await;
-            sleep(Duration::from_secs_f64(range.bytes as f64 / rate as f64)).await;
-            if range.rows < ROWS_MAX && range.bytes < RANGE_BYTES {
-                return Ok(());
-            }
-            question.after = range.last;
-        }
-        Err(Unavailable("it is being deleted".into()))
+        let _paying = self.limits.rate.lock().await;
+        sleep(Duration::from_secs_f64(range.bytes as f64 / rate as f64)).await;
+        Ok(range)
     }
 }

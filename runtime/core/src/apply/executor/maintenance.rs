@@ -146,6 +146,10 @@ impl Executor {
         hashed: &mut Hashed,
         rows_max: u32,
     ) -> Result<bool, StateError> {
+        if after.is_none() {
+            // A file whose row is missing would be passed over.
+            self.state.noted(files::all_ends(&*self.state.state, self.group))?;
+        }
         let (first, count_max) = (after.map_or(0, |(file, _)| file), rows_max as usize + 1);
         for (file, end) in
             self.state.noted(files::ends(&*self.state.state, self.group, first, count_max))?
