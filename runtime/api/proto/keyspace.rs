@@ -24,6 +24,9 @@ pub struct Command {
     /// Set from cluster version 5 on. With it, a command frees few compacted versions, and leaves the rest to `Sweep`.
     #[prost(bool, tag = "26")]
     pub is_version_5: bool,
+    /// From cluster version 12 on. A range of a transaction that has one is not scanned for its count.
+    #[prost(message, repeated, tag = "27")]
+    pub counts: ::prost::alloc::vec::Vec<Count>,
     #[prost(
         oneof = "command::Kind",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
@@ -74,6 +77,18 @@ pub mod command {
         #[prost(message, tag = "19")]
         RevokePermission(super::super::etcdserverpb::AuthRoleRevokePermissionRequest),
     }
+}
+/// How many keys a range had at a revision.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Count {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+    #[prost(int64, tag = "4")]
+    pub keys: i64,
 }
 /// Shows that a client had a token, and cannot be used as one. The node that was asked has checked the token's time.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2,22 +2,24 @@
 
 use bytes::Bytes;
 use prost::Message;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use super::commons::WITH_PACED_SWEEPS;
-use super::handle::{Caller, KeyspaceHandle, accepted, decoded};
-use super::{additions, deletions};
+use super::commons::{WITH_COUNTS, WITH_PACED_SWEEPS};
+use super::handle::{Caller, KeyspaceHandle, accepted, decoded, mismatched};
+use super::{additions, deletions, reads};
 use crate::limits::room::{Room, SMALL_BYTES, Stop};
 use crate::limits::shares::blocking;
 use crate::limits::{ROWS_WITHOUT_TURN, WAIT_MAX, statuses};
-use crate::messages::etcdserverpb::LeaseRevokeRequest;
+use crate::messages::etcdserverpb::{LeaseRevokeRequest, RangeRequest};
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::command::Kind as CommandKind;
-use crate::messages::keyspace::{Command, Refusal, Space};
-use crate::mvcc::{has_put, is_grown_by};
+use crate::messages::keyspace::{Command, Count, Refusal, Space};
+use crate::mvcc::{counts_for, has_put, is_grown_by};
 
 /// Longer answers are decoded beside the threads that serve requests.
 const INLINE_BYTES_MAX: usize = 2 << 20;
+/// Rows that a write may look at before its ranges are counted outside of the log.
+const ROWS_WITHOUT_COUNTS: u64 = 1 << 10;
 
 impl KeyspaceHandle {
     /// Proposes a command whose answer is small, and returns that once it is committed and applied, with the term of
@@ -50,10 +52,11 @@ impl KeyspaceHandle {
     }
 
     /// The same for a command that may need much memory, time or disk. It is first proposed with small limits. If it is
-    /// refused for them, it is proposed again with more memory, or as a long write.
+    /// refused for them, it is proposed again with more memory, with counts of its ranges, or as a long write.
     pub async fn write(&self, kind: CommandKind) -> Result<(AnswerKind, u64, Room), Status> {
         let (grows, ranges) = (is_grown_by(&kind), deletions::ranges_of(&kind));
         let keeps_values = has_put(&kind, |put| put.ignore_value);
+        let mut uncounted = self.countable(&kind);
         let (mut command, mut room) = (self.checked(kind)?, self.room());
         let bytes = command.encoded_len() as u64;
         let (mut space, mut _tight) = (self.space(if grows { 0 } else { bytes }).await?, None);
@@ -78,7 +81,8 @@ impl KeyspaceHandle {
                 Box::pin(self.applied_in_turn(command.encode_to_vec(), added)).await?
             } else {
                 if let Some(limits) = &mut command.limits {
-                    limits.rows = ROWS_WITHOUT_TURN;
+                    limits.rows =
+                        if uncounted.is_empty() { ROWS_WITHOUT_TURN } else { ROWS_WITHOUT_COUNTS };
                     limits.deleted_keys = limits.deleted_keys.min(deletions::unmeasured(space));
                 }
                 self.applied(command.encode_to_vec(), added).await?
@@ -95,6 +99,8 @@ impl KeyspaceHandle {
                     return Err(additions::too_much_kept(bytes_max));
                 }
                 Box::pin(room.after(Stop::NoRoom(room.bytes() + 1))).await?;
+            } else if is_long && !uncounted.is_empty() {
+                command.counts = Box::pin(self.count(std::mem::take(&mut uncounted))).await?;
             } else if is_long && long.is_none() {
                 long = Some(Box::pin(deletions::admit(self, &ranges)).await?);
             } else {
@@ -102,6 +108,30 @@ impl KeyspaceHandle {
                 return Ok((accepted(answer)?.kind, term, room));
             }
         }
+    }
+
+    /// The ranges of a command that can be counted before it is proposed.
+    fn countable(&self, kind: &CommandKind) -> Vec<RangeRequest> {
+        let CommandKind::Txn(txn) = kind else { return Vec::new() };
+        let mut ranges = counts_for(txn);
+        ranges.retain(|_| self.commons.node.cluster_version() >= WITH_COUNTS);
+        ranges
+    }
+
+    async fn count(&self, ranges: Vec<RangeRequest>) -> Result<Vec<Count>, Status> {
+        let mut counts = Vec::new();
+        for range in ranges {
+            let (response, _) = match reads::range(self, &range).await {
+                // A wrong revision refuses the transaction only if its branch is taken.
+                Err(status) if status.code() == Code::OutOfRange => continue,
+                answer => answer?,
+            };
+            let RangeRequest { key, range_end, revision, .. } = range;
+            let newest = response.header.ok_or_else(mismatched)?.revision;
+            let revision = if revision > 0 { revision } else { newest };
+            counts.push(Count { key, range_end, revision, keys: response.count });
+        }
+        Ok(counts)
     }
 
     /// Long writes enter the log one by one: other calls get in between, and one whose client has gone is never proposed.
@@ -146,6 +176,7 @@ impl KeyspaceHandle {
             limits: None,
             is_version_4,
             is_version_5,
+            counts: Vec::new(),
         })
     }
 

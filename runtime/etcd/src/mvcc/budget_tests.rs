@@ -13,7 +13,7 @@ use crate::messages::etcdserverpb::*;
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
-use crate::messages::keyspace::{Events, Limits, Refusal, Sweep};
+use crate::messages::keyspace::{Count, Events, Limits, Refusal, Sweep};
 
 const KEYS: usize = 3 * SLICE_ROWS as usize / 2;
 const VALUE_BYTES: usize = 100;
@@ -334,4 +334,37 @@ fn a_lease_with_more_keys_than_one_command_deletes_ends_in_steps() {
         assert!(answers.len() == steps && matches!(answers[steps - 1], AnswerKind::LeaseRevoke(_)));
         assert_eq!(store.range(all()).unwrap().count, 0);
     }
+}
+
+#[test]
+fn an_earlier_count_gives_a_write_the_same_answer_without_a_scan() {
+    let counting = RangeRequest { count_only: true, ..all() };
+    let count = op(Request::RequestRange(counting.clone()));
+    let success = vec![
+        count.clone(),
+        op(Request::RequestPut(put_request(b"k-own", b""))),
+        op(Request::RequestRange(RangeRequest { limit: 2, ..all() })),
+        op(Request::RequestDeleteRange(delete_request(&key(300), &key(310)))),
+        count,
+    ];
+    let answer = |has_count: bool, is_compacted: bool| {
+        let mut store = filled();
+        let RangeResponse { count: keys, header, .. } = store.range(counting.clone()).unwrap();
+        for changed in [&key(1)[..], &key(150), b"k-brief", b"outside"] {
+            store.put(changed, b"");
+        }
+        store.delete(b"k-brief", b"");
+        let last = store.delete(&key(5), &key(9)).header.unwrap().revision;
+        if is_compacted {
+            store.compact(last).unwrap();
+        }
+        let (RangeRequest { key, range_end, .. }, revision) = (all(), header.unwrap().revision);
+        store.counts.extend(has_count.then_some(Count { key, range_end, revision, keys }));
+        SCANNED.set(0);
+        let txn = TxnRequest { success: success.clone(), ..TxnRequest::default() };
+        (store.txn(txn).unwrap(), SCANNED.get() > KEYS)
+    };
+    let (scanned, _) = answer(false, false);
+    assert_eq!(answer(true, false), (scanned.clone(), false));
+    assert_eq!(answer(true, true), (scanned, true));
 }

@@ -28,7 +28,7 @@ use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{
-    Access, Answer, Command, Dumped, Position, Query, Refusal, Slice, Swept,
+    Access, Answer, Command, Count, Dumped, Position, Query, Refusal, Slice, Swept,
 };
 
 /// The revision of an empty keyspace, as in etcd.
@@ -240,7 +240,10 @@ impl Keyspace {
         &mut self,
         state: &mut dyn State,
         term: u64,
-        (command, &Command { limits, is_version_4, is_version_5, .. }): (&CommandKind, &Command),
+        (command, &Command { limits, is_version_4, is_version_5, ref counts, .. }): (
+            &CommandKind,
+            &Command,
+        ),
         budget: &Budget,
         answers: bool,
     ) -> Result<AnswerKind, Refused> {
@@ -257,7 +260,7 @@ impl Keyspace {
             CommandKind::DeleteRange(request) => {
                 AnswerKind::DeleteRange(writer.delete_range(request)?)
             }
-            CommandKind::Txn(request) => txn(&mut writer, request)?,
+            CommandKind::Txn(request) => txn(&mut writer, request, counts)?,
             CommandKind::LeaseGrant(request) => {
                 lease::grant(&mut writer, &self.vitals.leases, request)?
             }
@@ -432,10 +435,14 @@ fn put(writer: &mut Writer<'_>, request: &PutRequest) -> Result<AnswerKind, Refu
     Ok(AnswerKind::Put(writer.put(request)?))
 }
 
-fn txn(writer: &mut Writer<'_>, request: &TxnRequest) -> Result<AnswerKind, Refused> {
+fn txn(
+    writer: &mut Writer<'_>,
+    request: &TxnRequest,
+    counts: &[Count],
+) -> Result<AnswerKind, Refused> {
     let decided = Decided::new(&writer.reader(), request)?;
     decided.check(writer)?;
-    let response = decided.execute(writer)?;
+    let response = decided.execute(writer, counts)?;
     Ok(AnswerKind::Txn(with_revision(response, writer.revision())))
 }
 

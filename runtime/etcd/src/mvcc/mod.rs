@@ -31,6 +31,7 @@ mod budget;
 #[cfg(test)]
 mod budget_tests;
 mod compaction;
+mod counts;
 mod dump;
 mod feeds;
 mod hash;
@@ -53,6 +54,7 @@ mod vitals;
 mod writer;
 
 pub(crate) use budget::PAIR_BYTES;
+pub(crate) use counts::counts_for;
 pub use keyspace::Keyspace;
 pub use leases::{Leases, TermNow};
 pub(crate) use range::{Selection, is_filtered};

@@ -71,9 +71,15 @@ impl Selection {
     }
 }
 
-/// Answers `request` from what `reader` sees, if its budget allows.
-pub(super) fn range(reader: &Reader<'_>, request: &RangeRequest) -> Result<RangeResponse, Refused> {
-    let (response, rest) = slice(reader, request, &Slice::default())?;
+/// Answers `request` from what `reader` sees, if its budget allows. With a known `count`, it reads no key just to count it.
+pub(super) fn range(
+    reader: &Reader<'_>,
+    request: &RangeRequest,
+    count: Option<i64>,
+) -> Result<RangeResponse, Refused> {
+    let whole = Slice { is_counted: count.is_some(), ..Slice::default() };
+    let (mut response, rest) = slice(reader, request, &whole)?;
+    response.count = count.unwrap_or(response.count);
     reader.budget.check()?;
     // Pairs that were ranked out have given their bytes back, but the scan has ended for them.
     rest.map_or(Ok(response), |_| Err(Refusal::AnswerTooLarge.into()))
@@ -100,6 +106,8 @@ pub(super) fn slice(
         RangeResponse { header: header(reader.revision), ..RangeResponse::default() };
     let rest = if slice.measures {
         return measure(reader, request, (range, at), slice).map(|rest| (response, rest));
+    } else if selection.keep == 0 && slice.is_counted {
+        None
     } else if selection.keep == 0 {
         count(reader, (range, at), &mut response)?
     } else {

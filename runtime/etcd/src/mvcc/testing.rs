@@ -13,7 +13,9 @@ use crate::messages::etcdserverpb::*;
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
-use crate::messages::keyspace::{Answer, Command, Limits, Query, Refusal, Slice, TokenProof};
+use crate::messages::keyspace::{
+    Answer, Command, Count, Limits, Query, Refusal, Slice, TokenProof,
+};
 
 /// An ordered map that refuses what the runtime's state refuses.
 #[derive(Default, Clone)]
@@ -95,6 +97,7 @@ pub(crate) struct Store {
     pub quota: u64,
     /// Of every command.
     pub limits: Option<Limits>,
+    pub counts: Vec<Count>,
     /// Whether commands are applied as on a follower.
     pub is_unanswered: bool,
 }
@@ -118,6 +121,7 @@ impl Store {
             proof: self.proof.clone(),
             is_version_4: !self.is_old,
             is_version_5: !self.is_old,
+            counts: self.counts.clone(),
         };
         let command = command.encode_to_vec();
         self.state.1.clear();

@@ -5,6 +5,7 @@
 
 use std::cmp::Ordering;
 
+use super::counts;
 use super::range::range;
 use super::reader::{Reader, Values};
 use super::refused::Refused;
@@ -16,7 +17,7 @@ use crate::messages::etcdserverpb::response_op::Response;
 use crate::messages::etcdserverpb::{
     Compare, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
-use crate::messages::keyspace::Refusal;
+use crate::messages::keyspace::{Count, Refusal};
 use crate::messages::mvccpb::KeyValue;
 
 /// A transaction whose comparisons are decided: the branch taken, and the same of every nested one.
@@ -67,13 +68,18 @@ impl<'t> Decided<'t> {
     }
 
     /// Carries out a checked transaction.
-    pub fn execute(&self, writer: &mut Writer<'_>) -> Result<TxnResponse, Refused> {
+    pub fn execute(
+        &self,
+        writer: &mut Writer<'_>,
+        counts: &[Count],
+    ) -> Result<TxnResponse, Refused> {
         let mut responses = Vec::with_capacity(self.steps.len());
         for step in &self.steps {
             responses.push(match step {
-                Step::Nested(nested) => Response::ResponseTxn(nested.execute(writer)?),
+                Step::Nested(nested) => Response::ResponseTxn(nested.execute(writer, counts)?),
                 Step::Op(Request::RequestRange(request)) => {
-                    Response::ResponseRange(range(&writer.reader(), request)?)
+                    let count = counts::updated(&writer.reader(), request, counts)?;
+                    Response::ResponseRange(range(&writer.reader(), request, count)?)
                 }
                 Step::Op(Request::RequestPut(put)) => Response::ResponsePut(writer.put(put)?),
                 Step::Op(Request::RequestDeleteRange(delete)) => {
@@ -94,7 +100,7 @@ impl<'t> Decided<'t> {
                     responses.push(Response::ResponseTxn(nested.read(reader)?));
                 }
                 Step::Op(Request::RequestRange(request)) => {
-                    responses.push(Response::ResponseRange(range(reader, request)?));
+                    responses.push(Response::ResponseRange(range(reader, request, None)?));
                 }
                 Step::Op(_) => debug_assert!(false, "a write in a read-only transaction"),
             }

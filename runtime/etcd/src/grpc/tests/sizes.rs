@@ -12,6 +12,7 @@ use super::api::{Lone, settings_with};
 use super::streams::serving;
 use crate::grpc::services::kv;
 use crate::grpc::services::lease::LeaseService;
+use crate::keyspace::commons::WITH_COUNTS;
 use crate::limits::room::Room;
 use crate::messages::etcdserverpb::auth_client::AuthClient;
 use crate::messages::etcdserverpb::kv_client::KvClient;
@@ -318,19 +319,29 @@ async fn long_writes_take_turns_and_end_with_their_clients() {
     filled(&node, 1_024, 1).await;
     let keyspaces = crate::Keyspaces::new(node.instance.node().clone(), [].into());
     let keyspace = keyspaces.pick(&tonic::Request::new(())).await.unwrap();
-    let counting = |counts: usize| {
-        let count = op(Request::RequestRange(RangeRequest { count_only: true, ..under_k() }));
+    let writing = |range: RangeRequest, ranges: usize| {
+        let range = op(Request::RequestRange(range));
         let put = op(Request::RequestPut(PutRequest { key: "a".into(), ..Default::default() }));
-        let success = [vec![count; counts], vec![put]].concat();
+        let success = [vec![range; ranges], vec![put]].concat();
         Box::pin(kv::txn(&keyspace, TxnRequest { success, ..TxnRequest::default() }))
     };
     let turn = keyspace.commons().long_writes.turn(keyspace.group().id()).await.unwrap();
-    let (mut gone, mut waiting) = (counting(20), counting(20));
+    let counted = async {
+        while node.instance.node().cluster_version() < WITH_COUNTS {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        writing(RangeRequest { count_only: true, ..under_k() }, 20).await
+    };
+    let counted = tokio::time::timeout(DEADLINE, counted).await.unwrap().expect("it needs no turn");
+    let last = &counted.responses[19].response;
+    assert!(matches!(last, Some(response_op::Response::ResponseRange(it)) if it.count == 1_024));
+    let filtering = |ranges| writing(RangeRequest { max_mod_revision: 1, ..under_k() }, ranges);
+    let (mut gone, mut waiting) = (filtering(20), filtering(20));
     let first = tokio::select! {
         biased;
         _ = &mut gone => panic!("it had no turn"),
         _ = &mut waiting => panic!("it had no turn"),
-        short = async { counting(1).await.and(counting(1).await) } => short.unwrap(),
+        short = async { filtering(1).await.and(filtering(1).await) } => short.unwrap(),
     };
     drop((gone, turn));
     let revision = |response: TxnResponse| response.header.unwrap().revision;
