@@ -310,6 +310,10 @@ impl<T: TableStore, F: BlockFile> TableStore for Redo<T, F> {
         }
     }
 
+    fn cluster_version(&self) -> u32 {
+        self.inner.table.cluster_version()
+    }
+
     fn check_room(&self, size: WriteSize) -> Result<(), StorageError> {
         self.inner.table.check_room(size)
     }

@@ -163,6 +163,11 @@ pub trait TableStore: Clone + Send + Sync + 'static {
         true
     }
 
+    /// The cluster version whose formats may be written to it; 0 until its owner has said. Not to be called within a write.
+    fn cluster_version(&self) -> u32 {
+        0
+    }
+
     /// From now on its free pages do not count as room: the state has files beside it, which cannot use them.
     fn note_files_beside(&self) {}
 

@@ -12,6 +12,7 @@ use crate::runtime::workers::Workers;
 pub struct ClusterMemory {
     store: Arc<dyn ClusterMapStore>,
     known: Mutex<Known>,
+    on_version: Box<dyn Fn(u32) + Send + Sync>,
 }
 
 struct Known {
@@ -26,7 +27,14 @@ impl ClusterMemory {
     pub fn new(store: Arc<dyn ClusterMapStore>, map: ClusterMap) -> Self {
         let map = Arc::new(map);
         let known = Known { saved: map.clone(), map, is_saving: false };
-        Self { store, known: Mutex::new(known) }
+        Self { store, known: Mutex::new(known), on_version: Box::new(drop) }
+    }
+
+    /// Calls `tell` with the cluster version that the disk has, now and after each change of the map.
+    #[must_use]
+    pub fn on_version(self, tell: impl Fn(u32) + Send + Sync + 'static) -> Self {
+        tell(self.known().saved.version);
+        Self { on_version: Box::new(tell), ..self }
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -56,7 +64,7 @@ impl ClusterMemory {
     }
 
     fn save(&self, map: Arc<ClusterMap>) {
-        let saved = self.store.save(&map);
+        let saved = self.store.save(&map).map(|()| (self.on_version)(map.version));
         let mut known = self.known();
         known.is_saving = false;
         match saved {

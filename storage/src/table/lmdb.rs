@@ -24,7 +24,7 @@ use std::io::{self, Write};
 use std::ops::{Bound, Deref};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -114,6 +114,7 @@ struct Inner {
     is_nearly_full: AtomicBool,
     has_files_beside: AtomicBool,
     room_bytes: AtomicU64,
+    cluster_version: AtomicU32,
 }
 
 /// Locked by whoever changes the file.
@@ -198,8 +199,14 @@ impl LmdbTable {
             is_nearly_full: AtomicBool::new(false),
             has_files_beside: AtomicBool::new(false),
             room_bytes: AtomicU64::new(u64::MAX),
+            cluster_version: AtomicU32::new(0),
         };
         Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// See [`TableStore::cluster_version`].
+    pub fn set_cluster_version(&self, version: u32) {
+        self.inner.cluster_version.store(version, Relaxed);
     }
 
     /// Closes the environment for every handle of it, once the transactions inside have ended: others
@@ -367,6 +374,10 @@ impl TableStore for LmdbTable {
             self.note_space(&disk);
         }
         written
+    }
+
+    fn cluster_version(&self) -> u32 {
+        self.inner.cluster_version.load(Relaxed)
     }
 
     fn note_files_beside(&self) {

@@ -53,6 +53,7 @@ struct Disk {
     full: bool,
     short: bool,
     hold_syncs: bool,
+    cluster_version: u32,
     /// How to take back, newest last, what was committed but never synced.
     unsynced: Vec<Undo>,
 }
@@ -65,6 +66,11 @@ impl MemoryTable {
     pub fn new(tables: usize) -> Self {
         let disk = Disk { tables: vec![Arc::default(); tables], ..Disk::default() };
         Self { disk: Arc::new(Mutex::new(disk)) }
+    }
+
+    /// See [`TableStore::cluster_version`].
+    pub fn set_cluster_version(&self, version: u32) {
+        self.lock().cluster_version = version;
     }
 
     /// Makes the next commit fail, leaving behind what `outcome` says.
@@ -195,6 +201,10 @@ impl TableStore for MemoryTable {
         }
         let source = std::io::Error::other("simulated sync failure");
         Err(StorageError::Io { doing: "committing to memory", source: Box::new(source) })
+    }
+
+    fn cluster_version(&self) -> u32 {
+        self.lock().cluster_version
     }
 
     fn has_room_to_spare(&self, _: WriteSize) -> bool {

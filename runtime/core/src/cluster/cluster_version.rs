@@ -22,6 +22,7 @@
 //! | 9 | state files, which earlier versions would drop from snapshots and backups |
 //! | 10 | the server's topics for Kafka's clients, which earlier versions would take for keyspaces |
 //! | 11 | the sum of the registry's rows |
+//! | 12 | the digest of each state, second copies in the log and the data directory, the counts in etcd's commands |
 //!
 //! Promise: the registry's version never falls. From version 2 on, nodes of versions 0 and 1 neither start on a member's
 //! data directory nor connect. This build does not serve in a cluster of a later version than its own. Release 0.1.2 lacks that
@@ -43,5 +44,7 @@ pub const WITH_BACKUPS: u32 = 8;
 pub const WITH_FILES: u32 = 9;
 /// The version that brought the sum of the registry's rows.
 pub const WITH_REGISTRY_SUM: u32 = 11;
+/// The version that brought the digest of each state, and the other formats that reveal a disk fault.
+pub const WITH_DIGESTS: u32 = 12;
 /// The newest version that this build supports.
-pub const NEWEST: u32 = 11;
+pub const NEWEST: u32 = 12;

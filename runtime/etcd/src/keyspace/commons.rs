@@ -22,7 +22,7 @@ const WITH_PROOFS: u32 = 4;
 /// The one from which they sweep little: see `Command::is_version_5`.
 pub(crate) const WITH_PACED_SWEEPS: u32 = 5;
 /// The one from which they carry counts: see `Command::counts`.
-pub(crate) const WITH_COUNTS: u32 = 11;
+pub(crate) const WITH_COUNTS: u32 = 12;
 
 /// What the keyspaces of one node share.
 pub(crate) struct Commons {

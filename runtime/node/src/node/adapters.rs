@@ -253,13 +253,15 @@ fn disk_ports(
         }
         loaded => loaded?,
     };
+    let tables = [journal.table().table().clone(), state.table().clone()];
+    let tell = move |version| tables.iter().for_each(|table| table.set_cluster_version(version));
     Ok(DiskPorts {
         identity,
         groups,
         open_log: open_log(journal, storage_options(config).journal, wrap_log),
         state,
         register,
-        cluster: ClusterMemory::new(Arc::new(cluster), map),
+        cluster: ClusterMemory::new(Arc::new(cluster), map).on_version(tell),
         fencing: Fencing::new(Arc::new(fenced), fences),
         bootstrap: Some((Arc::new(bootstrap), record)),
     })

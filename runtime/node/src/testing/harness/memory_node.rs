@@ -649,6 +649,8 @@ fn disk_ports(
     let NodeRemains { disks, store_faults, records, .. } = remains.clone();
     let Kept { map, fences, bootstrap, .. } = records.lock().clone();
     let (journal, hooks) = (options.journal.clone(), (options.stores)(storage.identity.node));
+    let tables = [disks.log.clone(), disks.state.clone()];
+    let tell = move |version| tables.iter().for_each(|table| table.set_cluster_version(version));
     DiskPorts {
         identity: storage.identity,
         groups: storage.journal.groups(),
@@ -658,7 +660,7 @@ fn disk_ports(
             store_faults.around_log(wrap_log(inner, hooks.clone()))
         }),
         register: records.clone(),
-        cluster: ClusterMemory::new(records.clone(), map),
+        cluster: ClusterMemory::new(records.clone(), map).on_version(tell),
         fencing: Fencing::new(records.clone(), fences),
         bootstrap: options.bootstraps_by_consent.then_some((records, bootstrap)),
     }
