@@ -39,7 +39,7 @@ use crate::runtime::clock::Clock;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::{ActorKind, Turn, deliver_fact, messages};
 
-messages!(FlushQueued, CleanUp);
+messages!(FlushQueued, CleanUp, BuildDigests);
 
 /// To itself: flush what is queued.
 struct FlushQueued;
@@ -47,12 +47,19 @@ struct FlushQueued;
 /// To itself: delete a piece of what snapshots have left.
 struct CleanUp;
 
+/// To itself: list some rows of states that have no digest.
+struct BuildDigests;
+
 /// Rows that one transaction changes at most. Each may copy a page.
 const ROWS_MAX: usize = 1 << 16;
 /// Between two pieces that are deleted.
 const CLEAN_UP_PAUSE: Duration = Duration::from_millis(10);
 /// Between two checks for something to delete.
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(10);
+/// Between two steps that build digests.
+const BUILD_PAUSE: Duration = Duration::from_millis(10);
+/// Between two checks for digests to build.
+const BUILD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How the flusher batches and retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -442,6 +449,7 @@ impl Actor for StateFlusher {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.notify_later(CleanUp, CLEAN_UP_INTERVAL);
+        ctx.notify(BuildDigests);
         // Exported from the start: an alert on a series that is absent never fires.
         self.record_full();
         record_failed(StoreKind::State, false);
@@ -526,6 +534,20 @@ impl Handler<CleanUp> for StateFlusher {
             matches!(self.checked(cleaned), Ok(true))
         };
         ctx.notify_later(CleanUp, if has_more { CLEAN_UP_PAUSE } else { CLEAN_UP_INTERVAL });
+    }
+}
+
+impl Handler<BuildDigests> for StateFlusher {
+    type Result = ();
+
+    fn handle(&mut self, _: BuildDigests, ctx: &mut Self::Context) {
+        let groups = self.store.groups_without_digest();
+        metrics::gauge!("polyraft_groups_without_digest").set(groups as f64);
+        let has_built = groups > 0 && !self.is_poisoned && {
+            let built = self.panics.call("building a digest", None, || self.store.build_digests());
+            matches!(self.checked(built), Ok(true))
+        };
+        ctx.notify_later(BuildDigests, if has_built { BUILD_PAUSE } else { BUILD_INTERVAL });
     }
 }
 

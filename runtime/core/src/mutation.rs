@@ -99,6 +99,8 @@ pub enum Mutation {
     FileDeletedFirst,
     /// A snapshot leaves out what was appended to its files meanwhile.
     FileTailOmitted,
+    /// Rows are read without their digest.
+    DigestIgnored,
     /// The registry's rows are loaded although they do not add up to their sum.
     RegistrySumIgnored,
     /// The registry's rows are served as the disk returns them.

@@ -1,21 +1,34 @@
 //! A group's row in the table `applied`: how far its state is durable, and where the state is.
+//!
+//! A group with a digest has a copy of the row in the table `state`. A stale row would have entries applied twice.
+
+use std::ops::Bound::Unbounded;
 
 use polyraft_core::entry::Configuration;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
+use polyraft_core::ports::StorageError;
 
 use crate::field_reader::{FieldReader, Malformed};
 use crate::journal::record::{decode_configuration, encode_configuration};
+use crate::state::digest::{self, Rows};
+use crate::state::parts;
+use crate::state::state_store::{
+    APPLIED, BaseRange, FullKey, STATE, STATE_2, checked_value, put_value,
+};
+use crate::table::{TableRead, TableWrite};
 
 /// The version of groups that never had a snapshot, and the one of others.
 const PLAIN: u8 = 1;
 const PLACED: u8 = 2;
+/// Version, checksum and kind come before the index.
+const INDEX_AT: usize = 6;
 
 /// Which of the two tables holds a group's state: a snapshot is received in the other one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Side {
     #[default]
-    First,
-    Second,
+    First = 0,
+    Second = 1,
 }
 
 impl Side {
@@ -98,6 +111,109 @@ impl AppliedRow {
             _ => Err(Malformed("applied row kind")),
         }
     }
+}
+
+/// The group's row; that of an empty state if there is none. It is written with the first rows and deleted after the last, so
+/// rows without it are damage.
+pub(super) fn load(read: &dyn TableRead, group: GroupId) -> Result<AppliedRow, StorageError> {
+    let corrupt = |rule: Malformed| StorageError::Corrupt { group, what: rule.to_string() };
+    let Some(stored) = read.get(APPLIED, &group.get().to_be_bytes())? else {
+        if has_rows(read, group)? || digest::exists(read, group)? {
+            return Err(corrupt(Malformed("state: it has rows, and no applied index")));
+        }
+        let (index, term, placement) = (LogIndex::ZERO, Term::default(), Placement::default());
+        return Ok(AppliedRow::Applied {
+            index,
+            term,
+            placement,
+            installed: None,
+            has_parts: false,
+        });
+    };
+    let row = AppliedRow::decode(group, stored).map_err(corrupt)?;
+    let is_confirmed = row == AppliedRow::Resetting
+        || copy(read, group)?.is_some_and(|(_, copy)| copy == stored)
+        || !digest::exists(read, group)?;
+    is_confirmed
+        .then_some(row)
+        .ok_or_else(|| corrupt(Malformed("state: its applied index differs from its copy")))
+}
+
+/// Whether the row is absent or sound, and has not reached `index`. Every read asks, so a row that has is not decoded.
+pub(super) fn is_before(
+    read: &dyn TableRead,
+    group: GroupId,
+    index: LogIndex,
+) -> Result<bool, StorageError> {
+    let Some(row) = read.get(APPLIED, &group.get().to_be_bytes())? else {
+        return Ok(index > LogIndex::ZERO);
+    };
+    let stored =
+        row.get(INDEX_AT..).and_then(<[u8]>::first_chunk).map(|it| u64::from_le_bytes(*it));
+    Ok(stored < Some(index.get()) && AppliedRow::decode(group, row).is_ok())
+}
+
+/// Writes the row and its copy. With `has_digests`, a group without a digest gets one. The number of its parts stays.
+pub(super) fn store(
+    write: &mut dyn TableWrite,
+    group: GroupId,
+    row: &AppliedRow,
+    has_digests: bool,
+) -> Result<(), StorageError> {
+    let parts = match row {
+        AppliedRow::Applied { index, has_parts: true, .. } => {
+            parts_left(write, group)?.map_or_else(|| parts::count(write, group, *index), Ok)?
+        }
+        _ => 0,
+    };
+    store_with_parts(write, group, (row, parts), has_digests)
+}
+
+/// The same, with a new number of parts.
+pub(super) fn store_with_parts(
+    write: &mut dyn TableWrite,
+    group: GroupId,
+    (row, parts): (&AppliedRow, u64),
+    has_digests: bool,
+) -> Result<(), StorageError> {
+    let (key, encoded) = (FullKey::new(group, &[]), row.encode(group));
+    write.put(APPLIED, key.as_slice(), &encoded)?;
+    match row {
+        _ if digest::exists(write, group)? => {}
+        AppliedRow::Applied { placement, .. } if has_digests => {
+            Rows::begin_digest(write, group, *placement)?
+        }
+        _ => return Ok(()),
+    }
+    put_value(write, STATE, &key, Some(&[&parts.to_le_bytes()[..], &encoded].concat())).map(drop)
+}
+
+/// How many parts the group's last flush must still have. Only a group with a digest knows.
+pub(super) fn parts_left(
+    read: &dyn TableRead,
+    group: GroupId,
+) -> Result<Option<u64>, StorageError> {
+    Ok(copy(read, group)?.map(|(parts, _)| parts))
+}
+
+/// The number of parts and the row's bytes, unless the copy is absent or damaged.
+fn copy(read: &dyn TableRead, group: GroupId) -> Result<Option<(u64, &[u8])>, StorageError> {
+    let key = group.get().to_be_bytes();
+    let copy = read.get(STATE, &key)?.and_then(|stored| checked_value(&key, stored).ok());
+    Ok(copy
+        .and_then(<[u8]>::split_first_chunk)
+        .map(|(parts, row)| (u64::from_le_bytes(*parts), row)))
+}
+
+fn has_rows(read: &dyn TableRead, group: GroupId) -> Result<bool, StorageError> {
+    let (all, mut has_rows) = (BaseRange::new(group, Unbounded, Unbounded), false);
+    for table in [STATE, STATE_2] {
+        read.scan(table, all.from(), all.to(), false, &mut |_, _| {
+            has_rows = true;
+            false
+        })?;
+    }
+    Ok(has_rows)
 }
 
 fn decode_placement(

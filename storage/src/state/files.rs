@@ -20,8 +20,7 @@ use polyraft_core::ports::{StateFlush, StorageError};
 use rustix::io::Errno;
 
 use crate::file_store::{FileStore, FileWrite, Folder};
-use crate::state::applied_row::{AppliedRow, Side};
-use crate::state::snapshots::applied_row;
+use crate::state::applied_row::{self, AppliedRow, Side};
 use crate::state::state_store::TableStateStore;
 use crate::table::TableStore;
 
@@ -94,7 +93,7 @@ impl<T: TableStore> TableStateStore<T> {
             own.retain(|write| matches!(rows.get(&end_key(write.file)[..]), Some(Some(_))));
             let is_done =
                 |row| matches!(row, Ok(AppliedRow::Applied { index, .. }) if index >= *applied);
-            if !own.is_empty() && !is_done(applied_row(&self.table.read()?, *group)) {
+            if !own.is_empty() && !is_done(applied_row::load(&self.table.read()?, *group)) {
                 writes.append(&mut own);
             }
         }
@@ -183,7 +182,7 @@ impl<T: TableStore> TableStateStore<T> {
     /// The table or a folder cannot be read, or a file cannot be deleted.
     pub(crate) fn remove_unused_files(&self) -> Result<(), StorageError> {
         for found in self.files.folders().map_err(|error| failed("listing state files", error))? {
-            let row = applied_row(&self.table.read()?, found.group);
+            let row = applied_row::load(&self.table.read()?, found.group);
             // A group without a commit applies its log again, if it still has one.
             if matches!(row, Ok(AppliedRow::Applied { placement, index, .. })
                 if folder(found.group, placement.side) != found || index.get() == 0)

@@ -1,9 +1,12 @@
 //! The state of every group's state machine.
 
 mod applied_row;
+mod buffered_state;
+mod digest;
 pub(crate) mod files;
 #[cfg(test)]
 mod hidden_row_tests;
+mod open_groups;
 mod parts;
 mod received_files;
 mod snapshots;

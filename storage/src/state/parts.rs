@@ -16,10 +16,10 @@ use polyraft_core::ports::files::piece_of;
 use polyraft_core::ports::{StateFlush, StorageError};
 
 use crate::field_reader::{FieldReader, Malformed};
-use crate::state::applied_row::AppliedRow;
-use crate::state::snapshots::applied_row;
+use crate::state::applied_row::{self, AppliedRow};
+use crate::state::digest::{self, Rows};
 use crate::state::state_store::{
-    APPLIED, FullKey, TableStateStore, checked_value, put_value, size_of_all, table_of, value_crc,
+    APPLIED, APPLIED_ROWS, TableStateStore, checked_value, size_of_all, value_crc,
 };
 use crate::state::write_buffer::WriteBuffer;
 use crate::table::{TableRead, TableStore, TableWrite, WriteSize};
@@ -32,6 +32,9 @@ const PART_BYTES: usize = 256 << 10;
 /// The same where that finds no room. LMDB needs adjacent pages for a value, and a full file may have only scattered ones. With the
 /// longest key, such a part still fits one page.
 const PAGE_PART_BYTES: usize = 2_000;
+/// The keys behind those of this index are the digest's.
+const INDEX_MAX: u64 = (0xff << 56) - 1;
+const MISSING: Malformed = Malformed("state: parts of a flush are missing");
 
 /// Group, applied index, and the part's number.
 type PartKey = [u8; 24];
@@ -50,7 +53,7 @@ fn scan(
     reverse: bool,
     visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<(), StorageError> {
-    let (first, last) = index.map_or((0, u64::MAX), |index| (index.get(), index.get()));
+    let (first, last) = index.map_or((0, INDEX_MAX), |index| (index.get(), index.get()));
     let (from, to) = (part_key(group, first, 0), part_key(group, last, u64::MAX));
     read.scan(APPLIED, Bound::Included(&from), Bound::Included(&to), reverse, visit)
 }
@@ -80,7 +83,10 @@ pub(super) fn load(
     index: LogIndex,
     into: &mut WriteBuffer,
 ) -> Result<(), StorageError> {
-    let mut loaded = Ok(());
+    let (mut loaded, found) = (Ok(()), count(read, group, index)?);
+    if applied_row::parts_left(read, group)?.is_some_and(|left| left != found) {
+        return Err(StorageError::Corrupt { group, what: MISSING.to_string() });
+    }
     scan(read, (group, Some(index)), false, &mut |key, stored| {
         loaded = decode(key, stored).map(|writes| {
             for (key, value) in writes {
@@ -91,6 +97,20 @@ pub(super) fn load(
         loaded.is_ok()
     })?;
     loaded.map_err(|rule| StorageError::Corrupt { group, what: rule.to_string() })
+}
+
+/// How many parts of the flush up to `index` are stored.
+pub(super) fn count(
+    read: &dyn TableRead,
+    group: GroupId,
+    index: LogIndex,
+) -> Result<u64, StorageError> {
+    let mut count = 0;
+    scan(read, (group, Some(index)), false, &mut |_, _| {
+        count += 1;
+        true
+    })?;
+    Ok(count)
 }
 
 /// Deletes every part of a group.
@@ -113,8 +133,13 @@ struct Part {
 impl<T: TableStore> TableStateStore<T> {
     /// See [`polyraft_core::ports::StateStore::flush_part`].
     pub(super) fn next_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
-        let row = applied_row(&self.table.read()?, flush.group);
+        let row = applied_row::load(&self.table.read()?, flush.group);
         let step = match row {
+            Ok(AppliedRow::Applied { index, .. })
+                if self.groups.has_gone_back(flush.group, index) =>
+            {
+                return Ok(false);
+            }
             Ok(AppliedRow::Applied { index, has_parts: true, .. }) => {
                 self.move_part(flush.group, index).map(|more| more || index < flush.applied)
             }
@@ -202,10 +227,12 @@ impl<T: TableStore> TableStateStore<T> {
         let crc = value_crc(&key, &part[size_of::<u32>()..]);
         part[..size_of::<u32>()].copy_from_slice(&crc.to_le_bytes());
         let row = AppliedRow::Applied { index, term, placement, installed: None, has_parts: true };
-        let size = WriteSize { bytes: part.len() as u64, operations: 2, makes_room: !adds };
+        let size =
+            WriteSize { bytes: part.len() as u64, operations: 1 + APPLIED_ROWS, makes_room: !adds };
+        let has_digests = self.has_digests();
         self.write(size, &mut |write| {
             if is_last {
-                write.put(APPLIED, &group.get().to_be_bytes(), &row.encode(group))?;
+                applied_row::store_with_parts(write, group, (&row, number + 1), has_digests)?;
             }
             write.put(APPLIED, &key, &part)
         })?;
@@ -216,22 +243,22 @@ impl<T: TableStore> TableStateStore<T> {
     fn move_part(&self, group: GroupId, index: LogIndex) -> Result<bool, StorageError> {
         let corrupt = |rule: Malformed| StorageError::Corrupt { group, what: rule.to_string() };
         let part = self.part((group, Some(index)), false)?;
-        let part =
-            part.ok_or_else(|| corrupt(Malformed("state: the parts of a flush are missing")))?;
+        let left = applied_row::parts_left(&self.table.read()?, group)?;
+        let part = part.filter(|part| left.is_none_or(|left| part.is_alone == (left == 1)));
+        let part = part.ok_or_else(|| corrupt(MISSING))?;
         let writes = decode(&part.key, &part.stored).map_err(corrupt)?;
-        let mut row = applied_row(&self.table.read()?, group)?;
+        let mut row = applied_row::load(&self.table.read()?, group)?;
         let AppliedRow::Applied { placement, has_parts, .. } = &mut row else { return Ok(false) };
         *has_parts = !part.is_alone;
-        let table = table_of(placement.side);
+        let (rows, left) =
+            (Rows { group, side: placement.side }, left.unwrap_or(0).saturating_sub(1));
         // The part's own pages become free.
-        let (bytes, operations) = (part.stored.len() as u64, writes.len() as u64 + 2);
+        let bytes = (part.stored.len() + writes.len() * digest::BYTES_PER_ROW) as u64;
+        let operations = writes.len() as u64 + 1 + APPLIED_ROWS;
         self.write(WriteSize { bytes, operations, makes_room: true }, &mut |write| {
-            for (row, (key, value)) in (0..).zip(&writes) {
-                yield_core_at(row);
-                put_value(write, table, &FullKey::new(group, key), *value)?;
-            }
+            self.write_rows(write, rows, writes.iter().copied())?;
             write.delete(APPLIED, &part.key)?;
-            write.put(APPLIED, &group.get().to_be_bytes(), &row.encode(group))
+            applied_row::store_with_parts(write, group, (&row, left), false)
         })?;
         Ok(!part.is_alone)
     }

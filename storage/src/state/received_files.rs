@@ -16,11 +16,11 @@ use polyraft_core::ports::files::{self, FileEnd, FileEnds, StateFiles, end_key, 
 use polyraft_core::ports::{Chunk, StateSnapshots, StorageError};
 
 use crate::state::applied_row::Side;
+use crate::state::digest::Rows;
 use crate::state::files::{folder, read, writes_of};
-use crate::state::state_store::{
-    BaseRange, PREFIX_BYTES, TableStateStore, checked_value, table_of,
-};
-use crate::table::TableStore;
+use crate::state::snapshots::own_rows;
+use crate::state::state_store::TableStateStore;
+use crate::table::{TableRead, TableStore};
 
 impl<T: TableStore> TableStateStore<T> {
     pub(super) fn receiving(&self) -> MutexGuard<'_, BTreeMap<GroupId, FileEnds>> {
@@ -90,23 +90,25 @@ impl<T: TableStore> TableStateStore<T> {
     }
 
     fn ends_on(&self, group: GroupId, side: Side) -> Result<FileEnds, StorageError> {
-        let range = BaseRange::new(group, Included(&end_key(0)), Included(&end_key(u64::MAX)));
-        let mut ends = Vec::new();
-        range.scan(&self.table.read()?, table_of(side), false, &mut |key, stored| {
-            ends.extend(key.get(PREFIX_BYTES..).and_then(files::file_of).map(|file| {
-                let row =
-                    checked_value(key, stored).map_err(|rule| files::damage(group, file, rule))?;
-                Ok((file, FileEnd::decode(group, file, row)?))
-            }));
-            true
-        })?;
-        ends.into_iter().collect()
+        ends_in(&self.table.read()?, Rows { group, side })
     }
+}
+
+fn ends_in(read: &dyn TableRead, rows: Rows) -> Result<FileEnds, StorageError> {
+    let mut ends = Vec::new();
+    rows.scan(read, (Included(&end_key(0)), Included(&end_key(u64::MAX))), false, &mut |row| {
+        if let Some(file) = files::file_of(row.key()) {
+            ends.push(FileEnd::decode(rows.group, file, row.value()?).map(|end| (file, end)));
+        }
+        Ok(true)
+    })?;
+    ends.into_iter().collect()
 }
 
 impl<T: TableStore> StateFiles for TableStateStore<T> {
     fn ends(&self, group: GroupId) -> Result<FileEnds, StorageError> {
-        self.ends_on(group, self.placement(group)?.side)
+        let read = self.table.read()?;
+        ends_in(&read, own_rows(&read, group)?)
     }
 
     fn end(&self, group: GroupId, file: u64) -> Result<Option<FileEnd>, StorageError> {

@@ -8,55 +8,55 @@
 //! Promise: a group's state and its applied index become durable together or not at all (AP-8);
 //! flushing a buffer again, or after a later one, changes nothing. Keys of two groups never meet.
 //! A row's checksum covers key and value: what is read is what was written, or `Corrupt` (ST-7).
-//! LMDB's own pages have none: a row whose key was damaged may be taken for absent.
+//! The digest adds that no row is hidden or stale.
 //! Not here: what the bytes mean; the log, which replays what a crash takes from the buffers.
 
-use std::collections::{BTreeMap, btree_map};
-use std::iter::Peekable;
-use std::ops::{Bound, Range, RangeBounds};
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::crc;
 use polyraft_core::failpoint::{self, Step};
-use polyraft_core::ids::{GroupId, LogIndex, Term};
-use polyraft_core::limits::{STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX};
+use polyraft_core::ids::GroupId;
+use polyraft_core::limits::STATE_KEY_BYTES_MAX;
 use polyraft_core::mutation::Mutation;
-use polyraft_core::ports::Cut;
 use polyraft_core::ports::files::{FileEnds, piece_of};
-use polyraft_core::ports::state_machine::{State, StateError};
+use polyraft_core::ports::state_machine::StateError;
 use polyraft_core::ports::{
     BufferedKey, GroupState, StateFlush, StateSnapshots, StateStore, StorageError,
 };
 use smallvec::SmallVec;
 
 use crate::field_reader::Malformed;
-use crate::file_store::{FileStore, Folder, MemoryFiles};
-use crate::state::applied_row::{AppliedRow, Placement, Side};
-use crate::state::snapshots::applied_row;
-use crate::state::unflushed::Unflushed;
-use crate::state::write_buffer::{self, WriteBuffer};
-use crate::state::{files, parts};
-use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_empty_range};
-use crate::yielding::yield_core_at;
+use crate::file_store::{FileStore, MemoryFiles};
+use crate::state::applied_row::{self, AppliedRow, Placement, Side};
+use crate::state::buffered_state::BufferedState;
+use crate::state::digest::{self, Rows};
+use crate::state::open_groups::OpenGroups;
+use crate::state::parts;
+use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize};
 
 /// Tables of the state's store, in the order of these ids.
 pub const STATE_TABLES: [&str; 3] = ["state", "applied", "state-2"];
-/// group (u64 big-endian), key → checksum, value.
+/// group (u64 big-endian), key → checksum, value. Under the group alone, a copy of its row of [`APPLIED`].
 pub const STATE: TableId = TableId(0);
-/// group (u64 big-endian) → applied index and term, and which table has the group's state. Under longer keys, the parts of a large flush.
+/// group (u64 big-endian) → applied index and term, and which table has the group's state. Under longer keys, the parts of a large flush
+/// and the digest.
 pub const APPLIED: TableId = TableId(1);
 /// As [`STATE`]: a group's state moves between the two when a snapshot is installed.
 pub const STATE_2: TableId = TableId(2);
 
 pub(super) const PREFIX_BYTES: usize = 8;
-/// A scan of keys checks the rows of values up to this long: they are on the page that it reads anyway.
-const CHECKED_BYTES_MAX: usize = 256;
-/// Rows that a reset deletes per transaction.
-const RESET_ROWS: usize = 4096;
+/// What a change of a group's applied row writes: the row and its copy.
+pub(super) const APPLIED_ROWS: u64 = 2;
+/// Rows of a state that is not needed any more, which one transaction deletes.
+const DELETED_ROWS: usize = 4096;
 
-const _: () = assert!(PREFIX_BYTES + STATE_KEY_BYTES_MAX <= 1_982, "LMDB's longest key in 4 KiB");
+const _: () =
+    assert!(PREFIX_BYTES + 2 + STATE_KEY_BYTES_MAX <= 1_982, "LMDB's longest key in 4 KiB");
 
 /// The state of every group on a node. A cheap clone is another handle of the same store.
 #[derive(Debug, Clone)]
@@ -66,9 +66,10 @@ pub struct TableStateStore<T> {
     /// Of the groups that receive a snapshot with files: what has come.
     pub(super) received: Arc<Mutex<BTreeMap<GroupId, FileEnds>>>,
     is_poisoned: Arc<AtomicBool>,
-    unflushed: Arc<AtomicUsize>,
+    pub(super) unflushed: Arc<AtomicUsize>,
     /// Of open groups, as far as it is not the one that every group begins with.
     pub(super) placements: Arc<Mutex<BTreeMap<GroupId, Placement>>>,
+    pub(super) groups: Arc<OpenGroups>,
 }
 
 impl<T: TableStore> TableStateStore<T> {
@@ -89,6 +90,7 @@ impl<T: TableStore> TableStateStore<T> {
             is_poisoned: Arc::default(),
             unflushed: Arc::default(),
             placements: Arc::default(),
+            groups: Arc::default(),
         }
     }
 
@@ -129,16 +131,39 @@ impl<T: TableStore> TableStateStore<T> {
         placements.get(&group).copied().unwrap_or_default()
     }
 
-    fn some_keys(&self, table: TableId, group: GroupId) -> Result<Vec<Vec<u8>>, StorageError> {
-        let mut keys = Vec::new();
-        let from = FullKey::new(group, &[]);
-        let to = group_end(group);
-        let to = to.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(end.as_slice()));
-        let from = Bound::Included(from.as_slice());
-        self.table.read()?.scan(table, from, to, false, &mut |key, _| {
-            keys.push(key.to_vec());
-            keys.len() < RESET_ROWS
-        })?;
+    /// Whether the cluster version allows digests. Not to be called within a write.
+    pub(super) fn has_digests(&self) -> bool {
+        self.table.cluster_version() >= WITH_DIGESTS
+    }
+
+    /// Writes rows of a group's state. Damage is that group's alone, so the transaction goes on.
+    pub(super) fn write_rows<'w>(
+        &self,
+        write: &mut dyn TableWrite,
+        rows: Rows,
+        writes: impl Iterator<Item = (&'w [u8], Option<&'w [u8]>)>,
+    ) -> Result<(), StorageError> {
+        if !rows.write(write, writes)? {
+            self.groups.note_damaged(rows.group, "its rows differ from their digest");
+        }
+        Ok(())
+    }
+
+    /// The next keys to delete of rows and their digest, damaged or not.
+    pub(super) fn some_keys(&self, rows: Rows) -> Result<Vec<(TableId, Vec<u8>)>, StorageError> {
+        let (all, (first, behind)) =
+            (BaseRange::new(rows.group, Bound::Unbounded, Bound::Unbounded), rows.range_keys());
+        let ranges =
+            (APPLIED, Bound::Included(first.as_slice()), Bound::Excluded(behind.as_slice()));
+        let (read, mut keys) = (self.table.read()?, Vec::new());
+        for (table, from, to) in [(table_of(rows.side), all.from(), all.to()), ranges] {
+            read.scan(table, from, to, false, &mut |key, _| {
+                // A stale page may have the keys of any group.
+                let is_own = RangeBounds::<[u8]>::contains(&(from, to), key);
+                keys.extend((is_own && keys.len() < DELETED_ROWS).then(|| (table, key.to_vec())));
+                is_own && keys.len() < DELETED_ROWS
+            })?;
+        }
         Ok(keys)
     }
 
@@ -168,43 +193,13 @@ impl<T: TableStore> TableStateStore<T> {
 
 impl<T: TableStore> StateStore for TableStateStore<T> {
     fn open(&self, group: GroupId) -> Result<Box<dyn GroupState>, StorageError> {
-        let read = self.table.read()?;
-        let mut active = WriteBuffer::default();
-        let AppliedRow::Applied { index, term, placement, installed, has_parts } =
-            applied_row(&read, group)?
-        else {
-            let what = "state: its reset was interrupted".into();
-            return Err(StorageError::Corrupt { group, what });
-        };
-        if has_parts {
-            parts::load(&read, group, index, &mut active)?;
-        }
-        let applied = (index, term);
-        drop(read);
-        self.remember(group, placement);
-        let state = BufferedState {
-            table: self.table.clone(),
-            files: (self.files.clone(), files::folder(group, placement.side)),
-            rows: table_of(placement.side),
-            cut: installed.map(|configuration| Cut {
-                applied: applied.0,
-                term: applied.1,
-                configuration,
-            }),
-            group,
-            applied,
-            durable: applied.0,
-            active,
-            frozen: None,
-            frozen_applied: applied.0,
-            unflushed: Unflushed::of(self.unflushed.clone()),
-        };
+        let state = BufferedState::open(self, group)?;
         let ends =
             polyraft_core::apply::files::all_ends(&state, group).map_err(|error| match error {
                 StateError::Storage(error) => error,
                 error => StorageError::Io { doing: "listing state files", source: error.into() },
             })?;
-        self.settle_files(state.files.1, &ends)?;
+        self.settle_files(state.folder(), &ends)?;
         Ok(Box::new(state))
     }
 
@@ -224,6 +219,7 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
 
     fn remove(&self, group: GroupId) -> Result<bool, StorageError> {
         let applied_key = group.get().to_be_bytes();
+        self.groups.close(group);
         let resetting = AppliedRow::Resetting.encode(group);
         if self.table.read()?.get(APPLIED, &applied_key)? != Some(&resetting[..]) {
             let mut size = WriteSize::default();
@@ -237,22 +233,27 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
         if self.clear_files(group, Side::First)? || self.clear_files(group, Side::Second)? {
             return Ok(true);
         }
-        for table in [STATE, STATE_2] {
-            let keys = self.some_keys(table, group)?;
+        for side in [Side::First, Side::Second] {
+            let keys = self.some_keys(Rows { group, side })?;
             if !keys.is_empty() {
-                let operations = keys.len() as u64;
-                let size = WriteSize { operations, ..WriteSize::MAKES_ROOM };
-                let delete = |write: &mut dyn TableWrite| {
-                    keys.iter().try_for_each(|key| write.delete(table, key))
-                };
-                self.write(size, &mut |write| delete(write))?;
-                return Ok(true);
+                let size = WriteSize { operations: keys.len() as u64, ..WriteSize::MAKES_ROOM };
+                return self.write(size, &mut |write| delete_found(write, &keys)).map(|()| true);
             }
         }
         self.remember(group, Placement::default());
-        let last = WriteSize { operations: 1, ..WriteSize::MAKES_ROOM };
-        self.write(last, &mut |write| write.delete(APPLIED, &applied_key))?;
+        let last = WriteSize { operations: APPLIED_ROWS, ..WriteSize::MAKES_ROOM };
+        self.write(last, &mut |write| {
+            [STATE, APPLIED].into_iter().try_for_each(|table| write.delete(table, &applied_key))
+        })?;
         Ok(false)
+    }
+
+    fn build_digests(&self) -> Result<bool, StorageError> {
+        self.build_some()
+    }
+
+    fn groups_without_digest(&self) -> usize {
+        self.groups.unlisted_count()
     }
 
     fn copies(&self) -> &dyn StateSnapshots {
@@ -267,12 +268,13 @@ impl<T: TableStore> TableStateStore<T> {
         flushes: &[StateFlush],
         size: WriteSize,
     ) -> Result<usize, StorageError> {
+        let has_digests = self.has_digests();
         if Mutation::FileDeletedFirst.is_on() {
             self.unlink_removed(flushes);
         }
         if Mutation::FileEndCommittedFirst.is_on() {
             self.write(size, &mut |write| {
-                flushes.iter().try_for_each(|it| self.flush_group(write, it).map(drop))
+                flushes.iter().try_for_each(|it| self.flush_group(write, it, has_digests).map(drop))
             })?;
         }
         self.write_files(flushes)?;
@@ -281,7 +283,7 @@ impl<T: TableStore> TableStateStore<T> {
             failpoint::hit(Step::FlushStart)?;
             damaged = 0;
             for flush in flushes {
-                damaged += usize::from(self.flush_group(write, flush)?);
+                damaged += usize::from(self.flush_group(write, flush, has_digests)?);
             }
             Ok(failpoint::hit(Step::FlushInside)?)
         })?;
@@ -296,43 +298,65 @@ impl<T: TableStore> TableStateStore<T> {
         &self,
         write: &mut dyn TableWrite,
         flush: &StateFlush,
+        has_digests: bool,
     ) -> Result<bool, StorageError> {
-        let StateFlush { group, applied, applied_term, writes } = flush;
-        let applied_key = group.get().to_be_bytes();
-        let row = write.get(APPLIED, &applied_key)?.map(|row| AppliedRow::decode(*group, row));
-        if matches!(row, Some(Ok(AppliedRow::Applied { index, .. })) if index > *applied) {
-            return Ok(false);
-        }
-        let is_damaged = matches!(row, Some(Err(_)));
-        if matches!(row, Some(Ok(AppliedRow::Applied { has_parts: true, .. }))) {
+        let StateFlush { group, applied: index, applied_term: term, .. } = *flush;
+        let (is_damaged, has_parts) = match applied_row::load(write, group) {
+            Ok(AppliedRow::Applied { index: durable, .. })
+                if durable > index || self.groups.has_gone_back(group, durable) =>
+            {
+                return Ok(false);
+            }
+            Ok(row) => (false, matches!(row, AppliedRow::Applied { has_parts: true, .. })),
+            Err(StorageError::Corrupt { .. }) => (true, true),
+            Err(error) => return Err(error),
+        };
+        if has_parts {
             // Whoever has opened the group since has their writes in its buffer.
-            parts::delete_all(write, *group)?;
+            parts::delete_all(write, group)?;
         }
-        let placement = self.remembered(*group);
-        let table = table_of(placement.side);
-        for (row, (key, value)) in
-            (0..).zip(writes.iter().filter(|(key, _)| piece_of(key).is_none()))
-        {
-            yield_core_at(row);
-            put_value(write, table, &FullKey::new(*group, key), value.as_deref())?;
-        }
-        let (index, term) = (*applied, *applied_term);
+        let placement = self.remembered(group);
         let row = AppliedRow::Applied { index, term, placement, installed: None, has_parts: false };
-        write.put(APPLIED, &applied_key, &row.encode(*group))?;
+        applied_row::store(write, group, &row, has_digests)?;
+        self.write_rows(write, Rows { group, side: placement.side }, rows_of(flush))?;
         Ok(is_damaged)
     }
 }
 
+/// Its writes without the pieces of files.
+fn rows_of(flush: &StateFlush) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    let rows = flush.writes.iter().filter(|(key, _)| piece_of(key).is_none());
+    rows.map(|(key, value)| (&key[..], value.as_deref()))
+}
+
 pub(super) fn size_of_all(flushes: &[StateFlush]) -> WriteSize {
+    let size = size_of_rows(flushes.iter().flat_map(rows_of));
+    WriteSize { operations: size.operations + APPLIED_ROWS * flushes.len() as u64, ..size }
+}
+
+pub(super) fn size_of_rows<'w>(
+    writes: impl Iterator<Item = (&'w [u8], Option<&'w [u8]>)>,
+) -> WriteSize {
     let mut size = WriteSize::default();
-    for flush in flushes {
-        size.operations += 1;
-        for (key, value) in flush.writes.iter().filter(|(key, _)| piece_of(key).is_none()) {
-            size.add(key, value.as_deref().unwrap_or_default());
-            size.bytes += (PREFIX_BYTES + size_of::<u32>()) as u64;
-        }
+    for (key, value) in writes {
+        size.add(key, value.unwrap_or_default());
+        size.bytes += (PREFIX_BYTES + size_of::<u32>() + digest::BYTES_PER_ROW) as u64;
     }
     size
+}
+
+/// Deletes keys that a scan has found. In a damaged tree a lookup may miss one, and the deletion would never end.
+pub(super) fn delete_found(
+    write: &mut dyn TableWrite,
+    keys: &[(TableId, Vec<u8>)],
+) -> Result<(), StorageError> {
+    if let Some((table, first)) = keys.first()
+        && write.get(*table, first)?.is_none()
+    {
+        let source = io::Error::new(io::ErrorKind::InvalidData, "its keys are out of order");
+        return Err(StorageError::Io { doing: "deleting a state", source: source.into() });
+    }
+    keys.iter().try_for_each(|(table, key)| write.delete(*table, key))
 }
 
 /// The table that holds the state of groups on `side`.
@@ -343,264 +367,16 @@ pub(super) fn table_of(side: Side) -> TableId {
     }
 }
 
-/// Sets or deletes a row of a group's state.
+/// Sets or deletes a row with a checksum, and returns that; 0 for a deletion.
 pub(super) fn put_value(
     write: &mut dyn TableWrite,
     table: TableId,
     key: &FullKey,
     value: Option<&[u8]>,
-) -> Result<(), StorageError> {
-    let Some(value) = value else { return write.delete(table, key.as_slice()) };
-    let crc = value_crc(key.as_slice(), value).to_le_bytes();
-    write.put_parts(table, key.as_slice(), &[&crc, value])
-}
-
-/// One group's state: two buffers over the durable base.
-#[derive(Debug)]
-struct BufferedState<T> {
-    table: T,
-    /// The table of the durable rows.
-    rows: TableId,
-    files: (Arc<dyn FileStore>, Folder),
-    cut: Option<Cut>,
-    group: GroupId,
-    applied: (LogIndex, Term),
-    durable: LogIndex,
-    active: WriteBuffer,
-    frozen: Option<StateFlush>,
-    /// The applied index as of the last freeze.
-    frozen_applied: LogIndex,
-    unflushed: Unflushed,
-}
-
-impl<T: TableStore> BufferedState<T> {
-    fn corrupt(&self, rule: Malformed) -> StateError {
-        StorageError::Corrupt { group: self.group, what: rule.to_string() }.into()
-    }
-
-    /// Visits the rows of the buffers and of the base as one, while `visit` returns true.
-    fn scan_rows(
-        &self,
-        (from, to): (Bound<&[u8]>, Bound<&[u8]>),
-        reverse: bool,
-        visit: &mut impl FnMut(&[u8], Row<'_>) -> Result<bool, Malformed>,
-    ) -> Result<(), StateError> {
-        if is_empty_range(from, to) {
-            return Ok(());
-        }
-        let frozen = self.frozen.as_ref().map(|frozen| frozen.writes.range::<[u8], _>((from, to)));
-        let mut buffered = Layers {
-            upper: Directed { range: self.active.writes().range::<[u8], _>((from, to)), reverse }
-                .peekable(),
-            lower: Directed { range: frozen.unwrap_or_default(), reverse }.peekable(),
-            reverse,
-        }
-        .peekable();
-        let mut damage = None;
-        let mut visit = |key: &[u8], row: Row<'_>| {
-            visit(key, row).unwrap_or_else(|rule| {
-                damage = Some(rule);
-                false
-            })
-        };
-        let mut wants_more = true;
-        let base = BaseRange::new(self.group, from, to);
-        let read = self.table.read()?;
-        base.scan(&read, self.rows, reverse, &mut |full_key, stored| {
-            let key = full_key.get(PREFIX_BYTES..).unwrap_or_default();
-            while let Some((next, value)) =
-                buffered.next_if(|(next, _)| !is_after(next, key, reverse))
-            {
-                wants_more = value.as_ref().is_none_or(|value| visit(next, Row::Buffered(value)));
-                if !wants_more || **next == *key {
-                    return wants_more;
-                }
-            }
-            wants_more = visit(key, Row::Stored(full_key, stored));
-            wants_more
-        })?;
-        drop(read);
-        while wants_more && let Some((key, value)) = buffered.next() {
-            wants_more = value.as_ref().is_none_or(|value| visit(key, Row::Buffered(value)));
-        }
-        damage.map_or(Ok(()), |rule| Err(self.corrupt(rule)))
-    }
-}
-
-/// A value as a scan finds it.
-enum Row<'r> {
-    Buffered(&'r Bytes),
-    /// The key with its prefix, and the value behind its checksum.
-    Stored(&'r [u8], &'r [u8]),
-}
-
-impl<T: TableStore> State for BufferedState<T> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        check_key(key)?;
-        if let Some(value) = self.active.writes().get(key) {
-            return Ok(value.clone());
-        }
-        if let Some(value) = self.frozen.as_ref().and_then(|frozen| frozen.writes.get(key)) {
-            return Ok(value.clone());
-        }
-        let key = FullKey::new(self.group, key);
-        let read = self.table.read()?;
-        let stored = read.get(self.rows, key.as_slice())?;
-        let value = stored.map(|stored| checked_value(key.as_slice(), stored)).transpose();
-        Ok(value.map_err(|rule| self.corrupt(rule))?.map(Bytes::copy_from_slice))
-    }
-
-    fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), StateError> {
-        check_key(key)?;
-        if value.len() > STATE_VALUE_BYTES_MAX {
-            return Err(StateError::ValueSize { bytes: value.len() });
-        }
-        self.active.write(key, Some(value));
-        Ok(())
-    }
-
-    fn delete(&mut self, key: &[u8]) -> Result<(), StateError> {
-        check_key(key)?;
-        self.active.write(key, None);
-        Ok(())
-    }
-
-    fn scan(
-        &self,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-        reverse: bool,
-        visit: &mut dyn FnMut(&[u8], &Bytes) -> bool,
-    ) -> Result<(), StateError> {
-        self.scan_rows((from, to), reverse, &mut |key, row| {
-            Ok(match row {
-                Row::Buffered(value) => visit(key, value),
-                Row::Stored(full_key, stored) => {
-                    visit(key, &Bytes::copy_from_slice(checked_value(full_key, stored)?))
-                }
-            })
-        })
-    }
-
-    fn scan_keys(
-        &self,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-        reverse: bool,
-        visit: &mut dyn FnMut(&[u8], usize) -> bool,
-    ) -> Result<(), StateError> {
-        self.scan_rows((from, to), reverse, &mut |key, row| {
-            let bytes = match row {
-                Row::Buffered(value) => value.len(),
-                Row::Stored(_, stored) if stored.len() > CHECKED_BYTES_MAX => {
-                    stored.len() - size_of::<u32>()
-                }
-                Row::Stored(full_key, stored) => checked_value(full_key, stored)?.len(),
-            };
-            Ok(visit(key, bytes))
-        })
-    }
-}
-
-impl<T: TableStore> GroupState for BufferedState<T> {
-    fn applied(&self) -> (LogIndex, Term) {
-        self.applied
-    }
-
-    fn durable_applied(&self) -> LogIndex {
-        self.durable
-    }
-
-    fn cut(&self) -> Option<Cut> {
-        self.cut.clone()
-    }
-
-    fn stored_file(&self, file: u64, range: Range<u64>) -> Result<Vec<u8>, StorageError> {
-        files::read(&*self.files.0, self.files.1, file, range)
-    }
-
-    fn set_applied(&mut self, index: LogIndex, term: Term) {
-        let (group, applied) = (self.group, self.applied.0);
-        assert!(index >= applied, "group {group}: applied {index} after {applied}");
-        self.applied = (index, term);
-        self.active.mark_applied();
-        self.unflushed.applied(self.active.bytes());
-    }
-
-    fn begin(&mut self) {
-        self.active.begin();
-    }
-
-    fn rollback(&mut self) {
-        self.active.rollback();
-    }
-
-    fn buffered_bytes(&self) -> usize {
-        self.active.bytes()
-    }
-
-    fn freeze(&mut self) -> Option<StateFlush> {
-        let (applied, applied_term) = self.applied;
-        if self.frozen.is_some() || applied == self.frozen_applied {
-            return None;
-        }
-        let writes = Arc::new(self.active.freeze());
-        let flush = StateFlush { group: self.group, applied, applied_term, writes };
-        self.frozen_applied = applied;
-        self.unflushed.freeze();
-        self.frozen = Some(flush.clone());
-        Some(flush)
-    }
-
-    fn flushed(&mut self) {
-        if let Some(frozen) = self.frozen.take() {
-            self.durable = frozen.applied;
-            self.unflushed.flushed();
-            write_buffer::free(frozen.writes);
-        }
-    }
-}
-
-/// A buffer's range, in either direction.
-struct Directed<'a> {
-    range: btree_map::Range<'a, BufferedKey, Option<Bytes>>,
-    reverse: bool,
-}
-
-impl<'a> Iterator for Directed<'a> {
-    type Item = (&'a BufferedKey, &'a Option<Bytes>);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.reverse { self.range.next_back() } else { self.range.next() }
-    }
-}
-
-/// The active buffer over the frozen one.
-struct Layers<'a> {
-    upper: Peekable<Directed<'a>>,
-    lower: Peekable<Directed<'a>>,
-    reverse: bool,
-}
-
-impl<'a> Iterator for Layers<'a> {
-    type Item = (&'a BufferedKey, &'a Option<Bytes>);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let (Some((upper, _)), Some((lower, _))) = (self.upper.peek(), self.lower.peek()) else {
-            return self.upper.next().or_else(|| self.lower.next());
-        };
-        if upper == lower {
-            self.lower.next();
-        } else if is_after(upper, lower, self.reverse) {
-            return self.lower.next();
-        }
-        self.upper.next()
-    }
-}
-
-/// Whether `key` comes after `other` in the direction of the scan.
-fn is_after(key: &[u8], other: &[u8], reverse: bool) -> bool {
-    if reverse { key < other } else { key > other }
+) -> Result<u32, StorageError> {
+    let Some(value) = value else { return write.delete(table, key.as_slice()).map(|()| 0) };
+    let crc = value_crc(key.as_slice(), value);
+    write.put_parts(table, key.as_slice(), &[&crc.to_le_bytes(), value]).map(|()| crc)
 }
 
 /// A key under its group's prefix. Only a long one allocates.
@@ -608,9 +384,12 @@ pub(super) struct FullKey(SmallVec<[u8; 256]>);
 
 impl FullKey {
     pub(super) fn new(group: GroupId, key: &[u8]) -> Self {
-        let mut bytes = SmallVec::from_slice(&group.get().to_be_bytes());
-        bytes.extend_from_slice(key);
-        Self(bytes)
+        Self(SmallVec::from_slice(&group.get().to_be_bytes())).followed_by(key)
+    }
+
+    pub(super) fn followed_by(mut self, more: &[u8]) -> Self {
+        self.0.extend_from_slice(more);
+        self
     }
 
     pub(super) fn as_slice(&self) -> &[u8] {
@@ -634,7 +413,8 @@ impl BaseRange {
             full
         };
         let from = match from {
-            Bound::Unbounded => Bound::Included(full(&[])),
+            // The prefix alone is the key of the applied row's copy.
+            Bound::Unbounded | Bound::Included([]) => Bound::Excluded(full(&[])),
             bound => bound.map(full),
         };
         let to = match to {
@@ -647,7 +427,7 @@ impl BaseRange {
     /// Visits the rows. A damaged key that seems to lie beyond the range would end it early, so the row after it is looked at too.
     pub(super) fn scan(
         &self,
-        read: &impl TableRead,
+        read: &dyn TableRead,
         table: TableId,
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
@@ -684,13 +464,6 @@ impl BaseRange {
 /// The first key after a group's; none for the last group there can be.
 fn group_end(group: GroupId) -> Option<BufferedKey> {
     group.get().checked_add(1).map(|next| BufferedKey::from_slice(&next.to_be_bytes()))
-}
-
-fn check_key(key: &[u8]) -> Result<(), StateError> {
-    match key.len() {
-        1..=STATE_KEY_BYTES_MAX => Ok(()),
-        bytes => Err(StateError::KeySize { bytes }),
-    }
 }
 
 pub(super) fn value_crc(full_key: &[u8], value: &[u8]) -> u32 {

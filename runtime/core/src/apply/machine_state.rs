@@ -118,7 +118,8 @@ impl State for MachineState {
 
     fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), StateError> {
         self.check_write(key)?;
-        self.state.put(key, value)
+        let written = self.state.put(key, value);
+        self.noted(written)
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), StateError> {

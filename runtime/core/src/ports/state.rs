@@ -57,6 +57,20 @@ pub trait StateStore: Send + Sync {
     /// As for [`StateStore::flush`].
     fn remove(&self, group: GroupId) -> Result<bool, StorageError>;
 
+    /// Does one bounded transaction towards the digests of open groups whose states have none. Returns false if there is
+    /// nothing to do, or if the cluster version or the disk's room do not allow it yet.
+    ///
+    /// # Errors
+    /// As for [`StateStore::flush`].
+    fn build_digests(&self) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+
+    /// How many open groups have rows that no digest covers yet. Never blocks.
+    fn groups_without_digest(&self) -> usize {
+        0
+    }
+
     /// The same state, as snapshots for other nodes.
     fn copies(&self) -> &dyn StateSnapshots;
 }

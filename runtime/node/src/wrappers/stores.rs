@@ -187,6 +187,14 @@ impl StateStore for Hooked<Arc<dyn StateStore>> {
         self.hooks.remove(&*self.inner, group)
     }
 
+    fn build_digests(&self) -> Stored<bool> {
+        self.inner.build_digests()
+    }
+
+    fn groups_without_digest(&self) -> usize {
+        self.inner.groups_without_digest()
+    }
+
     fn copies(&self) -> &dyn StateSnapshots {
         self
     }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::entry::{Configuration, Member};
 use polyraft_core::ids::{NodeId, ReplicaId};
 use polyraft_core::ports::KeyRange;
@@ -134,12 +135,14 @@ fn check_reads<T: TableStore>(store: &TableStateStore<T>, rows: &Rows, applied: 
     }
 }
 
-fn run_steps<T: TableStore>(table: &T, steps: &[Step]) {
+/// `before` is called with the number of each step.
+fn run_steps<T: TableStore>(table: &T, steps: &[Step], before: impl Fn(usize)) {
     let mut store = TableStateStore::new(table.clone());
     apply(&store, &mut *store.open(NEIGHBOUR).unwrap(), 1, (1, Some(1)));
     let mut state = store.open(GROUP).unwrap();
     let (mut rows, mut beside, mut applied) = (Rows::new(), Rows::new(), 0);
-    for step in steps {
+    for (number, step) in steps.iter().enumerate() {
+        before(number);
         match step {
             Step::Receive(range, changed) => {
                 let chunk = chunk(*range, changed);
@@ -184,8 +187,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn snapshots_replace_the_state_at_once_and_only_when_installed(steps in steps()) {
-        run_steps(&MemoryTable::new(STATE_TABLES.len()), &steps);
+    fn snapshots_replace_the_state_at_once_and_only_when_installed(steps in steps(), raised in 0..20_usize) {
+        let table = MemoryTable::new(STATE_TABLES.len());
+        run_steps(&table, &steps, |step| table.set_cluster_version(if step < raised { 0 } else { WITH_DIGESTS }));
     }
 }
 
@@ -196,6 +200,6 @@ proptest! {
     fn snapshots_replace_the_state_at_once_and_only_when_installed_on_lmdb(steps in steps()) {
         let dir = tempfile::tempdir().unwrap();
         let table = LmdbTable::open(dir.path(), &STATE_TABLES, &LmdbOptions::tiny(), None).unwrap();
-        run_steps(&table, &steps);
+        run_steps(&table, &steps, |_| table.set_cluster_version(WITH_DIGESTS));
     }
 }
