@@ -10,7 +10,8 @@
 //! Promise: a record is the unit of atomicity: truncation, append and compaction of all its groups
 //! become durable together (ST-11). The cost of an append does not depend on the log's length (ST-4).
 //! After a failed commit nothing is acknowledged again (ST-12); `Full` wrote nothing and may be retried.
-//! A damaged byte quarantines its own group, which is never truncated (ST-7).
+//! A damaged byte quarantines its own group, which is never truncated (ST-7). From cluster version 12 on, a journal that lacks a
+//! record or a meta row does not open: any group may have voted there.
 //! Not here: the record's bytes (`record`), what is where (`index`).
 
 mod gc;
@@ -18,6 +19,7 @@ mod index;
 mod meta;
 pub(crate) mod record;
 mod record_writer;
+mod summary;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -28,6 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Instant;
 
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::entry::{CompactionPoint, LogEntry};
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex};
@@ -42,7 +45,9 @@ use crate::journal::index::{GroupIndex, JournalIndex, LogShape, Place, Span};
 use crate::journal::meta::decode_meta;
 use crate::journal::record::{RawEntry, decode_block, decode_frames, encode_record, entries_at};
 use crate::journal::record_writer::RecordWriter;
-use crate::table::{TableId, TableRead, TableStore, WriteSize, is_full};
+use crate::journal::summary::{SUMMARY_KEY, Summary};
+use crate::redo::log_damage;
+use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_full};
 
 /// Tables of the log's store, in the order of these ids.
 pub const LOG_TABLES: [&str; 4] = ["journal", "cold", "meta", "redo"];
@@ -54,7 +59,7 @@ pub const COLD: TableId = TableId(1);
 pub const META: TableId = TableId(2);
 /// Key of a meta row that is no group's: a record was lost whose groups nobody knows.
 pub(crate) const LOST_RECORD_KEY: &[u8] = b"lost";
-/// The redo log's own; see `redo`.
+/// The redo log's own rows, and the journal's summary.
 pub const REDO: TableId = TableId(3);
 
 /// How often a read starts over because garbage collection moved what it was about to read.
@@ -98,6 +103,8 @@ pub struct Journal<T> {
     pub(crate) collected_bytes: u64,
     /// Appended since dead records were last looked for.
     pub(crate) unchecked_bytes: u64,
+    summary: Summary,
+    is_summary_stored: bool,
     buffer: RecordWriter,
 }
 
@@ -136,17 +143,29 @@ impl<T: TableStore> Journal<T> {
     /// Damaged groups are quarantined, not fatal.
     ///
     /// # Errors
-    /// [`StorageError::Io`] if the tables cannot be read.
+    /// [`StorageError::Io`] if the tables cannot be read. Its source has the kind [`std::io::ErrorKind::InvalidData`] if rows
+    /// are lost whose groups nobody knows.
     pub fn open(table: T, options: JournalOptions) -> Result<Self, StorageError> {
         let mut index = JournalIndex::default();
         let mut records = VecDeque::new();
-        {
+        let mut summary = Summary::default();
+        let stored_summary = {
             let read = table.read()?;
-            let is_told = load_meta(&read, &mut index)?;
+            let is_told = load_meta(&read, &mut index, &mut summary)?;
             replay(&read, is_told, &mut index, &mut records)?;
-        }
+            read.get(REDO, SUMMARY_KEY)?.map(<[u8]>::to_vec)
+        };
         let known = index.groups.values().map(|group| group.meta_sequence).max().unwrap_or(0);
         let last = records.back().map_or(0, |(sequence, _)| *sequence);
+        let next_sequence = known.max(last) + 1;
+        summary.first_sequence = records.front().map_or(next_sequence, |(sequence, _)| *sequence);
+        let doing = "opening the journal";
+        if stored_summary.as_ref().is_some_and(|stored| *stored != summary.encode()) {
+            return Err(log_damage(doing, "a meta row or the first record is missing or stale"));
+        }
+        if index.is_loss_unrecorded && table.cluster_version() >= WITH_DIGESTS {
+            return Err(log_damage(doing, "a record of unknown groups is missing or damaged"));
+        }
         let record_bytes = records.iter().map(|(_, bytes)| bytes).sum();
         Ok(Self {
             shared: Arc::new(Shared {
@@ -156,11 +175,13 @@ impl<T: TableStore> Journal<T> {
                 index: RwLock::new(index),
             }),
             options,
-            next_sequence: known.max(last) + 1,
+            next_sequence,
             records,
             record_bytes,
             collected_bytes: 0,
             unchecked_bytes: 0,
+            summary,
+            is_summary_stored: stored_summary.is_some(),
             buffer: RecordWriter::default(),
         })
     }
@@ -183,15 +204,26 @@ impl<T: TableStore> Journal<T> {
         self.record_bytes
     }
 
-    /// Runs a write transaction; any failure but `Full` poisons.
-    pub(crate) fn write(
+    /// Runs a write transaction, whose `body` keeps the summary up to date; any failure but `Full` poisons.
+    fn write(
         &mut self,
-        size: WriteSize,
-        body: &mut dyn FnMut(&mut dyn crate::table::TableWrite) -> Result<(), StorageError>,
+        mut size: WriteSize,
+        mut body: impl FnMut(&mut dyn TableWrite, &mut Summary) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        let result = self.shared.table.write(size, body);
+        let stores = self.is_summary_stored || self.shared.table.cluster_version() >= WITH_DIGESTS;
+        let mut summary = self.summary;
+        size.add(SUMMARY_KEY, &summary.encode());
+        let result = self.shared.table.write(size, &mut |write| {
+            // The transaction may run more than once.
+            summary = self.summary;
+            body(write, &mut summary)?;
+            if stores { write.put(REDO, SUMMARY_KEY, &summary.encode()) } else { Ok(()) }
+        });
         self.poison_on_failure(&result);
-        result
+        result?;
+        self.summary = summary;
+        self.is_summary_stored = stores;
+        Ok(())
     }
 
     fn poison_on_failure(&self, result: &Result<(), StorageError>) {
@@ -309,7 +341,13 @@ impl<T: TableStore> LogStore for Journal<T> {
         }
         let shared = Arc::clone(&self.shared);
         let _moving = shared.moving();
-        gc::collect(self)
+        let has_more = gc::collect(self)?;
+        // Records were collected before an upgrade, and the next piece may be far off.
+        let lacks_summary = !self.is_summary_stored && self.summary.first_sequence > 1;
+        if lacks_summary && shared.table.cluster_version() >= WITH_DIGESTS {
+            self.write(WriteSize::MAKES_ROOM, |_, _| Ok(()))?;
+        }
+        Ok(has_more)
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {
@@ -336,8 +374,9 @@ impl<T: TableStore> LogReader for Shared<T> {
         let mut missing = Malformed("entry is missing");
         for _ in 0..READ_ATTEMPTS {
             // The places are looked up before the snapshot is taken: what is gone by then was moved.
-            let spans = spans_of(&self.index(), group, &range)?;
-            let mut out = EntryCollector { group, bytes_left: bytes_max, entries: Vec::new() };
+            let (spans, shape) = spans_of(&self.index(), group, &range)?;
+            let mut out =
+                EntryCollector { group, shape, bytes_left: bytes_max, entries: Vec::new() };
             let read = self.table.read()?;
             match read_spans(&read, &spans, &mut out)? {
                 Ok(()) => return Ok(out.entries),
@@ -346,7 +385,8 @@ impl<T: TableStore> LogReader for Shared<T> {
             drop(read);
             // What was moved is found once the index says where it is.
             drop(self.moving());
-            if spans_of(&self.index(), group, &range)? == spans {
+            let (spans_now, shape_now) = spans_of(&self.index(), group, &range)?;
+            if spans_now == spans && shape_now.runs == out.shape.runs {
                 break;
             }
         }
@@ -361,6 +401,7 @@ impl<T: TableStore> LogReader for Shared<T> {
 /// Entries read so far, up to a byte limit.
 struct EntryCollector {
     group: GroupId,
+    shape: LogShape,
     bytes_left: usize,
     entries: Vec<LogEntry>,
 }
@@ -369,6 +410,10 @@ impl EntryCollector {
     /// Takes one more entry; `false` if it does not fit any more.
     fn take(&mut self, raw: RawEntry<'_>) -> Result<bool, Malformed> {
         let entry = raw.check()?;
+        // A stale cold row has a good checksum. Index and term identify an entry.
+        if self.shape.term_at(entry.index) != Some(entry.term) {
+            return Err(Malformed("entry of another term"));
+        }
         let bytes = entry.charged_bytes();
         if bytes > self.bytes_left && !self.entries.is_empty() {
             return Ok(false);
@@ -477,12 +522,12 @@ pub(crate) fn healthy(index: &JournalIndex, group: GroupId) -> Result<&GroupInde
     }
 }
 
-/// The spans that hold the live part of `range`, cut to it.
+/// The spans that hold the live part of `range`, cut to it, and the log's shape at the same moment.
 fn spans_of(
     index: &JournalIndex,
     group: GroupId,
     range: &Range<LogIndex>,
-) -> Result<Vec<Span>, StorageError> {
+) -> Result<(Vec<Span>, LogShape), StorageError> {
     let GroupIndex { shape, spans, .. } = healthy(index, group)?;
     if range.start <= shape.compacted.index && !range.is_empty() {
         let compacted = shape.compacted.index;
@@ -494,7 +539,7 @@ fn spans_of(
         range: span.range.start.max(range.start)..span.range.end.min(range.end),
         place: span.place,
     });
-    Ok(cut.collect())
+    Ok((cut.collect(), shape.clone()))
 }
 
 /// Reads spans in order. The inner error is damage, or a record that was moved meanwhile.
@@ -584,9 +629,14 @@ fn cold_entry<'a>(group: GroupId, key: &[u8], value: &'a [u8]) -> Result<RawEntr
 }
 
 /// Returns whether every row can be read: then they tell what garbage collection deleted.
-fn load_meta(read: &impl TableRead, index: &mut JournalIndex) -> Result<bool, StorageError> {
+fn load_meta(
+    read: &impl TableRead,
+    index: &mut JournalIndex,
+    summary: &mut Summary,
+) -> Result<bool, StorageError> {
     let mut is_told = true;
     read.scan(META, Bound::Unbounded, Bound::Unbounded, false, &mut |key, value| {
+        summary.count_meta(key, value);
         if key == LOST_RECORD_KEY {
             index.lost_record = true;
             return true;

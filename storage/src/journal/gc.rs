@@ -23,7 +23,7 @@ use crate::journal::meta::encode_meta;
 use crate::journal::record::decode_frames;
 use crate::journal::sweep::sweep;
 use crate::journal::{
-    COLD, JOURNAL, Journal, JournalOptions, LOST_RECORD_KEY, META, cold_key, cold_value, visit_span,
+    COLD, JOURNAL, Journal, JournalOptions, LOST_RECORD_KEY, cold_key, cold_value, visit_span,
 };
 use crate::table::{TableRead, TableStore, WriteSize};
 
@@ -118,16 +118,19 @@ fn collect_records<T: TableStore>(
     piece.cold.iter().for_each(|(key, value)| size.add(key, value));
     rows.iter().for_each(|(key, value)| size.add(key, value));
     size.operations += piece.forgotten.len() as u64;
-    journal.write(size, &mut |write| {
+    let first_kept = journal.records.get(piece.records.len()).map_or(sequence + 1, |(at, _)| *at);
+    journal.write(size, |write, summary| {
         failpoint::hit(Step::CollectStart)?;
         piece.cold.iter().try_for_each(|(key, value)| write.put(COLD, key, value))?;
-        rows.iter().try_for_each(|(key, value)| write.put(META, key, value))?;
+        rows.iter()
+            .try_for_each(|(key, value)| summary.set_meta(write, key, Some(value.as_slice())))?;
         if piece.lost_record {
-            write.put(META, LOST_RECORD_KEY, &[])?;
+            summary.set_meta(write, LOST_RECORD_KEY, Some(&[]))?;
         }
         let mut forgotten = piece.forgotten.iter().map(|group| group.get().to_be_bytes());
-        forgotten.try_for_each(|key| write.delete(META, &key))?;
+        forgotten.try_for_each(|key| summary.set_meta(write, &key, None))?;
         failpoint::hit(Step::CollectInside)?;
+        summary.first_sequence = first_kept;
         piece.records.iter().try_for_each(|at| write.delete(JOURNAL, &at.to_be_bytes()))
     })?;
     failpoint::pass(Step::CollectCommitted);

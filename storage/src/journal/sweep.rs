@@ -11,7 +11,7 @@ use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
 
 use crate::journal::meta::encode_meta;
-use crate::journal::{COLD, Journal, META, cold_key};
+use crate::journal::{COLD, Journal, cold_key};
 use crate::table::{TableRead, TableStore, WriteSize};
 
 /// What one sweep writes.
@@ -42,11 +42,12 @@ pub(super) fn sweep<T: TableStore>(journal: &mut Journal<T>) -> Result<(), Stora
     if !groups.is_empty() {
         let mut size = WriteSize { operations: keys.len() as u64, ..WriteSize::MAKES_ROOM };
         groups.iter().for_each(|swept| size.add(&[], &swept.meta_row));
-        journal.write(size, &mut |write| {
+        journal.write(size, |write, summary| {
             keys.iter().try_for_each(|key| write.delete(COLD, key))?;
             failpoint::hit(Step::ColdInside)?;
             groups.iter().try_for_each(|swept| {
-                write.put(META, &swept.group.get().to_be_bytes(), &swept.meta_row)
+                let key = swept.group.get().to_be_bytes();
+                summary.set_meta(write, &key, Some(swept.meta_row.as_slice()))
             })
         })?;
     }
@@ -96,10 +97,16 @@ impl Sweep {
         let (from, to) = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
         let mut stopped_at = None;
         read.scan(COLD, from, to, from_above, &mut |key, value| {
+            // A scan also returns a damaged key that lies between good ones. It may name a live row of any group.
+            let index = key.last_chunk::<8>().map(|index| u64::from_be_bytes(*index));
+            if !index.is_some_and(|index| dead.contains(&index) && key == cold_key(group, index)) {
+                tracing::error!(group = group.get(), "a dead row of the log has a damaged key");
+                return true;
+            }
             self.keys.push(key.to_vec());
             self.bytes += value.len() as u64;
             if self.bytes >= bytes_max {
-                stopped_at = key[8..].try_into().ok().map(u64::from_be_bytes);
+                stopped_at = index;
             }
             stopped_at.is_none()
         })?;

@@ -2,6 +2,7 @@
 //! with damaged bytes only what is certain. Method: a model of the log, memory disks, fault switches.
 
 mod dead_rows;
+mod hidden_rows;
 mod removal;
 
 use std::collections::BTreeMap;
@@ -726,7 +727,6 @@ fn a_quarantined_group_stays_so_when_its_record_is_collected_and_ends_with_a_new
     }
 }
 
-/// Goal: nothing is left of a removed group in the end. Method: another group's work has the journal collected.
 #[test]
 #[should_panic(expected = "was created before")]
 fn the_same_replica_is_never_created_twice() {

@@ -31,7 +31,7 @@ pub trait BlockFile: fmt::Debug + Send + Sized + 'static {
     /// Where such a file is.
     type Place: fmt::Debug + ?Sized;
 
-    /// Whether there is a file at `place`. One that was cut to nothing is none.
+    /// Whether there is a file at `place`. One that was cut to nothing is none. If that cannot be told, `open` says why.
     fn exists(place: &Self::Place) -> bool;
 
     /// Creates the file with `blocks` blocks of zeros, in place of another. It is there as a whole or
@@ -72,7 +72,10 @@ impl BlockFile for RedoFile {
     type Place = Path;
 
     fn exists(path: &Path) -> bool {
-        path.metadata().is_ok_and(|file| file.len() > 0)
+        match path.metadata() {
+            Ok(file) => file.len() > 0,
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
     }
 
     fn create(path: &Path, blocks: usize) -> Result<(), StorageError> {

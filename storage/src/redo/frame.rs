@@ -1,4 +1,4 @@
-//! A frame of the redo log: one row, in whole blocks of the disk.
+//! A frame of the redo log before cluster version 12: one row, in whole blocks of the disk.
 //!
 //! ```text
 //! │ header │ key │ value │ zeros │ header │ key │ value ……… │ zeros │

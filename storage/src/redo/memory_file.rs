@@ -32,6 +32,18 @@ pub struct TornWrite {
     pub sectors: usize,
 }
 
+/// What a disk does to a block after it was written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BlockFault {
+    /// This bit of it flips.
+    Flipped(usize),
+    /// It reads as zeros.
+    Zeroed,
+    /// It reads as it did before the write.
+    Stale,
+}
+
 /// A file in memory, with fault switches. A new one does not exist until it is created.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryFile {
@@ -44,6 +56,8 @@ struct Image {
     torn: Option<TornWrite>,
     /// Where the last write went, in bytes.
     last: Range<usize>,
+    /// Where the last write that returned `Ok` began, and the bytes that it replaced.
+    replaced: Option<(usize, Vec<u8>)>,
 }
 
 impl MemoryFile {
@@ -58,7 +72,7 @@ impl MemoryFile {
     }
 
     /// Flips one bit, counted from the lowest of the first byte, unless the last write put it there:
-    /// what is damaged of that cannot be told from a write that was cut short. Returns whether it did.
+    /// see [`Self::damage_last_write`] for that. Returns whether it did.
     pub fn flip_bit(&self, bit: usize) -> bool {
         let mut image = self.lock();
         let is_last = image.last.contains(&(bit / 8));
@@ -68,6 +82,21 @@ impl MemoryFile {
                 true
             }
             _ => false,
+        }
+    }
+
+    /// Damages one block of the last write that returned `Ok`, if there was one. `block` wraps around.
+    pub fn damage_last_write(&self, block: usize, fault: BlockFault) {
+        let mut image = self.lock();
+        let Image { bytes: Some(bytes), replaced: Some((start, old)), .. } = &mut *image else {
+            return;
+        };
+        let offset = block % (old.len() / BLOCK_BYTES) * BLOCK_BYTES;
+        let block = &mut bytes[*start + offset..][..BLOCK_BYTES];
+        match fault {
+            BlockFault::Flipped(bit) => block[bit / 8] ^= 1 << (bit % 8),
+            BlockFault::Zeroed => block.fill(0),
+            BlockFault::Stale => block.copy_from_slice(&old[offset..][..BLOCK_BYTES]),
         }
     }
 
@@ -134,6 +163,7 @@ impl BlockFile for MemoryFile {
         image.last = start..start + blocks.len() * BLOCK_BYTES;
         let bytes = image.bytes.as_mut().expect("an open file was created");
         assert!(start + blocks.len() * BLOCK_BYTES <= bytes.len(), "block {at} of a short file");
+        let old = bytes[start..][..blocks.len() * BLOCK_BYTES].to_vec();
         for (number, block) in blocks.iter().enumerate() {
             let kept = torn.map_or(BLOCK_BYTES, |torn| torn.kept(number));
             let start = start + number * BLOCK_BYTES;
@@ -141,7 +171,10 @@ impl BlockFile for MemoryFile {
         }
         match torn {
             Some(_) => Err(failed("writing the redo log", io::ErrorKind::Other)),
-            None => Ok(()),
+            None => {
+                image.replaced = Some((start, old));
+                Ok(())
+            }
         }
     }
 }

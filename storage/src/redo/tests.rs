@@ -1,3 +1,5 @@
+mod guarded;
+
 use std::collections::BTreeMap;
 
 use polyraft_core::ports::StorageError;
@@ -300,7 +302,7 @@ fn a_damaged_generation_hides_no_row() {
         let disk = store.disk.copy();
         assert!(disk.flip_bit(TABLES.generation, GENERATION, bit));
         let opened = Store::open(&store.dir, &disk);
-        assert!(matches!(opened, Err(StorageError::Io { .. })), "bit {bit}: {opened:?}");
+        assert!(opened.as_ref().is_err_and(is_log_damage), "bit {bit}: {opened:?}");
     }
     assert_eq!(Store::open(&store.dir, &store.disk).unwrap().inner.pending().generation, 2);
     assert_eq!(store.in_the_table(), 3);

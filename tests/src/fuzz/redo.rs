@@ -1,9 +1,9 @@
 //! The redo log's file: frames of rows, torn, damaged, forged or of an earlier use.
 //!
 //! Properties: nothing panics; a file without damage gives back exactly what was written in its
-//! generation; a frame takes a block at least.
+//! generation; a frame takes a block at least. With parity the rows survive any one bad block.
 
-use polyraft_storage::fuzzing::{redo_frame, redo_rows};
+use polyraft_storage::fuzzing::{redo_frame, redo_parity_frame, redo_rows};
 
 use super::script::{Script, set_u32};
 
@@ -22,6 +22,27 @@ pub fn run(data: &[u8]) {
         let rows: Vec<_> = rows.into_iter().map(|(key, value)| (key, value.to_vec())).collect();
         assert_eq!(rows, file.written);
     }
+    with_parity(file, data);
+}
+
+/// Writes the same rows with parity, and the input over one of the blocks.
+fn with_parity(File { mut written, .. }: File, data: &[u8]) {
+    written.retain(|(key, _)| !key.is_empty());
+    let mut bytes = Vec::new();
+    for (ordinal, (key, value)) in (0_u64..).zip(&written) {
+        bytes.extend(redo_parity_frame((NOW, ordinal), key, value));
+    }
+    let Some(block) = data.len().checked_rem(bytes.len() / BLOCK_BYTES) else { return };
+    let start = block * BLOCK_BYTES;
+    let checked = start + 8..start + BLOCK_BYTES;
+    bytes[checked.clone()].iter_mut().zip(data.iter().rev()).for_each(|(byte, by)| *byte ^= by);
+    let rows = redo_rows(&bytes, NOW).into_iter().map(|(key, value)| (key, value.to_vec()));
+    assert_eq!(rows.collect::<Vec<_>>(), written);
+    // Any fields under a right checksum.
+    bytes[start + 8..start + 16].copy_from_slice(&NOW.to_le_bytes());
+    let crc = crc32c::crc32c(&bytes[checked]);
+    set_u32(&mut bytes, start + 4, crc);
+    assert!(redo_rows(&bytes, NOW).len() <= bytes.len() / BLOCK_BYTES);
 }
 
 #[derive(Default)]
