@@ -33,6 +33,7 @@ use polyraft_core::time::Moment;
 use tokio::sync::oneshot;
 
 use crate::disk::commit_metrics::CommitMetrics;
+use crate::disk::log_scrub::{FIRST_PASS_DELAY, LogScrub};
 use crate::disk::log_writer_progress::LogWriterProgress;
 use crate::messages::disk::{Append, AppendPersisted, Appends, CreateGroup, Restore};
 use crate::messages::store_kind::{StoreKind, note_damage, record_failed};
@@ -131,6 +132,7 @@ pub struct LogWriter {
     /// Bytes written that no garbage collection has followed yet.
     uncollected_bytes: u64,
     no_room: LogTally,
+    scrub: LogScrub,
     metrics: CommitMetrics,
     turn: Turn,
     _guard: DownGuard,
@@ -155,6 +157,7 @@ impl LogWriter {
             garbage_notified: false,
             uncollected_bytes: 0,
             no_room: LogTally::default(),
+            scrub: LogScrub::default(),
             metrics: CommitMetrics::new(),
             turn: Turn::of(ActorKind::LogWriter),
             _guard: guard,
@@ -340,6 +343,21 @@ impl LogWriter {
         }
     }
 
+    /// One step of the scrub, and the timer for the next. Damage quarantines its group, as after any read.
+    fn scrub_one_step(&mut self, ctx: &mut Context<Self>) {
+        if self.mode == Mode::Poisoned {
+            return;
+        }
+        if let Err(error) = self.scrub.step(&*self.store) {
+            tracing::error!(error = with_causes(&error), "the scrub cannot read a group's log");
+            note_damage(StoreKind::Log, &error);
+            if let StorageError::Corrupt { group, .. } = error {
+                deliver_fact(&self.ports.refused, GroupRefused { group, error });
+            }
+        }
+        ctx.run_later(self.scrub.pause(), Self::scrub_one_step);
+    }
+
     /// One bounded piece, however much garbage there is.
     fn collect_one_piece(&mut self, ctx: &mut Context<Self>) {
         self.uncollected_bytes =
@@ -425,7 +443,7 @@ fn refuse_all(acknowledgements: impl IntoIterator<Item = Acknowledge>) {
 impl Actor for LogWriter {
     type Context = Context<Self>;
 
-    fn started(&mut self, _: &mut Self::Context) {
+    fn started(&mut self, ctx: &mut Self::Context) {
         // Exported from the start: an alert on a series that is absent never fires.
         let is_full = self.ports.progress.is_full();
         metrics::gauge!("polyraft_log_full").set(f64::from(u8::from(is_full)));
@@ -434,6 +452,7 @@ impl Actor for LogWriter {
         metrics::gauge!("polyraft_journal_limit_bytes").set(stats.bytes_max as f64);
         self.metrics.stored(stats);
         self.metrics.queued(0);
+        ctx.run_later(FIRST_PASS_DELAY, Self::scrub_one_step);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The log writer against a disk that the test controls.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, mpsc};
 
 use polyraft_core::entry::{CompactionPoint, Configuration, HardState, LogEntry};
@@ -30,6 +31,9 @@ struct Disk {
     collection_gate: Option<mpsc::Receiver<()>>,
     garbage: usize,
     collected: usize,
+    /// Group and index of each entry that was read.
+    read: Vec<(u64, u64)>,
+    damaged: Option<(u64, u64)>,
     compacted: Vec<(GroupId, CompactionPoint)>,
 }
 
@@ -90,7 +94,7 @@ impl LogStore for FakeLog {
     }
 
     fn groups(&self) -> Vec<(GroupId, GroupIdentity)> {
-        Vec::new()
+        self.disk().last.keys().map(|group| (*group, GroupIdentity::unreadable())).collect()
     }
 
     fn collect_garbage(&mut self) -> Result<bool, StorageError> {
@@ -106,7 +110,31 @@ impl LogStore for FakeLog {
     }
 
     fn reader(&self) -> Arc<dyn LogReader> {
-        unreachable!("the log writer never reads entries")
+        Arc::new(self.clone())
+    }
+}
+
+/// Returns one entry at a time.
+impl LogReader for FakeLog {
+    fn entries(
+        &self,
+        group: GroupId,
+        range: Range<LogIndex>,
+        _: usize,
+    ) -> Result<Vec<LogEntry>, StorageError> {
+        let mut disk = self.disk();
+        let place = (group.get(), range.start.get());
+        disk.read.push(place);
+        if disk.damaged == Some(place) {
+            return Err(StorageError::Corrupt { group, what: "test".into() });
+        }
+        let kind = polyraft_core::entry::EntryKind::Normal;
+        Ok(vec![LogEntry {
+            index: range.start,
+            term: Term::new(1),
+            kind,
+            data: bytes::Bytes::new(),
+        }])
     }
 }
 
@@ -236,6 +264,23 @@ async fn futures_join(futures: impl Iterator<Item = impl Future<Output = ()>>) {
         if futures.is_empty() { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
     })
     .await;
+}
+
+#[test]
+fn the_scrub_reads_each_entry_once_a_day_and_reports_the_damaged_group() {
+    paused(async {
+        let mut fixture = Fixture::start();
+        fixture.append(1, 2).await;
+        fixture.append(2, 3).await;
+        fixture.log.disk().damaged = Some((2, 2));
+        for _ in 0..2 {
+            tokio::time::sleep(Duration::from_secs(24 * 60 * 60)).await;
+            let read = std::mem::take(&mut fixture.log.disk().read);
+            assert_eq!(read, [(2, 1), (2, 2), (1, 1), (1, 2)]);
+            let refused = fixture.refused.try_recv().expect("the damage was reported");
+            assert!(refused.group == GroupId::new(2) && refused.error.is_damage());
+        }
+    });
 }
 
 #[test]

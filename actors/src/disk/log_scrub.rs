@@ -1,0 +1,55 @@
+//! Log scrub: reads each group's live entries once a day, so that damage is found before a follower needs them.
+//!
+//! Promise: a step is one bounded read. A pass ends however fast the logs grow, and tries nothing twice.
+//! Not here: the timer, and what follows from damage (`log_writer`).
+
+use std::ops::Range;
+use std::time::Duration;
+
+use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::ports::{LogStore, StorageError};
+
+/// From a start to the first pass. Less than a day, for nodes that are restarted daily.
+pub(super) const FIRST_PASS_DELAY: Duration = Duration::from_secs(60 * 60);
+const PASS_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+const STEP_PAUSE: Duration = Duration::from_millis(100);
+/// Commits wait while a step reads.
+const STEP_BYTES: usize = 256 << 10;
+
+/// How far a pass has come.
+#[derive(Debug, Default)]
+pub(super) struct LogScrub {
+    /// The groups that are left, the next one last. Once a group is begun, with its unread entries.
+    left: Vec<(GroupId, Option<Range<LogIndex>>)>,
+}
+
+impl LogScrub {
+    /// Reads on, or begins a pass. After an error the pass goes on with the next group.
+    pub fn step(&mut self, store: &dyn LogStore) -> Result<(), StorageError> {
+        if self.left.is_empty() {
+            self.left = store.groups().into_iter().map(|(group, _)| (group, None)).collect();
+        }
+        let Some((group, unread)) = self.left.pop() else { return Ok(()) };
+        let log = match store.restore(group, LogIndex::new(u64::MAX)) {
+            // It was removed during the pass.
+            Err(StorageError::UnknownGroup { .. }) => return Ok(()),
+            restored => restored?,
+        };
+        let unread = unread.unwrap_or(LogIndex::ZERO..log.last.next());
+        let start = unread.start.max(log.compacted.index.next());
+        if start >= unread.end {
+            return Ok(());
+        }
+        let entries = store.reader().entries(group, start..unread.end, STEP_BYTES)?;
+        let rest = entries.last().map(|entry| entry.index.next()..unread.end);
+        if rest.as_ref().is_some_and(|rest| !rest.is_empty()) {
+            self.left.push((group, rest));
+        }
+        Ok(())
+    }
+
+    /// Until the next step.
+    pub fn pause(&self) -> Duration {
+        if self.left.is_empty() { PASS_PAUSE } else { STEP_PAUSE }
+    }
+}
