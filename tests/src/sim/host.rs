@@ -20,6 +20,7 @@ mod sabotage;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::entry::{Configuration, EntryKind, LogEntry, Member};
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::ports::{GroupAppend, StorageError};
@@ -28,6 +29,7 @@ use polyraft_core::proposals::pending::Undecided;
 use polyraft_core::raft::log_tail::Fetch;
 use polyraft_core::raft::output::{Append, Committed, Output, Refused};
 use polyraft_core::raft::replica::{Replica, ReplicaConfig};
+use polyraft_core::split_mix;
 use polyraft_core::status::GroupEvent;
 use polyraft_core::wire::message::Envelope;
 use polyraft_storage::MemoryDisks;
@@ -96,6 +98,7 @@ pub struct Host {
     state: AppliedState,
     replica: Option<Replica<ProposalTag, ReadTag>>,
     incarnations: u64,
+    is_log_guarded: bool,
     appends: VecDeque<Append>,
     fetches: VecDeque<Fetch>,
     committed: VecDeque<Committed<ProposalTag>>,
@@ -155,6 +158,7 @@ impl Host {
             state,
             replica: None,
             incarnations: 0,
+            is_log_guarded: false,
             appends: VecDeque::new(),
             fetches: VecDeque::new(),
             committed: VecDeque::new(),
@@ -175,11 +179,20 @@ impl Host {
     pub fn wipe(&mut self, id: ReplicaId, configuration: Configuration, options: JournalOptions) {
         assert!(self.replica.is_none(), "{} runs", self.node);
         self.disks = MemoryDisks::default();
+        self.guard_log_if(self.is_log_guarded);
         self.id = id;
         self.log_disk = LogDisk::create(self.disks.clone(), options.clone(), id, configuration);
         self.state = AppliedState::new(self.disks.state.clone());
         (self.log, self.applied, self.fault) = (Vec::new(), Vec::new(), None);
         self.restart(options);
+    }
+
+    /// Gives the log the formats of cluster version 12, before the replica's first append. Every other start then finds its end damaged.
+    pub fn guard_log_if(&mut self, guards: bool) {
+        if guards {
+            self.is_log_guarded = true;
+            self.disks.log.set_cluster_version(WITH_DIGESTS);
+        }
     }
 
     /// Breaks this host's shell.
@@ -559,6 +572,10 @@ impl Host {
 
     fn start(&mut self, options: JournalOptions) -> Result<(), String> {
         let applied = self.state.open().map_err(|fault| fault.to_string())?;
+        let random = split_mix::mix(self.config.seed.wrapping_add(self.incarnations));
+        if self.is_log_guarded && random.is_multiple_of(2) {
+            self.log_disk.damage_end(random / 2, self.sabotage == Some(Sabotage::ParityIgnored));
+        }
         let restored = self.log_disk.reopen(options, applied).map_err(|error| error.to_string())?;
         self.log = self.log_disk.entries().to_vec();
         self.applied.truncate(applied.get() as usize);

@@ -144,6 +144,7 @@ impl World {
             let stands_first = config.stands_first && node.get() == 1;
             let config = ReplicaConfig { seed: dice.number(), stands_first, ..config.clone() };
             let mut host = Host::create(node, config, initial.clone(), JournalOptions::tiny());
+            host.guard_log_if(!seed.is_multiple_of(4));
             if let Some(sabotage) = sabotage {
                 host.sabotage(sabotage);
             }

@@ -1,7 +1,7 @@
 //! A host's log: the production journal behind the production redo log, on a disk that fails.
 //!
 //! ```text
-//! commit ─→ Journal ─→ Redo ─┬─→ MemoryFile   a write is torn
+//! commit ─→ Journal ─→ Redo ─┬─→ MemoryFile   a write is torn; the last whole one loses a block
 //!    │                       └─→ MemoryTable  a transaction is lost, or written and not told; full
 //!    └─→ model: what must be found again, and what may be if a commit failed
 //! ```
@@ -16,7 +16,7 @@ use polyraft_core::ids::{LogIndex, ReplicaId};
 use polyraft_core::ports::{GroupAppend, GroupIdentity, LogStore, RestoredLog, StorageError};
 use polyraft_storage::MemoryDisks;
 use polyraft_storage::journal::{COLD, JOURNAL, Journal, JournalOptions, META, REDO};
-use polyraft_storage::redo::memory_file::MemoryFile;
+use polyraft_storage::redo::memory_file::{BlockFault, MemoryFile};
 use polyraft_storage::redo::{BLOCK_BYTES, Redo};
 use polyraft_storage::table::TableId;
 use polyraft_storage::table::memory::MemoryTable;
@@ -206,6 +206,17 @@ impl LogDisk {
         };
         self.is_damaged |= flipped;
         flipped
+    }
+
+    /// Damages a block of the last frame that was acknowledged. The log does not count as damaged: parity must hide it.
+    pub fn damage_end(&self, random: u64, ignores_parity: bool) {
+        let bit = (random >> 32) % (8 * FLIPPED_BYTES);
+        let faults = [BlockFault::Flipped(bit as usize), BlockFault::Zeroed, BlockFault::Stale];
+        let block = (random / 3) as usize % REDO_BLOCKS;
+        self.disks.redo.damage_last_write(block, faults[(random % 3) as usize]);
+        if ignores_parity {
+            self.disks.redo.damage_last_write(block + 1, BlockFault::Zeroed);
+        }
     }
 
     /// Changes a durable entry from `from` on behind valid checksums, as a reader sees damage that

@@ -30,6 +30,8 @@ pub enum Sabotage {
     TruncationSkipped,
     /// Reads damaged entries as if their checksums were right.
     ChecksumIgnored,
+    /// Has no parity for the redo log's last frame, and so takes a damaged one for torn.
+    ParityIgnored,
     /// Does not tell the replica that its appends died with the log writer.
     LostAppends,
     /// Comes back on an empty disk under the id that it had.
@@ -88,7 +90,7 @@ pub enum Sabotage {
 
 impl Sabotage {
     /// Every one of them.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 38] = [
         Self::AcknowledgeBeforeDurable,
         Self::AcknowledgeOutOfOrder,
         Self::AcknowledgeAfterFailure,
@@ -99,6 +101,7 @@ impl Sabotage {
         Self::JointQuorumIgnored,
         Self::TruncationSkipped,
         Self::ChecksumIgnored,
+        Self::ParityIgnored,
         Self::LostAppends,
         Self::WipedUnderOldId,
         Self::ApplyOutOfOrder,
