@@ -30,19 +30,22 @@ pub mod stored_node;
 pub mod table;
 pub mod yielding;
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use polyraft_core::error::with_causes;
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::StorageError;
 
+use crate::data_dir::damage;
 use crate::data_dir::identity::{DataIdentity, IdentityError, REDO_FILE};
 use crate::file_store::DiskFiles;
 use crate::journal::{JOURNAL, Journal, JournalOptions, LOG_TABLES, REDO};
 use crate::redo::memory_file::MemoryFile;
 use crate::redo::{Redo, RedoTables};
 use crate::state::state_store::{STATE_TABLES, TableStateStore};
-use crate::table::lmdb::{LmdbOptions, LmdbTable};
+use crate::table::lmdb::{LmdbOptions, LmdbTable, check_closed};
 use crate::table::memory::MemoryTable;
 
 #[doc(hidden)]
@@ -130,11 +133,35 @@ pub struct Storage<L, S> {
 
 impl Storage<LogTable, LmdbTable> {
     /// Opens or creates the data directory `dir` for `node` of `cluster`. It stays locked until both
-    /// stores are closed ([`LmdbTable::close`]) or every handle of them is dropped.
+    /// stores are closed ([`LmdbTable::close`]) or every handle of them is dropped. A directory with a broken
+    /// store is set aside for an empty one, if [`damage`] allows it.
     ///
     /// # Errors
     /// See [`OpenError`]. Damaged groups are not errors here: they are quarantined one by one.
     pub fn open(
+        dir: &Path,
+        options: &StorageOptions,
+        cluster: &str,
+        node: NodeId,
+    ) -> Result<Self, OpenError> {
+        let error = match Self::open_once(dir, options, cluster, node) {
+            Err(error) if is_structural(dir, &error) => error,
+            opened => return opened,
+        };
+        let reason = with_causes(&error);
+        if let Some(obstacle) = damage::obstacle(dir) {
+            tracing::error!(reason, obstacle, "the damaged data directory is not set aside");
+            return Err(error);
+        }
+        tracing::error!(reason, "the data directory is damaged; the node starts with an empty one");
+        let lock = data_dir::identity::lock(dir)?;
+        damage::mark(dir, &reason)
+            .map_err(|source| IdentityError::Io { path: dir.into(), source })?;
+        drop(lock);
+        Self::open_once(dir, options, cluster, node)
+    }
+
+    fn open_once(
         dir: &Path,
         options: &StorageOptions,
         cluster: &str,
@@ -149,9 +176,19 @@ impl Storage<LogTable, LmdbTable> {
             LmdbTable::open(path, tables, options, Some(Arc::clone(&lock))).map_err(failed_in(path))
         };
         let (log_dir, state_dir) = (dir.join("log"), dir.join("state"));
+        let skips_state = damage::take_clean_stop(dir);
+        check_store(dir, "log", &LOG_TABLES)?;
+        let has_flaw = !skips_state && check_store(dir, "state", &STATE_TABLES)?;
         let log = environment(&log_dir, &LOG_TABLES, &options.log)?;
         let state = environment(&state_dir, &STATE_TABLES, &options.state)?;
-        if !dir.join(REDO_FILE).exists() {
+        if has_flaw {
+            state.suspect();
+        }
+        let path = state_dir.join(state::files::DIRECTORY);
+        if !path.exists() || !dir.join(REDO_FILE).exists() {
+            // Even empty, this folder tells a lost data file from a disk that is not mounted.
+            std::fs::create_dir_all(&path)
+                .map_err(|source| OpenError::Directory { path: path.clone(), source })?;
             // Once there is a redo file a missing state counts as lost, so its name must be durable first.
             for path in [state_dir.as_path(), dir] {
                 let synced = std::fs::File::open(path).and_then(|folder| folder.sync_all());
@@ -164,7 +201,6 @@ impl Storage<LogTable, LmdbTable> {
         let journal = log_table(&log_dir, log, options)
             .and_then(|table| Journal::open(table, options.journal.clone()))
             .map_err(failed_in(&log_dir))?;
-        let path = state_dir.join(state::files::DIRECTORY);
         let files = DiskFiles::open(&path).map_err(|source| {
             failed_in(&path)(StorageError::Io {
                 doing: "listing state files",
@@ -174,6 +210,36 @@ impl Storage<LogTable, LmdbTable> {
         let state = TableStateStore::with_files(state, Arc::new(files));
         state.remove_unused_files().map_err(failed_in(&path))?;
         Ok(Self { journal, state: Arc::new(state), identity })
+    }
+}
+
+/// Refuses a store whose pages must not be served. Returns whether it has other damage.
+fn check_store(dir: &Path, store: &str, tables: &[&str]) -> Result<bool, OpenError> {
+    let path = dir.join(store);
+    let Some(found) = check_closed(&path, tables).map_err(failed_in(&path))? else {
+        return Ok(false);
+    };
+    if damage::may_serve(dir, found.is_fatal, store == "log") {
+        tracing::error!(%found, "a damaged store is opened");
+        return Ok(true);
+    }
+    let source = Box::new(io::Error::new(io::ErrorKind::InvalidData, found));
+    Err(OpenError::Storage {
+        path,
+        source: StorageError::Io { doing: "checking the pages", source },
+    })
+}
+
+/// Whether a store as a whole is damaged. A full disk, a permission or a missing mount is no damage.
+fn is_structural(dir: &Path, error: &OpenError) -> bool {
+    match error {
+        OpenError::Identity(
+            IdentityError::LogMissing { .. } | IdentityError::StateMissing { .. },
+        ) => damage::are_stores_mounted(dir),
+        OpenError::Storage { source: StorageError::Io { source, .. }, .. } => source
+            .downcast_ref::<io::Error>()
+            .is_some_and(|it| it.kind() == io::ErrorKind::InvalidData),
+        _ => false,
     }
 }
 

@@ -32,6 +32,7 @@ use crate::journal::{Journal, JournalOptions, LOG_TABLES};
 use crate::redo::{BLOCK_BYTES, Block, BlockFile, Redo};
 use crate::state::files::DIRECTORY;
 use crate::state::state_store::{STATE, STATE_2, STATE_TABLES, TableStateStore, checked_value};
+use crate::table::lmdb::check_closed;
 use crate::table::lmdb::read_only::{ReadOnlyTable, refusal};
 use crate::table::{TableId, TableRead, TableStore};
 
@@ -319,6 +320,13 @@ fn open_store<T>(
     };
     if let Some(problem) = problem {
         damage.push(with_causes(&problem));
+        return Ok(None);
+    }
+    let Some(found) = noted(check_closed(dir, tables), dir.display(), damage) else {
+        return Ok(None);
+    };
+    damage.extend(found.as_ref().map(ToString::to_string));
+    if found.is_some_and(|found| found.is_fatal) {
         return Ok(None);
     }
     Ok(noted(ReadOnlyTable::open(dir, tables).and_then(open), dir.display(), damage))

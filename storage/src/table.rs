@@ -14,6 +14,7 @@ mod full_disk_tests;
 pub mod lmdb;
 pub mod memory;
 pub mod open_files;
+pub mod pages;
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod power_cut_tests;

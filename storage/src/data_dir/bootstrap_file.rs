@@ -16,8 +16,9 @@ use polyraft_core::cluster::bootstrap::{BootstrapRecord, BootstrapStore, Desired
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 
-use crate::data_dir::identity::{IdentityError, load_file, replace_file, with_sum, without_sum};
+use crate::data_dir::identity::{IdentityError, load_file};
 use crate::data_dir::peer_register::FilePeerRegister;
+use crate::data_dir::small_file::{replace_file, with_sum, without_sum};
 
 const FILE: &str = "founding";
 const MAGIC: &str = "polyraft founding";

@@ -7,16 +7,15 @@
 //! Not here: what fences are for (`polyraft_core::cluster::fence`).
 
 use std::fmt::Write;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use polyraft_core::cluster::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
 use polyraft_core::cluster::skip::Mark;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 
-use crate::data_dir::identity::{
-    IdentityError, io_error, load_file, replace_file, with_sum, without_sum,
-};
+use crate::data_dir::identity::{IdentityError, io_error, load_file};
+use crate::data_dir::small_file::{self, replace_file, with_sum, without_sum};
 use crate::data_dir::starts_file::last_boot;
 
 pub(crate) const FILE: &str = "fenced";
@@ -65,10 +64,7 @@ impl FenceStore for FenceFile {
             return replace_file(&self.dir, FILE, encode(fences, boot).as_bytes());
         }
         // If a crash brings it back, its lines are about replicas that are gone, or holds that end again.
-        match fs::remove_file(self.dir.join(FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        small_file::remove(&self.dir, FILE)
     }
 }
 

@@ -9,7 +9,7 @@
 //! and its incarnation is greater at every open.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -21,6 +21,7 @@ use rustix::io::Errno;
 
 use crate::data_dir::fence_file::FenceFile;
 use crate::data_dir::set_aside;
+use crate::data_dir::small_file::{self, replace_file, with_sum, without_sum};
 use crate::platform::overwrite_in_place;
 
 /// The version of everything on disk, raised when a format changes incompatibly.
@@ -190,7 +191,7 @@ pub struct DirectoryLock {
 }
 
 /// Locks `dir`, creating it if it is missing, and checks or creates its identity. The incarnation is
-/// durably raised before this returns. Data that was found to be an older copy is set aside first.
+/// durably raised before this returns. Data that was found to be damaged or an older copy is set aside first.
 ///
 /// # Errors
 /// See [`IdentityError`]; nothing was changed but the directory's existence.
@@ -207,7 +208,8 @@ pub fn claim(
     fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
     let lock = lock(dir)?;
     let log = dir.join(LOG_FILE);
-    if FenceFile::new(dir).is_older_copy()? {
+    small_file::mend(dir).map_err(|e| io_error(dir, e))?;
+    if dir.join(set_aside::DAMAGED_FILE).exists() || FenceFile::new(dir).is_older_copy()? {
         // Without an identity, an earlier start has begun to.
         read_file(dir)?.map(|(stored, _)| check(dir, stored, cluster, node)).transpose()?;
         set_aside::set_aside(dir).map_err(|e| io_error(dir, e))?;
@@ -270,7 +272,7 @@ pub(crate) fn raise_format(dir: &Path, cluster_version: u32) -> io::Result<()> {
     }
 }
 
-fn lock(dir: &Path) -> Result<DirectoryLock, IdentityError> {
+pub(crate) fn lock(dir: &Path) -> Result<DirectoryLock, IdentityError> {
     let path = dir.join("lock");
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
     let file = file.map_err(|e| io_error(&path, e))?;
@@ -310,7 +312,7 @@ pub(crate) fn read(dir: &Path) -> Result<Option<(DataIdentity, u32)>, IdentityEr
 
 fn read_file(dir: &Path) -> Result<Option<(DataIdentity, u32)>, IdentityError> {
     let path = dir.join("identity");
-    match fs::read(&path) {
+    match small_file::read(dir, "identity") {
         Ok(bytes) => decode(&bytes, &path).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(io_error(&path, error)),
@@ -391,18 +393,6 @@ pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<(DataIdentity, u32), I
     Ok((DataIdentity { cluster, node: NodeId::new(node), incarnation, data }, stored))
 }
 
-/// Replaces the file `name` so that a crash leaves the old or the new one, durably the new one once
-/// this returns.
-pub(crate) fn replace_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let staged = dir.join(format!("{name}.new"));
-    let mut file = File::create(&staged)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    failpoint::hit(Step::FileRename)?;
-    fs::rename(&staged, dir.join(name))?;
-    File::open(dir)?.sync_all()
-}
-
 /// What `decode` makes of a file of the directory; the default value without the file.
 pub(crate) fn load_file<T: Default>(
     dir: &Path,
@@ -410,7 +400,7 @@ pub(crate) fn load_file<T: Default>(
     decode: impl Fn(&str) -> Option<T>,
 ) -> Result<T, IdentityError> {
     let path = dir.join(name);
-    match fs::read(&path) {
+    match small_file::read(dir, name) {
         Ok(bytes) => {
             let text = std::str::from_utf8(&bytes).ok();
             text.and_then(decode).ok_or(IdentityError::Damaged { path })
@@ -418,18 +408,6 @@ pub(crate) fn load_file<T: Default>(
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         Err(source) => Err(IdentityError::Io { path, source }),
     }
-}
-
-/// `text` with a last line that holds its checksum.
-pub(crate) fn with_sum(text: String) -> String {
-    let sum = crc32c::crc32c(text.as_bytes());
-    text + &format!("crc32c {sum:08x}\n")
-}
-
-/// What [`with_sum`] was given; `None` if anything of it has changed.
-pub(crate) fn without_sum(text: &str) -> Option<&str> {
-    let (body, sum) = text.rsplit_once("crc32c ")?;
-    (sum == format!("{:08x}\n", crc32c::crc32c(body.as_bytes()))).then_some(body)
 }
 
 pub(crate) fn io_error(path: &Path, source: io::Error) -> IdentityError {

@@ -13,7 +13,7 @@ use polyraft_core::cluster::fence::NodeFence;
 
 use crate::data_dir::fence_file::FenceFile;
 use crate::data_dir::identity::{self, IdentityError, LOG_FILE, REDO_FILE, STATE_FILE};
-use crate::data_dir::starts_file;
+use crate::data_dir::{set_aside, small_file, starts_file};
 
 /// Small files that end with their checksum.
 const SUMMED_FILES: [&str; 5] = ["cluster", "fenced", "founding", "peers/given-up", "starts"];
@@ -24,10 +24,10 @@ const PAGE_BYTES_AT: usize = 40;
 const LAST_PAGE_AT: usize = 136;
 const META_BYTES: usize = 152;
 
-/// The files of `dir` that would make a start fail. Skips those that cannot be read: the node may run as another user.
+/// The files of `dir` that would make a start fail, or set the directory aside. Skips those that cannot be read: the node may run as another user.
 pub fn inspect(dir: &Path) -> Vec<IdentityError> {
     let fence = FenceFile::new(dir).load().ok().and_then(|fences| fences.node);
-    if fence.is_some_and(NodeFence::sets_data_aside) {
+    if fence.is_some_and(NodeFence::sets_data_aside) || dir.join(set_aside::DAMAGED_FILE).exists() {
         // The start sets these files aside.
         return Vec::new();
     }
@@ -50,7 +50,7 @@ pub fn inspect(dir: &Path) -> Vec<IdentityError> {
 
 /// Those of [`SUMMED_FILES`] that do not match their checksums.
 pub(crate) fn damaged_small_files(dir: &Path) -> impl Iterator<Item = IdentityError> {
-    let has_sum = |text: &str| identity::without_sum(text).map(drop);
+    let has_sum = |text: &str| small_file::without_sum(text).map(drop);
     let damaged = SUMMED_FILES.map(|file| identity::load_file(dir, file, has_sum).err());
     damaged.into_iter().flatten().filter(|it| !matches!(it, IdentityError::Io { .. }))
 }

@@ -8,16 +8,20 @@
 //! DIR/founding            before the first group       bootstrap_file
 //! DIR/cluster             where the nodes are          cluster_file
 //! DIR/*/pair              which log has which state    pairing
+//! DIR/copies/             the small files once more    small_file
+//! DIR/damaged, stopped    what the next start does     damage
 //! ```
 //!
 //! Not here: the log ([`crate::journal`]) and the state ([`crate::state`]).
 
 pub mod bootstrap_file;
 pub mod cluster_file;
+pub mod damage;
 pub mod fence_file;
 pub mod identity;
 pub mod inspection;
-pub(crate) mod pairing;
+pub mod pairing;
 pub mod peer_register;
 mod set_aside;
+pub(crate) mod small_file;
 pub(crate) mod starts_file;

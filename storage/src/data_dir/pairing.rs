@@ -1,10 +1,11 @@
 //! Pairing: whether a log on a disk of its own is the one that the state was last used with.
 //!
 //! ```text
-//! each start:  state/pair ← old, new  ─→  log/pair ← new, new  ─→  state/pair ← new, new
+//! a renewal:  state/pair ← old, new  ─→  log/pair ← new, new  ─→  state/pair ← new, new
 //! ```
 //!
-//! Promise: another node's log, or a copy from before the last start, is refused. A start may be interrupted at any step.
+//! Promise: another node's log, or a copy from before the last renewal, is refused. A node renews at its start, while it
+//! runs, and at a clean stop. A renewal may be interrupted at any step.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,12 +22,19 @@ const UNPAIRED: [u64; 2] = [0, 0];
 
 /// The error for a log that does not belong to the state. A file that cannot be read gives none.
 pub(crate) fn mismatch(dir: &Path) -> Option<IdentityError> {
-    let (accepted, [shown, _]) = (read(&dir.join(STATE))?, read(&dir.join(LOG))?);
-    (!accepted.contains(&shown)).then(|| IdentityError::OtherLog { path: dir.join("log") })
+    let [shown, _] = read(&dir.join(LOG))?;
+    let accepted = read(&dir.join(STATE))?;
+    // A running node may have renewed both between the two reads.
+    let [still_shown, _] = read(&dir.join(LOG))?;
+    (shown == still_shown && !accepted.contains(&shown))
+        .then(|| IdentityError::OtherLog { path: dir.join("log") })
 }
 
-/// Gives both stores a new number, if the log is apart or has ever been. A failure, as on a full disk, leaves a pair that fits.
-pub(crate) fn renew(dir: &Path) -> io::Result<()> {
+/// Gives both stores a new number, if the log is apart or has ever been. The caller has both open.
+///
+/// # Errors
+/// What the disk said. The pair still fits.
+pub fn renew(dir: &Path) -> io::Result<()> {
     let (log, state) = (dir.join(LOG), dir.join(STATE));
     let is_apart = is_apart(dir)?;
     let Some([old, _]) = read(&log).filter(|pair| is_apart || *pair != UNPAIRED) else {
@@ -93,6 +101,12 @@ mod tests {
         start(node, copy).unwrap();
         assert!(start(node, disk).unwrap_err().contains("/log is not the log"));
         start(other, other_disk).unwrap();
+
+        // A copy of a running node's log has the number from before the next renewal.
+        fs::copy(copy.join("pair"), disk.join("pair")).unwrap();
+        fs::remove_file(node.join("log")).and_then(|()| symlink(copy, node.join("log"))).unwrap();
+        renew(node).unwrap();
+        assert!(start(node, disk).unwrap_err().contains("/log is not the log"));
 
         // Interrupted after the first step, and after the second.
         for is_told in [false, true] {

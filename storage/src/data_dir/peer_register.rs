@@ -24,10 +24,11 @@ use polyraft_core::cluster::peer_data::{
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::NodeId;
 
-use crate::data_dir::identity::{IdentityError, load_file, replace_file, with_sum, without_sum};
-use crate::data_dir::starts_file;
+use crate::data_dir::identity::{IdentityError, load_file};
+use crate::data_dir::small_file::{replace_file, with_sum, without_sum};
+use crate::data_dir::{cluster_file, starts_file};
 
-const GIVEN_UP_FILE: &str = "given-up";
+const GIVEN_UP_FILE: &str = "peers/given-up";
 
 /// The register in a data directory.
 #[derive(Debug)]
@@ -92,9 +93,10 @@ impl FilePeerRegister {
     /// # Errors
     /// The file of starts is damaged, or cannot be read or written.
     pub fn started(self, incarnation: u64, sequence: u64) -> Result<Self, IdentityError> {
-        let dir = self.dir.parent().unwrap_or(&self.dir);
-        let given_up = Mutex::new(load_file(&self.dir, GIVEN_UP_FILE, decode_given_up)?);
-        Ok(Self { starts: starts_file::add(dir, incarnation, sequence)?, given_up, ..self })
+        let dir = self.data_dir();
+        let given_up = Mutex::new(load_file(dir, GIVEN_UP_FILE, decode_given_up)?);
+        let starts = starts_file::add(dir, incarnation, sequence)?;
+        Ok(Self { starts, given_up, ..self })
     }
 
     /// From now on this node counts as one with groups. Peers are held to their data, and `peers` to these directories.
@@ -143,19 +145,33 @@ impl FilePeerRegister {
         self.reported.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn data_dir(&self) -> &Path {
+        self.dir.parent().unwrap_or(&self.dir)
+    }
+
+    /// Stands in for a damaged file: the peer's directory as the registry knows it, in any incarnation.
+    fn mapped(&self, peer: NodeId) -> Option<Seen> {
+        let map = load_file(self.data_dir(), cluster_file::FILE, cluster_file::decode).ok()?;
+        let data = map.nodes.get(&peer).map(|node| node.data).filter(|data| *data != 0)?;
+        tracing::warn!(%peer, "a peer's file is damaged; its earlier starts are forgotten");
+        Some(DataMark { data, incarnation: 0, boot: 0 }.into())
+    }
+
     /// The peer's file, with what the peer has reported since.
     fn read(&self, peer: NodeId) -> Result<Option<Seen>, ForeignData> {
         let path = self.dir.join(peer.to_string());
-        match fs::read_to_string(&path) {
-            Ok(text) => match decode(&text) {
-                Some(Seen { mark, sequence }) => {
-                    let reported = self.reported().get(&peer).copied();
-                    let since = reported.filter(|it| it.of == (mark.data, mark.incarnation));
-                    let sequence = since.map_or(0, |it| it.sequence).max(sequence);
-                    Ok(Some(Seen { mark, sequence }))
+        match fs::read(&path) {
+            Ok(bytes) => {
+                match decode(&String::from_utf8_lossy(&bytes)).or_else(|| self.mapped(peer)) {
+                    Some(Seen { mark, sequence }) => {
+                        let reported = self.reported().get(&peer).copied();
+                        let since = reported.filter(|it| it.of == (mark.data, mark.incarnation));
+                        let sequence = since.map_or(0, |it| it.sequence).max(sequence);
+                        Ok(Some(Seen { mark, sequence }))
+                    }
+                    None => Err(ForeignData::Unusable(Box::new(Damaged { path }))),
                 }
-                None => Err(ForeignData::Unusable(Box::new(Damaged { path }))),
-            },
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(ForeignData::Unusable(Box::new(error))),
         }
@@ -185,7 +201,7 @@ impl PeerRegister for FilePeerRegister {
         let all = &self.given_up() | directories;
         let lines = all.iter().map(|(node, data)| format!("{node} {data:016x}\n"));
         fs::create_dir_all(&self.dir)?;
-        replace_file(&self.dir, GIVEN_UP_FILE, with_sum(lines.collect()).as_bytes())?;
+        replace_file(self.data_dir(), GIVEN_UP_FILE, with_sum(lines.collect()).as_bytes())?;
         *self.given_up.lock().unwrap_or_else(PoisonError::into_inner) = all;
         Ok(())
     }

@@ -1,21 +1,37 @@
-//! Set aside: what a start does with a data directory that was found to be an older copy.
+//! Set aside: what a start does with a data directory that was found to be damaged or an older copy.
 //!
 //! ```text
 //! DIR/… ─rename→ DIR/stale-N/…        DIR is then empty, but for the addresses of its cluster
 //! ```
 //!
-//! Promise: nothing is deleted. The fence file goes last, so a start that was interrupted goes on at the next one.
+//! Promise: nothing is deleted. The file that asks for it goes last, so a start that was interrupted goes on at the next one.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
-use crate::data_dir::fence_file;
+use crate::data_dir::{fence_file, small_file};
+
+/// Says what is damaged, and has the next start set the directory aside.
+pub(super) const DAMAGED_FILE: &str = "damaged";
+/// The files that may ask for it.
+const REASONS: [&str; 2] = [fence_file::FILE, DAMAGED_FILE];
+const PREFIX: &str = "stale-";
+
+/// Whether a folder that was set aside has changed within `period`. One of an unknown age counts.
+pub(super) fn has_happened_within(dir: &Path, period: Duration) -> bool {
+    let age = |entry: &fs::DirEntry| entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+    fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| {
+        entry.file_name().to_string_lossy().starts_with(PREFIX)
+            && age(&entry).is_none_or(|age| age < period)
+    })
+}
 
 /// Moves the node's data into a folder of its own.
 pub(crate) fn set_aside(dir: &Path) -> io::Result<()> {
-    let is_free = |name: &String| !dir.join(name).join(fence_file::FILE).exists();
-    let name = (1..).map(|n| format!("stale-{n}")).find(is_free).expect("numbers do not end");
+    let is_free = |name: &String| REASONS.iter().all(|file| !dir.join(name).join(file).exists());
+    let name = (1..).map(|n| format!("{PREFIX}{n}")).find(is_free).expect("numbers do not end");
     let target = dir.join(&name);
     fs::create_dir_all(&target)?;
     for store in ["log", "state"].map(|store| (dir.join(store), target.join(store))) {
@@ -24,7 +40,8 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<()> {
             move_files(&store.0, &store.0.join(&name))?;
         }
     }
-    for file in ["peers", "starts", "founding", "identity"] {
+    // The copies go first: a start would bring the others back from them.
+    for file in [small_file::COPIES, "peers", "starts", "founding", "identity"] {
         rename(&dir.join(file), &target.join(file))?;
     }
     // With it the node finds its cluster again, and bootstraps no other.
@@ -32,8 +49,8 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<()> {
         fs::copy(dir.join("cluster"), target.join("cluster"))?;
     }
     [&target, dir].into_iter().try_for_each(sync)?;
-    rename(&dir.join(fence_file::FILE), &target.join(fence_file::FILE))?;
-    tracing::warn!(to = %target.display(), "an older copy of the data is set aside; delete it once the node is ready");
+    REASONS.iter().try_for_each(|file| rename(&dir.join(file), &target.join(file)))?;
+    tracing::warn!(to = %target.display(), "damaged or outdated data is set aside; delete it once the node is ready");
     [&target, dir].into_iter().try_for_each(sync)
 }
 

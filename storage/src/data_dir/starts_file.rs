@@ -11,9 +11,8 @@ use std::path::Path;
 
 use polyraft_core::cluster::peer_data::{Start, Starts};
 
-use crate::data_dir::identity::{
-    IdentityError, io_error, load_file, replace_file, with_sum, without_sum,
-};
+use crate::data_dir::identity::{IdentityError, io_error, load_file};
+use crate::data_dir::small_file::{replace_file, with_sum, without_sum};
 
 const FILE: &str = "starts";
 const MAGIC: &str = "polyraft starts\n";

@@ -38,6 +38,7 @@ use self::defragment::Rewrite;
 use self::space::AHEAD_BYTES;
 use crate::data_dir::identity::DirectoryLock;
 use crate::platform;
+use crate::table::pages::{self, Meta, PageDamage};
 use crate::table::{
     TableId, TableRead, TableStore, TableWrite, WriteSize, bytes_of, is_empty_range,
 };
@@ -113,6 +114,7 @@ struct Inner {
     is_short_of_space: AtomicBool,
     is_nearly_full: AtomicBool,
     has_files_beside: AtomicBool,
+    is_suspect: AtomicBool,
     room_bytes: AtomicU64,
     cluster_version: AtomicU32,
 }
@@ -183,7 +185,8 @@ impl LmdbTable {
         let env = env.map_err(|e| failed("opening the environment", e))?;
         let file = env.try_clone_inner_file().map_err(|e| failed("opening the environment", e))?;
         let page_bytes = env.unnamed_database_stat().page_size.into();
-        check_length(&file, (env.info().last_page_number as u64 + 1) * page_bytes)?;
+        check_length(&file, (env.info().last_page_number as u64 + 1) * page_bytes)
+            .map_err(|e| failed_io("opening the environment", e))?;
         let tables = create_tables(&env, &tables)?;
         finish_commit(&file)?;
         defragment::remove_leftovers(path);
@@ -198,6 +201,7 @@ impl LmdbTable {
             is_short_of_space: AtomicBool::new(false),
             is_nearly_full: AtomicBool::new(false),
             has_files_beside: AtomicBool::new(false),
+            is_suspect: AtomicBool::new(false),
             room_bytes: AtomicU64::new(u64::MAX),
             cluster_version: AtomicU32::new(0),
         };
@@ -207,6 +211,42 @@ impl LmdbTable {
     /// See [`TableStore::cluster_version`].
     pub fn set_cluster_version(&self, version: u32) {
         self.inner.cluster_version.store(version, Relaxed);
+    }
+
+    /// Checks the pages of the last commit, while reads and writes go on. It is one long read: meanwhile no freed page is
+    /// used again, and the map cannot grow. Blocks.
+    ///
+    /// # Errors
+    /// [`StorageError::Io`] if the check was cancelled or could not be made.
+    pub fn check_pages(
+        &self,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Option<PageDamage>, StorageError> {
+        self.inner.is_suspect.store(false, Relaxed);
+        // With no commit in between, the transaction protects the pages that this meta page leads to.
+        let writing = self.writing();
+        let read = self.read()?;
+        let file = &read.inside.file;
+        let meta = Meta::read(file);
+        drop(writing);
+        let names: Vec<&str> =
+            self.inner.names.iter().map(String::as_str).chain([ADVANCE_TABLE]).collect();
+        let walked = meta.and_then(|meta| {
+            check_length(file, read.inside.extent())?;
+            pages::walk(file, &meta, &names, is_cancelled)
+        });
+        pages::verdict(self.path(), walked).map_err(|e| failed_io("checking the pages", e))
+    }
+
+    /// Whether its file is too short, or there was another sign of damage since the last [check](Self::check_pages). May block.
+    pub fn is_suspect(&self) -> bool {
+        self.inner.is_suspect.load(Relaxed)
+            || self.enter().is_ok_and(|inside| check_length(&inside.file, inside.extent()).is_err())
+    }
+
+    /// Notes a sign of damage.
+    pub(crate) fn suspect(&self) {
+        self.inner.is_suspect.store(true, Relaxed);
     }
 
     /// Closes the environment for every handle of it, once the transactions inside have ended: others
@@ -349,7 +389,7 @@ impl TableStore for LmdbTable {
         let inside = self.enter()?;
         let env = inside.env.clone();
         let txn = env.static_read_txn().map_err(|e| failed("starting a read", e))?;
-        Ok(LmdbRead { txn, inside })
+        Ok(LmdbRead { txn, inside, store: self })
     }
 
     fn write(
@@ -455,11 +495,13 @@ pub struct LmdbRead<'a> {
     // Dropped in this order: the transaction ends before growth may start.
     txn: RoTxn<'static, WithoutTls>,
     inside: Inside<'a>,
+    store: &'a LmdbTable,
 }
 
 impl TableRead for LmdbRead<'_> {
     fn get(&self, table: TableId, key: &[u8]) -> Result<Option<&[u8]>, StorageError> {
-        self.inside.tables[table.0].get(&self.txn, key).map_err(|e| failed("reading", e))
+        let value = self.inside.tables[table.0].get(&self.txn, key);
+        value.map_err(|e| failed("reading", e)).inspect_err(|_| self.store.suspect())
     }
 
     fn scan(
@@ -471,6 +513,7 @@ impl TableRead for LmdbRead<'_> {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StorageError> {
         scan_rows(self.inside.tables[table.0], &self.txn, (from, to), reverse, visit)
+            .inspect_err(|_| self.store.suspect())
     }
 }
 
@@ -573,6 +616,16 @@ impl TableWrite for LmdbWrite<'_> {
     }
 }
 
+/// Checks the pages of the environment in `path`, which nobody writes.
+pub(crate) fn check_closed(
+    path: &Path,
+    tables: &[&str],
+) -> Result<Option<PageDamage>, StorageError> {
+    let tables = [tables, &[ADVANCE_TABLE]].concat();
+    pages::check_file(&path.join("data.mdb"), &tables)
+        .map_err(|e| failed_io("checking the pages", e))
+}
+
 fn fill(space: &mut ReservedSpace<'_>, parts: &[&[u8]]) -> io::Result<()> {
     parts.iter().try_for_each(|part| space.write_all(part))
 }
@@ -595,8 +648,8 @@ fn create_tables(env: &Env<WithoutTls>, names: &[&str]) -> Result<Vec<Rows>, Sto
 }
 
 /// Refuses a file that ends before its last page: to read beyond its end would kill the process.
-fn check_length(file: &File, needed: u64) -> Result<(), StorageError> {
-    let length = file.metadata().map_err(|e| failed_io("sizing the file", e))?.len();
+fn check_length(file: &File, needed: u64) -> io::Result<()> {
+    let length = file.metadata()?.len();
     // Where blocks cannot be reserved ahead, the last pages may be free ones that were never written.
     if length >= needed || !platform::can_allocate(file) {
         return Ok(());
@@ -604,7 +657,7 @@ fn check_length(file: &File, needed: u64) -> Result<(), StorageError> {
     let what = format!(
         "data.mdb was cut short, to {length} of {needed} bytes: bring it back whole, or start with an empty directory"
     );
-    Err(failed_io("opening the environment", io::Error::other(what)))
+    Err(io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
 fn scan_rows(

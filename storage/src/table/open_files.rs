@@ -13,10 +13,10 @@ use crate::table::lmdb::LmdbTable;
 /// The files that stay open while a node runs.
 const FILES: [&str; 3] = ["log/data.mdb", "log/redo", "state/data.mdb"];
 
-/// Each file's path, with its device and inode.
-#[derive(Debug)]
+/// Each file's path, with its device and inode, and the length that it must keep.
+#[derive(Debug, Clone)]
 pub struct OpenFiles {
-    known: Vec<(PathBuf, (u64, u64))>,
+    known: Vec<(PathBuf, (u64, u64), u64)>,
     /// A store that replaces its file itself.
     store: Option<LmdbTable>,
 }
@@ -27,7 +27,9 @@ impl OpenFiles {
         let known = |name| {
             let path = absolute(dir.join(name)).ok()?;
             let file = path.metadata().ok()?;
-            Some((path, (file.dev(), file.ino())))
+            // LMDB's files give reserved blocks back.
+            let bytes_min = if path.ends_with("redo") { file.len() } else { 0 };
+            Some((path, (file.dev(), file.ino()), bytes_min))
         };
         Self { known: FILES.into_iter().filter_map(known).collect(), store: None }
     }
@@ -35,17 +37,18 @@ impl OpenFiles {
     /// The same, where `store` may be defragmented: its file is then the one that it has open.
     #[must_use]
     pub fn following(mut self, store: &LmdbTable) -> Self {
-        self.known.retain(|(path, _)| path != store.path());
+        self.known.retain(|(path, ..)| path != store.path());
         Self { store: Some(store.clone()), ..self }
     }
 
-    /// A path that leads to another file now, or to none. May block.
+    /// A path that leads to another file now, to none, or to a redo file that was cut short. May block.
     pub fn replaced(&self) -> Option<&Path> {
-        let is_replaced = |(path, known): &&(PathBuf, _)| match path.metadata() {
-            Ok(file) => (file.dev(), file.ino()) != *known,
-            Err(error) => error.kind() == ErrorKind::NotFound,
-        };
-        let known = self.known.iter().find(is_replaced).map(|(path, _)| path.as_path());
+        let is_replaced =
+            |(path, known, bytes_min): &&(PathBuf, (u64, u64), u64)| match path.metadata() {
+                Ok(file) => (file.dev(), file.ino()) != *known || file.len() < *bytes_min,
+                Err(error) => error.kind() == ErrorKind::NotFound,
+            };
+        let known = self.known.iter().find(is_replaced).map(|(path, ..)| path.as_path());
         known.or_else(|| {
             self.store.as_ref().filter(|store| store.is_replaced()).map(LmdbTable::path)
         })

@@ -1,0 +1,87 @@
+//! Goal: whatever LMDB writes passes, and LMDB survives whatever is not called fatal. Method: real files.
+
+use std::ops::Bound::Unbounded;
+
+use super::*;
+use crate::table::lmdb::read_only::ReadOnlyTable;
+use crate::table::lmdb::{LmdbOptions, LmdbTable, check_closed};
+use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize};
+
+const NAMES: [&str; 1] = ["rows"];
+const ROWS: TableId = TableId(0);
+
+fn open(dir: &Path) -> LmdbTable {
+    LmdbTable::open(dir, &NAMES, &LmdbOptions::default(), None).unwrap()
+}
+
+#[test]
+fn a_tree_that_grows_and_shrinks_passes_after_every_commit() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let mut seed = 1usize;
+    let mut draw = |below: usize| {
+        seed = seed * 48_271 % 0x7FFF_FFFF;
+        seed % below
+    };
+    for round in 0..40 {
+        let mut change = |write: &mut dyn TableWrite| {
+            (0..1_500).try_for_each(|_| {
+                let number = draw(1_500);
+                let key = format!("{number:05}").repeat([1, 2, 41, 390][number % 4]);
+                let value = vec![7; [0, 33, 700, 5_000, 13_001][draw(5)]];
+                match round % 20 >= 10 || draw(4) == 0 {
+                    true => write.delete(ROWS, key.as_bytes()),
+                    false => write.put(ROWS, key.as_bytes(), &value),
+                }
+            })
+        };
+        let size = WriteSize { bytes: 16 << 20, operations: 1_500, makes_room: false };
+        store.write(size, &mut change).unwrap();
+        assert_eq!(store.check_pages(&|| false).unwrap(), None, "round {round}");
+    }
+    assert!(store.check_pages(&|| true).is_err());
+}
+
+/// The rows that LMDB finds, with every byte read.
+fn rows(dir: &Path) -> usize {
+    let store = ReadOnlyTable::open(dir, &NAMES).unwrap();
+    let mut rows = Vec::new();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        rows.push([key, value].concat());
+        true
+    };
+    store.read().unwrap().scan(ROWS, Unbounded, Unbounded, false, &mut visit).unwrap();
+    rows.len()
+}
+
+#[test]
+fn no_flipped_bit_hides_a_row_unnoticed_or_ends_a_reader() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fill = |write: &mut dyn TableWrite| {
+        write.put(ROWS, b"large", &[7; 9_000])?;
+        (0..400u64).try_for_each(|key| write.put(ROWS, &key.to_be_bytes(), b"value"))
+    };
+    open(dir.path()).write(WriteSize::default(), &mut fill).unwrap();
+    let path = dir.path().join("data.mdb");
+    let whole = std::fs::read(&path).unwrap();
+    let file = File::options().read(true).write(true).open(&path).unwrap();
+    let Meta { pages, page_bytes, .. } = Meta::read(&file).unwrap();
+    assert!(pages < 64, "{pages} pages would take too long");
+    let (mut fatal, mut other) = (0, 0);
+    // Headers, the first offsets, and the last nodes.
+    let is_structure = |at: &u64| !(24..page_bytes - 130).contains(&(at % page_bytes));
+    for at in (META_PAGES * page_bytes..pages * page_bytes).filter(is_structure) {
+        let byte = whole[at as usize];
+        file.write_all_at(&[byte ^ (1u8 << (at % 7))], at).unwrap();
+        match check_closed(dir.path(), &NAMES).unwrap() {
+            Some(damage) if damage.is_fatal => fatal += 1,
+            Some(_) => {
+                rows(dir.path());
+                other += 1;
+            }
+            None => assert_eq!(rows(dir.path()), 401, "byte {at}"),
+        }
+        file.write_all_at(&[byte], at).unwrap();
+    }
+    assert!(fatal > 20 && other > 20, "{fatal} fatal, {other} other");
+}
