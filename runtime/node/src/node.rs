@@ -18,6 +18,7 @@ mod membership;
 mod placement;
 mod replicas;
 mod storage;
+mod store_watch;
 mod topics;
 pub(crate) mod versions;
 
@@ -75,7 +76,7 @@ const TRANSFER_PAUSE: Duration = Duration::from_millis(50);
 /// | metadata | [`metadata`](Self::metadata), [`read_metadata`](Self::read_metadata), [`watch_metadata`](Self::watch_metadata), [`registry`](Self::registry), [`known_nodes`](Self::known_nodes) |
 /// | nodes | [`add_node`](Self::add_node), [`drain`](Self::drain), [`undrain`](Self::undrain), [`risks_of`](Self::risks_of), [`change`](Self::change), [`force_change`](Self::force_change), [`cancel_removal`](Self::cancel_removal) |
 /// | leaders and balance | [`leadership`](Self::leadership), [`replication`](Self::replication), [`move_leader`](Self::move_leader), [`set_preferred_leader`](Self::set_preferred_leader), [`hand_over`](Self::hand_over), [`spread_group`](Self::spread_group), [`plan_balance`](Self::plan_balance), [`pause_balancing`](Self::pause_balancing), [`resume_balancing`](Self::resume_balancing) |
-/// | health | [`unready`](Self::unready), [`health`](Self::health), [`status`](Self::status), [`links`](Self::links), [`subscribe`](Self::subscribe), [`fenced`](Self::fenced), [`storage_failure`](Self::storage_failure) |
+/// | health | [`unready`](Self::unready), [`health`](Self::health), [`status`](Self::status), [`links`](Self::links), [`subscribe`](Self::subscribe), [`fenced`](Self::fenced), [`storage_failure`](Self::storage_failure), [`needs_restart`](Self::needs_restart) |
 /// | disk | [`storage_bytes`](Self::storage_bytes), [`is_short_of_space`](Self::is_short_of_space), [`defragment`](Self::defragment) |
 /// | backup and repair | [`backup`](Self::backup), [`restore`](Self::restore), [`compare_replicas`](Self::compare_replicas), [`replace_replica`](Self::replace_replica), [`skip_command`](Self::skip_command) |
 /// | upgrades | [`cluster_version`](Self::cluster_version), [`upgrade`](Self::upgrade), [`machine_version`](Self::machine_version) |

@@ -204,7 +204,7 @@ impl Sampler {
         if let Some(file) = self.observed.files.replaced() {
             let file = file.display();
             parts.storage_failed(format!(
-                "{file} was deleted or replaced while the node runs: restart it"
+                "{file} was deleted or replaced, or cut short, while the node runs: restart it"
             ));
         }
     }

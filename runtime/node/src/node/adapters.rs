@@ -38,6 +38,7 @@ use crate::config::NodeConfig;
 use crate::group_handle::files::FileReader;
 use crate::metrics::observer::{Observed, Observer};
 use crate::metrics::surveyor::{LastHealth, Surveyor};
+use crate::node::store_watch::{StoreWatch, Watched};
 use crate::node_error::StartError;
 use crate::test_hooks::{TestHooks, WrapLog};
 use crate::tls::certificate_files::{self, CertificateFiles};
@@ -58,6 +59,8 @@ pub(super) struct Adapters {
     pub files: Arc<FileReader>,
     pub certificates: Arc<CertificateFiles>,
     pub surveyed: LastHealth,
+    /// Why only a restart helps, once that is so.
+    pub restart: watch::Receiver<Option<String>>,
     running: Mutex<Option<Running>>,
     /// Closed once all that was running has ended.
     ended: watch::Receiver<()>,
@@ -69,6 +72,7 @@ struct Running {
     thread: JoinHandle<()>,
     observer: Observer,
     surveyor: Surveyor,
+    stores: StoreWatch,
     lasting: watch::Sender<()>,
 }
 
@@ -133,10 +137,11 @@ impl Adapters {
             runtime: Handle::current(),
             config,
         };
+        let (stores, restart) = watch_stores(&observed)?;
         let observer = Observer::start(observed).map_err(StartError::Thread)?;
         let surveyor = Surveyor::start(parts, surveyed.clone()).map_err(StartError::Thread)?;
         let (lasting, ended) = watch::channel(());
-        let running = Mutex::new(Some(Running { stop, thread, observer, surveyor, lasting }));
+        let running = Running { stop, thread, observer, surveyor, stores, lasting };
         let files = Arc::new(FileReader::new(state.clone()));
         let adapters = Self {
             transport,
@@ -146,7 +151,8 @@ impl Adapters {
             files,
             certificates,
             surveyed,
-            running,
+            restart,
+            running: Mutex::new(Some(running)),
             ended,
         };
         Ok((assembly, adapters))
@@ -155,7 +161,7 @@ impl Adapters {
     /// Joins every thread, and releases the data directory and the socket. Every call waits for that, and none can cancel it.
     pub async fn stop(&self) {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(Running { stop, thread, observer, surveyor, lasting }) = running {
+        if let Some(Running { stop, thread, observer, surveyor, stores, lasting }) = running {
             let _ = stop.send(());
             let (tables, transport) = (self.tables.clone(), self.transport.clone());
             tokio::task::spawn_blocking(move || {
@@ -164,6 +170,7 @@ impl Adapters {
                 if thread.join().is_err() {
                     tracing::error!("the node's thread panicked");
                 }
+                stores.finish();
                 tables.iter().for_each(LmdbTable::close);
                 transport.release();
                 drop((tables, transport, lasting));
@@ -228,6 +235,21 @@ impl Opened {
             error.into()
         })
     }
+}
+
+/// Also returns where the watch asks for a restart.
+fn watch_stores(
+    observed: &Observed,
+) -> Result<(StoreWatch, watch::Receiver<Option<String>>), StartError> {
+    let (restart, asked) = watch::channel(None);
+    let watched = Watched {
+        parts: observed.parts.clone(),
+        dir: observed.config.data_dir().to_owned(),
+        tables: observed.tables.clone(),
+        files: observed.files.clone(),
+        restart,
+    };
+    Ok((StoreWatch::start(watched).map_err(StartError::Thread)?, asked))
 }
 
 /// Reads the small files of a data directory, and records the present start.

@@ -101,6 +101,34 @@ impl Node {
         })
     }
 
+    /// Waits until this node serves nothing any more and a restart can heal it, and returns why: a store has failed or is
+    /// damaged, or the data directory is an older copy. Stop the node then, and start it or its process again. That start sets
+    /// damaged or outdated data aside, and the node gets new replicas.
+    ///
+    /// It never returns on a sound node, even after [`Node::stop`]. Nor does it for deleted files or an older copy if the
+    /// directory may not be set aside: with fewer than three nodes, or twice in a day. [`Node::unready`] names those.
+    ///
+    /// # Cancellation
+    /// Dropping the future is safe.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let reason = node.needs_restart().await;
+    /// node.stop().await;
+    /// Err(reason.into()) // The service manager starts the process again.
+    /// # }
+    /// ```
+    pub async fn needs_restart(&self) -> String {
+        if let Some(mut restart) = self.adapters().map(|adapters| adapters.restart.clone()) {
+            let reason = restart.wait_for(Option::is_some).await.ok().and_then(|it| (*it).clone());
+            if let Some(reason) = reason {
+                return reason;
+            }
+        }
+        std::future::pending().await
+    }
+
     /// The log's and the state's.
     pub(super) fn tables(&self) -> Option<&[LmdbTable; 2]> {
         self.adapters().map(|adapters| &adapters.tables)

@@ -97,6 +97,14 @@ impl Cluster {
         assert!(process.stop().success(), "node {node} was stopped");
     }
 
+    /// Waits until a node has ended by itself, with an error.
+    pub fn wait_for_failure(&mut self, node: u64) {
+        let mut process = self.running[node as usize - 1].take().expect("it runs");
+        let status =
+            crate::process::wait_for("its end", || process.0.try_wait().expect("it is ours"));
+        assert_eq!(status.code(), Some(1), "node {node}");
+    }
+
     /// The keyspace `default` at a node.
     pub fn endpoint(&self, node: u64) -> KeyspaceEndpoint {
         self.endpoint_of("default", node)

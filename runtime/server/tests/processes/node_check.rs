@@ -137,6 +137,8 @@ fn a_lost_state_is_reported_and_not_created_again() {
     let (passes, errors) = verdict(files.dir.path(), &[]);
     assert!(!passes && errors.contains("state/data.mdb is missing"), "{errors}");
     assert!(!files.path("data/state").exists());
+    // There are none if the node was stopped before its cluster version rose.
+    let _ = std::fs::remove_dir_all(files.path("data/copies"));
     std::fs::write(files.path("data/starts"), "garbage").expect("it is writable");
     assert!(verdict(files.dir.path(), &[]).1.contains("data/starts"));
 }

@@ -107,6 +107,12 @@ pub enum CommandError {
     /// Signals cannot be received.
     #[error("cannot listen for signals")]
     Signals(#[source] std::io::Error),
+    /// A node has left service, and its next start can heal it.
+    #[error("the node ends, and must be started again: {reason}")]
+    NeedsRestart {
+        /// What has failed.
+        reason: String,
+    },
 }
 
 impl CommandError {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use polyraft::{NodeConfig, ReloadError, config_text, with_causes};
+use polyraft::{Node, NodeConfig, ReloadError, config_text, with_causes};
 use polyraft_service::access::{Access, AdminAccessConfig};
 use polyraft_service::listener::client_tls::ClientTls;
 use polyraft_service::otlp::Otlp;
@@ -25,6 +25,11 @@ const LOG_TARGET: &str = "polyraft_server::commands::node";
 /// The variable with how long a node serves on after the signal to stop. It is neither a flag nor a key, because older
 /// versions refuse those that they do not know, and must start in the same pod after a rollback.
 const STOP_DELAY: &str = "STOP_DELAY";
+
+/// How long a node that needs a restart still shows the reason in its status and its probes.
+const RESTART_DELAY: Duration = Duration::from_secs(3);
+/// Longest that such a node takes to stop: a thread may hang on its disk.
+const FAILED_STOP_MAX: Duration = Duration::from_secs(5);
 
 /// Arguments of `polyraft node`.
 #[derive(Debug, Args)]
@@ -96,6 +101,17 @@ fn stop_delay() -> Result<Duration, String> {
     delay.ok_or_else(|| format!("{STOP_DELAY} = {text:?}: expected a duration such as 5s"))
 }
 
+/// Never returns on a node that takes injected faults: an experiment observes the failure, and restarts the node itself.
+async fn needs_restart(node: &Node) -> String {
+    let reason = node.needs_restart().await;
+    if node.chaos().is_some() {
+        tracing::error!(target: LOG_TARGET, "with chaos on, restart this node by hand: {reason}");
+        return std::future::pending().await;
+    }
+    tokio::time::sleep(RESTART_DELAY).await;
+    reason
+}
+
 pub(crate) async fn run(args: NodeArgs) -> Result<(), CommandError> {
     let (config, ConsistentSettings(server)) =
         NodeConfig::from_toml_file_with_server(&args.config).map_err(InstanceError::from)?;
@@ -128,13 +144,19 @@ pub(crate) async fn run(args: NodeArgs) -> Result<(), CommandError> {
         admin = %instance.admin_address(),
         "serving"
     );
-    tokio::select! {
-        () = signals.next() => {}
+    let failure = tokio::select! {
+        () = signals.next() => None,
+        reason = needs_restart(instance.node()) => Some(reason),
         never = notifier.tell_while_serving(&instance) => match never {},
-    }
+    };
     notifier.tell_stopping();
     tracing::info!(target: LOG_TARGET, "stopping; a second signal ends the process at once");
     signals.force_from_now_on();
+    if let Some(reason) = failure {
+        // To end without it is as safe as a crash.
+        let _ = tokio::time::timeout(FAILED_STOP_MAX, instance.stop()).await;
+        return Err(CommandError::NeedsRestart { reason });
+    }
     tokio::time::sleep(delay).await;
     instance.stop().await;
     if let Some(otlp) = otlp {

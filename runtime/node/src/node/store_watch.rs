@@ -1,0 +1,237 @@
+//! Store watch: checks the stores' pages while a node runs, and says when only a restart helps.
+//!
+//! ```text
+//! a faulted replica, a failed read, a day ─→ check ─┬─ the log, or fatal ─→ the store fails ─────────────→ restart
+//!                                                   └─ otherwise, once the cluster can spare it ─→ mark ─→ restart
+//! ```
+//!
+//! A new replica in a damaged tree does not mend the tree, so each fault of a replica leads to a check.
+//! Not here: what the next start does (`polyraft_storage::data_dir::damage`).
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
+
+use polyraft_actors::control::survey::survey;
+use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_core::cluster::fence::NodeFence;
+use polyraft_core::error::with_causes;
+use polyraft_core::ids::GroupId;
+use polyraft_core::status::GroupEvent;
+use polyraft_storage::data_dir::fence_file::FenceFile;
+use polyraft_storage::data_dir::{damage, pairing};
+use polyraft_storage::table::lmdb::LmdbTable;
+use polyraft_storage::table::open_files::OpenFiles;
+use tokio::sync::broadcast::error::TryRecvError;
+use tokio::sync::{broadcast, watch};
+
+/// Between two rounds.
+const ROUND: Duration = Duration::from_secs(1);
+/// Rounds between two renewals of the stores' pairing.
+const PAIRING_ROUNDS: u64 = 10;
+/// Between two checks that nothing has asked for.
+const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+/// The pause after a check is this many times as long as the check.
+const PAUSE_FACTOR: u32 = 20;
+/// A damaged node surveys in one of this many rounds, at random, so that two rarely leave together.
+const SURVEY_ROUNDS: u32 = 3;
+/// Surveys in which the groups of a node that has left may recover.
+const CONFIRM_TRIES: usize = 5;
+
+/// What is watched.
+pub(super) struct Watched {
+    pub parts: Arc<NodeParts>,
+    pub dir: PathBuf,
+    /// The log's and the state's.
+    pub tables: [LmdbTable; 2],
+    pub files: OpenFiles,
+    /// Gets the reason for a restart.
+    pub restart: watch::Sender<Option<String>>,
+}
+
+/// The watching thread; dropping this ends it.
+pub(super) struct StoreWatch {
+    stop: Sender<()>,
+    thread: JoinHandle<Watcher>,
+}
+
+impl StoreWatch {
+    /// Fails if there is no thread to be had.
+    pub fn start(watched: Watched) -> io::Result<Self> {
+        let (stop, stopped) = mpsc::channel();
+        let watcher = Watcher {
+            events: watched.parts.directory.subscribe(),
+            watched,
+            stopped,
+            is_check_due: false,
+            pause_ends: Instant::now(),
+            flaw: None,
+        };
+        let thread = Builder::new().name("polyraft-stores".to_owned()).spawn(|| watcher.run())?;
+        Ok(Self { stop, thread })
+    }
+
+    /// Ends the thread and records a clean stop. Call it after the last write, while the stores are open. Blocks.
+    pub fn finish(self) {
+        drop(self.stop);
+        match self.thread.join() {
+            Ok(watcher) => watcher.note_stop(),
+            Err(_) => tracing::error!("the store watch panicked"),
+        }
+    }
+}
+
+struct Watcher {
+    watched: Watched,
+    /// Nothing is ever sent.
+    stopped: Receiver<()>,
+    events: broadcast::Receiver<(GroupId, GroupEvent)>,
+    is_check_due: bool,
+    pause_ends: Instant,
+    /// Damage that the last check has found, and with which the node serves on.
+    flaw: Option<String>,
+}
+
+impl Watcher {
+    fn run(mut self) -> Self {
+        let mut rounds = 0u64;
+        while self.runs_after(ROUND) {
+            rounds += 1;
+            if self.are_stores_in_use() {
+                if rounds.is_multiple_of(PAIRING_ROUNDS) {
+                    self.renew_pairing();
+                }
+                self.check_if_due();
+                self.leave_if_spared();
+            }
+            if let Some(reason) = self.reason_to_restart() {
+                self.watched.restart.send_replace(Some(reason));
+            }
+        }
+        self
+    }
+
+    /// Waits, unless the watch is stopped.
+    fn runs_after(&self, pause: Duration) -> bool {
+        self.stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout)
+    }
+
+    fn are_stores_in_use(&self) -> bool {
+        let Watched { parts, files, .. } = &self.watched;
+        parts.storage_failure().is_none()
+            && parts.fencing.of_node().is_none()
+            && files.replaced().is_none()
+    }
+
+    fn renew_pairing(&self) {
+        if let Err(error) = pairing::renew(&self.watched.dir) {
+            tracing::warn!(%error, "an earlier copy of the log would not be refused");
+        }
+    }
+
+    fn check_if_due(&mut self) {
+        for _ in 0..self.events.len() {
+            self.is_check_due |= matches!(
+                self.events.try_recv(),
+                Ok((_, GroupEvent::GroupFaulted { .. })) | Err(TryRecvError::Lagged(_))
+            );
+        }
+        let began = Instant::now();
+        self.is_check_due |= began >= self.pause_ends + CHECK_INTERVAL
+            || self.watched.tables.iter().any(LmdbTable::is_suspect);
+        if self.is_check_due && began >= self.pause_ends {
+            self.flaw = self.check();
+            // A check that the stop has cut off is left to the next start.
+            self.is_check_due = !self.runs_after(Duration::ZERO);
+            self.pause_ends = Instant::now() + began.elapsed() * PAUSE_FACTOR;
+        }
+    }
+
+    /// Fails the store for damage that a start would not serve, and returns other damage.
+    fn check(&self) -> Option<String> {
+        let Watched { parts, dir, tables: [log, state], .. } = &self.watched;
+        let mut flaw = None;
+        for (table, is_log) in [(log, true), (state, false)] {
+            match table.check_pages(&|| !self.runs_after(Duration::ZERO)) {
+                Ok(None) => {}
+                Ok(Some(found)) if damage::may_serve(dir, found.is_fatal, is_log) => {
+                    let obstacle = damage::obstacle(dir);
+                    tracing::error!(%found, obstacle, "the node serves on while it is needed");
+                    flaw = Some(found.what);
+                }
+                Ok(Some(found)) => {
+                    parts.storage_failed(found.what);
+                    return None;
+                }
+                Err(error) => tracing::warn!(error = with_causes(&error), "pages stay unchecked"),
+            }
+        }
+        flaw
+    }
+
+    fn leave_if_spared(&self) {
+        let Watched { parts, dir, .. } = &self.watched;
+        let Some(flaw) = &self.flaw else { return };
+        let is_due = rand::random_ratio(1, SURVEY_ROUNDS) && damage::obstacle(dir).is_none();
+        if !is_due || !self.is_spared() {
+            return;
+        }
+        // It leaves first and then asks again. Of two nodes that do so at once, at least one sees that the other has
+        // left, and restarts with its data.
+        parts.storage_failed(flaw.clone());
+        if (0..CONFIRM_TRIES).any(|_| self.runs_after(ROUND) && self.is_spared())
+            && let Err(error) = damage::mark(dir, flaw)
+        {
+            tracing::error!(%error, "the next start will not set the damaged data aside");
+        }
+    }
+
+    /// Whether every group that votes here has a live majority elsewhere, and can send a snapshot.
+    fn is_spared(&self) -> bool {
+        let parts = &self.watched.parts;
+        let health = match tokio::runtime::Builder::new_current_thread().enable_time().build() {
+            Ok(runtime) => runtime.block_on(survey(parts)),
+            Err(error) => {
+                tracing::warn!(%error, "the cluster is not surveyed");
+                return false;
+            }
+        };
+        health.registry.is_some()
+            && health.groups.iter().all(|(id, group)| {
+                let is_here =
+                    group.voters.contains(&parts.node) || group.asked.contains(&parts.node);
+                let others = group.live.iter().filter(|node| **node != parts.node).count();
+                !is_here || (2 * others > group.voters.len() && !health.lacks_snapshots(*id))
+            })
+    }
+
+    fn reason_to_restart(&self) -> Option<String> {
+        let Watched { parts, dir, files, .. } = &self.watched;
+        let may_set_aside = || damage::obstacle(dir).is_none();
+        if let Some(failure) = parts.storage_failure() {
+            // This process may hold the only copy of a deleted file, and a start without a directory begins a new cluster.
+            return (files.replaced().is_none() || may_set_aside()).then(|| failure.to_owned());
+        }
+        let fence =
+            parts.fencing.of_node().filter(|it| matches!(it, NodeFence::OlderCopy { .. }))?;
+        let is_saved = FenceFile::new(dir).load().is_ok_and(|fences| fences.node == Some(fence));
+        (is_saved && may_set_aside()).then(|| fence.to_string())
+    }
+
+    fn note_stop(&self) {
+        if !self.are_stores_in_use() {
+            return;
+        }
+        self.renew_pairing();
+        let is_suspect = self.is_check_due || self.watched.tables.iter().any(LmdbTable::is_suspect);
+        if !is_suspect
+            && self.flaw.is_none()
+            && let Err(error) = damage::note_clean_stop(&self.watched.dir)
+        {
+            tracing::warn!(%error, "the next start checks the whole state");
+        }
+    }
+}
