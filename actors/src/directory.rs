@@ -9,6 +9,7 @@
 //! A cell lives as long as its group is on this node; the addresses in it are replaced at each
 //! restart and absent in between. The lock is held for a copy, never while waiting.
 
+mod bad_blocks;
 pub mod callers;
 pub mod creation;
 mod events;
@@ -30,6 +31,7 @@ use std::time::Duration;
 use polyraft_core::cluster::registry::{GroupRecord, Registry, ReplicaState};
 use polyraft_core::cluster::topic::{PartitionName, TopicId};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
+use polyraft_core::ports::files::Block;
 use polyraft_core::prefetch;
 use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
 use polyraft_core::wire::message::Envelope;
@@ -38,6 +40,7 @@ use tokio::sync::{Notify, broadcast, watch};
 use crate::apply::machine_lease::MachineLease;
 use crate::apply::progress::ApplyProgress;
 use crate::apply::scheduler::{ApplyScheduler, ApplyStatus};
+use crate::directory::bad_blocks::BadBlocks;
 use crate::directory::callers::Callers;
 use crate::directory::events::Events;
 use crate::directory::heartbeats::NodeHeartbeats;
@@ -106,6 +109,8 @@ struct News {
     /// Counts what has changed in any of them.
     changes: AtomicU64,
     events: Events,
+    /// Wakes the block repair.
+    bad_block: Notify,
 }
 
 impl News {
@@ -121,6 +126,7 @@ pub struct GroupCell {
     pub(crate) storage: StorageFacts,
     /// The damage that a backup has met, until the next one has been sent to another replica.
     pub(crate) backup_damage: std::sync::Mutex<Option<String>>,
+    bad_blocks: std::sync::Mutex<BadBlocks>,
     has_left: AtomicBool,
     is_retired: AtomicBool,
     is_damaged: AtomicBool,
@@ -166,6 +172,7 @@ impl GroupCell {
             is_claimed: AtomicBool::new(false),
             storage: StorageFacts::default(),
             backup_damage: Default::default(),
+            bad_blocks: Default::default(),
             has_left: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
@@ -408,6 +415,10 @@ impl ApplyStatus for GroupCell {
 
     fn publish_state_bytes(&self, bytes: Option<u64>) {
         self.state_bytes.store(bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    fn publish_bad_block(&self, block: Block) {
+        self.note_bad_block(block);
     }
 
     fn add_busy_time(&self, time: Duration) {

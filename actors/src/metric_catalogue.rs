@@ -530,6 +530,8 @@ table! {
         => "Tasks that wait in that runtime's global queue.";
     Gauge "polyraft_runtime_workers" Count [] None "a start"
         => "Worker threads of that runtime.";
+    Gauge "polyraft_scrub_age_seconds" Seconds [] None "a start"
+        => "Since the scrub last finished reading this node's replicas, or since the node started.";
     Counter "polyraft_state_flush_bytes_total" Bytes [] Applied LOAD
         => "Bytes of keys and values of applied state that were made durable.";
     Histogram "polyraft_state_flush_duration_seconds" Seconds [] Applied LOAD

@@ -450,10 +450,15 @@ impl Supervisor {
         self.rebuild(group, cell.clone(), pause, actors.clone(), None, ctx);
     }
 
-    /// Takes a faulted replica back into service if its command is skipped by now, or no longer held.
+    /// Takes a faulted replica back into service if its bad block is repaired, or its command is skipped or no longer held.
     fn resume(&mut self, group: GroupId, cell: &GroupCell) -> bool {
         let is_faulted = cell.with_status(|status| matches!(status.health, Health::Faulted(_)));
-        let resumes = is_faulted && !cell.is_damaged() && self.parts.fencing.gate(group).reopen();
+        let is_repaired = is_faulted && cell.take_repaired();
+        if is_repaired {
+            self.parts.fencing.gate(group).forget_stop();
+        }
+        let resumes = is_repaired
+            || is_faulted && !cell.is_damaged() && self.parts.fencing.gate(group).reopen();
         if resumes {
             tracing::info!(%group, "a faulted replica resumes");
             self.rows.remove(&group);

@@ -46,7 +46,10 @@ pub struct FileWrite {
 #[allow(clippy::missing_errors_doc)]
 pub trait FileStore: fmt::Debug + Send + Sync {
     /// Makes all `writes` durable, with the names of new files. After an error any part of them may be written.
+    /// A file that is missing, or ends before its write's offset, is an error.
     fn write(&self, writes: &[FileWrite]) -> io::Result<()>;
+    /// Replaces bytes within a file, durably and under all of its names. It neither creates nor extends one.
+    fn overwrite(&self, folder: Folder, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// All bytes of `range`.
     fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>>;
     /// The folders that exist.

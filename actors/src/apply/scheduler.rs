@@ -27,6 +27,7 @@ use polyraft_core::apply::executor::{self, ApplyFault, Executor};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex};
 use polyraft_core::ports::GroupState;
+use polyraft_core::ports::files::Block;
 use polyraft_core::prefetch;
 
 use crate::apply::backlog::{Backlog, Queries};
@@ -59,6 +60,9 @@ pub trait ApplyStatus: Send + Sync + 'static {
 
     /// Publishes the size that the machine reports.
     fn publish_state_bytes(&self, bytes: Option<u64>);
+
+    /// Publishes a bad block that a query has met.
+    fn publish_bad_block(&self, block: Block);
 
     /// Adds the time of one slice to the machine's busy time.
     fn add_busy_time(&self, time: Duration);
@@ -411,6 +415,7 @@ impl<C: ApplyStatus> Work<C> {
             queries: self.backlog.take_queries(reach),
             entries,
             fault: None,
+            bad_blocks: Vec::new(),
             took: Duration::ZERO,
             open_first: !std::mem::replace(&mut self.opened, true),
             persist: executor.must_persist() && self.flush.may_begin(),
@@ -432,6 +437,9 @@ impl<C: ApplyStatus> Work<C> {
         else {
             return HeldAnswers::default();
         };
+        for block in &ended.bad_blocks {
+            self.apply_ports.iter().for_each(|ports| ports.cell.publish_bad_block(*block));
+        }
         if let Some((index, reason)) = ended.fault.take() {
             self.backlog.put_back(take(&mut ended.entries), take(&mut ended.queries));
             self.fault(index, reason);

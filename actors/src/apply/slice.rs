@@ -16,6 +16,7 @@ use polyraft_core::apply::executor::{ApplyFault, Executor, QueryError};
 use polyraft_core::error::{ReadError, panic_text};
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::ports::files::Block;
 use polyraft_core::time::Moment;
 
 use crate::apply::backlog::Queries;
@@ -39,6 +40,8 @@ pub(super) struct ApplySlice {
     pub took: Duration,
     /// The entry that could not be applied, and why. The executor is then of no use.
     pub fault: Option<(LogIndex, ApplyFault)>,
+    /// Afterwards, those that queries have met. They fault nothing.
+    pub bad_blocks: Vec<Block>,
     /// Whether the machine opens its state first.
     pub open_first: bool,
     /// Whether its own storage is made durable in the end.
@@ -70,7 +73,10 @@ impl ApplySlice {
         self.queries.others = self.answer_some(queries.others, false, &mut now);
         self.took = now.since(started);
         self.persist();
-        if let Some((_, ApplyFault::Damaged(damage))) = &self.fault {
+        // The cell counts bad blocks.
+        if let Some((_, ApplyFault::Damaged(damage))) = &self.fault
+            && Block::of(damage).is_none()
+        {
             note_damage(StoreKind::State, damage);
         }
     }
@@ -147,17 +153,25 @@ impl ApplySlice {
         }
         let ask = if query.of_feed { Executor::read_feed } else { Executor::query };
         // A query changes no state, so its panic is that caller's error, and the replica goes on.
-        let answer = catch_unwind(AssertUnwindSafe(|| ask(&self.executor, &query.query))).map_err(
-            |panic| {
-                let text = panic_text(&*panic);
-                ReadError::Query { group, what: format!("the state machine panicked: {text:.200}") }
+        let answer = match catch_unwind(AssertUnwindSafe(|| ask(&self.executor, &query.query))) {
+            Ok(answer) => answer,
+            Err(panic) => match self.executor.take_damage() {
+                Some(damage) => Err(QueryError::Damaged(damage)),
+                None => {
+                    let what = format!("the state machine panicked: {:.200}", panic_text(&*panic));
+                    return Err(ReadError::Query { group, what });
+                }
             },
-        )?;
+        };
         answer.map_err(|error| match error {
             QueryError::Machine(error) => ReadError::Query { group, what: error.to_string() },
             QueryError::Damaged(damage) => {
                 let what = damage.to_string();
-                self.fault = Some((self.executor.applied().next(), ApplyFault::Damaged(damage)));
+                let next = self.executor.applied().next();
+                match Block::of(&damage) {
+                    Some(block) => self.bad_blocks.push(block),
+                    None => self.fault = Some((next, ApplyFault::Damaged(damage))),
+                }
                 ReadError::Damaged { group, what }
             }
         })

@@ -29,6 +29,8 @@ pub(crate) struct ClusterHandle {
     pub apart: Mutex<BTreeSet<GroupId>>,
     /// The replicas that the reconciler has last asked to have repaired.
     pub damaged: tokio::sync::watch::Sender<Vec<(GroupId, ReplicaId)>>,
+    /// When the last complete round of the scrub ended.
+    pub scrubbed: Mutex<Option<Moment>>,
     /// Held during a change of topics or layouts.
     pub metadata_calls: tokio::sync::Mutex<()>,
     /// Of each group: when it was measured last, its busy time then, and its load in microseconds per second.

@@ -1,4 +1,4 @@
-//! Maintenance: a node's answers to the calls of backups, restores, recoveries and comparisons.
+//! Maintenance: a node's answers to the calls of backups, restores, recoveries, comparisons, scrubs and block repairs.
 //!
 //! ```text
 //! any node ─call═link═→ Reconciler ─answer→ positions, backup, restore, recovery, comparison
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_core::apply::executor::Executor;
-use polyraft_core::cluster::cluster_version::WITH_BACKUPS;
+use polyraft_core::cluster::cluster_version::{WITH_BACKUPS, WITH_DIGESTS};
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::MaintenanceError;
 pub use polyraft_core::maintenance::MaintenanceError::{Refused, Unavailable};
@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use recovery::follow_given_up;
 
-use crate::control::registry_client;
+use crate::control::{block_repair, registry_client, scrub};
 use crate::directory::{GroupAddrs, GroupCell};
 use crate::node::node_parts::NodeParts;
 
@@ -67,9 +67,13 @@ pub async fn call(parts: &Arc<NodeParts>, node: NodeId, call: Kind) -> Outcome<A
     answered.map_err(|error| error.about(format_args!("node {node}")))
 }
 
-async fn call_peer(parts: &NodeParts, node: NodeId, call: Kind) -> Outcome<Answer> {
+pub(super) async fn call_peer(parts: &NodeParts, node: NodeId, call: Kind) -> Outcome<Answer> {
+    let needed = match call {
+        Kind::Scrub(_) | Kind::ReadBlock(_) => WITH_DIGESTS,
+        _ => WITH_BACKUPS,
+    };
     let version = parts.directory.beats.versions().get(&node).copied();
-    if is_connected(parts, node) && version.is_some_and(|version| version < WITH_BACKUPS) {
+    if is_connected(parts, node) && version.is_some_and(|version| version < needed) {
         return Err(Refused("it runs an earlier version: upgrade it first".into()));
     }
     let body = RegistryBody::Maintain(Call { kind: Some(call) }.encode_to_vec().into());
@@ -118,6 +122,8 @@ async fn carry_out(parts: &Arc<NodeParts>, call: Kind) -> Outcome<Answer> {
             Kind::Differs(call) => comparison::fence(parts, &call)?,
             Kind::GiveUp(call) => recovery::give_up(parts, &call).await?,
             Kind::Recover(call) => recovery::recover(parts, call).await?,
+            Kind::Scrub(call) => answer.scrubbed = Some(scrub::answer(parts, call).await?),
+            Kind::ReadBlock(call) => answer.part = block_repair::answer(parts, call).await?,
         }
         Ok(())
     };
@@ -132,7 +138,7 @@ async fn until(is_so: impl Fn() -> bool) {
 }
 
 /// This node's replica of a group, and its actors.
-fn running(parts: &NodeParts, group: u64) -> Outcome<(Arc<GroupCell>, Arc<GroupAddrs>)> {
+pub(super) fn running(parts: &NodeParts, group: u64) -> Outcome<(Arc<GroupCell>, Arc<GroupAddrs>)> {
     let cell = parts.directory.group(GroupId::new(group)).filter(|cell| cell.is_stored());
     let cell = cell.ok_or_else(|| Unavailable("it has no replica".into()))?;
     match (cell.status().health, cell.addrs()) {
@@ -147,7 +153,7 @@ fn restarted() -> MaintenanceError {
 }
 
 /// Runs `job` on a worker, between two slices of the group.
-async fn with_executor<T: Send + 'static>(
+pub(super) async fn with_executor<T: Send + 'static>(
     addrs: &GroupAddrs,
     job: impl FnOnce(&mut Executor) -> T + Send + 'static,
 ) -> Outcome<T> {
@@ -157,7 +163,7 @@ async fn with_executor<T: Send + 'static>(
 }
 
 /// Runs `job` on a worker.
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     parts: &NodeParts,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Outcome<T> {

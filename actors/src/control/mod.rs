@@ -1,6 +1,7 @@
 //! The control plane: the registry's client, the reconciler, and checks of the cluster's health.
 
 pub mod balancing;
+mod block_repair;
 mod caller_check;
 pub mod checked_change;
 pub mod fixed_groups;
@@ -13,6 +14,7 @@ pub mod readiness;
 pub mod reconciler;
 pub mod registry_client;
 mod repair;
+pub mod scrub;
 mod steps;
 pub mod survey;
 pub mod version_raise;

@@ -36,8 +36,8 @@ use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
-    balancing, caller_check, holds, leader_calls, readiness, registry_client, repair, survey,
-    version_raise,
+    balancing, block_repair, caller_check, holds, leader_calls, readiness, registry_client, repair,
+    scrub, survey, version_raise,
 };
 use crate::messages::group::GetProgress;
 use crate::messages::reconciler::{Called, RegistryArrived};
@@ -92,6 +92,7 @@ impl Reconciler {
         self.heed_callers();
         self.parts.save_fences();
         self.parts.slots.transfers.sweep();
+        scrub::record_age(&self.parts);
         if self.is_reconciling || self.parts.is_stopping() || self.parts.fencing.of_node().is_some()
         {
             return;
@@ -464,6 +465,8 @@ impl Actor for Reconciler {
         ctx.spawn(balancing::run(self.parts.clone()).into_actor(self));
         ctx.spawn(comparison::run(self.parts.clone()).into_actor(self));
         ctx.spawn(repair::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(block_repair::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(scrub::run(self.parts.clone()).into_actor(self));
     }
 }
 

@@ -244,11 +244,12 @@ async fn read(parts: &NodeParts, position: Position) -> Result<Bytes, String> {
     read_of(parts, holder, position).await
 }
 
-/// Reads every row of a peer's replica, which checks them on the way.
-pub(crate) async fn read_all_of(parts: &NodeParts, holder: NodeId) -> Result<(), String> {
+/// Reads every row of this node's replica, which checks them on the way.
+pub(crate) async fn read_all_own(parts: &NodeParts) -> Result<(), String> {
     let mut reader = Reader::new(0);
     while let Some(position) = reader.position() {
-        let update = reader.take(read_of(parts, holder, position).await?);
+        let page = read_own(parts, &position).await.ok_or("its replica does not answer")?;
+        let update = reader.take(page);
         update.map_err(|error| format!("its answer is invalid: {error}"))?;
     }
     Ok(())

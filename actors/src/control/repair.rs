@@ -7,22 +7,22 @@
 //! Promise: a damaged replica keeps its data while the leader's copy is damaged too. It may have the only good copy of a block.
 //! Only the leader is verified: it sends the snapshot, and to take another damaged follower out now would cost the quorum.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft_core::cluster::registry::{Command, REGISTRY_GROUP};
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
-use polyraft_core::maintenance::full_read::FullRead;
-use polyraft_core::maintenance::proto::call::Kind;
-use polyraft_core::maintenance::proto::{Hash, Hashed};
+use polyraft_core::maintenance::proto::Scrub;
 use polyraft_core::mutation::Mutation;
+use polyraft_core::snapshot::pace::Pace;
 use tokio::sync::{Mutex, Semaphore};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
-use crate::control::maintenance::{self, Outcome, Refused, Unavailable};
+use crate::control::maintenance::{Outcome, Refused, Unavailable};
 use crate::control::registry_client::{self, ANSWER_MAX};
+use crate::control::scrub;
 use crate::directory::GroupCell;
 use crate::directory::router::GroupRouter;
 use crate::node::node_parts::NodeParts;
@@ -31,10 +31,11 @@ use crate::node::node_parts::NodeParts;
 const CALLS_MAX: usize = 32;
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The pause doubles with each refusal, up to this. A refusal ends with another leader, an upgrade, or a repair of the source.
+const PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 /// A read of the source that has ended or paused for longer begins again.
 const READ_AGE_MAX: Duration = Duration::from_secs(10 * 60);
-/// How the error of the default `OwnStorage::visit_rows` ends, also from a node of release 0.1.2.
-const SHOWS_NO_ROWS: &str = "show its rows: it is not implemented";
+const NOT_NEEDED: &str = "it is being deleted, or its bad block is repaired";
 
 /// Names the replicas that are to be replaced. A pass of the reconciler repeats those that still are.
 pub(super) fn request(parts: &NodeParts, damaged: Vec<(GroupId, ReplicaId)>) {
@@ -46,18 +47,23 @@ pub(super) fn request(parts: &NodeParts, damaged: Vec<(GroupId, ReplicaId)>) {
 /// Runs one repair for each replica that is requested.
 pub(super) async fn run(parts: Arc<NodeParts>) {
     let mut requested = parts.slots.cluster.damaged.subscribe();
-    let limits = Arc::new(Limits { calls: Semaphore::new(CALLS_MAX), rate: Mutex::new(()) });
-    let (mut repairs, mut begun) = (JoinSet::new(), BTreeSet::new());
+    let pace = Mutex::new(Pace::new(parts.settings.balance.bytes_per_second));
+    let limits = Arc::new(Limits { calls: Semaphore::new(CALLS_MAX), pace });
+    let mut repairs = JoinSet::<()>::new();
+    let mut begun = BTreeMap::<(GroupId, ReplicaId), AbortHandle>::new();
     while requested.changed().await.is_ok() {
-        while let Some(Ok(ended)) = repairs.try_join_next() {
-            begun.remove(&ended);
-        }
-        for &(group, replica) in requested.borrow_and_update().iter() {
-            if begun.insert((group, replica)) {
-                let (parts, limits) = (parts.clone(), limits.clone());
-                let (read, last_read) = Default::default();
-                repairs.spawn(Repair { parts, limits, group, replica, read, last_read }.run());
+        while let Some(ended) = repairs.try_join_next() {
+            if let Err(error) = ended {
+                tracing::error!(%error, "a repair has failed, and begins again");
             }
+        }
+        begun.retain(|_, task| !task.is_finished());
+        for &(group, replica) in requested.borrow_and_update().iter() {
+            begun.entry((group, replica)).or_insert_with(|| {
+                let (parts, limits) = (parts.clone(), limits.clone());
+                let repair = Repair { parts, limits, group, replica, next: None, last_read: None };
+                repairs.spawn(repair.run())
+            });
         }
     }
 }
@@ -65,8 +71,8 @@ pub(super) async fn run(parts: Arc<NodeParts>) {
 /// What the repairs of a node share.
 struct Limits {
     calls: Semaphore,
-    /// Held during the pause that a range costs.
-    rate: Mutex<()>,
+    /// Held during the pause that a step costs.
+    pace: Mutex<Pace>,
 }
 
 struct Repair {
@@ -74,24 +80,31 @@ struct Repair {
     limits: Arc<Limits>,
     group: GroupId,
     replica: ReplicaId,
-    read: FullRead,
+    /// The next step of the source's scrub; `None` at its end.
+    next: Option<Scrub>,
     /// The node whose copy is read, and when it answered last.
     last_read: Option<(NodeId, Instant)>,
 }
 
 impl Repair {
     /// Tries until the registry has agreed, or the replica is gone.
-    async fn run(mut self) -> (GroupId, ReplicaId) {
-        let mut logged = String::new();
+    async fn run(mut self) {
+        let mut logged = None;
+        let mut pause = PAUSE;
         while let Some(cell) = self.cell() {
-            let Err(why) = self.attempt(cell).await.map_err(|why| why.to_string()) else { break };
-            if why != logged {
-                tracing::warn!(group = %self.group, why, "a damaged replica is kept for now");
-                logged = why;
+            let leader = self.leader();
+            let Err(why) = self.attempt(cell).await else { return };
+            pause = if matches!(why, Refused(_)) { (2 * pause).min(PAUSE_MAX) } else { PAUSE };
+            if logged.as_ref() != Some(&why) {
+                tracing::warn!(group = %self.group, %why, "a damaged replica is kept for now");
+                logged = Some(why);
             }
+            let until = Instant::now() + pause;
             sleep(PAUSE).await;
+            while Instant::now() < until && self.leader() == leader && self.cell().is_some() {
+                sleep(PAUSE).await;
+            }
         }
-        (self.group, self.replica)
     }
 
     /// The damaged replica, while it is here. The id of an unreadable one is 0.
@@ -120,43 +133,28 @@ impl Repair {
         if self.leader() != Some(leader) {
             return Err(Unavailable("the leader has changed".into()));
         }
+        self.cell().ok_or_else(|| Unavailable(NOT_NEEDED.into()))?;
         registry_client::tell(parts, Command::ReplaceReplica { group, replica }).await?;
         Ok(())
     }
 
-    /// Has a node read its copy, or the rest of it. Damage takes that replica out of service.
+    /// Has a node scrub its copy, or the rest of it, at the rate of snapshots.
     async fn verify(&mut self, source: NodeId) -> Outcome<()> {
         let group = self.group;
-        if group == REGISTRY_GROUP {
-            return registry_client::read_all_of(&self.parts, source).await.map_err(Unavailable);
-        }
         if self.last_read.is_none_or(|(node, at)| node != source || at.elapsed() > READ_AGE_MAX) {
             tracing::info!(%group, %source, "verifying the source of a repair");
-            (self.read, self.last_read) = (FullRead::default(), Some((source, Instant::now())));
+            self.next = Some(scrub::first_step(group));
+            self.last_read = Some((source, Instant::now()));
         }
-        while let Some(question) = self.read.question(group) {
-            self.cell().ok_or_else(|| Unavailable("it is being deleted".into()))?;
-            match self.ask(source, question).await {
-                Err(Refused(why)) if why.ends_with(SHOWS_NO_ROWS) => {
-                    tracing::warn!(%group, why, "the source of a repair cannot be verified");
-                    break;
-                }
-                range => self.read.take(range?),
-            }
+        while let Some(step) = self.next.clone() {
+            self.cell().ok_or_else(|| Unavailable(NOT_NEEDED.into()))?;
+            let _turn = self.limits.calls.acquire().await;
+            let read = scrub::ask(&self.parts, source, step).await?;
+            let mut pace = self.limits.pace.lock().await;
+            scrub::pay(&self.parts, &mut pace, read.bytes).await;
+            self.next = scrub::verdict(source, group, read)?;
             self.last_read = Some((source, Instant::now()));
         }
         Ok(())
-    }
-
-    /// One range, at the rate of snapshots.
-    async fn ask(&self, source: NodeId, question: Hash) -> Outcome<Hashed> {
-        let _turn = self.limits.calls.acquire().await;
-        let answer = maintenance::call(&self.parts, source, Kind::Hash(question)).await?;
-        let other = || Unavailable(format!("node {source} answers something else"));
-        let range = answer.hashed.ok_or_else(other)?;
-        let rate = self.parts.settings.balance.bytes_per_second.max(1);
-        let _paying = self.limits.rate.lock().await;
-        sleep(Duration::from_secs_f64(range.bytes as f64 / rate as f64)).await;
-        Ok(range)
     }
 }

@@ -11,8 +11,10 @@ use polyraft_core::cluster::cluster_version;
 use polyraft_core::cluster::leadership::InSyncConfig;
 use polyraft_core::cluster::peer_data::{PeerRegister, Replacement};
 use polyraft_core::cluster::registry::NodeProfile;
+use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::comparison::CompareConfig;
+use polyraft_core::ports::files::Block;
 use polyraft_core::ports::state_machine::StateMachine;
 use polyraft_core::ports::{
     Contact, LogReader, LogStore, PeerAddress, StateStore, StorageError, Transport,
@@ -41,6 +43,7 @@ use crate::disk::state_flusher::{StateFlusher, StateFlusherConfig};
 use crate::group::log_share::LogShare;
 use crate::messages::disk::Appends;
 use crate::messages::group::ApplyFailed;
+use crate::messages::store_kind::{StoreKind, note_damage};
 use crate::messages::supervisor::{
     GroupFailed, GroupRefused, GroupStored, InstallGroup, RemoveGroup, ReplicaStale, StorageFailed,
     Supervise,
@@ -440,6 +443,22 @@ impl NodeParts {
     /// Why the stores failed, if one did.
     pub fn storage_failure(&self) -> Option<&str> {
         self.slots.disk.failure.get().map(String::as_str)
+    }
+
+    /// Acts on damage that a read of a group's state has met. A bad block is repaired in place; for anything else the replica
+    /// leaves service, to be replaced.
+    pub(crate) fn heed_damage(&self, group: GroupId, damage: &StorageError) {
+        match (Block::of(damage), self.directory.group(group)) {
+            (Some(block), Some(cell)) => cell.note_bad_block(block),
+            _ => {
+                note_damage(StoreKind::State, damage);
+                self.quarantine(
+                    group,
+                    format!("the state is damaged: {}", with_causes(damage)),
+                    true,
+                );
+            }
+        }
     }
 
     /// Takes one group out of service on this node; everything else goes on. If its data is damaged, its peers may

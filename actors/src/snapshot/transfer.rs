@@ -41,7 +41,6 @@ use crate::messages::snapshot::{
     EndSnapshot, FetchSnapshot, ReadChunk, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
     SnapshotArrived, SnapshotId,
 };
-use crate::messages::store_kind::{StoreKind, note_damage};
 use crate::messages::supervisor::InstallGroup;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::guard::{DownGuard, killable};
@@ -300,8 +299,7 @@ impl SnapshotTransfer {
             (Err(error), _) => {
                 // Every later snapshot would fail at the same place, for as long as this replica leads.
                 if error.is_damage() && given.export.is_none() {
-                    note_damage(StoreKind::State, &error);
-                    self.parts.quarantine(group, with_causes(&error), true);
+                    self.parts.heed_damage(group, &error);
                 }
                 with_causes(&error)
             }

@@ -16,6 +16,7 @@ use actix::prelude::*;
 use polyraft_core::apply::executor::ApplyFault;
 use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::error::with_causes;
+use polyraft_core::ports::files::Block;
 use polyraft_core::status::GroupEvent;
 
 use crate::messages::group::ApplyFailed;
@@ -67,6 +68,12 @@ impl Handler<ApplyFailed> for FaultCollector {
         let ApplyFailed { group, index, reason, .. } = failed;
         if let ApplyFault::OwnStorageAhead { applied, durable } = reason {
             self.parts.note_fence(group, ReplicaFence::StorageAhead { applied, durable });
+        }
+        if let ApplyFault::Damaged(damage) = &reason
+            && let Some(block) = Block::of(damage)
+            && let Some(cell) = self.parts.directory.group(group)
+        {
+            cell.note_stopped_by(block);
         }
         let is_damaged =
             matches!(reason, ApplyFault::Damaged(_) | ApplyFault::OwnStorageBehind { .. });

@@ -281,8 +281,8 @@ pub enum ReadError {
         /// What the state machine said.
         what: String,
     },
-    /// The read met damage on this node's disk, for which the group is now faulted here. Retry at
-    /// another node.
+    /// The read met damage on this node's disk, for which the group is now faulted here, unless it is a bad block of a
+    /// state file. Retry at another node, or after the repair.
     #[error("group {group}: the state on this node is damaged: {what}")]
     Damaged {
         /// The group.

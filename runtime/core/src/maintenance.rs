@@ -4,7 +4,6 @@
 
 pub mod comparison;
 pub mod frames;
-pub mod full_read;
 pub mod survivors;
 
 /// The messages of `proto/maintenance.proto`.

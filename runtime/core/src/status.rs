@@ -57,7 +57,7 @@ impl Health {
         }
     }
 
-    /// Whether the group is out of service here. Only the skip of a command brings a faulted one back.
+    /// Whether the group is out of service here. Only the skip of a command, or the repair of a block, brings a faulted one back.
     pub const fn is_out(&self) -> bool {
         matches!(self, Self::Faulted(_) | Self::Stopped)
     }

@@ -98,7 +98,7 @@ impl DiskFiles {
         let path = self.path(folder, file);
         let named = |error: io::Error| match error.kind() {
             ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::IsADirectory => {
-                io::Error::other(format!("{}: {error}", path.display()))
+                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
             }
             _ => error,
         };
@@ -185,6 +185,15 @@ impl FileStore for DiskFiles {
             files.collect::<io::Result<Vec<_>>>()?.iter().try_for_each(File::sync_data)?;
         }
         sync_all(changed)
+    }
+
+    fn overwrite(&self, folder: Folder, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let file = File::options().write(true).open(self.path(folder, file))?;
+        if file.metadata()?.len() < offset + bytes.len() as u64 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        file.write_all_at(bytes, offset)?;
+        file.sync_data()
     }
 
     fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>> {

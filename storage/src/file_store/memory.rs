@@ -69,12 +69,23 @@ impl FileStore for MemoryFiles {
                 disk.forget_unnamed();
             }
             let (content, bytes) = (disk.content((*folder, *file))?, pieces.concat());
+            if (content.len() as u64) < *offset {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
             let range = *offset as usize..*offset as usize + bytes.len().min(bytes_left);
             content.resize(content.len().max(range.end), 0);
             bytes_left -= range.len();
             content[range.clone()].copy_from_slice(&bytes[..range.len()]);
         }
         fault.map_or(Ok(()), |(_, error)| Err(error.into()))
+    }
+
+    fn overwrite(&self, folder: Folder, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut disk = self.lock();
+        let range = offset as usize..offset as usize + bytes.len();
+        let place = disk.content((folder, file))?.get_mut(range);
+        place.ok_or(ErrorKind::UnexpectedEof)?.copy_from_slice(bytes);
+        Ok(())
     }
 
     fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>> {

@@ -100,14 +100,31 @@ impl<T: TableStore> TableStateStore<T> {
         self.write_durably(&writes)
     }
 
-    /// Any failure but `Full` poisons, as that of a transaction does.
+    /// A missing or short file is damage of its group. Any other failure but `Full` poisons, as that of a transaction does.
     pub(super) fn write_durably(&self, writes: &[FileWrite]) -> Result<(), StorageError> {
         if writes.is_empty() {
             return Ok(());
         }
         self.table.note_files_beside();
+        let mut damage = None;
         self.poisoning(|| {
-            self.files.write(writes).map_err(|error| failed("writing state files", error))
+            let Err(error) = self.files.write(writes) else { return Ok(()) };
+            damage = self.short_file(writes, &error);
+            if damage.is_some() { Ok(()) } else { Err(failed("writing state files", error)) }
+        })?;
+        damage.map_or(Ok(()), Err)
+    }
+
+    /// The damage, if `writes` have failed because a file does not reach the place of its append.
+    fn short_file(&self, writes: &[FileWrite], error: &io::Error) -> Option<StorageError> {
+        use ErrorKind::{IsADirectory, NotFound, UnexpectedEof};
+        if !matches!(error.kind(), NotFound | UnexpectedEof | IsADirectory) {
+            return None;
+        }
+        writes.iter().find_map(|FileWrite { folder, file, offset, .. }| {
+            let bytes = self.files.list(*folder).ok()?.get(file).copied().unwrap_or(0);
+            let what = format!("only {bytes} of its {offset} bytes are there");
+            (bytes < *offset).then(|| files::damage(folder.group, *file, what))
         })
     }
 

@@ -126,6 +126,19 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         read(&*self.files, folder(group, self.placement(group)?.side), file, range)
     }
 
+    fn mend(&self, group: GroupId, block: files::Block, peer: &[u8]) -> Result<bool, StorageError> {
+        // Looked up once: if a snapshot is installed meanwhile, the write still goes to the folder that was read.
+        let own_folder = folder(group, self.placement(group)?.side);
+        let Some(end) = self.end(group, block.file)? else { return Ok(false) };
+        let Some(span) = block.span(end) else { return Ok(false) };
+        let own = read(&*self.files, own_folder, block.file, span.clone())?;
+        let Some(bytes) = block.mended(end, &own, peer) else { return Ok(false) };
+        self.files
+            .overwrite(own_folder, block.file, span.start, &bytes)
+            .map_err(|error| super::files::failed("repairing a state file", error))?;
+        Ok(true)
+    }
+
     fn prepare(&self, group: GroupId) -> Result<bool, StorageError> {
         let (side, mut received) = (self.placement(group)?.side, self.received(group));
         let (own, other) = (folder(group, side), folder(group, side.other()));

@@ -20,7 +20,6 @@ use crate::directory::own_export::OwnExport;
 use crate::directory::{GroupAddrs, GroupCell};
 use crate::messages::group::ConfirmIndex;
 use crate::messages::snapshot::{ReadChunk, ReadSnapshot};
-use crate::messages::store_kind::{StoreKind, note_damage};
 use crate::node::node_parts::NodeParts;
 use crate::node::transfers::Source;
 use crate::runtime::mailbox::deliver_fact;
@@ -48,8 +47,10 @@ impl Source {
         self.reading = None;
         let read = read.map_err(|_| restarted())?;
         if let Some(damage) = read.as_ref().err().filter(|error| error.is_damage()) {
-            // It stays in service: it may be the last one.
-            note_damage(StoreKind::State, damage);
+            // A state that is being deleted or replaced may look damaged.
+            if self.export.is_none() && self.cell.addrs().is_some() {
+                parts.heed_damage(self.group, damage);
+            }
             *self.cell.backup_damage.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some(with_causes(damage));
         }

@@ -24,7 +24,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::positions::{self, ask_all};
 use super::{Outcome, Refused, call, running, with_executor};
-use crate::messages::store_kind::{StoreKind, note_damage};
 use crate::node::node_parts::NodeParts;
 
 /// How long a replica waits for the entry that it was asked for.
@@ -212,8 +211,7 @@ pub(super) async fn hash(parts: &NodeParts, call: Hash) -> Outcome<Hashed> {
     hashed.map_err(|error| match &error {
         QueryError::Machine(error) => Refused(with_causes(error)),
         QueryError::Damaged(damage) => {
-            note_damage(StoreKind::State, damage);
-            parts.quarantine(group, error.to_string(), true);
+            parts.heed_damage(group, damage);
             Refused(error.to_string())
         }
     })

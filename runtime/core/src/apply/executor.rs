@@ -18,8 +18,10 @@
 //! that the machine cannot reach, so that replicas, replays and restarts agree on it.
 
 mod maintenance;
+mod scrub;
 
 pub use maintenance::Job;
+pub use scrub::ScrubStep;
 
 use crate::apply::feed::{Cursor, Feed};
 use crate::apply::files::{FileAnswer, FileQuery};
@@ -109,7 +111,7 @@ pub enum QueryError {
     /// The machine refused it.
     #[error("the state machine cannot answer")]
     Machine(#[source] ApplyError),
-    /// It met a damaged row: the group must be faulted and the executor dropped.
+    /// It met damage. Unless that is a bad block of a file, the group must be faulted and the executor dropped.
     #[error("the state is damaged: {0}")]
     Damaged(#[source] StorageError),
 }
@@ -375,6 +377,11 @@ impl Executor {
             let page = self.state.noted(self.feed.page(&*self.state.state, cursor, self.applied()));
             Ok(page?.encode_to_vec().into())
         }))
+    }
+
+    /// The damage that a query has met before it panicked.
+    pub fn take_damage(&self) -> Option<StorageError> {
+        self.state.damage.take()
     }
 
     fn answered<T>(&self, answer: Result<T, ApplyError>) -> Result<T, QueryError> {

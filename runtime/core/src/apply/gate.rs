@@ -143,6 +143,12 @@ impl ApplyGate {
         is_decided
     }
 
+    /// Forgets where the replica has stopped: the cause was damage, which is repaired.
+    pub fn forget_stop(&self) {
+        let mut notes = self.notes();
+        (notes.stop, notes.panic) = (None, None);
+    }
+
     pub(super) fn set_version(&self, version: u32) {
         self.notes().version = Some(version);
     }

@@ -72,11 +72,17 @@ impl MachineState {
 
     /// Remembers the damage that a read met, if any.
     pub fn noted<T>(&self, read: Result<T, StateError>) -> Result<T, StateError> {
-        if let Err(StateError::Storage(error)) = &read
-            && let StorageError::Corrupt { group, what } = error
-        {
-            let damage = StorageError::Corrupt { group: *group, what: what.clone() };
-            self.damage.replace(Some(damage));
+        match &read {
+            Err(StateError::Storage(StorageError::Corrupt { group, what })) => {
+                let damage = StorageError::Corrupt { group: *group, what: what.clone() };
+                self.damage.replace(Some(damage));
+            }
+            // It must not hide a damaged row, which takes the replica out of service.
+            Err(StateError::Storage(StorageError::BadBlock { group, file, block })) => {
+                let damage = StorageError::BadBlock { group: *group, file: *file, block: *block };
+                self.damage.borrow_mut().get_or_insert(damage);
+            }
+            _ => {}
         }
         read
     }

@@ -33,6 +33,8 @@ pub struct Inventory {
     pub replicas: BTreeMap<GroupId, HeldReplica>,
     /// Those whose own storage has no snapshots.
     pub fixed: BTreeSet<GroupId>,
+    /// See [`NodeHealth::bad_blocks`].
+    pub bad_blocks: u64,
 }
 
 /// One replica, as its node sees it.
@@ -136,6 +138,8 @@ pub struct NodeHealth {
     pub has_new_disk: bool,
     /// Whether it has answered this survey, or cannot be asked. A link outlasts a killed node by seconds.
     pub has_answered: bool,
+    /// Blocks of its state files that are known to be bad, and are not repaired yet. Reads of them fail there.
+    pub bad_blocks: u64,
 }
 
 /// One group.
@@ -234,6 +238,7 @@ impl Survey {
                 would_bootstrap: is_alone && ids.len() > 1,
                 has_new_disk,
                 has_answered: self.inventories.contains_key(&node) || self.is_older(node),
+                bad_blocks: self.inventories.get(&node).map_or(0, |own| own.bad_blocks),
             }
         };
         ids.iter().map(|node| (*node, health(*node))).collect()

@@ -27,13 +27,13 @@ const NARROWING: u32 = 8;
 /// Attempts at one range before replicas that keep another pace are left out.
 const MISSES_MAX: u32 = 12;
 
-/// How often replicas are compared.
+/// How often replicas are compared and scrubbed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CompareConfig {
-    /// Between two comparisons of the groups that this node leads: 1 s to 365 days, or zero for none. Default 24 h.
+    /// Between two comparisons of the groups that this node leads, and between two scrubs of its replicas: 1 s to 365 days, or zero for none. Default 24 h.
     pub interval: Duration,
-    /// What each replica reads for them, from 64 KiB. Default 8 MiB.
+    /// What each replica reads for a comparison, and this node for its scrub, from 64 KiB. Default 8 MiB.
     pub bytes_per_second: u64,
 }
 

@@ -63,6 +63,83 @@ pub fn damage(group: GroupId, file: u64, what: impl std::fmt::Display) -> Storag
     StorageError::Corrupt { group, what: format!("state file {file}: {what}") }
 }
 
+/// One block of a group's files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Block {
+    /// The file.
+    pub file: u64,
+    /// Its place in the file, from 0.
+    pub number: u64,
+}
+
+impl Block {
+    /// The block `number` of `file`.
+    pub fn new(file: u64, number: u64) -> Self {
+        Self { file, number }
+    }
+
+    /// The block that an error names, if it is [`StorageError::BadBlock`].
+    pub fn of(error: &StorageError) -> Option<Self> {
+        match error {
+            StorageError::BadBlock { file, block, .. } => Some(Self::new(*file, *block)),
+            _ => None,
+        }
+    }
+
+    /// The stored bytes that its check needs: the previous block's checksum, and itself. `None` if the file ends before it.
+    pub fn span(self, end: FileEnd) -> Option<Range<u64>> {
+        let start = self.number.checked_mul(BLOCK_BYTES).filter(|start| *start < end.stored)?;
+        Some(start.saturating_sub(CRC_BYTES)..end.stored.min(start + BLOCK_BYTES))
+    }
+
+    /// Whether the bytes of its [span](Self::span) match their checksums.
+    pub fn is_sound(self, end: FileEnd, span: &[u8]) -> bool {
+        self.check(end, span).is_ok()
+    }
+
+    /// A sound span, made of this replica's bytes and a peer's. Either may be damaged in its data or in the checksum before that.
+    ///
+    /// The checksum behind the data is never the peer's: a replica whose file differs has blocks that are sound in themselves.
+    /// If that checksum is the damage, the next block is bad too, and its repair restores it.
+    pub fn mended(self, end: FileEnd, own: &[u8], peer: &[u8]) -> Option<Vec<u8>> {
+        let span = self.span(end)?;
+        if own.len() as u64 != span.end - span.start || peer.len() != own.len() {
+            return None;
+        }
+        let data_start = (self.number * BLOCK_BYTES - span.start) as usize;
+        let data_end = own.len().min(data_start + DATA_BYTES as usize);
+        let crc_of_row = end.crc.to_le_bytes();
+        let is_last = span.end == end.stored;
+        let crc = if is_last { &crc_of_row[..own.len() - data_end] } else { &own[data_end..] };
+        let mut sound = [(peer, peer), (own, peer), (peer, own), (own, own)]
+            .into_iter()
+            .map(|(before, data)| {
+                [&before[..data_start], &data[data_start..data_end], crc].concat()
+            })
+            .filter(|bytes| self.is_sound(end, bytes));
+        // A flipped bit in the checksum before and one in the data can cancel out. Then two different spans are sound.
+        let first = sound.next()?;
+        sound.all(|other| other == first).then_some(first)
+    }
+
+    /// [`FileEnd::towards`], for stored bytes from the start of its span on.
+    fn check(self, end: FileEnd, bytes: &[u8]) -> Result<FileEnd, u64> {
+        if self.number == 0 {
+            return FileEnd::empty(self.file).towards(end, bytes);
+        }
+        let (crc, rest) = bytes.split_first_chunk().ok_or(self.number)?;
+        let start = FileEnd { stored: self.number * BLOCK_BYTES, crc: u32::from_le_bytes(*crc) };
+        start.towards(end, rest)
+    }
+}
+
+impl std::fmt::Display for Block {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "block {} of state file {}", self.number, self.file)
+    }
+}
+
 /// How far a file reaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileEnd {
@@ -116,19 +193,31 @@ impl FileEnd {
     }
 
     /// The end behind the next `stored` bytes of the file; `None` if a block of them does not match its checksum.
-    pub fn after(mut self, mut stored: &[u8]) -> Option<Self> {
+    pub fn after(self, stored: &[u8]) -> Option<Self> {
+        self.follow(stored).ok()
+    }
+
+    /// As [`Self::after`], within a file that has this `end`. The error is the number of the first bad block.
+    pub(crate) fn towards(self, end: Self, stored: &[u8]) -> Result<Self, u64> {
+        let reached = self.follow(stored)?;
+        let last_block = end.stored.saturating_sub(1) / BLOCK_BYTES;
+        if reached.stored < end.stored || reached == end { Ok(reached) } else { Err(last_block) }
+    }
+
+    fn follow(mut self, mut stored: &[u8]) -> Result<Self, u64> {
         while !stored.is_empty() {
+            let block = self.stored / BLOCK_BYTES;
             if let (_, Some(crc)) = self.fill(&mut stored) {
-                stored = stored.strip_prefix(&crc)?;
+                stored = stored.strip_prefix(&crc).ok_or(block)?;
             }
         }
-        Some(self)
+        Ok(self)
     }
 
     /// Up to `bytes_max` of the file's data from `position` on, checked. `read` gives a range of the stored bytes.
     ///
     /// # Errors
-    /// That of `read`, or [`StorageError::Corrupt`].
+    /// That of `read`, or [`StorageError::BadBlock`].
     pub fn read<E: From<StorageError>>(
         self,
         (group, file): (GroupId, u64),
@@ -143,15 +232,9 @@ impl FileEnd {
         let before = from.min(CRC_BYTES) as usize;
         let mut bytes =
             read(from - before as u64..self.stored.min(until.div_ceil(DATA_BYTES) * BLOCK_BYTES))?;
-        let start = match bytes.first_chunk().filter(|_| from > 0) {
-            Some(crc) => Self { stored: from, crc: u32::from_le_bytes(*crc) },
-            None => Self::empty(file),
-        };
-        let end =
-            start.after(&bytes[before..]).filter(|end| end.stored < self.stored || *end == self);
-        end.ok_or_else(|| {
-            damage(group, file, format_args!("a checksum between bytes {position} and {until}"))
-        })?;
+        Block::new(file, position / DATA_BYTES)
+            .check(self, &bytes)
+            .map_err(|block| StorageError::BadBlock { group, file, block })?;
         // The first block's data stays where it is, and the others' moves up to it.
         for block in 1..(bytes.len() - before).div_ceil(BLOCK_BYTES as usize) {
             let at = before + block * BLOCK_BYTES as usize;
@@ -190,6 +273,13 @@ pub trait StateFiles: Sync {
     /// As for [`Self::ends`].
     fn stored(&self, group: GroupId, file: u64, range: Range<u64>)
     -> Result<Vec<u8>, StorageError>;
+
+    /// Writes a block in place, durably, if it can be [mended](Block::mended) with a peer's bytes of its span. Returns whether it
+    /// could. Flushes may go on meanwhile, and the group need not be open.
+    ///
+    /// # Errors
+    /// The file cannot be read or written. The store is not poisoned.
+    fn mend(&self, group: GroupId, block: Block, peer: &[u8]) -> Result<bool, StorageError>;
 
     /// Does a piece of making room for a snapshot, in the place of [`StateSnapshots::clear`](super::StateSnapshots::clear). The
     /// snapshot begins with the group's own files, and with what has come of an earlier one. Returns whether there is more to do.
@@ -246,7 +336,59 @@ mod tests {
             let mut bytes = whole.clone();
             bytes[at as usize] ^= 1;
             let error = read(end, &bytes, (at / BLOCK_BYTES * DATA_BYTES, 1)).expect_err("damage");
-            assert!(error.is_damage(), "at {at}: {error}");
+            assert_eq!(Block::of(&error), Some(Block::new(FILE.1, at / BLOCK_BYTES)), "at {at}");
+        }
+    }
+
+    /// Mends what it can, from the last block to the first.
+    fn mend(end: FileEnd, own: &mut [u8], peer: &[u8]) {
+        for number in (0..end.stored.div_ceil(BLOCK_BYTES)).rev() {
+            let block = Block::new(FILE.1, number);
+            let span = block.span(end).expect("it is in the file");
+            let span = span.start as usize..span.end as usize;
+            if let Some(bytes) = block.mended(end, &own[span.clone()], &peer[span.clone()]) {
+                own[span].copy_from_slice(&bytes);
+            }
+        }
+    }
+
+    fn flipped(whole: &[u8], at: u64) -> Vec<u8> {
+        let mut bytes = whole.to_vec();
+        bytes[at as usize] ^= 1;
+        bytes
+    }
+
+    #[test]
+    fn data_and_checksums_are_mended_from_a_copy_that_is_damaged_elsewhere() {
+        for length in [2 * DATA_BYTES + 10, 3 * DATA_BYTES] {
+            let (end, whole) = stored(&vec![1; length as usize]);
+            let places = [0, DATA_BYTES, BLOCK_BYTES + 9, 2 * BLOCK_BYTES - 1, end.stored - 1];
+            for here in places {
+                for there in places.into_iter().filter(|there| *there != here) {
+                    let mut own = flipped(&whole, here);
+                    mend(end, &mut own, &flipped(&whole, there));
+                    assert!(own == whole, "{here} and {there} of {length}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn two_faults_that_cancel_out_are_not_joined() {
+        let (end, whole) = stored(&vec![1; 2 * DATA_BYTES as usize]);
+        let mut own = flipped(&whole, DATA_BYTES);
+        mend(end, &mut own, &flipped(&whole, BLOCK_BYTES));
+        assert!(own == flipped(&whole, DATA_BYTES));
+    }
+
+    #[test]
+    fn no_block_is_taken_from_a_file_that_differs() {
+        let (end, whole) = stored(&vec![1; 2 * DATA_BYTES as usize + 10]);
+        let (_, other) = stored(&vec![2; end.length() as usize]);
+        for at in [0, BLOCK_BYTES, end.stored - 1] {
+            let mut own = flipped(&whole, at);
+            mend(end, &mut own, &other);
+            assert!(own == flipped(&whole, at), "at {at}");
         }
     }
 }

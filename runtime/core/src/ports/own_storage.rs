@@ -83,7 +83,7 @@ pub trait OwnStorage {
     }
 
     /// Shows the applied data as rows, ascending by key from behind `after`, until `visit` returns false. `after` is empty at
-    /// first. Replicas are compared by these rows. The group waits for this call.
+    /// first. Replicas are compared by these rows, and the scrub reads them. The group waits for this call.
     ///
     /// # Errors
     /// An error or a panic leaves this replica out of the comparison. So does the default.
@@ -93,10 +93,7 @@ pub trait OwnStorage {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), ApplyError> {
         let _ = (after, visit);
-        Err(ApplyError::OwnStorage {
-            doing: "show its rows",
-            source: "it is not implemented".into(),
-        })
+        Err(ApplyError::OwnStorage { doing: "show its rows", source: Box::new(ShowsNoRows) })
     }
 
     /// Deletes the storage durably: when the replica is removed, and before an import. The default keeps it.
@@ -111,3 +108,8 @@ pub trait OwnStorage {
         Ok(())
     }
 }
+
+/// The cause of the error of the default [`OwnStorage::visit_rows`]. Nodes of earlier versions know it by its text.
+#[derive(Debug, thiserror::Error)]
+#[error("it is not implemented")]
+pub(crate) struct ShowsNoRows;

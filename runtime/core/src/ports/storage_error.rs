@@ -30,6 +30,16 @@ pub enum StorageError {
         /// The record and the rule that it breaks.
         what: String,
     },
+    /// A block of a state file is not what was written. It may be retried: the node fetches the block from a peer.
+    #[error("group {group}: corrupt state file {file}: a checksum of block {block}")]
+    BadBlock {
+        /// The group whose file is damaged.
+        group: GroupId,
+        /// The file.
+        file: u64,
+        /// Which 64 KiB of the stored file, from 0.
+        block: u64,
+    },
     /// The map or the disk is full. Nothing was written; it may be retried after space is freed.
     #[error("storage is full: {what}")]
     Full {
@@ -53,6 +63,6 @@ pub enum StorageError {
 impl StorageError {
     /// Whether bytes on disk are not what was written.
     pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Corrupt { .. })
+        matches!(self, Self::Corrupt { .. } | Self::BadBlock { .. })
     }
 }

@@ -158,10 +158,10 @@ impl FileSender {
             from.stored..end.stored.min((from.stored + *bytes_left).next_multiple_of(BLOCK_BYTES));
         let piece =
             if range.is_empty() { Vec::new() } else { store.stored(group, file, range.clone())? };
-        let Some(reached) = from.after(&piece).filter(|it| it.stored < end.stored || *it == end)
-        else {
-            let what = format!("a checksum between stored bytes {} and {}", range.start, range.end);
-            return if is_unchecked { Ok(false) } else { Err(files::damage(group, file, what)) };
+        let reached = match from.towards(end, &piece) {
+            Ok(reached) => reached,
+            Err(_) if is_unchecked => return Ok(false),
+            Err(block) => return Err(StorageError::BadBlock { group, file, block }),
         };
         self.sent.insert(file, reached);
         if !piece.is_empty() {

@@ -29,6 +29,11 @@ impl Pace {
         self.paid_until <= now.since_start()
     }
 
+    /// How long it is until then.
+    pub fn pause(&self, now: Moment) -> Duration {
+        self.paid_until.saturating_sub(now.since_start())
+    }
+
     /// Counts bytes that have passed.
     pub fn charge(&mut self, bytes: usize, now: Moment) {
         let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second;

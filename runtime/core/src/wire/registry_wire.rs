@@ -262,6 +262,7 @@ fn inventory_to_proto(inventory: Inventory) -> proto::Inventory {
         would_bootstrap: inventory.would_bootstrap,
         replicas: replicas.collect(),
         fixed: inventory.fixed.iter().map(|group| group.get()).collect(),
+        bad_blocks: inventory.bad_blocks,
     }
 }
 
@@ -286,6 +287,7 @@ fn inventory_from_proto(raw: proto::Inventory) -> Result<Inventory, CodecError> 
         connected: raw.connected.into_iter().map(NodeId::new).collect(),
         would_bootstrap: raw.would_bootstrap,
         fixed: raw.fixed.into_iter().map(GroupId::new).collect(),
+        bad_blocks: raw.bad_blocks,
     })
 }
 
@@ -371,6 +373,7 @@ mod tests {
                 would_bootstrap: true,
                 replicas,
                 fixed,
+                bad_blocks: 2,
             }),
         ];
         for body in bodies {

@@ -1,0 +1,85 @@
+//! Bad blocks: those of a replica's state files that reads have met, until they are repaired.
+//!
+//! They are kept in memory only. After a restart the next read or scrub finds them again.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
+
+use polyraft_core::ports::files::Block;
+
+use super::{Directory, GroupCell};
+use crate::messages::store_kind::{StoreKind, count_damage};
+
+/// Of one replica. Beyond these, only the scrub repairs a block.
+const BLOCKS_MAX: usize = 1_024;
+
+/// Those of one replica.
+#[derive(Default)]
+pub(super) struct BadBlocks {
+    blocks: BTreeSet<Block>,
+    /// The one for which the replica is out of service: its machine needed it in `open` or `apply`.
+    stopped_by: Option<Block>,
+    /// Whether one was repaired since the replica last resumed. If not, it would only stop again.
+    has_progress: bool,
+}
+
+impl GroupCell {
+    fn blocks(&self) -> MutexGuard<'_, BadBlocks> {
+        self.bad_blocks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The blocks that wait for their repair.
+    pub(crate) fn bad_blocks(&self) -> BTreeSet<Block> {
+        self.blocks().blocks.clone()
+    }
+
+    /// Has a block repaired. It is logged and counted once, however many reads meet it.
+    pub(crate) fn note_bad_block(&self, block: Block) {
+        let mut known = self.blocks();
+        let is_new = known.blocks.len() < BLOCKS_MAX && known.blocks.insert(block);
+        drop(known);
+        if is_new {
+            tracing::error!(group = %self.group, %block, "a state file is damaged");
+            count_damage(StoreKind::State, 1);
+            self.news.bad_block.notify_one();
+        }
+    }
+
+    /// The same for a block that is about to take the replica out of service.
+    pub(crate) fn note_stopped_by(&self, block: Block) {
+        self.note_bad_block(block);
+        // A replica that is out for another reason must stay so.
+        if !self.is_out() {
+            self.blocks().stopped_by = Some(block);
+        }
+    }
+
+    /// The block is sound, or its file is gone.
+    pub(crate) fn forget_bad_block(&self, block: Block, is_repaired: bool) {
+        let mut known = self.blocks();
+        known.has_progress |= is_repaired;
+        if known.blocks.remove(&block) {
+            self.news.changed();
+        }
+    }
+
+    /// Whether the block that has stopped the replica is repaired. If so, the replica no longer counts as damaged.
+    pub(crate) fn take_repaired(&self) -> bool {
+        let mut known = self.blocks();
+        let is_repaired = known.has_progress
+            && known.stopped_by.is_some_and(|block| !known.blocks.contains(&block));
+        if is_repaired {
+            (known.stopped_by, known.has_progress) = (None, false);
+            self.is_damaged.store(false, Ordering::Release);
+        }
+        is_repaired
+    }
+}
+
+impl Directory {
+    /// Waits until a block has been noted since the last call.
+    pub(crate) async fn next_bad_block(&self) {
+        self.news.bad_block.notified().await;
+    }
+}
