@@ -36,7 +36,7 @@ impl FileReader {
         Self { store, turns: Arc::new(Semaphore::new(READS_MAX)) }
     }
 
-    /// `None` after any failure: the query that follows meets it too, if it is one, and takes a damaged replica out of service.
+    /// `None` after any failure: the query that follows meets it too, if it is one, and has the damage repaired.
     async fn read(&self, (group, file): (GroupId, u64), asked: (u64, usize)) -> Option<Bytes> {
         let (store, turn) = (self.store.clone(), self.turns.clone().acquire_owned().await.ok()?);
         let read = move || {
@@ -55,7 +55,7 @@ impl GroupHandle {
     /// file between two of them.
     ///
     /// # Errors
-    /// See [`ReadError`]. After [`ReadError::Damaged`] this node's replica is out of service.
+    /// See [`ReadError`]. After [`ReadError::Damaged`] this node repairs the file from its peers, so a later read may succeed.
     ///
     /// # Cancellation
     /// Dropping the future is safe.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use polyraft_actors::control::{checked_change, readiness, registry_client, survey};
+use polyraft_actors::control::{checked_change, readiness, registry_client, scrub, survey};
 use polyraft_core::cluster::health::ClusterHealth;
 use polyraft_core::cluster::registry::{Change, Command, RegistryError};
 use polyraft_core::cluster::risk::Risk;
@@ -39,6 +39,17 @@ impl Node {
     /// a second cluster beside its own. It then serves no group and has no links.
     pub fn fenced(&self) -> Option<String> {
         self.parts().fencing.of_node().map(|fence| fence.to_string())
+    }
+
+    /// What is known to be damaged in this node's replica of a group, and is not repaired yet. A replica with a bad block in a
+    /// state file stays healthy, and its node ready: only the reads of that block fail. Never waits.
+    pub fn damage(&self, group: GroupId) -> Option<String> {
+        scrub::damage(self.parts(), group)
+    }
+
+    /// How long ago the scrub finished reading this node's replicas; `None` if it has not since the node started. Never waits.
+    pub fn scrub_age(&self) -> Option<Duration> {
+        scrub::age(self.parts())
     }
 
     /// Which nodes are up, and which groups lack replicas or a quorum. Asks every connected node, needs no quorum, and

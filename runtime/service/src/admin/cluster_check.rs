@@ -34,6 +34,8 @@ pub(crate) async fn check(
     let risks = health.risks_without(&without.iter().copied().map(NodeId::new).collect());
     let view = ClusterView::of_health(&node, &health).await;
     let unregistered = health.registry.as_ref().and_then(|registry| registry.unregistered());
+    let damaged = health.nodes.iter().filter(|(_, seen)| seen.bad_blocks > 0);
+    let damaged: BTreeSet<u64> = damaged.map(|(id, _)| id.get()).collect();
     match (verdict(&view, &without, change_refusal::listed(&risks)), unregistered) {
         ((StatusCode::OK, _), _) if is_bootstrapping => not_now(
             "the cluster has no registry yet, and cannot take a node back. It bootstraps one once all configured nodes run \
@@ -41,6 +43,10 @@ pub(crate) async fn check(
         ),
         ((StatusCode::OK, _), Some(late)) => not_now(&format!(
             "the registry is new, and waits until node {late} says which groups it stores\n"
+        )),
+        ((StatusCode::OK, _), _) if without.is_empty() && !damaged.is_empty() => not_now(&format!(
+            "state files on {} have bad blocks: `polyraft status` there names them\n",
+            wording::nodes(&damaged)
         )),
         (verdict, _) => verdict,
     }

@@ -1,6 +1,6 @@
 //! The answer of `GET /status`: a node's report, and why it does not serve.
 
-use polyraft::Node;
+use polyraft::{GroupId, Node, REGISTRY_GROUP};
 use polyraft_api::report::{NodeReport, readiness_of};
 use serde::{Deserialize, Serialize};
 
@@ -17,12 +17,26 @@ pub struct StatusReport {
     /// Why it is not ready, as in `/readyz`; empty if it is.
     #[serde(default)]
     pub unready: Vec<String>,
+    /// A line for each replica with damage that is not repaired yet.
+    #[serde(default)]
+    pub damage: Vec<String>,
+    /// Since the scrub finished reading the node's replicas; none if it has not since the node started.
+    #[serde(default)]
+    pub scrub_age_seconds: Option<u64>,
 }
 
 impl StatusReport {
     /// What `node` says of itself now. Its configuration gives it `groups_expected` groups.
     pub fn of(node: &Node, groups_expected: usize) -> Self {
         let unready = readiness_of(node, groups_expected).err().unwrap_or_default();
-        Self { report: NodeReport::of(node), fenced: node.fenced(), unready }
+        let report = NodeReport::of(node);
+        let groups = report.groups.iter().map(|it| (GroupId::new(it.group), it.name.as_str()));
+        let damage = groups
+            .filter(|(group, _)| *group != REGISTRY_GROUP)
+            .chain([(REGISTRY_GROUP, "the registry")])
+            .filter_map(|(group, name)| Some(format!("{name}: {}", node.damage(group)?)))
+            .collect();
+        let scrub_age_seconds = node.scrub_age().map(|age| age.as_secs());
+        Self { report, fenced: node.fenced(), unready, damage, scrub_age_seconds }
     }
 }

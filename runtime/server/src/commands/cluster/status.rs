@@ -22,7 +22,8 @@ pub(crate) async fn run(args: StatusArgs) -> Result<(), CommandError> {
     args.admin.show("/status", table).await
 }
 
-fn table(StatusReport { report, fenced, unready, .. }: &StatusReport) -> String {
+fn table(status: &StatusReport) -> String {
+    let StatusReport { report, fenced, unready, damage, .. } = status;
     let mut text = format!(
         "node {} of cluster {:?}, {} groups, {} KiB on disk\n",
         report.node,
@@ -54,6 +55,12 @@ fn table(StatusReport { report, fenced, unready, .. }: &StatusReport) -> String 
     }
     for peer in &report.peers {
         let _ = writeln!(text, "  peer {} at {}: {}", peer.node, peer.address, link(peer));
+    }
+    if let Some(seconds) = status.scrub_age_seconds {
+        let _ = writeln!(text, "  the last scrub ended {} min ago", seconds / 60);
+    }
+    if !damage.is_empty() {
+        let _ = write!(text, "\ndamaged:\n{}", wording::lines(damage));
     }
     if !unready.is_empty() {
         let _ = write!(text, "\nnot ready:\n{}", wording::lines(unready));
@@ -146,7 +153,10 @@ default   follower     3    none       9        8  healthy
         let mut status: StatusReport =
             serde_json::from_value(serde_json::to_value(&report).unwrap()).unwrap();
         (status.fenced, status.unready) = (fenced, unready);
+        status.damage = vec!["a: a block".into()];
+        status.scrub_age_seconds = Some(130);
         let told = super::table(&status);
+        assert!(told.contains("scrub ended 2 min ago\n\ndamaged:\n  a: a block\n"), "{told}");
         assert!(
             told.contains("\n  fenced, and serves nothing any more: an older copy\n"),
             "{told}"
