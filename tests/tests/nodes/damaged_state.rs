@@ -99,6 +99,8 @@ async fn a_damaged_row_is_counted_and_faults_its_group_and_is_not_served() {
     let Err(ReadError::Damaged { what, .. }) = &met else { panic!("served: {met:?}") };
     assert!(what.contains("corrupt state value checksum"), "{what}");
     is_faulted(&read).await;
+    assert!(cluster.node(3).damage(read.id()).is_some());
+    assert_eq!(cluster.node(3).damage(applied.id()), None);
     assert_eq!(failures(&metrics), 1);
 
     assert_eq!(applied.status().health, Health::Healthy, "nobody has met it");

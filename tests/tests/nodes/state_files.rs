@@ -3,6 +3,7 @@
 //! under faults, and `polyraft-storage` cuts the power of a real file system.
 
 mod model;
+mod repair;
 mod segments;
 
 use std::fs;
@@ -119,7 +120,7 @@ async fn a_member_that_was_away_keeps_its_files_and_gets_their_tails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_cannot_read_its_file_for_a_snapshot_leaves_service() {
+async fn a_leader_that_cannot_read_its_file_for_a_snapshot_repairs_it() {
     let mut cluster = start(Shape::new(3, 1).settings(|it| keep_short_logs(it, 4 << 10))).await;
     until_durable(&cluster.group(3, 1)).await;
     let last = cluster.group(3, 1).status().last;
@@ -158,7 +159,9 @@ async fn damage_is_found_by_inspection_and_by_a_read_and_never_served() {
     assert!(group.read_file(1, 0, 1_000).await.is_ok());
     let read = group.read_file(1, 70_000, 10).await;
     assert!(matches!(read, Err(ReadError::Damaged { .. })), "{read:?}");
-    wait_until(DEADLINE, "a fault", || matches!(group.status().health, Health::Faulted(_))).await;
+    wait_until(DEADLINE, "a report", || cluster.node(1).damage(group.id()).is_some()).await;
+    assert!(group.read_file(1, 140_000, 1_000).await.is_ok());
+    assert_eq!(group.status().health, Health::Healthy);
     cluster.stop_all().await;
     file.set_len(10).unwrap();
     assert!(inspect().damage[0].contains("cut short, to 10 of 200012 bytes"), "{:?}", inspect());

@@ -1,0 +1,195 @@
+//! Goal: bad blocks are repaired from any peer, whatever meets them, and the scrub finds cold damage.
+//! Method: nodes in memory with virtual time, whose disks are changed under them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use polyraft::{
+    ApplyContext, ApplyError, GroupId, Health, NodeId, ReadError, Response, State, StateMachine,
+};
+use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable};
+use polyraft_actors::control::scrub::verify_replica;
+use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES};
+use polyraft_storage::file_store::{FileStore, Folder};
+use polyraft_storage::state::state_store::STATE;
+use polyraft_storage::table::{TableStore, WriteSize};
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
+};
+
+use super::segments::{APPEND, REMOVE, Segments, command, data};
+
+const GROUP: GroupId = GroupId::new(1);
+const FOLDER: Folder = Folder { group: GROUP, is_second: false };
+const DEADLINE: Duration = Duration::from_secs(90);
+const FILE_BYTES: usize = 400_000;
+
+/// Reads all of its files when it opens.
+struct Indexer;
+
+impl StateMachine for Indexer {
+    fn open(&mut self, state: &dyn State) -> Result<(), ApplyError> {
+        self.query(state, b"").map(drop)
+    }
+
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        Segments(0).apply(state, at, command)
+    }
+
+    fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
+        Segments(0).query(state, query)
+    }
+}
+
+/// Nodes that have the files 1 and 2 durable.
+async fn start(nodes: u64, scrub_interval: Duration) -> MemoryCluster {
+    let mut options = MemoryOptions::new(Threads::One, 1);
+    options.machine = Arc::new(|_, _| Box::new(Indexer));
+    options.settings.compare.interval = scrub_interval;
+    let cluster = MemoryCluster::start(nodes, options);
+    cluster.create_group(GROUP).await;
+    let leader = cluster.node(cluster.leader(GROUP, DEADLINE).await);
+    for file in 1..=2 {
+        let append = command(APPEND, file, &data(file, FILE_BYTES));
+        let index = leader.propose(GROUP, append, DEADLINE).await.expect("a healthy group").index;
+        let has_it = |node: &MemoryNode| node.group(GROUP).durable() >= Some(index);
+        wait_until("the flushes", DEADLINE, || cluster.nodes.iter().all(has_it)).await;
+    }
+    cluster
+}
+
+/// File 1, as it is on the disk.
+fn stored(node: &MemoryNode) -> Vec<u8> {
+    let files = node.remains.disks.state.files();
+    let bytes = files.list(FOLDER).expect("it is in memory")[&1];
+    files.read(FOLDER, 1, 0..bytes).expect("it is in memory")
+}
+
+fn zero(node: &MemoryNode, offset: u64, bytes: usize) {
+    let files = node.remains.disks.state.files();
+    files.overwrite(FOLDER, 1, offset, &vec![0; bytes]).expect("it is within the file");
+}
+
+/// Damages a checksum on node 1, three blocks in a row on node 2, and the last block on node 3. Returns the sound file.
+fn damage_all(cluster: &MemoryCluster) -> Vec<u8> {
+    let whole = stored(cluster.node(1));
+    zero(cluster.node(1), DATA_BYTES, 4);
+    zero(cluster.node(2), 2 * BLOCK_BYTES + 100, 2 * BLOCK_BYTES as usize);
+    zero(cluster.node(3), whole.len() as u64 - 10, 10);
+    whole
+}
+
+async fn until_repaired(cluster: &MemoryCluster, whole: &[u8]) {
+    let is_repaired = |node: &MemoryNode| {
+        let is_healthy = node.status(GROUP).is_some_and(|it| it.health == Health::Healthy);
+        is_healthy && node.api.damage(GROUP).is_none() && stored(node) == whole
+    };
+    wait_until("the repairs", DEADLINE, || cluster.nodes.iter().all(is_repaired)).await;
+}
+
+async fn verify(cluster: &MemoryCluster, node: u64) -> Outcome<()> {
+    verify_replica(&cluster.node(1).parts, NodeId::new(node), GROUP).await
+}
+
+#[test]
+fn reads_have_different_blocks_on_all_nodes_repaired() {
+    simulate(async {
+        let cluster = start(3, Duration::ZERO).await;
+        let whole = damage_all(&cluster);
+        for node in &cluster.nodes {
+            let read = node.read_stale(GROUP, Bytes::new(), DEADLINE).await;
+            assert!(matches!(read, Err(ReadError::Damaged { .. })), "{read:?}");
+        }
+        until_repaired(&cluster, &whole).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn replicas_that_all_fail_to_open_repair_each_other_without_a_leader() {
+    simulate(async {
+        let mut cluster = start(3, Duration::ZERO).await;
+        let whole = damage_all(&cluster);
+        let mut stopped = Vec::new();
+        for node in 1..=3 {
+            stopped.push((node, cluster.stop_node(node).await));
+        }
+        for (node, remains) in stopped {
+            cluster.restart(node, remains);
+        }
+        until_repaired(&cluster, &whole).await;
+        let leader = cluster.node(cluster.leader(GROUP, DEADLINE).await);
+        leader.propose(GROUP, command(APPEND, 2, b"more"), DEADLINE).await.expect("it goes on");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_verification_repairs_blocks_and_names_a_damaged_row_of_the_runtime() {
+    simulate(async {
+        let cluster = start(3, Duration::ZERO).await;
+        let whole = damage_all(&cluster);
+        for node in 1..=3 {
+            assert_eq!(verify(&cluster, node).await, Ok(()));
+            assert!(stored(cluster.node(node)) == whole, "node {node}");
+        }
+        assert!(matches!(verify(&cluster, 9).await, Err(Unavailable(_))));
+        let time_key = [&GROUP.get().to_be_bytes()[..], b"\0t"].concat();
+        let disk = &cluster.node(2).remains.disks.state;
+        disk.write(WriteSize::default(), &mut |write| write.put(STATE, &time_key, b"no checksum"))
+            .expect("it is in memory");
+        let found = verify(&cluster, 2).await;
+        assert!(matches!(&found, Err(Refused(why)) if why.contains("corrupt")), "{found:?}");
+        assert!(cluster.node(2).status(GROUP).is_some_and(|it| it.health.is_out()));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn the_scrub_finds_a_bad_block_of_a_sole_replica_which_goes_on() {
+    simulate(async {
+        let cluster = start(1, Duration::from_secs(30)).await;
+        let node = cluster.node(1);
+        zero(node, BLOCK_BYTES + 100, 10);
+        let has_found = || node.api.damage(GROUP).is_some() && node.api.scrub_age().is_some();
+        wait_until("the scrub", DEADLINE, has_found).await;
+        assert_eq!(node.api.health().await.nodes[&node.id].bad_blocks, 1);
+        let found = verify(&cluster, 1).await;
+        let names_it =
+            matches!(&found, Err(Refused(why)) if why.contains("block 1 of state file 1"));
+        assert!(names_it, "{found:?}");
+        let group = node.group(GROUP);
+        assert!(matches!(group.read_file(1, DATA_BYTES, 1).await, Err(ReadError::Damaged { .. })));
+        assert!(group.read_file(1, 2 * DATA_BYTES, FILE_BYTES).await.is_ok());
+        group.propose(command(REMOVE, 1, b"")).await.expect("it goes on");
+        wait_until("the damage to go", DEADLINE, || node.api.damage(GROUP).is_none()).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn an_append_to_a_short_or_missing_file_faults_only_its_group() {
+    for is_missing in [false, true] {
+        simulate(async {
+            let cluster = start(1, Duration::ZERO).await;
+            let (node, other) = (cluster.node(1), GroupId::new(2));
+            cluster.create_group(other).await;
+            let files = node.remains.disks.state.files();
+            let lost =
+                if is_missing { files.remove(FOLDER, &[2]) } else { files.truncate(FOLDER, 2, 9) };
+            lost.expect("it is in memory");
+            let append = command(APPEND, 2, b"more");
+            node.propose(GROUP, append.clone(), DEADLINE).await.expect("the log takes it");
+            wait_until("the fault", DEADLINE, || node.api.damage(GROUP).is_some()).await;
+            let index = node.propose(other, append, DEADLINE).await.expect("it goes on").index;
+            wait_until("a flush", DEADLINE, || node.group(other).durable() >= Some(index)).await;
+            cluster.stop().await;
+        });
+    }
+}
