@@ -323,12 +323,14 @@ impl Supervisor {
     fn start_flusher(&mut self) -> Addr<StateFlusher> {
         let guard = self.guard(ActorKind::StateFlusher);
         let failed = collector(&self.parts).recipient::<StorageFailed>();
+        let refused = collector(&self.parts).recipient();
         let parts = self.parts.clone();
         let place = Place::StateFlusher;
         start(&*self.parts.spawner, place, ActorKind::StateFlusher, move |_| {
             let (store, clock) = (parts.state.clone(), parts.clock.clone());
             StateFlusher::new(store, parts.settings.state_flusher, clock, failed, guard)
                 .sharing(&parts.slots.disk)
+                .refusing_to(refused)
         })
     }
 

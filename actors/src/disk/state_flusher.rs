@@ -34,7 +34,7 @@ use crate::messages::snapshot::{
     EndSnapshot, InstallSnapshot, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
 };
 use crate::messages::store_kind::{StoreKind, count_damage, note_damage, record_failed};
-use crate::messages::supervisor::StorageFailed;
+use crate::messages::supervisor::{GroupRefused, StorageFailed};
 use crate::runtime::clock::Clock;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::{ActorKind, Turn, deliver_fact, messages};
@@ -112,6 +112,7 @@ pub struct StateFlusher {
     config: StateFlusherConfig,
     clock: Arc<dyn Clock>,
     failed: Recipient<StorageFailed>,
+    refused: Option<Recipient<GroupRefused>>,
     queue: VecDeque<Queued>,
     snapshots: SnapshotSessions,
     aside: BTreeMap<GroupId, Aside>,
@@ -142,6 +143,7 @@ impl StateFlusher {
             config,
             clock,
             failed,
+            refused: None,
             queue: VecDeque::new(),
             snapshots: SnapshotSessions::default(),
             aside: BTreeMap::new(),
@@ -161,6 +163,12 @@ impl StateFlusher {
     #[must_use]
     pub(crate) fn sharing(self, disk: &DiskHandle) -> Self {
         Self { is_full: disk.is_state_full.clone(), panics: disk.state_panics.clone(), ..self }
+    }
+
+    /// The same, reporting the damage of one group to `refused` instead of failing.
+    #[must_use]
+    pub(crate) fn refusing_to(self, refused: Recipient<GroupRefused>) -> Self {
+        Self { refused: Some(refused), ..self }
     }
 
     fn enqueue(&mut self, queued: Queued, ctx: &mut Context<Self>) {
@@ -248,6 +256,13 @@ impl StateFlusher {
             }
             // Each may find room alone, or in parts.
             Err(StorageError::Full { .. }) => batch.into_iter().for_each(|f| self.set_aside(f)),
+            Err(error @ StorageError::Corrupt { group, .. })
+                if flushes.iter().any(|it| it.group == group) =>
+            {
+                let others = batch.into_iter().filter(|it| it.flush.group != group);
+                others.rev().for_each(|it| self.queue.push_front(Queued::Flush(it)));
+                self.refuse_group(group, error);
+            }
             Err(error) => self.poison(error),
         }
     }
@@ -272,6 +287,11 @@ impl StateFlusher {
                 self.tell_flushed(vec![flush], &flushes);
             }
             Err(StorageError::Full { what }) => self.retry_later(group, &what, ctx),
+            Err(error @ StorageError::Corrupt { .. }) => {
+                let Aside { behind, .. } = self.aside.remove(&group).expect("it was there");
+                behind.into_iter().rev().for_each(|queued| self.queue.push_front(queued));
+                self.refuse_group(group, error);
+            }
             Err(error) => self.poison(error),
         }
         self.record_full();
@@ -315,6 +335,15 @@ impl StateFlusher {
             });
         }
         self.waiting.push(group);
+    }
+
+    /// The group's flush was dropped. Its applier never gets `Flushed`, and so sends no later one.
+    fn refuse_group(&mut self, group: GroupId, error: StorageError) {
+        note_damage(StoreKind::State, &error);
+        match &self.refused {
+            Some(refused) => deliver_fact(refused, GroupRefused { group, error }),
+            None => self.poison(error),
+        }
     }
 
     fn poison(&mut self, error: StorageError) {

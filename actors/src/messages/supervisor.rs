@@ -37,7 +37,7 @@ pub struct StorageFailed {
 pub struct GroupRefused {
     /// The group.
     pub group: GroupId,
-    /// Why: its log is corrupt, or is not here.
+    /// Why: its log is corrupt or is not here, or the flusher has found its state damaged.
     pub error: StorageError,
 }
 

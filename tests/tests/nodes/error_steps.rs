@@ -59,7 +59,7 @@ const TABLE: [(Step, StoreFault, End); 30] = {
         (Step::OpenState, Corrupt, End::Group),
         (Step::OpenState, Panic, End::Healthy),
         (Step::Flush, Io, End::Node),
-        (Step::Flush, Corrupt, End::Node),
+        (Step::Flush, Corrupt, End::Group),
         (Step::Flush, Full, End::Healthy),
         (Step::Flush, Panic, End::Healthy),
         (Step::Commit, PanicAlways, End::Node),

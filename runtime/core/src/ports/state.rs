@@ -36,7 +36,8 @@ pub trait StateStore: Send + Sync {
     /// many applied indexes were found damaged, and written anew.
     ///
     /// # Errors
-    /// [`StorageError::Full`]: nothing was written, and [`Self::flush_part`] may find room. After any other error nothing may be
+    /// [`StorageError::Full`]: nothing was written, and [`Self::flush_part`] may find room. [`StorageError::Corrupt`]: nothing was
+    /// committed, and the other groups' buffers may be flushed again. After any other error nothing may be
     /// assumed durable, and the store is poisoned.
     fn flush(&self, flushes: &[StateFlush]) -> Result<usize, StorageError>;
 
