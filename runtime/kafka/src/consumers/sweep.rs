@@ -1,12 +1,13 @@
 //! Sweep: removes expired offsets, those of deleted topics, and groups that have neither members nor offsets.
 //!
 //! Promise: it works page by page, and proposes nothing while nothing is due. An offset goes with its topic only after the
-//! registry has confirmed the deletion. None goes in the week after a restore.
+//! registry has confirmed the deletion. None goes in the week after a restore, nor with its topic in the week after a
+//! recovery of the registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use polyraft::{Registry, TopicId, with_causes};
+use polyraft::{REGISTRY_GROUP, Registry, Term, TopicId, with_causes};
 
 use super::commands::{Change, DeleteGroup, OffsetKeys, Partitions, Question, Surveyed};
 use super::coordinator::{Coordinator, Failure, answer};
@@ -35,8 +36,8 @@ pub async fn run(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Fai
 /// One pass over all offsets and groups. What a full queue refuses is left to the next.
 pub async fn sweep(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Failure> {
     let now_ms = crate::wall_clock::now_ms();
-    // A restore sets the term to the clock's milliseconds. Topics come back one by one, and consumers later still.
-    let is_just_restored = coordinator.term.get().saturating_add(OFFSET_RETENTION_MS) > now_ms;
+    // Topics come back one by one, and consumers later still.
+    let is_just_restored = has_just_jumped(coordinator.term, now_ms);
     let (mut with_offsets, mut after) = (BTreeSet::new(), None);
     loop {
         let page = coordinator.read_stale(Question::Survey(now_ms).of("", after)).await?;
@@ -55,6 +56,11 @@ pub async fn sweep(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), F
     }
 }
 
+/// Whether a group in this term was restored or recovered in the last week. Either sets the term to the clock's milliseconds.
+fn has_just_jumped(term: Term, now_ms: u64) -> bool {
+    term.get().saturating_add(OFFSET_RETENTION_MS) > now_ms
+}
+
 /// The state does not know of members that have joined and not synced yet, so the table has a say.
 async fn remove_expired(coordinator: &Coordinator, page: &[Surveyed]) -> Result<(), Failure> {
     let written = coordinator.visit(|table| {
@@ -71,7 +77,7 @@ async fn remove_expired(coordinator: &Coordinator, page: &[Surveyed]) -> Result<
     Ok(())
 }
 
-async fn remove_of_deleted_topics(
+pub(super) async fn remove_of_deleted_topics(
     coordinator: &Coordinator,
     cluster: &Cluster,
     mut keys: Vec<OffsetKey<'_>>,
@@ -85,6 +91,11 @@ async fn remove_of_deleted_topics(
         return;
     }
     let Ok(current) = cluster.node.read_metadata().await else { return };
+    // A recovered registry may lack topics that nobody has deleted, and that a restore brings back.
+    let led = cluster.node.leadership(REGISTRY_GROUP);
+    if led.is_none_or(|led| has_just_jumped(led.term, crate::wall_clock::now_ms())) {
+        return;
+    }
     let mut by_group = BTreeMap::<_, Partitions>::new();
     for key in keys.iter().filter(|key| is_deleted(&current, key)) {
         by_group.entry(key.group).or_default().partitions.push(key.partition);

@@ -468,6 +468,34 @@ async fn the_sweep_removes_what_is_due_and_otherwise_proposes_nothing() {
     assert_eq!(coordinator.read(Question::Groups(()).of("", None)).await.unwrap().groups, []);
 }
 
+/// A deleted topic stands in for a forgotten one. The offsets' partition is recovered too, so the step is called directly.
+#[tokio::test]
+async fn offsets_outlast_a_topic_that_a_recovered_registry_lacks() {
+    let nodes = Nodes::start(3).await;
+    let (local, other) = (&nodes.cluster.local, &nodes.topics[1]);
+    let (node, dead) = (local.node(1), [2, 3]);
+    nodes.client(0).await;
+    until(async || local.nodes().iter().all(|it| it.open_changes() == 0).then_some(())).await;
+    for id in dead {
+        local.node(id).stop().await;
+    }
+    until(async || {
+        let plan = node.plan_recovery(dead.map(NodeId::new), []).await.ok()?;
+        node.recover(&plan).await.ok()
+    })
+    .await;
+    let client = nodes.client(0).await;
+    assert_eq!(client.commit(&[("other", 0, 1, 0)]).await, [NONE]);
+    node.delete_topic(other.id(), other.epoch()).await.unwrap();
+
+    let coordinator = client.node.of_group(GROUP).await.unwrap();
+    let rows = async || coordinator.read(Question::Survey(0).of("", None)).await.unwrap().surveyed;
+    let before = rows().await;
+    let keys = before.iter().filter_map(|it| super::rows::OffsetKey::parse(&it.key)).collect();
+    sweep::remove_of_deleted_topics(&coordinator, &client.node.cluster, keys).await;
+    assert_eq!((before.len(), rows().await.len()), (1, 1));
+}
+
 /// A command that the runtime refuses stands in for one whose outcome is unknown.
 #[tokio::test]
 async fn a_failed_write_reloads_the_groups_without_a_rebalance() {
