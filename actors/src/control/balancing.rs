@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use polyraft_core::cluster::balancer::{self, Balancer, GroupUsage, Usage};
 use polyraft_core::cluster::cluster_version::WITH_TOPICS;
+use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::cluster::planner::Plan;
 use polyraft_core::cluster::registry::{REGISTRY_GROUP, Registry, RegistryError};
 use polyraft_core::ids::NodeId;
@@ -212,6 +213,11 @@ pub(crate) fn usage(parts: &NodeParts) -> Usage {
                     is_fixed: !parts.directory.has_snapshots(&cell),
                 },
             );
+        }
+        let fence = parts.fencing.of_replica(group, cell.with_status(|status| status.replica));
+        if fence == Some(ReplicaFence::Differs) {
+            // A move would delete this replica, and it may be the only right one.
+            led.insert(group, GroupUsage { is_fixed: true, ..GroupUsage::default() });
         }
     }
     Usage {

@@ -78,7 +78,7 @@ pub struct Usage {
     pub disk: Option<(u64, u64)>,
     /// The nodes that it has not heard for [`BalanceConfig::replace_after`].
     pub dead: BTreeSet<NodeId>,
-    /// The groups that it leads.
+    /// The groups that it leads, and those of which it has an outvoted replica.
     pub led: BTreeMap<GroupId, GroupUsage>,
     /// The bytes so far of the snapshots that it is receiving.
     pub receiving: BTreeMap<GroupId, u64>,
@@ -91,7 +91,7 @@ pub struct GroupUsage {
     pub bytes: Option<u64>,
     /// Microseconds per second that its state machine works.
     pub load: u64,
-    /// Whether it has no snapshots, and so cannot move.
+    /// Whether it must not move: it has no snapshots, or an outvoted replica.
     pub is_fixed: bool,
 }
 
@@ -155,9 +155,11 @@ fn group<'a>(
     usages: &BTreeMap<NodeId, Usage>,
 ) -> Option<PlanGroup<'a>> {
     let mut assignment = registry.assignment(id)?;
-    let led =
-        assignment.voters.iter().find_map(|node| Some((*node, *usages.get(node)?.led.get(&id)?)));
-    let GroupUsage { bytes, load, is_fixed } = led.unwrap_or_default().1;
+    let report = |node: &NodeId| Some((*node, *usages.get(node)?.led.get(&id)?));
+    // Beside the leader, the node of an outvoted replica reports the group, as fixed.
+    let is_fixed = assignment.voters.iter().filter_map(report).any(|(_, it)| it.is_fixed);
+    let led = assignment.voters.iter().filter_map(report).min_by_key(|(_, it)| it.is_fixed);
+    let GroupUsage { bytes, load, .. } = led.unwrap_or_default().1;
     let is_leader_pinned = assignment.leader.is_some() && registry.is_leader_pinned(id);
     assignment.leader = assignment.leader.or(led.map(|(node, _)| node));
     Some(PlanGroup {

@@ -262,6 +262,22 @@ fn small_groups_are_repaired_at_once_and_evened_out_gradually() {
 }
 
 #[test]
+fn a_group_with_an_outvoted_replica_is_not_moved() {
+    let mut log = labelled(&["a"; 4]);
+    create(&mut log, spec("t").partitions(12), 3);
+    let moves_replicas = |usages: &BTreeMap<NodeId, Usage>| {
+        let plan = balancer::plan(log.registry(), usages, Measure::Count);
+        plan.moves.iter().any(|it| it.to.nodes() != it.from.nodes())
+    };
+    let mut usages = usages(log.registry(), 4);
+    assert!(moves_replicas(&usages));
+    let outvoted = GroupUsage { is_fixed: true, ..GroupUsage::default() };
+    let all = log.registry().groups().keys().map(|id| (*id, outvoted));
+    usages.entry(node(3)).or_default().led.extend(all);
+    assert!(!moves_replicas(&usages));
+}
+
+#[test]
 fn the_registrys_voters_spread_over_datacenters_from_version_7_on() {
     let mut log = labelled(&["a", "a", "a", "a", "b", "b", "c", "c"]);
     let mut usages = usages(log.registry(), 8);
