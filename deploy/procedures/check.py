@@ -80,6 +80,7 @@ PROSE = {
     "Recover from a lost quorum",
     "If a dead node starts with its old data",
     "Recover single groups",
+    "Choose the right replica",
     "Security",
     "The admin interface",
     "Certificates",

@@ -54,6 +54,12 @@ impl Fencing {
         fenced.filter(|(fenced, _)| *fenced == replica).map(|(_, fence)| fence)
     }
 
+    /// Whether the disk agrees on the fence of a group's replica, or on its having none.
+    pub(crate) fn is_fence_saved(&self, group: GroupId) -> bool {
+        let known = self.known();
+        !known.is_saving && known.saved.replicas.get(&group) == known.fences.replicas.get(&group)
+    }
+
     /// How many replicas have diverged from their leaders, or differ from most voters.
     pub fn diverged(&self) -> usize {
         let known = self.known();
@@ -119,8 +125,13 @@ impl NodeParts {
 
     /// This node's replica of `group` was deleted.
     pub(crate) fn forget_fence(&self, group: GroupId) {
-        self.fencing.known().fences.replicas.remove(&group);
         self.fencing.known().gates.remove(&group);
+        self.lift_fence(group);
+    }
+
+    /// Lets this node's replica of `group` start again.
+    pub(crate) fn lift_fence(&self, group: GroupId) {
+        self.fencing.known().fences.replicas.remove(&group);
         self.save_fences();
     }
 

@@ -3,7 +3,7 @@
 //! ```no_run
 //! # async fn run(node: polyraft::Node) -> Result<(), Box<dyn std::error::Error>> {
 //! let dead = [2, 3].map(polyraft::NodeId::new); // An operator has made sure that they stay down.
-//! let plan = node.plan_recovery(dead, []).await?; // changes nothing
+//! let plan = node.plan_recovery(dead, []).await?; // changes no data
 //! println!("{:#?}", plan.groups);
 //! node.recover(&plan).await?;
 //! # Ok(()) }
@@ -13,15 +13,18 @@
 
 mod applying;
 mod facts;
+mod replacing;
+mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use polyraft_core::ids::NodeId;
+use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::MaintenanceError;
 use serde::{Deserialize, Serialize};
 
 use crate::node::Node;
 use facts::Facts;
+use verdicts::Verdicts;
 
 /// What a recovery does. It can be stored as JSON between its plan and its application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,11 +61,11 @@ pub enum Fate {
     Recovered(Survivor),
     /// No node has a replica. The group is removed, so that a backup can take its place.
     Lost,
-    /// Every replica that is left is out of service, for this reason. Nothing is done.
+    /// Every replica that is left is damaged or otherwise out of service, for these reasons. Nothing is done.
     Faulted(String),
 }
 
-/// The replica that has most of a group's log. Entries after `last` are lost, if there were any.
+/// The sound replica that has most of a group's log. Entries after `last` are lost, if there were any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Survivor {
@@ -78,18 +81,31 @@ pub struct Survivor {
     pub commit: u64,
     /// When the last write that it has applied was proposed, in milliseconds since the Unix epoch. Later ones may be missing.
     pub written_ms: Option<u64>,
-    /// Other nodes whose replicas are out of service, and are deleted.
+    /// Other nodes whose replicas are damaged or out of service, and are deleted.
     pub deleted_on: Vec<u64>,
+    /// What is wrong with each of those.
+    #[serde(default)]
+    pub faults: Vec<String>,
+    /// The last entry that any of those is known to have, if that is after `last`. The entries between are lost.
+    #[serde(default)]
+    pub deleted_last: Option<u64>,
+    /// Set if no replica is sound: a bad block of its state files that no peer has. Reads of that block keep failing.
+    #[serde(default)]
+    pub damage: Option<String>,
 }
 
 impl Node {
-    /// Says what [`Node::recover`] would do, and changes nothing. Works on any node that is left.
+    /// Says what [`Node::recover`] would do, and changes no data. Works on any node that is left.
+    ///
+    /// Each chosen survivor reads all of its data first, and so does every replica of a named group that seems to have a quorum.
+    /// That may take long. Damage has the same effect as at any read, and the next best replica is chosen.
     ///
     /// With `groups`, only these are recovered: names of groups, of topics, or `TOPIC/INDEX`. That needs no dead node if replicas
     /// are damaged. The registry is recovered whenever it has no quorum.
     ///
     /// # Errors
     /// A dead node is connected or unknown; a node that may have a replica is neither dead nor answers; no group needs it.
+    /// A survivor cannot be read to its end.
     ///
     /// # Cancellation
     /// Dropping the future is safe.
@@ -103,7 +119,8 @@ impl Node {
     ) -> Result<RecoveryPlan, MaintenanceError> {
         let dead = dead.into_iter().map(|node| (node.get(), BTreeSet::new())).collect();
         let only: Vec<_> = groups.into_iter().collect();
-        let plan = Facts::gather(self, dead, false).await?.plan(self, &only).await?;
+        let facts = Facts::gather(self, dead, false).await?;
+        let (_, plan) = Verdicts::default().plan(self, facts, &only).await?;
         match plan.groups.is_empty() {
             true => Err(facts::nothing_to_recover()),
             false => Ok(plan),
@@ -125,5 +142,34 @@ impl Node {
     /// See [`crate::recovery`].
     pub async fn recover(&self, plan: &RecoveryPlan) -> Result<RecoveryPlan, MaintenanceError> {
         applying::apply(self, plan).await
+    }
+
+    /// **Deletes** all replicas of a group but that on `source`, and has new ones copied from it, whichever replica leads now.
+    /// Returns their nodes once that is decided. The source may be one that a [comparison](Node::compare_replicas) has outvoted.
+    ///
+    /// The source is checked for damage first. The group stops briefly, or for all of that check if the source was outvoted. It
+    /// goes on as after a recovery: with one voter at first, and its machines are [told](crate::StateMachine::after_restore).
+    ///
+    /// # Errors
+    /// The source is damaged, or may lack acknowledged writes and `accept_data_loss` is not set. A node of the group does not
+    /// answer. The group has no snapshots, or the cluster version is below 12. The error says if the group may be left down.
+    ///
+    /// # Cancellation
+    /// Dropping the future may leave the group down; call again.
+    ///
+    /// # Examples
+    /// ```
+    /// # async fn run(node: polyraft::Node, jobs: polyraft::GroupHandle) -> Result<(), polyraft::MaintenanceError> {
+    /// let right = polyraft::NodeId::new(3); // An operator has looked at the row that differs.
+    /// node.replace_replicas_from(jobs.id(), right, false).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn replace_replicas_from(
+        &self,
+        group: GroupId,
+        source: NodeId,
+        accept_data_loss: bool,
+    ) -> Result<BTreeSet<NodeId>, MaintenanceError> {
+        replacing::replace(self, group, source, accept_data_loss).await
     }
 }

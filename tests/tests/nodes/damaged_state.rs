@@ -7,8 +7,10 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
+use polyraft::recovery::Fate;
 use polyraft::{GroupHandle, GroupId, Health, ReadError};
 use polyraft_server::recorder::install_metrics;
 use polyraft_tests::harness::cluster::{self, Cluster, DEADLINE, Shape, wait_until};
@@ -118,6 +120,43 @@ async fn a_damaged_row_is_counted_and_faults_its_group_and_is_not_served() {
     for (group, count) in [(&read, 1), (&applied, 2)] {
         cluster::is_replaced(group).await;
         assert_eq!(group.read_stale(command(MARK)).await, Ok(command(count)));
+    }
+    cluster.stop_all().await;
+}
+
+/// Goal: a plan finds damage that no read has met, and the group goes on from its only sound replica.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_with_two_damaged_replicas_is_recovered_from_the_third() {
+    let machines = Arc::new(|_, _: &_| Box::new(Ledger::default()) as Box<_>);
+    let mut cluster = Cluster::prepare(Shape::new(3, 1), machines).await;
+    cluster.start_all().await;
+    cluster.group(1, 1).propose(command(MARK)).await.expect("a healthy group");
+    for id in [1, 2] {
+        let dir = cluster.data_dir(id);
+        wait_until(DEADLINE, "a flush", || is_durable(&dir, 1)).await;
+        cluster.stop(id).await;
+        damage(&dir, 1);
+        cluster.start_node(id).await;
+        cluster.wait_for_leaders().await;
+    }
+    let node = cluster.node(3).clone();
+    wait_until(DEADLINE, "links", || node.links().iter().all(|it| it.connected)).await;
+
+    // There is no registry yet, so no repair gets ahead of the plan.
+    let plan = node.plan_recovery([], ["id:1".to_owned()]).await.expect("two are damaged");
+    let Fate::Recovered(survivor) = &plan.groups[0].fate else { panic!("{plan:?}") };
+    assert_eq!((survivor.node, survivor.faults.len()), (3, 2), "{plan:?}");
+    assert_eq!(survivor.damage, None);
+    let damaged = [1, 2].map(|id| cluster.group(id, 1));
+    node.add_group("another", []).await.expect("all nodes run");
+    // A leader without a quorum still appends. The read wakes it, so that it steps down.
+    let sound = cluster.group(3, 1);
+    let _ = tokio::time::timeout(Duration::from_millis(100), sound.read(command(MARK))).await;
+    wait_until(DEADLINE, "no leader", || sound.status().leader != Some(node.id())).await;
+    node.recover(&plan).await.expect("nothing has changed");
+    for group in &damaged {
+        cluster::is_replaced(group).await;
+        assert_eq!(group.read(command(MARK)).await, Ok(command(1)));
     }
     cluster.stop_all().await;
 }

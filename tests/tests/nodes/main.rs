@@ -29,6 +29,7 @@ mod proposal_traces;
 mod quiescence;
 mod raft;
 mod refusals;
+mod replacements;
 mod runtime;
 mod snapshots;
 mod state_files;

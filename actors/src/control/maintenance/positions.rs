@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Outcome, Unavailable, blocking, call, is_connected, with_executor};
+use super::{Outcome, Unavailable, blocking, call, is_connected, until, with_executor};
 use crate::directory::GroupCell;
 use crate::messages::disk::Restore;
 use crate::node::node_parts::NodeParts;
@@ -135,6 +135,15 @@ async fn position(parts: &NodeParts, cell: &GroupCell, asks_machine: bool) -> Ou
         match log_end(parts, status.group).await? {
             Ok(end) => (position.last_term, position.last) = end,
             Err(why) => position.fault = Some(why),
+        }
+    } else if asks_machine && parts.storage_failure().is_none() {
+        // Its log may be sound. Reading it makes the log writer take the group's appends again, so its actors must be gone.
+        let read = async {
+            until(|| cell.are_retired_gone()).await;
+            log_end(parts, status.group).await
+        };
+        if let Ok(Ok(Ok(end))) = timeout(MACHINE_MAX, read).await {
+            (position.last_term, position.last) = end;
         }
     }
     if let Some(addrs) = cell.addrs().filter(|_| asks_machine) {

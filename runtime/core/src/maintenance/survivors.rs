@@ -35,6 +35,21 @@ impl Survivors {
         self.voter_sets().next().is_some() && self.voter_sets().all(is_most)
     }
 
+    /// Whether the log on `node` is sure to have every committed entry: none is ahead of it, and those of a majority are known.
+    /// Faulted replicas count too. No log may grow meanwhile.
+    pub fn has_all_committed(&self, node: NodeId) -> bool {
+        let Some(own) = self.0.get(&node) else { return false };
+        let is_ahead = |it: &Position| (it.last_term, it.last) > (own.last_term, own.last);
+        let is_known = |member: &&Member| {
+            let here = self.0.get(&NodeId::new(member.node));
+            here.is_some_and(|it| it.replica == member.replica && it.last > 0)
+        };
+        let is_most = |set: &[Member]| 2 * set.iter().filter(is_known).count() > set.len();
+        !self.0.values().any(is_ahead)
+            && self.voter_sets().next().is_some()
+            && self.voter_sets().all(is_most)
+    }
+
     /// The replica in service whose log has every committed entry of the others. Of equal ones, that on the lowest node.
     pub fn most_advanced(&self) -> Option<(NodeId, &Position)> {
         self.serving().max_by_key(|(node, it)| match Mutation::FirstSurvivorChosen.is_on() {
@@ -61,6 +76,18 @@ mod tests {
     fn a_later_term_counts_more_than_a_longer_log() {
         let survivors = Survivors([on(1, (2, 90)), on(2, (3, 50)), on(3, (3, 50))].into());
         assert_eq!(survivors.most_advanced().map(|(node, _)| node.get()), Some(2));
+    }
+
+    #[test]
+    fn a_log_has_all_that_is_committed_only_if_a_majority_shows_it() {
+        let has_all = |second, third| {
+            let survivors = Survivors([on(1, (2, 50)), on(2, second), on(3, third)].into());
+            survivors.has_all_committed(NodeId::new(1))
+        };
+        assert!(has_all((2, 50), (1, 90)));
+        assert!(has_all((2, 40), (0, 0)));
+        assert!(!has_all((2, 50), (2, 51)));
+        assert!(!has_all((0, 0), (0, 0)));
     }
 
     #[test]

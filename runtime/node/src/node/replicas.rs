@@ -14,7 +14,8 @@ impl Node {
     /// node, while the group serves. Each replica reads all of its state, at `balance.bytes_per_second`.
     ///
     /// It ends at the first row that differs. If a majority of the voters agrees, the other replicas are **taken out of
-    /// service** with their data kept, until [`Node::replace_replica`].
+    /// service** with their data kept, until [`Node::replace_replica`]. If the majority is wrong, use
+    /// [`Node::replace_replicas_from`].
     ///
     /// # Errors
     /// This node is out of service. Replicas that cannot take part are no error: the result names them.

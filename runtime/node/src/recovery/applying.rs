@@ -7,12 +7,14 @@
 //! No step keeps a record: a repetition finds by the facts what is left to do.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_actors::control::maintenance::positions::ask_all;
 use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, call, retried};
 use polyraft_actors::control::registry_client;
+use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::registry::{
     Command, REGISTRY_GROUP, Recovery, Refusal, RegistryError, StoredGroup, codec,
 };
@@ -22,6 +24,7 @@ use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::maintenance::proto::{Directory, GiveUp, Recover};
 
 use super::facts::{Facts, nothing_to_recover};
+use super::verdicts::Verdicts;
 use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
 use crate::backup::transfer::each;
 use crate::node::Node;
@@ -39,7 +42,8 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
             node.cluster()
         )));
     }
-    let (facts, left) = left_of(node, plan).await?;
+    let mut verdicts = Verdicts::of(plan);
+    let (facts, left) = left_of(node, plan, &mut verdicts).await?;
     let directories = directories(&facts);
     let given_up = node.parts().register.given_up();
     let has_begun = directories.iter().all(|it| it.1 == 0 || given_up.contains(it));
@@ -55,7 +59,7 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
     refusing.into_values().collect::<Outcome<()>>()?;
 
     // From here on no log of these groups grows.
-    let (facts, left) = left_of(node, plan).await?;
+    let (facts, left) = left_of(node, plan, &mut verdicts).await?;
     recover_registry(node, &facts, &left).await?;
     let groups = left.groups.iter().filter(|it| it.group != REGISTRY_GROUP.get());
     let steps = groups.filter_map(|GroupRecovery { group, title, fate }| {
@@ -80,7 +84,11 @@ pub(super) async fn apply(node: &Node, plan: &RecoveryPlan) -> Outcome<RecoveryP
 }
 
 /// The facts, and what they leave of `plan`.
-async fn left_of(node: &Node, plan: &RecoveryPlan) -> Outcome<(Facts, RecoveryPlan)> {
+async fn left_of(
+    node: &Node,
+    plan: &RecoveryPlan,
+    verdicts: &mut Verdicts,
+) -> Outcome<(Facts, RecoveryPlan)> {
     let facts = retried(RETRY_MAX, || Facts::gather(node, plan.dead.clone(), true)).await?;
     // A group that was lost is gone by now.
     let is_lost =
@@ -88,14 +96,16 @@ async fn left_of(node: &Node, plan: &RecoveryPlan) -> Outcome<(Facts, RecoveryPl
     let is_there =
         |name: &String| !is_lost(name) || facts.groups.keys().any(|it| facts.name(*it) == *name);
     let only: Vec<_> = plan.only.iter().filter(|name| is_there(name)).cloned().collect();
-    let mut left = facts.plan(node, &only).await?;
+    let (facts, mut left) = verdicts.plan(node, facts, &only).await?;
     left.groups.retain(|_| only.len() == plan.only.len() || !only.is_empty());
     let planned: BTreeMap<_, _> = plan.groups.iter().map(|it| (it.group, &it.fate)).collect();
     let has_changed = |now: &&GroupRecovery| match (planned.get(&now.group), &now.fate) {
         (Some(Fate::Recovered(then)), Fate::Recovered(now)) => {
             let deletes_more = now.deleted_on.iter().any(|node| !then.deleted_on.contains(node));
             let had_quorum = now.commit > then.last;
-            (now.last_term, now.last) < (then.last_term, then.last) || had_quorum || deletes_more
+            let has_less = (now.last_term, now.last) < (then.last_term, then.last);
+            let is_worse = now.damage.is_some() && then.damage.is_none();
+            has_less || had_quorum || deletes_more || is_worse
         }
         (Some(Fate::Lost), Fate::Lost) | (Some(_), Fate::Faulted(_)) => false,
         _ => true,
@@ -179,17 +189,22 @@ async fn recover_group(
     survivor: &Survivor,
     faulted: Vec<u64>,
 ) -> Outcome<()> {
-    for replica in faulted.into_iter().filter(|replica| *replica != 0).map(ReplicaId::new) {
-        let replace = Command::ReplaceReplica { group: GroupId::new(group), replica };
-        let retire = || async {
-            match registry_client::insist(node.parts(), replace.clone()).await {
-                Ok(_) | Err(RegistryError::Refused(Refusal::Outdated)) => Ok(()),
-                Err(error) => Err(error.into()),
-            }
-        };
-        retried(RETRY_MAX, retire).await?;
+    for replica in faulted.into_iter().filter(|replica| *replica != 0) {
+        retire(node.parts(), GroupId::new(group), replica).await?;
     }
     force(node, group, survivor, Bytes::new()).await
+}
+
+/// Has the registry replace a replica, unless it has done so.
+pub(super) async fn retire(parts: &Arc<NodeParts>, group: GroupId, replica: u64) -> Outcome<()> {
+    let replace = Command::ReplaceReplica { group, replica: ReplicaId::new(replica) };
+    let attempt = || async {
+        match registry_client::insist(parts, replace.clone()).await {
+            Ok(_) | Err(RegistryError::Refused(Refusal::Outdated)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    };
+    retried(RETRY_MAX, attempt).await
 }
 
 async fn force(node: &Node, group: u64, survivor: &Survivor, command: Bytes) -> Outcome<()> {

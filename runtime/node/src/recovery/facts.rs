@@ -12,7 +12,7 @@ use polyraft_core::cluster::registry::{REGISTRY_GROUP, Registry};
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
 use polyraft_core::maintenance::MaintenanceError;
 use polyraft_core::maintenance::proto::call::Kind;
-use polyraft_core::maintenance::proto::{Survey, Surveyed};
+use polyraft_core::maintenance::proto::{Position, Survey, Surveyed};
 use polyraft_core::maintenance::survivors::Survivors;
 
 use super::{Fate, GroupRecovery, RecoveryPlan, Survivor};
@@ -22,10 +22,20 @@ use crate::node::Node;
 /// Dead nodes, each with its directories.
 pub(super) type Dead = BTreeMap<u64, BTreeSet<u64>>;
 
+/// A replica on whose soundness a plan depends.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Candidate {
+    pub group: GroupId,
+    pub node: NodeId,
+    pub replica: u64,
+}
+
 pub(super) struct Facts {
     /// However old; empty if the cluster has none.
     registry: Arc<Registry>,
     pub dead: Dead,
+    /// Whether they were gathered to apply a plan.
+    pub is_planned: bool,
     /// The nodes that have answered, with their directories.
     pub alive: BTreeMap<NodeId, u64>,
     silent: BTreeMap<NodeId, MaintenanceError>,
@@ -79,7 +89,7 @@ impl Facts {
         if node.has_registry() {
             groups.entry(REGISTRY_GROUP).or_default();
         }
-        Ok(Self { registry, dead, alive, silent, groups })
+        Ok(Self { registry, dead, is_planned, alive, silent, groups })
     }
 
     pub fn name(&self, group: GroupId) -> String {
@@ -89,10 +99,14 @@ impl Facts {
         known.into_iter().chain(held).find(|name| !name.is_empty()).cloned().unwrap_or_default()
     }
 
-    fn title(&self, group: GroupId) -> String {
+    pub fn title(&self, group: GroupId) -> String {
         self.registry
             .partition_of(group)
             .map_or_else(|| self.name(group), |_| self.registry.title(group))
+    }
+
+    fn is_called(&self, group: GroupId, asked: &str) -> bool {
+        is_named(asked, (group.get(), &self.name(group), &self.title(group)))
     }
 
     /// The nodes that have, or may have, a replica of the group.
@@ -106,11 +120,8 @@ impl Facts {
 
     /// The groups without a quorum that the recovery is about.
     fn affected(&self, only: &[String]) -> Outcome<Vec<GroupId>> {
-        let is_it = |asked: &String, group: GroupId| {
-            is_named(asked, (group.get(), &self.name(group), &self.title(group)))
-        };
         if let Some(unknown) =
-            only.iter().find(|asked| !self.groups.keys().any(|it| is_it(asked, *it)))
+            only.iter().find(|asked| !self.groups.keys().any(|it| self.is_called(*it, asked)))
         {
             return Err(Refused(format!("the cluster has no group or topic {unknown:?}")));
         }
@@ -131,7 +142,7 @@ impl Facts {
                 true
             }
             [] => self.nodes_of(*group).iter().any(|node| self.dead.contains_key(&node.get())),
-            only => only.iter().any(|asked| is_it(asked, *group)),
+            only => only.iter().any(|asked| self.is_called(*group, asked)),
         };
         let affected: Vec<_> =
             self.groups.keys().copied().filter(lacks_quorum).filter(is_meant).collect();
@@ -148,6 +159,23 @@ impl Facts {
         }
     }
 
+    /// The best survivor of each affected group. For a new plan also all replicas of the other named groups: their quorums may
+    /// rest on damage that no read has met.
+    pub fn candidates(&self, only: &[String]) -> Outcome<Vec<Candidate>> {
+        let affected = BTreeSet::from_iter(self.affected(only)?);
+        let mut candidates = Vec::new();
+        for (&group, replicas) in &self.groups {
+            let candidate =
+                |(node, it): (NodeId, &Position)| Candidate { group, node, replica: it.replica };
+            if affected.contains(&group) {
+                candidates.extend(replicas.most_advanced().map(candidate));
+            } else if !self.is_planned && only.iter().any(|asked| self.is_called(group, asked)) {
+                candidates.extend(replicas.serving().map(candidate));
+            }
+        }
+        Ok(candidates)
+    }
+
     pub async fn plan(&self, node: &Node, only: &[String]) -> Outcome<RecoveryPlan> {
         let affected = self.affected(only)?;
         let survey = Survey {
@@ -156,34 +184,16 @@ impl Facts {
             peers: Vec::new(),
         };
         let nodes = self.alive.keys().copied().filter(|_| !affected.is_empty()).collect();
-        let mut written = BTreeMap::new();
+        let mut details = BTreeMap::new();
         for (id, answer) in
             ask_all(node.parts(), &nodes, Kind::Survey(survey), |it| it.surveyed).await
         {
             let positions = answer.into_iter().flat_map(|it| it.positions);
-            written.extend(positions.filter_map(|it| Some(((it.group, id), it.version?.time_ms))));
+            details.extend(positions.map(|it| ((it.group, id), it)));
         }
         let mut groups = Vec::new();
         for group in affected {
-            let replicas = &self.groups[&group];
-            let faults =
-                || replicas.0.iter().filter_map(|(id, it)| Some((id.get(), it.fault.as_ref()?)));
-            let fate = match (replicas.most_advanced(), faults().next()) {
-                (Some((id, it)), _) => Fate::Recovered(Survivor {
-                    node: id.get(),
-                    replica: it.replica,
-                    last: it.last,
-                    last_term: it.last_term,
-                    commit: it.commit.min(it.last),
-                    written_ms: written.get(&(it.group, id)).copied().filter(|ms| *ms > 0),
-                    deleted_on: faults().map(|(id, _)| id).collect(),
-                }),
-                (None, _) if group == REGISTRY_GROUP => {
-                    return Err(Refused("no replica of the registry is left: back up the survivors, and restore that into a new cluster".into()));
-                }
-                (None, Some((id, why))) => Fate::Faulted(format!("node {id}: {why}")),
-                (None, None) => Fate::Lost,
-            };
+            let fate = fate(group, &self.groups[&group], &details)?;
             groups.push(GroupRecovery { group: group.get(), title: self.title(group), fate });
         }
         Ok(RecoveryPlan {
@@ -193,6 +203,38 @@ impl Facts {
             groups,
         })
     }
+}
+
+/// `details` has the positions, by group and node, for which machines and the logs of faulted replicas were asked too.
+fn fate(
+    group: GroupId,
+    replicas: &Survivors,
+    details: &BTreeMap<(u64, NodeId), Position>,
+) -> Outcome<Fate> {
+    let detail = |node: NodeId| details.get(&(group.get(), node));
+    let faulted = || replicas.0.iter().filter_map(|(id, it)| Some((*id, it.fault.as_ref()?)));
+    let faults = Vec::from_iter(faulted().map(|(id, why)| format!("node {id}: {why}")));
+    let Some((node, best)) = replicas.most_advanced() else {
+        if group == REGISTRY_GROUP {
+            let advice = "no sound replica of the registry is left: back up the survivors, and restore that into a new cluster";
+            return Err(Refused([vec![advice.to_owned()], faults].concat().join("; ")));
+        }
+        return Ok(if faults.is_empty() { Fate::Lost } else { Fate::Faulted(faults.join("; ")) });
+    };
+    let written_ms = detail(node).and_then(|it| it.version.as_ref()).map(|it| it.time_ms);
+    let ends = faulted().filter_map(|(id, _)| detail(id)).map(|it| it.last.max(it.commit));
+    Ok(Fate::Recovered(Survivor {
+        node: node.get(),
+        replica: best.replica,
+        last: best.last,
+        last_term: best.last_term,
+        commit: best.commit.min(best.last),
+        written_ms: written_ms.filter(|ms| *ms > 0),
+        deleted_on: faulted().map(|(id, _)| id.get()).collect(),
+        faults,
+        deleted_last: ends.max().filter(|last| *last > best.last),
+        damage: None,
+    }))
 }
 
 /// Each group's replicas. Retired ones count if the registry has no quorum: no node deletes them then, and they may be the last.
@@ -250,4 +292,31 @@ fn check_dead(
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of replicas on nodes 1, 2, …, each with its last entry and its fault.
+    fn fate_of(replicas: &[(u64, Option<&str>)]) -> Fate {
+        let positions = replicas.iter().zip(1..).map(|(&(last, fault), node)| {
+            let fault = fault.map(String::from);
+            (NodeId::new(node), Position { last, fault, ..Position::default() })
+        });
+        let replicas = Survivors(positions.collect());
+        let details = replicas.0.iter().map(|(node, it)| ((1, *node), it.clone())).collect();
+        fate(GroupId::new(1), &replicas, &details).unwrap()
+    }
+
+    #[test]
+    fn a_plan_says_what_damage_costs() {
+        let Fate::Recovered(next) = fate_of(&[(9, Some("bad row")), (7, None), (5, None)]) else {
+            panic!("two replicas are sound");
+        };
+        assert_eq!((next.node, next.last, next.deleted_last), (2, 7, Some(9)));
+        assert_eq!(next.faults, ["node 1: bad row"]);
+        let none = fate_of(&[(9, Some("bad row")), (7, Some("bad block"))]);
+        assert_eq!(none, Fate::Faulted("node 1: bad row; node 2: bad block".into()));
+    }
 }

@@ -4,10 +4,11 @@
 //! |---|---|---|
 //! | `/backup/…` | operate | the steps of `polyraft cluster backup`; they show all data of all groups |
 //! | `/restore/…` | destroy | the steps of `polyraft cluster restore` and `polyraft keyspace import` |
-//! | `POST /cluster/recoveries/plan` | operate | a [`RecoveryRequest`], answered with a [`RecoveryPlan`]; changes nothing |
+//! | `POST /cluster/recoveries/plan` | operate | a [`RecoveryRequest`], answered with a [`RecoveryPlan`]; changes no data |
 //! | `POST /cluster/recoveries/apply` | destroy | that plan, answered with what was done |
 //! | `POST /cluster/comparisons/GROUP` | operate | a [`ComparisonReport`], once all rows are read |
 //! | `POST /cluster/replacements/GROUP/NODE` | destroy | [`Node::replace_replica`] |
+//! | `POST /cluster/replacements/GROUP` | destroy | `{"from": NODE, "accept_data_loss": false}`, answered with the nodes of [`Node::replace_replicas_from`] |
 //!
 //! The steps of backups and restores are for the binary of the same release, and may change.
 
@@ -24,7 +25,7 @@ use polyraft::{GroupId, MaintenanceError, Node, NodeId};
 
 use crate::access::{Access, AccessRole};
 use crate::admin::cluster_routes::{Answer, Outcome, conflict, refuse_query};
-use crate::cluster::maintenance::{ComparisonReport, RecoveryRequest};
+use crate::cluster::maintenance::{ComparisonReport, RecoveryRequest, ReplacementRequest};
 
 /// Of a plan with more groups than a cluster has.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -40,6 +41,7 @@ pub(crate) fn routes(node: Node, access: &Access) -> Router {
             "/cluster/recoveries/apply",
             post(apply).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)),
         )
+        .route("/cluster/replacements/{group}", post(replace_from))
         .route("/cluster/replacements/{group}/{node}", post(replace));
     let routes = access
         .guard(AccessRole::Operate, operate)
@@ -114,4 +116,27 @@ async fn replace(
     let replaced = node.replace_replica(GroupId::new(group), NodeId::new(on)).await;
     replaced.map_err(|error| answer(error.about(format_args!("{title:?}"))))?;
     Ok(format!("the replica of {title:?} on node {on} is deleted, and a new one is made\n"))
+}
+
+/// Like [`apply`], it goes on if its caller does not wait.
+async fn replace_from(
+    State(node): State<Node>,
+    Extension(access): Extension<Access>,
+    peer: Option<Extension<ConnectInfo<SocketAddr>>>,
+    Path(group): Path<u64>,
+    query: RawQuery,
+    Json(request): Json<ReplacementRequest>,
+) -> Result<Json<Vec<u64>>, Answer> {
+    refuse_query(query)?;
+    let ReplacementRequest { from, accept_data_loss } = request;
+    let what =
+        format!("/cluster/replacements/{group}?from={from}&accept_data_loss={accept_data_loss}");
+    let caller = (peer.map(|Extension(ConnectInfo(peer))| peer), Some(AccessRole::Destroy));
+    access.note(caller, &what, StatusCode::ACCEPTED).await;
+    let (group, from) = (GroupId::new(group), NodeId::new(from));
+    let title = node.metadata().title(group);
+    let work = async move { node.replace_replicas_from(group, from, accept_data_loss).await };
+    let replaced = tokio::spawn(work).await.map_err(conflict)?;
+    let replaced = replaced.map_err(|error| answer(error.about(format_args!("{title:?}"))))?;
+    Ok(Json(replaced.into_iter().map(NodeId::get).collect()))
 }

@@ -13,6 +13,17 @@ pub struct RecoveryRequest {
     pub groups: Vec<String>,
 }
 
+/// Asks that all other replicas of a group become copies of one.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReplacementRequest {
+    /// The node of that replica.
+    pub from: u64,
+    /// Go on though it may lack acknowledged writes.
+    #[serde(default)]
+    pub accept_data_loss: bool,
+}
+
 /// A [`Comparison`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[non_exhaustive]

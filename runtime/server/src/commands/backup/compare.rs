@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use indicatif::HumanBytes;
 use polyraft::backup::transfer;
 use polyraft_service::cluster::maintenance::ComparisonReport;
@@ -35,13 +35,20 @@ pub(crate) struct CompareArgs {
 
 /// Arguments of `polyraft cluster replace`.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("replicas").args(["node", "from"]).required(true)))]
 pub(crate) struct ReplaceArgs {
     /// The keyspace, or TOPIC/INDEX.
     #[arg(long, value_name = "NAME")]
     group: String,
-    /// The node whose replica is deleted.
+    /// The node whose replica is deleted. Its new one is a copy of the leader's.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
-    node: u64,
+    node: Option<u64>,
+    /// Keep only this node's replica: ALL OTHERS are deleted, and copied from it. The group stops for a moment.
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
+    from: Option<u64>,
+    /// With --from: go on though that replica is behind. ACKNOWLEDGED WRITES MAY BE LOST.
+    #[arg(long, conflicts_with = "node")]
+    accept_data_loss: bool,
     /// Skip the confirmation, which is asked for only on a terminal.
     #[arg(long, short)]
     yes: bool,
@@ -104,7 +111,7 @@ pub(crate) async fn compare(args: CompareArgs) -> Result<(), CommandError> {
 }
 
 pub(crate) async fn replace(
-    ReplaceArgs { group: name, node, yes, remote }: ReplaceArgs,
+    ReplaceArgs { group: name, node, from, accept_data_loss, yes, remote }: ReplaceArgs,
 ) -> Result<(), CommandError> {
     let remote = remote.open()?;
     let [group] = &transfer::named_groups(&remote, std::slice::from_ref(&name)).await?[..] else {
@@ -112,7 +119,24 @@ pub(crate) async fn replace(
             "{name:?} means several groups: name one, as in {name}/0 or id:ID"
         )));
     };
-    if is_terminal() && !yes {
+    let asks = is_terminal() && !yes;
+    if let Some(from) = from {
+        if asks {
+            tell(&format!("all replicas of {name:?} but that on node {from} would be deleted\n"));
+            agree().await?;
+        }
+        let path = format!("/cluster/replacements/{}", group.group);
+        let request = serde_json::json!({ "from": from, "accept_data_loss": accept_data_loss });
+        let replaced = remote.post::<Vec<u64>>(&path, &request).await;
+        end_progress();
+        let others = match &replaced?[..] {
+            [] => "it has no other replica".to_owned(),
+            nodes => format!("it is deleted on {}, and copied anew", wording::nodes(nodes)),
+        };
+        return print(&format!("{name:?} goes on from node {from}; {others}\n"));
+    }
+    let node = node.expect("clap requires --node or --from");
+    if asks {
         tell(&format!("the replica of {name:?} on node {node} would be deleted\n"));
         agree().await?;
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
 use polyraft::REGISTRY_GROUP;
-use polyraft::recovery::{Fate, RecoveryPlan};
+use polyraft::recovery::{Fate, RecoveryPlan, Survivor};
 use polyraft_service::cluster::maintenance::RecoveryRequest;
 use polyraft_service::cluster::wording;
 
@@ -50,6 +50,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<(), CommandError> {
         return apply(&remote, path, args.yes).await;
     }
     let request = RecoveryRequest { dead: args.dead, groups: args.groups };
+    tell("checking the survivors for damage: each reads all of its data\n");
     let plan: RecoveryPlan = remote.post("/cluster/recoveries/plan", &request).await?;
     end_progress();
     let next = match &args.plan {
@@ -61,7 +62,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<(), CommandError> {
         }
         None => "to carry it out, first write it to a file with --plan FILE".to_owned(),
     };
-    print(&format!("{}\nnothing has changed; {next}\n", described(&plan)))
+    print(&format!("{}\nno data has changed; {next}\n", described(&plan)))
 }
 
 async fn apply(remote: &Remote, path: &Path, yes: bool) -> Result<(), CommandError> {
@@ -124,12 +125,8 @@ fn described(plan: &RecoveryPlan) -> String {
         let none = |what: String| [title.clone(), "-".into(), "-".into(), "-".into(), what];
         table.push(match &group.fate {
             Fate::Recovered(it) => {
-                if !it.deleted_on.is_empty() {
-                    let _ = writeln!(
-                        notes,
-                        "{title}: the faulted replicas on {} are DELETED",
-                        wording::nodes(&it.deleted_on)
-                    );
+                for warning in warnings(it) {
+                    let _ = writeln!(notes, "{title}: {warning}");
                 }
                 let what =
                     if is_registry { "changes of nodes, keyspaces and topics" } else { "writes" };
@@ -144,7 +141,7 @@ fn described(plan: &RecoveryPlan) -> String {
                     missing,
                 ]
             }
-            Fate::Faulted(why) => none(format!("it stays down: {why}")),
+            Fate::Faulted(why) => none(format!("it stays down, with no sound replica: {why}")),
             _ => none("EVERYTHING: no replica is left, and it is removed".into()),
         });
     }
@@ -153,4 +150,20 @@ fn described(plan: &RecoveryPlan) -> String {
         dead => format!(" without the data of {}", wording::nodes(&dead)),
     };
     format!("recovery of cluster {:?}{dead}\n\n{}{notes}", plan.cluster, table.text())
+}
+
+/// What the table does not say about going on from `survivor`.
+fn warnings(survivor: &Survivor) -> Vec<String> {
+    let mut all = Vec::from_iter(survivor.faults.iter().map(|why| format!("passed over {why}")));
+    if !survivor.deleted_on.is_empty() {
+        let nodes = wording::nodes(&survivor.deleted_on);
+        all.push(format!("the faulted replicas on {nodes} are DELETED"));
+    }
+    if let Some(last) = survivor.deleted_last {
+        all.push(format!("their entries after {}, up to {last}, are LOST", survivor.last));
+    }
+    if let Some(why) = &survivor.damage {
+        all.push(format!("NO SOUND REPLICA is left; on the survivor, {why}"));
+    }
+    all
 }

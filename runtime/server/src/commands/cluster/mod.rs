@@ -93,14 +93,14 @@ enum ClusterCommand {
     Restore(restore::RestoreArgs),
     /// Make groups serve again that have lost their quorum for good. ACKNOWLEDGED WRITES MAY BE LOST.
     ///
-    /// First plan it with --dead or --group, which changes nothing. Then carry the plan out with --apply, and repeat that if
-    /// it is interrupted. Each group goes on from the replica that has most.
+    /// First plan it with --dead or --group, which changes no data. Then carry the plan out with --apply, and repeat that if
+    /// it is interrupted. Each group goes on from the sound replica that has most.
     Recover(recover::RecoverArgs),
     /// Compare the data of each group's replicas now. Exits with 1 if some differ, or cannot be compared.
     ///
     /// A replica that differs from a majority of the voters is taken out of service, and keeps its data.
     Compare(compare::CompareArgs),
-    /// DELETE one replica, and have a new one made on its node from the others. Needs the role destroy.
+    /// DELETE one replica of a group, or all but one, and have new ones made on their nodes. Needs the role destroy.
     Replace(compare::ReplaceArgs),
 }
 

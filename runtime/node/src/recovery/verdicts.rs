@@ -1,0 +1,135 @@
+//! Verdicts: has each replica that a recovery would go on from read all of its data first.
+//!
+//! ```text
+//! facts → the best survivors read themselves → new facts → in place of a damaged one, the next best …
+//! ```
+//!
+//! Promise: a replica is passed over only if its own node reports damage. A failed call fails the plan.
+//! Most damage takes a replica out of service. Bad blocks of state files do not, so such a replica is the last resort.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, retried};
+use polyraft_actors::control::scrub::verify_replica;
+use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::maintenance::survivors::Survivors;
+
+use super::facts::{Candidate, Facts};
+use super::{Fate, RecoveryPlan, Survivor};
+use crate::backup::transfer::each;
+use crate::node::Node;
+
+/// How long the facts are asked for while a node is busy.
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Replicas that are read at once.
+const AT_ONCE: usize = 8;
+/// Each round rules out one replica of a group, or more.
+const ROUNDS_MAX: usize = 16;
+
+/// The replicas that were asked to read themselves, each with its damage if it has any.
+#[derive(Default)]
+pub(super) struct Verdicts(BTreeMap<Candidate, Option<String>>);
+
+impl Verdicts {
+    /// Those that `plan` has. A survivor is read again if other replicas are deleted for it: the plan may be old.
+    pub fn of(plan: &RecoveryPlan) -> Self {
+        let kept = plan.groups.iter().filter_map(|it| match &it.fate {
+            Fate::Recovered(survivor) if survivor.deleted_on.is_empty() => {
+                Some((candidate(it.group, survivor), survivor.damage.clone()))
+            }
+            _ => None,
+        });
+        Self(kept.collect())
+    }
+
+    /// Verifies survivors until the plan needs no other one. Returns the facts by then, and their plan.
+    pub async fn plan(
+        &mut self,
+        node: &Node,
+        mut facts: Facts,
+        only: &[String],
+    ) -> Outcome<(Facts, RecoveryPlan)> {
+        for _ in 0..ROUNDS_MAX {
+            for (group, replicas) in &mut facts.groups {
+                self.pass_over(*group, replicas);
+            }
+            let mut due = facts.candidates(only)?;
+            due.retain(|it| !self.0.contains_key(it));
+            if due.is_empty() {
+                let mut plan = facts.plan(node, only).await?;
+                self.note_damage(&mut plan);
+                return Ok((facts, plan));
+            }
+            tracing::info!(replicas = due.len(), "verifying the survivors of a recovery");
+            let step = |it: Candidate| verify(node.clone(), it, facts.title(it.group));
+            let verdicts = each(due, AT_ONCE, step).await?;
+            self.0.extend(verdicts);
+            let (dead, is_planned) = (facts.dead, facts.is_planned);
+            facts = retried(RETRY_MAX, || Facts::gather(node, dead.clone(), is_planned)).await?;
+        }
+        Err(Unavailable("the replicas keep changing while they are verified".into()))
+    }
+
+    /// In a group without a quorum, counts damaged replicas as faulted, unless that would leave none.
+    fn pass_over(&self, group: GroupId, replicas: &mut Survivors) {
+        let damage = |node, replica| self.0.get(&Candidate { group, node, replica })?.clone();
+        let has_other = replicas.serving().any(|(node, it)| damage(node, it.replica).is_none());
+        if has_other && !replicas.is_quorum(|_| true) {
+            for (node, position) in replicas.0.iter_mut().filter(|(_, it)| it.fault.is_none()) {
+                position.fault = damage(*node, position.replica);
+            }
+        }
+    }
+
+    fn note_damage(&self, plan: &mut RecoveryPlan) {
+        for group in &mut plan.groups {
+            if let Fate::Recovered(survivor) = &mut group.fate {
+                let verdict = self.0.get(&candidate(group.group, survivor));
+                survivor.damage = verdict.cloned().flatten();
+            }
+        }
+    }
+}
+
+fn candidate(group: u64, survivor: &Survivor) -> Candidate {
+    let (group, node) = (GroupId::new(group), NodeId::new(survivor.node));
+    Candidate { group, node, replica: survivor.replica }
+}
+
+async fn verify(
+    node: Node,
+    candidate: Candidate,
+    title: String,
+) -> Outcome<(Candidate, Option<String>)> {
+    match verify_replica(node.parts(), candidate.node, candidate.group).await {
+        Ok(()) => Ok((candidate, None)),
+        Err(Refused(why)) => {
+            // The plan names the node itself.
+            let damage = why.trim_start_matches(&format!("node {}: ", candidate.node));
+            Ok((candidate, Some(damage.to_owned())))
+        }
+        Err(error) => Err(error.about(format_args!("{title:?} cannot be verified"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use polyraft_core::maintenance::proto::Position;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_with_a_bad_block_is_the_last_resort() {
+        let group = GroupId::new(1);
+        let chosen = |damaged: &[u64]| {
+            let on = |node: u64| Candidate { group, node: NodeId::new(node), replica: 0 };
+            let verdicts = damaged.iter().map(|node| (on(*node), Some("bad block".to_owned())));
+            let position = |last| (NodeId::new(last), Position { last, ..Position::default() });
+            let mut replicas = Survivors([1, 2].map(position).into());
+            Verdicts(verdicts.collect()).pass_over(group, &mut replicas);
+            replicas.most_advanced().unwrap().0.get()
+        };
+        assert_eq!([chosen(&[]), chosen(&[2]), chosen(&[1, 2])], [2, 1, 2]);
+    }
+}
