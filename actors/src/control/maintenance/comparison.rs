@@ -12,19 +12,22 @@ use bytes::Bytes;
 use polyraft_core::apply::executor::{Executor, QueryError};
 use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::error::with_causes;
-use polyraft_core::ids::{GroupId, LogIndex, NodeId};
+use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::maintenance::comparison::{self, Mismatch, ROWS_MAX, Walk};
 use polyraft_core::maintenance::proto::call::Kind;
-use polyraft_core::maintenance::proto::{Differs, Hash, Hashed};
+use polyraft_core::maintenance::proto::{Differs, Hash, Hashed, Reinstate};
 use polyraft_core::maintenance::survivors::Survivors;
 use polyraft_core::ports::files::piece_of;
-use polyraft_core::status::{GroupEvent, Role};
+use polyraft_core::status::{GroupEvent, Health, Role};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::positions::{self, ask_all};
-use super::{Outcome, Refused, call, running, with_executor};
+use super::{Outcome, Refused, call, running, until, with_executor};
+use crate::directory::GroupCell;
+use crate::messages::supervisor::Supervise;
 use crate::node::node_parts::NodeParts;
+use crate::runtime::mailbox::{ActorKind, offer};
 
 /// How long a replica waits for the entry that it was asked for.
 const ENTRY_MAX: Duration = Duration::from_millis(200);
@@ -217,15 +220,39 @@ pub(super) async fn hash(parts: &NodeParts, call: Hash) -> Outcome<Hashed> {
     })
 }
 
-/// Takes this node's replica out of service, across restarts.
-pub(super) fn fence(parts: &NodeParts, call: &Differs) -> Outcome<()> {
+/// Takes this node's replica out of service. Returns once its actors are gone, and a restart would not bring it back.
+pub(super) async fn fence(parts: &NodeParts, call: &Differs) -> Outcome<()> {
     let (group, fence) = (GroupId::new(call.group), ReplicaFence::Differs);
-    let is_it =
-        parts.directory.group(group).is_some_and(|it| it.status().replica.get() == call.replica);
-    if !is_it {
-        return Err(Refused("it has another replica by now".into()));
-    }
+    let cell = cell_of(parts, group, call.replica)?;
     parts.note_fence(group, fence);
-    parts.quarantine(group, format!("{fence}: {}", call.detail), false);
+    if !cell.is_out() {
+        parts.quarantine(group, format!("{fence}: {}", call.detail), false);
+    }
+    until(|| cell.are_retired_gone() && parts.fencing.is_fence_saved(group)).await;
     Ok(())
+}
+
+/// Undoes [`fence`]. Returns once the replica runs.
+pub(super) async fn reinstate(parts: &NodeParts, call: Reinstate) -> Outcome<()> {
+    let group = GroupId::new(call.group);
+    let cell = cell_of(parts, group, call.replica)?;
+    let fence = parts.fencing.of_replica(group, ReplicaId::new(call.replica));
+    let is_faulted = cell.with_status(|it| matches!(it.health, Health::Faulted(_)));
+    if fence == Some(ReplicaFence::Differs) && is_faulted && !cell.is_damaged() {
+        tracing::warn!(%group, "a fenced replica returns to service");
+        parts.lift_fence(group);
+        cell.publish_health(Health::Restarting);
+        if let Some(supervisor) = parts.supervisor() {
+            // It also checks every interval.
+            let _ = offer(&supervisor, ActorKind::Supervisor, Supervise);
+        }
+    }
+    let has_started = || cell.with_status(|it| it.health != Health::Restarting);
+    until(|| has_started() && parts.fencing.is_fence_saved(group)).await;
+    running(parts, call.group).map(drop)
+}
+
+fn cell_of(parts: &NodeParts, group: GroupId, replica: u64) -> Outcome<Arc<GroupCell>> {
+    let cell = parts.directory.group(group).filter(|it| it.status().replica.get() == replica);
+    cell.ok_or_else(|| Refused("it has another replica by now".into()))
 }
