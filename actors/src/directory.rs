@@ -31,7 +31,7 @@ use std::time::Duration;
 use polyraft_core::cluster::registry::{GroupRecord, Registry, ReplicaState};
 use polyraft_core::cluster::topic::{PartitionName, TopicId};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
-use polyraft_core::ports::files::Block;
+use polyraft_core::ports::StorageError;
 use polyraft_core::prefetch;
 use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
 use polyraft_core::wire::message::Envelope;
@@ -417,8 +417,8 @@ impl ApplyStatus for GroupCell {
         self.state_bytes.store(bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    fn publish_bad_block(&self, block: Block) {
-        self.note_bad_block(block);
+    fn stays_despite(&self, damage: &StorageError) -> bool {
+        self.tolerates(damage)
     }
 
     fn add_busy_time(&self, time: Duration) {

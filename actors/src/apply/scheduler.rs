@@ -27,7 +27,7 @@ use polyraft_core::apply::executor::{self, ApplyFault, Executor};
 use polyraft_core::error::{ProposeError, ReadError};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex};
 use polyraft_core::ports::GroupState;
-use polyraft_core::ports::files::Block;
+use polyraft_core::ports::StorageError;
 use polyraft_core::prefetch;
 
 use crate::apply::backlog::{Backlog, Queries};
@@ -37,6 +37,7 @@ use crate::apply::progress::ApplyProgress;
 use crate::apply::slice::ApplySlice;
 use crate::messages::disk::{Flush, Flushed};
 use crate::messages::group::{Applied, ApplyFailed, Query};
+use crate::messages::store_kind::{StoreKind, note_damage};
 use crate::proposals::entry_metrics::EntryMetrics;
 use crate::proposals::held_answers::{HeldAnswer, HeldAnswers};
 use crate::proposals::proposal::CommittedEntry;
@@ -61,8 +62,8 @@ pub trait ApplyStatus: Send + Sync + 'static {
     /// Publishes the size that the machine reports.
     fn publish_state_bytes(&self, bytes: Option<u64>);
 
-    /// Publishes a bad block that a query has met.
-    fn publish_bad_block(&self, block: Block);
+    /// Publishes damage that a query has met, and returns whether the replica stays in service.
+    fn stays_despite(&self, damage: &StorageError) -> bool;
 
     /// Adds the time of one slice to the machine's busy time.
     fn add_busy_time(&self, time: Duration);
@@ -415,7 +416,7 @@ impl<C: ApplyStatus> Work<C> {
             queries: self.backlog.take_queries(reach),
             entries,
             fault: None,
-            bad_blocks: Vec::new(),
+            damage: Vec::new(),
             took: Duration::ZERO,
             open_first: !std::mem::replace(&mut self.opened, true),
             persist: executor.must_persist() && self.flush.may_begin(),
@@ -437,8 +438,12 @@ impl<C: ApplyStatus> Work<C> {
         else {
             return HeldAnswers::default();
         };
-        for block in &ended.bad_blocks {
-            self.apply_ports.iter().for_each(|ports| ports.cell.publish_bad_block(*block));
+        for damage in take(&mut ended.damage) {
+            let stays = self.apply_ports.iter().any(|ports| ports.cell.stays_despite(&damage));
+            if !stays && ended.fault.is_none() {
+                note_damage(StoreKind::State, &damage);
+                ended.fault = Some((ended.executor.applied().next(), ApplyFault::Damaged(damage)));
+            }
         }
         if let Some((index, reason)) = ended.fault.take() {
             self.backlog.put_back(take(&mut ended.entries), take(&mut ended.queries));

@@ -16,6 +16,7 @@ use polyraft_core::apply::executor::{ApplyFault, Executor, QueryError};
 use polyraft_core::error::{ReadError, panic_text};
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::ports::StorageError;
 use polyraft_core::ports::files::Block;
 use polyraft_core::time::Moment;
 
@@ -40,8 +41,8 @@ pub(super) struct ApplySlice {
     pub took: Duration,
     /// The entry that could not be applied, and why. The executor is then of no use.
     pub fault: Option<(LogIndex, ApplyFault)>,
-    /// Afterwards, those that queries have met. They fault nothing.
-    pub bad_blocks: Vec<Block>,
+    /// Afterwards, what queries have met.
+    pub damage: Vec<StorageError>,
     /// Whether the machine opens its state first.
     pub open_first: bool,
     /// Whether its own storage is made durable in the end.
@@ -167,11 +168,7 @@ impl ApplySlice {
             QueryError::Machine(error) => ReadError::Query { group, what: error.to_string() },
             QueryError::Damaged(damage) => {
                 let what = damage.to_string();
-                let next = self.executor.applied().next();
-                match Block::of(&damage) {
-                    Some(block) => self.bad_blocks.push(block),
-                    None => self.fault = Some((next, ApplyFault::Damaged(damage))),
-                }
+                self.damage.push(damage);
                 ReadError::Damaged { group, what }
             }
         })

@@ -63,8 +63,9 @@ pub fn age(parts: &NodeParts) -> Option<Duration> {
 
 /// What is known to be damaged in this node's replica of a group, and is not repaired yet.
 pub fn damage(parts: &NodeParts, group: GroupId) -> Option<String> {
-    damage_that_faults(parts, group).or_else(|| {
-        let blocks = parts.directory.group(group)?.bad_blocks();
+    let cell = parts.directory.group(group)?;
+    damage_that_faults(parts, group).or_else(|| cell.tolerated()).or_else(|| {
+        let blocks = cell.bad_blocks();
         Some(format!("{} is bad ({} in all)", blocks.first()?, blocks.len()))
     })
 }
@@ -192,7 +193,11 @@ pub(super) async fn answer(parts: &NodeParts, call: Scrub) -> Outcome<Scrubbed> 
         Ok(step) => step,
         Err(QueryError::Machine(error)) => return Err(Refused(with_causes(&error))),
         Err(QueryError::Damaged(damage)) => {
-            parts.heed_damage(group, &damage);
+            match cell.with_status(|status| status.leader) {
+                Some(_) => parts.heed_damage(group, &damage),
+                // It may be all that a recovery has left to go on from.
+                None => cell.note_tolerated(&damage),
+            }
             return Ok(damaged(damage.to_string()));
         }
     };

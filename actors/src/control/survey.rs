@@ -101,8 +101,11 @@ pub(crate) fn inventory(parts: &NodeParts) -> Inventory {
     let persists = !parts.log_progress.is_blocked(parts.clock.now());
     let held = held.map(|(group, it)| (group, HeldReplica { serves: it.serves && persists, ..it }));
     let fixed = parts.directory.groups().into_iter().filter(|(_, it)| !it.supports_snapshots());
-    let bad_blocks =
-        parts.directory.groups().into_iter().map(|(_, it)| it.bad_blocks().len() as u64);
+    let bad_blocks = parts
+        .directory
+        .groups()
+        .into_iter()
+        .map(|(_, it)| it.bad_blocks().len() as u64 + u64::from(it.tolerated().is_some()));
     Inventory {
         connected: versions(parts).into_keys().filter(|node| *node != parts.node).collect(),
         would_bootstrap: parts.would_bootstrap,

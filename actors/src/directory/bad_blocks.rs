@@ -1,4 +1,5 @@
-//! Bad blocks: those of a replica's state files that reads have met, until they are repaired.
+//! Bad blocks: those of a replica's state files that reads have met, until they are repaired. Also the damaged rows of a
+//! replica that stays in service.
 //!
 //! They are kept in memory only. After a restart the next read or scrub finds them again.
 
@@ -6,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
+use polyraft_core::ports::StorageError;
 use polyraft_core::ports::files::Block;
 
 use super::{Directory, GroupCell};
@@ -22,11 +24,42 @@ pub(super) struct BadBlocks {
     stopped_by: Option<Block>,
     /// Whether one was repaired since the replica last resumed. If not, it would only stop again.
     has_progress: bool,
+    /// The first damage of another kind with which it stays in service.
+    other: Option<String>,
 }
 
 impl GroupCell {
     fn blocks(&self) -> MutexGuard<'_, BadBlocks> {
         self.bad_blocks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the replica stays in service after a read has met this damage, which is then noted. A block is repaired in place.
+    /// A sole voter has no successor, and what is sound of it is still worth serving.
+    pub(crate) fn tolerates(&self, damage: &StorageError) -> bool {
+        let is_sole = self.with_status(|it| {
+            it.configuration.voters == [it.replica] && it.configuration.voters_outgoing.is_empty()
+        });
+        match Block::of(damage) {
+            Some(block) => self.note_bad_block(block),
+            None if is_sole => self.note_tolerated(damage),
+            None => return false,
+        }
+        true
+    }
+
+    /// Notes damage that is no bad block. It is logged and counted once.
+    pub(crate) fn note_tolerated(&self, damage: &StorageError) {
+        let mut known = self.blocks();
+        if known.other.is_none() {
+            known.other = Some(damage.to_string());
+            tracing::error!(group = %self.group, %damage, "no other replica can take over: reads that meet the damage fail");
+            count_damage(StoreKind::State, 1);
+        }
+    }
+
+    /// What was [noted](Self::note_tolerated).
+    pub(crate) fn tolerated(&self) -> Option<String> {
+        self.blocks().other.clone()
     }
 
     /// The blocks that wait for their repair.

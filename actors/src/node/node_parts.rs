@@ -14,7 +14,6 @@ use polyraft_core::cluster::registry::NodeProfile;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::comparison::CompareConfig;
-use polyraft_core::ports::files::Block;
 use polyraft_core::ports::state_machine::StateMachine;
 use polyraft_core::ports::{
     Contact, LogReader, LogStore, PeerAddress, StateStore, StorageError, Transport,
@@ -445,19 +444,11 @@ impl NodeParts {
         self.slots.disk.failure.get().map(String::as_str)
     }
 
-    /// Acts on damage that a read of a group's state has met. A bad block is repaired in place; for anything else the replica
-    /// leaves service, to be replaced.
+    /// Acts on damage that a read of a group's state has met. Unless its cell tolerates that, the replica leaves service, to be replaced.
     pub(crate) fn heed_damage(&self, group: GroupId, damage: &StorageError) {
-        match (Block::of(damage), self.directory.group(group)) {
-            (Some(block), Some(cell)) => cell.note_bad_block(block),
-            _ => {
-                note_damage(StoreKind::State, damage);
-                self.quarantine(
-                    group,
-                    format!("the state is damaged: {}", with_causes(damage)),
-                    true,
-                );
-            }
+        if !self.directory.group(group).is_some_and(|cell| cell.tolerates(damage)) {
+            note_damage(StoreKind::State, damage);
+            self.quarantine(group, format!("the state is damaged: {}", with_causes(damage)), true);
         }
     }
 

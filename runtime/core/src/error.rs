@@ -282,7 +282,7 @@ pub enum ReadError {
         what: String,
     },
     /// The read met damage on this node's disk, for which the group is now faulted here, unless it is a bad block of a
-    /// state file. Retry at another node, or after the repair.
+    /// state file or the replica is the only voter. Retry at another node, or after the repair.
     #[error("group {group}: the state on this node is damaged: {what}")]
     Damaged {
         /// The group.

@@ -89,7 +89,7 @@ pub struct Survivor {
     /// The last entry that any of those is known to have, if that is after `last`. The entries between are lost.
     #[serde(default)]
     pub deleted_last: Option<u64>,
-    /// Set if no replica is sound: a bad block of its state files that no peer has. Reads of that block keep failing.
+    /// Set if no replica is sound: the damage of this one. Reads that meet it keep failing.
     #[serde(default)]
     pub damage: Option<String>,
 }

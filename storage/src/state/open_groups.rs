@@ -41,6 +41,8 @@ struct Groups {
     all: BTreeMap<GroupId, Arc<OpenGroup>>,
     /// Those whose digest does not list every row yet.
     unlisted: BTreeSet<GroupId>,
+    /// Those of them whose next rows are damaged.
+    stuck: BTreeSet<GroupId>,
 }
 
 impl OpenGroups {
@@ -62,6 +64,7 @@ impl OpenGroups {
         let mut groups = self.lock();
         groups.all.remove(&group);
         groups.unlisted.remove(&group);
+        groups.stuck.remove(&group);
     }
 
     pub fn note_damaged(&self, group: GroupId, what: &str) {
@@ -86,8 +89,14 @@ impl OpenGroups {
     /// Some of the groups whose digests can be built further.
     pub fn unlisted(&self, count_max: usize) -> Vec<GroupId> {
         let groups = self.lock();
-        let sound = groups.unlisted.iter().filter(|group| !groups.all[group].is_damaged());
-        sound.copied().take(count_max).collect()
+        groups.unlisted.difference(&groups.stuck).copied().take(count_max).collect()
+    }
+
+    /// The group goes on: it may have no other replica. A read or the scrub acts on the damage.
+    pub fn note_stuck(&self, group: GroupId, what: &str) {
+        if self.lock().stuck.insert(group) {
+            tracing::error!(%group, what, "the state is damaged, so its digest stays incomplete");
+        }
     }
 
     pub fn note_listed(&self, group: GroupId) {

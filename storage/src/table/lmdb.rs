@@ -62,6 +62,9 @@ const NOTED_BYTES: u64 = 256 << 10;
 const GROW_ATTEMPTS: u32 = 2_000;
 const GROW_PAUSE: Duration = Duration::from_millis(1);
 
+/// By how much a check of the pages may make the file grow.
+const CHECK_GROWTH_BYTES_MAX: u64 = 1 << 30;
+
 /// A table of our own, after the caller's.
 const ADVANCE_TABLE: &str = "advance";
 
@@ -214,7 +217,7 @@ impl LmdbTable {
     }
 
     /// Checks the pages of the last commit, while reads and writes go on. It is one long read: meanwhile no freed page is
-    /// used again, and the map cannot grow. Blocks.
+    /// used again, and the map cannot grow. So it is cancelled once the file has grown by 1 GiB, or by a quarter of its room. Blocks.
     ///
     /// # Errors
     /// [`StorageError::Io`] if the check was cancelled or could not be made.
@@ -233,7 +236,11 @@ impl LmdbTable {
             self.inner.names.iter().map(String::as_str).chain([ADVANCE_TABLE]).collect();
         let walked = meta.and_then(|meta| {
             check_length(file, read.inside.extent())?;
-            pages::walk(file, &meta, &names, is_cancelled)
+            let extent_max = read.inside.extent()
+                + CHECK_GROWTH_BYTES_MAX.min(self.inner.room_bytes.load(Relaxed) / 4);
+            pages::walk(file, &meta, &names, &|| {
+                is_cancelled() || read.inside.extent() > extent_max
+            })
         });
         pages::verdict(self.path(), walked).map_err(|e| failed_io("checking the pages", e))
     }

@@ -160,3 +160,30 @@ async fn a_group_with_two_damaged_replicas_is_recovered_from_the_third() {
     }
     cluster.stop_all().await;
 }
+
+/// Goal: neither a read nor the scrub makes an outage of one damaged row, where no other replica can take over.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_replica_fails_only_the_reads_that_meet_its_damage() {
+    let machines = Arc::new(|_, _: &_| Box::new(Ledger::default()) as Box<_>);
+    let mut cluster = Cluster::prepare(Shape::new(1, 1), machines).await;
+    cluster.start_all().await;
+    cluster.group(1, 1).propose(command(MARK)).await.expect("a healthy group");
+    let dir = cluster.data_dir(1);
+    wait_until(DEADLINE, "a flush", || is_durable(&dir, 1)).await;
+    cluster.stop(1).await;
+    damage(&dir, 1);
+    cluster.start_node(1).await;
+    cluster.wait_for_leaders().await;
+    let (node, group) = (cluster.node(1).clone(), cluster.group(1, 1));
+    node.plan_recovery([], ["id:1".to_owned()])
+        .await
+        .expect_err("it is scrubbed, and keeps its quorum");
+    assert!(node.damage(group.id()).is_some());
+    assert_eq!(node.health().await.nodes[&node.id()].bad_blocks, 1);
+    for count in 1..=2 {
+        assert!(matches!(group.read(command(MARK)).await, Err(ReadError::Damaged { .. })));
+        group.propose(command(1)).await.expect("it stays in service");
+        assert_eq!(group.read(command(1)).await, Ok(command(count)));
+    }
+    cluster.stop_all().await;
+}

@@ -136,8 +136,18 @@ fn equal_replicas_raise_no_alarm() {
 
 #[test]
 fn damage_deletes_nothing_that_may_be_needed() {
-    let needed = ["row hidden", "row brought back", "replica kept", "replica replaced"];
-    assert_holds(Workload::Damage, 20, &needed);
+    let needed = [
+        "row hidden",
+        "row brought back",
+        "replica kept",
+        "replica replaced",
+        "any row hidden",
+        "any row renamed",
+        "any row brought back",
+        "rows healed",
+        "no sound replica",
+    ];
+    assert_holds(Workload::Damage, 48, &needed);
 }
 
 #[test]

@@ -111,7 +111,7 @@ pub enum QueryError {
     /// The machine refused it.
     #[error("the state machine cannot answer")]
     Machine(#[source] ApplyError),
-    /// It met damage. Unless that is a bad block of a file, the group must be faulted and the executor dropped.
+    /// It met damage. The executor may go on: each read that meets it fails.
     #[error("the state is damaged: {0}")]
     Damaged(#[source] StorageError),
 }

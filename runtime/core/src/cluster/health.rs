@@ -138,7 +138,8 @@ pub struct NodeHealth {
     pub has_new_disk: bool,
     /// Whether it has answered this survey, or cannot be asked. A link outlasts a killed node by seconds.
     pub has_answered: bool,
-    /// Blocks of its state files that are known to be bad, and are not repaired yet. Reads of them fail there.
+    /// Blocks of its state files that are known to be bad, and are not repaired yet. Reads of them fail there. A replica that
+    /// serves with damaged rows counts as one more.
     pub bad_blocks: u64,
 }
 

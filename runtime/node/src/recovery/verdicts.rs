@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Promise: a replica is passed over only if its own node reports damage. A failed call fails the plan.
-//! Most damage takes a replica out of service. Bad blocks of state files do not, so such a replica is the last resort.
+//! Without a leader, a replica stays in service with the damage that is found here, and is the last resort.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -45,7 +45,7 @@ pub(crate) async fn check(
             "the registry is new, and waits until node {late} says which groups it stores\n"
         )),
         ((StatusCode::OK, _), _) if without.is_empty() && !damaged.is_empty() => not_now(&format!(
-            "state files on {} have bad blocks: `polyraft status` there names them\n",
+            "data on {} is damaged: `polyraft status` there names it\n",
             wording::nodes(&damaged)
         )),
         (verdict, _) => verdict,

@@ -271,7 +271,8 @@ fn a_damaged_row_is_never_listed() {
     disk.set_cluster_version(WITH_DIGESTS);
     while subject.store.build_digests().unwrap() {}
     assert_eq!(subject.store.groups_without_digest(), 1);
-    assert!(subject.state.put(b"a", Bytes::new()).is_err());
+    subject.write((9..12).map(key), Some(1));
+    assert!(!subject.check(0..12));
 }
 
 /// The hashes are stored, so they must never change. These are XXH64's published values.

@@ -6,13 +6,16 @@
 //!       every node's view has every record; no replica is deleted; the registry's replica is replaced
 //!   a follower's row is damaged, and in half of the runs another one of the leader
 //!       the follower's replica is replaced only if the leader's is sound
+//!   any row is damaged, on a minority or on all nodes (`rows`)
 //! ```
+
+mod rows;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use polyraft::{GroupId, NodeId};
-use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_REGISTRY_SUM};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::ReplicaId;
 use polyraft_core::status::Health;
@@ -33,15 +36,20 @@ type Rows = BTreeMap<Vec<u8>, (TableId, Vec<u8>)>;
 
 pub(super) async fn play(run: Run) -> Report {
     let mut world = World::new(run);
+    // The registry must also hold without a digest.
+    world.cluster.options.settings.hold_version =
+        matches!(run.seed % 8, 1 | 2).then_some(WITH_REGISTRY_SUM);
     world.start_first(3, &[FIRST]);
     until(&world, "the start", |world| {
         world.cluster.nodes.iter().all(|node| node.api.unready().is_empty())
     })
     .await;
     add_group(&mut world).await;
-    match run.seed % 4 {
+    match run.seed % 8 {
         0 => damage_replicas(&mut world).await,
-        _ => damage_registry(&mut world).await,
+        1..=3 => damage_registry(&mut world).await,
+        4..=6 => rows::on_minorities(&mut world).await,
+        _ => rows::on_all_nodes(&mut world).await,
     }
     world.end().await
 }
@@ -59,7 +67,7 @@ fn is_whole(world: &World) -> bool {
                 it.health == Health::Healthy && it.configuration.voters.contains(&it.replica)
             })
         };
-        node.api.cluster_version() == NEWEST
+        node.api.cluster_version() == world.cluster.options.settings.hold_version.unwrap_or(NEWEST)
             && world.groups.keys().chain([&REGISTRY_GROUP]).all(votes)
     })
 }
@@ -82,7 +90,7 @@ fn rows(world: &World, node: NodeId, group: GroupId) -> Rows {
     for table in [STATE, STATE_2] {
         let mut take = |key: &[u8], value: &[u8]| {
             // The keys of the runtime's own rows begin with 0.
-            if key.starts_with(&group.get().to_be_bytes()) && key[PREFIX_BYTES] != 0 {
+            if key.starts_with(&group.get().to_be_bytes()) && key.get(PREFIX_BYTES) > Some(&0) {
                 rows.insert(key.to_vec(), (table, value.to_vec()));
             }
             true

@@ -96,6 +96,7 @@ impl Sabotage {
         Self::Code(Mutation::RegistrySumIgnored),
         Self::Code(Mutation::RegistryPageUnchecked),
         Self::Code(Mutation::SourceUnverified),
+        Self::Code(Mutation::DigestIgnored),
     ];
 
     const OF_DISASTERS: &[Self] = &[
