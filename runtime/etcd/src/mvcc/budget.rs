@@ -15,6 +15,8 @@ pub(super) const SLICE_BYTES: u64 = 512 << 10;
 const SLICE_TIME: Duration = Duration::from_micros(500);
 /// But time ends no slice before this many rows: more than one key can take, so that every slice gets ahead.
 const SLICE_ROWS_MIN: u64 = 64;
+/// A slice that can end at any row does so after this time: each of its rows may wait for the disk.
+const SLICE_TIME_MAX: Duration = Duration::from_millis(5);
 /// Rows between two checks of the clock.
 const CLOCK_ROWS: u64 = 16;
 /// Bytes of a value that count as one more row when they are read.
@@ -60,11 +62,21 @@ impl Budget {
         self.step();
         let visited = self.visited.get();
         if self.is_timed && visited.is_multiple_of(CLOCK_ROWS) {
-            let now = Instant::now();
-            let began = self.began.get().unwrap_or(now);
-            self.began.set(Some(began));
-            self.is_late.set(visited >= SLICE_ROWS_MIN && now - began > SLICE_TIME);
+            self.is_late.set(self.elapsed() > SLICE_TIME && visited >= SLICE_ROWS_MIN);
         }
+    }
+
+    /// Since the clock was first read.
+    fn elapsed(&self) -> Duration {
+        let now = Instant::now();
+        let began = self.began.get().unwrap_or(now);
+        self.began.set(Some(began));
+        now - began
+    }
+
+    /// Whether a slice must end, however few rows it has. It reads the clock.
+    pub fn is_overdue(&self) -> bool {
+        self.is_timed && self.elapsed() > SLICE_TIME_MAX
     }
 
     /// A row is worked on, at no charge. Long work lets other threads go first.

@@ -24,6 +24,8 @@ use crate::messages::mvccpb::{Event, KeyValue};
 const BYTES_MAX: u64 = 512 << 10;
 /// Events looked at, wanted or not, after which it does.
 const LOOKED_AT_MAX: usize = 8_192;
+/// Events of the index between two checks of the clock: about a page.
+const CLOCK_EVENTS: usize = 64;
 /// Versions of the wanted keys that are looked at instead.
 const VERSIONS_MAX: usize = 16_384;
 
@@ -56,7 +58,8 @@ pub(super) fn history(
     let mut events = Vec::new();
     for (revision, key) in keys {
         reader.budget.visit_row();
-        if (reader.budget.held() > BYTES_MAX || reader.budget.is_late()) && may_end(revision) {
+        let is_late = reader.budget.is_late() || revision > first && reader.budget.is_overdue();
+        if (reader.budget.held() > BYTES_MAX || is_late) && may_end(revision) {
             next = Some(revision);
             break;
         }
@@ -84,13 +87,15 @@ fn written(
     first: Revision,
     may_end: impl Fn(Revision) -> bool,
 ) -> Result<Written, Refused> {
-    let (mut written, mut visited) = (Written { keys: Vec::new(), next: None }, 0);
+    let (mut written, mut visited) = (Written { keys: Vec::new(), next: None }, 0_usize);
     let (from, (_, to)) = (rows::event_row(first), rows::event_bounds());
     reader.state.scan(Bound::Included(&from), to, false, &mut |row, key| {
         let revision = rows::event_revision(row);
         visited += 1;
         reader.budget.step();
-        let is_enough = visited > LOOKED_AT_MAX || written.keys.len() >= LOOKED_AT_MAX / 8;
+        let is_enough = visited > LOOKED_AT_MAX
+            || written.keys.len() >= LOOKED_AT_MAX / 8
+            || visited.is_multiple_of(CLOCK_EVENTS) && reader.budget.is_overdue();
         if is_enough && may_end(revision) {
             written.next = Some(revision);
         } else if range.contains(key) {
