@@ -450,6 +450,9 @@ pub struct Inventory {
     /// groups whose own storage has no snapshots
     #[prost(uint64, repeated, tag = "4")]
     pub fixed: ::prost::alloc::vec::Vec<u64>,
+    /// of state files
+    #[prost(uint64, tag = "5")]
+    pub bad_blocks: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeldReplica {
