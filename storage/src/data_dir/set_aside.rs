@@ -128,6 +128,17 @@ mod tests {
     }
 
     #[test]
+    fn a_damaged_fence_sets_nothing_aside() {
+        let dir = tempfile::tempdir().unwrap();
+        fenced(dir.path(), OLDER);
+        let file = dir.path().join(fence_file::FILE);
+        let changed = fs::read_to_string(&file).unwrap().replace("older-copy 2", "older-copy 3");
+        fs::write(file, changed).unwrap();
+        assert!(claim(dir.path(), "blue", NodeId::new(7)).is_err());
+        assert_eq!(fs::read(dir.path().join("log/data.mdb")).unwrap(), b"entries");
+    }
+
+    #[test]
     fn an_interrupted_move_goes_on() {
         let dir = tempfile::tempdir().unwrap();
         fenced(dir.path(), OLDER);

@@ -229,6 +229,42 @@ fn a_disk_that_is_lost_before_there_is_a_registry_is_replaced() {
     }
 }
 
+/// Goal: a disk that was only not mounted can return to a group that has no quorum without it. Method: one of the group's
+/// two nodes runs with an empty directory for a minute.
+#[test]
+fn a_lost_directory_that_a_quorum_needs_is_not_given_up() {
+    simulate(async {
+        let mut cluster = MemoryCluster::start(1, MemoryOptions::new(Threads::One, 1));
+        cluster.create_group(GROUP).await;
+        cluster.leader(GROUP, DEADLINE).await;
+        let mut load = Load { outcomes: Outcomes::default(), next: 0, longest: Duration::ZERO };
+        grow(&mut cluster, &mut load).await;
+        let pair = Command::AddGroup { group: None, name: "pair".into(), placement: on(&[2, 3]) };
+        let pair = tell(cluster.node(1), pair).await.expect("a new name").group.expect("an id");
+        let has_both = |id| voters(cluster.node(id), pair) == [2, 3];
+        wait_until("the new group", DEADLINE, || has_both(2) && has_both(3)).await;
+        cluster.node(2).propose(pair, command(1), DEADLINE).await.expect("it serves");
+
+        let (third, data) = (NodeId::new(3), cluster.node(3).parts.data);
+        let remains = cluster.stop_node(3).await;
+        cluster.restart(3, NodeRemains::wiped());
+        let until = Instant::now() + DEADLINE;
+        while Instant::now() < until {
+            for other in [1, 2] {
+                cluster.reconnect(third, NodeId::new(other));
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(registry(cluster.node(1)).await.nodes()[&third].data, data);
+
+        drop(cluster.crash_node(3).await);
+        cluster.restart(3, remains);
+        let state = cluster.node(2).read(pair, Vec::new().into(), DEADLINE).await;
+        assert_eq!(counts(&state.expect("it has its quorum again")), [(1, 1)]);
+        cluster.stop().await;
+    });
+}
+
 /// Goal: peers replace a replica whose identity is damaged, so that its own node cannot say which one it is. Method:
 /// its row in the log's table, after the record that created the replica was collected.
 #[test]
