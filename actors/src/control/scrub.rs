@@ -28,6 +28,7 @@ use crate::control::maintenance::{
     self, Outcome, Refused, Unavailable, retried, running, with_executor,
 };
 use crate::control::registry_client;
+use crate::directory::GroupCell;
 use crate::node::node_parts::NodeParts;
 
 /// Before a node's first round: one that is often restarted must get to it.
@@ -172,6 +173,12 @@ pub(super) async fn pay(parts: &NodeParts, pace: &mut Pace, bytes: u64) {
     sleep(pace.pause(now)).await;
 }
 
+fn reaches_most_members(parts: &NodeParts, cell: &GroupCell) -> bool {
+    let members = cell.with_status(|status| status.configuration.members.clone());
+    let reached = members.iter().filter(|it| maintenance::is_connected(parts, it.node));
+    2 * reached.count() > members.len()
+}
+
 /// This node's answer.
 pub(super) async fn answer(parts: &NodeParts, call: Scrub) -> Outcome<Scrubbed> {
     let group = GroupId::new(call.group);
@@ -193,10 +200,10 @@ pub(super) async fn answer(parts: &NodeParts, call: Scrub) -> Outcome<Scrubbed> 
         Ok(step) => step,
         Err(QueryError::Machine(error)) => return Err(Refused(with_causes(&error))),
         Err(QueryError::Damaged(damage)) => {
-            match cell.with_status(|status| status.leader) {
-                Some(_) => parts.heed_damage(group, &damage),
+            match reaches_most_members(parts, &cell) {
+                true => parts.heed_damage(group, &damage),
                 // It may be all that a recovery has left to go on from.
-                None => cell.note_tolerated(&damage),
+                false => cell.note_tolerated(&damage),
             }
             return Ok(damaged(damage.to_string()));
         }

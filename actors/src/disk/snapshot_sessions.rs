@@ -69,11 +69,12 @@ impl SnapshotSessions {
         let given = given.ok_or(StorageError::UnknownGroup { group })?;
         given.asked = now;
         // A state that is being deleted, or flushed in parts, may lack files without being damaged.
-        let unless_whole =
-            |error: StorageError| match error.is_damage() && store.applied(group).is_err() {
-                true => StorageError::UnknownGroup { group },
-                false => error,
-            };
+        let unless_whole = |error: StorageError| match error.is_damage()
+            && store.applied(group).is_err_and(|it| !it.is_damage())
+        {
+            true => StorageError::UnknownGroup { group },
+            false => error,
+        };
         let read = given.sender.next(group, store).map_err(unless_whole);
         if !matches!(read, Ok((_, None))) {
             self.given.remove(&snapshot);

@@ -139,18 +139,22 @@ pub(super) fn load(read: &dyn TableRead, group: GroupId) -> Result<AppliedRow, S
         .ok_or_else(|| corrupt(Malformed("state: its applied index differs from its copy")))
 }
 
-/// Whether the row is absent or sound, and has not reached `index`. Every read asks, so a row that has is not decoded.
-pub(super) fn is_before(
+/// Fails if the row is absent or sound, and has not reached `index`. Every read asks, so a row that has is not decoded.
+pub(super) fn check_reached(
     read: &dyn TableRead,
     group: GroupId,
     index: LogIndex,
-) -> Result<bool, StorageError> {
-    let Some(row) = read.get(APPLIED, &group.get().to_be_bytes())? else {
-        return Ok(index > LogIndex::ZERO);
-    };
-    let stored =
-        row.get(INDEX_AT..).and_then(<[u8]>::first_chunk).map(|it| u64::from_le_bytes(*it));
-    Ok(stored < Some(index.get()) && AppliedRow::decode(group, row).is_ok())
+) -> Result<(), StorageError> {
+    let row = read.get(APPLIED, &group.get().to_be_bytes())?;
+    let stored = row.and_then(|row| row.get(INDEX_AT..)?.first_chunk());
+    let is_before = stored.map_or(0, |bytes| u64::from_le_bytes(*bytes)) < index.get();
+    match is_before && row.is_none_or(|row| AppliedRow::decode(group, row).is_ok()) {
+        true => Err(StorageError::Corrupt {
+            group,
+            what: "state: it has gone back to an earlier flush".into(),
+        }),
+        false => Ok(()),
+    }
 }
 
 /// Writes the row and its copy. With `has_digests`, a group without a digest gets one. The number of its parts stays.

@@ -15,7 +15,7 @@ use crate::field_reader::Malformed;
 use crate::file_store::{FileStore, Folder};
 use crate::state::applied_row::{self, AppliedRow};
 use crate::state::digest::{Rows, StoredRow};
-use crate::state::open_groups::{GONE_BACK, OpenGroup};
+use crate::state::open_groups::OpenGroup;
 use crate::state::state_store::TableStateStore;
 use crate::state::unflushed::Unflushed;
 use crate::state::write_buffer::{self, WriteBuffer};
@@ -76,10 +76,8 @@ impl<T: TableStore> BufferedState<T> {
     /// A transaction that has all that was flushed.
     fn read(&self) -> Result<T::Read<'_>, StateError> {
         let read = self.table.read()?;
-        match applied_row::is_before(&read, self.group, self.open.durable())? {
-            true => Err(self.corrupt(GONE_BACK)),
-            false => Ok(read),
-        }
+        applied_row::check_reached(&read, self.group, self.open.durable())?;
+        Ok(read)
     }
 
     fn corrupt(&self, rule: Malformed) -> StateError {
@@ -150,10 +148,6 @@ impl<T: TableStore> State for BufferedState<T> {
         if value.len() > STATE_VALUE_BYTES_MAX {
             return Err(StateError::ValueSize { bytes: value.len() });
         }
-        // Otherwise a group that never reads would not be repaired.
-        if self.open.is_damaged() {
-            return Err(self.corrupt(Malformed("state: a flush has met damaged rows")));
-        }
         self.active.write(key, Some(value));
         Ok(())
     }
@@ -207,6 +201,10 @@ impl<T: TableStore> GroupState for BufferedState<T> {
 
     fn cut(&self) -> Option<Cut> {
         self.cut.clone()
+    }
+
+    fn check_applied(&self) -> Result<(), StorageError> {
+        applied_row::load(&self.table.read()?, self.group).map(drop)
     }
 
     fn stored_file(&self, file: u64, range: Range<u64>) -> Result<Vec<u8>, StorageError> {

@@ -1,20 +1,15 @@
 //! Open groups: what the store remembers of them, and does not take from the disk again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::ids::{GroupId, LogIndex};
-
-use crate::field_reader::Malformed;
-
-pub(super) const GONE_BACK: Malformed = Malformed("state: it has gone back to an earlier flush");
 
 /// What the store and a group's buffers share.
 #[derive(Debug, Default)]
 pub(super) struct OpenGroup {
     durable: AtomicU64,
-    is_damaged: AtomicBool,
 }
 
 impl OpenGroup {
@@ -26,11 +21,6 @@ impl OpenGroup {
     pub fn set_durable(&self, index: LogIndex) {
         self.durable.store(index.get(), SeqCst);
     }
-
-    /// Whether a write of the store has met damage.
-    pub fn is_damaged(&self) -> bool {
-        self.is_damaged.load(SeqCst)
-    }
 }
 
 #[derive(Debug, Default)]
@@ -41,8 +31,8 @@ struct Groups {
     all: BTreeMap<GroupId, Arc<OpenGroup>>,
     /// Those whose digest does not list every row yet.
     unlisted: BTreeSet<GroupId>,
-    /// Those of them whose next rows are damaged.
-    stuck: BTreeSet<GroupId>,
+    /// Those in which a write has met damage.
+    damaged: BTreeSet<GroupId>,
 }
 
 impl OpenGroups {
@@ -64,22 +54,19 @@ impl OpenGroups {
         let mut groups = self.lock();
         groups.all.remove(&group);
         groups.unlisted.remove(&group);
-        groups.stuck.remove(&group);
+        groups.damaged.remove(&group);
     }
 
+    /// Logs damage that a write has met, once. The group goes on until a read or the scrub meets it.
     pub fn note_damaged(&self, group: GroupId, what: &str) {
-        if self.lock().all.get(&group).is_some_and(|open| !open.is_damaged.swap(true, SeqCst)) {
+        if self.lock().damaged.insert(group) {
             tracing::error!(%group, what, "the state is damaged");
         }
     }
 
-    /// Whether the disk once had a later applied index than `stored`. That is noted as damage.
-    pub fn has_gone_back(&self, group: GroupId, stored: LogIndex) -> bool {
-        let has_gone_back = self.lock().all.get(&group).is_some_and(|open| stored < open.durable());
-        if has_gone_back {
-            self.note_damaged(group, GONE_BACK.0);
-        }
-        has_gone_back
+    /// See [`OpenGroup::durable`]; 0 for a group that is not open.
+    pub fn durable(&self, group: GroupId) -> LogIndex {
+        self.lock().all.get(&group).map_or(LogIndex::ZERO, |open| open.durable())
     }
 
     pub fn unlisted_count(&self) -> usize {
@@ -89,14 +76,7 @@ impl OpenGroups {
     /// Some of the groups whose digests can be built further.
     pub fn unlisted(&self, count_max: usize) -> Vec<GroupId> {
         let groups = self.lock();
-        groups.unlisted.difference(&groups.stuck).copied().take(count_max).collect()
-    }
-
-    /// The group goes on: it may have no other replica. A read or the scrub acts on the damage.
-    pub fn note_stuck(&self, group: GroupId, what: &str) {
-        if self.lock().stuck.insert(group) {
-            tracing::error!(%group, what, "the state is damaged, so its digest stays incomplete");
-        }
+        groups.unlisted.difference(&groups.damaged).copied().take(count_max).collect()
     }
 
     pub fn note_listed(&self, group: GroupId) {

@@ -134,12 +134,8 @@ impl<T: TableStore> TableStateStore<T> {
     /// See [`polyraft_core::ports::StateStore::flush_part`].
     pub(super) fn next_part(&self, flush: &StateFlush) -> Result<bool, StorageError> {
         let row = applied_row::load(&self.table.read()?, flush.group);
+        self.check_durable(flush.group)?;
         let step = match row {
-            Ok(AppliedRow::Applied { index, .. })
-                if self.groups.has_gone_back(flush.group, index) =>
-            {
-                return Ok(false);
-            }
             Ok(AppliedRow::Applied { index, has_parts: true, .. }) => {
                 self.move_part(flush.group, index).map(|more| more || index < flush.applied)
             }

@@ -20,8 +20,7 @@ use polyraft_core::ports::{Chunk, Cut, Jump, StateSnapshots, StorageError};
 use crate::field_reader::Malformed;
 use crate::state::applied_row::{self, AppliedRow, Placement};
 use crate::state::digest::Rows;
-use crate::state::open_groups::GONE_BACK;
-use crate::state::state_store::{APPLIED_ROWS, TableStateStore, delete_found, size_of_rows};
+use crate::state::state_store::{APPLIED_ROWS, TableStateStore, size_of_rows};
 use crate::table::{TableRead, TableStore, TableWrite, WriteSize};
 
 fn corrupt(group: GroupId, rule: Malformed) -> StorageError {
@@ -98,16 +97,12 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
 
     fn applied(&self, group: GroupId) -> Result<(LogIndex, Term), StorageError> {
         match applied_row::load(&self.table.read()?, group)? {
-            // After a restart, until the group's next flush. The transfer begins again.
-            AppliedRow::Applied { has_parts: true, .. } => {
+            // It is being deleted, or has parts until its next flush. The transfer begins again.
+            AppliedRow::Resetting | AppliedRow::Applied { has_parts: true, .. } => {
                 Err(StorageError::UnknownGroup { group })
             }
-            AppliedRow::Applied { index, .. } if self.groups.has_gone_back(group, index) => {
-                Err(corrupt(group, GONE_BACK))
-            }
-            AppliedRow::Applied { index, term, .. } => Ok((index, term)),
-            AppliedRow::Resetting => {
-                Err(corrupt(group, Malformed("state: its reset was interrupted")))
+            AppliedRow::Applied { index, term, .. } => {
+                self.check_durable(group).map(|()| (index, term))
             }
         }
     }
@@ -214,7 +209,9 @@ impl<T: TableStore> TableStateStore<T> {
         let keys = self.some_keys(Rows { group, side: placement.side.other() })?;
         let size = WriteSize { operations: keys.len() as u64, ..WriteSize::MAKES_ROOM };
         let placement = Placement { has_leftovers: !keys.is_empty(), ..placement };
-        self.change_leftovers(group, size, placement, &mut |write| delete_found(write, &keys))?;
+        self.change_leftovers(group, size, placement, &mut |write| {
+            keys.iter().try_for_each(|(table, key)| write.delete(*table, key))
+        })?;
         Ok(!keys.is_empty())
     }
 }

@@ -12,7 +12,6 @@
 //! Not here: what the bytes mean; the log, which replays what a crash takes from the buffers.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -136,6 +135,12 @@ impl<T: TableStore> TableStateStore<T> {
         self.table.cluster_version() >= WITH_DIGESTS
     }
 
+    /// Fails if an open group's state lacks a flush that it has had.
+    pub(super) fn check_durable(&self, group: GroupId) -> Result<(), StorageError> {
+        let durable = self.groups.durable(group);
+        applied_row::check_reached(&self.table.read()?, group, durable)
+    }
+
     /// Writes rows of a group's state. Damage is that group's alone, so the transaction goes on.
     pub(super) fn write_rows<'w>(
         &self,
@@ -164,7 +169,14 @@ impl<T: TableStore> TableStateStore<T> {
                 is_own && keys.len() < DELETED_ROWS
             })?;
         }
-        Ok(keys)
+        // In a damaged tree a lookup may miss what a scan finds, and the deletion would never end.
+        match keys.first() {
+            Some((table, key)) if read.get(*table, key)?.is_none() => Err(StorageError::Corrupt {
+                group: rows.group,
+                what: "state: a damaged key is out of order".into(),
+            }),
+            _ => Ok(keys),
+        }
     }
 
     /// Runs a write transaction; any failure but `Full` poisons.
@@ -237,7 +249,10 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
             let keys = self.some_keys(Rows { group, side })?;
             if !keys.is_empty() {
                 let size = WriteSize { operations: keys.len() as u64, ..WriteSize::MAKES_ROOM };
-                return self.write(size, &mut |write| delete_found(write, &keys)).map(|()| true);
+                self.write(size, &mut |write| {
+                    keys.iter().try_for_each(|(table, key)| write.delete(*table, key))
+                })?;
+                return Ok(true);
             }
         }
         self.remember(group, Placement::default());
@@ -268,6 +283,7 @@ impl<T: TableStore> TableStateStore<T> {
         flushes: &[StateFlush],
         size: WriteSize,
     ) -> Result<usize, StorageError> {
+        flushes.iter().try_for_each(|flush| self.check_durable(flush.group))?;
         let has_digests = self.has_digests();
         if Mutation::FileDeletedFirst.is_on() {
             self.unlink_removed(flushes);
@@ -302,9 +318,7 @@ impl<T: TableStore> TableStateStore<T> {
     ) -> Result<bool, StorageError> {
         let StateFlush { group, applied: index, applied_term: term, .. } = *flush;
         let (is_damaged, has_parts) = match applied_row::load(write, group) {
-            Ok(AppliedRow::Applied { index: durable, .. })
-                if durable > index || self.groups.has_gone_back(group, durable) =>
-            {
+            Ok(AppliedRow::Applied { index: durable, .. }) if durable > index => {
                 return Ok(false);
             }
             Ok(row) => (false, matches!(row, AppliedRow::Applied { has_parts: true, .. })),
@@ -343,20 +357,6 @@ pub(super) fn size_of_rows<'w>(
         size.bytes += (PREFIX_BYTES + size_of::<u32>() + digest::BYTES_PER_ROW) as u64;
     }
     size
-}
-
-/// Deletes keys that a scan has found. In a damaged tree a lookup may miss one, and the deletion would never end.
-pub(super) fn delete_found(
-    write: &mut dyn TableWrite,
-    keys: &[(TableId, Vec<u8>)],
-) -> Result<(), StorageError> {
-    if let Some((table, first)) = keys.first()
-        && write.get(*table, first)?.is_none()
-    {
-        let source = io::Error::new(io::ErrorKind::InvalidData, "its keys are out of order");
-        return Err(StorageError::Io { doing: "deleting a state", source: source.into() });
-    }
-    keys.iter().try_for_each(|(table, key)| write.delete(*table, key))
 }
 
 /// The table that holds the state of groups on `side`.

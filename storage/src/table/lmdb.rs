@@ -24,7 +24,10 @@ use std::io::{self, Write};
 use std::ops::{Bound, Deref};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicBool, AtomicU32, AtomicU64,
+    Ordering::{Relaxed, SeqCst},
+};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -142,6 +145,8 @@ struct Opened {
     /// Bytes of a page, of which the environment decides at its creation.
     page_bytes: u64,
     file: File,
+    /// The id of this process's last commit.
+    committed: AtomicU64,
     /// The data directory stays locked as long as an environment in it is open.
     lock: Option<Arc<DirectoryLock>>,
 }
@@ -198,7 +203,14 @@ impl LmdbTable {
             names,
             options: options.clone(),
             map_bytes_max: options.map_bytes_max.next_multiple_of(MAP_STEP_BYTES),
-            opened: RwLock::new(Some(Opened { env, tables, page_bytes, file, lock })),
+            opened: RwLock::new(Some(Opened {
+                env,
+                tables,
+                page_bytes,
+                file,
+                committed: AtomicU64::new(0),
+                lock,
+            })),
             writing: Mutex::default(),
             defragmenting: Mutex::default(),
             is_short_of_space: AtomicBool::new(false),
@@ -228,13 +240,14 @@ impl LmdbTable {
         self.inner.is_suspect.store(false, Relaxed);
         // With no commit in between, the transaction protects the pages that this meta page leads to.
         let writing = self.writing();
-        let read = self.read()?;
+        let read = self.read_unchecked()?;
         let file = &read.inside.file;
         let meta = Meta::read(file);
         drop(writing);
         let names: Vec<&str> =
             self.inner.names.iter().map(String::as_str).chain([ADVANCE_TABLE]).collect();
         let walked = meta.and_then(|meta| {
+            read.inside.check_root()?;
             check_length(file, read.inside.extent())?;
             let extent_max = read.inside.extent()
                 + CHECK_GROWTH_BYTES_MAX.min(self.inner.room_bytes.load(Relaxed) / 4);
@@ -311,6 +324,13 @@ impl LmdbTable {
         }
     }
 
+    fn read_unchecked(&self) -> Result<LmdbRead<'_>, StorageError> {
+        let inside = self.enter()?;
+        let env = inside.env.clone();
+        let txn = env.static_read_txn().map_err(|e| failed("starting a read", e))?;
+        Ok(LmdbRead { txn, inside, store: self })
+    }
+
     fn writing(&self) -> MutexGuard<'_, Writing> {
         self.inner.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -342,6 +362,7 @@ impl LmdbTable {
         changed: Option<&mut Changed>,
     ) -> Result<(), WriteFailure> {
         let inside = self.enter()?;
+        inside.check_root().map_err(|e| failed_io("starting a write", e))?;
         let txn = inside.env.write_txn().map_err(|e| failed("starting a write", e))?;
         let mut write = LmdbWrite { txn, tables: &inside.tables, map_full: false, changed };
         if let Err(error) = body(&mut write) {
@@ -354,6 +375,7 @@ impl LmdbTable {
             }
             error => failed("committing", error).into(),
         })?;
+        inside.committed.store(inside.env.info().last_txn_id as u64, SeqCst);
         Ok(finish_commit(&inside.file)?)
     }
 
@@ -393,10 +415,9 @@ impl TableStore for LmdbTable {
     type Read<'a> = LmdbRead<'a>;
 
     fn read(&self) -> Result<LmdbRead<'_>, StorageError> {
-        let inside = self.enter()?;
-        let env = inside.env.clone();
-        let txn = env.static_read_txn().map_err(|e| failed("starting a read", e))?;
-        Ok(LmdbRead { txn, inside, store: self })
+        let read = self.read_unchecked()?;
+        let checked = read.inside.check_root().inspect_err(|_| self.suspect());
+        checked.map(|()| read).map_err(|e| failed_io("starting a read", e))
     }
 
     fn write(
@@ -461,6 +482,15 @@ impl Opened {
     /// Bytes of the file up to the last page that was ever used.
     fn extent(&self) -> u64 {
         (self.env.info().last_page_number as u64 + 1) * self.page_bytes
+    }
+
+    /// A stale meta page takes LMDB back to an earlier commit, in which everything is sound.
+    fn check_root(&self) -> io::Result<()> {
+        let committed = self.committed.load(SeqCst);
+        match self.env.info().last_txn_id as u64 >= committed {
+            true => Ok(()),
+            false => Err(io::Error::new(io::ErrorKind::InvalidData, "its last commit is gone")),
+        }
     }
 
     fn is_replaced(&self, path: &Path) -> bool {

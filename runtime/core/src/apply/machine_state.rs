@@ -124,8 +124,7 @@ impl State for MachineState {
 
     fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), StateError> {
         self.check_write(key)?;
-        let written = self.state.put(key, value);
-        self.noted(written)
+        self.state.put(key, value)
     }
 
     fn delete(&mut self, key: &[u8]) -> Result<(), StateError> {

@@ -156,6 +156,14 @@ pub trait GroupState: State + Send {
         None
     }
 
+    /// Reads the durable applied index again, which no read of a row does. May block.
+    ///
+    /// # Errors
+    /// [`StorageError::Corrupt`] or [`StorageError::Io`].
+    fn check_applied(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Bytes of a state file that a flush has made durable, as they are stored.
     ///
     /// # Errors

@@ -143,15 +143,14 @@ impl Watcher {
         self.is_check_due |= began >= self.pause_ends + CHECK_INTERVAL
             || self.watched.tables.iter().any(LmdbTable::is_suspect);
         if self.is_check_due && began >= self.pause_ends {
-            self.flaw = self.check();
-            // A check that the stop has cut off is left to the next start.
-            self.is_check_due = !self.runs_after(Duration::ZERO);
+            // One that was cut off is repeated, if need be by the next start.
+            self.is_check_due = !self.check();
             self.pause_ends = Instant::now() + began.elapsed() * PAUSE_FACTOR;
         }
     }
 
-    /// Fails the store for damage that a start would not serve, and returns other damage.
-    fn check(&self) -> Option<String> {
+    /// Fails the store for damage that a start would not serve, and notes other damage. Returns whether it has finished.
+    fn check(&mut self) -> bool {
         let Watched { parts, dir, tables: [log, state], .. } = &self.watched;
         let mut flaw = None;
         for (table, is_log) in [(log, true), (state, false)] {
@@ -164,12 +163,19 @@ impl Watcher {
                 }
                 Ok(Some(found)) => {
                     parts.storage_failed(found.what);
-                    return None;
+                    return true;
                 }
-                Err(error) => tracing::warn!(error = with_causes(&error), "pages stay unchecked"),
+                Err(error) => {
+                    tracing::warn!(
+                        error = with_causes(&error),
+                        "the check of the pages was cut off"
+                    );
+                    return false;
+                }
             }
         }
-        flaw
+        self.flaw = flaw;
+        true
     }
 
     fn leave_if_spared(&self) {

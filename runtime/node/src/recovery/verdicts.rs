@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Promise: a replica is passed over only if its own node reports damage. A failed call fails the plan.
-//! Without a leader, a replica stays in service with the damage that is found here, and is the last resort.
+//! A replica that reaches no majority stays in service with the damage that is found here. It is the last resort.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -91,7 +91,9 @@ impl<T: TableStore> TableStateStore<T> {
             for &group in &groups {
                 match build(write, group, STEP_BYTES / groups.len()) {
                     Ok(is_listed) => listed.extend(is_listed.then_some(group)),
-                    Err(StorageError::Corrupt { what, .. }) => self.groups.note_stuck(group, &what),
+                    Err(StorageError::Corrupt { what, .. }) => {
+                        self.groups.note_damaged(group, &what)
+                    }
                     Err(error) => return Err(error),
                 }
             }

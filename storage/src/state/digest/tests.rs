@@ -221,18 +221,6 @@ fn ranges_go_with_their_rows() {
 }
 
 #[test]
-fn a_flush_that_meets_damage_stops_only_its_group() {
-    let disk = disk();
-    let mut subject = Subject::new(&disk);
-    subject.write((0..9).map(key), Some(1));
-    set(&disk, STATE, FullKey::new(GROUP, &key(4)).as_slice(), None);
-    subject.write((5..6).map(key), Some(1));
-    assert!(subject.state.put(b"a", Bytes::new()).is_err());
-    subject.state = subject.store.open(NEIGHBOUR).unwrap();
-    subject.write((0..9).map(key), Some(1));
-}
-
-#[test]
 fn a_whole_state_that_goes_back_is_neither_read_nor_written_on() {
     let disk = disk();
     let mut subject = Subject::new(&disk);
@@ -242,8 +230,8 @@ fn a_whole_state_that_goes_back_is_neither_read_nor_written_on() {
     disk.lose_unsynced();
     assert!(subject.state.get(&key(0)).is_err());
     let flush = subject.apply((9..10).map(key), Some(1));
-    subject.store.flush_part(&flush).unwrap();
-    subject.store.flush(&[flush]).unwrap();
+    assert!(subject.store.flush_part(&flush).unwrap_err().is_damage());
+    assert!(subject.store.flush(&[flush]).unwrap_err().is_damage());
     assert!(subject.store.copies().applied(GROUP).is_err());
     assert_eq!(Subject::new(&disk).state.applied().0, LogIndex::new(1));
 }

@@ -228,3 +228,18 @@ fn a_defragmentation_that_was_cut_off_leaves_nothing() {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }
+
+#[test]
+fn a_stale_meta_page_fails_reads_and_writes() {
+    use std::os::unix::fs::FileExt;
+
+    let dir = tempfile::tempdir().unwrap();
+    let table = LmdbTable::open(dir.path(), &["rows"], &LmdbOptions::tiny(), None).unwrap();
+    let meta_bytes = 2 * table.enter().unwrap().page_bytes as usize;
+    let earlier = fs::read(table.path()).unwrap();
+    table.append(TableId(0), b"a", b"").unwrap();
+    let file = File::options().write(true).open(table.path()).unwrap();
+    file.write_all_at(&earlier[..meta_bytes], 0).unwrap();
+    assert!(table.read().is_err() && table.append(TableId(0), b"b", b"").is_err());
+    assert!(table.is_suspect() && table.check_pages(&|| false).unwrap().unwrap().is_fatal);
+}

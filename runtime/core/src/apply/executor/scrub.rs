@@ -74,6 +74,7 @@ impl Executor {
 
     fn scrub_rows(&self, before: Option<&[u8]>) -> Result<ScrubStep, StateError> {
         let state = &*self.state.state;
+        state.check_applied()?;
         let (mut rows, mut bytes) = (0, 0);
         let mut stopped_at = None;
         state.scan(Unbounded, before.map_or(Unbounded, Excluded), true, &mut |key, value| {

@@ -87,7 +87,7 @@ async fn use_and_scrub(world: &mut World, places: &[(NodeId, GroupId)]) {
         }
         world.pass_up_to(1_500).await;
     }
-    // A replica without a leader would stay in service.
+    // A replica that is not connected yet would stay in service.
     world.pass(FLUSHED_MS).await;
     for (node, group) in places {
         let _ = verify_replica(&world.node(*node).parts, *node, *group).await;
