@@ -38,6 +38,7 @@ lint_scripts() {
     local bin="$TOOL_CACHE/linters/bin"
     files '*.py' | xargs "$bin/ruff" check --no-cache --config .ci/ruff.toml
     files '*.py' ':!tests' | xargs "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy"
+    MYPYPATH=tests/kafka "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy" tests/disks
     git grep --untracked -lE '^#(!.*[/ ](ba)?sh$| shellcheck shell=)' -- ':!*.md' ':!*.rs' ':!*.py' |
         xargs "$bin/shellcheck" --external-sources --source-path=SCRIPTDIR
 }
@@ -146,6 +147,11 @@ clients() {
 # check PROGRAM ARGUMENT...: a program of tests/etcd-client on the binary. tests/README.md has the long runs.
 check() {
     "$PROGRAMS/$1" --binary "$POLYRAFT" "${@:2}"
+}
+
+disk_faults() {
+    rm -rf "$STEP_LOG-nodes"
+    tests/disks/matrix.py --binary "$POLYRAFT" --logs "$STEP_LOG-nodes" "$@"
 }
 
 alerts() {
