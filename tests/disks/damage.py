@@ -13,6 +13,7 @@ from pathlib import Path
 from random import Random
 
 from lmdb_file import LmdbFile, Row, span
+from raw_client import crc32c
 
 BLOCK_BYTES = 4096
 DRAWS_MAX = 5000
@@ -39,6 +40,7 @@ FAULTS: dict[str, tuple[str, ...]] = {
     "log branch": IN_BLOCK,
     "log overflow": IN_BLOCK,
     "log meta": IN_BLOCK,
+    "log generation": IN_BLOCK,
     "log/data.mdb": OF_FILE,
     "log/redo": IN_BLOCK + OF_FILE,
     "segment": IN_BLOCK + OF_FILE,
@@ -47,15 +49,19 @@ FAULTS: dict[str, tuple[str, ...]] = {
     "cluster": ("flip", "missing"),
     "peers/1": ("zero", "missing"),
     "founding": ("flip",),
+    "copies/*": ("flip", "missing"),
 }
 # The targets that exist only from a cluster version on.
-FIRST_VERSION = {"state digest": 12, "state group-row": 12}
+FIRST_VERSION = {"state digest": 12, "state group-row": 12, "copies/*": 12}
 
 DATA_TABLES = ("state", "state-2", "journal", "cold", "meta")
 GROUP_BYTES = 8
 REGISTRY_GROUP = b"\xff" * GROUP_BYTES
 SEGMENTS = "state/files/*/*"
+SMALL_FILES = ("identity", "starts", "cluster", "founding", "peers/1")
 FRAME_HEADER = struct.Struct("<I4xQ8xII4x")
+# In a frame of version 2, every block has a header of this length.
+BLOCK_HEADER_BYTES = 40
 
 
 class DrawAgain(Exception):
@@ -77,7 +83,7 @@ class BlockHistory:
         self.contents: dict[tuple[Path, int], list[bytes]] = {}
 
     def record(self) -> None:
-        for pattern in ("*/data.mdb", "log/redo", "identity*", SEGMENTS):
+        for pattern in ("*/data.mdb", "log/redo", "identity", SEGMENTS):
             for path in self.data_dir.glob(pattern):
                 data = path.read_bytes()
                 for start in range(0, len(data), BLOCK_BYTES):
@@ -114,6 +120,22 @@ def inflict(target: str, fault: str, history: BlockHistory, random: Random) -> D
             text += f" ({at - place.start} into {len(place)} bytes), bit {bit}" if fault == "flip" else ""
             return Damage(text, _keys_near(rows, at))
     raise DrawAgain("the fault found no place")
+
+
+def unrepaired_small_file(data_dir: Path) -> str:
+    """Names a small file that is not whole. `polyraft inspect` is content with one good copy of each."""
+    for name in SMALL_FILES:
+        paths = [data_dir / name]
+        if (data_dir / "copies").exists() and not name.startswith("peers/"):
+            paths.append(data_dir / "copies" / name)
+        # A node that has returned with an empty directory lacks some of them.
+        if not any(path.exists() for path in paths):
+            continue
+        for path in paths:
+            text, _, checksum = (path.read_bytes() if path.exists() else b"").rpartition(b"crc32c ")
+            if checksum != b"%08x\n" % crc32c(text):
+                return f"{path.relative_to(data_dir)} is missing or damaged"
+    return ""
 
 
 def _change(path: Path, fault: str, at: int, bit: int, history: BlockHistory) -> bool:
@@ -165,6 +187,7 @@ def _places_in_store(lmdb: LmdbFile, store: str, part: str) -> list[range]:
         "applied": _whole([row for row in applied if row not in digests]),
         "digest": _whole(digests) + _structure(digests),
         "group-row": _whole([row for row in rows if len(row.key) == GROUP_BYTES]),
+        "generation": _whole(lmdb.rows_of("redo")),
         "free": _whole(lmdb.rows_of("free")),
     }[part]
 
@@ -193,8 +216,9 @@ def _live_frames(redo: Path) -> list[range]:
     data = redo.read_bytes()
     frames = []
     for start in range(0, len(data), BLOCK_BYTES):
-        _, generation, key_bytes, value_bytes = FRAME_HEADER.unpack_from(data, start)
-        # A frame's later blocks begin with a zero.
-        if data[start] != 0 and generation == present:
+        version, generation, key_bytes, value_bytes = FRAME_HEADER.unpack_from(data, start)
+        if generation == present and version == 1:
             frames.append(span(start, FRAME_HEADER.size + key_bytes + value_bytes))
+        elif generation == present and version == 2:
+            frames.append(span(start, min(BLOCK_BYTES, BLOCK_HEADER_BYTES + key_bytes + value_bytes)))
     return frames

@@ -13,7 +13,7 @@ from random import Random
 
 from baseline import KEYS, Baseline, copy_data, has_flushed
 from cluster import Node, require
-from damage import DrawAgain, inflict
+from damage import DrawAgain, inflict, unrepaired_small_file
 from ledger import KEYSPACES, PARTITIONS, value
 from raw_client import batch
 from supervised import replicas, within
@@ -212,7 +212,7 @@ class Trial:
         inspected = self.cluster.folder / "inspected"
         with self.cluster.victim_paused():
             copy_data(self.victim.data_dir, inspected)
-        return self.cluster.command("inspect", inspected, "--verify")
+        return self.cluster.command("inspect", inspected, "--verify") or unrepaired_small_file(inspected)
 
     def _judge_ends(self) -> None:
         for node in self.cluster.others:
