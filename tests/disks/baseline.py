@@ -98,6 +98,10 @@ class Baseline:
             pairs = {key: value(f"{keyspace}/{key}/{self._rounds}", random.choice(VALUE_BYTES)) for key in keys}
             cluster.insist("a put", lambda: self.ledger.put(cluster.others[0], keyspace, pairs))
             written.append(pairs[keys[0]])
+        # Small appends to a segment wait seconds for their flush. A backup ends that wait on the leader.
+        if self._rounds % 4 == 0:
+            cluster.let_victim_lead()
+            self.back_up()
         cluster.insist("a flush", lambda: has_flushed(cluster.victim, written))
         with cluster.victim_paused():
             self.history.record()
@@ -112,6 +116,8 @@ class Baseline:
             return not keys.errors + records.errors
 
         cluster.wait_whole()
+        # The backup then flushes all of its segments.
+        cluster.let_victim_lead()
         cluster.insist("reads", is_served)
         self.groups = {replica["name"] for replica in replicas(cluster.victim)}
         self.backed_up = self.back_up() or set()

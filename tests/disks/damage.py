@@ -104,16 +104,14 @@ def inflict(target: str, fault: str, history: BlockHistory, random: Random) -> D
     if part:
         path = history.data_dir / store / "data.mdb"
         lmdb = LmdbFile(path)
-        places, rows = _places_in_store(lmdb, store, part), _client_rows(lmdb)
+        places = [(path, place) for place in _places_in_store(lmdb, store, part) if place]
+        rows = _client_rows(lmdb)
     else:
         paths = sorted(history.data_dir.glob(SEGMENTS if target == "segment" else target))
-        if not paths:
-            raise DrawAgain("there is no such file")
-        path = random.choice(paths)
-        places, rows = _places_in_file(path), []
-    places = [place for place in places if place]
+        places = [(path, place) for path in paths for place in _places_in_file(path) if place]
+        rows = []
     for _ in range(DRAWS_MAX if places else 0):
-        place = random.choice(places)
+        path, place = random.choice(places)
         at, bit = random.choice(place), random.randrange(8)
         if _change(path, fault, at, bit, history):
             text = f"{path.relative_to(history.data_dir)}, block {at // BLOCK_BYTES}, byte {at % BLOCK_BYTES}"

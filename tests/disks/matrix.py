@@ -39,7 +39,7 @@ SLICE = [
     ("segment", "flip", "running"),
     ("identity", "flip", "stopped"),
 ]
-ATTEMPTS_MAX = 6
+ATTEMPTS_MAX = 12
 PORTS_PER_JOB = 3 * PORTS_PER_NODE
 LINES_SHOWN = 6
 

@@ -27,7 +27,7 @@ ENDS_MAX = 4
 # A little above the nodes' own.
 FLUSH_INTERVAL_S = 0.6
 LARGE_BATCH = batch([b"x" * 70_000] * 4)
-TELLING_LINE = re.compile(r"ERROR|^polyraft|panicked|[Aa]ssertion|damage|[Cc]orrupt|aside|fenced")
+TELLING_LINE = re.compile(r"ERROR|^polyraft|panicked|[Aa]ssertion|damage|[Cc]orrupt|parity|bad block|aside|fenced")
 NODE_IS_OUT = re.compile(r"store failed|older copy|deleted or replaced|another data directory")
 
 
