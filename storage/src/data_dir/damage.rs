@@ -1,7 +1,7 @@
 //! Damage: what a start does about a store whose structure is broken.
 //!
 //! ```text
-//! the state has hidden or misplaced rows ─→ it serves, until its running node finds that the cluster can spare it
+//! the state has stale or misplaced rows ──→ it serves, until its running node finds that the cluster can spare it
 //! any other damage ─┬─ no obstacle ───────→ the directory is set aside
 //!                   └─ otherwise ─────────→ the start is refused
 //! ```

@@ -34,7 +34,7 @@ const GAP_PAGES_MAX: u64 = 16;
 pub struct PageDamage {
     /// The file, the place and the rule.
     pub what: String,
-    /// Whether LMDB may crash on it, or overwrite sound rows. Otherwise rows are only hidden or out of order.
+    /// Whether LMDB may crash on it, or overwrite sound rows. Otherwise rows are only stale or out of order.
     pub is_fatal: bool,
 }
 
@@ -167,7 +167,7 @@ impl Walk<'_> {
         // LMDB asserts this of every tree but the free list.
         let has_enough = nodes.len() > 1 || self.content == Content::FreePages;
         require(has_enough, page.number, "has only one child")?;
-        self.note(page.is_filled_by(&nodes), page.number, "has hidden or overlapping keys")?;
+        require(page.is_filled_by(&nodes), page.number, "has hidden or overlapping keys")?;
         // The first key of a branch is never compared.
         self.check_order(page.number, &nodes[1..], bounds)?;
         self.counts.branches += 1;
@@ -185,7 +185,8 @@ impl Walk<'_> {
 
     fn leaf(&mut self, page: Page<'_>, bounds: &Bounds) -> io::Result<()> {
         let nodes = page.leaf_nodes()?;
-        self.note(page.is_filled_by(&nodes), page.number, "has hidden or overlapping rows")?;
+        // LMDB moves rows by their lengths when it deletes one, so a wrong length spoils the others.
+        require(page.is_filled_by(&nodes), page.number, "has hidden or overlapping rows")?;
         self.check_order(page.number, &nodes, bounds)?;
         self.counts.leaves += 1;
         self.counts.rows += nodes.len() as u64;

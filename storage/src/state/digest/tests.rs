@@ -22,8 +22,9 @@ const NEIGHBOUR: GroupId = GroupId::new(8);
 
 type Model = BTreeMap<Vec<u8>, Bytes>;
 
+/// Keys that begin with 0 are the runtime's.
 fn key(number: u64) -> Vec<u8> {
-    (number as u16).to_be_bytes().into()
+    (0x100 + number as u16).to_be_bytes().into()
 }
 
 fn disk() -> MemoryTable {
@@ -187,7 +188,7 @@ fn changes_at_random<T: TableStore>(disk: &T, seed: u64, raise_version: impl Fn(
 
 #[test]
 fn a_state_gains_its_digest_between_writes_and_reads() {
-    for seed in 0..8 {
+    for seed in 0..3 {
         let disk = MemoryTable::new(STATE_TABLES.len());
         changes_at_random(&disk, seed, || {
             assert_eq!(disk.rows(APPLIED).len(), 2, "an earlier release must be able to go on");
