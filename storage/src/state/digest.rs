@@ -113,7 +113,8 @@ enum Place<'k> {
 pub(super) fn exists(read: &dyn TableRead, group: GroupId) -> Result<bool, StorageError> {
     let mut exists = read.get(STATE, &group.get().to_be_bytes())?.is_some();
     if !exists {
-        let (from, to) = (FullKey::new(group, &[TAG]), FullKey::new(group, &[TAG, u8::MAX]));
+        // Only the keys that a removal deletes: a damaged one beyond them must not condemn the next replica.
+        let (from, to) = (FullKey::new(group, &[TAG, 0]), FullKey::new(group, &[TAG, 2]));
         read.scan(
             APPLIED,
             Included(from.as_slice()),
