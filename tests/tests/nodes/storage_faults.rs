@@ -278,9 +278,8 @@ async fn a_flipped_bit_silences_its_group(seed: u64, damage: Damage) {
         let node = cluster.node(1);
         node.propose(group, command(MARK + group.get()), DEADLINE).await.expect("a healthy group");
     }
-    // For each group the time, the mark of long keys, three rows of the session, the row that the command wrote,
-    // and the copy of the applied index.
-    let has_it = || cluster.node(3).remains.disks.state.rows(STATE).len() == 14;
+    // For each group the time, the mark of long keys, three rows of the session, and the row that the command wrote.
+    let has_it = || cluster.node(3).remains.disks.state.rows(STATE).len() == 12;
     wait_until("node 3 to have flushed it", DEADLINE, has_it).await;
     let remains = cluster.stop_node(3).await;
     damage.does(&remains.disks, &command(MARK + 1));

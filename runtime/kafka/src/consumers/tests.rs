@@ -485,7 +485,8 @@ async fn offsets_outlast_a_topic_that_a_recovered_registry_lacks() {
     })
     .await;
     let client = nodes.client(0).await;
-    assert_eq!(client.commit(&[("other", 0, 1, 0)]).await, [NONE]);
+    // The coordinator of the term before may still answer.
+    until(async || (client.commit(&[("other", 0, 1, 0)]).await == [NONE]).then_some(())).await;
     node.delete_topic(other.id(), other.epoch()).await.unwrap();
 
     let coordinator = client.node.of_group(GROUP).await.unwrap();
