@@ -475,6 +475,11 @@ async fn offsets_outlast_a_topic_that_a_recovered_registry_lacks() {
     let (local, other) = (&nodes.cluster.local, &nodes.topics[1]);
     let (node, dead) = (local.node(1), [2, 3]);
     nodes.client(0).await;
+    // Otherwise the one survivor could neither commit nor delete an offset.
+    let offsets = until(async || nodes.coordinators[0].cluster.existing_groups_topic()).await;
+    let mut config = offsets.config().clone();
+    config.min_in_sync = Some(1);
+    node.alter_topic(offsets.id(), offsets.epoch(), config).await.unwrap();
     until(async || local.nodes().iter().all(|it| it.open_changes() == 0).then_some(())).await;
     for id in dead {
         local.node(id).stop().await;
@@ -484,9 +489,12 @@ async fn offsets_outlast_a_topic_that_a_recovered_registry_lacks() {
         node.recover(&plan).await.ok()
     })
     .await;
-    let client = nodes.client(0).await;
-    // The coordinator of the term before may still answer.
-    until(async || (client.commit(&[("other", 0, 1, 0)]).await == [NONE]).then_some(())).await;
+    // For a moment, a dead node may still be named as the coordinator.
+    let client = until(async || {
+        let client = nodes.client(0).await;
+        (client.commit(&[("other", 0, 1, 0)]).await == [NONE]).then_some(client)
+    })
+    .await;
     node.delete_topic(other.id(), other.epoch()).await.unwrap();
 
     let coordinator = client.node.of_group(GROUP).await.unwrap();
