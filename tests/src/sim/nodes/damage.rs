@@ -36,9 +36,9 @@ type Rows = BTreeMap<Vec<u8>, (TableId, Vec<u8>)>;
 
 pub(super) async fn play(run: Run) -> Report {
     let mut world = World::new(run);
-    // The registry must also hold without a digest.
+    // The registry and the repair must also hold without a digest, which would find their damage first.
     world.cluster.options.settings.hold_version =
-        matches!(run.seed % 8, 1 | 2).then_some(WITH_REGISTRY_SUM);
+        matches!(run.seed % 8, 0..=2).then_some(WITH_REGISTRY_SUM);
     world.start_first(3, &[FIRST]);
     until(&world, "the start", |world| {
         world.cluster.nodes.iter().all(|node| node.api.unready().is_empty())
