@@ -37,6 +37,26 @@ pub fn to_at_least(
     }
 }
 
+/// Whether this node may store the formats of `version`, after which it cannot return to an earlier release.
+///
+/// Without a registry, [`NodeParts::cluster_version`] is not enough: it is high while no peer is known, and it counts the
+/// last heartbeat of a peer that may have restarted since.
+pub fn may_store(parts: &NodeParts, version: u32) -> bool {
+    // Before the map: a node that joins learns of the registry before it gets groups.
+    let has_groups = parts.register.has_groups();
+    let map = parts.cluster.map();
+    if map.has_registry() {
+        return map.version >= version;
+    }
+    let peers = parts.peers();
+    let knows_peers = has_groups && (parts.would_bootstrap || !peers.is_empty());
+    // Before the holds, as in `to_at_least`.
+    let upgraded = survey::upgraded(parts);
+    knows_peers
+        && peers.iter().all(|peer| upgraded.contains(peer))
+        && parts.allowed_version() >= version
+}
+
 /// Takes this node out of service if the cluster has a version that this build does not know. Returns whether it has.
 pub(crate) fn stop_if_unsupported(parts: &NodeParts, registry: &Registry) -> bool {
     let version = registry.version();

@@ -15,12 +15,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use polyraft_core::cluster::cluster_map::{ClusterMap, ClusterMapStore, MappedNode};
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_DIGESTS, WITH_REGISTRY};
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_REGISTRY};
 use polyraft_core::ids::NodeId;
 
 use crate::data_dir::identity::{IdentityError, load_file, raise_format};
 use crate::data_dir::peer_register::FilePeerRegister;
-use crate::data_dir::small_file::{self, replace_file, with_sum, without_sum};
+use crate::data_dir::small_file::{replace_file, with_sum, without_sum};
 
 pub(super) const FILE: &str = "cluster";
 const MAGIC: &str = "polyraft cluster";
@@ -61,9 +61,6 @@ impl ClusterFile {
 impl ClusterMapStore for ClusterFile {
     fn save(&self, map: &ClusterMap) -> io::Result<()> {
         raise_format(&self.dir, map.version)?;
-        if map.version >= WITH_DIGESTS {
-            small_file::keep_copies(&self.dir)?;
-        }
         replace_file(&self.dir, FILE, encode(map).as_bytes())?;
         self.register.set_cluster_version(map.version);
         let has_data =

@@ -12,8 +12,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
-use polyraft_core::cluster::cluster_version::{WITH_CHECKS, WITH_REGISTRY_SUM};
+use polyraft_core::cluster::cluster_version::{WITH_CHECKS, WITH_DIGESTS, WITH_REGISTRY_SUM};
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::NodeId;
 use rustix::fs::FlockOperation;
@@ -257,19 +258,38 @@ pub(crate) fn is_missing_or_empty(path: &Path) -> bool {
     }
 }
 
-/// Gives a directory that this process has claimed the format of its cluster's version, durably.
-pub(crate) fn raise_format(dir: &Path, cluster_version: u32) -> io::Result<()> {
+/// Gives a directory that this process has claimed the format of its cluster's version, durably. From version 12 on it
+/// also keeps copies of its small files.
+///
+/// # Errors
+/// The disk's error. The call may be repeated.
+pub fn raise_format(dir: &Path, cluster_version: u32) -> io::Result<()> {
+    // Of two threads, the one with the lower version could otherwise write last.
+    static RAISING: Mutex<()> = Mutex::new(());
+    let _alone = RAISING.lock().unwrap_or_else(PoisonError::into_inner);
     let needed = match cluster_version {
         WITH_REGISTRY_SUM.. => FORMAT_WITH_VERSION_CHECK,
         WITH_CHECKS.. => FORMAT_WITH_STARTS,
         _ => return Ok(()),
     };
-    match read_file(dir).map_err(io::Error::other)? {
-        Some((identity, format)) if format < needed => {
-            replace_file(dir, "identity", &encode(&identity, needed))
-        }
-        _ => Ok(()),
+    if let Some((identity, format)) = read_file(dir).map_err(io::Error::other)?
+        && format < needed
+    {
+        replace_file(dir, "identity", &encode(&identity, needed))?;
     }
+    if cluster_version >= WITH_DIGESTS {
+        small_file::keep_copies(dir)?;
+    }
+    Ok(())
+}
+
+/// Whether [`raise_format`] has given the directory the format of cluster version 12.
+///
+/// # Errors
+/// The identity cannot be read, or is damaged.
+pub fn has_digest_format(dir: &Path) -> Result<bool, IdentityError> {
+    let is_raised = read_file(dir)?.is_some_and(|(_, format)| format >= FORMAT_WITH_VERSION_CHECK);
+    Ok(is_raised && small_file::has_copies(dir))
 }
 
 pub(crate) fn lock(dir: &Path) -> Result<DirectoryLock, IdentityError> {
@@ -560,6 +580,9 @@ mod tests {
             raise_format(dir.path(), version).unwrap();
             assert_eq!(format(), 3);
         }
+        assert!(!has_digest_format(dir.path()).unwrap());
+        raise_format(dir.path(), WITH_DIGESTS).unwrap();
+        assert!(has_digest_format(dir.path()).unwrap());
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(super) fn read(dir: &Path, name: &str) -> io::Result<Vec<u8>> {
 pub(crate) fn replace_file(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let _alone = lock(dir)?;
     write(&dir.join(name), bytes)?;
-    if FILES.contains(&name) && dir.join(COPIES).is_dir() {
+    if FILES.contains(&name) && has_copies(dir) {
         write(&copy_of(dir, name), bytes)?;
     }
     Ok(())
@@ -58,15 +58,23 @@ pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
     })
 }
 
+/// Whether the directory keeps copies.
+pub(super) fn has_copies(dir: &Path) -> bool {
+    dir.join(COPIES).is_dir()
+}
+
 /// From now on the directory has copies.
 pub(super) fn keep_copies(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir.join(COPIES))?;
+    if !has_copies(dir) {
+        fs::create_dir_all(dir.join(COPIES))?;
+        File::open(dir)?.sync_all()?;
+    }
     mend(dir)
 }
 
 /// Makes each file and its copy the same, if one of them is whole. Otherwise the file's reader reports it.
 pub(super) fn mend(dir: &Path) -> io::Result<()> {
-    if !dir.join(COPIES).is_dir() {
+    if !has_copies(dir) {
         return Ok(());
     }
     let _alone = lock(dir)?;

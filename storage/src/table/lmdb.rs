@@ -223,9 +223,9 @@ impl LmdbTable {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// See [`TableStore::cluster_version`].
+    /// Raises [`TableStore::cluster_version`]. It never falls, although a new registry begins at version 1.
     pub fn set_cluster_version(&self, version: u32) {
-        self.inner.cluster_version.store(version, Relaxed);
+        self.inner.cluster_version.fetch_max(version, Relaxed);
     }
 
     /// Checks the pages of the last commit, while reads and writes go on. It is one long read: meanwhile no freed page is

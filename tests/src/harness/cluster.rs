@@ -258,6 +258,11 @@ impl Cluster {
         Node::start_with_hooks(self.config(node), machine, hooks).await
     }
 
+    /// Waits until every running node has the formats of cluster version 12.
+    pub async fn wait_for_digests(&self) {
+        wait_until(DEADLINE, "digests", || self.nodes.values().all(Node::has_digests)).await;
+    }
+
     /// What a node is started with.
     pub fn config(&self, node: u64) -> NodeConfig {
         let mut cluster = ClusterConfig::builder("test").profile(self.shape.profile);

@@ -84,6 +84,7 @@ async fn a_damaged_row_is_counted_and_faults_its_group_and_is_not_served() {
     let machines = Arc::new(|_, _: &_| Box::new(Ledger::default()) as Box<_>);
     let mut cluster = Cluster::prepare(Shape::new(3, 3), machines).await;
     cluster.start_all().await;
+    cluster.wait_for_digests().await;
     for group in 1..=3 {
         cluster.group(1, group).propose(command(MARK)).await.expect("a healthy group");
     }
@@ -130,6 +131,7 @@ async fn a_group_with_two_damaged_replicas_is_recovered_from_the_third() {
     let machines = Arc::new(|_, _: &_| Box::new(Ledger::default()) as Box<_>);
     let mut cluster = Cluster::prepare(Shape::new(3, 1), machines).await;
     cluster.start_all().await;
+    cluster.wait_for_digests().await;
     cluster.group(1, 1).propose(command(MARK)).await.expect("a healthy group");
     for id in [1, 2] {
         let dir = cluster.data_dir(id);
@@ -167,6 +169,7 @@ async fn a_sole_replica_fails_only_the_reads_that_meet_its_damage() {
     let machines = Arc::new(|_, _: &_| Box::new(Ledger::default()) as Box<_>);
     let mut cluster = Cluster::prepare(Shape::new(1, 1), machines).await;
     cluster.start_all().await;
+    cluster.wait_for_digests().await;
     cluster.group(1, 1).propose(command(MARK)).await.expect("a healthy group");
     let dir = cluster.data_dir(1);
     wait_until(DEADLINE, "a flush", || is_durable(&dir, 1)).await;

@@ -12,9 +12,11 @@ use bytes::Bytes;
 use polyraft::{
     GroupEvent, GroupId, Health, LimitsConfig, NodeId, ProposeError, StartError, StorageConfig,
 };
+use polyraft_actors::control::version_raise::may_store;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::wire::decode_frame;
 use polyraft_core::wire::message::{Body, Envelope};
-use polyraft_storage::data_dir::identity::IdentityError;
+use polyraft_storage::data_dir::identity::{IdentityError, has_digest_format};
 use polyraft_storage::journal::JOURNAL;
 use polyraft_storage::state::state_store::{APPLIED, STATE};
 use polyraft_storage::table::memory::{FailedCommit, MemoryTable};
@@ -160,19 +162,27 @@ fn damage_redo_log(dir: &Path, needle: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_bit_in_the_journal_faults_one_group_on_one_node() {
-    a_flipped_bit_faults_one_group_on_one_node(damage_journal).await;
+    let mut cluster = Cluster::prepare(Shape::new(3, 3), ledgers()).await;
+    cluster.start_all().await;
+    cluster.wait_for_digests().await;
+    a_flipped_bit_faults_one_group_on_one_node(cluster, damage_journal).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_bit_in_the_redo_log_faults_one_group_on_one_node() {
-    a_flipped_bit_faults_one_group_on_one_node(damage_redo_log).await;
+    // From version 12 on, the frame's parity would repair it.
+    let shape = Shape::new(3, 3).settings(|it| it.hold_version = Some(WITH_DIGESTS - 1));
+    let mut cluster = Cluster::prepare(shape, ledgers()).await;
+    cluster.start_all().await;
+    a_flipped_bit_faults_one_group_on_one_node(cluster, damage_redo_log).await;
 }
 
 /// Goal: ST-7. Method: stop a node, flip one bit in its log where one group's last command is, start
 /// it. That group is faulted there, with the reason; the others, and the other nodes, serve.
-async fn a_flipped_bit_faults_one_group_on_one_node(damage: fn(&Path, &[u8])) {
-    let mut cluster = Cluster::prepare(Shape::new(3, 3), ledgers()).await;
-    cluster.start_all().await;
+async fn a_flipped_bit_faults_one_group_on_one_node(
+    mut cluster: Cluster,
+    damage: fn(&Path, &[u8]),
+) {
     const MARK: u64 = 0x5EED_F00D_CAFE_D00D;
     for group in 1..=3 {
         for number in 0..10 {
@@ -396,4 +406,45 @@ async fn another_nodes_data_is_refused() {
     let rows = cluster.group(2, 1).read(Bytes::new()).await.expect("a healthy group");
     assert_eq!(counts(&rows), [(1, 1), (2, 1)]);
     cluster.stop_all().await;
+}
+
+/// Goal: fixed groups get the formats of version 12, and keep them. Method: one node restarts alone, with a damaged identity.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_without_a_registry_gets_and_keeps_its_digests() {
+    let mut cluster = Cluster::prepare(Shape::new(3, 1), ledgers()).await;
+    cluster.start_all().await;
+    cluster.group(1, 1).propose(command(1)).await.expect("a healthy group");
+    cluster.wait_for_digests().await;
+    assert!(!cluster.node(3).has_registry());
+    cluster.stop_all().await;
+    let dir = cluster.data_dir(3);
+    assert!(has_digest_format(&dir).expect("it has an identity"));
+    std::fs::write(dir.join("identity"), "garbage").expect("room");
+    let alone = cluster.try_start_node(3).await.expect("the identity has a copy");
+    assert_eq!(alone.cluster_version(), 0, "no peer has announced one");
+    wait_until("its digests", DEADLINE, || alone.has_digests()).await;
+    alone.stop().await;
+}
+
+/// Goal: without a registry, one peer's hold keeps the way back open. Method: the nodes drop their holds one by one.
+#[test]
+fn without_a_registry_new_formats_wait_for_every_peer_and_hold() {
+    simulate(async {
+        let mut options = MemoryOptions::new(Threads::One, 4);
+        options.settings.hold_version = Some(WITH_DIGESTS - 1);
+        let mut cluster = MemoryCluster::start(3, options);
+        cluster.create_group(GROUP).await;
+        cluster.leader(GROUP, DEADLINE).await;
+        cluster.options.settings.hold_version = None;
+        for id in 1..=3 {
+            tokio::time::sleep(5 * SECOND).await;
+            assert!(!cluster.nodes.iter().any(|node| may_store(&node.parts, WITH_DIGESTS)));
+            let remains = cluster.stop_node(id).await;
+            cluster.restart(id, remains);
+            assert!(!may_store(&cluster.node(id).parts, WITH_DIGESTS), "no peer has announced");
+        }
+        let all_may = || cluster.nodes.iter().all(|node| may_store(&node.parts, WITH_DIGESTS));
+        wait_until("the end of the holds", DEADLINE, all_may).await;
+        cluster.stop().await;
+    });
 }

@@ -17,12 +17,13 @@ use polyraft_actors::runtime::entropy::SeededEntropy;
 use polyraft_actors::runtime::spawner::{ArbiterSpawner, Spawner};
 use polyraft_actors::runtime::workers::ThreadWorkers;
 use polyraft_core::cluster::bootstrap::BootstrapRecord;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ports::{LogStore, Transport};
 use polyraft_storage::data_dir::bootstrap_file::FileBootstrapStore;
 use polyraft_storage::data_dir::cluster_file::ClusterFile;
 use polyraft_storage::data_dir::fence_file::FenceFile;
-use polyraft_storage::data_dir::identity::DataIdentity;
+use polyraft_storage::data_dir::identity::{DataIdentity, has_digest_format};
 use polyraft_storage::data_dir::peer_register::FilePeerRegister;
 use polyraft_storage::journal::{Journal, JournalOptions};
 use polyraft_storage::state::state_store::TableStateStore;
@@ -277,6 +278,10 @@ fn disk_ports(
     };
     let tables = [journal.table().table().clone(), state.table().clone()];
     let tell = move |version| tables.iter().for_each(|table| table.set_cluster_version(version));
+    // Without a registry, only the directory's format records the version.
+    if has_digest_format(dir)? {
+        tell(WITH_DIGESTS);
+    }
     Ok(DiskPorts {
         identity,
         groups,

@@ -1,9 +1,11 @@
 //! Storage: a node's free space, its defragmentation on request, and the check of its data directory.
 
 use polyraft_actors::messages::store_kind::StoreKind;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::ports::StorageError;
 use polyraft_storage::data_dir::identity::IdentityError;
 use polyraft_storage::data_dir::inspection;
+use polyraft_storage::table::TableStore;
 use polyraft_storage::table::lmdb::LmdbTable;
 
 use crate::config::NodeConfig;
@@ -99,6 +101,14 @@ impl Node {
         done.unwrap_or_else(|error| {
             Err(StorageError::Io { doing: "defragmenting", source: error.into() })
         })
+    }
+
+    /// Whether the data directory has the formats of cluster version 12, and every open replica has its digest. Until then a
+    /// hidden or stale row may go unnoticed. A node gets there by itself once all nodes support that version and none
+    /// [holds](crate::ClusterConfig::hold_version) an earlier one. A simulated node has no data directory. Never waits.
+    pub fn has_digests(&self) -> bool {
+        self.tables().is_some_and(|[_, state]| state.cluster_version() >= WITH_DIGESTS)
+            && self.parts().state.groups_without_digest() == 0
     }
 
     /// Waits until this node serves nothing any more and a restart can heal it, and returns why: a store has failed or is

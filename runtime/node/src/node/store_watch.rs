@@ -6,6 +6,7 @@
 //! ```
 //!
 //! A new replica in a damaged tree does not mend the tree, so each fault of a replica leads to a check.
+//! The watch also turns the formats of cluster version 12 on where no registry does.
 //! Not here: what the next start does (`polyraft_storage::data_dir::damage`).
 
 use std::io;
@@ -16,13 +17,15 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use polyraft_actors::control::survey::survey;
+use polyraft_actors::control::version_raise;
 use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::cluster::fence::NodeFence;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::GroupId;
 use polyraft_core::status::GroupEvent;
 use polyraft_storage::data_dir::fence_file::FenceFile;
-use polyraft_storage::data_dir::{damage, pairing};
+use polyraft_storage::data_dir::{damage, identity, pairing};
 use polyraft_storage::table::lmdb::LmdbTable;
 use polyraft_storage::table::open_files::OpenFiles;
 use tokio::sync::broadcast::error::TryRecvError;
@@ -36,6 +39,8 @@ const PAIRING_ROUNDS: u64 = 10;
 const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// The pause after a check is this many times as long as the check.
 const PAUSE_FACTOR: u32 = 20;
+/// Before a failed step is tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// A damaged node surveys in one of this many rounds, at random, so that two rarely leave together.
 const SURVEY_ROUNDS: u32 = 3;
 /// Surveys in which the groups of a node that has left may recover.
@@ -66,6 +71,7 @@ impl StoreWatch {
             events: watched.parts.directory.subscribe(),
             watched,
             stopped,
+            raise_due: Some(Instant::now()),
             is_check_due: false,
             pause_ends: Instant::now(),
             flaw: None,
@@ -89,6 +95,8 @@ struct Watcher {
     /// Nothing is ever sent.
     stopped: Receiver<()>,
     events: broadcast::Receiver<(GroupId, GroupEvent)>,
+    /// The earliest time to raise the directory's format; `None` once that is done.
+    raise_due: Option<Instant>,
     is_check_due: bool,
     pause_ends: Instant,
     /// Damage that the last check has found, and with which the node serves on.
@@ -101,6 +109,7 @@ impl Watcher {
         while self.runs_after(ROUND) {
             rounds += 1;
             if self.are_stores_in_use() {
+                self.raise_format_if_due();
                 if rounds.is_multiple_of(PAIRING_ROUNDS) {
                     self.renew_pairing();
                 }
@@ -124,6 +133,23 @@ impl Watcher {
         parts.storage_failure().is_none()
             && parts.fencing.of_node().is_none()
             && files.replaced().is_none()
+    }
+
+    /// With a registry, this only mends a stale `identity` or a lost `copies`.
+    fn raise_format_if_due(&mut self) {
+        let Watched { parts, dir, tables, .. } = &self.watched;
+        let is_due = self.raise_due.is_some_and(|due| Instant::now() >= due);
+        if !is_due || !version_raise::may_store(parts, WITH_DIGESTS) {
+            return;
+        }
+        // Earlier releases must refuse the directory before a store writes anything that they cannot read.
+        if let Err(error) = identity::raise_format(dir, WITH_DIGESTS) {
+            tracing::warn!(%error, "the protection against disk faults cannot be turned on yet");
+            self.raise_due = Some(Instant::now() + RETRY_PAUSE);
+            return;
+        }
+        tables.iter().for_each(|table| table.set_cluster_version(WITH_DIGESTS));
+        self.raise_due = None;
     }
 
     fn renew_pairing(&self) {

@@ -18,7 +18,7 @@ use super::machine::BenchMachine;
 use super::scenario::Scenario;
 
 const CLUSTER: &str = "bench";
-/// How long the groups may take to have leaders.
+/// How long the groups may take to have leaders, and then digests.
 const FORMATION_MAX: Duration = Duration::from_secs(30);
 /// Between two polls of them.
 const FORMATION_POLL: Duration = Duration::from_millis(20);
@@ -72,10 +72,10 @@ pub(super) struct Progress {
 }
 
 impl BenchCluster {
-    /// Starts the nodes in `dir` and waits for a leader of every group.
+    /// Starts the nodes in `dir` and waits until every group has a leader, and the protection against disk faults is on.
     ///
     /// # Errors
-    /// A node does not start, or a group has no leader in time.
+    /// A node does not start, or a group has no leader or digest in time.
     pub async fn start(
         dir: &Path,
         scenario: &Scenario,
@@ -95,6 +95,7 @@ impl BenchCluster {
             cluster.nodes.push(Node::start(config, move |_| Box::new(args.machine)).await?);
         }
         cluster.wait_for_leaders(scenario.groups).await?;
+        cluster.wait_for_digests().await?;
         cluster.delay_links(Duration::from_millis(args.delay_ms))?;
         Ok(cluster)
     }
@@ -132,6 +133,17 @@ impl BenchCluster {
                 link.delay = delay;
                 chaos.inject(Fault::Link(link))?;
             }
+        }
+        Ok(())
+    }
+
+    async fn wait_for_digests(&self) -> Result<(), BenchError> {
+        let until = Instant::now() + FORMATION_MAX;
+        while !self.nodes.iter().all(Node::has_digests) {
+            if Instant::now() > until {
+                return Err(BenchError::NoDigests);
+            }
+            tokio::time::sleep(FORMATION_POLL).await;
         }
         Ok(())
     }

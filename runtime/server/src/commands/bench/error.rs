@@ -72,6 +72,9 @@ pub enum BenchError {
         /// All groups.
         groups: u64,
     },
+    /// The protection against disk faults is not on, so the results would be too good.
+    #[error("some groups have no digest after 30 s: is the disk nearly full?")]
+    NoDigests,
     /// A run of one of the compared binaries failed.
     #[error("{}: {status}: {told}", binary.display())]
     Run {
