@@ -132,9 +132,12 @@ fn shared_urls(server: &ServerSettings) -> Option<Finding> {
 /// What the start refuses in the data directory, by the file `identity` of FORMAT.md.
 fn foreign_directory(dir: &Path, cluster: &str, node: NodeId) -> Option<Finding> {
     let identity = std::fs::read_to_string(dir.join("identity")).unwrap_or_default();
+    let copy = std::fs::read_to_string(dir.join("copies/identity")).unwrap_or_default();
     let other = |key: &str, own: &str| {
         let stored = identity.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))?;
-        (stored != own).then(|| format!("it belongs to {key} {stored:?}, not {own:?}"))
+        // A start mends a damaged file from its copy.
+        let is_own = stored == own || copy.contains(&format!("\n{key} {own}\n"));
+        (!is_own).then(|| format!("it belongs to {key} {stored:?}, not {own:?}"))
     };
     let rule = match dir.is_file() {
         true => "it is a file, not a directory".to_owned(),
@@ -294,5 +297,15 @@ mod tests {
             let found = scheme_rule(url, listen, has_tls).map(|(severity, _)| severity);
             assert_eq!(found, expected, "{url}");
         }
+    }
+
+    #[test]
+    fn a_damaged_identity_with_a_sound_copy_is_not_foreign() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("copies")).unwrap();
+        std::fs::write(dir.path().join("identity"), "\ncluster c\nnode 1\n").unwrap();
+        std::fs::write(dir.path().join("copies/identity"), "\ncluster a\nnode 1\n").unwrap();
+        assert!(foreign_directory(dir.path(), "a", NodeId::new(1)).is_none());
+        assert!(foreign_directory(dir.path(), "b", NodeId::new(1)).is_some());
     }
 }

@@ -20,7 +20,7 @@ use crate::data_dir::identity::{IdentityError, load_file};
 use crate::data_dir::peer_register::FilePeerRegister;
 use crate::data_dir::small_file::{replace_file, with_sum, without_sum};
 
-const FILE: &str = "founding";
+pub(super) const FILE: &str = "founding";
 const MAGIC: &str = "polyraft founding";
 
 /// The bootstrap file of a data directory, and the register of its peers.
@@ -84,7 +84,7 @@ fn encode(record: &BootstrapRecord) -> String {
     with_sum(text)
 }
 
-fn decode(text: &str) -> Option<BootstrapRecord> {
+pub(super) fn decode(text: &str) -> Option<BootstrapRecord> {
     let body = without_sum(text)?;
     let mut record = BootstrapRecord::default();
     for line in body.strip_prefix(MAGIC)?.strip_prefix('\n')?.split_terminator('\n') {

@@ -203,4 +203,14 @@ mod tests {
             assert_eq!(register.admit(NodeId::new(2), &mark.into()).is_ok(), is_admitted);
         }
     }
+
+    #[test]
+    fn a_stale_identity_repeats_no_incarnation() {
+        let dir = member_of(3);
+        let stale = fs::read(dir.path().join("identity")).unwrap();
+        assert_eq!(start(dir.path()), Some(2));
+        FilePeerRegister::new(dir.path()).started(2, 0).unwrap();
+        fs::write(dir.path().join("identity"), stale).unwrap();
+        assert_eq!(start(dir.path()), Some(3));
+    }
 }

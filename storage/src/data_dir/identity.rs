@@ -21,8 +21,8 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use crate::data_dir::fence_file::FenceFile;
-use crate::data_dir::set_aside;
 use crate::data_dir::small_file::{self, replace_file, with_sum, without_sum};
+use crate::data_dir::{set_aside, starts_file};
 use crate::platform::overwrite_in_place;
 
 /// The version of everything on disk, raised when a format changes incompatibly.
@@ -228,8 +228,13 @@ pub fn claim(
     {
         return Err(error);
     }
-    let identity =
-        DataIdentity { cluster: cluster.into(), node, incarnation: incarnation + 1, data };
+    // With a repeated incarnation, peers would take the whole directory for an older copy.
+    let started = starts_file::last_incarnation(dir)?;
+    if started > incarnation {
+        tracing::warn!(incarnation, started, "the identity is stale; it is written anew");
+    }
+    let incarnation = incarnation.max(started) + 1;
+    let identity = DataIdentity { cluster: cluster.into(), node, incarnation, data };
     failpoint::hit(Step::IdentityWrite).map_err(|e| io_error(dir, e.into()))?;
     replace_file(dir, "identity", &encode(&identity, format))
         .map_err(|e| io_error(&dir.join("identity"), e))?;
@@ -562,7 +567,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = || claim(dir.path(), "blue", NodeId::new(7)).map(drop);
         open().and_then(|()| open()).unwrap();
-        crate::data_dir::starts_file::add(dir.path(), 2, 0).unwrap();
+        starts_file::add(dir.path(), 2, 0).unwrap();
         assert!(matches!(open(), Err(IdentityError::LogMissing { .. })));
     }
 

@@ -5,45 +5,66 @@
 //! ```
 //!
 //! Promise: another node's log, or a copy from before the last renewal, is refused. A node renews at its start, while it
-//! runs, and at a clean stop. A renewal may be interrupted at any step.
+//! runs, and at a clean stop. A renewal may be interrupted at any step. From cluster version 12 on each store has
+//! its file twice, since one lost or stale file would look like another log.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use crate::data_dir::identity::IdentityError;
+use crate::data_dir::small_file;
 use crate::platform;
 
-const LOG: &str = "log/pair";
-const STATE: &str = "state/pair";
-/// What an absent or empty file says.
+const LOG: [&str; 2] = ["log/pair", "log/pair-copy"];
+const STATE: [&str; 2] = ["state/pair", "state/pair-copy"];
+/// The numbers of an absent, short or zeroed file.
 const UNPAIRED: [u64; 2] = [0, 0];
 
 /// The error for a log that does not belong to the state. A file that cannot be read gives none.
 pub(crate) fn mismatch(dir: &Path) -> Option<IdentityError> {
-    let [shown, _] = read(&dir.join(LOG))?;
-    let accepted = read(&dir.join(STATE))?;
+    let shown = numbers(dir, LOG).ok()?;
+    let accepted = numbers(dir, STATE).ok()?;
     // A running node may have renewed both between the two reads.
-    let [still_shown, _] = read(&dir.join(LOG))?;
-    (shown == still_shown && !accepted.contains(&shown))
+    let still_shown = numbers(dir, LOG).ok()?;
+    (shown == still_shown && shown.is_disjoint(&accepted))
         .then(|| IdentityError::OtherLog { path: dir.join("log") })
 }
 
 /// Gives both stores a new number, if the log is apart or has ever been. The caller has both open.
 ///
 /// # Errors
-/// What the disk said. The pair still fits.
+/// The disk's error. The pair still fits.
 pub fn renew(dir: &Path) -> io::Result<()> {
-    let (log, state) = (dir.join(LOG), dir.join(STATE));
-    let is_apart = is_apart(dir)?;
-    let Some([old, _]) = read(&log).filter(|pair| is_apart || *pair != UNPAIRED) else {
+    let shown = numbers(dir, LOG)?;
+    let accepted = numbers(dir, STATE)?;
+    let old = shown.intersection(&accepted).chain(&shown).copied().next().unwrap_or(0);
+    if old == 0 && !is_apart(dir)? {
         return Ok(());
-    };
+    }
+    let kept = if small_file::has_copies(dir) { 2 } else { 1 };
+    let (log, state) = (&LOG[..kept], &STATE[..kept]);
+    for &file in log.iter().chain(state) {
+        if read(&dir.join(file))? != [old, old] {
+            tracing::info!(file, "a file is missing, damaged or out of date; it is written anew");
+        }
+    }
     let new = rand::random_range(1..=u64::MAX);
-    write(&state, [old, new])?;
-    write(&log, [new, new])?;
-    write(&state, [new, new])
+    for (files, pair) in [(state, [old, new]), (log, [new, new]), (state, [new, new])] {
+        files.iter().try_for_each(|file| write(&dir.join(file), pair))?;
+    }
+    Ok(())
+}
+
+/// The numbers in a store's files; only 0 if it was never paired. They are random, so a damaged one matches nothing.
+fn numbers(dir: &Path, files: [&str; 2]) -> io::Result<BTreeSet<u64>> {
+    let pairs = [read(&dir.join(files[0]))?, read(&dir.join(files[1]))?];
+    if pairs == [UNPAIRED; 2] {
+        return Ok(BTreeSet::from([0]));
+    }
+    Ok(pairs.into_iter().filter(|pair| *pair != UNPAIRED).flatten().collect())
 }
 
 /// A link, another file system, or a bind mount.
@@ -53,13 +74,14 @@ fn is_apart(dir: &Path) -> io::Result<bool> {
     Ok(is_mount || log.is_symlink() || log.metadata()?.dev() != dir.metadata()?.dev())
 }
 
-fn read(path: &Path) -> Option<[u64; 2]> {
+fn read(path: &Path) -> io::Result<[u64; 2]> {
     match fs::read(path) {
         Ok(bytes) => match bytes.as_chunks() {
-            ([old, new], []) => Some([*old, *new].map(u64::from_le_bytes)),
-            _ => Some(UNPAIRED),
+            ([old, new], []) => Ok([*old, *new].map(u64::from_le_bytes)),
+            _ => Ok(UNPAIRED),
         },
-        Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(UNPAIRED),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(UNPAIRED),
+        Err(error) => Err(error),
     }
 }
 
@@ -111,9 +133,36 @@ mod tests {
         // Interrupted after the first step, and after the second.
         for is_told in [false, true] {
             let [old, _] = read(&copy.join("pair")).unwrap();
-            write(&node.join(STATE), [old, 7]).unwrap();
+            write(&node.join(STATE[0]), [old, 7]).unwrap();
             write(&copy.join("pair"), [if is_told { 7 } else { old }; 2]).unwrap();
             start(node, copy).unwrap();
+        }
+    }
+
+    #[test]
+    fn one_damaged_file_neither_blocks_a_start_nor_admits_another_log() {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let [node, disk, other] = dirs.each_ref().map(tempfile::TempDir::path);
+        small_file::keep_copies(node).unwrap();
+        start(node, disk).unwrap();
+        // A log that was never paired, like one that is left under a mount point.
+        drop(Storage::open(other, &StorageOptions::tiny(), "blue", NodeId::new(1)).unwrap());
+        for file in LOG.into_iter().chain(STATE) {
+            for fault in ["flipped", "zeroed", "short", "stale", "missing"] {
+                let path = node.join(file);
+                let stale = read(&path).unwrap();
+                renew(node).unwrap();
+                let [first, second] = read(&path).unwrap();
+                match fault {
+                    "flipped" => write(&path, [first ^ 1, second]).unwrap(),
+                    "zeroed" => write(&path, UNPAIRED).unwrap(),
+                    "short" => fs::write(&path, first.to_le_bytes()).unwrap(),
+                    "stale" => write(&path, stale).unwrap(),
+                    _ => fs::remove_file(&path).unwrap(),
+                }
+                assert!(start(node, &other.join("log")).unwrap_err().contains("is not the log"));
+                assert_eq!(start(node, disk), Ok(()), "{file} {fault}");
+            }
         }
     }
 }

@@ -26,7 +26,7 @@ use polyraft_core::ids::NodeId;
 
 use crate::data_dir::identity::{IdentityError, load_file};
 use crate::data_dir::small_file::{replace_file, with_sum, without_sum};
-use crate::data_dir::{cluster_file, starts_file};
+use crate::data_dir::{bootstrap_file, cluster_file, starts_file};
 
 const GIVEN_UP_FILE: &str = "peers/given-up";
 
@@ -149,10 +149,15 @@ impl FilePeerRegister {
         self.dir.parent().unwrap_or(&self.dir)
     }
 
-    /// Stands in for a damaged file: the peer's directory as the registry knows it, in any incarnation.
+    /// Stands in for a damaged file: the peer's directory as the registry or else the bootstrap knows it, in any incarnation.
     fn mapped(&self, peer: NodeId) -> Option<Seen> {
         let map = load_file(self.data_dir(), cluster_file::FILE, cluster_file::decode).ok()?;
-        let data = map.nodes.get(&peer).map(|node| node.data).filter(|data| *data != 0)?;
+        let data = if map.has_registry() {
+            map.nodes.get(&peer).map(|node| node.data).filter(|data| *data != 0)?
+        } else {
+            let record = load_file(self.data_dir(), bootstrap_file::FILE, bootstrap_file::decode);
+            *record.ok()?.agreement.founders.get(&peer)?
+        };
         tracing::warn!(%peer, "a peer's file is damaged; its earlier starts are forgotten");
         Some(DataMark { data, incarnation: 0, boot: 0 }.into())
     }
@@ -389,5 +394,17 @@ mod tests {
                 "bit {bit}"
             );
         }
+    }
+
+    #[test]
+    fn without_a_registry_the_bootstrap_stands_in_for_a_damaged_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (register, peer) = (FilePeerRegister::new(dir.path()), NodeId::new(3));
+        register.admit(peer, &mark(7, 1, 10)).unwrap();
+        let record = with_sum("polyraft founding\nfounder 3 0000000000000007\n".to_owned());
+        fs::write(dir.path().join(bootstrap_file::FILE), record).unwrap();
+        fs::write(dir.path().join("peers/3"), "garbage").unwrap();
+        assert!(matches!(register.admit(peer, &mark(8, 1, 10)), Err(ForeignData::Replaced { .. })));
+        register.admit(peer, &mark(7, 1, 10)).unwrap();
     }
 }

@@ -31,6 +31,11 @@ pub(crate) fn last_boot(dir: &Path) -> Result<Option<u64>, IdentityError> {
     Ok(load_file(dir, FILE, decode)?.0.values().last().map(|start| start.boot))
 }
 
+/// The incarnation of the last start; 0 if there was none.
+pub(crate) fn last_incarnation(dir: &Path) -> Result<u64, IdentityError> {
+    Ok(load_file(dir, FILE, decode)?.0.keys().next_back().copied().unwrap_or(0))
+}
+
 fn encode(starts: &Starts) -> String {
     let mut text = MAGIC.to_owned();
     for (incarnation, Start { boot, sequence }) in &starts.0 {

@@ -448,3 +448,20 @@ fn without_a_registry_new_formats_wait_for_every_peer_and_hold() {
         cluster.stop().await;
     });
 }
+
+/// Goal: even without peers, an earlier copy of the log is not served once the state has gone beyond it.
+#[test]
+fn a_log_that_is_behind_its_state_faults_its_group() {
+    simulate(async {
+        let mut cluster = single(5, 1).await;
+        let earlier = cluster.node(1).remains.disks.copy();
+        cluster.node(1).propose(GROUP, command(1), SECOND).await.expect("room");
+        tokio::time::sleep(5 * SECOND).await; // The state is flushed.
+        let mut remains = cluster.stop_node(1).await;
+        remains.disks = MemoryDisks { state: remains.disks.state.clone(), ..earlier };
+        cluster.restart(1, remains);
+        let health = || cluster.node(1).status(GROUP).map(|status| status.health);
+        wait_until("a fault", DEADLINE, || matches!(health(), Some(Health::Faulted(_)))).await;
+        cluster.stop().await;
+    });
+}
