@@ -2,7 +2,7 @@
 //!
 //! | path | role | answers |
 //! |---|---|---|
-//! | `/livez` | none | 200 while requests are served and every thread that must never block answers, else 503; never asks a group (OB-6) |
+//! | `/livez` | none | 200 while requests are served, no failed store needs a restart, and every thread that must never block answers, else 503; never asks a group (OB-6) |
 //! | `/readyz` | none | 200 if the stores work and every local group is healthy and has a leader, else 503 and why |
 //! | `/` | none | the status page: see [`crate::admin::page`] |
 //! | `/summary`, `/events` | read | what it shows |
@@ -151,6 +151,12 @@ impl Admin {
 }
 
 async fn livez(State(admin): State<Admin>) -> (StatusCode, String) {
+    // Not every failure asks for a restart: the process may hold the only copy of a deleted file.
+    if admin.node.storage_failure().is_some()
+        && let Ok(reason) = tokio::time::timeout(Duration::ZERO, admin.node.needs_restart()).await
+    {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("a store has failed: {reason}\n"));
+    }
     liveness(admin.node.silent_for())
 }
 

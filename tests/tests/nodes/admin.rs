@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use polyraft::chaos::Fault;
 use polyraft_server::access::{Access, AccessRole, AdminAccessConfig};
 use polyraft_server::admin::Admin;
 use polyraft_server::event_log::EventLog;
@@ -85,6 +86,21 @@ async fn a_node_without_a_quorum_lives_and_is_not_ready() {
     cluster.wait_for_leaders().await;
     wait_for(DEADLINE, "node 1 to be ready again", async || {
         (ask(&address, "GET /readyz", "").await.0 == 200).then_some(())
+    })
+    .await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_store_has_failed_does_not_live() {
+    let mut cluster = Cluster::start(Shape::new(1, 2).with_chaos()).await;
+    let address = serve(&cluster, Access::default()).await;
+    let eio = Fault::from_json(br#"{"kind":"disk","store":"log","error":"eio"}"#).expect("valid");
+    cluster.node(1).chaos().expect("the shape has chaos").inject(eio).expect("it runs");
+    assert!(cluster.group(1, 1).propose(add("lost")).await.is_err());
+    wait_for(DEADLINE, "the probe to fail", async || {
+        let (status, body) = ask(&address, "GET /livez", "").await;
+        (status == 503 && body.starts_with("a store has failed")).then_some(())
     })
     .await;
     cluster.stop_all().await;
