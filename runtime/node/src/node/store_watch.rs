@@ -23,6 +23,7 @@ use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::cluster::fence::NodeFence;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::GroupId;
+use polyraft_core::ports::StorageError;
 use polyraft_core::status::GroupEvent;
 use polyraft_storage::data_dir::fence_file::FenceFile;
 use polyraft_storage::data_dir::{damage, identity, pairing};
@@ -73,6 +74,7 @@ impl StoreWatch {
             stopped,
             raise_due: Some(Instant::now()),
             is_check_due: false,
+            cut_offs: 0,
             pause_ends: Instant::now(),
             flaw: None,
         };
@@ -98,6 +100,8 @@ struct Watcher {
     /// The earliest time to raise the directory's format; `None` once that is done.
     raise_due: Option<Instant>,
     is_check_due: bool,
+    /// Checks in a row that were cut off.
+    cut_offs: u32,
     pause_ends: Instant,
     /// Damage that the last check has found, and with which the node serves on.
     flaw: Option<String>,
@@ -168,40 +172,47 @@ impl Watcher {
         let began = Instant::now();
         self.is_check_due |= began >= self.pause_ends + CHECK_INTERVAL
             || self.watched.tables.iter().any(LmdbTable::is_suspect);
-        if self.is_check_due && began >= self.pause_ends {
-            // One that was cut off is repeated, if need be by the next start.
-            self.is_check_due = !self.check();
-            self.pause_ends = Instant::now() + began.elapsed() * PAUSE_FACTOR;
+        if !self.is_check_due || began < self.pause_ends {
+            return;
+        }
+        let checked = self.check();
+        // One that was cut off is repeated, if need be by the next start.
+        self.is_check_due = checked.is_err();
+        self.cut_offs = if checked.is_err() { self.cut_offs + 1 } else { 0 };
+        let pause = backoff(self.cut_offs).max(began.elapsed() * PAUSE_FACTOR);
+        self.pause_ends = Instant::now() + pause;
+        if let Err(error) = checked
+            && self.runs_after(Duration::ZERO)
+        {
+            tracing::error!(
+                error = with_causes(&error),
+                in_a_row = self.cut_offs,
+                retry_seconds = pause.as_secs(),
+                "the check of the pages was cut off; a restart would complete it"
+            );
         }
     }
 
-    /// Fails the store for damage that a start would not serve, and notes other damage. Returns whether it has finished.
-    fn check(&mut self) -> bool {
+    /// Fails the store for damage that a start would not serve, and notes other damage. An error means that it was cut off.
+    fn check(&mut self) -> Result<(), StorageError> {
         let Watched { parts, dir, tables: [log, state], .. } = &self.watched;
         let mut flaw = None;
         for (table, is_log) in [(log, true), (state, false)] {
-            match table.check_pages(&|| !self.runs_after(Duration::ZERO)) {
-                Ok(None) => {}
-                Ok(Some(found)) if damage::may_serve(dir, found.is_fatal, is_log) => {
+            match table.check_pages(&|| !self.runs_after(Duration::ZERO))? {
+                None => {}
+                Some(found) if damage::may_serve(dir, found.is_fatal, is_log) => {
                     let obstacle = damage::obstacle(dir);
                     tracing::error!(%found, obstacle, "the node serves on while it is needed");
                     flaw = Some(found.what);
                 }
-                Ok(Some(found)) => {
+                Some(found) => {
                     parts.storage_failed(found.what);
-                    return true;
-                }
-                Err(error) => {
-                    tracing::warn!(
-                        error = with_causes(&error),
-                        "the check of the pages was cut off"
-                    );
-                    return false;
+                    return Ok(());
                 }
             }
         }
         self.flaw = flaw;
-        true
+        Ok(())
     }
 
     fn leave_if_spared(&self) {
@@ -265,5 +276,22 @@ impl Watcher {
         {
             tracing::warn!(%error, "the next start checks the whole state");
         }
+    }
+}
+
+/// The least pause after this many checks in a row were cut off. Each may have let the file grow, so it rises steeply.
+fn backoff(cut_offs: u32) -> Duration {
+    let Some(repeats) = cut_offs.checked_sub(1) else { return Duration::ZERO };
+    RETRY_PAUSE.saturating_mul(60u32.saturating_pow(repeats)).min(CHECK_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_that_is_cut_off_waits_a_minute_an_hour_and_then_a_day() {
+        let seconds = [0, 1, 2, 3, u32::MAX].map(|cut_offs| backoff(cut_offs).as_secs());
+        assert_eq!(seconds, [0, 60, 3_600, 86_400, 86_400]);
     }
 }
