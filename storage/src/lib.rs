@@ -30,7 +30,6 @@ pub mod stored_node;
 pub mod table;
 pub mod yielding;
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -43,7 +42,7 @@ use crate::data_dir::identity::{DataIdentity, IdentityError, REDO_FILE};
 use crate::file_store::DiskFiles;
 use crate::journal::{JOURNAL, Journal, JournalOptions, LOG_TABLES, REDO};
 use crate::redo::memory_file::MemoryFile;
-use crate::redo::{Redo, RedoTables};
+use crate::redo::{Redo, RedoTables, is_log_damage, log_damage};
 use crate::state::state_store::{STATE_TABLES, TableStateStore};
 use crate::table::lmdb::{LmdbOptions, LmdbTable, check_closed};
 use crate::table::memory::MemoryTable;
@@ -105,7 +104,7 @@ pub enum OpenError {
     Directory {
         /// The subdirectory.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         #[source]
         source: std::io::Error,
     },
@@ -223,11 +222,7 @@ fn check_store(dir: &Path, store: &str, tables: &[&str]) -> Result<bool, OpenErr
         tracing::error!(%found, "a damaged store is opened");
         return Ok(true);
     }
-    let source = Box::new(io::Error::new(io::ErrorKind::InvalidData, found));
-    Err(OpenError::Storage {
-        path,
-        source: StorageError::Io { doing: "checking the pages", source },
-    })
+    Err(OpenError::Storage { path, source: log_damage("checking the pages", found.what) })
 }
 
 /// Whether a store as a whole is damaged. A full disk, a permission or a missing mount is no damage.
@@ -236,9 +231,7 @@ fn is_structural(dir: &Path, error: &OpenError) -> bool {
         OpenError::Identity(
             IdentityError::LogMissing { .. } | IdentityError::StateMissing { .. },
         ) => damage::are_stores_mounted(dir),
-        OpenError::Storage { source: StorageError::Io { source, .. }, .. } => source
-            .downcast_ref::<io::Error>()
-            .is_some_and(|it| it.kind() == io::ErrorKind::InvalidData),
+        OpenError::Storage { source, .. } => is_log_damage(source),
         _ => false,
     }
 }

@@ -17,7 +17,7 @@ pub struct ClusterMemory {
 
 struct Known {
     map: Arc<ClusterMap>,
-    /// What the disk has.
+    /// The map that the disk has.
     saved: Arc<ClusterMap>,
     is_saving: bool,
 }

@@ -37,7 +37,7 @@ impl FileBootstrapStore {
         Self { dir: dir.to_owned(), node, register }
     }
 
-    /// What was saved last; nothing in a directory without the file.
+    /// The record that was saved last; nothing in a directory without the file.
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.

@@ -39,7 +39,7 @@ impl ClusterFile {
         Self { dir: dir.to_owned(), node, register }
     }
 
-    /// What was saved last; an empty map in a directory without the file.
+    /// The map that was saved last; an empty map in a directory without the file.
     ///
     /// # Errors
     /// The file cannot be read, is damaged, or names a cluster version that this build does not support.

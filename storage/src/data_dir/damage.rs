@@ -56,7 +56,7 @@ fn is_accepted(dir: &Path) -> bool {
 /// Has the next start set aside a directory that this process has claimed.
 ///
 /// # Errors
-/// What the disk said.
+/// The disk's error.
 pub fn mark(dir: &Path, reason: &str) -> io::Result<()> {
     replace_file(dir, set_aside::DAMAGED_FILE, format!("{reason}\n").as_bytes())
 }
@@ -64,7 +64,7 @@ pub fn mark(dir: &Path, reason: &str) -> io::Result<()> {
 /// Spares the next start the check of a large state. If that start crashes, the one after it checks.
 ///
 /// # Errors
-/// What the disk said.
+/// The disk's error.
 pub fn note_clean_stop(dir: &Path) -> io::Result<()> {
     if dir.join(STATE_FILE).metadata()?.len() > ALWAYS_CHECKED_BYTES {
         File::create(dir.join(CLEAN_FILE))?;

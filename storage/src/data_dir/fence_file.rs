@@ -33,7 +33,7 @@ impl FenceFile {
         Self { dir: dir.to_owned() }
     }
 
-    /// What was saved last; none in a directory without the file.
+    /// The fences that were saved last; none in a directory without the file.
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.

@@ -142,7 +142,7 @@ pub enum IdentityError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         #[source]
         source: io::Error,
     },
@@ -418,7 +418,7 @@ pub(crate) fn decode(bytes: &[u8], path: &Path) -> Result<(DataIdentity, u32), I
     Ok((DataIdentity { cluster, node: NodeId::new(node), incarnation, data }, stored))
 }
 
-/// What `decode` makes of a file of the directory; the default value without the file.
+/// A decoded file of the directory; the default value without the file.
 pub(crate) fn load_file<T: Default>(
     dir: &Path,
     name: &str,

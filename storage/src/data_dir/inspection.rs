@@ -2,11 +2,10 @@
 //!
 //! Promise: it writes nothing, maps nothing and takes no lock, so it is safe beside a running node.
 //! Not here: whose directory it is ([`super::identity`]); rows and the redo log's length, which need an open store.
-//! Source: LMDB's `mdb.c`, `MDB_meta` and `mdb_env_read_header`.
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use polyraft_core::cluster::fence::NodeFence;
@@ -14,15 +13,10 @@ use polyraft_core::cluster::fence::NodeFence;
 use crate::data_dir::fence_file::FenceFile;
 use crate::data_dir::identity::{self, IdentityError, LOG_FILE, REDO_FILE, STATE_FILE};
 use crate::data_dir::{set_aside, small_file, starts_file};
+use crate::table::pages::Meta;
 
 /// Small files that end with their checksum.
 const SUMMED_FILES: [&str; 5] = ["cluster", "fenced", "founding", "peers/given-up", "starts"];
-const MAGIC: u32 = 0xBEEF_C0DE;
-// Offsets in a meta page on a 64-bit machine. Numbers are in the machine's byte order.
-const MAGIC_AT: usize = 16;
-const PAGE_BYTES_AT: usize = 40;
-const LAST_PAGE_AT: usize = 136;
-const META_BYTES: usize = 152;
 
 /// The files of `dir` that would make a start fail, or set the directory aside. Skips those that cannot be read: the node may run as another user.
 pub fn inspect(dir: &Path) -> Vec<IdentityError> {
@@ -55,11 +49,11 @@ pub(crate) fn damaged_small_files(dir: &Path) -> impl Iterator<Item = IdentityEr
     damaged.into_iter().flatten().filter(|it| !matches!(it, IdentityError::Io { .. }))
 }
 
-/// What is wrong with the header or the length of a data file. LMDB takes an empty one for new.
+/// The damage to the header or the length of a data file. LMDB takes an empty one for new.
 pub(crate) fn damage(path: PathBuf) -> Option<IdentityError> {
     let file = File::open(&path).ok().filter(|_| !identity::is_missing_or_empty(&path))?;
     // The header first: a running node extends the file before it commits.
-    let needed = needed_bytes(&file);
+    let needed = Meta::read(&file).map(|meta| meta.needed_bytes());
     // A defragmentation truncates the file that it has replaced.
     let bytes = file.metadata().ok().filter(|file| file.nlink() > 0)?.len();
     match needed {
@@ -71,31 +65,6 @@ pub(crate) fn damage(path: PathBuf) -> Option<IdentityError> {
             _ => IdentityError::Io { path, source },
         }),
     }
-}
-
-/// The end of the last page. Commits alternate between two meta pages, and the last page's number never falls.
-fn needed_bytes(file: &File) -> io::Result<u64> {
-    let (page_bytes, first) = read_meta(file, 0)?;
-    let second = match read_meta(file, page_bytes) {
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => first,
-        meta => meta?.1,
-    };
-    Ok(first.max(second).saturating_add(1).saturating_mul(page_bytes))
-}
-
-/// The page size and the last page's number, from the meta page at `offset`.
-fn read_meta(file: &File, offset: u64) -> io::Result<(u64, u64)> {
-    let mut meta = [0; META_BYTES];
-    file.read_exact_at(&mut meta, offset)?;
-    let page_bytes = u32::from_ne_bytes(field(&meta, PAGE_BYTES_AT));
-    if u32::from_ne_bytes(field(&meta, MAGIC_AT)) != MAGIC || !page_bytes.is_power_of_two() {
-        return Err(io::ErrorKind::InvalidData.into());
-    }
-    Ok((page_bytes.into(), u64::from_ne_bytes(field(&meta, LAST_PAGE_AT))))
-}
-
-fn field<const N: usize>(meta: &[u8; META_BYTES], at: usize) -> [u8; N] {
-    std::array::from_fn(|byte| meta[at + byte])
 }
 
 #[cfg(test)]
@@ -137,7 +106,7 @@ mod tests {
             let whole = fs::read(&path).unwrap();
             for (content, rule) in [
                 (&whole[..8192], "was cut short"),
-                (&whole[..200], "was cut short"),
+                (&whole[..200], "is not an LMDB file"),
                 (&whole[..20], "is not an LMDB file"),
                 (&[7; 8192][..], "is not an LMDB file"),
                 (&whole[..0], "is missing or empty"),

@@ -38,9 +38,9 @@ pub struct FilePeerRegister {
     is_binding: Mutex<bool>,
     /// Peers that came with an empty directory.
     refused: Mutex<BTreeMap<NodeId, Replacement>>,
-    /// What peers have reported and their files may lack. Never held while a file is written.
+    /// Sequences that peers have reported and their files may lack. Never held while a file is written.
     reported: Mutex<BTreeMap<NodeId, Reported>>,
-    /// What peers showed while they were held to nothing: their connections outlast that time.
+    /// The marks that peers showed while they were held to nothing: their connections outlast that time.
     shown: Mutex<BTreeMap<NodeId, DataMark>>,
     /// As on the disk. Never held while a file is written.
     given_up: Mutex<BTreeSet<(NodeId, u64)>>,
@@ -103,7 +103,7 @@ impl FilePeerRegister {
     /// Durable once it returns.
     ///
     /// # Errors
-    /// What the disk said; the register binds nobody yet.
+    /// The disk's error; the register binds nobody yet.
     pub fn bind(&self, peers: impl IntoIterator<Item = (NodeId, u64)>) -> io::Result<()> {
         self.hold(peers)?;
         *self.is_binding.lock().unwrap_or_else(PoisonError::into_inner) = true;

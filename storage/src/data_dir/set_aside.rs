@@ -65,7 +65,7 @@ fn move_files(from: &Path, to: &Path) -> io::Result<()> {
     [to, from].into_iter().try_for_each(sync)
 }
 
-/// What is not there was moved before, or never made. A link to another disk stays where it is.
+/// A missing file was moved before, or never made. A link to another disk stays where it is.
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
     if from.is_symlink() && from.is_dir() {
         return Err(io::ErrorKind::CrossesDevices.into());
@@ -121,7 +121,7 @@ mod tests {
     fn other_data_that_was_unpacked_over_a_fenced_directory_stays() {
         let dir = tempfile::tempdir().unwrap();
         let data = fenced(dir.path(), OLDER);
-        // What the newest backup brings: a later start.
+        // The newest backup brings a later start.
         starts_file::add(dir.path(), 5, 0).unwrap();
         assert_eq!(claim(dir.path(), "blue", NodeId::new(7)).unwrap().1.data, data);
         assert_eq!(FenceFile::new(dir.path()).load().unwrap(), Fences::default());

@@ -96,7 +96,7 @@ pub(crate) fn with_sum(text: String) -> String {
     text + &format!("crc32c {sum:08x}\n")
 }
 
-/// What [`with_sum`] was given; `None` if anything of it has changed.
+/// The text that [`with_sum`] was given; `None` if anything of it has changed.
 pub(crate) fn without_sum(text: &str) -> Option<&str> {
     let (body, sum) = text.rsplit_once("crc32c ")?;
     (sum == format!("{:08x}\n", crc32c::crc32c(body.as_bytes()))).then_some(body)

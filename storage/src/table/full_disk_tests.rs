@@ -65,7 +65,7 @@ impl SmallDisk {
         for piece_bytes in [1 << 20, 64 << 10, 4 << 10] {
             while ballast.write_all(&vec![7; piece_bytes]).is_ok() {}
         }
-        // What was taken into the cache may have found no room.
+        // Data in the cache may have found no room.
         let _ = ballast.sync_data();
         path
     }

@@ -50,9 +50,9 @@ type Rows = Database<'static, Raw, Raw>;
 
 /// Pages that a transaction may need beside its data: free list, roots, branches.
 const RESERVE_PAGES: u64 = 64;
-/// What the size of a map is a multiple of: the largest memory page of any system.
+/// A map's size is a multiple of this: the largest memory page of any system.
 const MAP_STEP_BYTES: usize = 64 << 10;
-/// What a page holds of each row beside its key and value, at most.
+/// The bytes that a page holds of each row beside its key and value, at most.
 const ROW_BYTES: u64 = 32;
 /// Bytes of the map beyond its limit, kept back for transactions that make room: two pieces of garbage
 /// collection whose pages are not free yet, each with a redo log and its share of copied branches.
@@ -137,7 +137,7 @@ struct Writing {
 /// The rows that a transaction has changed.
 type Changed = Vec<(TableId, Vec<u8>)>;
 
-/// What is open. Dropped in this order.
+/// The open handles. Dropped in this order.
 #[derive(Debug)]
 struct Opened {
     env: Env<WithoutTls>,

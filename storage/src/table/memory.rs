@@ -16,7 +16,7 @@ use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize, is_emp
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What is left of a commit that fails.
+/// The remains of a commit that fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailedCommit {
     /// Nothing: the next restart finds the state before it.

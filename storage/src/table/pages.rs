@@ -27,7 +27,7 @@ const READ_PAGES_MAX: u64 = 256;
 /// Up to this distance, reading the pages in between is cheaper than another read.
 const GAP_PAGES_MAX: u64 = 16;
 
-/// What is wrong with the pages of a file.
+/// The damage to the pages of a file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 #[non_exhaustive]
@@ -99,7 +99,7 @@ pub(crate) fn walk(
     Ok(walk.flaw)
 }
 
-/// What the leaves of a tree hold.
+/// The content of a tree's leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Content {
     Tables,

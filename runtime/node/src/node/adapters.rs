@@ -49,7 +49,7 @@ const FAREWELL_MAX: Duration = Duration::from_millis(100);
 /// Threads on which state machines may block, beyond the configured ones that compute.
 const APPLY_THREADS_MIN: usize = 16;
 
-/// What a production node has beyond its ports.
+/// The parts of a production node beyond its ports.
 pub(super) struct Adapters {
     pub transport: Arc<QuicTransport>,
     /// Looks for members at the addresses of `cluster.join`.
@@ -67,7 +67,7 @@ pub(super) struct Adapters {
     ended: watch::Receiver<()>,
 }
 
-/// What ends with the node.
+/// The threads that end with the node.
 struct Running {
     stop: oneshot::Sender<()>,
     thread: JoinHandle<()>,
@@ -77,7 +77,7 @@ struct Running {
     lasting: watch::Sender<()>,
 }
 
-/// What the node's own thread starts from.
+/// The inputs of the node's own thread.
 struct Opened {
     config: NodeConfig,
     settings: NodeSettings,
@@ -86,7 +86,7 @@ struct Opened {
     machine: Machine,
 }
 
-/// What the node's own thread reports.
+/// The outcome of the start, from the node's own thread.
 type Report = Result<(Assembly, Arc<QuicTransport>), StartError>;
 
 impl Adapters {

@@ -47,7 +47,7 @@ const SURVEY_ROUNDS: u32 = 3;
 /// Surveys in which the groups of a node that has left may recover.
 const CONFIRM_TRIES: usize = 5;
 
-/// What is watched.
+/// The node and the stores that are watched.
 pub(super) struct Watched {
     pub parts: Arc<NodeParts>,
     pub dir: PathBuf,

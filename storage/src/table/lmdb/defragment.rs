@@ -218,7 +218,7 @@ impl LmdbTable {
             let is_over = rewrite.switch_tries == SWITCH_TRIES;
             return if is_over { Err(failed(Errno::BUSY.into())) } else { Ok(None) };
         };
-        // What somebody has put there is not written over.
+        // A file that somebody has put there is not written over.
         if opened.as_ref().is_none_or(|opened| opened.is_replaced(self.path())) {
             return Err(failed(Errno::STALE.into()));
         }

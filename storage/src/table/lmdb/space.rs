@@ -19,7 +19,7 @@ pub(super) const AHEAD_BYTES: RangeInclusive<u64> = (1 << 20)..=(128 << 20);
 /// With less room than this, or than a quarter of a small disk or a sixteenth of a small map, a store is short of space.
 const SHORT_BYTES: u64 = 64 << 20;
 
-/// What the file system says.
+/// The file system's report of its space.
 pub(super) struct Disk {
     /// Bytes that nobody uses.
     pub free: u64,

@@ -59,7 +59,12 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
-    /// No commit may run meanwhile.
+    /// The end of the last page.
+    pub(crate) fn needed_bytes(&self) -> u64 {
+        self.pages * self.page_bytes
+    }
+
+    /// If a commit runs meanwhile, only [`Self::needed_bytes`] may be used.
     pub(crate) fn read(file: &File) -> io::Result<Self> {
         let first = read_meta(file, 0, 0)?;
         let page_bytes = u64::from(u32_at(&first, PAGE_BYTES_AT));
@@ -97,7 +102,7 @@ fn read_meta(file: &File, number: u64, offset: u64) -> io::Result<[u8; META_BYTE
     Ok(bytes)
 }
 
-/// What LMDB records of one B-tree.
+/// LMDB's record of one B-tree.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tree {
     pub root: u64,
@@ -140,11 +145,11 @@ pub(super) struct Page<'a> {
 pub(super) struct Node<'a, V> {
     pub key: &'a [u8],
     pub value: V,
-    /// What it takes of its page, without padding.
+    /// The bytes that it takes of its page, without padding.
     bytes: usize,
 }
 
-/// What a leaf has for a key.
+/// A leaf's value for a key.
 #[derive(Clone, Copy)]
 pub(super) enum Value<'a> {
     Inline(&'a [u8]),
