@@ -79,6 +79,8 @@ async fn an_older_copy_is_refused_however_often_it_was_started() {
 async fn a_snapshot_of_a_node_in_its_first_incarnation_is_refused() {
     let mut cluster = Cluster::start(Shape::new(3, 1)).await;
     meet_all(&cluster, 3).await;
+    // The copy below is not atomic, so it must not meet the change of formats.
+    cluster.wait_for_digests().await;
     insist(&cluster.group(3, 1), add("early")).await;
     let heard = |cluster: &Cluster| {
         cluster.node(1).parts().register.seen(NodeId::new(3)).map_or(0, |seen| seen.sequence)
