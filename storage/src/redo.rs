@@ -347,7 +347,7 @@ pub(crate) fn log_damage(doing: &'static str, what: impl Into<String>) -> Storag
     StorageError::Io { doing, source: Box::new(io::Error::new(io::ErrorKind::InvalidData, what)) }
 }
 
-#[cfg(test)]
+/// Whether a store is damaged as a whole: see [`log_damage`].
 pub(crate) fn is_log_damage(error: &StorageError) -> bool {
     let StorageError::Io { source, .. } = error else { return false };
     source.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::InvalidData)
