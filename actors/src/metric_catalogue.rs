@@ -534,6 +534,8 @@ table! {
         => "Worker threads of that runtime.";
     Gauge "polyraft_scrub_age_seconds" Seconds [] None "a start"
         => "Since the scrub last finished reading this node's replicas, or since the node started.";
+    Gauge "polyraft_scrub_up_to_date" Count [] None "a round of the scrub"
+        => "1 if this process has finished a round of the scrub within compare.interval, or the scrub is off.";
     Counter "polyraft_state_flush_bytes_total" Bytes [] Applied LOAD
         => "Bytes of keys and values of applied state that were made durable.";
     Histogram "polyraft_state_flush_duration_seconds" Seconds [] Applied LOAD

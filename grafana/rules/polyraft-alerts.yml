@@ -454,6 +454,16 @@ groups:
           summary: 'Damaged data was met in the {{ $labels.store }} store of node {{ $labels.node }} of {{ $labels.cluster }}'
           description: 'Counted since the process started. A damaged group is out of service on this node until a majority of its other replicas replaces it.'
           runbook_url: https://runbooks.example/polyraft/PolyraftChecksumFailures.md
+      # The window and the grouping keep the wait going while a node restarts, even at another address.
+      - alert: PolyraftScrubOverdue
+        expr: max by (cluster, node) (last_over_time(polyraft_scrub_up_to_date[1h])) < 1
+        for: 1d
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The scrub of node {{ $labels.node }} of {{ $labels.cluster }} is overdue'
+          description: 'A round has been due for a day. Damage in cold data stays unnoticed, perhaps until no good copy is left.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftScrubOverdue.md
   - name: polyraft-links-and-certificates
     rules:
       - alert: PolyraftLinkDown

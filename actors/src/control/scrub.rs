@@ -80,7 +80,12 @@ fn damage_that_faults(parts: &NodeParts, group: GroupId) -> Option<String> {
 }
 
 pub(super) fn record_age(parts: &NodeParts) {
-    let age = age(parts).unwrap_or_else(|| parts.clock.now().since_start());
+    let age = age(parts);
+    let interval = parts.settings.compare.interval;
+    // Unlike the age, this does not look better after a restart.
+    let is_up_to_date = interval.is_zero() || age.is_some_and(|age| age <= interval);
+    metrics::gauge!("polyraft_scrub_up_to_date").set(f64::from(is_up_to_date));
+    let age = age.unwrap_or_else(|| parts.clock.now().since_start());
     metrics::gauge!("polyraft_scrub_age_seconds").set(age);
 }
 

@@ -5,6 +5,7 @@
 //! stage "identity"   certificates, data                stage "entries"  one keyspace: lag, actors
 //! stage "room"       maps that are nearly full         stage "history"  one keyspace: no compaction
 //! stage "topics"     minimum in sync, balancer          stage "kafka"    its clients, retention, no room
+//! stage "scrub"      short rounds, and restarts
 //! ```
 //!
 //! Promise: troubles on one stage follow each other, so that none masks another; stages play at the same
@@ -41,10 +42,11 @@ const fn layout(name: &'static str, tables: &'static str) -> Layout {
 }
 
 /// The stages.
-pub const LAYOUTS: [Layout; 8] = [
+pub const LAYOUTS: [Layout; 9] = [
     layout("processes", ""),
     layout("disks", ""),
     layout("topics", ""),
+    layout("scrub", "[compare]\ninterval = \"30s\"\n"),
     layout("identity", "quota_per_keyspace = \"2MiB\"\n"),
     Layout {
         keyspaces: 1,
@@ -70,7 +72,7 @@ const fn scenario(
 }
 
 /// Every scenario, in the order of its stage.
-pub const SCENARIOS: [Scenario; 36] = [
+pub const SCENARIOS: [Scenario; 37] = [
     // The first on its stage: the rule's wait begins with the cluster.
     scenario(
         "history",
@@ -271,6 +273,13 @@ pub const SCENARIOS: [Scenario; 36] = [
             "PolyraftStorageGrowing",
             "PolyraftStorageShort",
         ],
+    ),
+    // The restarts outlast the rule's wait.
+    scenario(
+        "scrub",
+        "a node restarts before each round",
+        Restarted(2, 120),
+        &["PolyraftScrubOverdue"],
     ),
     scenario("history", "nobody compacts", Uncompacted, &["PolyraftHistoryNotCompacted"]),
     scenario(

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Promise: nothing but durations changes: windows of ranges, offsets and steps of subqueries, `for` and
-//! `keep_firing_for`. No window gets shorter than some scrapes. Thresholds stay as they are.
+//! `keep_firing_for`. No window gets shorter than some scrapes, and no `for` stays longer than four minutes.
+//! Thresholds stay as they are.
 //! Source: Prometheus, "Recording rules", "Querying basics".
 
 use std::collections::BTreeMap;
@@ -17,6 +18,8 @@ use serde_json::{Value, json};
 
 /// A window holds some scrapes, also when a busy machine misses one or two.
 const WINDOW_MIN: Duration = Duration::from_secs(6);
+/// No alert waits longer: a day would still be too long once it is divided.
+const WAIT_MAX: Duration = Duration::from_secs(240);
 
 /// The rules of every file, as Prometheus tells them.
 #[derive(Debug, Clone, Deserialize)]
@@ -75,7 +78,7 @@ impl Rule {
         json!({
             "alert": self.name,
             "expr": expression,
-            "for": milliseconds(self.duration / factor),
+            "for": milliseconds((self.duration / factor).min(WAIT_MAX.as_secs_f64())),
             "keep_firing_for": milliseconds(self.keep_firing_for / factor),
             "labels": self.labels,
             "annotations": self.annotations,
@@ -216,5 +219,6 @@ mod tests {
         assert_eq!(written[1]["for"], "10000ms");
         assert_eq!(written[1]["keep_firing_for"], "2000ms");
         assert_eq!(written[1]["labels"]["severity"], "page");
+        assert!(rules.shortened(1.0).contains(r#""for":"240000ms""#));
     }
 }
