@@ -74,7 +74,9 @@ impl Executor {
 
     fn scrub_rows(&self, before: Option<&[u8]>) -> Result<ScrubStep, StateError> {
         let state = &*self.state.state;
-        state.check_applied()?;
+        if before.is_none() {
+            state.check_applied()?;
+        }
         let (mut rows, mut bytes) = (0, 0);
         let mut stopped_at = None;
         state.scan(Unbounded, before.map_or(Unbounded, Excluded), true, &mut |key, value| {
