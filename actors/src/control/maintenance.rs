@@ -52,6 +52,12 @@ pub fn is_connected(parts: &NodeParts, node: NodeId) -> bool {
     node == parts.node || parts.transport.contact(node) == Contact::Connected
 }
 
+/// Whether `node` is connected, and has announced that it does not support this cluster version.
+pub fn lacks_version(parts: &NodeParts, node: NodeId, needed: u32) -> bool {
+    let version = parts.directory.beats.versions().get(&node).copied();
+    is_connected(parts, node) && version.is_some_and(|version| version < needed)
+}
+
 /// Asks a node, which may be this one. Ends within 22 s, and at once if the link does.
 ///
 /// # Errors
@@ -72,8 +78,7 @@ pub(super) async fn call_peer(parts: &NodeParts, node: NodeId, call: Kind) -> Ou
         Kind::Scrub(_) | Kind::ReadBlock(_) => WITH_DIGESTS,
         _ => WITH_BACKUPS,
     };
-    let version = parts.directory.beats.versions().get(&node).copied();
-    if is_connected(parts, node) && version.is_some_and(|version| version < needed) {
+    if lacks_version(parts, node, needed) {
         return Err(Refused("it runs an earlier version: upgrade it first".into()));
     }
     let body = RegistryBody::Maintain(Call { kind: Some(call) }.encode_to_vec().into());

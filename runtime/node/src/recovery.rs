@@ -92,6 +92,9 @@ pub struct Survivor {
     /// Set if no replica is sound: the damage of this one. Reads that meet it keep failing.
     #[serde(default)]
     pub damage: Option<String>,
+    /// Whether its node runs a release that cannot check it. Damage that it may have can spread to the new replicas.
+    #[serde(default)]
+    pub is_unverified: bool,
 }
 
 impl Node {
@@ -99,6 +102,7 @@ impl Node {
     ///
     /// Each chosen survivor reads all of its data first, and so does every replica of a named group that seems to have a quorum.
     /// That may take long. Damage has the same effect as at any read, and the next best replica is chosen.
+    /// A survivor on release 0.1.2 stays [unverified](Survivor::is_unverified).
     ///
     /// With `groups`, only these are recovered: names of groups, of topics, or `TOPIC/INDEX`. That needs no dead node if replicas
     /// are damaged. The registry is recovered whenever it has no quorum.

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use polyraft::recovery::Fate;
 use polyraft::{NodeId, RegistryRefusal};
 use polyraft_actors::control::registry_client;
-use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_DIGESTS};
 use polyraft_core::cluster::registry::Command;
-use polyraft_core::wire::heartbeat_wire::is_heartbeat_frame;
+use polyraft_core::wire::heartbeat_wire::{HeartbeatFrame, is_heartbeat_frame};
+use polyraft_tests::harness::ledger::command;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
 };
@@ -112,6 +114,44 @@ fn a_node_stops_serving_in_a_cluster_of_a_later_version() {
         let says_why = || node.unready().iter().any(|why| why.ends_with("upgrade this node"));
         wait_until("the node to leave service", DEADLINE, says_why).await;
         orders.read("").await.expect_err("it may misread the rows");
+        cluster.stop().await;
+    });
+}
+
+/// Node 2 announces a release without the scrub. Nodes 1 and 2 are each the last survivor of one group.
+#[test]
+fn a_quorum_that_is_lost_during_an_upgrade_is_recovered_unverified() {
+    simulate(async {
+        let [new, old, dead] = [1, 2, 3].map(NodeId::new);
+        let version = WITH_DIGESTS - 1;
+        let mut options = held();
+        options.rewrite = Arc::new(move |from, _, frame| {
+            if from != old || !is_heartbeat_frame(&frame) {
+                return Some(frame);
+            }
+            Some(HeartbeatFrame { version, ..HeartbeatFrame::decode(frame).unwrap() }.encode())
+        });
+        let mut cluster = MemoryCluster::start(3, options);
+        let node = cluster.node(1).started().await.clone();
+        node.ensure_group("orders").await.unwrap();
+        settles_at(&cluster, version).await;
+        node.add_group("on-new", [new, dead]).await.unwrap();
+        node.add_group("on-old", [old, dead]).await.unwrap();
+        settles_at(&cluster, version).await;
+        cluster.crash_node(dead.get()).await;
+        settles_at(&cluster, version).await;
+
+        let plan = node.plan_recovery([dead], []).await.unwrap();
+        let done = node.recover(&plan).await.unwrap();
+        for told in [plan, done] {
+            let survivors = told.groups.iter().map(|group| match &group.fate {
+                Fate::Recovered(survivor) => (survivor.node, survivor.is_unverified),
+                other => panic!("{other:?}"),
+            });
+            assert_eq!(Vec::from_iter(survivors), [(1, false), (2, true)]);
+        }
+        settles_at(&cluster, version).await;
+        node.group("on-old").unwrap().with_deadline(DEADLINE).propose(command(1)).await.unwrap();
         cluster.stop().await;
     });
 }

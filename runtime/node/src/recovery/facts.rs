@@ -234,6 +234,7 @@ fn fate(
         faults,
         deleted_last: ends.max().filter(|last| *last > best.last),
         damage: None,
+        is_unverified: false,
     }))
 }
 

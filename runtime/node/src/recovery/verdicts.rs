@@ -4,14 +4,18 @@
 //! facts → the best survivors read themselves → new facts → in place of a damaged one, the next best …
 //! ```
 //!
-//! Promise: a replica is passed over only if its own node reports damage. A failed call fails the plan.
+//! Promise: a replica is passed over only if its own node reports damage. A failed call fails the plan,
+//! unless the node's release lacks the call: a quorum may be lost during an upgrade.
 //! A replica that reaches no majority stays in service with the damage that is found here. It is the last resort.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable, retried};
+use polyraft_actors::control::maintenance::{
+    Outcome, Refused, Unavailable, lacks_version, retried,
+};
 use polyraft_actors::control::scrub::verify_replica;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::survivors::Survivors;
 
@@ -27,16 +31,27 @@ const AT_ONCE: usize = 8;
 /// Each round rules out one replica of a group, or more.
 const ROUNDS_MAX: usize = 16;
 
-/// The replicas that were asked to read themselves, each with its damage if it has any.
+/// The replicas that were asked to read themselves.
 #[derive(Default)]
-pub(super) struct Verdicts(BTreeMap<Candidate, Option<String>>);
+pub(super) struct Verdicts(BTreeMap<Candidate, Verdict>);
+
+enum Verdict {
+    Sound,
+    Damaged(String),
+    /// Its node's release has no scrub. It is ranked like a sound one.
+    Unverified,
+}
 
 impl Verdicts {
     /// Those that `plan` has. A survivor is read again if other replicas are deleted for it: the plan may be old.
+    /// An unverified one is asked again too: its node may be upgraded by now.
     pub fn of(plan: &RecoveryPlan) -> Self {
         let kept = plan.groups.iter().filter_map(|it| match &it.fate {
-            Fate::Recovered(survivor) if survivor.deleted_on.is_empty() => {
-                Some((candidate(it.group, survivor), survivor.damage.clone()))
+            Fate::Recovered(survivor)
+                if survivor.deleted_on.is_empty() && !survivor.is_unverified =>
+            {
+                let verdict = survivor.damage.clone().map_or(Verdict::Sound, Verdict::Damaged);
+                Some((candidate(it.group, survivor), verdict))
             }
             _ => None,
         });
@@ -58,7 +73,7 @@ impl Verdicts {
             due.retain(|it| !self.0.contains_key(it));
             if due.is_empty() {
                 let mut plan = facts.plan(node, only).await?;
-                self.note_damage(&mut plan);
+                self.note_in(&mut plan);
                 return Ok((facts, plan));
             }
             tracing::info!(replicas = due.len(), "verifying the survivors of a recovery");
@@ -73,7 +88,10 @@ impl Verdicts {
 
     /// In a group without a quorum, counts damaged replicas as faulted, unless that would leave none.
     fn pass_over(&self, group: GroupId, replicas: &mut Survivors) {
-        let damage = |node, replica| self.0.get(&Candidate { group, node, replica })?.clone();
+        let damage = |node, replica| match self.0.get(&Candidate { group, node, replica }) {
+            Some(Verdict::Damaged(why)) => Some(why.clone()),
+            _ => None,
+        };
         let has_other = replicas.serving().any(|(node, it)| damage(node, it.replica).is_none());
         if has_other && !replicas.is_quorum(|_| true) {
             for (node, position) in replicas.0.iter_mut().filter(|(_, it)| it.fault.is_none()) {
@@ -82,11 +100,14 @@ impl Verdicts {
         }
     }
 
-    fn note_damage(&self, plan: &mut RecoveryPlan) {
+    fn note_in(&self, plan: &mut RecoveryPlan) {
         for group in &mut plan.groups {
             if let Fate::Recovered(survivor) = &mut group.fate {
-                let verdict = self.0.get(&candidate(group.group, survivor));
-                survivor.damage = verdict.cloned().flatten();
+                match self.0.get(&candidate(group.group, survivor)) {
+                    Some(Verdict::Damaged(why)) => survivor.damage = Some(why.clone()),
+                    Some(Verdict::Unverified) => survivor.is_unverified = true,
+                    Some(Verdict::Sound) | None => {}
+                }
             }
         }
     }
@@ -97,17 +118,21 @@ fn candidate(group: u64, survivor: &Survivor) -> Candidate {
     Candidate { group, node, replica: survivor.replica }
 }
 
-async fn verify(
-    node: Node,
-    candidate: Candidate,
-    title: String,
-) -> Outcome<(Candidate, Option<String>)> {
+async fn verify(node: Node, candidate: Candidate, title: String) -> Outcome<(Candidate, Verdict)> {
     match verify_replica(node.parts(), candidate.node, candidate.group).await {
-        Ok(()) => Ok((candidate, None)),
+        Ok(()) => Ok((candidate, Verdict::Sound)),
         Err(Refused(why)) => {
             // The plan names the node itself.
             let damage = why.trim_start_matches(&format!("node {}: ", candidate.node));
-            Ok((candidate, Some(damage.to_owned())))
+            Ok((candidate, Verdict::Damaged(damage.to_owned())))
+        }
+        Err(_) if lacks_version(node.parts(), candidate.node, WITH_DIGESTS) => {
+            tracing::warn!(
+                group = %title,
+                node = %candidate.node,
+                "a survivor is NOT VERIFIED: its node runs an earlier release"
+            );
+            Ok((candidate, Verdict::Unverified))
         }
         Err(error) => Err(error.about(format_args!("{title:?} cannot be verified"))),
     }
@@ -124,7 +149,8 @@ mod tests {
         let group = GroupId::new(1);
         let chosen = |damaged: &[u64]| {
             let on = |node: u64| Candidate { group, node: NodeId::new(node), replica: 0 };
-            let verdicts = damaged.iter().map(|node| (on(*node), Some("bad block".to_owned())));
+            let verdicts =
+                damaged.iter().map(|node| (on(*node), Verdict::Damaged("bad block".to_owned())));
             let position = |last| (NodeId::new(last), Position { last, ..Position::default() });
             let mut replicas = Survivors([1, 2].map(position).into());
             Verdicts(verdicts.collect()).pass_over(group, &mut replicas);

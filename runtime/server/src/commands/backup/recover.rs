@@ -96,6 +96,10 @@ async fn apply(remote: &Remote, path: &Path, yes: bool) -> Result<(), CommandErr
             "the data of {dead} is given up: start each with an empty directory, or remove it with `polyraft cluster remove --dead`"
         );
     }
+    let unverified = count(|fate| matches!(fate, Fate::Recovered(it) if it.is_unverified));
+    if unverified > 0 {
+        let _ = writeln!(text, "warning: groups whose survivor was NOT VERIFIED: {unverified}");
+    }
     print(&text)?;
     let faulted = done.groups.iter().filter(|it| matches!(it.fate, Fate::Faulted(_)));
     match lines(faulted.map(|it| format!("{:?}", it.title))) {
@@ -164,6 +168,12 @@ fn warnings(survivor: &Survivor) -> Vec<String> {
     }
     if let Some(why) = &survivor.damage {
         all.push(format!("NO SOUND REPLICA is left; on the survivor, {why}"));
+    }
+    if survivor.is_unverified {
+        all.push(format!(
+            "the survivor is NOT VERIFIED, and may be damaged: node {} runs an earlier release",
+            survivor.node
+        ));
     }
     all
 }
