@@ -125,7 +125,8 @@ fn retries_duties_and_feeds_repeat_nothing() {
 #[test]
 fn disasters_cost_no_more_than_was_said() {
     let recoveries = ["recovered", "recovery interrupted", "lost as predicted", "fenced"];
-    let others = ["new cluster", "replaced", "renamed", "wrong row found", "compared"];
+    let others =
+        ["new cluster", "replaced", "renamed", "wrong row found", "compared", "replaced from one"];
     assert_holds(Workload::Disasters, 30, &[&recoveries[..], &others].concat());
 }
 

@@ -5,11 +5,13 @@
 //!      → one of: most nodes are destroyed (`recovery`); a backup is restored (`restore`); one replica writes a wrong row
 //! at every step: no replica is taken out of service that is right
 //! then: every group has all its voters again, its replicas are equal, and each node reads what was acknowledged
+//! in some seeds: a group is then replaced from one of its replicas (`replacement`), and the same holds
 //! ```
 //!
 //! Not here: a backup's files (`tests/nodes/backups.rs`).
 
 mod recovery;
+mod replacement;
 mod restore;
 
 use std::collections::BTreeSet;
@@ -83,9 +85,11 @@ pub(super) async fn play(run: Run) -> Report {
         1 => Box::pin(this.restore_backup()).await,
         _ => Box::pin(this.recover_quorum()).await,
     }
-    this.settle().await;
-    this.compare_all().await;
-    this.world.check_reads(this.world.running()).await;
+    this.check_whole().await;
+    if run.seed.is_multiple_of(4) {
+        Box::pin(this.replace_from_one()).await;
+        this.check_whole().await;
+    }
     this.world.end().await
 }
 
@@ -203,6 +207,12 @@ impl Disasters {
             self.world.pass(250).await;
             self.judge();
         }
+    }
+
+    async fn check_whole(&mut self) {
+        self.settle().await;
+        self.compare_all().await;
+        self.world.check_reads(self.world.running()).await;
     }
 
     /// Compares each group while it takes writes, which reach its replicas at different times.
