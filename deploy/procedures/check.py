@@ -65,6 +65,7 @@ PROSE = {
     "Upgrades",
     "Incidents",
     "A node that lost its data",
+    "A damaged store",
     "Installation",
     "Kubernetes",
     "Zones in Kubernetes",

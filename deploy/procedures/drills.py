@@ -153,10 +153,12 @@ def older_copy(operator: Operator, node: int) -> None:
         on $node systemctl stop polyraft
         on $node find /var/lib/polyraft -mindepth 1 -delete
         on $node tar -C /var/lib/polyraft -x < node-$node.tar
-        on $node systemctl start polyraft"""
+        on $node systemctl start polyraft || echo it has ended already"""
     operator.shell(mistake, node=node)
     wait_for("the fence", lambda: operator.ask(node, "cat /var/lib/polyraft/fenced"))
     assert operator.ask(node, "curl -f 127.0.0.1:2381/readyz") is None
+    # systemd would restart it. The stand-in does not, which leaves that to the guide's commands.
+    wait_for("the node's own end", lambda: operator.ask(node, "curl 127.0.0.1:2381/livez") is None)
     operator.run("A fenced node", node=node)
 
 
