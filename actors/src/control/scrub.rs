@@ -35,7 +35,7 @@ use crate::node::node_parts::NodeParts;
 const FIRST_ROUND_AFTER: Duration = Duration::from_secs(5 * 60);
 /// How long a step is repeated while its replica restarts.
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// What a step counts as for the rate, at least.
+/// A step counts as at least this many bytes for the rate.
 const STEP_BYTES_MIN: u64 = 32 << 10;
 /// A scrub gives up after this much of one replica's rows. New ones may keep appearing ahead of it.
 const ROW_BYTES_MAX: u64 = 1 << 40;
@@ -62,7 +62,7 @@ pub fn age(parts: &NodeParts) -> Option<Duration> {
     ended.map(|ended| parts.clock.now().since(ended))
 }
 
-/// What is known to be damaged in this node's replica of a group, and is not repaired yet.
+/// The known damage in this node's replica of a group that is not repaired yet.
 pub fn damage(parts: &NodeParts, group: GroupId) -> Option<String> {
     let cell = parts.directory.group(group)?;
     damage_that_faults(parts, group).or_else(|| cell.tolerated()).or_else(|| {

@@ -83,7 +83,7 @@ pub struct Survivor {
     pub written_ms: Option<u64>,
     /// Other nodes whose replicas are damaged or out of service, and are deleted.
     pub deleted_on: Vec<u64>,
-    /// What is wrong with each of those.
+    /// The fault of each of those.
     #[serde(default)]
     pub faults: Vec<String>,
     /// The last entry that any of those is known to have, if that is after `last`. The entries between are lost.

@@ -14,7 +14,7 @@ use crate::table::TableWrite;
 /// Its key in the table `redo`.
 pub(super) const SUMMARY_KEY: &[u8] = b"summary";
 
-/// What garbage collection has left.
+/// A summary of the meta rows and records that garbage collection has left.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Summary {
     /// Of the hashes of all meta rows, wrapping.

@@ -94,8 +94,9 @@ impl Commons {
         })
     }
 
+    /// The cluster version. It is polled only until it reaches the last one that changes commands.
     pub fn version(&self) -> u32 {
-        if self.version.load(Relaxed) < WITH_PACED_SWEEPS {
+        if self.version.load(Relaxed) < WITH_COUNTS {
             self.version.fetch_max(self.node.cluster_version(), Relaxed);
         }
         self.version.load(Relaxed)

@@ -112,10 +112,10 @@ impl KeyspaceHandle {
 
     /// The ranges of a command that can be counted before it is proposed.
     fn countable(&self, kind: &CommandKind) -> Vec<RangeRequest> {
-        let CommandKind::Txn(txn) = kind else { return Vec::new() };
-        let mut ranges = counts_for(txn);
-        ranges.retain(|_| self.commons.node.cluster_version() >= WITH_COUNTS);
-        ranges
+        match kind {
+            CommandKind::Txn(txn) if self.commons.version() >= WITH_COUNTS => counts_for(txn),
+            _ => Vec::new(),
+        }
     }
 
     async fn count(&self, ranges: Vec<RangeRequest>) -> Result<Vec<Count>, Status> {

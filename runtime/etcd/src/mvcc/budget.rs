@@ -55,6 +55,13 @@ impl Budget {
         Self { is_timed: !cfg!(test), ..Self::within(Some(limits)) }
     }
 
+    /// The budget of a slice whose time is over.
+    #[cfg(test)]
+    pub fn of_overdue_slice() -> Self {
+        let began = Cell::new(Some(Instant::now() - 2 * SLICE_TIME_MAX));
+        Self { is_timed: true, began, ..Self::of_slice() }
+    }
+
     /// A row is looked at.
     pub fn visit_row(&self) {
         self.rows.update(|rows| rows + 1);

@@ -172,6 +172,7 @@ fn previous(reader: &Reader<'_>, key: &Bytes, own: &[u8]) -> Result<Option<KeyVa
 
 #[cfg(test)]
 mod tests {
+    use super::super::budget::Budget;
     use super::super::testing::Store;
     use super::*;
     use crate::messages::keyspace::answer::Kind as AnswerKind;
@@ -235,6 +236,27 @@ mod tests {
         }
         let large = ask(&store, after(5_001));
         assert_eq!((large.events.len(), large.upto), (2, 5_003));
+    }
+
+    #[test]
+    fn an_overdue_slice_ends_early_but_gets_ahead() {
+        let mut store = Store::default();
+        for _ in 0..100 {
+            store.put(b"a", b"1");
+        }
+        let slice = |key: &'static str, budget: &Budget| {
+            let reader =
+                Reader { state: &store.state, revision: 101, compacted: 0, budget, answers: true };
+            let request = Events { key: key.into(), ..after(1) };
+            let Ok((found, None)) = history(&reader, &request, Some(&Slice::default())) else {
+                panic!("it ends with a transaction");
+            };
+            (found.events.len(), found.upto)
+        };
+        assert_eq!(slice("a", &Budget::of_slice()), (100, 101));
+        assert_eq!(slice("a", &Budget::of_overdue_slice()), (1, 2));
+        // The search in the index ends too, although it has found nothing.
+        assert_eq!(slice("b", &Budget::of_overdue_slice()), (0, CLOCK_EVENTS as i64));
     }
 
     /// Goal: a client that watches from the compacted revision on misses nothing, as in etcd.

@@ -26,7 +26,7 @@ const STEP_BYTES: u64 = 256 << 10;
 /// Blocks of one step.
 const STEP_BLOCKS: u64 = 4;
 
-/// What one step has read.
+/// The result of one step of a scrub.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct ScrubStep {

@@ -156,7 +156,7 @@ fn described(plan: &RecoveryPlan) -> String {
     format!("recovery of cluster {:?}{dead}\n\n{}{notes}", plan.cluster, table.text())
 }
 
-/// What the table does not say about going on from `survivor`.
+/// The losses and risks of going on from `survivor` that the table does not show.
 fn warnings(survivor: &Survivor) -> Vec<String> {
     let mut all = Vec::from_iter(survivor.faults.iter().map(|why| format!("passed over {why}")));
     if !survivor.deleted_on.is_empty() {
