@@ -171,7 +171,7 @@ fn a_risky_change_is_refused_forced_and_cancelled() {
     cluster.with_keyspace("app", "1 2 3");
     cluster.succeeds(1, "cluster check --wait", "every group has all of its replicas");
     cluster.fails(1, "cluster replace --group solo --from 1", "it has no replica on node 1");
-    let replaced = "\"app\" goes on from node 2; it is deleted on nodes 1, 3";
+    let replaced = "\"app\" goes on from node 2; it is deleted on nodes 1,3";
     cluster.succeeds(1, "cluster replace --group app --from 2", replaced);
     cluster.succeeds(1, "cluster check --wait 2m", "every group has all of its replicas");
     cluster.succeeds(1, "cluster compare --group app", "equal replicas: 1 of 1");
