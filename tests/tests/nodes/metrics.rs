@@ -755,13 +755,14 @@ async fn every_metric_moves_for_its_cause_and_no_series_is_a_groups() {
     wear_a_node_out(&mut scraper).await;
     kafka::disturb(&mut scraper).await;
     check_exported(&scraper.scrape_over_http(&cluster).await);
+    cluster.stop_all().await;
+    disasters::scrub(&mut scraper).await;
     let never: Vec<_> = families()
         .iter()
         .map(|metric| metric.name)
         .filter(|n| !scraper.moved.contains(n))
         .collect();
     assert!(never.is_empty(), "no cause in this test moved {never:?}");
-    cluster.stop_all().await;
     // In this process all series of three nodes; a node has one peer less.
     let few = series_with(3, &mut scraper).await;
     let many = series_with(30, &mut scraper).await;

@@ -1,5 +1,7 @@
-//! Goal: the metrics of backups and comparisons move for their causes.
+//! Goal: the metrics of backups, comparisons and scrubs move for their causes.
 //! Method: a machine that stores its own node's id; and older copies of disks.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, LocalCluster, NodeId, Response, State, StateMachine};
@@ -58,5 +60,13 @@ pub(crate) async fn restore_backups(scraper: &mut Scraper) {
     stale_disks::restore_an_older_copy(&mut cluster).await;
     cluster.start_node(3).await;
     scraper.expect("an older copy", &["polyraft_node_fenced"]).await;
+    cluster.stop_all().await;
+}
+
+/// No other node may run: all nodes of a process set the same gauge.
+pub(crate) async fn scrub(scraper: &mut Scraper) {
+    let shape = Shape::new(1, 1).settings(|it| it.compare.interval = Duration::from_secs(1));
+    let mut cluster = Cluster::start(shape).await;
+    scraper.expect("a round of the scrub", &["polyraft_scrub_up_to_date"]).await;
     cluster.stop_all().await;
 }
