@@ -32,7 +32,7 @@ pub struct TornWrite {
     pub sectors: usize,
 }
 
-/// What a disk does to a block after it was written.
+/// A fault that hits a block after it was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BlockFault {
