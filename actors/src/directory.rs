@@ -21,6 +21,7 @@ pub mod policies;
 pub mod route_table;
 pub mod router;
 mod session;
+mod witness_slot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -49,6 +50,7 @@ use crate::directory::own_storage::{Exporting, StorageFacts};
 use crate::directory::policies::Policies;
 use crate::directory::route_table::RouteTable;
 use crate::directory::session::NodeSession;
+use crate::directory::witness_slot::WitnessSlot;
 use crate::messages::group::{
     ApplierMailbox, BatcherMail, BatcherMailbox, GroupMail, GroupMailbox,
 };
@@ -127,6 +129,7 @@ pub struct GroupCell {
     /// The damage that a backup has met, until the next one has been sent to another replica.
     pub(crate) backup_damage: std::sync::Mutex<Option<String>>,
     bad_blocks: std::sync::Mutex<BadBlocks>,
+    witness: std::sync::Mutex<WitnessSlot>,
     has_left: AtomicBool,
     is_retired: AtomicBool,
     is_damaged: AtomicBool,
@@ -173,6 +176,7 @@ impl GroupCell {
             storage: StorageFacts::default(),
             backup_damage: Default::default(),
             bad_blocks: Default::default(),
+            witness: Default::default(),
             has_left: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),

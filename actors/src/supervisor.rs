@@ -12,11 +12,12 @@
 //!
 //! Promise: a group that was marked `Faulted` stays out until the node restarts, or the registry decides about the command
 //! that stopped it. Others never notice.
-//! Not here: what a group restores (`rebuild`).
+//! Not here: what a group restores (`rebuild`), and when a damaged replica still votes (`witness`).
 
 pub mod actor_target;
 pub mod fault_collector;
 pub mod rebuild;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use polyraft_core::status::{GroupEvent, Health, initial_status};
 use polyraft_core::time::Moment;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 use crate::control::reconciler::Reconciler;
 use crate::directory::GroupCell;
@@ -104,6 +106,8 @@ pub struct Supervisor {
     removing: BTreeSet<GroupId>,
     /// Groups that died of another actor's death, which is no fault of theirs.
     excused: BTreeSet<GroupId>,
+    /// The task of each damaged replica. It must be dropped before anything else writes that replica's log.
+    witnesses: BTreeMap<GroupId, JoinSet<()>>,
     next_incarnation: u64,
     flushed_at: Moment,
     will_check: bool,
@@ -125,6 +129,7 @@ pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
         rebuilding: BTreeMap::new(),
         removing: BTreeSet::new(),
         excused: BTreeSet::new(),
+        witnesses: BTreeMap::new(),
         flushed_at: Moment::START,
         will_check: false,
         seen: (0, Moment::START),
@@ -433,6 +438,10 @@ impl Supervisor {
             return;
         }
         if cell.is_out() && !self.resume(group, cell) {
+            if witness::is_eligible(&self.parts, group, cell) {
+                let start = || witness::start(self.parts.clone(), group, cell.clone());
+                self.witnesses.entry(group).or_insert_with(start);
+            }
             return;
         }
         if self.parts.heed_fence(group, cell.with_status(|status| status.replica)) {
@@ -509,6 +518,7 @@ impl Supervisor {
             return;
         }
         cell.stop();
+        self.witnesses.remove(&group);
         self.rows.remove(&group);
         let parts = self.parts.clone();
         let removed = async move {
@@ -541,6 +551,7 @@ impl Supervisor {
         self.next_incarnation += 1;
         let incarnation = Incarnation::new(self.next_incarnation);
         self.rebuilding.insert(group, incarnation);
+        self.witnesses.remove(&group);
         cell.publish_health(Health::Restarting);
         let collector = collector(&self.parts);
         let (snapshot, done) = snapshot.unzip();

@@ -169,7 +169,7 @@ pub(super) async fn with_executor<T: Send + 'static>(
 }
 
 /// Runs `job` on a worker.
-pub(super) async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     parts: &NodeParts,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Outcome<T> {

@@ -1,11 +1,11 @@
 //! Repair: has the registry replace this node's damaged replicas, once their sources are verified.
 //!
 //! ```text
-//! reconciler ─request→ the leader reads all of its state → a quorum serves the group → ReplaceReplica → registry
+//! reconciler ─request→ the leader reads all of its state → a quorum without this replica → ReplaceReplica → registry
 //! ```
 //!
 //! Promise: a damaged replica keeps its data while the leader's copy is damaged too. It may have the only good copy of a block.
-//! Only the leader is verified: it sends the snapshot, and to take another damaged follower out now would cost the quorum.
+//! Only the leader is verified: it sends the snapshot. The quorum may include another damaged replica, as a witness.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,6 +91,8 @@ impl Repair {
     async fn run(mut self) {
         let mut logged = None;
         let mut pause = PAUSE;
+        // The leader's lease may rest on this replica's last answer.
+        sleep(self.parts.settings.read_lease).await;
         while let Some(cell) = self.cell() {
             let leader = self.leader();
             let Err(why) = self.attempt(cell).await else { return };
@@ -124,10 +126,8 @@ impl Repair {
             self.verify(leader).await?;
         }
         let (parts, group, replica) = (&self.parts, self.group, self.replica);
-        let any = GroupRouter::here(group, cell, parts.directory.clone(), parts.clock.clone());
         let _turn = self.limits.calls.acquire().await;
-        // The registry shows its quorum by taking the command.
-        if group != REGISTRY_GROUP && !any.is_served(ANSWER_MAX).await {
+        if !self.is_spared(&cell).await {
             return Err(Unavailable("the other replicas have no quorum".into()));
         }
         if self.leader() != Some(leader) {
@@ -136,6 +136,23 @@ impl Repair {
         self.cell().ok_or_else(|| Unavailable(NOT_NEEDED.into()))?;
         registry_client::tell(parts, Command::ReplaceReplica { group, replica }).await?;
         Ok(())
+    }
+
+    /// Whether a quorum confirms a read while this replica is silent. Of two witnesses that need each other, only one can pass.
+    async fn is_spared(&self, cell: &Arc<GroupCell>) -> bool {
+        let (parts, group) = (&self.parts, self.group);
+        let asked = parts.clock.now();
+        // Also while this replica votes: the read makes an idle leader hear of its witnesses.
+        let is_served = if group == REGISTRY_GROUP {
+            registry_client::follow(parts).await.is_ok()
+        } else {
+            let (directory, clock) = (parts.directory.clone(), parts.clock.clone());
+            GroupRouter::here(group, cell.clone(), directory, clock).is_served(ANSWER_MAX).await
+        };
+        let sent_at = cell.witness().sent_at;
+        let was_silent = sent_at.is_none_or(|at| asked.since(at) > parts.election_timeout());
+        // A witness that lacks compacted entries confirms reads too, but can commit nothing.
+        is_served && was_silent && parts.directory.leaders.has_quorum_without(group, parts.node)
     }
 
     /// Has a node scrub its copy, or the rest of it, at the rate of snapshots.

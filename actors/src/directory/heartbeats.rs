@@ -309,7 +309,8 @@ impl Table {
                 let followed = it.leader.filter(|_| it.role == Role::Follower);
                 (matches!(it.health, Health::Faulted(_)), followed, it.term)
             });
-            if is_faulted {
+            // The log of a witness counts.
+            if is_faulted && !cell.witness().is_running() {
                 let misled = peers.iter().filter(|it| directory.leaders.is_counted_by(group, **it));
                 misled.for_each(|peer| found.entry(*peer).or_default().out.push(group));
             }

@@ -57,6 +57,14 @@ impl Leaders {
         self.state().reports.of(group).cloned()
     }
 
+    /// Whether a leader reports that most voters are in sync, not counting those on `node`.
+    pub(crate) fn has_quorum_without(&self, group: GroupId, node: NodeId) -> bool {
+        self.of(group).is_some_and(|led| {
+            let voters = led.replicas.iter().filter(|replica| replica.is_voter).count();
+            2 * led.in_sync().filter(|other| *other != node).count() > voters
+        })
+    }
+
     /// Whether `leader` reports this node's replica of a group as reachable.
     pub(crate) fn is_counted_by(&self, group: GroupId, leader: NodeId) -> bool {
         self.state().reports.is_counted_by(group, leader)

@@ -156,7 +156,10 @@ impl LinkEvents {
                 (Body::Raft(_), None) if is_new => {
                     answers.push(reply(&envelope, from, Body::UnknownGroup));
                 }
-                (Body::Raft(_), _) => {} // Restarting: Raft repeats what was sent.
+                (Body::Raft(_), None) => {}
+                (Body::Raft(_), Some((None, cell))) => {
+                    cell.witness().offer(PeerMessage { from, envelope });
+                }
                 _ => answers.extend(self.deliver_request(from, found, envelope)),
             }
         }

@@ -123,9 +123,9 @@ pub(crate) async fn rebuild(
     }
     let (state, clean_up) = own_storage::import(&parts, &cell, group, state).await?;
     failpoint::hit(Step::GroupRestore).map_err(StorageError::from)?;
-    let restored = restore(&actors, group, &*state).await?;
+    let restored = restore(&actors, group, state.durable_applied()).await?;
     failpoint::pass(Step::GroupRestored);
-    let mut replica = replica(&parts, group, restored, &*state)?;
+    let mut replica = replica(&parts, group, restored, state.durable_applied())?;
     replica.track_in_sync(parts.settings.in_sync, parts.settings.tick);
     if cell.has_run() {
         replica.resume(&cell.status_to_resume(parts.node));
@@ -211,24 +211,22 @@ async fn open_state(
     Ok(opened.await.map_err(|_| RebuildError::Interrupted)??)
 }
 
-async fn restore(
+pub(super) async fn restore(
     actors: &NodeActors,
     group: GroupId,
-    state: &dyn GroupState,
+    applied: LogIndex,
 ) -> Result<RestoredLog, RebuildError> {
     let (reply, restored) = oneshot::channel();
-    let applied = state.durable_applied();
     deliver_fact(&actors.log_writer, Restore { group, applied, reply });
     Ok(restored.await.map_err(|_| RebuildError::Interrupted)??)
 }
 
-fn replica(
+pub(super) fn replica(
     parts: &NodeParts,
     group: GroupId,
     restored: RestoredLog,
-    state: &dyn GroupState,
+    applied: LogIndex,
 ) -> Result<GroupReplica, RebuildError> {
-    let applied = state.durable_applied();
     if applied < restored.compacted.index || applied > restored.last {
         let (from, to) = (restored.compacted.index, restored.last);
         let what = format!("applied {applied} is not within the log ({from}, {to}]");

@@ -49,6 +49,7 @@ use crate::wire::message::{Body, Envelope, RaftKind, RaftMessage};
 #[doc(hidden)]
 pub use crate::deprecated::replica::*;
 pub use wake_filter::WakeFilter;
+pub use witness::Witness;
 
 /// The settings of a replica that are not in its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -739,6 +740,7 @@ mod staleness;
 mod stickiness;
 mod time;
 mod wake_filter;
+mod witness;
 
 #[cfg(test)]
 mod tests;
