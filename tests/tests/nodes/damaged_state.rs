@@ -12,6 +12,7 @@ use std::time::Duration;
 use metrics_exporter_prometheus::PrometheusHandle;
 use polyraft::recovery::Fate;
 use polyraft::{GroupHandle, GroupId, Health, ReadError};
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_server::recorder::install_metrics;
 use polyraft_tests::harness::cluster::{self, Cluster, DEADLINE, Shape, wait_until};
 use polyraft_tests::harness::ledger::{Ledger, command};
@@ -129,7 +130,9 @@ async fn a_damaged_row_is_counted_and_faults_its_group_and_is_not_served() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_with_two_damaged_replicas_is_recovered_from_the_third() {
     let machines = Arc::new(|_, _: &_| Box::new(Ledger::default()) as Box<_>);
-    let mut cluster = Cluster::prepare(Shape::new(3, 1), machines).await;
+    // At a later version the group would heal by itself.
+    let shape = Shape::new(3, 1).settings(|it| it.hold_version = Some(WITH_DIGESTS - 1));
+    let mut cluster = Cluster::prepare(shape, machines).await;
     cluster.start_all().await;
     cluster.wait_for_digests().await;
     cluster.group(1, 1).propose(command(MARK)).await.expect("a healthy group");

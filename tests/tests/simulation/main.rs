@@ -4,6 +4,7 @@
 
 mod cluster_version;
 mod core_seeds;
+mod damaged_majority;
 mod divergent_tails;
 mod fuzz_corpus;
 #[path = "../../../runtime/node/examples/job_queue.rs"]

@@ -1,0 +1,189 @@
+//! Goal: one sound replica repairs two whose rows are damaged. Without one, a group stops and keeps its data.
+//! Method: scripted runs of three nodes in virtual time. A row is overwritten on their disks, and a scrub meets it.
+
+use std::ops::Bound::Unbounded;
+use std::time::Duration;
+
+use polyraft::{GroupId, Health};
+use polyraft_actors::control::scrub::verify_replica;
+use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
+use polyraft_core::ids::ReplicaId;
+use polyraft_storage::state::state_store::{STATE, STATE_2};
+use polyraft_storage::table::{TableId, TableRead, TableStore, WriteSize};
+use polyraft_tests::harness::ledger::{command, counts};
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryNode, MemoryOptions, Threads, settings, simulate, wait_until,
+};
+use tokio::time::sleep;
+
+const DEADLINE: Duration = Duration::from_secs(180);
+/// All that was applied is on the disk by then.
+const FLUSHED: Duration = Duration::from_secs(6);
+const NODES: [u64; 3] = [1, 2, 3];
+
+/// Runs `test` with several seeds, on a group that has applied the number 1.
+fn with_group(test: impl AsyncFn(&mut MemoryCluster, GroupId)) {
+    for seed in 1..=5 {
+        simulate(async {
+            println!("seed {seed}");
+            let mut options = MemoryOptions::new(Threads::One, seed);
+            options.settings = settings(Duration::from_millis(100), 2, 10);
+            let mut cluster = MemoryCluster::start(3, options);
+            let created = cluster.node(1).started().await.ensure_group("orders").await;
+            let group = created.expect("all nodes run").id();
+            let is_ready = |node: &MemoryNode| {
+                node.api.cluster_version() == NEWEST
+                    && serves(node, group)
+                    && serves(node, REGISTRY_GROUP)
+            };
+            wait_until("the start", DEADLINE, || cluster.nodes.iter().all(is_ready)).await;
+            write(&cluster, group, 1).await;
+            test(&mut cluster, group).await;
+            cluster.stop().await;
+        });
+    }
+}
+
+fn serves(node: &MemoryNode, group: GroupId) -> bool {
+    node.status(group).is_some_and(|status| {
+        status.health == Health::Healthy && status.configuration.voters.contains(&status.replica)
+    })
+}
+
+fn replicas(cluster: &MemoryCluster, group: GroupId) -> [Option<ReplicaId>; 3] {
+    NODES.map(|id| cluster.node(id).status(group).map(|status| status.replica))
+}
+
+async fn write(cluster: &MemoryCluster, group: GroupId, number: u64) {
+    let leader = cluster.node(cluster.leader(group, DEADLINE).await);
+    leader.group(group).propose(command(number)).await.expect("it has a quorum");
+    sleep(FLUSHED).await;
+}
+
+/// Where a node stores the rows of a group's machine. The runtime's own keys begin with 0, behind the group's id.
+fn rows(node: &MemoryNode, group: GroupId) -> Vec<(TableId, Vec<u8>)> {
+    let read = node.remains.disks.state.read().expect("it is in memory");
+    let mut rows = Vec::new();
+    for table in [STATE, STATE_2] {
+        let mut take = |key: &[u8], _: &[u8]| {
+            if key.starts_with(&group.get().to_be_bytes()) && key.get(8) > Some(&0) {
+                rows.push((table, key.to_vec()));
+            }
+            true
+        };
+        read.scan(table, Unbounded, Unbounded, false, &mut take).expect("it is in memory");
+    }
+    rows
+}
+
+async fn damage(cluster: &MemoryCluster, group: GroupId, nodes: &[u64]) {
+    for node in nodes.iter().map(|id| cluster.node(*id)) {
+        let (table, key) = rows(node, group).pop().expect("it was written to");
+        let disk = &node.remains.disks.state;
+        disk.write(WriteSize::default(), &mut |write| write.put(table, &key, b"no checksum fits"))
+            .expect("it is in memory");
+    }
+    scrub(cluster, group, nodes).await;
+}
+
+async fn scrub(cluster: &MemoryCluster, group: GroupId, nodes: &[u64]) {
+    for node in nodes.iter().map(|id| cluster.node(*id)) {
+        verify_replica(&node.parts, node.id, group).await.expect_err("it is damaged");
+    }
+}
+
+async fn restart(cluster: &mut MemoryCluster, nodes: &[u64]) {
+    for id in nodes {
+        let remains = cluster.crash_node(*id).await;
+        cluster.restart(*id, remains);
+    }
+    sleep(Duration::from_secs(1)).await;
+}
+
+/// Waits until the nodes 1 and 2 have new replicas. Node 3 must keep its own.
+async fn heals(cluster: &MemoryCluster, group: GroupId, before: [Option<ReplicaId>; 3]) {
+    wait_until("both repairs", DEADLINE, || {
+        let now = replicas(cluster, group);
+        assert_eq!(now[2], before[2], "the sound replica was deleted");
+        now[0] != before[0]
+            && now[1] != before[1]
+            && cluster.nodes.iter().all(|node| serves(node, group))
+    })
+    .await;
+    for node in &cluster.nodes {
+        assert_eq!(verify_replica(&node.parts, node.id, group).await, Ok(()));
+    }
+}
+
+async fn all_have(cluster: &MemoryCluster, group: GroupId, expected: &[(u64, u64)]) {
+    for node in &cluster.nodes {
+        assert_eq!(counts(&node.group(group).read("").await.expect("it has healed")), expected);
+    }
+}
+
+#[test]
+fn two_damaged_replicas_heal_from_the_third() {
+    with_group(async |cluster, group| {
+        let before = replicas(cluster, group);
+        damage(cluster, group, &[1, 2]).await;
+        heals(cluster, group, before).await;
+        write(cluster, group, 2).await;
+        all_have(cluster, group, &[(1, 1), (2, 1)]).await;
+    });
+}
+
+#[test]
+fn two_damaged_replicas_heal_after_a_restart() {
+    with_group(async |cluster, group| {
+        let before = replicas(cluster, group);
+        damage(cluster, group, &[1, 2]).await;
+        restart(cluster, &NODES).await;
+        scrub(cluster, group, &[1, 2]).await;
+        heals(cluster, group, before).await;
+        all_have(cluster, group, &[(1, 1)]).await;
+    });
+}
+
+#[test]
+fn a_sound_replica_gets_the_entries_that_only_damaged_ones_have() {
+    with_group(async |cluster, group| {
+        let before = replicas(cluster, group);
+        let remains = cluster.crash_node(3).await;
+        write(cluster, group, 2).await;
+        damage(cluster, group, &[1, 2]).await;
+        // Both vote by then, so one of them has to fall silent again.
+        sleep(Duration::from_secs(10)).await;
+        cluster.restart(3, remains);
+        sleep(Duration::from_secs(1)).await;
+        heals(cluster, group, before).await;
+        all_have(cluster, group, &[(1, 1), (2, 1)]).await;
+    });
+}
+
+#[test]
+fn two_damaged_replicas_of_the_registry_heal() {
+    with_group(async |cluster, group| {
+        let before = replicas(cluster, REGISTRY_GROUP);
+        damage(cluster, REGISTRY_GROUP, &[1, 2]).await;
+        heals(cluster, REGISTRY_GROUP, before).await;
+        all_have(cluster, group, &[(1, 1)]).await;
+    });
+}
+
+#[test]
+fn three_damaged_replicas_stop_and_say_so_and_keep_their_rows() {
+    with_group(async |cluster, group| {
+        let before = replicas(cluster, group);
+        damage(cluster, group, &NODES).await;
+        sleep(DEADLINE).await;
+        assert_eq!(replicas(cluster, group), before);
+        for node in &cluster.nodes {
+            assert!(node.api.damage(group).is_some());
+            assert!(!node.api.health().await.groups[&group].has_quorum);
+            assert!(node.group(group).propose(command(2)).await.is_err());
+            assert!(node.group(group).read_stale("").await.is_err());
+            assert_eq!(rows(node, group).len(), 1);
+        }
+    });
+}
