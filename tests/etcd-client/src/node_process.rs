@@ -286,6 +286,14 @@ impl Cluster {
         self.nodes[at].output()
     }
 
+    /// Prints and counts the lines in which a node reports damage. It would heal unseen, so a crash test must look for them.
+    pub fn damage_reports(&self) -> usize {
+        let logs = String::from_iter(self.nodes.iter().map(|node| node.output()));
+        let words = ["damaged", "group faulted", "set aside", "is stale", "fenced"];
+        let reports = logs.lines().filter(|line| words.iter().any(|word| line.contains(word)));
+        reports.inspect(|line| println!("{line}")).count()
+    }
+
     /// The end of a node's output, for a person.
     pub fn output(&self, at: usize) -> String {
         self.nodes[at].tail()

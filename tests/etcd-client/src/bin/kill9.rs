@@ -108,7 +108,9 @@ async fn run() -> Result<bool, Box<dyn Error>> {
     let logs = String::from_iter((0..3).map(|at| rig.cluster.whole_output(at)));
     let (compared, differences) = (rig.counts.comparisons, logs.matches("replicas differ").count());
     println!("kill9: at least {compared} comparisons of replicas, {differences} differences");
-    Ok(verdict.violations.is_empty() && differences == 0)
+    let alarms = rig.cluster.damage_reports();
+    println!("kill9: {alarms} false reports of damage");
+    Ok(verdict.violations.is_empty() && differences == 0 && alarms == 0)
 }
 
 impl fmt::Display for Counts {

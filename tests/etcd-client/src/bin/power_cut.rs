@@ -113,10 +113,12 @@ async fn run() -> Result<bool, Box<dyn Error>> {
         verdict.violations.len(),
         began.elapsed().as_secs_f64()
     );
-    Ok(match options.control {
-        Some(_) => lost > 0,
-        None => verdict.violations.is_empty(),
-    })
+    if options.control.is_some() {
+        return Ok(lost > 0);
+    }
+    let alarms = rig.cluster.damage_reports();
+    println!("power_cut: {alarms} false reports of damage");
+    Ok(verdict.violations.is_empty() && alarms == 0)
 }
 
 /// Three nodes, each with a disk of its own.
