@@ -444,7 +444,7 @@ impl NodeParts {
         self.slots.disk.failure.get().map(String::as_str)
     }
 
-    /// Acts on damage that a read of a group's state has met. Unless its cell tolerates that, the replica leaves service, to be replaced.
+    /// Acts on damage that a read or write of a group's state has met. Unless its cell tolerates that, the replica leaves service, to be replaced.
     pub(crate) fn heed_damage(&self, group: GroupId, damage: &StorageError) {
         if !self.directory.group(group).is_some_and(|cell| cell.tolerates(damage)) {
             note_damage(StoreKind::State, damage);

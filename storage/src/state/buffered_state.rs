@@ -53,7 +53,7 @@ impl<T: TableStore> BufferedState<T> {
         }
         let rows = Rows { group, side: placement.side };
         let is_listed = rows.is_listed(&read)? || index == LogIndex::ZERO && store.has_digests();
-        store.remember(group, placement);
+        store.groups.set_placement(group, placement);
         Ok(Self {
             table: store.table.clone(),
             rows,

@@ -89,7 +89,7 @@ impl<T: TableStore> TableStateStore<T> {
         for StateFlush { group, applied, writes: rows, .. } in flushes {
             let pieces = rows.range::<[u8], _>((Included(&first[..]), Included(&last[..])));
             let pieces = pieces.filter_map(|(key, piece)| piece_of(key).zip(piece.as_ref()));
-            let mut own = writes_of(folder(*group, self.remembered(*group).side), pieces);
+            let mut own = writes_of(folder(*group, self.groups.placement(*group).side), pieces);
             own.retain(|write| matches!(rows.get(&end_key(write.file)[..]), Some(Some(_))));
             let is_done =
                 |row| matches!(row, Ok(AppliedRow::Applied { index, .. }) if index >= *applied);
@@ -135,7 +135,10 @@ impl<T: TableStore> TableStateStore<T> {
             let rows = writes.range::<[u8], _>((Included(&first[..]), Included(&last[..])));
             let removed =
                 rows.filter_map(|(key, row)| files::file_of(key).filter(|_| row.is_none()));
-            self.unlink(folder(*group, self.remembered(*group).side), &Vec::from_iter(removed));
+            self.unlink(
+                folder(*group, self.groups.placement(*group).side),
+                &Vec::from_iter(removed),
+            );
         }
     }
 

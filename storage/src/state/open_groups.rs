@@ -5,8 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::ports::StorageError;
 
-/// What the store and a group's buffers share.
+use crate::state::applied_row::Placement;
+
+/// The part that the store and a group's buffers share.
 #[derive(Debug, Default)]
 pub(super) struct OpenGroup {
     durable: AtomicU64,
@@ -33,6 +36,10 @@ struct Groups {
     unlisted: BTreeSet<GroupId>,
     /// Those in which a write has met damage.
     damaged: BTreeSet<GroupId>,
+    /// Their damage, until it is taken.
+    unreported: BTreeMap<GroupId, StorageError>,
+    /// All but the default. One outlasts [`OpenGroups::close`], until its rows are deleted.
+    placements: BTreeMap<GroupId, Placement>,
 }
 
 impl OpenGroups {
@@ -55,13 +62,38 @@ impl OpenGroups {
         groups.all.remove(&group);
         groups.unlisted.remove(&group);
         groups.damaged.remove(&group);
+        groups.unreported.remove(&group);
     }
 
-    /// Logs damage that a write has met, once. The group goes on until a read or the scrub meets it.
+    /// Notes damage that a write has met, once.
     pub fn note_damaged(&self, group: GroupId, what: &str) {
-        if self.lock().damaged.insert(group) {
-            tracing::error!(%group, what, "the state is damaged");
+        let mut groups = self.lock();
+        if groups.damaged.insert(group) {
+            groups.unreported.insert(group, StorageError::Corrupt { group, what: what.into() });
         }
+    }
+
+    pub fn take_damage(&self) -> Vec<(GroupId, StorageError)> {
+        std::mem::take(&mut self.lock().unreported).into_iter().collect()
+    }
+
+    /// Notes where a group's state is: its applied row may become unreadable.
+    pub fn set_placement(&self, group: GroupId, placement: Placement) {
+        if placement == Placement::default() {
+            self.lock().placements.remove(&group);
+        } else {
+            self.lock().placements.insert(group, placement);
+        }
+    }
+
+    pub fn placement(&self, group: GroupId) -> Placement {
+        self.lock().placements.get(&group).copied().unwrap_or_default()
+    }
+
+    pub fn with_leftovers(&self) -> BTreeSet<GroupId> {
+        let groups = self.lock();
+        let with = groups.placements.iter().filter(|(_, placement)| placement.has_leftovers);
+        with.map(|(group, _)| *group).collect()
     }
 
     /// See [`OpenGroup::durable`]; 0 for a group that is not open.

@@ -219,7 +219,7 @@ impl<T: TableStore> TableStateStore<T> {
         if is_last {
             self.write_files(std::slice::from_ref(flush))?;
         }
-        let (key, placement) = (part_key(group, index.get(), number), self.remembered(group));
+        let (key, placement) = (part_key(group, index.get(), number), self.groups.placement(group));
         let crc = value_crc(&key, &part[size_of::<u32>()..]);
         part[..size_of::<u32>()].copy_from_slice(&crc.to_le_bytes());
         let row = AppliedRow::Applied { index, term, placement, installed: None, has_parts: true };

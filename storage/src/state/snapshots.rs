@@ -10,7 +10,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::PoisonError;
 
 use bytes::Bytes;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
@@ -64,7 +63,7 @@ impl<T: TableStore> TableStateStore<T> {
             applied_row::store(write, group, &row, has_digests)?;
             body(write)
         })?;
-        self.remember(group, placement);
+        self.groups.set_placement(group, placement);
         Ok(())
     }
 }
@@ -157,7 +156,7 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
         let (size, has_digests) =
             (WriteSize { operations: APPLIED_ROWS, ..WriteSize::default() }, self.has_digests());
         self.write(size, &mut |write| applied_row::store(write, group, &row, has_digests))?;
-        self.remember(group, placement);
+        self.groups.set_placement(group, placement);
         self.receiving().remove(&group);
         Ok(())
     }
@@ -188,9 +187,9 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
     }
 
     fn leftovers(&self) -> BTreeSet<GroupId> {
-        let placements = self.placements.lock().unwrap_or_else(PoisonError::into_inner);
-        let with = placements.iter().filter(|(_, placement)| placement.has_leftovers);
-        with.map(|(group, _)| *group).chain(self.receiving().keys().copied()).collect()
+        let mut groups = self.groups.with_leftovers();
+        groups.extend(self.receiving().keys());
+        groups
     }
 
     fn clear(&self, group: GroupId) -> Result<bool, StorageError> {

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::crc;
@@ -66,8 +66,6 @@ pub struct TableStateStore<T> {
     pub(super) received: Arc<Mutex<BTreeMap<GroupId, FileEnds>>>,
     is_poisoned: Arc<AtomicBool>,
     pub(super) unflushed: Arc<AtomicUsize>,
-    /// Of open groups, as far as it is not the one that every group begins with.
-    pub(super) placements: Arc<Mutex<BTreeMap<GroupId, Placement>>>,
     pub(super) groups: Arc<OpenGroups>,
 }
 
@@ -88,7 +86,6 @@ impl<T: TableStore> TableStateStore<T> {
             received: Arc::default(),
             is_poisoned: Arc::default(),
             unflushed: Arc::default(),
-            placements: Arc::default(),
             groups: Arc::default(),
         }
     }
@@ -114,22 +111,6 @@ impl<T: TableStore> TableStateStore<T> {
         Ok(())
     }
 
-    /// Notes where an open group's state is: its row may become unreadable.
-    pub(super) fn remember(&self, group: GroupId, placement: Placement) {
-        let mut placements = self.placements.lock().unwrap_or_else(PoisonError::into_inner);
-        if placement == Placement::default() {
-            placements.remove(&group);
-        } else {
-            placements.insert(group, placement);
-        }
-    }
-
-    /// Where an open group's state is.
-    pub(super) fn remembered(&self, group: GroupId) -> Placement {
-        let placements = self.placements.lock().unwrap_or_else(PoisonError::into_inner);
-        placements.get(&group).copied().unwrap_or_default()
-    }
-
     /// Whether the cluster version allows digests. Not to be called within a write.
     pub(super) fn has_digests(&self) -> bool {
         self.table.cluster_version() >= WITH_DIGESTS
@@ -149,7 +130,7 @@ impl<T: TableStore> TableStateStore<T> {
         writes: impl Iterator<Item = (&'w [u8], Option<&'w [u8]>)>,
     ) -> Result<(), StorageError> {
         if !rows.write(write, writes)? {
-            self.groups.note_damaged(rows.group, "its rows differ from their digest");
+            self.groups.note_damaged(rows.group, "state: its rows differ from their digest");
         }
         Ok(())
     }
@@ -255,7 +236,7 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
                 return Ok(true);
             }
         }
-        self.remember(group, Placement::default());
+        self.groups.set_placement(group, Placement::default());
         let last = WriteSize { operations: APPLIED_ROWS, ..WriteSize::MAKES_ROOM };
         self.write(last, &mut |write| {
             [STATE, APPLIED].into_iter().try_for_each(|table| write.delete(table, &applied_key))
@@ -269,6 +250,10 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
 
     fn groups_without_digest(&self) -> usize {
         self.groups.unlisted_count()
+    }
+
+    fn take_damage(&self) -> Vec<(GroupId, StorageError)> {
+        self.groups.take_damage()
     }
 
     fn copies(&self) -> &dyn StateSnapshots {
@@ -329,7 +314,7 @@ impl<T: TableStore> TableStateStore<T> {
             // Whoever has opened the group since has their writes in its buffer.
             parts::delete_all(write, group)?;
         }
-        let placement = self.remembered(group);
+        let placement = self.groups.placement(group);
         let row = AppliedRow::Applied { index, term, placement, installed: None, has_parts: false };
         applied_row::store(write, group, &row, has_digests)?;
         self.write_rows(write, Rows { group, side: placement.side }, rows_of(flush))?;

@@ -134,7 +134,6 @@ async fn a_group_with_two_damaged_replicas_is_recovered_from_the_third() {
     let shape = Shape::new(3, 1).settings(|it| it.hold_version = Some(WITH_DIGESTS - 1));
     let mut cluster = Cluster::prepare(shape, machines).await;
     cluster.start_all().await;
-    cluster.wait_for_digests().await;
     cluster.group(1, 1).propose(command(MARK)).await.expect("a healthy group");
     for id in [1, 2] {
         let dir = cluster.data_dir(id);

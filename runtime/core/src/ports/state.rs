@@ -72,6 +72,11 @@ pub trait StateStore: Send + Sync {
         0
     }
 
+    /// The damage that writes have met and gone past since the last call, once for each open group. Never blocks.
+    fn take_damage(&self) -> Vec<(GroupId, StorageError)> {
+        Vec::new()
+    }
+
     /// The same state, as snapshots for other nodes.
     fn copies(&self) -> &dyn StateSnapshots;
 }

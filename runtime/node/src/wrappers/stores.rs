@@ -195,6 +195,10 @@ impl StateStore for Hooked<Arc<dyn StateStore>> {
         self.inner.groups_without_digest()
     }
 
+    fn take_damage(&self) -> Vec<(GroupId, StorageError)> {
+        self.inner.take_damage()
+    }
+
     fn copies(&self) -> &dyn StateSnapshots {
         self
     }

@@ -50,7 +50,7 @@ impl<T: TableStore> Subject<T> {
         Self::open(disk.clone(), GROUP, Model::new()).unwrap()
     }
 
-    /// One entry sets the keys to values of so many bytes, or deletes them.
+    /// Applies an entry that gives each key a value of this length, or deletes it.
     fn apply(&mut self, keys: impl Iterator<Item = Vec<u8>>, bytes: Option<usize>) -> StateFlush {
         let index = self.state.applied().0.next();
         for key in keys {
@@ -249,6 +249,20 @@ fn a_hidden_part_of_a_flush_is_missed() {
     while subject.store.flush_part(&flush).unwrap() {}
     subject.state.flushed();
     assert!(subject.check(0..1));
+}
+
+#[test]
+fn damage_that_only_a_flush_meets_is_reported_once() {
+    let disk = disk();
+    let mut subject = Subject::new(&disk);
+    subject.write((0..9).map(key), Some(1));
+    assert!(subject.store.take_damage().is_empty());
+    set(&disk, STATE, FullKey::new(GROUP, &key(4)).as_slice(), None);
+    for expected in [&[GROUP][..], &[]] {
+        subject.write((5..6).map(key), Some(1));
+        let reported = subject.store.take_damage().into_iter().map(|(group, _)| group);
+        assert_eq!(Vec::from_iter(reported), expected);
+    }
 }
 
 #[test]
