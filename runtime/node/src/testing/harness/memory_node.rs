@@ -35,6 +35,8 @@ use polyraft_core::raft::read_lease::read_lease;
 use polyraft_storage::Storage;
 use polyraft_storage::data_dir::identity::DataIdentity;
 use polyraft_storage::journal::{Journal, JournalOptions};
+use polyraft_storage::redo::Redo;
+use polyraft_storage::redo::memory_file::MemoryFile;
 use polyraft_storage::table::memory::MemoryTable;
 use polyraft_transport::MemoryNetwork;
 use tokio::runtime::Handle;
@@ -90,6 +92,8 @@ pub struct MemoryOptions {
     pub rewrite: Arc<Rewrite>,
     /// The limits of every journal.
     pub journal: JournalOptions,
+    /// The size of a redo log before each journal, as on a real disk. None by default.
+    pub redo_bytes: Option<usize>,
     /// Makes the hooks of a node's stores, at each start.
     pub stores: Arc<dyn Fn(NodeId) -> Arc<dyn StoreHooks> + Send + Sync>,
     /// Whether peers refuse a node that shows other data than before, as production does.
@@ -141,6 +145,7 @@ impl MemoryOptions {
             observe: Arc::new(|_, _, _, _| {}),
             rewrite: Arc::new(|_, _, frame| Some(frame)),
             journal: JournalOptions::default(),
+            redo_bytes: None,
             stores: Arc::new(|_| Arc::new(())),
             refuses_foreign_data: true,
             bootstraps_by_consent: false,
@@ -412,6 +417,9 @@ impl MemoryNode {
         remains.data = if remains.data == 0 { id.get() } else { remains.data };
         let (data, incarnation) = (remains.data, remains.starts);
         let identity = DataIdentity { cluster: "memory".into(), node: id, incarnation, data };
+        // First: it brings its rows to the table, where the journal is read next.
+        let redo = options.redo_bytes.map(|bytes| remains.disks.log_table(bytes));
+        let redo = redo.transpose().expect("the redo log has one bad block at most");
         let storage = Storage::open_in_memory(&remains.disks, &options.journal, identity)
             .expect("a disk in memory can be read");
         let (hello, seed) =
@@ -419,7 +427,7 @@ impl MemoryNode {
         let (clock, gate) = (VirtualClock::start(1_700_000_000_000), Arc::<Gate>::default());
         let ((spawner, workers), make) = (threads(options, &gate), options.machine.clone());
         let ports = NodePorts {
-            disk: disk_ports(&remains, storage, options),
+            disk: disk_ports(&remains, storage, redo, options),
             spawner,
             workers,
             runtime: Handle::current(),
@@ -644,6 +652,7 @@ fn threads(options: &MemoryOptions, gate: &Arc<Gate>) -> (Arc<dyn Spawner>, Arc<
 fn disk_ports(
     remains: &NodeRemains,
     storage: Storage<MemoryTable, MemoryTable>,
+    redo: Option<Redo<MemoryTable, MemoryFile>>,
     options: &MemoryOptions,
 ) -> DiskPorts {
     let NodeRemains { disks, store_faults, records, .. } = remains.clone();
@@ -656,7 +665,10 @@ fn disk_ports(
         groups: storage.journal.groups(),
         state: wrap_state(wrap_state(storage.state, hooks.clone()), store_faults.clone()),
         open_log: Box::new(move || {
-            let inner = Box::new(Journal::open(disks.log.clone(), journal.clone())?);
+            let inner: Box<dyn LogStore> = match &redo {
+                Some(redo) => Box::new(Journal::open(redo.clone(), journal.clone())?),
+                None => Box::new(Journal::open(disks.log.clone(), journal.clone())?),
+            };
             store_faults.around_log(wrap_log(inner, hooks.clone()))
         }),
         register: records.clone(),
