@@ -10,6 +10,7 @@
 //! Promise: the same seed gives the same run. A panic that no fault asked for is a failure.
 //! Not here: the core alone, which is a hundred times as fast ([`super::core`]); LMDB and QUIC.
 
+mod backup;
 mod bootstrap;
 mod careless;
 mod chronicle;
@@ -62,7 +63,7 @@ pub enum Workload {
     Comparisons,
     /// As `Snapshots`, of groups with state files.
     Files,
-    /// Hidden and stale rows of the registry, and repairs from damaged sources.
+    /// Hidden and stale rows, and damage at the log's end.
     Damage,
 }
 

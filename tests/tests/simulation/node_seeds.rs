@@ -147,6 +147,13 @@ fn damage_deletes_nothing_that_may_be_needed() {
         "any row brought back",
         "rows healed",
         "no sound replica",
+        "log's end damaged",
+        "all logs damaged",
+        "backup beside damage",
+        "stopped group restored",
+        "node removed",
+        "healed after a stop",
+        "healed after a cut",
     ];
     assert_holds(Workload::Damage, 48, &needed);
 }

@@ -1,4 +1,4 @@
-//! Workload: a disk fault deletes nothing that may still be needed.
+//! Workload: a disk fault is not served, and deletes nothing that may still be needed.
 //!
 //! ```text
 //! seed → three nodes, a few groups with writes → one of:
@@ -6,19 +6,25 @@
 //!       every node's view has every record; no replica is deleted; the registry's replica is replaced
 //!   a follower's row is damaged, and in half of the runs another one of the leader
 //!       the follower's replica is replaced only if the leader's is sound
-//!   any row is damaged, on a minority or on all nodes (`rows`)
+//!   any row and the log's end are damaged (`disks`), on a minority or on all nodes (`rows`)
+//!   the same meets a backup, a node's removal, or a node that is away (`operations`)
 //! ```
 
+mod disks;
+mod machine;
+mod operations;
 mod rows;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use polyraft::{GroupId, NodeId};
 use polyraft_core::cluster::cluster_version::{NEWEST, WITH_REGISTRY_SUM};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::ReplicaId;
 use polyraft_core::status::Health;
+use polyraft_storage::redo::BLOCK_BYTES;
 use polyraft_storage::state::state_store::{STATE, STATE_2};
 use polyraft_storage::table::{TableId, TableRead, TableStore, WriteSize};
 use tokio::time::Instant;
@@ -26,37 +32,82 @@ use tokio::time::Instant;
 use super::world::{CALM, FIRST, World};
 use super::{Report, Run};
 
-/// After this many milliseconds, all that was applied is on the disk.
-const FLUSHED_MS: u64 = 6_000;
+/// Successive seeds play different scenarios. This many make a round.
+const ROUND_SEEDS: u64 = 12;
+/// Between two looks at the nodes.
+const POLL_MS: u64 = 50;
+/// How long a repair that must not happen is waited for: an election, and its next attempts.
+const WATCH_MS: u64 = 5_000;
+/// So small that frames are written over earlier ones.
+const REDO_BYTES: usize = 16 * BLOCK_BYTES;
 /// Bytes of the group's id before each stored key.
 const PREFIX_BYTES: usize = 8;
 
 /// A machine's rows as they are stored: key, table and value.
 type Rows = BTreeMap<Vec<u8>, (TableId, Vec<u8>)>;
+/// Where a replica is.
+type Place = (NodeId, GroupId);
 
 pub(super) async fn play(run: Run) -> Report {
     let mut world = World::new(run);
+    let scenario = run.seed % ROUND_SEEDS;
+    let is_even_round = (run.seed / ROUND_SEEDS).is_multiple_of(2);
+    let options = &mut world.cluster.options;
+    options.machine = Arc::new(|_, _| Box::new(machine::CountingLedger));
     // The registry and the repair must also hold without a digest, which would find their damage first.
-    world.cluster.options.settings.hold_version =
-        matches!(run.seed % 8, 0..=2).then_some(WITH_REGISTRY_SUM);
+    options.settings.hold_version = (scenario <= 2).then_some(WITH_REGISTRY_SUM);
+    options.redo_bytes = (scenario >= 4).then_some(REDO_BYTES);
     world.start_first(3, &[FIRST]);
-    until(&world, "the start", |world| {
-        world.cluster.nodes.iter().all(|node| node.api.unready().is_empty())
-    })
-    .await;
-    add_group(&mut world).await;
-    match run.seed % 8 {
-        0 => damage_replicas(&mut world).await,
+    until(&mut world, "the start", is_ready).await;
+    let added = add_group(&mut world).await;
+    let group = world.any_group();
+    match scenario {
+        0 => damage_replicas(&mut world, added, is_even_round).await,
         1..=3 => damage_registry(&mut world).await,
-        4..=6 => rows::on_minorities(&mut world).await,
-        _ => rows::on_all_nodes(&mut world).await,
+        4 | 5 => rows::on_one_node(&mut world, group).await,
+        6 => rows::in_different_groups(&mut world).await,
+        7 => rows::on_all_nodes(&mut world, group).await,
+        8 if is_even_round => rows::without_good_copy(&mut world, group).await,
+        8 => Box::pin(operations::restore_stopped_group(&mut world, group)).await,
+        9 => Box::pin(operations::back_up(&mut world, group)).await,
+        10 => Box::pin(operations::remove_node(&mut world, group)).await,
+        _ => operations::with_node_away(&mut world, group, is_even_round).await,
     }
     world.end().await
 }
 
-async fn until(world: &World, what: &str, is_so: impl Fn(&World) -> bool) {
-    let is_so = world.wait_for(CALM.as_millis() as u64, is_so).await;
-    assert!(is_so, "waited in vain for {what}:\n{}", world.describe());
+async fn until(world: &mut World, what: &str, is_so: impl Fn(&World) -> bool) {
+    let began = Instant::now();
+    while !is_so(world) {
+        assert!(began.elapsed() < CALM, "waited in vain for {what}:\n{}", world.describe());
+        world.pass(POLL_MS).await;
+    }
+}
+
+/// The nodes that run and are not cut off.
+fn present(world: &World) -> Vec<NodeId> {
+    let cut = world.cut();
+    world.running().into_iter().filter(|node| !cut.contains(node)).collect()
+}
+
+/// Whether all nodes are ready, and know of no open change.
+fn is_ready(world: &World) -> bool {
+    world.cluster.nodes.iter().all(|it| it.api.open_changes() == 0 && it.api.unready().is_empty())
+}
+
+/// Whether all entries of a group are in the stored rows of the nodes that are present.
+fn is_flushed(world: &World, group: GroupId) -> bool {
+    let cells = Vec::from_iter(present(world).into_iter().map(|node| world.node(node).cell(group)));
+    // A status may be older than an answer.
+    let answered = world.groups.get(&group).and_then(|it| it.indexes.values().copied().max());
+    let last = cells.iter().map(|cell| cell.status().last).chain(answered).max();
+    cells.iter().all(|cell| cell.addrs().map(|addrs| addrs.desk.durable()) >= last)
+}
+
+/// Whether all states have a digest, if the cluster's version allows one.
+fn has_digests(world: &World) -> bool {
+    world.cluster.options.settings.hold_version.is_some()
+        || world.cluster.nodes.iter().all(|node| node.parts.state.groups_without_digest() == 0)
 }
 
 /// Whether all groups, and the registry, have three healthy voters.
@@ -80,8 +131,25 @@ async fn add_group(world: &mut World) -> GroupId {
     until(world, "the new group", is_whole).await;
     world.check_reads(world.running()).await;
     world.running().into_iter().for_each(|node| world.write(node, group));
-    world.pass(FLUSHED_MS).await;
+    world.finish_writes().await;
+    until(world, "the digests", |world| is_ready(world) && has_digests(world)).await;
+    until(world, "the flushes", |world| {
+        is_flushed(world, group) && is_flushed(world, REGISTRY_GROUP)
+    })
+    .await;
     group
+}
+
+/// Writes `count` numbers to each group of these replicas, and waits for the answers.
+async fn write(world: &mut World, places: &[Place], count: u64) {
+    let nodes = present(world);
+    for group in BTreeSet::from_iter(places.iter().map(|(_, group)| *group)) {
+        for _ in 0..count {
+            let node = world.dice.pick(&nodes);
+            world.write(node, group);
+        }
+    }
+    world.finish_writes().await;
 }
 
 fn rows(world: &World, node: NodeId, group: GroupId) -> Rows {
@@ -115,7 +183,7 @@ fn replica(world: &World, node: NodeId, group: GroupId) -> Option<ReplicaId> {
     world.node(node).status(group).map(|status| status.replica)
 }
 
-fn all_replicas(world: &World) -> BTreeMap<(NodeId, GroupId), Option<ReplicaId>> {
+fn all_replicas(world: &World) -> BTreeMap<Place, Option<ReplicaId>> {
     let places = |node| world.groups.keys().map(move |group| (node, *group));
     let places = world.running().into_iter().flat_map(places);
     places.map(|(node, group)| ((node, group), replica(world, node, group))).collect()
@@ -129,11 +197,12 @@ async fn damage_registry(world: &mut World) {
     drained.undrain(drained.id()).await.expect("all nodes run");
     add_group(world).await;
     let (now, replicas) = (rows(world, victim, REGISTRY_GROUP), all_replicas(world));
-    let (key, (table, value)) = world.dice.pick(&Vec::from_iter(&now));
-    let stale = earlier.get(key).map(|(_, old)| &old[..]);
-    let stale = stale.filter(|old| *old != &value[..] && world.dice.per_mille(700));
-    overwrite(world, victim, *table, key, stale);
-    let what = if stale.is_some() { "row brought back" } else { "row hidden" };
+    let is_stale = world.dice.per_mille(400);
+    let changed = earlier.iter().filter(|(key, old)| now.get(*key) != Some(*old));
+    let among = if is_stale { Vec::from_iter(changed) } else { Vec::from_iter(&now) };
+    let (key, (table, value)) = world.dice.pick(&among);
+    overwrite(world, victim, *table, key, is_stale.then_some(&value[..]));
+    let what = if is_stale { "row brought back" } else { "row hidden" };
     world.note(what, || format!("n{victim} {}", key[PREFIX_BYTES..].escape_ascii()));
 
     let mut waiting = world.running();
@@ -147,7 +216,7 @@ async fn damage_registry(world: &mut World) {
             world.pass(10).await;
         }
         check_views(world);
-        world.pass_up_to(3_000).await;
+        world.pass_up_to(1_500).await;
         until(world, "the repair", is_whole).await;
     }
     world.check_reads(world.running()).await;
@@ -165,12 +234,11 @@ fn check_views(world: &World) {
     }
 }
 
-async fn damage_replicas(world: &mut World) {
-    let group = add_group(world).await;
+async fn damage_replicas(world: &mut World, group: GroupId, is_source_damaged: bool) {
     let leader = NodeId::new(world.cluster.leader(group, CALM).await);
     let followers = world.running().into_iter().filter(|node| *node != leader);
     let follower = world.dice.pick(&Vec::from_iter(followers));
-    let (before, is_source_damaged) = (replica(world, follower, group), world.dice.per_mille(500));
+    let before = replica(world, follower, group);
     let (key, (table, _)) = rows(world, follower, group).pop_first().expect("it was written to");
     overwrite(world, follower, table, &key, Some(b"no checksum fits"));
     if is_source_damaged {
@@ -180,7 +248,7 @@ async fn damage_replicas(world: &mut World) {
     }
     world.node(follower).group(group).read_stale("").await.expect_err("it meets the damage");
     if is_source_damaged {
-        world.pass(20_000).await;
+        world.pass(WATCH_MS).await;
         assert_eq!(replica(world, follower, group), before, "deleted without a sound source");
         assert!(rows(world, follower, group).len() > 1, "its sound rows are gone");
         return world.note("replica kept", String::new);

@@ -68,6 +68,8 @@ pub enum Sabotage {
     SessionsNotSent,
     /// Snapshots lack the changes of the feed.
     FeedNotSent,
+    /// The redo log has no parity, and so takes a damaged last frame for a torn one.
+    ParityIgnored,
 }
 
 impl Sabotage {
@@ -97,6 +99,7 @@ impl Sabotage {
         Self::Code(Mutation::RegistryPageUnchecked),
         Self::Code(Mutation::SourceUnverified),
         Self::Code(Mutation::DigestIgnored),
+        Self::ParityIgnored,
     ];
 
     const OF_DISASTERS: &[Self] = &[

@@ -5,44 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-use polyraft::backup::ProgressHook;
-use polyraft::backup::transfer::{self, Meter, Restoration};
-use polyraft::{GroupId, LogIndex, MaintenanceError, Node};
-use tokio::sync::mpsc;
+use polyraft::{GroupId, MaintenanceError};
 use tokio::time::{Instant, timeout};
 
 use super::Disasters;
+use crate::sim::nodes::backup::{Saved, download, upload};
 use crate::sim::nodes::world::{CALM, World};
-
-/// More parts than a group has here.
-const PARTS_MAX: usize = 1_000;
-
-/// One group's backup.
-struct Saved {
-    restoration: Restoration,
-    parts: Vec<Bytes>,
-    index: LogIndex,
-}
-
-fn meter() -> Meter {
-    Meter::new("", 1, u64::MAX, &ProgressHook::default())
-}
-
-async fn download(node: Node, group: GroupId) -> Result<(Vec<Bytes>, LogIndex), MaintenanceError> {
-    let opened = transfer::open(&node, group.get(), None).await?;
-    assert!(opened.is_confirmed, "g{group} has a quorum");
-    let (into, mut received) = mpsc::channel(PARTS_MAX);
-    let cut = transfer::download(&node, opened, &meter(), into).await?;
-    Ok((Vec::from_iter(std::iter::from_fn(|| received.try_recv().ok())), cut.applied))
-}
-
-async fn upload(node: Node, saved: &Saved, replaces: bool) -> Result<(), MaintenanceError> {
-    let (into, parts) = mpsc::channel(PARTS_MAX);
-    saved.parts.iter().for_each(|part| into.try_send(part.clone()).expect("there is room"));
-    drop(into);
-    transfer::upload(&node, (&saved.restoration, replaces), &meter(), parts).await
-}
 
 impl Disasters {
     pub(super) async fn restore_backup(&mut self) {
@@ -84,15 +52,13 @@ impl Disasters {
         let written = &self.world.groups[&group];
         let (name, before) = (written.name.clone(), written.indexes.values().copied().max());
         let api = self.world.any_running().api.clone();
-        let saved = self.under_load(download(api.clone(), group)).await;
-        let (parts, index) = saved.unwrap_or_else(|why| panic!("{why}\n{}", self.world.describe()));
+        let saved = self.under_load(download(api.clone(), group, name)).await;
+        let saved = saved.unwrap_or_else(|why| panic!("{why}\n{}", self.world.describe()));
+        assert!(saved.is_confirmed, "g{group} has a quorum");
+        let index = saved.index;
         assert!(before <= Some(index), "g{group} is saved as of {index}, before {before:?}");
         let registry = api.health().await.registry.expect("the cluster is whole");
-        Saved {
-            restoration: Restoration::new(group, name, index.get()).as_in(&registry),
-            parts,
-            index,
-        }
+        Saved { restoration: saved.restoration.as_in(&registry), ..saved }
     }
 
     /// Returns the group's id.
