@@ -146,6 +146,7 @@ fn damage_deletes_nothing_that_may_be_needed() {
         "any row renamed",
         "any row brought back",
         "rows healed",
+        "majority healed",
         "no sound replica",
         "log's end damaged",
         "all logs damaged",

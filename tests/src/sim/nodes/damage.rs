@@ -6,7 +6,7 @@
 //!       every node's view has every record; no replica is deleted; the registry's replica is replaced
 //!   a follower's row is damaged, and in half of the runs another one of the leader
 //!       the follower's replica is replaced only if the leader's is sound
-//!   any row and the log's end are damaged (`disks`), on a minority or on all nodes (`rows`)
+//!   any row and the log's end are damaged (`disks`), on one, two or all nodes (`rows`)
 //!   the same meets a backup, a node's removal, or a node that is away (`operations`)
 //! ```
 
@@ -64,7 +64,8 @@ pub(super) async fn play(run: Run) -> Report {
     match scenario {
         0 => damage_replicas(&mut world, added, is_even_round).await,
         1..=3 => damage_registry(&mut world).await,
-        4 | 5 => rows::on_one_node(&mut world, group).await,
+        4 => rows::on_one_node(&mut world, group).await,
+        5 => rows::on_two_nodes(&mut world, group).await,
         6 => rows::in_different_groups(&mut world).await,
         7 => rows::on_all_nodes(&mut world, group).await,
         8 if is_even_round => rows::without_good_copy(&mut world, group).await,

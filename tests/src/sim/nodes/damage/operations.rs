@@ -11,7 +11,7 @@ use super::disks::damage_any_rows;
 use super::rows::{
     all_but, check_healed, check_other_groups, places_of, use_and_scrub, without_good_copy,
 };
-use super::{WATCH_MS, present, until, write};
+use super::{WATCH_MS, present, replica, until, write};
 use crate::harness::ledger::Outcomes;
 use crate::harness::memory_node::{NodeFile, NodeRemains, address};
 use crate::sim::nodes::backup::{Saved, download, upload};
@@ -111,11 +111,13 @@ pub(super) async fn remove_node(world: &mut World, group: GroupId) {
     world.note("node removed", || leaving.to_string());
 }
 
-/// One node is down or cut off, and misses writes. Then another one is damaged. The group may stop until the first is back.
+/// One node is down or cut off, and misses writes. Then another one is damaged. The third serves with its vote.
 pub(super) async fn with_node_away(world: &mut World, group: GroupId, is_down: bool) {
     let mut others = world.running();
     let away = others.remove(world.dice.below(others.len() as u64) as usize);
-    let places = [(world.dice.pick(&others), group)];
+    let damaged = others.remove(world.dice.below(others.len() as u64) as usize);
+    let places = [(damaged, group)];
+    let before = replica(world, damaged, group);
     let sound = all_but(world, &places);
     let remains = if is_down {
         Some(world.crash(away).await)
@@ -126,7 +128,10 @@ pub(super) async fn with_node_away(world: &mut World, group: GroupId, is_down: b
     world.check_reads(present(world)).await;
     damage_any_rows(world, &places).await;
     use_and_scrub(world, &places).await;
+    world.check_reads(others).await;
+    write(world, &places, 3).await;
     world.pass_up_to(WATCH_MS).await;
+    assert_eq!(replica(world, damaged, group), before, "deleted although the quorum needs it");
     check_other_groups(world, group).await;
     match remains {
         Some(remains) => world.start(away, remains),

@@ -1,7 +1,7 @@
-//! Rows and logs are damaged on a minority, or on all nodes, while clients read and write.
+//! Rows and logs are damaged on one, two or all nodes, while clients read and write.
 //!
 //! Promise under test: no answer is wrong, nothing acknowledged is lost, and no new replica inherits the fault. A group with a
-//! sound majority heals. One without a sound replica stops, says so, and keeps its data.
+//! sound replica heals. One without stops, says so, and keeps its data.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,9 @@ use super::{
 use crate::sim::nodes::backup::download;
 use crate::sim::nodes::world::World;
 
+/// Longest that a damaged replica waits before it votes.
+const WITNESS_MS: u64 = 6_000;
+
 /// The replicas that no repair may delete.
 type Sound = BTreeMap<Place, Option<ReplicaId>>;
 
@@ -27,11 +30,6 @@ pub(super) fn all_but(world: &World, damaged: &[Place]) -> Sound {
 
 pub(super) fn places_of(world: &World, group: GroupId) -> Vec<Place> {
     world.running().into_iter().map(|node| (node, group)).collect()
-}
-
-/// How many nodes report damage of a group.
-fn reports(world: &World, group: GroupId) -> usize {
-    world.cluster.nodes.iter().filter(|node| node.api.damage(group).is_some()).count()
 }
 
 /// Clients may get errors, and the scrub comes last.
@@ -78,6 +76,7 @@ pub(super) async fn check_other_groups(world: &mut World, group: GroupId) {
 /// Every node says that the group is damaged, and none answers a read or acknowledges a write.
 async fn check_stopped(world: &mut World, group: GroupId) {
     let acknowledged = world.groups[&group].indexes.len();
+    world.pass(WITNESS_MS).await;
     world.running().into_iter().for_each(|node| world.write(node, group));
     world.pass(WATCH_MS).await;
     world.finish_writes().await;
@@ -105,6 +104,18 @@ pub(super) async fn on_one_node(world: &mut World, group: GroupId) {
     on_minorities(world, &[(node, group)]).await;
 }
 
+/// Two replicas of three lack an acknowledged number. Their votes let the third one repair them.
+pub(super) async fn on_two_nodes(world: &mut World, group: GroupId) {
+    let mut places = places_of(world, group);
+    places.remove(world.dice.below(places.len() as u64) as usize);
+    let sound = all_but(world, &places);
+    hide_numbers(world, &places).await;
+    crash_some(world, &places).await;
+    use_and_scrub(world, &places).await;
+    check_healed(world, &sound).await;
+    world.note("majority healed", String::new);
+}
+
 /// All nodes are damaged, each in another group.
 pub(super) async fn in_different_groups(world: &mut World) {
     add_group(world).await;
@@ -112,20 +123,20 @@ pub(super) async fn in_different_groups(world: &mut World) {
     on_minorities(world, &places).await;
 }
 
-/// Every replica of one group is damaged. The outcome depends on how many of the faults a flush writes over.
+/// Every replica of one group is damaged. It heals only if a flush writes over one of the faults.
 pub(super) async fn on_all_nodes(world: &mut World, group: GroupId) {
     let places = places_of(world, group);
     let (before, sound) = (all_replicas(world), all_but(world, &places));
     damage_any_rows(world, &places).await;
     use_and_scrub(world, &places).await;
-    until(world, "the repair", |world| is_whole(world) || reports(world, group) > 1).await;
-    match reports(world, group) {
-        0 | 1 => check_healed(world, &sound).await,
-        2 => check_other_groups(world, group).await,
-        _ => {
-            check_stopped(world, group).await;
-            assert_eq!(all_replicas(world), before, "deleted without a sound source");
-        }
+    let is_lost =
+        |world: &World| world.cluster.nodes.iter().all(|it| it.api.damage(group).is_some());
+    until(world, "the repair", |world| is_whole(world) || is_lost(world)).await;
+    if is_lost(world) {
+        check_stopped(world, group).await;
+        assert_eq!(all_replicas(world), before, "deleted without a sound source");
+    } else {
+        check_healed(world, &sound).await;
     }
 }
 
