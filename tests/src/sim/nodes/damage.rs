@@ -27,9 +27,9 @@ use polyraft_core::status::Health;
 use polyraft_storage::redo::BLOCK_BYTES;
 use polyraft_storage::state::state_store::{STATE, STATE_2};
 use polyraft_storage::table::{TableId, TableRead, TableStore, WriteSize};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::world::{CALM, FIRST, World};
+use super::world::{CALM, DEADLINE, FIRST, World};
 use super::{Report, Run};
 
 /// Successive seeds play different scenarios. This many make a round.
@@ -210,10 +210,12 @@ async fn damage_registry(world: &mut World) {
     while !waiting.is_empty() {
         let node = waiting.remove(world.dice.below(waiting.len() as u64) as usize);
         world.restart(node).await;
+        // A call without a link is lost, and would wait ten seconds for its answer.
+        world.network.borrow_mut().dial();
         // Callers ask a peer for the registry before the node's own replica knows a leader.
         let (api, began) = (world.node(node).api.clone(), Instant::now());
-        while let Err(error) = api.read_metadata().await {
-            assert!(began.elapsed() < CALM, "{error}:\n{}", world.describe());
+        while let failed @ (Err(_) | Ok(Err(_))) = timeout(DEADLINE, api.read_metadata()).await {
+            assert!(began.elapsed() < CALM, "{failed:?}:\n{}", world.describe());
             world.pass(10).await;
         }
         check_views(world);
