@@ -176,8 +176,8 @@ impl Storage<LogTable, LmdbTable> {
         };
         let (log_dir, state_dir) = (dir.join("log"), dir.join("state"));
         let skips_state = damage::take_clean_stop(dir);
-        check_store(dir, "log", &LOG_TABLES)?;
-        let has_flaw = !skips_state && check_store(dir, "state", &STATE_TABLES)?;
+        check_store(dir, "log", &LOG_TABLES, &options.log)?;
+        let has_flaw = !skips_state && check_store(dir, "state", &STATE_TABLES, &options.state)?;
         let log = environment(&log_dir, &LOG_TABLES, &options.log)?;
         let state = environment(&state_dir, &STATE_TABLES, &options.state)?;
         if has_flaw {
@@ -212,12 +212,24 @@ impl Storage<LogTable, LmdbTable> {
     }
 }
 
-/// Refuses a store whose pages must not be served. Returns whether it has other damage.
-fn check_store(dir: &Path, store: &str, tables: &[&str]) -> Result<bool, OpenError> {
+/// Rebuilds a damaged free list, and refuses a store whose pages must not be served. Returns whether it has other damage.
+fn check_store(
+    dir: &Path,
+    store: &str,
+    tables: &[&str],
+    options: &LmdbOptions,
+) -> Result<bool, OpenError> {
     let path = dir.join(store);
     let Some(found) = check_closed(&path, tables).map_err(failed_in(&path))? else {
         return Ok(false);
     };
+    if found.is_in_free_list {
+        tracing::error!(%found, "the rows are copied to a new file; check the disk");
+        match LmdbTable::rebuild(&path, tables, options) {
+            Ok(()) => return Ok(false),
+            Err(error) => tracing::error!(error = with_causes(&error), "the copy has failed"),
+        }
+    }
     if damage::may_serve(dir, found.is_fatal, store == "log") {
         tracing::error!(%found, "a damaged store is opened");
         return Ok(true);

@@ -36,7 +36,14 @@ pub struct PageDamage {
     pub what: String,
     /// Whether LMDB may crash on it, or overwrite sound rows. Otherwise rows are only stale or out of order.
     pub is_fatal: bool,
+    /// Whether every table is sound, so that only a write can meet it.
+    pub is_in_free_list: bool,
 }
+
+/// Marks the error of a [`walk`] that has found all tables sound.
+#[derive(Debug, thiserror::Error)]
+#[error("in its free list, {0}")]
+struct InFreeList(io::Error);
 
 /// Checks a file that nobody writes. A missing or empty one passes: LMDB takes it for new.
 pub(crate) fn check_file(path: &Path, tables: &[&str]) -> io::Result<Option<PageDamage>> {
@@ -55,6 +62,8 @@ pub(crate) fn verdict(
     path: &Path,
     walked: io::Result<Option<String>>,
 ) -> io::Result<Option<PageDamage>> {
+    let cause = walked.as_ref().err().and_then(io::Error::get_ref);
+    let is_in_free_list = cause.is_some_and(|cause| cause.is::<InFreeList>());
     let (what, is_fatal) = match walked {
         Ok(None) => return Ok(None),
         Ok(Some(flaw)) => (flaw, false),
@@ -65,7 +74,11 @@ pub(crate) fn verdict(
             _ => return Err(error),
         },
     };
-    Ok(Some(PageDamage { what: format!("{} is damaged: {what}", path.display()), is_fatal }))
+    Ok(Some(PageDamage {
+        what: format!("{} is damaged: {what}", path.display()),
+        is_fatal,
+        is_in_free_list,
+    }))
 }
 
 /// Visits every page that `meta` leads to. Fatal damage is an error; the first other flaw is returned.
@@ -80,6 +93,7 @@ pub(crate) fn walk(
         meta,
         is_cancelled,
         claimed: vec![0; meta.pages.div_ceil(64) as usize],
+        has_double_claim: false,
         content: Content::Tables,
         counts: Counts::default(),
         overflows: Vec::new(),
@@ -95,8 +109,16 @@ pub(crate) fn walk(
     for (_, tree) in tables {
         walk.tree(tree, Content::Rows)?;
     }
-    walk.tree(meta.free, Content::FreePages)?;
-    Ok(walk.flaw)
+    let walked = walk.tree(meta.free, Content::FreePages);
+    // A page that is both used and free may be the only sign of a stale table.
+    let are_tables_sound = walk.flaw.is_none() && !walk.has_double_claim;
+    match walked {
+        Ok(()) => Ok(walk.flaw),
+        Err(error) if are_tables_sound && error.kind() == ErrorKind::InvalidData => {
+            Err(io::Error::new(ErrorKind::InvalidData, InFreeList(error)))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// The content of a tree's leaves.
@@ -120,6 +142,7 @@ struct Walk<'a> {
     is_cancelled: &'a dyn Fn() -> bool,
     /// A bit for each page that is known to be used or free.
     claimed: Vec<u64>,
+    has_double_claim: bool,
     /// Of the present tree, as are the next two.
     content: Content,
     counts: Counts,
@@ -266,6 +289,7 @@ impl Walk<'_> {
         require((META_PAGES..self.meta.pages).contains(&page), page, "is out of range")?;
         let word = &mut self.claimed[(page / 64) as usize];
         let bit = 1u64 << (page % 64);
+        self.has_double_claim |= *word & bit != 0;
         require(*word & bit == 0, page, "is used twice, or both used and free")?;
         *word |= bit;
         Ok(())

@@ -10,19 +10,22 @@
 //! Promise: the old file is whole until the rename, and nothing is written to the new one alone before that is durable.
 
 use std::fs::{self, File};
+use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use polyraft_core::ports::StorageError;
 use rustix::io::Errno;
 
-use super::{Changed, LmdbTable, Writing, failed_io};
+use super::read_only::ReadOnlyTable;
+use super::{Changed, DirectoryLock, LmdbOptions, LmdbTable, Writing, failed_io};
 use crate::table::{TableId, TableRead, TableStore, WriteSize};
 
 const FOLDER_PREFIX: &str = "defrag-";
+const OUT_OF_ORDER: &str = "its keys are out of order";
 /// Bytes of rows that are copied at once. The log's syncs wait behind each piece.
 const PIECE_BYTES: u64 = 256 << 10;
 /// Bytes of the old file that are freed at once.
@@ -48,6 +51,50 @@ pub(super) struct Rewrite {
     /// Its last key that was copied.
     after: Option<Vec<u8>>,
     switch_tries: u32,
+}
+
+impl Rewrite {
+    fn begin(
+        store: &Path,
+        names: &[&str],
+        options: &LmdbOptions,
+        lock: Option<Arc<DirectoryLock>>,
+    ) -> Result<Self, StorageError> {
+        // LMDB's binding knows an environment by the path at which it was opened, also after the rename.
+        let folder = Folder(store.join(format!("{FOLDER_PREFIX}{:x}", rand::random::<u64>())));
+        fs::create_dir(&folder.0).map_err(|e| failed_io("making a folder for the new file", e))?;
+        let new = LmdbTable::open(&folder.0, names, options, lock)?;
+        Ok(Self { new, _folder: folder, table: 0, after: None, switch_tries: 0 })
+    }
+
+    /// Returns false, and copies nothing, if the piece's keys are out of order.
+    fn copy_piece(&mut self, old: &impl TableStore) -> Result<bool, StorageError> {
+        let (table, mut rows, mut size) = (TableId(self.table), Vec::new(), WriteSize::default());
+        let from = self.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        old.read()?.scan(table, from, Bound::Unbounded, false, &mut |key, value| {
+            size.add(key, value);
+            rows.push((key.to_vec(), value.to_vec()));
+            size.bytes < PIECE_BYTES
+        })?;
+        let keys = self.after.iter().chain(rows.iter().map(|(key, _)| key));
+        if !keys.is_sorted_by(|left, right| left < right) {
+            return Ok(false);
+        }
+        let is_end = size.bytes < PIECE_BYTES;
+        // Rows that are appended copy no pages.
+        let size = WriteSize { bytes: size.bytes + size.operations * 16, operations: 1, ..size };
+        self.new.write(size, &mut |write| {
+            rows.iter().try_for_each(|(key, value)| write.append(table, key, value))
+        })?;
+        self.after = rows.pop().map(|(key, _)| key).filter(|_| !is_end);
+        self.table += usize::from(is_end);
+        Ok(true)
+    }
+}
+
+fn damaged(file: &Path, flaw: &str) -> StorageError {
+    let what = format!("{} is damaged: {flaw}", file.display());
+    failed_io("copying the rows", io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
 /// Deleted when it is dropped.
@@ -97,7 +144,7 @@ impl LmdbTable {
     ///
     /// # Errors
     /// [`StorageError::Full`] if the disk has no room for a copy of the pages in use. [`StorageError::Io`] if the store was
-    /// closed, or the copy has failed. The old file stays in use then.
+    /// closed, or the copy has failed. The old file stays in use then. Damage also makes the store [suspect](Self::is_suspect).
     pub fn defragment(&self) -> Result<(), StorageError> {
         let _alone = self.inner.defragmenting.lock().unwrap_or_else(PoisonError::into_inner);
         let mut goes_on = self.begin_rewrite()?;
@@ -137,13 +184,8 @@ impl LmdbTable {
         if !is_worth {
             return Ok(false);
         }
-        // LMDB's binding knows an environment by the path at which it was opened, also after the rename.
-        let folder =
-            Folder(self.folder().join(format!("{FOLDER_PREFIX}{:x}", rand::random::<u64>())));
-        fs::create_dir(&folder.0).map_err(|e| failed_io("making a folder for the new file", e))?;
         let names: Vec<&str> = self.inner.names.iter().map(String::as_str).collect();
-        let new = Self::open(&folder.0, &names, &self.inner.options, lock)?;
-        let rewrite = Rewrite { new, _folder: folder, table: 0, after: None, switch_tries: 0 };
+        let rewrite = Rewrite::begin(self.folder(), &names, &self.inner.options, lock)?;
         writing.rewrite = Some(Ok(rewrite));
         Ok(true)
     }
@@ -154,7 +196,7 @@ impl LmdbTable {
         let closed = || Err(failed_io("defragmenting a store that was closed", Errno::BADF.into()));
         let mut rewrite = writing.rewrite.take().unwrap_or_else(closed)?;
         if rewrite.table < self.inner.names.len() {
-            self.copy_piece(&mut rewrite)?;
+            self.copy_checked(&mut rewrite)?;
         } else if let Some(old) = self.switch_to(&mut rewrite)? {
             writing.reserved = rewrite.new.writing().reserved;
             // To free a large file takes long: writers need not wait for it.
@@ -166,24 +208,48 @@ impl LmdbTable {
         Ok(true)
     }
 
-    fn copy_piece(&self, rewrite: &mut Rewrite) -> Result<(), StorageError> {
-        let (table, mut rows, mut size) =
-            (TableId(rewrite.table), Vec::new(), WriteSize::default());
-        let from = rewrite.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.read()?.scan(table, from, Bound::Unbounded, false, &mut |key, value| {
-            size.add(key, value);
-            rows.push((key.to_vec(), value.to_vec()));
-            size.bytes < PIECE_BYTES
-        })?;
-        let is_end = size.bytes < PIECE_BYTES;
-        // Rows that are appended copy no pages.
-        let size = WriteSize { bytes: size.bytes + size.operations * 16, operations: 1, ..size };
-        rewrite.new.write(size, &mut |write| {
-            rows.iter().try_for_each(|(key, value)| write.append(table, key, value))
-        })?;
-        rewrite.after = rows.pop().map(|(key, _)| key).filter(|_| !is_end);
-        rewrite.table += usize::from(is_end);
-        Ok(())
+    fn copy_checked(&self, rewrite: &mut Rewrite) -> Result<(), StorageError> {
+        let table = rewrite.table;
+        let flaw = if !rewrite.copy_piece(self)? {
+            OUT_OF_ORDER
+        } else if rewrite.table > table && rewrite.new.row_count(table)? != self.row_count(table)? {
+            // A damaged key can also make a piece begin too late.
+            "a table has other rows than it counts"
+        } else {
+            return Ok(());
+        };
+        self.suspect();
+        tracing::error!(file = %self.path().display(), flaw, "a defragmentation has met damage");
+        Err(damaged(self.path(), flaw))
+    }
+
+    fn row_count(&self, table: usize) -> Result<u64, StorageError> {
+        let read = self.read()?;
+        let count = read.inside.tables[table].len(&read.txn);
+        count.map_err(|e| super::failed("counting rows", e))
+    }
+
+    /// Replaces the file of the closed store in `path` by a copy of its tables, which must have passed the page check.
+    /// The old free list is not read.
+    pub(crate) fn rebuild(
+        path: &Path,
+        names: &[&str],
+        options: &LmdbOptions,
+    ) -> Result<(), StorageError> {
+        remove_leftovers(path);
+        let file = path.join("data.mdb");
+        let old = ReadOnlyTable::open(path, names)?;
+        let mut rewrite = Rewrite::begin(path, names, options, None)?;
+        while rewrite.table < names.len() {
+            if !rewrite.copy_piece(&old)? {
+                return Err(damaged(&file, OUT_OF_ORDER));
+            }
+        }
+        drop(old);
+        rewrite.new.close();
+        fs::rename(rewrite.new.path(), file)
+            .and_then(|()| File::open(path)?.sync_all())
+            .map_err(|e| failed_io("replacing the file", e))
     }
 
     /// Brings the rows that were copied already up to date. A failure ends the defragmentation, and nothing else.

@@ -243,3 +243,37 @@ fn a_stale_meta_page_fails_reads_and_writes() {
     assert!(table.read().is_err() && table.append(TableId(0), b"b", b"").is_err());
     assert!(table.is_suspect() && table.check_pages(&|| false).unwrap().unwrap().is_fatal);
 }
+
+/// Small rows share a piece. A large one ends its piece, so the next would begin behind the damaged key.
+#[test]
+fn a_defragmentation_names_a_damaged_key_and_makes_the_store_suspect() {
+    use std::os::unix::fs::FileExt;
+
+    for value_bytes in [1, 256 << 10] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = with_free_pages(dir.path());
+        for key in [b"row one", b"row six", b"row two"] {
+            store.append(TableId(1), key, &vec![7; value_bytes]).unwrap();
+        }
+        let offset = {
+            let read = store.read().unwrap();
+            let mut address = 0;
+            let mut first = |key: &[u8], _: &[u8]| {
+                address = key.as_ptr().addr();
+                false
+            };
+            read.scan(TableId(1), Bound::Unbounded, Bound::Unbounded, false, &mut first).unwrap();
+            address % 4096
+        };
+        // To search at every offset would take seconds.
+        let bytes = fs::read(store.path()).unwrap();
+        let file = File::options().write(true).open(store.path()).unwrap();
+        for at in (offset..bytes.len()).step_by(4096) {
+            if bytes[at..].starts_with(b"row one") {
+                file.write_all_at(b"z", at as u64).unwrap();
+            }
+        }
+        let error = polyraft_core::error::with_causes(&store.defragment().unwrap_err());
+        assert!(error.contains("data.mdb is damaged") && store.is_suspect(), "{error}");
+    }
+}

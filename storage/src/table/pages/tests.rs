@@ -85,3 +85,35 @@ fn no_flipped_bit_hides_a_row_unnoticed_or_ends_a_reader() {
     }
     assert!(fatal > 20 && other > 20, "{fatal} fatal, {other} other");
 }
+
+#[test]
+fn a_start_rebuilds_a_zeroed_free_list() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = polyraft_core::ids::NodeId::new(1);
+    let start =
+        || crate::Storage::open(dir.path(), &crate::StorageOptions::tiny(), "blue", node).unwrap();
+    start().state.table().append(ROWS, b"the first row", b"value").unwrap();
+    for name in ["log/data.mdb", "state/data.mdb"] {
+        let file = File::options().read(true).write(true).open(dir.path().join(name)).unwrap();
+        let Meta { free, page_bytes, .. } = Meta::read(&file).unwrap();
+        file.write_all_at(&vec![0; page_bytes as usize], free.root * page_bytes).unwrap();
+    }
+    let storage = start();
+    let state = storage.state.table();
+    state.append(ROWS, b"the other row", b"value").unwrap();
+    assert_eq!(state.read().unwrap().get(ROWS, b"the first row").unwrap(), Some(&b"value"[..]));
+    assert_eq!(state.check_pages(&|| false).unwrap(), None);
+}
+
+#[test]
+fn stale_tables_do_not_pass_for_a_damaged_free_list() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.append(ROWS, b"a", b"value").unwrap();
+    let file = File::open(store.path()).unwrap();
+    let tables = Meta::read(&file).unwrap().tables;
+    store.append(ROWS, b"b", b"value").unwrap();
+    let meta = Meta { tables, ..Meta::read(&file).unwrap() };
+    let found = verdict(store.path(), walk(&file, &meta, &NAMES, &|| false)).unwrap().unwrap();
+    assert!(found.is_fatal && !found.is_in_free_list, "{found}");
+}
