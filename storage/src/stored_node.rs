@@ -25,8 +25,8 @@ use polyraft_core::proposals::batch::{self, Batch, BatchDecodeError};
 
 use crate::REDO_TABLES;
 use crate::data_dir::fence_file::FenceFile;
-use crate::data_dir::identity::{self, DirectoryLock, IdentityError, REDO_FILE};
-use crate::data_dir::inspection;
+use crate::data_dir::identity::{self, DirectoryLock, IdentityError};
+use crate::data_dir::{inspection, pairing, set_aside};
 use crate::file_store::DiskFiles;
 use crate::journal::{Journal, JournalOptions, LOG_TABLES};
 use crate::redo::{BLOCK_BYTES, Block, BlockFile, Redo};
@@ -44,6 +44,7 @@ const READ_BYTES: usize = 4 << 20;
 pub struct StoredNode {
     owner: Option<(String, NodeId)>,
     damage: Vec<String>,
+    set_aside: Vec<PathBuf>,
     fences: Fences,
     log: Option<Journal<Redo<ReadOnlyTable, ReadOnlyFile>>>,
     state: Option<TableStateStore<ReadOnlyTable>>,
@@ -170,18 +171,31 @@ impl StoredNode {
             }
             Err(error) => return Err(error.into()),
         };
-        damage.extend(crate::data_dir::pairing::mismatch(dir).map(|error| error.to_string()));
+        let [log_dir, state_dir] = ["log", "state"].map(|store| set_aside::store_apart(dir, store));
+        if log_dir.is_none() && state_dir.is_none() {
+            damage.extend(pairing::mismatch(dir).map(|error| error.to_string()));
+        }
+        let log_dir = log_dir.unwrap_or_else(|| dir.join("log"));
+        let state_dir = state_dir.unwrap_or_else(|| dir.join("state"));
         damage.extend(inspection::damaged_small_files(dir).map(|error| error.to_string()));
-        let log = open_store(&dir.join("log"), &LOG_TABLES, &mut damage, |table| {
-            let redo = Redo::open(table, REDO_TABLES, dir.join(REDO_FILE).as_path(), 0)?;
+        let log = open_store(&log_dir, &LOG_TABLES, &mut damage, |table| {
+            let redo = Redo::open(table, REDO_TABLES, log_dir.join("redo").as_path(), 0)?;
             Journal::open(redo, JournalOptions::default())
         })?;
-        let state = open_store(&dir.join("state"), &STATE_TABLES, &mut damage, |table| {
-            let files = DiskFiles::read_only(&dir.join("state").join(DIRECTORY));
+        let state = open_store(&state_dir, &STATE_TABLES, &mut damage, |table| {
+            let files = DiskFiles::read_only(&state_dir.join(DIRECTORY));
             Ok(TableStateStore::with_files(table, Arc::new(files)))
         })?;
         let fences = FenceFile::new(dir).load().unwrap_or_default();
-        Ok(Self { owner, damage, fences, log, state, _lock: lock })
+        Ok(Self {
+            owner,
+            damage,
+            set_aside: set_aside::folders(dir),
+            fences,
+            log,
+            state,
+            _lock: lock,
+        })
     }
 
     /// The cluster's name and the node, unless the file `identity` is lost or damaged.
@@ -192,6 +206,11 @@ impl StoredNode {
     /// The files that are lost or damaged, one sentence each. Damage of single groups is in [`StoredReplica::damage`].
     pub fn damage(&self) -> &[String] {
         &self.damage
+    }
+
+    /// The folders `stale-*`, which hold earlier data of the node. Each can be opened like a data directory.
+    pub fn set_aside(&self) -> &[PathBuf] {
+        &self.set_aside
     }
 
     /// Why the whole node was taken out of service, if it was.
@@ -326,7 +345,7 @@ fn open_store<T>(
         return Ok(None);
     };
     damage.extend(found.as_ref().map(ToString::to_string));
-    if found.is_some_and(|found| found.is_fatal) {
+    if found.is_some_and(|found| found.is_fatal && !found.is_in_free_list) {
         return Ok(None);
     }
     Ok(noted(ReadOnlyTable::open(dir, tables).and_then(open), dir.display(), damage))

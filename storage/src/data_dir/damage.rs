@@ -49,7 +49,8 @@ pub fn may_serve(dir: &Path, is_fatal: bool, is_log: bool) -> bool {
     !is_unsafe || is_accepted(dir)
 }
 
-fn is_accepted(dir: &Path) -> bool {
+/// Whether an operator has accepted the damage. Nothing is deleted for damage then. May block.
+pub fn is_accepted(dir: &Path) -> bool {
     dir.join(ACCEPT_FILE).exists()
 }
 
@@ -105,6 +106,7 @@ mod tests {
     use super::*;
     use crate::data_dir::cluster_file::ClusterFile;
     use crate::data_dir::peer_register::FilePeerRegister;
+    use crate::data_dir::stale_folder::StaleFolder;
     use crate::stored_node::StoredNode;
     use crate::table::{TableId, TableStore};
     use crate::{Storage, StorageOptions};
@@ -212,5 +214,29 @@ mod tests {
         FilePeerRegister::new(dir.path()).started(2, 0).unwrap();
         fs::write(dir.path().join("identity"), stale).unwrap();
         assert_eq!(start(dir.path()), Some(3));
+    }
+
+    #[test]
+    fn stale_stores_are_inspected_and_deleted_on_both_disks_and_still_count_for_a_day() {
+        let (member, disk) = (member_of(3), tempfile::tempdir().unwrap());
+        let (dir, log) = (member.path(), disk.path().join("log"));
+        fs::rename(dir.join("log"), &log).unwrap();
+        std::os::unix::fs::symlink(&log, dir.join("log")).unwrap();
+        assert_eq!(start(dir), Some(2));
+        File::options().write(true).open(log.join("data.mdb")).unwrap().set_len(8192).unwrap();
+        assert_eq!(start(dir), Some(1));
+
+        assert_eq!(StoredNode::open(dir).unwrap().set_aside(), [dir.join("stale-1")]);
+        let found = StoredNode::open(&dir.join("stale-1")).unwrap().damage().to_vec();
+        assert!(found.len() == 1 && found[0].contains("cut short"), "{found:?}");
+
+        let stale = StaleFolder::all(dir).pop().unwrap();
+        assert_eq!(stale.owner().unwrap().nodes.len(), 3);
+        stale.delete_stores().unwrap();
+        assert!(StaleFolder::all(dir).is_empty() && !log.join("stale-1/redo").exists());
+        assert!(obstacle(dir).unwrap().contains("a day"));
+        assert_eq!(start(dir), Some(2));
+        File::create(dir.join(ACCEPT_FILE)).unwrap();
+        assert!(stale.owner().is_err());
     }
 }

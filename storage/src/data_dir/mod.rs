@@ -10,6 +10,7 @@
 //! DIR/*/pair              which log has which state    pairing
 //! DIR/copies/             the small files once more    small_file
 //! DIR/damaged, stopped    what the next start does     damage
+//! DIR/stale-N/            data that was set aside      set_aside, stale_folder
 //! ```
 //!
 //! Not here: the log ([`crate::journal`]) and the state ([`crate::state`]).
@@ -22,6 +23,7 @@ pub mod identity;
 pub mod inspection;
 pub mod pairing;
 pub mod peer_register;
-mod set_aside;
+pub(crate) mod set_aside;
 pub(crate) mod small_file;
+pub mod stale_folder;
 pub(crate) mod starts_file;

@@ -8,7 +8,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::data_dir::{fence_file, small_file};
@@ -21,11 +21,25 @@ const PREFIX: &str = "stale-";
 
 /// Whether a folder that was set aside has changed within `period`. One of an unknown age counts.
 pub(super) fn has_happened_within(dir: &Path, period: Duration) -> bool {
-    let age = |entry: &fs::DirEntry| entry.metadata().ok()?.modified().ok()?.elapsed().ok();
-    fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| {
-        entry.file_name().to_string_lossy().starts_with(PREFIX)
-            && age(&entry).is_none_or(|age| age < period)
-    })
+    let age = |folder: &Path| folder.symlink_metadata().ok()?.modified().ok()?.elapsed().ok();
+    folders(dir).iter().any(|folder| age(folder).is_none_or(|age| age < period))
+}
+
+/// The folders `stale-*` of a data directory, by name.
+pub(crate) fn folders(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let named = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
+    let mut folders = Vec::from_iter(named.map(|entry| entry.path()));
+    folders.sort();
+    folders
+}
+
+/// Where a store of the folder `stale-N` is, if it has stayed on a disk of its own.
+pub(crate) fn store_apart(folder: &Path, store: &str) -> Option<PathBuf> {
+    let folder = folder.canonicalize().ok()?;
+    let name = folder.file_name().filter(|name| name.to_string_lossy().starts_with(PREFIX))?;
+    let apart = folder.parent()?.join(store).join(name);
+    (apart.is_dir() && !folder.join(store).exists()).then_some(apart)
 }
 
 /// Moves the node's data into a folder of its own.

@@ -127,6 +127,9 @@ fn node_text(node: &StoredNode, replicas: &[StoredReplica], is_verified: bool) -
             false => "no damage was met; --verify reads every entry and value".to_owned(),
         });
     }
+    for folder in node.set_aside() {
+        findings.push(format!("set aside, and not inspected: {}", folder.display()));
+    }
     let _ = write!(text, "{}\n{}\n", table.text(), findings.join("\n"));
     text
 }
@@ -147,6 +150,7 @@ fn node_json(node: &StoredNode, replicas: &[StoredReplica], is_verified: bool) -
         "verified": is_verified,
         "fenced": node.fenced(),
         "damage": node.damage(),
+        "set_aside": Value::from_iter(node.set_aside().iter().map(|it| it.display().to_string())),
         "groups": Value::from_iter(replicas.iter().map(replica_json)),
     })
 }
