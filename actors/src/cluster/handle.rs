@@ -12,6 +12,7 @@ use polyraft_core::time::Moment;
 use crate::cluster::lost_data::LostData;
 use crate::cluster::registry_calls::RegistryCalls;
 use crate::cluster::registry_view::RegistryView;
+use crate::cluster::store_damage::StoreDamage;
 
 /// Shared by the actors of one node.
 #[derive(Default)]
@@ -29,6 +30,7 @@ pub(crate) struct ClusterHandle {
     pub apart: Mutex<BTreeSet<GroupId>>,
     /// The replicas that the reconciler has last asked to have repaired.
     pub damaged: tokio::sync::watch::Sender<Vec<(GroupId, ReplicaId)>>,
+    pub store_damage: StoreDamage,
     /// When the last complete round of the scrub ended.
     pub scrubbed: Mutex<Option<Moment>>,
     /// Held during a change of topics or layouts.

@@ -7,3 +7,4 @@ pub mod lost_data;
 pub mod registry_calls;
 pub mod registry_pool;
 pub mod registry_view;
+pub mod store_damage;

@@ -10,6 +10,7 @@ pub mod leader_calls;
 pub mod machine_calls;
 pub mod maintenance;
 pub mod metadata_calls;
+pub mod other_copies;
 pub mod readiness;
 pub mod reconciler;
 pub mod registry_client;

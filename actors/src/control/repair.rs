@@ -120,7 +120,13 @@ impl Repair {
         self.parts.directory.leaders.of(self.group).map(|led| led.leader)
     }
 
+    fn check_store(&self) -> Outcome<()> {
+        let admitted = self.parts.store_damage().admit_repair(self.group, self.replica);
+        admitted.map_err(|why| Unavailable(why.into()))
+    }
+
     async fn attempt(&mut self, cell: Arc<GroupCell>) -> Outcome<()> {
+        self.check_store()?;
         let leader = self.leader().ok_or_else(|| Unavailable("no leader is reported".into()))?;
         if !Mutation::SourceUnverified.is_on() {
             self.verify(leader).await?;
@@ -134,6 +140,8 @@ impl Repair {
             return Err(Unavailable("the leader has changed".into()));
         }
         self.cell().ok_or_else(|| Unavailable(NOT_NEEDED.into()))?;
+        // The verification may have taken hours.
+        self.check_store()?;
         registry_client::tell(parts, Command::ReplaceReplica { group, replica }).await?;
         Ok(())
     }

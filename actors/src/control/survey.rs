@@ -111,6 +111,6 @@ pub(crate) fn inventory(parts: &NodeParts) -> Inventory {
         would_bootstrap: parts.would_bootstrap,
         replicas: held.collect(),
         fixed: fixed.map(|(group, _)| group).collect(),
-        bad_blocks: bad_blocks.sum(),
+        bad_blocks: bad_blocks.sum::<u64>() + u64::from(parts.store_damage().flaw().is_some()),
     }
 }

@@ -31,6 +31,7 @@ use crate::cluster::bootstrap::{BootstrapPorts, Bootstrapper};
 use crate::cluster::cluster_memory::ClusterMemory;
 use crate::cluster::handle::ClusterHandle;
 use crate::cluster::registry_view::RegistryView;
+use crate::cluster::store_damage::StoreDamage;
 #[doc(hidden)]
 pub use crate::deprecated::FaultDeskMailbox;
 use crate::directory::Directory;
@@ -464,6 +465,11 @@ impl NodeParts {
         cell.publish_health(Health::Faulted(reason.clone()));
         cell.retire();
         cell.raise(GroupEvent::GroupFaulted { reason });
+    }
+
+    /// What is known of damage to the stores as a whole.
+    pub fn store_damage(&self) -> &StoreDamage {
+        &self.slots.cluster.store_damage
     }
 
     /// Takes every group out of service: a leader that can no longer persist would keep the others

@@ -17,6 +17,7 @@ mod machines;
 mod membership;
 mod placement;
 mod replicas;
+mod stale_watch;
 mod storage;
 mod store_watch;
 mod topics;

@@ -192,3 +192,24 @@ async fn a_sole_replica_fails_only_the_reads_that_meet_its_damage() {
     }
     cluster.stop_all().await;
 }
+
+/// Goal: a flaw in the pages shows in the node's health although no replica has met it, and leaves a sole node ready.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_stays_in_use_reports_its_flaw() {
+    let mut cluster = Cluster::start(Shape::new(1, 1)).await;
+    cluster.stop(1).await;
+    let path = state_file(&cluster.data_dir(1));
+    let mut file = std::fs::read(&path).expect("it has stopped");
+    // LMDB's record of a table follows its name. This changes the count of rows in one that no group reads.
+    let names = file.windows(7).enumerate().filter(|(_, name)| *name == b"advance");
+    for at in Vec::from_iter(names.map(|(at, _)| at)) {
+        file[at + 7 + 34] ^= 1;
+    }
+    std::fs::write(path, file).expect("room");
+    cluster.start_node(1).await;
+    let node = cluster.node(1).clone();
+    wait_until(DEADLINE, "the check", || node.store_damage().is_some()).await;
+    wait_until(DEADLINE, "a ready node", || node.unready().is_empty()).await;
+    assert_eq!(node.health().await.nodes[&node.id()].bad_blocks, 1);
+    cluster.stop_all().await;
+}

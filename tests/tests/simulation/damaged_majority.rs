@@ -5,7 +5,9 @@ use std::ops::Bound::Unbounded;
 use std::time::Duration;
 
 use polyraft::{GroupId, Health};
+use polyraft_actors::control::other_copies;
 use polyraft_actors::control::scrub::verify_replica;
+use polyraft_core::cluster::cluster_map::ClusterMap;
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::ReplicaId;
@@ -77,13 +79,17 @@ fn rows(node: &MemoryNode, group: GroupId) -> Vec<(TableId, Vec<u8>)> {
     rows
 }
 
-async fn damage(cluster: &MemoryCluster, group: GroupId, nodes: &[u64]) {
+fn overwrite_row(cluster: &MemoryCluster, group: GroupId, nodes: &[u64]) {
     for node in nodes.iter().map(|id| cluster.node(*id)) {
         let (table, key) = rows(node, group).pop().expect("it was written to");
         let disk = &node.remains.disks.state;
         disk.write(WriteSize::default(), &mut |write| write.put(table, &key, b"no checksum fits"))
             .expect("it is in memory");
     }
+}
+
+async fn damage(cluster: &MemoryCluster, group: GroupId, nodes: &[u64]) {
+    overwrite_row(cluster, group, nodes);
     scrub(cluster, group, nodes).await;
 }
 
@@ -185,5 +191,34 @@ fn three_damaged_replicas_stop_and_say_so_and_keep_their_rows() {
             assert!(node.group(group).read_stale("").await.is_err());
             assert_eq!(rows(node, group).len(), 1);
         }
+    });
+}
+
+#[test]
+fn accepted_damage_is_not_repaired() {
+    with_group(async |cluster, group| {
+        let before = replicas(cluster, group);
+        let node = cluster.node(1);
+        node.parts.store_damage().set_accepted(true);
+        damage(cluster, group, &[1]).await;
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(replicas(cluster, group), before);
+        node.parts.store_damage().set_accepted(false);
+        wait_until("the repair", DEADLINE, || serves(node, group)).await;
+    });
+}
+
+#[test]
+fn an_earlier_directory_is_needed_unless_two_other_copies_are_sound() {
+    with_group(async |cluster, group| {
+        let parts = cluster.node(1).parts.clone();
+        let map = parts.cluster.map();
+        assert_eq!(other_copies::verify(&parts, &map).await, Ok(()));
+        other_copies::verify(&parts, &ClusterMap::default()).await.expect_err("another cluster");
+        // This keeps the damage there.
+        cluster.node(3).parts.store_damage().set_accepted(true);
+        overwrite_row(cluster, group, &[3]);
+        other_copies::verify(&parts, &map).await.expect_err("it meets the damage");
+        other_copies::verify(&parts, &map).await.expect_err("one other copy serves");
     });
 }

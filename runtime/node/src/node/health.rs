@@ -47,6 +47,12 @@ impl Node {
         scrub::damage(self.parts(), group)
     }
 
+    /// The known damage to the pages of a store that stays in use. Any replica here may meet it. By itself it does not make
+    /// the node unready. Never waits.
+    pub fn store_damage(&self) -> Option<String> {
+        self.parts().store_damage().flaw()
+    }
+
     /// How long ago the scrub finished reading this node's replicas; `None` if it has not since the node started. Never waits.
     pub fn scrub_age(&self) -> Option<Duration> {
         scrub::age(self.parts())

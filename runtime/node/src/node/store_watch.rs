@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use polyraft_actors::control::survey::survey;
 use polyraft_actors::control::version_raise;
+use polyraft_actors::messages::store_kind::StoreKind;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::cluster::fence::NodeFence;
@@ -31,6 +32,8 @@ use polyraft_storage::table::lmdb::LmdbTable;
 use polyraft_storage::table::open_files::OpenFiles;
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::{broadcast, watch};
+
+use crate::node::stale_watch::StaleWatch;
 
 /// Between two rounds.
 const ROUND: Duration = Duration::from_secs(1);
@@ -58,15 +61,24 @@ pub(super) struct Watched {
     pub restart: watch::Sender<Option<String>>,
 }
 
+impl Watched {
+    fn note_acceptance(&self) {
+        self.parts.store_damage().set_accepted(damage::is_accepted(&self.dir));
+    }
+}
+
 /// The watching thread; dropping this ends it.
 pub(super) struct StoreWatch {
     stop: Sender<()>,
     thread: JoinHandle<Watcher>,
+    stale: Option<StaleWatch>,
 }
 
 impl StoreWatch {
     /// Fails if there is no thread to be had.
     pub fn start(watched: Watched) -> io::Result<Self> {
+        watched.note_acceptance();
+        let stale = StaleWatch::start(watched.parts.clone(), &watched.dir)?;
         let (stop, stopped) = mpsc::channel();
         let watcher = Watcher {
             events: watched.parts.directory.subscribe(),
@@ -76,15 +88,17 @@ impl StoreWatch {
             is_check_due: false,
             cut_offs: 0,
             pause_ends: Instant::now(),
-            flaw: None,
         };
         let thread = Builder::new().name("polyraft-stores".to_owned()).spawn(|| watcher.run())?;
-        Ok(Self { stop, thread })
+        Ok(Self { stop, thread, stale })
     }
 
     /// Ends the thread and records a clean stop. Call it after the last write, while the stores are open. Blocks.
     pub fn finish(self) {
         drop(self.stop);
+        if let Some(stale) = self.stale {
+            stale.finish();
+        }
         match self.thread.join() {
             Ok(watcher) => watcher.note_stop(),
             Err(_) => tracing::error!("the store watch panicked"),
@@ -103,8 +117,6 @@ struct Watcher {
     /// Checks in a row that were cut off.
     cut_offs: u32,
     pause_ends: Instant,
-    /// Damage that the last check has found, and with which the node serves on.
-    flaw: Option<String>,
 }
 
 impl Watcher {
@@ -112,6 +124,7 @@ impl Watcher {
         let mut rounds = 0u64;
         while self.runs_after(ROUND) {
             rounds += 1;
+            self.watched.note_acceptance();
             if self.are_stores_in_use() {
                 self.raise_format_if_due();
                 if rounds.is_multiple_of(PAIRING_ROUNDS) {
@@ -194,16 +207,17 @@ impl Watcher {
     }
 
     /// Fails the store for damage that a start would not serve, and notes other damage. An error means that it was cut off.
-    fn check(&mut self) -> Result<(), StorageError> {
+    fn check(&self) -> Result<(), StorageError> {
         let Watched { parts, dir, tables: [log, state], .. } = &self.watched;
         let mut flaw = None;
-        for (table, is_log) in [(log, true), (state, false)] {
+        for (table, store) in [(log, StoreKind::Log), (state, StoreKind::State)] {
             match table.check_pages(&|| !self.runs_after(Duration::ZERO))? {
                 None => {}
-                Some(found) if damage::may_serve(dir, found.is_fatal, is_log) => {
-                    let obstacle = damage::obstacle(dir);
-                    tracing::error!(%found, obstacle, "the node serves on while it is needed");
-                    flaw = Some(found.what);
+                Some(found) if damage::may_serve(dir, found.is_fatal, store == StoreKind::Log) => {
+                    let obstacle =
+                        damage::obstacle(dir).unwrap_or("it waits until no group needs it");
+                    tracing::error!(%found, obstacle, "the damaged data directory stays in use");
+                    flaw = Some((store, found.what));
                 }
                 Some(found) => {
                     parts.storage_failed(found.what);
@@ -211,13 +225,13 @@ impl Watcher {
                 }
             }
         }
-        self.flaw = flaw;
+        parts.store_damage().set_flaw(flaw);
         Ok(())
     }
 
     fn leave_if_spared(&self) {
         let Watched { parts, dir, .. } = &self.watched;
-        let Some(flaw) = &self.flaw else { return };
+        let Some(flaw) = parts.store_damage().flaw() else { return };
         let is_due = rand::random_ratio(1, SURVEY_ROUNDS) && damage::obstacle(dir).is_none();
         if !is_due || !self.is_spared() {
             return;
@@ -226,7 +240,7 @@ impl Watcher {
         // left, and restarts with its data.
         parts.storage_failed(flaw.clone());
         if (0..CONFIRM_TRIES).any(|_| self.runs_after(ROUND) && self.is_spared())
-            && let Err(error) = damage::mark(dir, flaw)
+            && let Err(error) = damage::mark(dir, &flaw)
         {
             tracing::error!(%error, "the next start will not set the damaged data aside");
         }
@@ -271,7 +285,7 @@ impl Watcher {
         self.renew_pairing();
         let is_suspect = self.is_check_due || self.watched.tables.iter().any(LmdbTable::is_suspect);
         if !is_suspect
-            && self.flaw.is_none()
+            && self.watched.parts.store_damage().flaw().is_none()
             && let Err(error) = damage::note_clean_stop(&self.watched.dir)
         {
             tracing::warn!(%error, "the next start checks the whole state");

@@ -152,7 +152,7 @@ impl Facts {
         };
         match self.silent.iter().find(|(node, _)| !affected.is_empty() && is_needed(node)) {
             Some((_, Unavailable(why))) => Err(Refused(format!(
-                "{why}, and it may have data that the others lack: start it, or name it as dead"
+                "{why}, and it may have data that the others lack: start it, or name it as dead (`--dead`), also if it runs with a new disk"
             ))),
             Some((_, error)) => Err(error.clone()),
             None => Ok(affected),

@@ -36,7 +36,7 @@ pub(crate) async fn check(
     let unregistered = health.registry.as_ref().and_then(|registry| registry.unregistered());
     let damaged = health.nodes.iter().filter(|(_, seen)| seen.bad_blocks > 0);
     let damaged: BTreeSet<u64> = damaged.map(|(id, _)| id.get()).collect();
-    match (verdict(&view, &without, change_refusal::listed(&risks)), unregistered) {
+    let answer = match (verdict(&view, &without, change_refusal::listed(&risks)), unregistered) {
         ((StatusCode::OK, _), _) if is_bootstrapping => not_now(
             "the cluster has no registry yet, and cannot take a node back. It bootstraps one once all configured nodes run \
              and list the same nodes\n",
@@ -44,11 +44,21 @@ pub(crate) async fn check(
         ((StatusCode::OK, _), Some(late)) => not_now(&format!(
             "the registry is new, and waits until node {late} says which groups it stores\n"
         )),
-        ((StatusCode::OK, _), _) if without.is_empty() && !damaged.is_empty() => not_now(&format!(
-            "data on {} is damaged: `polyraft status` there names it\n",
-            wording::nodes(&damaged)
-        )),
         (verdict, _) => verdict,
+    };
+    if without.is_empty() { with_damage(answer, &damaged) } else { answer }
+}
+
+/// Adds the nodes with known damage to whatever else is wrong.
+fn with_damage(answer: Answer, damaged: &BTreeSet<u64>) -> Answer {
+    if damaged.is_empty() {
+        return answer;
+    }
+    let nodes = wording::nodes(damaged);
+    let line = format!("data on {nodes} is damaged: `polyraft status` there names it\n");
+    match answer {
+        (StatusCode::OK, _) => not_now(&line),
+        (status, text) => (status, format!("{text}{line}")),
     }
 }
 
@@ -153,5 +163,12 @@ mod tests {
         view.health_mut().out_of_service = Some("the cluster has removed node 1".into());
         view.set_state(1, "removed");
         assert_eq!([code(&view, &[1], ""), code(&view, &[2], "")], [200, 409]);
+    }
+
+    #[test]
+    fn damage_is_named_beside_other_troubles() {
+        let told = |answer| with_damage(answer, &BTreeSet::from([2])).1;
+        assert!(told((StatusCode::OK, "safe\n".into())).starts_with("not safe: data on node 2"));
+        assert!(told(not_now("a lack\n")).starts_with("not safe: a lack\ndata on node 2"));
     }
 }

@@ -17,7 +17,7 @@ pub struct StatusReport {
     /// Why it is not ready, as in `/readyz`; empty if it is.
     #[serde(default)]
     pub unready: Vec<String>,
-    /// A line for each replica with damage that is not repaired yet.
+    /// A line for each replica or store with damage that is not repaired yet.
     #[serde(default)]
     pub damage: Vec<String>,
     /// Since the scrub finished reading the node's replicas; none if it has not since the node started.
@@ -35,6 +35,7 @@ impl StatusReport {
             .filter(|(group, _)| *group != REGISTRY_GROUP)
             .chain([(REGISTRY_GROUP, "the registry")])
             .filter_map(|(group, name)| Some(format!("{name}: {}", node.damage(group)?)))
+            .chain(node.store_damage())
             .collect();
         let scrub_age_seconds = node.scrub_age().map(|age| age.as_secs());
         Self { report, fenced: node.fenced(), unready, damage, scrub_age_seconds }
