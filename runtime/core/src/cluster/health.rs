@@ -139,7 +139,7 @@ pub struct NodeHealth {
     /// Whether it has answered this survey, or cannot be asked. A link outlasts a killed node by seconds.
     pub has_answered: bool,
     /// Blocks of its state files that are known to be bad, and are not repaired yet. Reads of them fail there. A replica that
-    /// serves with damaged rows counts as one more.
+    /// serves with damaged rows counts as one more, and so does a store with damaged pages.
     pub bad_blocks: u64,
 }
 
