@@ -48,10 +48,12 @@ pub trait FileStore: fmt::Debug + Send + Sync {
     /// Makes all `writes` durable, with the names of new files. After an error any part of them may be written.
     /// A file that is missing, or ends before its write's offset, is an error.
     fn write(&self, writes: &[FileWrite]) -> io::Result<()>;
-    /// Replaces bytes within a file, durably and under all of its names. It neither creates nor extends one.
+    /// Replaces bytes of a file, durably and under all of its names. A short or missing file gets zeros before them.
     fn overwrite(&self, folder: Folder, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// All bytes of `range`.
     fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>>;
+    /// The length of a file; 0 if it is missing.
+    fn length(&self, folder: Folder, file: u64) -> io::Result<u64>;
     /// The folders that exist.
     fn folders(&self) -> io::Result<Vec<Folder>>;
     /// The files of a folder with their lengths; none if it does not exist.

@@ -6,7 +6,7 @@
 //!
 //! Promise: it needs no leader, and neither replica has to be in service. Only bytes that match this replica's own checksums are
 //! written. A block that no peer has stays noted and is asked for again, since a peer may return.
-//! Not here: short and missing files, for which the replica is replaced (`repair`).
+//! A short or missing file is a run of bad blocks, of which the store reports the last.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -61,8 +61,8 @@ pub(super) async fn answer(parts: &NodeParts, call: ReadBlock) -> Outcome<Bytes>
         return Err(Refused(format!("bytes {start} to {end} are no block")));
     }
     let read = with_files(parts, move |files| files.stored(GroupId::new(group), file, start..end));
-    // No alarm: this replica may be behind, or have removed the file.
-    read.await.map(Bytes::from).map_err(|why| why.about("it lacks the block"))
+    // A replica that is behind, or has removed the file, answers zeros.
+    read.await.map(Bytes::from).map_err(|why| why.about("it cannot read the block"))
 }
 
 /// The repair of one replica's blocks.
@@ -73,45 +73,62 @@ pub(super) struct BlockRepair<'a> {
 }
 
 impl BlockRepair<'_> {
-    /// Repairs one block. Returns whether it was bad.
-    pub async fn mend(&self, block: Block) -> Outcome<bool> {
+    /// Repairs one block, if it is bad.
+    pub async fn mend(&self, block: Block) -> Outcome<()> {
         let Some(span) = self.span_if_bad(block).await? else {
             self.cell.forget_bad_block(block, false);
-            return Ok(false);
+            return Ok(());
         };
         self.cell.note_bad_block(block);
-        let mut report = format!("{block} is bad, and no peer has repaired it");
-        let nodes = positions::nodes_of(self.parts, self.group);
-        for peer in nodes.into_iter().filter(|node| *node != self.parts.node) {
-            match self.mend_from(peer, block, span.clone()).await {
-                Ok(()) => {
-                    tracing::warn!(group = %self.group, %block, %peer, "a state file is repaired");
-                    self.cell.forget_bad_block(block, true);
-                    return Ok(true);
-                }
-                Err(why) => report = format!("{report}; from node {peer}: {why}"),
-            }
-        }
-        Err(Unavailable(report))
+        self.mend_from_any(&mut self.peers(), block, span).await?;
+        tracing::warn!(group = %self.group, %block, "a state file is repaired");
+        self.cell.forget_bad_block(block, true);
+        Ok(())
     }
 
     /// Tries every noted block and its bad neighbours, and returns the first error. Later blocks come first: the repair of
     /// each restores the checksum that the one before it must match.
     async fn mend_noted(&self) -> Outcome<()> {
         let mut outcome = Ok(());
-        let mut waiting = self.cell.bad_blocks();
         let mut tried = None;
-        while let Some(noted) = waiting.pop_last() {
-            for number in (noted.number..=self.end_of_run(noted, tried).await).rev() {
-                let mended = self.mend(Block::new(noted.file, number)).await;
-                if mended == Ok(true) && number == noted.number && number > 0 {
-                    waiting.insert(Block::new(noted.file, number - 1));
-                }
-                outcome = outcome.and(mended.map(drop));
-            }
+        for noted in self.cell.bad_blocks().into_iter().rev() {
+            let last = self.end_of_run(noted, tried).await;
+            outcome = outcome.and(self.mend_run(noted, last).await);
             tried = Some(noted);
         }
         outcome
+    }
+
+    /// Tries the blocks from `last` back to `noted`, and goes on for as long as it repairs one. `noted` stands for them all
+    /// meanwhile, so a whole file is reported once, and without a break.
+    async fn mend_run(&self, noted: Block, last: u64) -> Outcome<()> {
+        let mut peers = self.peers();
+        let mut repaired = 0_u64;
+        let mut lowest_failure = None;
+        for number in (0..=last).rev() {
+            let block = Block::new(noted.file, number);
+            let was_bad = match self.span_if_bad(block).await {
+                Ok(Some(span)) => self.mend_from_any(&mut peers, block, span).await.map(|()| true),
+                unchanged => unchanged.map(|_| false),
+            };
+            let is_repaired = was_bad == Ok(true);
+            repaired += u64::from(is_repaired);
+            if let Err(why) = was_bad {
+                lowest_failure = Some((block, why));
+            }
+            if !is_repaired && number <= noted.number {
+                break;
+            }
+        }
+        if repaired > 0 {
+            tracing::warn!(group = %self.group, block = %noted, repaired, "a state file is repaired");
+        }
+        if lowest_failure.as_ref().is_none_or(|(block, _)| *block != noted) {
+            self.cell.forget_bad_block(noted, repaired > 0);
+        }
+        let Some((block, why)) = lowest_failure else { return Ok(()) };
+        self.cell.note_unrepaired(block);
+        Err(why)
     }
 
     /// The number of the last of the bad blocks that follow `block` without a gap, and lie before `limit`.
@@ -123,6 +140,28 @@ impl BlockRepair<'_> {
             }
             block = next;
         }
+    }
+
+    fn peers(&self) -> Vec<NodeId> {
+        let nodes = positions::nodes_of(self.parts, self.group);
+        nodes.into_iter().filter(|node| *node != self.parts.node).collect()
+    }
+
+    /// A peer that fails goes to the end of `peers`, so that a silent one does not delay each block of a run.
+    async fn mend_from_any(
+        &self,
+        peers: &mut [NodeId],
+        block: Block,
+        span: Range<u64>,
+    ) -> Outcome<()> {
+        let mut report = format!("{block} is bad, and no peer has repaired it");
+        for _ in 0..peers.len() {
+            let peer = peers[0];
+            let Err(why) = self.mend_from(peer, block, span.clone()).await else { return Ok(()) };
+            report = format!("{report}; from node {peer}: {why}");
+            peers.rotate_left(1);
+        }
+        Err(Unavailable(report))
     }
 
     async fn mend_from(&self, peer: NodeId, block: Block, span: Range<u64>) -> Outcome<()> {
@@ -144,7 +183,10 @@ impl BlockRepair<'_> {
             let Some(end) = files.end(group, block.file)? else { return Ok(None) };
             let Some(span) = block.span(end) else { return Ok(None) };
             let bytes = files.stored(group, block.file, span.clone())?;
-            Ok((!block.is_sound(end, &bytes)).then_some(span))
+            // A file that was removed meanwhile reads as zeros.
+            let is_bad = block.checked(group, end, bytes).is_none()
+                && files.end(group, block.file)?.is_some();
+            Ok(is_bad.then_some(span))
         });
         checked.await
     }

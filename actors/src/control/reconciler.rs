@@ -93,9 +93,7 @@ impl Reconciler {
         self.parts.save_fences();
         self.parts.slots.transfers.sweep();
         scrub::record_age(&self.parts);
-        for (group, damage) in self.parts.state.take_damage() {
-            self.parts.heed_damage(group, &damage);
-        }
+        self.parts.heed_store_damage();
         if self.is_reconciling || self.parts.is_stopping() || self.parts.fencing.of_node().is_some()
         {
             return;

@@ -71,6 +71,11 @@ pub fn damage(parts: &NodeParts, group: GroupId) -> Option<String> {
     })
 }
 
+/// For how long the repair of a state file has been failing; `None` if it has no known bad block on this node.
+pub fn file_damage(parts: &NodeParts, group: GroupId, file: u64) -> Option<Duration> {
+    parts.directory.group(group)?.unrepaired_for(file)
+}
+
 fn damage_that_faults(parts: &NodeParts, group: GroupId) -> Option<String> {
     let cell = parts.directory.group(group)?;
     let (health, replica) = cell.with_status(|status| (status.health.clone(), status.replica));

@@ -1,31 +1,39 @@
 //! Bad blocks: those of a replica's state files that reads have met, until they are repaired. Also the damaged rows of a
 //! replica that stays in service.
 //!
-//! They are kept in memory only. After a restart the next read or scrub finds them again.
+//! They are kept in memory only. After a restart a read, the scrub or the check of each last block finds them again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
 
 use polyraft_core::ports::StorageError;
 use polyraft_core::ports::files::Block;
+use tokio::time::Instant;
 
 use super::{Directory, GroupCell};
 use crate::messages::store_kind::{StoreKind, count_damage};
 
-/// Of one replica. Beyond these, only the scrub repairs a block.
+/// Of one replica. Beyond these only one block of each file is noted, so that a lost folder is repaired whole.
 const BLOCKS_MAX: usize = 1_024;
 
 /// Those of one replica.
 #[derive(Default)]
 pub(super) struct BadBlocks {
-    blocks: BTreeSet<Block>,
+    /// Each with the time at which its repair first failed.
+    blocks: BTreeMap<Block, Option<Instant>>,
     /// The one for which the replica is out of service: its machine needed it in `open` or `apply`.
     stopped_by: Option<Block>,
     /// Whether one was repaired since the replica last resumed. If not, it would only stop again.
     has_progress: bool,
     /// The first damage of another kind with which it stays in service.
     other: Option<String>,
+}
+
+fn blocks_of(file: u64) -> RangeInclusive<Block> {
+    Block::new(file, 0)..=Block::new(file, u64::MAX)
 }
 
 impl GroupCell {
@@ -64,15 +72,33 @@ impl GroupCell {
 
     /// The blocks that wait for their repair.
     pub(crate) fn bad_blocks(&self) -> BTreeSet<Block> {
-        self.blocks().blocks.clone()
+        self.blocks().blocks.keys().copied().collect()
+    }
+
+    /// For how long the repair of a file has been failing; `None` if it has no known bad block.
+    pub(crate) fn unrepaired_for(&self, file: u64) -> Option<Duration> {
+        let known = self.blocks();
+        let failures = known.blocks.range(blocks_of(file)).map(|(_, failed)| *failed);
+        failures.map(|failed| failed.map_or(Duration::ZERO, |at| at.elapsed())).max()
+    }
+
+    /// No peer has repaired this block.
+    pub(crate) fn note_unrepaired(&self, block: Block) {
+        self.note_bad_block(block);
+        if let Some(failed) = self.blocks().blocks.get_mut(&block) {
+            failed.get_or_insert_with(Instant::now);
+        }
     }
 
     /// Has a block repaired. It is logged and counted once, however many reads meet it.
     pub(crate) fn note_bad_block(&self, block: Block) {
         let mut known = self.blocks();
-        let is_new = known.blocks.len() < BLOCKS_MAX && known.blocks.insert(block);
-        drop(known);
+        let has_room = known.blocks.len() < BLOCKS_MAX
+            || known.blocks.range(blocks_of(block.file)).next().is_none();
+        let is_new = has_room && !known.blocks.contains_key(&block);
         if is_new {
+            known.blocks.insert(block, None);
+            drop(known);
             tracing::error!(group = %self.group, %block, "a state file is damaged");
             count_damage(StoreKind::State, 1);
             self.news.bad_block.notify_one();
@@ -92,7 +118,7 @@ impl GroupCell {
     pub(crate) fn forget_bad_block(&self, block: Block, is_repaired: bool) {
         let mut known = self.blocks();
         known.has_progress |= is_repaired;
-        if known.blocks.remove(&block) {
+        if known.blocks.remove(&block).is_some() {
             self.news.changed();
         }
     }
@@ -101,7 +127,7 @@ impl GroupCell {
     pub(crate) fn take_repaired(&self) -> bool {
         let mut known = self.blocks();
         let is_repaired = known.has_progress
-            && known.stopped_by.is_some_and(|block| !known.blocks.contains(&block));
+            && known.stopped_by.is_some_and(|block| !known.blocks.contains_key(&block));
         if is_repaired {
             (known.stopped_by, known.has_progress) = (None, false);
             self.is_damaged.store(false, Ordering::Release);

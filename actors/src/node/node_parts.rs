@@ -445,6 +445,13 @@ impl NodeParts {
         self.slots.disk.failure.get().map(String::as_str)
     }
 
+    /// Acts on the damage that the store has found by itself.
+    pub(crate) fn heed_store_damage(&self) {
+        for (group, damage) in self.state.take_damage() {
+            self.heed_damage(group, &damage);
+        }
+    }
+
     /// Acts on damage that a read or write of a group's state has met. Unless its cell tolerates that, the replica leaves service, to be replaced.
     pub(crate) fn heed_damage(&self, group: GroupId, damage: &StorageError) {
         if !self.directory.group(group).is_some_and(|cell| cell.tolerates(damage)) {

@@ -117,6 +117,8 @@ pub(crate) async fn rebuild(
         install(&actors, group, copy, cut, jump).await?;
     }
     let state = open_state(&actors, group).await?;
+    // Before the first command, which could append to a bad block.
+    parts.heed_store_damage();
     if let Some(cut) = state.cut() {
         begin_log_at(&actors, group, cut, create).await?;
         cell.mark_stored();

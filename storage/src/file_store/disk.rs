@@ -188,11 +188,17 @@ impl FileStore for DiskFiles {
     }
 
     fn overwrite(&self, folder: Folder, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let file = File::options().write(true).open(self.path(folder, file))?;
-        if file.metadata()?.len() < offset + bytes.len() as u64 {
-            return Err(ErrorKind::UnexpectedEof.into());
+        let path = self.path(folder, file);
+        fs::create_dir_all(self.folder(folder))?;
+        let file =
+            File::options().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+        let before = file.metadata()?.len();
+        if before == 0 {
+            // Its name may be new, and so may those of its folder and the root.
+            sync_all(path.ancestors().skip(1).take(3).map(Path::to_owned).collect())?;
         }
         file.write_all_at(bytes, offset)?;
+        self.count(before, before.max(offset + bytes.len() as u64));
         file.sync_data()
     }
 
@@ -201,6 +207,13 @@ impl FileStore for DiskFiles {
         with_patience(|| File::open(self.path(folder, file)))?
             .read_exact_at(&mut bytes, range.start)?;
         Ok(bytes)
+    }
+
+    fn length(&self, folder: Folder, file: u64) -> io::Result<u64> {
+        match unless_absent(self.path(folder, file).metadata())? {
+            Some(found) if found.is_dir() => Err(ErrorKind::IsADirectory.into()),
+            found => Ok(found.map_or(0, |found| found.len())),
+        }
     }
 
     fn folders(&self) -> io::Result<Vec<Folder>> {
@@ -260,6 +273,18 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+
+    #[test]
+    fn an_overwrite_brings_back_a_file_and_its_folders() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = DiskFiles::open(&dir.path().join("files")).unwrap();
+        let folder = Folder { group: GroupId::new(1), is_second: false };
+        assert_eq!(files.length(folder, 7).unwrap(), 0);
+        files.overwrite(folder, 7, 2, b"c").unwrap();
+        files.overwrite(folder, 7, 0, b"a").unwrap();
+        assert_eq!(files.read(folder, 7, 0..3).unwrap(), b"a\0c");
+        assert_eq!((files.length(folder, 7).unwrap(), files.bytes()), (3, 3));
+    }
 
     #[test]
     fn only_a_lack_of_descriptors_is_waited_for() {

@@ -81,10 +81,13 @@ impl FileStore for MemoryFiles {
     }
 
     fn overwrite(&self, folder: Folder, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut disk = self.lock();
+        let disk = &mut *self.lock();
+        disk.made += 1;
+        disk.names.entry((folder, file)).or_insert(disk.made);
         let range = offset as usize..offset as usize + bytes.len();
-        let place = disk.content((folder, file))?.get_mut(range);
-        place.ok_or(ErrorKind::UnexpectedEof)?.copy_from_slice(bytes);
+        let content = disk.content((folder, file))?;
+        content.resize(content.len().max(range.end), 0);
+        content[range].copy_from_slice(bytes);
         Ok(())
     }
 
@@ -92,6 +95,10 @@ impl FileStore for MemoryFiles {
         let mut disk = self.lock();
         let bytes = disk.content((folder, file))?.get(range.start as usize..range.end as usize);
         Ok(bytes.ok_or(ErrorKind::UnexpectedEof)?.to_vec())
+    }
+
+    fn length(&self, folder: Folder, file: u64) -> io::Result<u64> {
+        Ok(self.lock().content((folder, file)).map_or(0, |content| content.len() as u64))
     }
 
     fn folders(&self) -> io::Result<Vec<Folder>> {

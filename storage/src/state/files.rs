@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! flush: pieces → files, synced ─→ the transaction with their new ends ─→ removed files are deleted
-//! open:  files are cut to their ends, and those without a row are deleted
+//! open:  files are cut to their ends, their last blocks are checked, and those without a row are deleted
 //! ```
 //!
 //! Promise: the transaction is the only commit point. Every byte before a committed end is durable, and none behind it is read.
@@ -15,7 +15,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use polyraft_core::ids::GroupId;
-use polyraft_core::ports::files::{self, FileEnds, end_key, piece_key, piece_of};
+use polyraft_core::ports::files::{
+    self, BLOCK_BYTES, DATA_BYTES, FileEnd, FileEnds, end_key, piece_key, piece_of,
+};
 use polyraft_core::ports::{StateFlush, StorageError};
 use rustix::io::Errno;
 
@@ -48,6 +50,27 @@ pub(super) fn writes_of<'p>(
     writes
 }
 
+/// The same write with its group's [mask](files::mask) on each checksum. The data is not copied.
+fn masked(write: FileWrite) -> FileWrite {
+    let mask = files::mask(write.folder.group).to_le_bytes();
+    let mut offset = write.offset;
+    let mut pieces = Vec::with_capacity(write.pieces.len());
+    for mut rest in write.pieces {
+        while !rest.is_empty() {
+            let at = offset % BLOCK_BYTES;
+            let edge = if at < DATA_BYTES { DATA_BYTES } else { BLOCK_BYTES };
+            let mut part = rest.split_to(rest.len().min((edge - at) as usize));
+            if at >= DATA_BYTES {
+                let mask = &mask[(at - DATA_BYTES) as usize..];
+                part = part.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect();
+            }
+            offset += part.len() as u64;
+            pieces.push(part);
+        }
+    }
+    FileWrite { pieces, ..write }
+}
+
 /// What passes by itself counts as a full disk, which is tried again.
 pub(super) fn failed(doing: &'static str, error: io::Error) -> StorageError {
     match (error.kind(), Errno::from_io_error(&error)) {
@@ -59,20 +82,26 @@ pub(super) fn failed(doing: &'static str, error: io::Error) -> StorageError {
     }
 }
 
-/// Stored bytes before a file's committed end. If they are not there, the group is damaged.
+/// Stored bytes before a file's committed end. Those that the disk lacks are zeros, so their blocks are bad like any other.
 pub(super) fn read(
     store: &dyn FileStore,
     folder: Folder,
     file: u64,
     range: Range<u64>,
 ) -> Result<Vec<u8>, StorageError> {
-    store.read(folder, file, range).map_err(|error| {
-        match (error.kind(), Errno::from_io_error(&error)) {
-            (ErrorKind::NotFound | ErrorKind::UnexpectedEof, _) | (_, Some(Errno::IO)) => {
-                files::damage(folder.group, file, error)
-            }
-            _ => StorageError::Io { doing: "reading a state file", source: Box::new(error) },
+    let read = store.read(folder, file, range.clone()).or_else(|error| {
+        if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) {
+            return Err(error);
         }
+        let kept = range.start..range.end.min(store.length(folder, file)?);
+        let mut bytes =
+            if kept.is_empty() { Vec::new() } else { store.read(folder, file, kept)? };
+        bytes.resize((range.end - range.start) as usize, 0);
+        Ok(bytes)
+    });
+    read.map_err(|error: io::Error| match Errno::from_io_error(&error) {
+        Some(Errno::IO | Errno::ISDIR) => files::damage(folder.group, file, error),
+        _ => StorageError::Io { doing: "reading a state file", source: Box::new(error) },
     })
 }
 
@@ -97,19 +126,44 @@ impl<T: TableStore> TableStateStore<T> {
                 writes.append(&mut own);
             }
         }
-        self.write_durably(&writes)
+        writes.iter().try_for_each(|write| self.bridge_gap(write))?;
+        self.write_durably(writes)
+    }
+
+    /// Lets an append go on although its file is short or missing, and reports the gap.
+    fn bridge_gap(&self, write: &FileWrite) -> Result<(), StorageError> {
+        let FileWrite { folder, file, offset, .. } = *write;
+        // If the length cannot be read, the append meets that error too.
+        if offset > 0 && self.files.length(folder, file).is_ok_and(|bytes| bytes < offset) {
+            let group = folder.group;
+            tracing::error!(%group, file, "a state file is short or missing");
+            let damage = StorageError::BadBlock { group, file, block: (offset - 1) / BLOCK_BYTES };
+            self.groups.note_damaged_file(group, file, damage);
+            // This byte is behind the committed end, where no repair writes.
+            self.poisoning(|| {
+                let extended = self.files.overwrite(folder, file, offset, &[0]);
+                extended.map_err(|error| failed("extending a state file", error))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// A write as the disk gets it. Earlier versions would take a masked checksum for damage.
+    pub(super) fn for_disk(&self, write: FileWrite) -> FileWrite {
+        if self.has_digests() { masked(write) } else { write }
     }
 
     /// A missing or short file is damage of its group. Any other failure but `Full` poisons, as that of a transaction does.
-    pub(super) fn write_durably(&self, writes: &[FileWrite]) -> Result<(), StorageError> {
+    pub(super) fn write_durably(&self, writes: Vec<FileWrite>) -> Result<(), StorageError> {
         if writes.is_empty() {
             return Ok(());
         }
+        let writes = Vec::from_iter(writes.into_iter().map(|write| self.for_disk(write)));
         self.table.note_files_beside();
         let mut damage = None;
         self.poisoning(|| {
-            let Err(error) = self.files.write(writes) else { return Ok(()) };
-            damage = self.short_file(writes, &error);
+            let Err(error) = self.files.write(&writes) else { return Ok(()) };
+            damage = self.short_file(&writes, &error);
             if damage.is_some() { Ok(()) } else { Err(failed("writing state files", error)) }
         })?;
         damage.map_or(Ok(()), Err)
@@ -156,21 +210,30 @@ impl<T: TableStore> TableStateStore<T> {
         // A snapshot writes behind the ends, under the files' second names.
         let is_receiving = self.receiving().contains_key(&folder.group);
         for (&file, end) in ends {
-            match found.remove(&file) {
-                None => return Err(files::damage(folder.group, file, "it is missing")),
-                Some(bytes) if bytes < end.stored => {
-                    let what = format!("it was cut short, to {bytes} of {} bytes", end.stored);
-                    return Err(files::damage(folder.group, file, what));
-                }
+            let bytes = found.remove(&file).unwrap_or(0);
+            if bytes < end.stored {
+                tracing::error!(group = %folder.group, file, bytes, "a state file is short or missing");
+            } else if bytes > end.stored && !is_receiving {
                 // If this fails, the bytes behind the end stay, and are never read.
-                Some(bytes) if bytes > end.stored && !is_receiving => {
-                    drop(self.files.truncate(folder, file, end.stored))
-                }
-                Some(_) => {}
+                drop(self.files.truncate(folder, file, end.stored));
             }
+            self.check_last_block(folder, file, *end);
         }
         self.unlink(folder, &Vec::from_iter(found.into_keys()));
         Ok(())
+    }
+
+    /// Reports a file that does not end as its row says: it may be short, missing, or another file. Its repair works back from there.
+    fn check_last_block(&self, folder: Folder, file: u64, end: FileEnd) {
+        let group = folder.group;
+        let last_byte = (end.length().saturating_sub(1), 1);
+        match end.read((group, file), last_byte, |range| read(&*self.files, folder, file, range)) {
+            Ok(_) => {}
+            Err(damage @ StorageError::BadBlock { .. }) => {
+                self.groups.note_damaged_file(group, file, damage)
+            }
+            Err(error) => tracing::warn!(%group, file, ?error, "a state file cannot be checked"),
+        }
     }
 
     /// Deletes some files of a folder, but for those that are `kept`. Returns whether there were any.

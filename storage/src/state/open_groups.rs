@@ -38,6 +38,8 @@ struct Groups {
     damaged: BTreeSet<GroupId>,
     /// Their damage, until it is taken.
     unreported: BTreeMap<GroupId, StorageError>,
+    /// The same for each of a group's files.
+    unreported_files: BTreeMap<GroupId, BTreeMap<u64, StorageError>>,
     /// All but the default. One outlasts [`OpenGroups::close`], until its rows are deleted.
     placements: BTreeMap<GroupId, Placement>,
 }
@@ -63,6 +65,7 @@ impl OpenGroups {
         groups.unlisted.remove(&group);
         groups.damaged.remove(&group);
         groups.unreported.remove(&group);
+        groups.unreported_files.remove(&group);
     }
 
     /// Notes damage that a write has met, once.
@@ -73,8 +76,17 @@ impl OpenGroups {
         }
     }
 
+    pub fn note_damaged_file(&self, group: GroupId, file: u64, damage: StorageError) {
+        self.lock().unreported_files.entry(group).or_default().insert(file, damage);
+    }
+
     pub fn take_damage(&self) -> Vec<(GroupId, StorageError)> {
-        std::mem::take(&mut self.lock().unreported).into_iter().collect()
+        let mut groups = self.lock();
+        let mut all = Vec::from_iter(std::mem::take(&mut groups.unreported));
+        for (group, files) in std::mem::take(&mut groups.unreported_files) {
+            all.extend(files.into_values().map(|damage| (group, damage)));
+        }
+        all
     }
 
     /// Notes where a group's state is: its applied row may become unreadable.

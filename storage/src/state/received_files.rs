@@ -15,6 +15,7 @@ use polyraft_core::ids::GroupId;
 use polyraft_core::ports::files::{self, FileEnd, FileEnds, StateFiles, end_key, piece_of};
 use polyraft_core::ports::{Chunk, StateSnapshots, StorageError};
 
+use crate::file_store::FileWrite;
 use crate::state::applied_row::Side;
 use crate::state::digest::Rows;
 use crate::state::files::{folder, read, writes_of};
@@ -60,7 +61,7 @@ impl<T: TableStore> TableStateStore<T> {
         }
         self.unlink(folder(group, side), &removed);
         // What does not fit must not keep the disk full for the other groups: forgotten files are deleted.
-        self.write_durably(&writes_of(folder(group, side), pieces))
+        self.write_durably(writes_of(folder(group, side), pieces))
             .inspect_err(|_| self.receiving().entry(group).or_default().clear())?;
         self.receiving().entry(group).or_default().extend(reached);
         Ok(())
@@ -132,9 +133,11 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         let Some(end) = self.end(group, block.file)? else { return Ok(false) };
         let Some(span) = block.span(end) else { return Ok(false) };
         let own = read(&*self.files, own_folder, block.file, span.clone())?;
-        let Some(bytes) = block.mended(end, &own, peer) else { return Ok(false) };
+        let Some(bytes) = block.mended(group, end, &own, peer) else { return Ok(false) };
+        let pieces = vec![bytes.into()];
+        let write = FileWrite { folder: own_folder, file: block.file, offset: span.start, pieces };
         self.files
-            .overwrite(own_folder, block.file, span.start, &bytes)
+            .overwrite(own_folder, block.file, span.start, &self.for_disk(write).pieces.concat())
             .map_err(|error| super::files::failed("repairing a state file", error))?;
         Ok(true)
     }

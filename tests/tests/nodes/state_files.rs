@@ -164,7 +164,7 @@ async fn damage_is_found_by_inspection_and_by_a_read_and_never_served() {
     assert_eq!(group.status().health, Health::Healthy);
     cluster.stop_all().await;
     file.set_len(10).unwrap();
-    assert!(inspect().damage[0].contains("cut short, to 10 of 200012 bytes"), "{:?}", inspect());
+    assert!(inspect().damage[0].contains("state file 1: a checksum of block 3"), "{:?}", inspect());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

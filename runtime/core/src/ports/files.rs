@@ -63,6 +63,12 @@ pub fn damage(group: GroupId, file: u64, what: impl std::fmt::Display) -> Storag
     StorageError::Corrupt { group, what: format!("state file {file}: {what}") }
 }
 
+/// What a store may XOR the checksums on its disk with, so that no other group accepts their blocks. Checks take a checksum with
+/// or without it. Rows and pieces never have it: a backup may be restored as another group.
+pub fn mask(group: GroupId) -> u32 {
+    crc::append(0, &group.get().to_be_bytes())
+}
+
 /// One block of a group's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -93,16 +99,16 @@ impl Block {
         Some(start.saturating_sub(CRC_BYTES)..end.stored.min(start + BLOCK_BYTES))
     }
 
-    /// Whether the bytes of its [span](Self::span) match their checksums.
-    pub fn is_sound(self, end: FileEnd, span: &[u8]) -> bool {
-        self.check(end, span).is_ok()
+    /// The bytes of its [span](Self::span) without the [`mask`], if they match their checksums.
+    pub fn checked(self, group: GroupId, end: FileEnd, mut span: Vec<u8>) -> Option<Vec<u8>> {
+        self.check(group, end, &mut span).is_ok().then_some(span)
     }
 
-    /// A sound span, made of this replica's bytes and a peer's. Either may be damaged in its data or in the checksum before that.
+    /// A [checked](Self::checked) span, made of this replica's bytes and a peer's. Either may be damaged in its data or in the checksum before that.
     ///
     /// The checksum behind the data is never the peer's: a replica whose file differs has blocks that are sound in themselves.
     /// If that checksum is the damage, the next block is bad too, and its repair restores it.
-    pub fn mended(self, end: FileEnd, own: &[u8], peer: &[u8]) -> Option<Vec<u8>> {
+    pub fn mended(self, group: GroupId, end: FileEnd, own: &[u8], peer: &[u8]) -> Option<Vec<u8>> {
         let span = self.span(end)?;
         if own.len() as u64 != span.end - span.start || peer.len() != own.len() {
             return None;
@@ -117,20 +123,29 @@ impl Block {
             .map(|(before, data)| {
                 [&before[..data_start], &data[data_start..data_end], crc].concat()
             })
-            .filter(|bytes| self.is_sound(end, bytes));
+            .filter_map(|bytes| self.checked(group, end, bytes));
         // A flipped bit in the checksum before and one in the data can cancel out. Then two different spans are sound.
         let first = sound.next()?;
         sound.all(|other| other == first).then_some(first)
     }
 
     /// [`FileEnd::towards`], for stored bytes from the start of its span on.
-    fn check(self, end: FileEnd, bytes: &[u8]) -> Result<FileEnd, u64> {
+    fn check(self, group: GroupId, end: FileEnd, bytes: &mut [u8]) -> Result<FileEnd, u64> {
         if self.number == 0 {
-            return FileEnd::empty(self.file).towards(end, bytes);
+            return FileEnd::empty(self.file).towards(group, end, bytes);
         }
-        let (crc, rest) = bytes.split_first_chunk().ok_or(self.number)?;
-        let start = FileEnd { stored: self.number * BLOCK_BYTES, crc: u32::from_le_bytes(*crc) };
-        start.towards(end, rest)
+        let (before, rest) = bytes.split_first_chunk_mut::<4>().ok_or(self.number)?;
+        let found = u32::from_le_bytes(*before);
+        // A wrong guess costs the checksum of one block. The first is right for the write buffer, which most reads ask for.
+        for crc in [found, found ^ mask(group)] {
+            let start = FileEnd { stored: self.number * BLOCK_BYTES, crc };
+            let reached = start.towards(group, end, rest);
+            if reached != Err(self.number) {
+                *before = crc.to_le_bytes();
+                return reached;
+            }
+        }
+        Err(self.number)
     }
 }
 
@@ -193,25 +208,35 @@ impl FileEnd {
     }
 
     /// The end behind the next `stored` bytes of the file; `None` if a block of them does not match its checksum.
-    pub fn after(self, stored: &[u8]) -> Option<Self> {
-        self.follow(stored).ok()
-    }
-
-    /// As [`Self::after`], within a file that has this `end`. The error is the number of the first bad block.
-    pub(crate) fn towards(self, end: Self, stored: &[u8]) -> Result<Self, u64> {
-        let reached = self.follow(stored)?;
-        let last_block = end.stored.saturating_sub(1) / BLOCK_BYTES;
-        if reached.stored < end.stored || reached == end { Ok(reached) } else { Err(last_block) }
-    }
-
-    fn follow(mut self, mut stored: &[u8]) -> Result<Self, u64> {
-        while !stored.is_empty() {
-            let block = self.stored / BLOCK_BYTES;
-            if let (_, Some(crc)) = self.fill(&mut stored) {
-                stored = stored.strip_prefix(&crc).ok_or(block)?;
-            }
+    pub fn after(mut self, mut stored: &[u8]) -> Option<Self> {
+        while let (_, Some(crc)) = self.fill(&mut stored) {
+            stored = stored.strip_prefix(&crc)?;
         }
-        Ok(self)
+        Some(self)
+    }
+
+    /// As [`Self::after`], for bytes from the disk of a file that has this `end`. It takes the [`mask`] off them. The error is the
+    /// number of the first bad block.
+    pub(crate) fn towards(
+        mut self,
+        group: GroupId,
+        end: Self,
+        stored: &mut [u8],
+    ) -> Result<Self, u64> {
+        let mut at = 0;
+        loop {
+            let block = self.stored / BLOCK_BYTES;
+            let (data, Some(crc)) = self.fill(&mut &stored[at..]) else { break };
+            at += data.len();
+            let found = stored[at..].first_chunk_mut::<4>().ok_or(block)?;
+            if *found != crc && u32::from_le_bytes(*found) != self.crc ^ mask(group) {
+                return Err(block);
+            }
+            *found = crc;
+            at += crc.len();
+        }
+        let last_block = end.stored.saturating_sub(1) / BLOCK_BYTES;
+        if self.stored < end.stored || self == end { Ok(self) } else { Err(last_block) }
     }
 
     /// Up to `bytes_max` of the file's data from `position` on, checked. `read` gives a range of the stored bytes.
@@ -233,7 +258,7 @@ impl FileEnd {
         let mut bytes =
             read(from - before as u64..self.stored.min(until.div_ceil(DATA_BYTES) * BLOCK_BYTES))?;
         Block::new(file, position / DATA_BYTES)
-            .check(self, &bytes)
+            .check(group, self, &mut bytes)
             .map_err(|block| StorageError::BadBlock { group, file, block })?;
         // The first block's data stays where it is, and the others' moves up to it.
         for block in 1..(bytes.len() - before).div_ceil(BLOCK_BYTES as usize) {
@@ -267,7 +292,7 @@ pub trait StateFiles: Sync {
     /// As for [`Self::ends`].
     fn end(&self, group: GroupId, file: u64) -> Result<Option<FileEnd>, StorageError>;
 
-    /// Stored bytes before a file's end, unchecked.
+    /// Stored bytes before a file's end, unchecked. Those that the disk lacks are zeros.
     ///
     /// # Errors
     /// As for [`Self::ends`].
@@ -346,7 +371,8 @@ mod tests {
             let block = Block::new(FILE.1, number);
             let span = block.span(end).expect("it is in the file");
             let span = span.start as usize..span.end as usize;
-            if let Some(bytes) = block.mended(end, &own[span.clone()], &peer[span.clone()]) {
+            if let Some(bytes) = block.mended(FILE.0, end, &own[span.clone()], &peer[span.clone()])
+            {
                 own[span].copy_from_slice(&bytes);
             }
         }

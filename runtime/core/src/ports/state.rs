@@ -72,7 +72,8 @@ pub trait StateStore: Send + Sync {
         0
     }
 
-    /// The damage that writes have met and gone past since the last call, once for each open group. Never blocks.
+    /// The damage that opens and writes have gone past since the last call: once for each open group, and for each of its files.
+    /// Never blocks.
     fn take_damage(&self) -> Vec<(GroupId, StorageError)> {
         Vec::new()
     }

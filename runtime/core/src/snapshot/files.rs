@@ -156,9 +156,9 @@ impl FileSender {
             sent.filter(|sent| sent.stored <= end.stored).unwrap_or_else(|| FileEnd::empty(file));
         let range =
             from.stored..end.stored.min((from.stored + *bytes_left).next_multiple_of(BLOCK_BYTES));
-        let piece =
+        let mut piece =
             if range.is_empty() { Vec::new() } else { store.stored(group, file, range.clone())? };
-        let reached = match from.towards(end, &piece) {
+        let reached = match from.towards(group, end, &mut piece) {
             Ok(reached) => reached,
             Err(_) if is_unchecked => return Ok(false),
             Err(block) => return Err(StorageError::BadBlock { group, file, block }),

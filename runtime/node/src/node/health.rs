@@ -53,6 +53,12 @@ impl Node {
         self.parts().store_damage().flaw()
     }
 
+    /// `Some` while this node knows of a bad block in a state file: for how long its peers have failed to repair it, or zero during
+    /// the first attempt. Bytes that are appended to a bad block cannot be read either, so begin a new file. Never waits.
+    pub fn file_damage(&self, group: GroupId, file: u64) -> Option<Duration> {
+        scrub::file_damage(self.parts(), group, file)
+    }
+
     /// How long ago the scrub finished reading this node's replicas; `None` if it has not since the node started. Never waits.
     pub fn scrub_age(&self) -> Option<Duration> {
         scrub::age(self.parts())

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use polyraft::{Configuration, GroupId, LogIndex, NodeId, StorageError, Term};
 use polyraft_core::apply::executor::Executor;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::entry::{EntryKind, LogEntry};
 use polyraft_core::mutation::Mutation;
-use polyraft_core::ports::files::{BLOCK_BYTES, StateFiles, piece_of};
+use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, StateFiles, piece_of};
 use polyraft_core::ports::{Chunk, Cut, StateSnapshots, StateStore};
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::snapshot::sender::SnapshotSender;
 use polyraft_storage::MemoryDisks;
-use polyraft_storage::file_store::FileStore;
+use polyraft_storage::file_store::{FileStore, Folder};
 use polyraft_storage::state::state_store::TableStateStore;
 use polyraft_storage::table::memory::{FailedCommit, MemoryTable};
 use polyraft_tests::sim::core::Dice;
@@ -179,6 +180,7 @@ impl Replica {
 
 fn open(store: &dyn StateStore, number: u8) -> Executor {
     let state = store.open(GROUP).expect("nothing is damaged");
+    assert!(store.take_damage().is_empty());
     let mut executor = Executor::new(GROUP, Box::new(Segments(number)), state);
     executor.open().expect("it opens");
     executor
@@ -194,7 +196,13 @@ fn pair() -> (Log, Replica, Replica) {
 
 fn play(seed: u64) {
     let ((mut log, mut leader, mut follower), mut dice) = (pair(), Dice::new(seed));
-    for _ in 0..80 {
+    for step in 0..80 {
+        // Files get masked checksums behind plain ones, at another place on each replica.
+        for (replica, raised_at) in [(&leader, seed), (&follower, 3 * seed)] {
+            if step == raised_at {
+                replica.disks.state.set_cluster_version(WITH_DIGESTS);
+            }
+        }
         match dice.below(10) {
             0..=3 => {
                 (0..=dice.below(3)).for_each(|_| log.push_any(&mut dice));
@@ -317,4 +325,48 @@ fn a_snapshot_that_never_catches_up_fails() {
     });
     let error = polyraft_core::error::with_causes(&error.expect("it has a bound"));
     assert!(error.contains("appends faster than they are copied"), "{error}");
+}
+
+/// Gives a group a file 0 of four blocks, and returns that as it is on the disk.
+fn flushed_file(store: &TableStateStore<MemoryTable>, group: GroupId) -> Vec<u8> {
+    let mut log = Log::default();
+    log.push(APPEND, 0, &data(group.get(), 200_000));
+    let state = store.open(group).expect("it is new");
+    let mut executor = Executor::new(group, Box::new(Segments(0)), state);
+    executor.open().expect("it opens");
+    executor.apply(&log.entries[0].0).expect("it applies");
+    store.flush(&[executor.state().freeze().expect("it has applied")]).expect("there is room");
+    store.stored(group, 0, 0..200_012).expect("it is there")
+}
+
+#[test]
+fn a_file_of_another_group_is_reported_and_mended_and_with_masks_never_read() {
+    for is_masked in [false, true] {
+        let Replica { disks, store, .. } = Replica::start(MemoryDisks::default(), 0);
+        disks.state.set_cluster_version(if is_masked { WITH_DIGESTS } else { WITH_DIGESTS - 1 });
+        let own = flushed_file(&store, GROUP);
+        let foreign = flushed_file(&store, GroupId::new(2));
+        assert_eq!(
+            FileEnd::empty(0).after(&own).is_none(),
+            is_masked,
+            "as earlier versions read it"
+        );
+        let folder = Folder { group: GROUP, is_second: false };
+        disks.state.files().overwrite(folder, 0, 0, &foreign).unwrap();
+
+        drop(store.open(GROUP).unwrap());
+        assert_eq!(Block::of(&store.take_damage()[0].1), Some(Block::new(0, 3)));
+        let end = store.end(GROUP, 0).unwrap().unwrap();
+        let stored = |range| store.stored(GROUP, 0, range);
+        let is_refused =
+            |number: u64| end.read((GROUP, 0), (number * DATA_BYTES, 1), stored).is_err();
+        assert_eq!((0..4).all(is_refused), is_masked);
+        for block in (0..4).rev().map(|number| Block::new(0, number)) {
+            let span = block.span(end).unwrap();
+            assert!(
+                store.mend(GROUP, block, &own[span.start as usize..span.end as usize]).unwrap()
+            );
+        }
+        assert!(stored(0..end.stored).unwrap() == own);
+    }
 }

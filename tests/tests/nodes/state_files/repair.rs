@@ -10,7 +10,7 @@ use polyraft::{
 };
 use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable};
 use polyraft_actors::control::scrub::verify_replica;
-use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES};
+use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES, mask};
 use polyraft_storage::file_store::{FileStore, Folder};
 use polyraft_storage::state::state_store::STATE;
 use polyraft_storage::table::{TableStore, WriteSize};
@@ -49,8 +49,16 @@ impl StateMachine for Indexer {
 
 /// Nodes that have the files 1 and 2 durable.
 async fn start(nodes: u64, scrub_interval: Duration) -> MemoryCluster {
+    start_with(nodes, scrub_interval, || Box::new(Indexer)).await
+}
+
+async fn start_with(
+    nodes: u64,
+    scrub_interval: Duration,
+    machine: fn() -> Box<dyn StateMachine>,
+) -> MemoryCluster {
     let mut options = MemoryOptions::new(Threads::One, 1);
-    options.machine = Arc::new(|_, _| Box::new(Indexer));
+    options.machine = Arc::new(move |_, _| machine());
     options.settings.compare.interval = scrub_interval;
     let cluster = MemoryCluster::start(nodes, options);
     cluster.create_group(GROUP).await;
@@ -64,11 +72,17 @@ async fn start(nodes: u64, scrub_interval: Duration) -> MemoryCluster {
     cluster
 }
 
-/// File 1, as it is on the disk.
+/// File 1, as it is on the disk. A checksum looks the same with and without its mask.
 fn stored(node: &MemoryNode) -> Vec<u8> {
     let files = node.remains.disks.state.files();
-    let bytes = files.list(FOLDER).expect("it is in memory")[&1];
-    files.read(FOLDER, 1, 0..bytes).expect("it is in memory")
+    let length = files.length(FOLDER, 1).expect("it is in memory");
+    let mut bytes = files.read(FOLDER, 1, 0..length).unwrap_or_default();
+    for end in (BLOCK_BYTES..=length).step_by(BLOCK_BYTES as usize) {
+        let crc = bytes[..end as usize].last_chunk_mut::<4>().expect("a block is longer");
+        let found = u32::from_le_bytes(*crc);
+        *crc = found.min(found ^ mask(GROUP)).to_le_bytes();
+    }
+    bytes
 }
 
 fn zero(node: &MemoryNode, offset: u64, bytes: usize) {
@@ -174,21 +188,60 @@ fn the_scrub_finds_a_bad_block_of_a_sole_replica_which_goes_on() {
 }
 
 #[test]
-fn an_append_to_a_short_or_missing_file_faults_only_its_group() {
+fn a_start_has_short_and_missing_files_repaired_without_a_read() {
+    for nodes in [2, 3] {
+        simulate(async {
+            let mut cluster = start_with(nodes, Duration::ZERO, || Box::new(Segments(0))).await;
+            let whole = stored(cluster.node(1));
+            for node in 1..=nodes {
+                let remains = cluster.stop_node(node).await;
+                let files = remains.disks.state.files();
+                let lost = match node {
+                    1 => files.truncate(FOLDER, 1, 100_000),
+                    2 => files.remove(FOLDER, &[2]),
+                    _ => files.remove(FOLDER, &[1, 2]),
+                };
+                lost.expect("it is in memory");
+                cluster.restart(node, remains);
+            }
+            let has_both = |node: &MemoryNode| {
+                node.remains.disks.state.files().bytes() == 2 * whole.len() as u64
+            };
+            wait_until("the files", DEADLINE, || cluster.nodes.iter().all(has_both)).await;
+            until_repaired(&cluster, &whole).await;
+            for node in &cluster.nodes {
+                node.read_stale(GROUP, Bytes::new(), DEADLINE).await.expect("all is sound");
+            }
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_sole_replica_appends_to_a_short_or_missing_file_and_fails_only_reads_of_the_gap() {
     for is_missing in [false, true] {
         simulate(async {
             let cluster = start(1, Duration::ZERO).await;
-            let (node, other) = (cluster.node(1), GroupId::new(2));
-            cluster.create_group(other).await;
+            let node = cluster.node(1);
             let files = node.remains.disks.state.files();
-            let lost =
-                if is_missing { files.remove(FOLDER, &[2]) } else { files.truncate(FOLDER, 2, 9) };
+            let lost = if is_missing {
+                files.remove(FOLDER, &[2])
+            } else {
+                files.truncate(FOLDER, 2, 70_000)
+            };
             lost.expect("it is in memory");
-            let append = command(APPEND, 2, b"more");
-            node.propose(GROUP, append.clone(), DEADLINE).await.expect("the log takes it");
-            wait_until("the fault", DEADLINE, || node.api.damage(GROUP).is_some()).await;
-            let index = node.propose(other, append, DEADLINE).await.expect("it goes on").index;
-            wait_until("a flush", DEADLINE, || node.group(other).durable() >= Some(index)).await;
+            let append = command(APPEND, 2, &data(3, 100_000));
+            let index = node.propose(GROUP, append, DEADLINE).await.expect("it goes on").index;
+            let group = node.group(GROUP);
+            wait_until("a flush", DEADLINE, || group.durable() >= Some(index)).await;
+            wait_until("a report", DEADLINE, || node.api.file_damage(GROUP, 2).is_some()).await;
+            assert_eq!(node.api.file_damage(GROUP, 1), None);
+            assert_eq!(group.read_file(2, 0, 1).await.is_err(), is_missing);
+            assert!(matches!(
+                group.read_file(2, DATA_BYTES, 1).await,
+                Err(ReadError::Damaged { .. })
+            ));
+            assert!(group.read_file(2, 7 * DATA_BYTES, FILE_BYTES).await.is_ok());
             cluster.stop().await;
         });
     }
