@@ -12,11 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{NodeId, Topic};
+use polyraft::{NodeId, ReadError, Topic};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Logs, Replica, all_of, code_of_read, known_in, topic};
+use crate::cluster::Cluster;
 use crate::metrics::METERS;
 use crate::partition::{Answer, Partition, Place, Query, Waiter, batches};
 use crate::protocol::fetch::*;
@@ -41,6 +42,8 @@ const MISS_COST: usize = COST_MAX / 8;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Partitions that are looked up before other requests get the thread.
 const LOOKED_UP_AT_ONCE: usize = 1_024;
+/// Consumers are told of damage once its repair has failed for this long. A peer may need 5 s to flush its copy.
+const REPAIR_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A partition that has records for the response.
 struct Unread {
@@ -141,7 +144,7 @@ impl Logs {
         }
         let room;
         (room, fetched.memory) = self.room(request.max_bytes, &unread);
-        fetched.read(unread, room, version).await;
+        fetched.read(&self.cluster, unread, room, version).await;
         fetched
     }
 
@@ -221,6 +224,13 @@ fn look_up(
     has_more.then_some(Unread { at, partition: replica.partition, offset, bytes_max, known })
 }
 
+/// For a segment in which a read has met damage.
+fn is_beyond_repair(cluster: &Cluster, partition: &Partition, place: Place) -> bool {
+    let failing_for = cluster.node.file_damage(partition.group.id(), place.segment.base as u64);
+    failing_for >= Some(REPAIR_WAIT_MAX)
+        || partition.group.status().configuration.members.len() == 1
+}
+
 impl Unread {
     /// The most that it returns, but for one large batch.
     fn bytes(&self) -> usize {
@@ -229,6 +239,7 @@ impl Unread {
 
     async fn read(
         self,
+        cluster: Arc<Cluster>,
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<(Answer, Bytes), ErrorCode> {
@@ -244,13 +255,14 @@ impl Unread {
         }
         match known.place.filter(|_| has_room) {
             _ if !is_within(&known) => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
-            Some(place) => Ok((
-                known,
-                partition
-                    .read(place, offset, bytes_max, at_least_one)
-                    .await
-                    .map_err(code_of_read)?,
-            )),
+            Some(place) => match partition.read(place, offset, bytes_max, at_least_one).await {
+                Ok(records) => Ok((known, records)),
+                // Clients pass this code to the application. They retry a storage error in silence.
+                Err(ReadError::Damaged { .. }) if is_beyond_repair(&cluster, &partition, place) => {
+                    Err(ErrorCode::CORRUPT_MESSAGE)
+                }
+                Err(error) => Err(code_of_read(error)),
+            },
             None => Ok((known, Bytes::new())),
         }
     }
@@ -262,7 +274,13 @@ impl Fetched {
     }
 
     /// Fills the response in the request's order. Only its first batch may exceed a limit.
-    async fn read(&mut self, unread: Vec<Unread>, room: usize, version: i16) {
+    async fn read(
+        &mut self,
+        cluster: &Arc<Cluster>,
+        unread: Vec<Unread>,
+        room: usize,
+        version: i16,
+    ) {
         let (mut unread, mut cost) = (unread.into_iter().peekable(), 0);
         while unread.peek().is_some() && cost < COST_MAX {
             let (mut left, mut reads, mut places) =
@@ -277,7 +295,7 @@ impl Fetched {
                 left -= bytes;
                 places.push((next.at, bytes < next.bytes() && bytes > 0));
                 cost += if next.known.place.is_none() && bytes > 0 { INDEXED_COST } else { 1 };
-                reads.push(next.read(bytes, is_first));
+                reads.push(next.read(cluster.clone(), bytes, is_first));
                 if is_first && !is_whole {
                     break;
                 }

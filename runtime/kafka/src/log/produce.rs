@@ -125,7 +125,7 @@ impl Logs {
             )
         };
         let room = timeout_at(target.room_until, room).await.map_err(overloaded)?;
-        let command = Roll::of(&target.settings).append(&batch, may_be_first);
+        let command = self.roll(&target.settings, &tail)?.append(&batch, may_be_first);
         let applied = target.handle(&partition.group).submit_here(command);
         let is_log_time = target.settings.log_append_time;
         // A task of its own returns the room even if the client reads no answers.
@@ -139,6 +139,23 @@ impl Logs {
                 applied.map_err(|error| refusal(code_of_proposal(&error), error.to_string()))?;
             appended(applied.response.body(), &header, is_log_time, &tail)
         }))
+    }
+
+    /// A segment with known damage gets no further batch, which could share a bad block and be unreadable too.
+    fn roll(&self, settings: &TopicSettings, tail: &Tail) -> Result<Roll, Invalid> {
+        let roll = Roll::of(settings);
+        let summary = tail.summary();
+        let node = &self.cluster.node;
+        match summary.active.filter(|it| node.file_damage(tail.group, it.base as u64).is_some()) {
+            None => Ok(roll),
+            // Not 0, or each batch in flight would begin a segment.
+            Some(damaged) if summary.can_roll => Ok(Roll { bytes: damaged.bytes, ..roll }),
+            Some(_) => {
+                let rule =
+                    "the last segment is damaged, and the partition has too many: delete records";
+                Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, rule))
+            }
+        }
     }
 
     /// A new id each time. A producer that is not transactional raises its epoch by itself.

@@ -47,6 +47,7 @@ impl PartitionMachine {
             bytes: self.bytes,
             oldest,
             active: self.head.active,
+            can_roll: self.closed.len() + 1 < SEGMENTS_MAX,
         }
     }
 
@@ -103,7 +104,7 @@ impl PartitionMachine {
         if let Some(active) = self.head.active {
             let is_due = active.bytes + bytes > roll.bytes
                 || now_ms.saturating_sub(active.created_ms) > roll.ms;
-            if !is_due || self.closed.len() + 1 >= SEGMENTS_MAX {
+            if !is_due || !self.summary().can_roll {
                 return Ok(active);
             }
             SEGMENTS.put(state, active.base, &active)?;

@@ -85,7 +85,7 @@ impl Partition {
     }
 
     /// Whole batches of one segment, from the one with `offset` on, up to `bytes_max`. With `at_least_one` the first may be
-    /// larger. Empty if retention has just removed the segment.
+    /// larger. Empty if retention has just removed the segment. They end before damage, which is an error only if the first batch needs it.
     pub async fn read(
         &self,
         place: Place,
@@ -94,7 +94,17 @@ impl Partition {
         at_least_one: bool,
     ) -> Result<Bytes, ReadError> {
         let slack = if place.is_exact { 0 } else { INDEX_INTERVAL_BYTES as usize };
-        let data = self.read_bytes(place, 0, slack + bytes_max.max(HEADER_BYTES)).await?;
+        let wanted = place.bytes_left().min(slack + bytes_max.max(HEADER_BYTES));
+        let data = match self.read_bytes(place, 0, wanted).await {
+            Err(damage @ ReadError::Damaged { .. }) => {
+                let sound = self.read_until_damage(place, wanted).await?;
+                if !batches(&sound).any(|(_, it)| it.last_offset() >= offset) {
+                    return Err(damage);
+                }
+                sound
+            }
+            read => read?,
+        };
         let Some((from, first)) = headers(&data).find(|(_, it)| it.last_offset() >= offset) else {
             return Ok(Bytes::new());
         };
@@ -106,6 +116,25 @@ impl Partition {
             None if at_least_one => self.read_bytes(place, from, first.bytes).await,
             None => Ok(Bytes::new()),
         }
+    }
+
+    /// The bytes before the damage that a read of `failing` bytes has met, by bisection.
+    async fn read_until_damage(
+        &self,
+        place: Place,
+        mut failing: usize,
+    ) -> Result<Bytes, ReadError> {
+        let mut sound: Vec<u8> = Vec::new();
+        while sound.len() + 1 < failing {
+            let half = (failing - sound.len()) / 2;
+            match self.read_bytes(place, sound.len(), half).await {
+                Ok(more) if more.is_empty() => break,
+                Ok(more) => sound.extend_from_slice(&more),
+                Err(ReadError::Damaged { .. }) => failing = sound.len() + half,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(sound.into())
     }
 
     /// Nothing is read that was appended after `place` was found.

@@ -46,6 +46,8 @@ pub struct Summary {
     pub bytes: u64,
     pub oldest: Option<Segment>,
     pub active: Option<Segment>,
+    /// Whether one more segment is allowed.
+    pub can_roll: bool,
 }
 
 #[derive(Default)]

@@ -89,6 +89,9 @@ pub struct Conditions {
     pub is_paused: bool,
     /// The members that this node is not connected to.
     pub unconnected: Vec<u64>,
+    /// The nodes on which reads fail because of damage, as of this node's last survey.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<u64>,
 }
 
 impl AssignmentView {
@@ -169,7 +172,10 @@ impl Counts {
 impl Conditions {
     pub(crate) fn of(node: &Node, registry: &Registry, is_confirmed: bool) -> Self {
         let unconnected = super::change_refusal::unconnected(node);
-        Self { is_confirmed, is_paused: registry.is_balancing_paused(), unconnected }
+        let health = node.last_health();
+        let nodes = health.iter().flat_map(|health| &health.nodes);
+        let damaged = nodes.filter(|(_, it)| it.bad_blocks > 0).map(|(id, _)| id.get()).collect();
+        Self { is_confirmed, is_paused: registry.is_balancing_paused(), unconnected, damaged }
     }
 }
 

@@ -163,6 +163,10 @@ fn notes(conditions: &Conditions) -> String {
     if !conditions.unconnected.is_empty() {
         notes += &format!("not connected: {}\n", wording::nodes(&conditions.unconnected));
     }
+    if !conditions.damaged.is_empty() {
+        let nodes = wording::nodes(&conditions.damaged);
+        notes += &format!("data on {nodes} is damaged: `polyraft status` there names it\n");
+    }
     if conditions.is_paused {
         notes +=
             "the balancer is paused, and replaces no dead node until `polyraft balance --apply`\n";
