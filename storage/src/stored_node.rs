@@ -425,6 +425,7 @@ fn read_state(
     };
     let mut scan = || {
         let state = store.open(group)?;
+        store.take_damage().pop().map_or(Ok(()), |(_, damage)| Err(damage))?;
         match verifies {
             true => state.scan(Unbounded, Unbounded, false, &mut |key, it| count(key, it.len()))?,
             false => state.scan_keys(Unbounded, Unbounded, false, &mut count)?,
