@@ -49,11 +49,22 @@ pub trait FileStore: fmt::Debug + Send + Sync {
     /// A file that is missing, or ends before its write's offset, is an error.
     fn write(&self, writes: &[FileWrite]) -> io::Result<()>;
     /// Replaces bytes of a file, durably and under all of its names. A short or missing file gets zeros before them.
-    fn overwrite(&self, folder: Folder, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Without it, no block is repaired.
+    fn overwrite(
+        &self,
+        _folder: Folder,
+        _file: u64,
+        _offset: u64,
+        _bytes: &[u8],
+    ) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// All bytes of `range`.
     fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>>;
     /// The length of a file; 0 if it is missing.
-    fn length(&self, folder: Folder, file: u64) -> io::Result<u64>;
+    fn length(&self, folder: Folder, file: u64) -> io::Result<u64> {
+        Ok(self.list(folder)?.get(&file).copied().unwrap_or(0))
+    }
     /// The folders that exist.
     fn folders(&self) -> io::Result<Vec<Folder>>;
     /// The files of a folder with their lengths; none if it does not exist.

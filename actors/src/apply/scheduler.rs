@@ -62,8 +62,10 @@ pub trait ApplyStatus: Send + Sync + 'static {
     /// Publishes the size that the machine reports.
     fn publish_state_bytes(&self, bytes: Option<u64>);
 
-    /// Publishes damage that a query has met, and returns whether the replica stays in service.
-    fn stays_despite(&self, damage: &StorageError) -> bool;
+    /// Publishes damage that a query has met, and returns whether the replica stays in service. By default it does not.
+    fn stays_despite(&self, _damage: &StorageError) -> bool {
+        false
+    }
 
     /// Adds the time of one slice to the machine's busy time.
     fn add_busy_time(&self, time: Duration);

@@ -304,7 +304,9 @@ pub trait StateFiles: Sync {
     ///
     /// # Errors
     /// The file cannot be read or written. The store is not poisoned.
-    fn mend(&self, group: GroupId, block: Block, peer: &[u8]) -> Result<bool, StorageError>;
+    fn mend(&self, _group: GroupId, _block: Block, _peer: &[u8]) -> Result<bool, StorageError> {
+        Ok(false)
+    }
 
     /// Does a piece of making room for a snapshot, in the place of [`StateSnapshots::clear`](super::StateSnapshots::clear). The
     /// snapshot begins with the group's own files, and with what has come of an earlier one. Returns whether there is more to do.
