@@ -22,7 +22,9 @@ use polyraft_core::ports::StorageError;
 use polyraft_core::ports::files::{Block, StateFiles};
 use tokio::time::timeout;
 
-use crate::control::maintenance::{Outcome, Refused, Unavailable, blocking, call_peer, positions};
+use crate::control::maintenance::{
+    Outcome, Refused, Unavailable, blocking, call_peer, is_connected, positions,
+};
 use crate::directory::GroupCell;
 use crate::node::node_parts::NodeParts;
 
@@ -63,6 +65,13 @@ pub(super) async fn answer(parts: &NodeParts, call: ReadBlock) -> Outcome<Bytes>
     let read = with_files(parts, move |files| files.stored(GroupId::new(group), file, start..end));
     // A replica that is behind, or has removed the file, answers zeros.
     read.await.map(Bytes::from).map_err(|why| why.about("it cannot read the block"))
+}
+
+/// Whether this node is connected to a majority of a replica's group, itself included.
+pub(super) fn reaches_most_members(parts: &NodeParts, cell: &GroupCell) -> bool {
+    let members = cell.with_status(|status| status.configuration.members.clone());
+    let reached = members.iter().filter(|it| is_connected(parts, it.node));
+    2 * reached.count() > members.len()
 }
 
 /// The repair of one replica's blocks.
@@ -112,7 +121,10 @@ impl BlockRepair<'_> {
                 unchanged => unchanged.map(|_| false),
             };
             let is_repaired = was_bad == Ok(true);
-            repaired += u64::from(is_repaired);
+            if is_repaired {
+                repaired += 1;
+                self.cell.forget_failures(noted.file);
+            }
             if let Err(why) = was_bad {
                 lowest_failure = Some((block, why));
             }
@@ -127,7 +139,11 @@ impl BlockRepair<'_> {
             self.cell.forget_bad_block(noted, repaired > 0);
         }
         let Some((block, why)) = lowest_failure else { return Ok(()) };
-        self.cell.note_unrepaired(block);
+        match reaches_most_members(self.parts, self.cell) {
+            true => self.cell.note_unrepaired(block),
+            // A node that is cut off, or has started first, knows nothing of the other copies.
+            false => self.cell.note_bad_block(block),
+        }
         Err(why)
     }
 

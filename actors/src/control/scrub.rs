@@ -23,12 +23,11 @@ use polyraft_core::snapshot::pace::Pace;
 use polyraft_core::status::Health;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::control::block_repair::BlockRepair;
+use crate::control::block_repair::{BlockRepair, reaches_most_members};
 use crate::control::maintenance::{
     self, Outcome, Refused, Unavailable, retried, running, with_executor,
 };
 use crate::control::registry_client;
-use crate::directory::GroupCell;
 use crate::node::node_parts::NodeParts;
 
 /// Before a node's first round: one that is often restarted must get to it.
@@ -181,12 +180,6 @@ pub(super) async fn pay(parts: &NodeParts, pace: &mut Pace, bytes: u64) {
     let now = parts.clock.now();
     pace.charge(bytes.max(STEP_BYTES_MIN) as usize, now);
     sleep(pace.pause(now)).await;
-}
-
-fn reaches_most_members(parts: &NodeParts, cell: &GroupCell) -> bool {
-    let members = cell.with_status(|status| status.configuration.members.clone());
-    let reached = members.iter().filter(|it| maintenance::is_connected(parts, it.node));
-    2 * reached.count() > members.len()
 }
 
 /// This node's answer.

@@ -22,8 +22,8 @@ const BLOCKS_MAX: usize = 1_024;
 /// Those of one replica.
 #[derive(Default)]
 pub(super) struct BadBlocks {
-    /// Each with the time at which its repair first failed.
-    blocks: BTreeMap<Block, Option<Instant>>,
+    /// Each with the times at which its repair failed first and last. The wait for the next attempt is no failure.
+    blocks: BTreeMap<Block, Option<(Instant, Instant)>>,
     /// The one for which the replica is out of service: its machine needed it in `open` or `apply`.
     stopped_by: Option<Block>,
     /// Whether one was repaired since the replica last resumed. If not, it would only stop again.
@@ -79,15 +79,21 @@ impl GroupCell {
     pub(crate) fn unrepaired_for(&self, file: u64) -> Option<Duration> {
         let known = self.blocks();
         let failures = known.blocks.range(blocks_of(file)).map(|(_, failed)| *failed);
-        failures.map(|failed| failed.map_or(Duration::ZERO, |at| at.elapsed())).max()
+        failures.map(|failed| failed.map_or(Duration::ZERO, |(first, last)| last - first)).max()
     }
 
     /// No peer has repaired this block.
     pub(crate) fn note_unrepaired(&self, block: Block) {
         self.note_bad_block(block);
         if let Some(failed) = self.blocks().blocks.get_mut(&block) {
-            failed.get_or_insert_with(Instant::now);
+            let now = Instant::now();
+            *failed = Some((failed.map_or(now, |(first, _)| first), now));
         }
+    }
+
+    /// A block of this file was repaired, so its repair is not failing.
+    pub(crate) fn forget_failures(&self, file: u64) {
+        self.blocks().blocks.range_mut(blocks_of(file)).for_each(|(_, failed)| *failed = None);
     }
 
     /// Has a block repaired. It is logged and counted once, however many reads meet it.

@@ -218,6 +218,25 @@ fn a_start_has_short_and_missing_files_repaired_without_a_read() {
 }
 
 #[test]
+fn the_wait_for_most_peers_is_no_failure_of_a_repair() {
+    simulate(async {
+        let mut cluster = start_with(3, Duration::ZERO, || Box::new(Segments(0))).await;
+        let whole = stored(cluster.node(1));
+        let stopped = [(2, cluster.stop_node(2).await), (3, cluster.stop_node(3).await)];
+        let remains = cluster.stop_node(1).await;
+        remains.disks.state.files().remove(FOLDER, &[1]).expect("it is in memory");
+        cluster.restart(1, remains);
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        assert_eq!(cluster.node(1).api.file_damage(GROUP, 1), Some(Duration::ZERO));
+        for (node, remains) in stopped {
+            cluster.restart(node, remains);
+        }
+        until_repaired(&cluster, &whole).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_sole_replica_appends_to_a_short_or_missing_file_and_fails_only_reads_of_the_gap() {
     for is_missing in [false, true] {
         simulate(async {
