@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! flush: pieces → files, synced ─→ the transaction with their new ends ─→ removed files are deleted
-//! open:  files are cut to their ends, their last blocks are checked, and those without a row are deleted
+//! open:  files are cut to their ends, their first and last blocks are checked, and those without a row are deleted
 //! ```
 //!
 //! Promise: the transaction is the only commit point. Every byte before a committed end is durable, and none behind it is read.
@@ -217,17 +217,20 @@ impl<T: TableStore> TableStateStore<T> {
                 // If this fails, the bytes behind the end stay, and are never read.
                 drop(self.files.truncate(folder, file, end.stored));
             }
-            self.check_last_block(folder, file, *end);
+            self.check_outer_blocks(folder, file, *end);
         }
         self.unlink(folder, &Vec::from_iter(found.into_keys()));
         Ok(())
     }
 
     /// Reports a file that does not end as its row says: it may be short, missing, or another file. Its repair works back from there.
-    fn check_last_block(&self, folder: Folder, file: u64, end: FileEnd) {
+    /// The first block shows whether that repair of a whole file was interrupted.
+    fn check_outer_blocks(&self, folder: Folder, file: u64, end: FileEnd) {
         let group = folder.group;
-        let last_byte = (end.length().saturating_sub(1), 1);
-        match end.read((group, file), last_byte, |range| read(&*self.files, folder, file, range)) {
+        let check = |position: u64| {
+            end.read((group, file), (position, 1), |range| read(&*self.files, folder, file, range))
+        };
+        match check(end.length().saturating_sub(1)).and_then(|_| check(0)) {
             Ok(_) => {}
             Err(damage @ StorageError::BadBlock { .. }) => {
                 self.groups.note_damaged_file(group, file, damage)

@@ -218,6 +218,19 @@ fn a_start_has_short_and_missing_files_repaired_without_a_read() {
 }
 
 #[test]
+fn a_start_resumes_the_repair_of_a_missing_file() {
+    simulate(async {
+        let mut cluster = start_with(3, Duration::ZERO, || Box::new(Segments(0))).await;
+        let whole = stored(cluster.node(1));
+        zero(cluster.node(1), 0, (2 * BLOCK_BYTES + DATA_BYTES) as usize);
+        let remains = cluster.stop_node(1).await;
+        cluster.restart(1, remains);
+        until_repaired(&cluster, &whole).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn the_wait_for_most_peers_is_no_failure_of_a_repair() {
     simulate(async {
         let mut cluster = start_with(3, Duration::ZERO, || Box::new(Segments(0))).await;
