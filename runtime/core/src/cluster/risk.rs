@@ -66,8 +66,10 @@ pub enum Loss {
     Quorum,
     /// Live voters: it would have fewer than are asked for.
     Redundancy,
-    /// Its topic's minimum of voters in sync: it would refuse proposals. Last only so that the others keep their values.
+    /// Its topic's minimum of voters in sync: it would refuse proposals. Placed here only so that the others keep their values.
     Writes,
+    /// Perhaps its only whole copy: all of its other voters are on nodes with known damage.
+    WholeCopy,
 }
 
 impl fmt::Display for Risk {
@@ -92,6 +94,7 @@ impl fmt::Display for Risk {
         }
         f.write_str(match loss {
             Loss::Data => " would lose its only copy",
+            Loss::WholeCopy => " may lose its only whole copy: its other nodes have damaged data",
             Loss::Quorum => " would have no quorum",
             Loss::Writes => " would refuse writes, with fewer voters than its topic's min_in_sync",
             Loss::Redundancy => " would have fewer live voters than it should",
@@ -116,14 +119,18 @@ pub(super) fn summary(risks: &[Risk]) -> String {
 
 impl ClusterHealth {
     /// What speaks against stopping or wiping `nodes` now: the groups that have replicas there and no live majority
-    /// elsewhere, or not their topic's minimum, the worst first. Empty if it is safe. Where the cluster has a registry, trust that only if
+    /// elsewhere, or not their topic's minimum, or whose other voters are all on nodes with known damage, the worst first.
+    /// Empty if it is safe. Where the cluster has a registry, trust that only if
     /// [`Self::is_confirmed`]: a node that is cut off may not know the newest replicas.
     pub fn risks_without(&self, nodes: &BTreeSet<NodeId>) -> Vec<Risk> {
         // A node that has not joined has nothing to lose itself.
         let outsider = self.outsider.filter(|own| nodes.iter().any(|node| node != own));
         let is_any_up = nodes.iter().any(|node| self.nodes.get(node).is_some_and(|n| n.is_up));
         let risks = self.group_risks(|_, group| {
-            group.loss_without(nodes, is_any_up).or_else(|| group.writes_without(nodes))
+            group
+                .loss_without(nodes, is_any_up)
+                .or_else(|| self.damage_without(group, nodes))
+                .or_else(|| group.writes_without(nodes))
         });
         outsider.map(|node| Risk::NotJoined { node }).into_iter().chain(risks).collect()
     }
@@ -172,7 +179,11 @@ impl ClusterHealth {
                 Change::MoveGroup { group, .. } => *group == id,
             };
             let has_started = |node: &NodeId| after.nodes()[node].data != 0;
-            group.loss_on(&next, &running, has_started).filter(|_| is_affected)
+            let damage = match change {
+                Change::RemoveNode { node, .. } => self.damage_without(group, &[*node].into()),
+                Change::MoveGroup { .. } => None,
+            };
+            damage.or_else(|| group.loss_on(&next, &running, has_started)).filter(|_| is_affected)
         });
         Ok(losses.into_iter().chain(stuck).collect())
     }
@@ -194,6 +205,18 @@ impl ClusterHealth {
         is_affected.then(|| Risk::NoSnapshots { group, name: health.name.clone(), node })
     }
 
+    /// Damage is known by node, not by group. One voter on a sound node is enough, or lasting damage would block every restart.
+    fn damage_without(
+        &self,
+        group: &GroupHealth,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Option<(Loss, BTreeSet<NodeId>)> {
+        let left = &group.voters - nodes;
+        let is_damaged = |node: &NodeId| self.nodes.get(node).is_some_and(|it| it.bad_blocks > 0);
+        (left != group.voters && !left.is_empty() && left.iter().all(is_damaged))
+            .then(|| (Loss::WholeCopy, BTreeSet::new()))
+    }
+
     /// The nodes that are up and have joined.
     fn running(&self, registry: &Registry) -> BTreeSet<NodeId> {
         let has_joined = |node: &NodeId| registry.nodes().get(node).is_some_and(|n| n.data != 0);
@@ -208,7 +231,7 @@ impl ClusterHealth {
     ) -> Vec<Risk> {
         let losses = self.groups.iter().filter_map(|(id, group)| Some((loss(*id, group)?, id)));
         let mut losses: Vec<_> = losses.collect();
-        losses.sort_by_key(|((loss, _), _)| *loss);
+        losses.sort_by_key(|((loss, _), _)| (!matches!(loss, Loss::Data | Loss::WholeCopy), *loss));
         let risk = |((loss, down), id): (_, &GroupId)| Risk::Group {
             group: *id,
             name: self.groups[id].name.clone(),

@@ -85,6 +85,20 @@ fn a_topics_minimum_counts_for_stops_and_removals() {
     assert_eq!(lines(&health.risks_of(&five, &dead).unwrap()), [refused]);
 }
 
+#[test]
+fn the_last_node_without_damage_must_stay() {
+    let registry = registry(&[1, 2, 3]);
+    let mut health = ClusterHealth::from(survey(&registry, &[1, 2, 3, 4, 5]));
+    health.nodes.get_mut(&NodeId::new(2)).unwrap().bad_blocks = 1;
+    assert!(health.risks_without(&ids(&[1])).is_empty());
+    health.nodes.get_mut(&NodeId::new(3)).unwrap().bad_blocks = 1;
+    let risk = "\"a\" may lose its only whole copy: its other nodes have damaged data";
+    assert_eq!(lines(&health.risks_without(&ids(&[1]))), [risk]);
+    let removal = Change::RemoveNode { node: NodeId::new(1), is_dead: false };
+    assert_eq!(lines(&health.risks_of(&registry, &removal).unwrap())[0], risk);
+    assert!(health.risks_without(&ids(&[2, 4])).is_empty());
+}
+
 fn risks_of(on: &[u64], up: &[u64], change: &Change) -> Vec<String> {
     let registry = registry(on);
     let health = ClusterHealth::from(survey(&registry, up));
