@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::control::registry_client;
+use crate::control::{registry_client, survey};
 use crate::messages::group::AskLeader;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::gauge_share::GaugeShare;
@@ -52,7 +52,7 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
         if let Some(registry) =
             view.confirmed().filter(|it| is_fresh && it.version() >= WITH_TOPICS)
         {
-            prefer_leaders(&parts, &registry);
+            prefer_leaders(&parts, &registry).await;
         }
         let leads =
             parts.directory.leaders.of(REGISTRY_GROUP).is_some_and(|led| led.leader == parts.node);
@@ -65,12 +65,13 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
     }
 }
 
-fn prefer_leaders(parts: &NodeParts, registry: &Registry) {
+async fn prefer_leaders(parts: &NodeParts, registry: &Registry) {
     let steady = (parts.clock.now(), parts.settings.balance.leader_delay);
     let leaders = &parts.directory.leaders;
-    for (group, to) in leaders.take_steady(steady, TRANSFERS_MAX, |group, led| {
+    let transfers = leaders.take_steady(steady, TRANSFERS_MAX, |group, led| {
         balancer::better_leader(registry, group, led)
-    }) {
+    });
+    for (group, to) in survey::without_witnesses(parts, transfers).await {
         parts
             .directory
             .tell(group, AskLeader { transfer_to: Some(to), reply: oneshot::channel().0 });

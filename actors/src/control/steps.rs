@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::control::registry_client::{self, serving_here};
-use crate::control::repair;
+use crate::control::{repair, survey};
 use crate::messages::group::{ChangeMembers, ConfirmIndex, TransferLeader};
 use crate::messages::snapshot::FetchSnapshot;
 use crate::messages::supervisor::RemoveGroup;
@@ -42,7 +42,7 @@ pub fn placement(parts: &NodeParts, nodes: std::collections::BTreeSet<NodeId>) -
 /// Carries steps out, deletions last: they cannot be taken back.
 pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
     let (mut commands, mut damaged, mut deletions) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut settled, mut creations) = (Vec::new(), Vec::new());
+    let (mut settled, mut creations, mut transfers) = (Vec::new(), Vec::new(), Vec::new());
     for step in steps {
         tracing::debug!(?step, "step towards the desired state");
         match step {
@@ -62,12 +62,13 @@ pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
             Step::Change { group, seen, change } => {
                 parts.directory.tell(group, ChangeMembers { seen, change });
             }
-            Step::HandOver { group, to } => {
-                parts.directory.tell(group, TransferLeader { to });
-            }
+            Step::HandOver { group, to } => transfers.push((group, to)),
             Step::Replace { group, replica } => damaged.push((group, replica)),
             Step::Delete { group, replica } => deletions.push((group, replica)),
         }
+    }
+    for (group, to) in survey::without_witnesses(parts, transfers).await {
+        parts.directory.tell(group, TransferLeader { to });
     }
     create_paced(parts, creations).await;
     let settled = in_batches(parts, settled, |parts, (group, seen, generation)| async move {

@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_core::cluster::cluster_version::{NEWEST, WITH_CHECKS};
+use polyraft_core::cluster::cluster_version::{NEWEST, WITH_CHECKS, WITH_DIGESTS};
 use polyraft_core::cluster::health::{ClusterHealth, HeldReplica, Inventory, Survey};
-use polyraft_core::ids::NodeId;
+use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::Contact;
 use polyraft_core::wire::registry_wire::RegistryBody;
 use tokio::task::JoinSet;
@@ -27,6 +27,8 @@ use crate::node::node_parts::NodeParts;
 pub const SURVEY_MAX: Duration = Duration::from_millis(2_500);
 /// Longest wait for a peer, and for a quorum of the registry.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Longest that a transfer of leadership waits for its target's inventory.
+const TARGET_MAX: Duration = Duration::from_millis(500);
 
 /// The cluster as this node sees it now.
 ///
@@ -62,6 +64,31 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
         names: names.collect(),
         inventories: asked.join_all().await.into_iter().flatten().chain([own]).collect(),
     })
+}
+
+/// Drops the transfers of leadership whose target says that its replica does not serve. A witness is in sync, but ignores a
+/// transfer, and writes stall meanwhile. Only a target that its group needs for a quorum is asked: no other stays a witness.
+pub(super) async fn without_witnesses(
+    parts: &NodeParts,
+    mut transfers: Vec<(GroupId, NodeId)>,
+) -> Vec<(GroupId, NodeId)> {
+    if parts.cluster_version() < WITH_DIGESTS {
+        return transfers;
+    }
+    let needed: BTreeSet<NodeId> = transfers
+        .iter()
+        .filter(|(group, to)| !parts.directory.leaders.has_quorum_without(*group, *to))
+        .map(|(_, to)| *to)
+        .collect();
+    for peer in needed {
+        let answer = registry_client::call(parts, peer, RegistryBody::Survey, TARGET_MAX).await;
+        if let Some(RegistryBody::Inventory(held)) = answer {
+            transfers.retain(|(group, to)| {
+                *to != peer || held.replicas.get(group).is_none_or(|it| it.serves)
+            });
+        }
+    }
+    transfers
 }
 
 /// Brings this node's view of the registry up to date. Returns whether a quorum has confirmed it.
