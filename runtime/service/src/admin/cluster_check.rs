@@ -166,6 +166,15 @@ mod tests {
     }
 
     #[test]
+    fn a_group_with_a_witness_has_a_quorum_and_is_not_safe() {
+        let mut view = ClusterView::of_three();
+        view.app().has_quorum = false;
+        view.app().needs_witness = true;
+        let text = verdict(&view, &BTreeSet::new(), String::new()).1;
+        assert!(text.starts_with("not safe") && text.contains("keeps its quorum"), "{text}");
+    }
+
+    #[test]
     fn damage_is_named_beside_other_troubles() {
         let told = |answer| with_damage(answer, &BTreeSet::from([2])).1;
         assert!(told((StatusCode::OK, "safe\n".into())).starts_with("not safe: data on node 2"));

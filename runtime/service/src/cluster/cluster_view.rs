@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{
-    ClusterHealth, GroupHealth, GroupRecord, Node, NodeHealth, NodeId, NodeState, Placement,
-    REGISTRY_GROUP, Risk,
+    ClusterHealth, GroupHealth, GroupId, GroupRecord, Node, NodeHealth, NodeId, NodeState,
+    Placement, REGISTRY_GROUP, Risk,
 };
 use serde::{Deserialize, Serialize};
 
@@ -105,6 +105,9 @@ pub struct GroupView {
     pub live: BTreeSet<u64>,
     /// Whether a majority of its voters runs.
     pub has_quorum: bool,
+    /// Whether its leader has a majority in sync only with replicas that do not serve. `has_quorum` does not count those.
+    #[serde(default)]
+    pub needs_witness: bool,
     /// Whether fewer replicas are live than were asked for.
     pub lacks_replicas: bool,
 }
@@ -175,6 +178,16 @@ pub(crate) fn unknown_nodes(node: &Node, health: &ClusterHealth) -> BTreeMap<Nod
     unseen.into_iter().filter_map(why).collect()
 }
 
+/// Whether a live leader reports most voters as in sync, on nodes that have just answered.
+fn has_majority_in_sync(node: &Node, health: &ClusterHealth, id: GroupId) -> bool {
+    let (Some(group), Some(led)) = (health.groups.get(&id), node.leadership(id)) else {
+        return false;
+    };
+    let has_answered = |voter: &NodeId| health.nodes.get(voter).is_some_and(|it| it.has_answered);
+    let votes = led.in_sync().filter(has_answered).count();
+    group.live.contains(&led.leader) && 2 * votes > group.voters.len()
+}
+
 /// Whether the last error of a link shows that something runs at the other end.
 fn is_refusal(error: &str) -> bool {
     error.starts_with("refused") || error.contains("handshake failed")
@@ -214,7 +227,8 @@ impl HealthView {
         let is_older =
             |id: &NodeId| health.nodes.get(id).is_some_and(|n| NodeView::of(n).is_older());
         let groups = health.groups.iter().map(|(id, group)| {
-            let view = GroupView::of(group, records.and_then(|records| records.get(id)));
+            let mut view = GroupView::of(group, records.and_then(|records| records.get(id)));
+            view.needs_witness = !group.has_quorum && has_majority_in_sync(node, health, *id);
             // A node of an older version does not say what it leads; a replica here may know.
             let followed = || node.group_by_id(*id)?.status().leader.filter(is_older);
             (
@@ -301,10 +315,13 @@ impl HealthView {
     /// A sentence for each group that lacks a quorum, then for each that lacks replicas.
     pub fn troubles(&self) -> Vec<String> {
         let mut troubled: Vec<_> = self.groups().filter(|(_, group)| group.is_troubled()).collect();
-        troubled.sort_by_key(|(_, group)| group.has_quorum);
+        troubled.sort_by_key(|(_, group)| (group.has_quorum, group.needs_witness));
         let sentence = |(id, group): (u64, &GroupView)| {
             let (what, needed) = match group.has_quorum {
                 true => ("lacks replicas", &group.asked),
+                false if group.needs_witness => {
+                    ("keeps its quorum through a replica that only votes", &group.voters)
+                }
                 false => ("has no quorum", &group.voters),
             };
             let (name, live) = (wording::group(id, &group.name), wording::nodes(&group.live));
@@ -356,6 +373,7 @@ impl GroupView {
             voters: ids(&group.voters),
             live: ids(&group.live),
             has_quorum: group.has_quorum,
+            needs_witness: false,
             lacks_replicas: group.lacks_replicas(),
         }
     }

@@ -74,6 +74,7 @@ pub(crate) fn keyspaces(view: &ClusterView) -> String {
 
 fn state_of(keyspace: &KeyspaceReport, group: Option<&GroupView>) -> &'static str {
     match group {
+        Some(group) if group.needs_witness => "degraded",
         Some(group) if !group.has_quorum => "no-quorum",
         _ if !keyspace.is_settled => "changing",
         Some(group) if group.lacks_replicas => "degraded",

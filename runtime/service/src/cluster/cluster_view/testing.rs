@@ -26,6 +26,7 @@ impl ClusterView {
             voters: all.clone(),
             live: all.clone(),
             has_quorum: true,
+            needs_witness: false,
             lacks_replicas: false,
         };
         let up = NodeView { is_up: true, version: Some(2), ..NodeView::default() };
