@@ -12,13 +12,19 @@ use std::time::Duration;
 
 use polyraft_actors::control::other_copies;
 use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_core::maintenance::MaintenanceError;
 use polyraft_storage::data_dir::stale_folder::StaleFolder;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// Between two looks at the disk.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The pause doubles with each refusal, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
+/// The same while a reason may pass by itself.
+const PASSING_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long data is kept without a warning: an ordinary heal begins with refusals.
+const WARN_AFTER: Duration = Duration::from_secs(60);
 
 /// The watching thread; dropping this ends it.
 pub(super) struct StaleWatch {
@@ -59,16 +65,26 @@ impl StaleWatch {
 
 async fn watch(parts: &Arc<NodeParts>, dir: &Path) {
     let mut pause = PAUSE;
+    let mut kept_since: Option<Instant> = None;
     loop {
         tokio::time::sleep(pause).await;
         let folders = StaleFolder::all(dir);
         if folders.is_empty() {
             return;
         }
-        let mut is_refused = false;
+        let (mut is_kept, mut pause_max) = (false, PAUSE_MAX);
         for folder in folders.iter().filter(|folder| folder.is_in_the_way()) {
             if let Err(why) = delete(parts, folder).await {
-                is_refused = true;
+                is_kept = true;
+                if matches!(
+                    why.downcast_ref::<MaintenanceError>(),
+                    Some(MaintenanceError::Unavailable(_))
+                ) {
+                    pause_max = PASSING_PAUSE_MAX;
+                }
+                if kept_since.get_or_insert_with(Instant::now).elapsed() < WARN_AFTER {
+                    continue;
+                }
                 tracing::warn!(
                     folder = %folder.path().display(),
                     %why,
@@ -76,7 +92,8 @@ async fn watch(parts: &Arc<NodeParts>, dir: &Path) {
                 );
             }
         }
-        pause = if is_refused { (2 * pause).min(PAUSE_MAX) } else { PAUSE };
+        pause = if is_kept { (2 * pause).min(pause_max) } else { PAUSE };
+        kept_since = kept_since.filter(|_| is_kept);
     }
 }
 
