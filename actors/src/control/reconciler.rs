@@ -18,10 +18,11 @@ use actix::prelude::*;
 use polyraft_core::cluster::bootstrap::DesiredGroup;
 use polyraft_core::cluster::cluster_map::ClusterMap;
 use polyraft_core::cluster::cluster_version::WITH_TOPICS;
+use polyraft_core::cluster::health::ClusterHealth;
 use polyraft_core::cluster::peer_data::Replacement;
 use polyraft_core::cluster::reconciler::{self, LocalNode, LocalReplica, Progress, Step};
 use polyraft_core::cluster::registry::{
-    Accepted, Command, LayoutCommand, Registry, RegistryError, codec,
+    Accepted, Command, LayoutCommand, REGISTRY_GROUP, Registry, RegistryError, codec,
 };
 use polyraft_core::entry::Configuration;
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId};
@@ -39,6 +40,7 @@ use crate::control::{
     balancing, block_repair, caller_check, holds, leader_calls, readiness, registry_client, repair,
     scrub, survey, version_raise,
 };
+use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
 use crate::messages::reconciler::{Called, RegistryArrived};
 use crate::node::node_parts::NodeParts;
@@ -326,16 +328,46 @@ fn profile_of_file(parts: &NodeParts, registry: &Registry) -> Option<Step> {
 
 /// The lost directories whose groups all have a quorum without them. To give up another one would be final, and its disk
 /// may just not be mounted.
-async fn dispensable(parts: &Arc<NodeParts>, mut lost: Vec<Replacement>) -> Vec<Replacement> {
-    if !lost.is_empty() {
-        let groups = survey::survey(parts).await.groups;
-        let given_up = parts.register.given_up();
-        lost.retain(|lost| {
-            given_up.contains(&(lost.peer, lost.known))
-                || groups.values().all(|g| g.has_quorum || !g.voters.contains(&lost.peer))
-        });
+async fn dispensable(parts: &Arc<NodeParts>, lost: Vec<Replacement>) -> Vec<Replacement> {
+    if lost.is_empty() {
+        return lost;
     }
-    lost
+    let health = survey::survey(parts).await;
+    let mut spared = Vec::new();
+    for lost in lost {
+        let is_given_up = parts.register.given_up().contains(&(lost.peer, lost.known));
+        if is_given_up || have_quorums_without(parts, &health, lost.peer).await {
+            spared.push(lost);
+        }
+    }
+    spared
+}
+
+/// Whether each group of `node` has a quorum without it. Unlike the survey, this counts a witness that follows a sound leader.
+async fn have_quorums_without(parts: &NodeParts, health: &ClusterHealth, node: NodeId) -> bool {
+    for (id, g) in &health.groups {
+        if g.has_quorum || !g.voters.contains(&node) {
+            continue;
+        }
+        let leaders = &parts.directory.leaders;
+        let has_sound_leader = leaders.of(*id).is_some_and(|led| g.live.contains(&led.leader));
+        if !has_sound_leader || !leaders.has_quorum_without(*id, node) {
+            return false;
+        }
+        // The leader's report may be old. A read shows that its quorum still answers.
+        let is_served = if *id == REGISTRY_GROUP {
+            health.is_confirmed
+        } else {
+            match GroupRouter::named(&g.name, parts.directory.clone(), parts.clock.clone()) {
+                Some(router) => router.id() == *id && router.is_served(ANSWER_MAX).await,
+                None => false,
+            }
+        };
+        if !is_served {
+            return false;
+        }
+    }
+    true
 }
 
 /// Without the registry's quorum, this node's replica of it may still know a node that the quorum needs.
