@@ -104,6 +104,8 @@ pub struct Supervisor {
     rebuilding: BTreeMap<GroupId, Incarnation>,
     /// Groups whose replica is being deleted.
     removing: BTreeSet<GroupId>,
+    /// The last logged error of each deletion that keeps failing.
+    removal_errors: BTreeMap<GroupId, String>,
     /// Groups that died of another actor's death, which is no fault of theirs.
     excused: BTreeSet<GroupId>,
     /// The task of each damaged replica. It must be dropped before anything else writes that replica's log.
@@ -128,6 +130,7 @@ pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
         rows: BTreeMap::new(),
         rebuilding: BTreeMap::new(),
         removing: BTreeSet::new(),
+        removal_errors: BTreeMap::new(),
         excused: BTreeSet::new(),
         witnesses: BTreeMap::new(),
         flushed_at: Moment::START,
@@ -532,8 +535,13 @@ impl Supervisor {
         };
         let removed = removed.into_actor(self).map(move |removed, supervisor, _| {
             supervisor.removing.remove(&group);
+            let logged = supervisor.removal_errors.remove(&group);
             if let Err(error) = removed {
-                tracing::warn!(%group, error = with_causes(&error), "a replica is not removed yet");
+                let error = with_causes(&error);
+                if logged.as_ref() != Some(&error) {
+                    tracing::warn!(%group, error = error.as_str(), "a replica is not removed yet");
+                }
+                supervisor.removal_errors.insert(group, error);
             }
         });
         ctx.spawn(removed);
