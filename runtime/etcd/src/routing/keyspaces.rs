@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::{GroupHandle, Node, NodeId, TraceContext};
+use polyraft::{GroupHandle, Node, NodeId, REGISTRY_GROUP, TraceContext};
 use polyraft_api::etcd_words::KEYSPACE_METADATA;
 use polyraft_service::access::{Access, AccessRole};
 use polyraft_service::kinds::Kinds;
@@ -264,13 +264,14 @@ impl Keyspaces {
         self.open(self.asked_of(name, Caller::default())).await
     }
 
-    /// Whether this node's stores, or its replica of the keyspace that a probe names, have known damage.
+    /// Whether this node's stores, or its replica of the registry or of the probed keyspace, have known damage.
     pub(crate) fn is_damaged(&self, metadata: &MetadataMap) -> bool {
         let routing = Routing { isolated: None, ..self.routing.clone() };
         let name =
             named_in(metadata).ok().and_then(|named| routing.keyspace(named, [None; 2]).ok());
         let group = name.and_then(|name| self.node().group(name));
         group.is_some_and(|group| self.node().damage(group.id()).is_some())
+            || self.node().damage(REGISTRY_GROUP).is_some()
             || self.node().store_damage().is_some()
     }
 
