@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, RwLock};
 use std::time::Duration;
 
-use polyraft_core::ids::{GroupId, ReplicaId};
+use polyraft_core::ids::{GroupId, LogIndex, ReplicaId};
 use polyraft_core::ports::PeerAddress;
 use polyraft_core::time::Moment;
 
@@ -30,6 +30,9 @@ pub(crate) struct ClusterHandle {
     pub apart: Mutex<BTreeSet<GroupId>>,
     /// The replicas that the reconciler has last asked to have repaired.
     pub damaged: tokio::sync::watch::Sender<Vec<(GroupId, ReplicaId)>>,
+    pub shrinks: Mutex<Shrinks>,
+    /// Notified when one of them begins to wait.
+    pub shrink_waits: tokio::sync::Notify,
     pub store_damage: StoreDamage,
     /// When the last complete round of the scrub ended.
     pub scrubbed: Mutex<Option<Moment>>,
@@ -39,4 +42,23 @@ pub(crate) struct ClusterHandle {
     pub loads: Mutex<BTreeMap<GroupId, (Moment, Duration, u64)>>,
     /// Used and total bytes.
     pub disk: Mutex<Option<(u64, u64)>>,
+}
+
+/// A change that leaves a group only this node's replica.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Shrink {
+    pub group: GroupId,
+    /// The configuration that it changes.
+    pub seen: LogIndex,
+    /// Of the group's record.
+    pub generation: u64,
+}
+
+/// The shrinks of the groups that are led here.
+#[derive(Default)]
+pub(crate) struct Shrinks {
+    /// Those of the reconciler's last pass that have no verdict.
+    pub waiting: Vec<Shrink>,
+    /// Whether the replica was found sound, and until when that counts.
+    pub verdicts: BTreeMap<Shrink, (bool, tokio::time::Instant)>,
 }

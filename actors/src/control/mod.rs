@@ -6,6 +6,7 @@ mod caller_check;
 pub mod checked_change;
 pub mod fixed_groups;
 mod holds;
+mod last_copy;
 pub mod leader_calls;
 pub mod machine_calls;
 pub mod maintenance;

@@ -37,8 +37,8 @@ use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
-    balancing, block_repair, caller_check, holds, leader_calls, readiness, registry_client, repair,
-    scrub, survey, version_raise,
+    balancing, block_repair, caller_check, holds, last_copy, leader_calls, readiness,
+    registry_client, repair, scrub, survey, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -300,6 +300,7 @@ async fn reconcile(
         |groups: &[GroupId]| !groups.is_empty() && groups.iter().all(|g| apart.contains(g));
     let next = reconciler::next(&registry, &local).into_iter();
     steps.extend(next.filter(|step| !matches!(step, Step::Register(groups) if is_told(groups))));
+    last_copy::hold_back(&parts, &registry, &local, &mut steps);
     let is_busy = !steps.is_empty();
     steps.retain(|step| holds::allows(&parts, &registry, step));
     carry_out(&parts, steps).await;
@@ -499,6 +500,7 @@ impl Actor for Reconciler {
         ctx.spawn(comparison::run(self.parts.clone()).into_actor(self));
         ctx.spawn(repair::run(self.parts.clone()).into_actor(self));
         ctx.spawn(block_repair::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(last_copy::run(self.parts.clone()).into_actor(self));
         ctx.spawn(scrub::run(self.parts.clone()).into_actor(self));
     }
 }

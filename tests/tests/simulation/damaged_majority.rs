@@ -195,6 +195,29 @@ fn three_damaged_replicas_stop_and_say_so_and_keep_their_rows() {
 }
 
 #[test]
+fn a_group_shrinks_to_one_replica_only_when_that_is_sound() {
+    with_group(async |cluster, group| {
+        let before = replicas(cluster, group);
+        let last = cluster.leader(group, DEADLINE).await;
+        let node = cluster.node(last);
+        overwrite_row(cluster, group, &[last]);
+        node.api.move_group(group, [node.id]).await.expect("the registry has a quorum");
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(replicas(cluster, group), before, "a sound replica was deleted");
+        assert!(node.api.damage(group).is_some());
+
+        node.api.move_group(group, []).await.expect("the registry has a quorum");
+        wait_until("the repair", DEADLINE, || serves(node, group)).await;
+        node.api.move_group(group, [node.id]).await.expect("the registry has a quorum");
+        wait_until("the move", DEADLINE, || {
+            serves(node, group) && replicas(cluster, group).iter().flatten().count() == 1
+        })
+        .await;
+        assert_eq!(counts(&node.group(group).read("").await.expect("it has healed")), [(1, 1)]);
+    });
+}
+
+#[test]
 fn accepted_damage_is_not_repaired() {
     with_group(async |cluster, group| {
         let before = replicas(cluster, group);

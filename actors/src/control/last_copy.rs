@@ -1,0 +1,98 @@
+//! Last copy: a group shrinks to one replica only after that one has read all of its data.
+//!
+//! ```text
+//! reconciler ─holds the change back→ this replica is verified, and its blocks repaired → a later pass makes the change
+//! ```
+//!
+//! A leader never removes itself, so the last copy is on this node. The read may take hours: no pass and no call waits for it.
+
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
+use polyraft_core::cluster::conf_change::ConfChangeKind;
+use polyraft_core::cluster::reconciler::{LocalNode, Step};
+use polyraft_core::cluster::registry::Registry;
+use polyraft_core::ids::{GroupId, ReplicaId};
+use tokio::time::Instant;
+
+use crate::cluster::handle::{Shrink, Shrinks};
+use crate::control::maintenance::{Outcome, Refused};
+use crate::control::scrub;
+use crate::node::node_parts::NodeParts;
+
+/// How long a replica counts as verified.
+const VERIFIED_FOR: Duration = Duration::from_secs(60);
+/// After a read that has failed.
+const PAUSE: Duration = Duration::from_secs(5);
+/// That pause is at least so many times as long as the read.
+const PAUSE_PER_READ: u32 = 4;
+
+/// Takes out the steps that would leave only an unverified replica, and has those replicas verified.
+pub(super) fn hold_back(
+    parts: &NodeParts,
+    registry: &Registry,
+    local: &LocalNode,
+    steps: &mut Vec<Step>,
+) {
+    if registry.version() < WITH_DIGESTS {
+        return;
+    }
+    let mut shrinks = lock(parts);
+    shrinks.waiting.clear();
+    shrinks.verdicts.retain(|_, (_, until)| Instant::now() < *until);
+    steps.retain(|step| {
+        let Some(shrink) = shrink_of(registry, local, step) else { return true };
+        if let Some(&(is_sound, _)) = shrinks.verdicts.get(&shrink) {
+            return is_sound && scrub::damage(parts, shrink.group).is_none();
+        }
+        shrinks.waiting.push(shrink);
+        parts.slots.cluster.shrink_waits.notify_one();
+        false
+    });
+}
+
+/// `None` unless the step removes members, and leaves a single one.
+fn shrink_of(registry: &Registry, local: &LocalNode, step: &Step) -> Option<Shrink> {
+    let Step::Change { group, seen, change } = step else { return None };
+    let configuration = &local.replicas.get(group)?.configuration;
+    let removals = change.steps.iter().filter(|it| it.kind == ConfChangeKind::Remove);
+    let removed: Vec<ReplicaId> = removals.map(|it| it.replica).collect();
+    let left = configuration.members.iter().filter(|it| !removed.contains(&it.replica)).count();
+    let generation = registry.groups().get(group)?.generation;
+    let shrink = Shrink { group: *group, seen: *seen, generation };
+    (left == 1 && !removed.is_empty()).then_some(shrink)
+}
+
+/// Verifies the replicas that changes wait for, one at a time.
+pub(super) async fn run(parts: Arc<NodeParts>) {
+    loop {
+        let next = lock(&parts).waiting.pop();
+        let Some(shrink) = next else {
+            parts.slots.cluster.shrink_waits.notified().await;
+            continue;
+        };
+        let (group, began) = (shrink.group, Instant::now());
+        tracing::info!(%group, "verifying the replica that is to be the only one");
+        let (is_sound, lasts) = match verify(&parts, group).await {
+            Ok(()) => (true, VERIFIED_FOR),
+            Err(why) => {
+                tracing::warn!(%group, %why, "a group keeps its other replicas for now");
+                (false, PAUSE.max(began.elapsed() * PAUSE_PER_READ))
+            }
+        };
+        let mut shrinks = lock(&parts);
+        shrinks.waiting.retain(|it| *it != shrink);
+        shrinks.verdicts.insert(shrink, (is_sound, Instant::now() + lasts));
+    }
+}
+
+async fn verify(parts: &Arc<NodeParts>, group: GroupId) -> Outcome<()> {
+    scrub::verify_replica(parts, parts.node, group).await?;
+    // A client may have met damage behind the scrub.
+    scrub::damage(parts, group).map_or(Ok(()), |why| Err(Refused(why)))
+}
+
+fn lock(parts: &NodeParts) -> MutexGuard<'_, Shrinks> {
+    parts.slots.cluster.shrinks.lock().unwrap_or_else(PoisonError::into_inner)
+}
