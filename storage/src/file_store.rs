@@ -65,6 +65,11 @@ pub trait FileStore: fmt::Debug + Send + Sync {
     fn length(&self, folder: Folder, file: u64) -> io::Result<u64> {
         Ok(self.list(folder)?.get(&file).copied().unwrap_or(0))
     }
+
+    /// Where the first range of a file begins that was never written, or else its length. `None` if the store cannot tell.
+    fn first_hole(&self, _folder: Folder, _file: u64) -> Option<u64> {
+        None
+    }
     /// The folders that exist.
     fn folders(&self) -> io::Result<Vec<Folder>>;
     /// The files of a folder with their lengths; none if it does not exist.

@@ -7,7 +7,9 @@
 //! Promise: it needs no leader, and neither replica has to be in service. Only bytes that match this replica's own checksums are
 //! written. A block that no peer has stays noted and is asked for again, since a peer may return.
 //! A short or missing file is a run of bad blocks, of which the store reports the last.
+//! Beside the repair, new damage has the ends of all other files checked, and a leader with lasting damage makes way for a peer.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,9 +21,11 @@ use polyraft_core::maintenance::PART_BYTES_MAX;
 use polyraft_core::maintenance::proto::ReadBlock;
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::ports::StorageError;
-use polyraft_core::ports::files::{Block, StateFiles};
-use tokio::time::timeout;
+use polyraft_core::ports::files::{BLOCK_BYTES, Block, StateFiles};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::control::leader_calls;
 use crate::control::maintenance::{
     Outcome, Refused, Unavailable, blocking, call_peer, is_connected, positions,
 };
@@ -33,26 +37,102 @@ const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Longest wait for one peer.
 const PEER_MAX: Duration = Duration::from_secs(3);
+/// Damage or a failure that is younger may be over in a moment: after a start, the links are not up yet.
+const LASTING: Duration = Duration::from_secs(3);
+/// Between two checks of the ends of all files.
+const CHECK_PAUSE: Duration = Duration::from_secs(10);
+/// Between two looks at who leads the damaged groups.
+const LEADER_PAUSE: Duration = Duration::from_secs(1);
+/// Before a replica gives up leadership again, which has come back to it.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(30);
+/// Bad blocks that a leader asks for, to find a successor.
+const PROBES_MAX: usize = 4;
+
+/// Never ends.
+pub(super) async fn run(parts: Arc<NodeParts>) {
+    let (new_damage, any_damage) = (Notify::new(), Notify::new());
+    tokio::join!(
+        mend_all(&parts, &new_damage, &any_damage),
+        check_other_files(&parts, &new_damage),
+        shed_leadership(&parts, &any_damage),
+    );
+}
 
 /// Repairs the blocks that are noted, one at a time.
-pub(super) async fn run(parts: Arc<NodeParts>) {
+async fn mend_all(parts: &NodeParts, new_damage: &Notify, any_damage: &Notify) {
+    let mut failing_since = BTreeMap::<GroupId, Instant>::new();
     let mut pause = PAUSE_MIN;
     loop {
-        let mut are_some_left = false;
+        let failed_before = std::mem::take(&mut failing_since);
         for (group, cell) in parts.directory.groups() {
-            let repair = BlockRepair { parts: &parts, group, cell: &cell };
+            if cell.bad_blocks().is_empty() {
+                continue;
+            }
+            any_damage.notify_one();
+            if pause == PAUSE_MIN {
+                new_damage.notify_one();
+            }
+            let repair = BlockRepair { parts, group, cell: &cell };
             if let Err(why) = repair.mend_noted().await {
-                tracing::error!(%group, %why, "reads of a damaged state file keep failing");
-                are_some_left = true;
+                let since = failed_before.get(&group).copied().unwrap_or_else(Instant::now);
+                if since.elapsed() >= LASTING {
+                    tracing::error!(%group, %why, "reads of a damaged state file keep failing");
+                }
+                failing_since.insert(group, since);
             }
         }
-        if !are_some_left {
+        if failing_since.is_empty() {
             parts.directory.next_bad_block().await;
         } else if timeout(pause, parts.directory.next_bad_block()).await.is_err() {
             pause = (2 * pause).min(PAUSE_MAX);
             continue;
         }
         pause = PAUSE_MIN;
+    }
+}
+
+/// Files are seldom lost alone, and nothing may read the others for a long time.
+async fn check_other_files(parts: &NodeParts, new_damage: &Notify) {
+    loop {
+        new_damage.notified().await;
+        for (group, cell) in parts.directory.groups() {
+            let repair = BlockRepair { parts, group, cell: &cell };
+            if !cell.is_out()
+                && let Err(why) = repair.check_last_blocks().await
+            {
+                tracing::warn!(%group, %why, "state files cannot be checked");
+            }
+        }
+        sleep(CHECK_PAUSE).await;
+    }
+}
+
+/// Gives up the leadership of groups whose damage lasts, whether their repair is long, fails, or waits for its turn.
+async fn shed_leadership(parts: &NodeParts, any_damage: &Notify) {
+    let mut due_at = BTreeMap::<GroupId, Instant>::new();
+    loop {
+        if due_at.is_empty() {
+            any_damage.notified().await;
+        }
+        let due_before = std::mem::take(&mut due_at);
+        for (group, cell) in parts.directory.groups() {
+            if cell.bad_blocks().is_empty() {
+                continue;
+            }
+            let now = Instant::now();
+            let mut due = due_before.get(&group).copied().unwrap_or(now + LASTING);
+            if due <= now && cell.with_status(|it| it.leader == Some(parts.node)) {
+                due = now + LASTING;
+                let repair = BlockRepair { parts, group, cell: &cell };
+                if let Some(to) = repair.successor().await {
+                    tracing::warn!(%group, %to, "a leader with a damaged state file makes way");
+                    leader_calls::ask_here(parts, group, Some(to)).await;
+                    due = now + TRANSFER_PAUSE;
+                }
+            }
+            due_at.insert(group, due);
+        }
+        sleep(LEADER_PAUSE).await;
     }
 }
 
@@ -158,6 +238,42 @@ impl BlockRepair<'_> {
         }
     }
 
+    /// Notes the last block of each file that is short or missing, unless its repair has begun.
+    async fn check_last_blocks(&self) -> Outcome<()> {
+        let group = self.group;
+        for (file, end) in with_files(self.parts, move |files| files.ends(group)).await? {
+            let last = Block::new(file, end.stored.saturating_sub(1) / BLOCK_BYTES);
+            if self.cell.unrepaired_for(file).is_none() && self.span_if_bad(last).await?.is_some() {
+                self.cell.note_bad_block(last);
+            }
+        }
+        Ok(())
+    }
+
+    /// A voter in sync that can read one of the first bad blocks. So damage that all replicas share moves no leader.
+    async fn successor(&self) -> Option<NodeId> {
+        let led = self.parts.directory.leaders.of(self.group)?;
+        let peers = Vec::from_iter(led.in_sync().filter(|node| *node != self.parts.node));
+        for block in self.cell.bad_blocks().into_iter().take(PROBES_MAX) {
+            for &peer in &peers {
+                if self.is_sound_on(peer, block).await == Ok(true) {
+                    return Some(peer);
+                }
+            }
+        }
+        None
+    }
+
+    /// Whether a peer's block matches its checksum there. That is too little for a repair.
+    async fn is_sound_on(&self, peer: NodeId, block: Block) -> Outcome<bool> {
+        let group = self.group;
+        let end = with_files(self.parts, move |files| files.end(group, block.file)).await?;
+        let Some(end) = end else { return Ok(false) };
+        let Some(span) = block.span(end) else { return Ok(false) };
+        let copy = self.fetch(peer, block, span).await?;
+        Ok(block.checked(group, end, copy.to_vec()).is_some())
+    }
+
     fn peers(&self) -> Vec<NodeId> {
         let nodes = positions::nodes_of(self.parts, self.group);
         nodes.into_iter().filter(|node| *node != self.parts.node).collect()
@@ -180,12 +296,17 @@ impl BlockRepair<'_> {
         Err(Unavailable(report))
     }
 
-    async fn mend_from(&self, peer: NodeId, block: Block, span: Range<u64>) -> Outcome<()> {
+    async fn fetch(&self, peer: NodeId, block: Block, span: Range<u64>) -> Outcome<Bytes> {
         let group = self.group;
         let call =
             ReadBlock { group: group.get(), file: block.file, start: span.start, end: span.end };
         let answer = timeout(PEER_MAX, call_peer(self.parts, peer, Kind::ReadBlock(call))).await;
-        let copy = answer.map_err(|_| Unavailable("it does not answer".into()))??.part;
+        Ok(answer.map_err(|_| Unavailable("it does not answer".into()))??.part)
+    }
+
+    async fn mend_from(&self, peer: NodeId, block: Block, span: Range<u64>) -> Outcome<()> {
+        let group = self.group;
+        let copy = self.fetch(peer, block, span).await?;
         match with_files(self.parts, move |files| files.mend(group, block, &copy)).await? {
             true => Ok(()),
             false => Err(Unavailable("its copy does not match the checksum".into())),

@@ -209,6 +209,11 @@ impl FileStore for DiskFiles {
         Ok(bytes)
     }
 
+    fn first_hole(&self, folder: Folder, file: u64) -> Option<u64> {
+        let file = File::open(self.path(folder, file)).ok()?;
+        rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(0)).ok()
+    }
+
     fn length(&self, folder: Folder, file: u64) -> io::Result<u64> {
         match unless_absent(self.path(folder, file).metadata())? {
             Some(found) if found.is_dir() => Err(ErrorKind::IsADirectory.into()),

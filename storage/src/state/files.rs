@@ -224,14 +224,17 @@ impl<T: TableStore> TableStateStore<T> {
     }
 
     /// Reports a file that does not end as its row says: it may be short, missing, or another file. Its repair works back from there.
-    /// The first block shows whether that repair of a whole file was interrupted.
+    /// An interrupted repair leaves a bad first block, or a hole. A hole alone proves nothing: file systems may store zeros so.
     fn check_outer_blocks(&self, folder: Folder, file: u64, end: FileEnd) {
         let group = folder.group;
         let check = |position: u64| {
             end.read((group, file), (position, 1), |range| read(&*self.files, folder, file, range))
         };
-        match check(end.length().saturating_sub(1)).and_then(|_| check(0)) {
-            Ok(_) => {}
+        let hole = self.files.first_hole(folder, file).filter(|hole| *hole < end.stored);
+        let in_hole = hole.map(|hole| hole / BLOCK_BYTES * DATA_BYTES);
+        let mut positions = [end.length().saturating_sub(1), 0].into_iter().chain(in_hole);
+        match positions.try_for_each(|position| check(position).map(drop)) {
+            Ok(()) => {}
             Err(damage @ StorageError::BadBlock { .. }) => {
                 self.groups.note_damaged_file(group, file, damage)
             }

@@ -231,6 +231,43 @@ fn a_start_resumes_the_repair_of_a_missing_file() {
 }
 
 #[test]
+fn one_lost_file_has_the_others_checked() {
+    simulate(async {
+        let cluster = start(3, Duration::ZERO).await;
+        let node = cluster.node(1);
+        let whole = stored(node);
+        node.remains.disks.state.files().remove(FOLDER, &[1, 2]).expect("it is in memory");
+        assert!(node.group(GROUP).read_file(2, 0, 1).await.is_err());
+        until_repaired(&cluster, &whole).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_leader_makes_way_only_for_a_peer_that_can_read_more() {
+    simulate(async {
+        let cluster = start(3, Duration::ZERO).await;
+        let first = cluster.leader(GROUP, DEADLINE).await;
+        for node in &cluster.nodes {
+            zero(node, 2 * BLOCK_BYTES + 100, 10);
+        }
+        for node in &cluster.nodes {
+            assert!(node.group(GROUP).read_file(1, 2 * DATA_BYTES, 1).await.is_err());
+        }
+        let node = cluster.node(first);
+        let term = || node.status(GROUP).map(|it| it.term);
+        let before = term();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(term(), before);
+        zero(node, 0, 2 * BLOCK_BYTES as usize);
+        assert!(node.group(GROUP).read_file(1, 0, 1).await.is_err());
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_ne!(cluster.leader(GROUP, DEADLINE).await, first);
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn the_wait_for_most_peers_is_no_failure_of_a_repair() {
     simulate(async {
         let mut cluster = start_with(3, Duration::ZERO, || Box::new(Segments(0))).await;
