@@ -235,7 +235,7 @@ impl GroupCell {
     }
 
     /// Whether it was found to be damaged.
-    pub(crate) fn is_damaged(&self) -> bool {
+    pub fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Acquire)
     }
 

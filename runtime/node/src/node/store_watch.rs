@@ -258,8 +258,11 @@ impl Watcher {
         };
         health.registry.is_some()
             && health.groups.iter().all(|(id, group)| {
-                let is_here =
-                    group.voters.contains(&parts.node) || group.asked.contains(&parts.node);
+                // A damaged tree may keep a replaced replica from being deleted. That one gives its group nothing.
+                let cell = parts.directory.group(*id);
+                let is_replaced = cell.is_some_and(|it| it.is_damaged() && it.has_left());
+                let is_here = !is_replaced
+                    && (group.voters.contains(&parts.node) || group.asked.contains(&parts.node));
                 let others = group.live.iter().filter(|node| **node != parts.node).count();
                 !is_here || (2 * others > group.voters.len() && !health.lacks_snapshots(*id))
             })
