@@ -517,7 +517,9 @@ impl Supervisor {
         let cell =
             cell.filter(|cell| [replica, ReplicaId::new(0)].contains(&cell.status().replica));
         let (Some(cell), Some(actors)) = (cell, self.node_actors()) else { return };
-        if self.rebuilding.contains_key(&group) || !self.removing.insert(group) {
+        // A deletion in a damaged tree may spread the damage, or hide it from the next start.
+        let has_failed = self.parts.storage_failure().is_some();
+        if has_failed || self.rebuilding.contains_key(&group) || !self.removing.insert(group) {
             return;
         }
         cell.stop();

@@ -121,6 +121,9 @@ impl Repair {
     }
 
     fn check_store(&self) -> Outcome<()> {
+        if self.parts.storage_failure().is_some() {
+            return Err(Unavailable("its store has failed".into()));
+        }
         let admitted = self.parts.store_damage().admit_repair(self.group, self.replica);
         admitted.map_err(|why| Unavailable(why.into()))
     }

@@ -218,6 +218,18 @@ fn a_group_shrinks_to_one_replica_only_when_that_is_sound() {
 }
 
 #[test]
+fn nothing_is_repaired_in_a_store_that_has_failed() {
+    with_group(async |cluster, group| {
+        let before = replicas(cluster, group);
+        damage(cluster, group, &[1]).await;
+        cluster.node(1).parts.storage_failed("a page is damaged".into());
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(replicas(cluster, group), before);
+        assert_eq!(rows(cluster.node(1), group).len(), 1);
+    });
+}
+
+#[test]
 fn accepted_damage_is_not_repaired() {
     with_group(async |cluster, group| {
         let before = replicas(cluster, group);
