@@ -17,6 +17,7 @@
 
 pub mod data_dir;
 mod deprecated;
+mod directory_lock;
 mod field_reader;
 pub mod file_store;
 #[cfg(feature = "fuzzing")]

@@ -23,6 +23,7 @@ use rustix::io::Errno;
 use crate::data_dir::fence_file::FenceFile;
 use crate::data_dir::small_file::{self, replace_file, with_sum, without_sum};
 use crate::data_dir::{set_aside, starts_file};
+pub use crate::directory_lock::DirectoryLock;
 use crate::platform::overwrite_in_place;
 
 /// The version of everything on disk, raised when a format changes incompatibly.
@@ -183,12 +184,6 @@ pub enum IdentityError {
         /// The log's folder.
         path: PathBuf,
     },
-}
-
-/// Keeps other nodes out of a data directory, until dropped.
-#[derive(Debug)]
-pub struct DirectoryLock {
-    _file: File,
 }
 
 /// Locks `dir`, creating it if it is missing, and checks or creates its identity. The incarnation is

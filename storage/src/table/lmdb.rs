@@ -39,7 +39,7 @@ use rustix::io::Errno;
 
 use self::defragment::Rewrite;
 use self::space::AHEAD_BYTES;
-use crate::data_dir::identity::DirectoryLock;
+use crate::directory_lock::DirectoryLock;
 use crate::platform;
 use crate::table::pages::{self, Meta, PageDamage};
 use crate::table::{
