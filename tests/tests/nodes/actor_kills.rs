@@ -209,9 +209,14 @@ async fn a_crash_loop_quarantines_its_group_alone() {
             continue;
         }
         let mut faults = 0;
-        while let Ok(event) = events.try_recv() {
-            faults += u32::from(matches!(event, GroupEvent::GroupFaulted { .. }));
-        }
+        // The event follows the status.
+        wait_until(DEADLINE, "the event", || {
+            while let Ok(event) = events.try_recv() {
+                faults += u32::from(matches!(event, GroupEvent::GroupFaulted { .. }));
+            }
+            faults > 0
+        })
+        .await;
         assert_eq!(faults, 1, "one event per cause");
         let refused = group.propose(command(2)).await;
         assert_eq!(refused, Err(ProposeError::Faulted { group: GroupId::new(2) }));
