@@ -289,8 +289,10 @@ impl Cluster {
     /// Prints and counts the lines in which a node reports damage. It would heal unseen, so a crash test must look for them.
     pub fn damage_reports(&self) -> usize {
         let logs = String::from_iter(self.nodes.iter().map(|node| node.output()));
-        let words = ["damaged", "group faulted", "set aside", "is stale", "fenced"];
+        let words = ["damaged", "corrupt", "set aside", "is stale", "fenced"];
         let reports = logs.lines().filter(|line| words.iter().any(|word| line.contains(word)));
+        // A disk without power does fail its reads and writes.
+        let reports = reports.filter(|line| !line.contains("Input/output error"));
         reports.inspect(|line| println!("{line}")).count()
     }
 
