@@ -23,7 +23,7 @@ struct Known {
 }
 
 impl StoreDamage {
-    /// What the last check of the pages has found in a store that stays in use.
+    /// The damage that the last page check found in a store that stays in use.
     pub fn flaw(&self) -> Option<String> {
         self.known().flaw.clone()
     }

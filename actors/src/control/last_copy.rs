@@ -25,7 +25,7 @@ use crate::node::node_parts::NodeParts;
 const VERIFIED_FOR: Duration = Duration::from_secs(60);
 /// After a read that has failed.
 const PAUSE: Duration = Duration::from_secs(5);
-/// That pause is at least so many times as long as the read.
+/// The least ratio of that pause to the duration of the failed read.
 const PAUSE_PER_READ: u32 = 4;
 
 /// Takes out the steps that would leave only an unverified replica, and has those replicas verified.

@@ -153,7 +153,7 @@ impl Repair {
     async fn is_spared(&self, cell: &Arc<GroupCell>) -> bool {
         let (parts, group) = (&self.parts, self.group);
         let asked = parts.clock.now();
-        // Also while this replica votes: the read makes an idle leader hear of its witnesses.
+        // The read runs even while this replica votes: it wakes an idle leader, which then contacts its witnesses.
         let is_served = if group == REGISTRY_GROUP {
             registry_client::follow(parts).await.is_ok()
         } else {

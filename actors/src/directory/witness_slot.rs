@@ -10,7 +10,7 @@ use tokio::sync::mpsc::Sender;
 use super::GroupCell;
 use crate::messages::group::PeerMessage;
 
-/// That of one replica.
+/// The state of one replica's witness.
 #[derive(Default)]
 pub(crate) struct WitnessSlot {
     /// Closed once the witness has ended.

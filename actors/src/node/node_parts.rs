@@ -474,7 +474,7 @@ impl NodeParts {
         cell.raise(GroupEvent::GroupFaulted { reason });
     }
 
-    /// What is known of damage to the stores as a whole.
+    /// The known damage to the stores as a whole.
     pub fn store_damage(&self) -> &StoreDamage {
         &self.slots.cluster.store_damage
     }

@@ -63,7 +63,7 @@ pub fn damage(group: GroupId, file: u64, what: impl std::fmt::Display) -> Storag
     StorageError::Corrupt { group, what: format!("state file {file}: {what}") }
 }
 
-/// What a store may XOR the checksums on its disk with, so that no other group accepts their blocks. Checks take a checksum with
+/// A store may XOR the checksums on its disk with this value, so that no other group accepts their blocks. Checks take a checksum with
 /// or without it. Rows and pieces never have it: a backup may be restored as another group.
 pub fn mask(group: GroupId) -> u32 {
     crc::append(0, &group.get().to_be_bytes())
