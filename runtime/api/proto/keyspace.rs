@@ -242,13 +242,19 @@ pub struct LeasedKeys {
     pub keys: u64,
 }
 /// The pairs that exist at a revision, some at a time, in key order.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Dump {
     #[prost(int64, tag = "1")]
     pub revision: i64,
     /// The last key that is known.
     #[prost(bytes = "bytes", tag = "2")]
     pub after: ::prost::bytes::Bytes,
+    /// Leaves the values out. Release 0.1.2 ignores it.
+    #[prost(bool, tag = "3")]
+    pub measures: bool,
+    /// Asks for the first of these measured pairs instead, whole and in this order. Release 0.1.2 ignores it.
+    #[prost(message, repeated, tag = "4")]
+    pub wanted: ::prost::alloc::vec::Vec<DumpedPair>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Dumped {
@@ -267,6 +273,9 @@ pub struct DumpedPair {
     /// Which write of its transaction it was.
     #[prost(uint32, tag = "2")]
     pub sub: u32,
+    /// Of the encoded `kv` with its value, if that is left out.
+    #[prost(uint32, tag = "3")]
+    pub bytes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AskCredentials {

@@ -58,7 +58,7 @@ impl Budget {
     /// The budget of a slice whose time is over.
     #[cfg(test)]
     pub fn of_overdue_slice() -> Self {
-        let began = Cell::new(Some(Instant::now() - 2 * SLICE_TIME_MAX));
+        let began = Cell::new(Some(Instant::now() - 10 * SLICE_TIME_MAX));
         Self { is_timed: true, began, ..Self::of_slice() }
     }
 
@@ -83,7 +83,17 @@ impl Budget {
 
     /// Whether a slice must end, however few rows it has. It reads the clock.
     pub fn is_overdue(&self) -> bool {
-        self.is_timed && self.elapsed() > SLICE_TIME_MAX
+        self.has_taken(SLICE_TIME_MAX)
+    }
+
+    /// Whether a slice has taken longer than `time`. It reads the clock.
+    pub fn has_taken(&self, time: Duration) -> bool {
+        self.is_timed && self.elapsed() > time
+    }
+
+    /// Gives the rest of a slice its whole time.
+    pub fn restart_clock(&self) {
+        self.began.set(None);
     }
 
     /// A row is worked on, at no charge. Long work lets other threads go first.

@@ -8,6 +8,7 @@
 //! answer comes in slices.
 
 use std::ops::Bound;
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::ApplyError;
@@ -28,6 +29,8 @@ const LOOKED_AT_MAX: usize = 8_192;
 const CLOCK_EVENTS: usize = 64;
 /// Versions of the wanted keys that are looked at instead.
 const VERSIONS_MAX: usize = 16_384;
+/// Time after which they count as too many, because they come from the disk.
+const VERSIONS_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// Keys that were written, oldest first.
 struct Written {
@@ -112,7 +115,8 @@ fn versions(
     range: KeyRange<'_>,
     first: Revision,
 ) -> Result<Option<Written>, Refused> {
-    let (mut keys, mut visited) = (Vec::new(), 0);
+    let (mut keys, mut visited) = (Vec::new(), 0_usize);
+    let mut are_too_many = false;
     if let Some((from, to)) = range.rows() {
         reader.state.scan_keys(
             Bound::Included(&from),
@@ -125,15 +129,23 @@ fn versions(
                 }
                 visited += 1;
                 reader.budget.step();
+                are_too_many = visited > VERSIONS_MAX
+                    || visited.is_multiple_of(CLOCK_EVENTS)
+                        && reader.budget.has_taken(VERSIONS_TIME_MAX);
                 // A key's versions come newest first.
-                visited <= VERSIONS_MAX && (revision >= first || !matches!(range, KeyRange::One(_)))
+                !are_too_many && (revision >= first || !matches!(range, KeyRange::One(_)))
             },
         )?;
+    }
+    // Each slice repeats this search, so it must leave time for the events.
+    reader.budget.restart_clock();
+    if are_too_many {
+        return Ok(None);
     }
     keys.retain(|(_, key)| range.contains(key));
     keys.sort_unstable();
     let keys = keys.into_iter().map(|(revision, key)| (revision, key.into()));
-    Ok((visited <= VERSIONS_MAX).then(|| Written { keys: keys.collect(), next: None }))
+    Ok(Some(Written { keys: keys.collect(), next: None }))
 }
 
 /// What was done to `key` at `revision`; `None` if a compaction has freed it.
@@ -257,6 +269,13 @@ mod tests {
         assert_eq!(slice("a", &Budget::of_overdue_slice()), (1, 2));
         // The search in the index ends too, although it has found nothing.
         assert_eq!(slice("b", &Budget::of_overdue_slice()), (0, CLOCK_EVENTS as i64));
+        let is_by_keys = |budget: &Budget| {
+            let reader =
+                Reader { state: &store.state, revision: 101, compacted: 0, budget, answers: true };
+            let request = Events { key: "a".into(), by_keys: true, ..after(1) };
+            history(&reader, &request, Some(&Slice::default())).is_ok_and(|(it, _)| it.by_keys)
+        };
+        assert!(is_by_keys(&Budget::of_slice()) && !is_by_keys(&Budget::of_overdue_slice()));
     }
 
     /// Goal: a client that watches from the compacted revision on misses nothing, as in etcd.

@@ -364,8 +364,8 @@ impl Keyspace {
                 with(hash::hash(reader, request.revision, from)?, AnswerKind::Hash)
             }
             QueryKind::Dump(request) => {
-                let auth =
-                    (request.after.is_empty() && from.from.is_empty()).then(|| self.auth.saved());
+                let is_first = request.after.is_empty() && from.from.is_empty();
+                let auth = (is_first && request.wanted.is_empty()).then(|| self.auth.saved());
                 let (dumped, rest) = dump::dump(reader, request, from)?;
                 (AnswerKind::Dumped(Dumped { auth, ..dumped }), rest)
             }

@@ -418,3 +418,36 @@ async fn the_size_of_requests_and_of_transactions_can_be_set() {
     kv.txn(txn(txn_ops_max)).await.unwrap();
     assert_eq!(kv.txn(txn(txn_ops_max + 1)).await.unwrap_err().code(), Code::InvalidArgument);
 }
+
+/// Method: this crate's own service, whose snapshots keep few keys at once, and the importer as the file's reader.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_has_the_pairs_of_its_first_moment_although_their_keys_are_listed_in_parts() {
+    use crate::messages::etcdserverpb::maintenance_server::Maintenance;
+    let node = Lone::start(1).await;
+    let mut kv = filled(&node, 3_000, 700).await;
+    let put = |key: &'static str, value: &'static str| PutRequest {
+        key: key.into(),
+        value: value.into(),
+        ..PutRequest::default()
+    };
+    // The order of revisions is not that of keys.
+    kv.put(put("k00001", "before")).await.unwrap();
+    let keyspaces = crate::Keyspaces::new(node.instance.node().clone(), [].into());
+    let service = crate::grpc::services::maintenance::MaintenanceService(keyspaces);
+    let request = tonic::Request::new(SnapshotRequest {});
+    let mut blobs = service.snapshot(request).await.unwrap().into_inner().0;
+    let first = blobs.recv().await.unwrap().unwrap();
+    kv.put(put("k02999", "after")).await.unwrap();
+    let mut file = first.blob.to_vec();
+    while let Some(response) = blobs.recv().await {
+        file.extend(response.unwrap().blob);
+    }
+    assert_eq!(file.len(), first.blob.len() + first.remaining_bytes as usize + 32);
+    let saved = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(saved.path(), &file).unwrap();
+    let snapshot = crate::mvcc::import::Snapshot::open(saved.path()).unwrap();
+    assert!(snapshot.has_hash && snapshot.counts[0] == 3_002, "{:?}", snapshot.counts);
+    let has = |bytes: &[u8]| file.windows(bytes.len()).any(|window| window == bytes);
+    assert!(has(b"before") && !has(b"after") && has(&[2_999_u32 as u8; 700]));
+    node.instance.stop().await;
+}

@@ -132,7 +132,9 @@ fn a_change_holds_at_once_and_root_stays() {
 #[test]
 fn a_dump_has_users_and_roles() {
     let mut store = guarded();
-    let dump = |after: &'static str| QueryKind::Dump(Dump { revision: 1, after: after.into() });
+    let dump = |after: &'static str| {
+        QueryKind::Dump(Dump { revision: 1, after: after.into(), ..Dump::default() })
+    };
     store.token = token("reader");
     assert_eq!(store.query(dump("")), Err(Refusal::PermissionDenied));
     store.token = token(ROOT);

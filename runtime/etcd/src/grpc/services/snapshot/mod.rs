@@ -1,43 +1,38 @@
 //! Snapshots: a keyspace at one revision, as the database file of an etcd member.
 //!
 //! ```text
-//! group ─pieces, by key→ a file of pairs ─by revision→ bbolt file ─→ blobs … SHA-256
+//! the sizes of all pairs → the file's layout → its head, leaves as their pairs are read, its tail ─→ blobs … SHA-256
 //! ```
 //!
 //! `etcdutl snapshot status` and `restore` read it, so that it is a backup and a way back to etcd. It has the
 //! newest version of every pair, as after a compaction, the leases, and users with their roles.
+//!
+//! Promise: it writes nothing to the disk. Writing and freeing a temporary file would delay the log's syncs.
 
 mod bolt;
-mod scratch;
+mod pairs;
 
-use std::collections::BTreeSet;
-use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::sync::Arc;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use prost::Message as _;
 use ring::digest;
 use tonic::Status;
 
-use self::bolt::Database;
-use self::scratch::{Scratch, folder_for};
+use self::bolt::{Layout, Pair};
+use self::pairs::{Pairs, Place};
 use crate::grpc::etcd_version::ETCD_MINOR_VERSION;
 use crate::keyspace::handle::{KeyspaceHandle, Source, mismatched};
 use crate::keyspace::reads::{self, Read};
-use crate::limits::Limit;
 use crate::limits::shares::{Turn, blocking};
 use crate::messages::etcdserverpb::{LeaseTimeToLiveRequest, SnapshotResponse};
 use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
-use crate::messages::keyspace::{Dump, DumpedPair, Position, SavedAuth, SavedLease, Slice};
+use crate::messages::keyspace::{SavedAuth, SavedLease};
 use crate::wire::received::{Received, Sender, produced};
 
 /// Bytes of one response, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
-/// Bytes of the file that are read at once.
-const PIECE_BYTES: u64 = 1 << 20;
 /// Responses that wait for the client.
 const QUEUE_MAX: usize = 16;
 /// Length of a lease that has ended while the snapshot was made: its keys end soon after a restore.
@@ -51,65 +46,67 @@ pub(super) fn of(
     turn: Turn,
 ) -> Received<Result<SnapshotResponse, Status>> {
     produced(QUEUE_MAX, |out| async move {
-        let turn = Arc::new(turn);
-        send(make(&keyspace, turn.clone()).await?, &keyspace, &out).await
+        let _turn = turn;
+        send(&keyspace, &out).await
     })
 }
 
-fn failed(error: io::Error) -> Status {
-    let words = format!("polyraft: the snapshot cannot be written: {error}");
-    match error.kind() {
-        io::ErrorKind::StorageFull => Limit::Disk.refuse(words),
-        _ => Status::internal(words),
+/// Sends the file and its hash, and waits until the client has taken all.
+async fn send(keyspace: &KeyspaceHandle, out: &Sender<SnapshotResponse>) -> Result<(), Status> {
+    let revision = keyspace.extent(false).await?.revision;
+    let leases = leases(keyspace).await?;
+    let mut pairs = Pairs::list(Read::new(keyspace, Source::Local), revision).await?;
+    let leases = with_named(leases, std::mem::take(&mut pairs.leases));
+    let (places, auth) = (std::mem::take(&mut pairs.places), std::mem::take(&mut pairs.auth));
+    let laid_out = blocking((), move || (lay_out(revision, &places, &leases, &auth), places));
+    let layout;
+    (layout, pairs.places) = laid_out.await?;
+    let hash = digest::Context::new(&digest::SHA256);
+    let mut file = File { keyspace, out, hash, remaining_bytes: layout.bytes };
+    file.append(layout.head).await?;
+    let mut read = VecDeque::new();
+    for leaf in layout.leaves {
+        while read.len() < leaf.pairs {
+            let more = pairs.next().await?;
+            if more.is_empty() {
+                return Err(mismatched());
+            }
+            read.extend(more);
+        }
+        let rows = read.drain(..leaf.pairs);
+        let rows = rows.map(|(place, kv)| (revision_key(place.revision()), kv.encode_to_vec()));
+        file.append(leaf.filled(rows)).await?;
     }
+    file.append(layout.tail).await?;
+    file.respond(file.hash.clone().finish().as_ref().to_vec().into()).await?;
+    out.taken().await
 }
 
-/// Where a pair is in the file of pairs, by its revision.
-type Place = ((i64, u32), (u64, usize));
-
-/// What is beside the pairs.
-struct Rest {
-    revision: i64,
-    leases: Vec<SavedLease>,
-    auth: SavedAuth,
+/// The file on its way to the client.
+struct File<'a> {
+    keyspace: &'a KeyspaceHandle,
+    out: &'a Sender<SnapshotResponse>,
+    hash: digest::Context,
+    remaining_bytes: u64,
 }
 
-/// Writes the database.
-async fn make(keyspace: &KeyspaceHandle, turn: Arc<Turn>) -> Result<Scratch, Status> {
-    let Position { revision, bytes, .. } = keyspace.extent(false).await?;
-    let data_dir = keyspace.commons().node.config().data_dir().to_owned();
-    // The pairs are written twice. History counts too, which is more than enough.
-    let folder = blocking((), move || folder_for(&data_dir, 2 * bytes)).await?.map_err(failed)?;
-    let (leases, mut named) = (leases(keyspace).await?, BTreeSet::new());
-    let (mut pairs, mut rows) = (Scratch::new(&folder).map_err(failed)?, Vec::new());
-    let (mut places, mut end): (Vec<Place>, _) = (Vec::new(), 0);
-    let (mut after, mut auth) = (Bytes::new(), SavedAuth::default());
-    let (mut read, mut slice) = (Read::new(keyspace, Source::Local), Slice::default());
-    loop {
-        let asked = QueryKind::Dump(Dump { revision, after: after.clone() });
-        let part = read.ask(asked, slice).await?;
-        let AnswerKind::Dumped(piece) = part.kind else { return Err(mismatched()) };
-        slice = part.rest.unwrap_or_default();
-        auth = piece.auth.unwrap_or(auth);
-        for DumpedPair { kv, sub } in piece.pairs {
-            let Some(kv) = kv else { continue };
-            named.extend((kv.lease != 0).then_some(kv.lease));
-            let row = kv.encode_to_vec();
-            rows.extend_from_slice(&row);
-            places.push(((kv.mod_revision, sub), (end, row.len())));
-            (end, after) = (end + row.len() as u64, kv.key);
+impl File<'_> {
+    async fn append(&mut self, pages: Vec<u8>) -> Result<(), Status> {
+        let mut pages = Bytes::from(pages);
+        while !pages.is_empty() {
+            let blob = pages.split_to(pages.len().min(BLOB_BYTES));
+            self.hash.update(&blob);
+            self.remaining_bytes -= blob.len() as u64;
+            self.respond(blob).await?;
         }
-        if !piece.more || rows.len() as u64 >= PIECE_BYTES {
-            let rows = std::mem::take(&mut rows);
-            let written = blocking((), move || pairs.write_all(&rows).map(|()| pairs));
-            pairs = written.await?.map_err(failed)?;
-        }
-        if !piece.more {
-            break;
-        }
+        Ok(())
     }
-    let rest = Rest { revision, leases: with_named(leases, named), auth };
-    blocking(turn, move || write(&folder, &pairs, places, &rest)).await?.map_err(failed)
+
+    async fn respond(&self, blob: Bytes) -> Result<(), Status> {
+        let (header, version) = (self.keyspace.header_at(0), ETCD_MINOR_VERSION.to_owned());
+        let remaining_bytes = self.remaining_bytes;
+        self.out.send_in_time(SnapshotResponse { header, remaining_bytes, blob, version }).await
+    }
 }
 
 /// Ids and lengths of all leases.
@@ -142,86 +139,34 @@ fn revision_key((main, sub): (i64, u32)) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
 }
 
-fn write(
-    folder: &Path,
-    pairs: &Scratch,
-    mut places: Vec<Place>,
-    rest: &Rest,
-) -> io::Result<Scratch> {
-    places.sort_unstable();
-    let mut database = Database::new(folder)?;
-    for name in EMPTY_BUCKETS {
-        database.bucket(name, std::iter::empty())?;
-    }
-    write_auth(&mut database, &rest.auth)?;
-    database.bucket(
-        "key",
-        places.iter().map(|(revision, (at, length))| {
-            polyraft::yield_core();
-            let mut row = vec![0; *length];
-            pairs.file().read_exact_at(&mut row, *at)?;
-            Ok((revision_key(*revision), row))
-        }),
-    )?;
-    let row = |lease: &SavedLease| Ok((lease.id.to_be_bytes().to_vec(), lease.encode_to_vec()));
-    database.bucket("lease", rest.leases.iter().map(row))?;
+fn lay_out(revision: i64, places: &[Place], leases: &[SavedLease], auth: &SavedAuth) -> Layout {
+    let named = |key: &str, value: &[u8]| -> Pair { (key.as_bytes().to_vec(), value.to_vec()) };
     // All older versions are left out, as if they had been compacted.
-    let compacted = revision_key((rest.revision, 0));
-    let meta = [
-        ("consistent_index", 1u64.to_be_bytes().to_vec()),
-        ("finishedCompactRev", compacted.clone()),
-        ("scheduledCompactRev", compacted),
+    let compacted = revision_key((revision, 0));
+    let meta = vec![
+        named("consistent_index", &1u64.to_be_bytes()),
+        named("finishedCompactRev", &compacted),
+        named("scheduledCompactRev", &compacted),
     ];
-    let meta = meta.into_iter().map(|(key, value)| Ok((key.as_bytes().to_vec(), value)));
-    database.bucket("meta", meta)?;
-    database.finish()
-}
-
-fn write_auth(database: &mut Database, auth: &SavedAuth) -> io::Result<()> {
-    let state = [
-        (b"authEnabled".to_vec(), vec![u8::from(auth.is_enabled)]),
-        (b"authRevision".to_vec(), auth.revision.to_be_bytes().to_vec()),
+    let state = vec![
+        named("authEnabled", &[u8::from(auth.is_enabled)]),
+        named("authRevision", &auth.revision.to_be_bytes()),
     ];
-    database.bucket("auth", state.into_iter().map(Ok))?;
-    let roles = auth.roles.iter().map(|role| Ok((role.name.to_vec(), role.encode_to_vec())));
-    database.bucket("authRoles", roles)?;
-    let users = auth.users.iter().map(|user| Ok((user.name.to_vec(), user.encode_to_vec())));
-    database.bucket("authUsers", users)
-}
-
-/// Sends the file and its hash, and waits until the client has taken all.
-async fn send(
-    database: Scratch,
-    keyspace: &KeyspaceHandle,
-    out: &Sender<SnapshotResponse>,
-) -> Result<(), Status> {
-    let (file, mut hash) = (database.file(), digest::Context::new(&digest::SHA256));
-    let length = file.metadata().map_err(failed)?.len();
-    let response = |blob, remaining_bytes| {
-        let (header, version) = (keyspace.header_at(0), ETCD_MINOR_VERSION.to_owned());
-        SnapshotResponse { header, remaining_bytes, blob, version }
-    };
-    let mut at = 0;
-    while at < length {
-        let (file, mut piece) = (file.clone(), vec![0; (length - at).min(PIECE_BYTES) as usize]);
-        let read = blocking((), move || {
-            for (blob, at) in piece.chunks_mut(BLOB_BYTES).zip((at..).step_by(BLOB_BYTES)) {
-                polyraft::yield_core();
-                file.read_exact_at(blob, at)?;
-                hash.update(blob);
-            }
-            Ok((Bytes::from(piece), hash))
-        });
-        let mut piece;
-        (piece, hash) = read.await?.map_err(failed)?;
-        while !piece.is_empty() {
-            let blob = piece.split_to(piece.len().min(BLOB_BYTES));
-            at += blob.len() as u64;
-            out.send_in_time(response(blob, length - at)).await?;
-        }
-    }
-    out.send_in_time(response(hash.finish().as_ref().to_vec().into(), 0)).await?;
-    out.taken().await
+    let roles = auth.roles.iter().map(|role| (role.name.to_vec(), role.encode_to_vec()));
+    let users = auth.users.iter().map(|user| (user.name.to_vec(), user.encode_to_vec()));
+    let leases =
+        leases.iter().map(|lease| (lease.id.to_be_bytes().to_vec(), lease.encode_to_vec()));
+    let mut others = vec![
+        ("auth", state),
+        ("authRoles", roles.collect()),
+        ("authUsers", users.collect()),
+        ("lease", leases.collect()),
+        ("meta", meta),
+    ];
+    others.extend(EMPTY_BUCKETS.map(|name| (name, Vec::new())));
+    let key_bytes = compacted.len();
+    let sizes = places.iter().map(|place| key_bytes + place.bytes as usize);
+    bolt::lay_out("key", sizes, |at| revision_key(places[at].revision()), others)
 }
 
 #[cfg(test)]
