@@ -113,6 +113,8 @@ struct News {
     events: Events,
     /// Wakes the block repair.
     bad_block: Notify,
+    /// Every group with known damage, and some whose damage is gone.
+    damaged: std::sync::Mutex<BTreeSet<GroupId>>,
 }
 
 impl News {
@@ -231,6 +233,7 @@ impl GroupCell {
     /// The group's data on this node is damaged; its peers may replace it.
     pub(crate) fn note_damaged(&self) {
         self.is_damaged.store(true, Ordering::Release);
+        self.list_as_damaged();
         self.news.changed();
     }
 

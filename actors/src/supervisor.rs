@@ -10,13 +10,14 @@
 //! It is level-triggered: `Down` only triggers a check. A supervisor's own next incarnation
 //! therefore needs to know nothing of the one before, and is started by that one's drop.
 //!
-//! Promise: a group that was marked `Faulted` stays out until the node restarts, or the registry decides about the command
-//! that stopped it. Others never notice.
+//! Promise: a group that was marked `Faulted` stays out until the node restarts, its damage is repaired, or the registry decides
+//! about the command that stopped it. Others never notice.
 //! Not here: what a group restores (`rebuild`), and when a damaged replica still votes (`witness`).
 
 pub mod actor_target;
 pub mod fault_collector;
 pub mod rebuild;
+mod removal;
 mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +28,7 @@ use actix::prelude::*;
 use polyraft_core::entry::Configuration;
 use polyraft_core::error::with_causes;
 use polyraft_core::failpoint::{self, Step};
-use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId};
 use polyraft_core::status::{GroupEvent, Health, initial_status};
 use polyraft_core::time::Moment;
 use tokio::sync::oneshot;
@@ -53,6 +54,7 @@ use crate::runtime::spawner::{Place, prepare, start};
 use crate::snapshot::transfer::SnapshotTransfer;
 use crate::supervisor::fault_collector::FaultCollector;
 use crate::supervisor::rebuild::{Installation, RebuildError};
+use crate::supervisor::removal::FailedRemoval;
 use crate::timer::tick::Tick;
 use crate::timer::watchdog::{ArbiterStalls, PING_INTERVAL_DEFAULT, Watchdog};
 
@@ -104,8 +106,7 @@ pub struct Supervisor {
     rebuilding: BTreeMap<GroupId, Incarnation>,
     /// Groups whose replica is being deleted.
     removing: BTreeSet<GroupId>,
-    /// The last logged error of each deletion that keeps failing.
-    removal_errors: BTreeMap<GroupId, String>,
+    failed_removals: BTreeMap<GroupId, FailedRemoval>,
     /// Groups that died of another actor's death, which is no fault of theirs.
     excused: BTreeSet<GroupId>,
     /// The task of each damaged replica. It must be dropped before anything else writes that replica's log.
@@ -130,7 +131,7 @@ pub fn start_supervisor(parts: &Arc<NodeParts>) -> Addr<Supervisor> {
         rows: BTreeMap::new(),
         rebuilding: BTreeMap::new(),
         removing: BTreeSet::new(),
-        removal_errors: BTreeMap::new(),
+        failed_removals: BTreeMap::new(),
         excused: BTreeSet::new(),
         witnesses: BTreeMap::new(),
         flushed_at: Moment::START,
@@ -441,7 +442,7 @@ impl Supervisor {
             return;
         }
         if cell.is_out() && !self.resume(group, cell) {
-            if witness::is_eligible(&self.parts, group, cell) {
+            if self.parts.has_only_damage(group, cell) {
                 let start = || witness::start(self.parts.clone(), group, cell.clone());
                 self.witnesses.entry(group).or_insert_with(start);
             }
@@ -499,7 +500,12 @@ impl Supervisor {
             Some(_) => cell.is_stored(),
             None => !rebuild::is_ahead(&cut, &cell),
         };
-        if is_late || cell.is_out() {
+        let is_repair = create.is_none()
+            && jump.is_none()
+            && cell.repair_from().is_some()
+            && self.parts.has_only_damage(group, &cell)
+            && !self.parts.store_damage().is_accepted();
+        if is_late || cell.is_out() && !is_repair {
             // The log or an earlier snapshot was faster, or there is no group to serve.
             let _ = done.send(false);
             return;
@@ -507,46 +513,6 @@ impl Supervisor {
         let Some(actors) = self.node_actors() else { return };
         let snapshot = Installation { copy, cut, create, jump };
         self.rebuild(group, cell, Duration::ZERO, actors, Some((snapshot, done)), ctx);
-    }
-
-    /// Between two incarnations of the group as well, but there is no next one.
-    fn remove(&mut self, message: RemoveGroup, ctx: &mut Context<Self>) {
-        let RemoveGroup { group, replica, done } = message;
-        let cell = self.parts.directory.group(group);
-        // 0 if the id cannot be read: the requester of the deletion knows it.
-        let cell =
-            cell.filter(|cell| [replica, ReplicaId::new(0)].contains(&cell.status().replica));
-        let (Some(cell), Some(actors)) = (cell, self.node_actors()) else { return };
-        // A deletion in a damaged tree may spread the damage, or hide it from the next start.
-        let has_failed = self.parts.storage_failure().is_some();
-        if has_failed || self.rebuilding.contains_key(&group) || !self.removing.insert(group) {
-            return;
-        }
-        cell.stop();
-        self.witnesses.remove(&group);
-        self.rows.remove(&group);
-        let parts = self.parts.clone();
-        let removed = async move {
-            rebuild::remove(&parts, &actors, &cell, group, replica).await.map(|()| {
-                tracing::info!(%group, %replica, "replica removed");
-                parts.forget_fence(group);
-                parts.directory.remove_group(group);
-                // An Err means that the reconciler has stopped waiting.
-                let _ = done.send(());
-            })
-        };
-        let removed = removed.into_actor(self).map(move |removed, supervisor, _| {
-            supervisor.removing.remove(&group);
-            let logged = supervisor.removal_errors.remove(&group);
-            if let Err(error) = removed {
-                let error = with_causes(&error);
-                if logged.as_ref() != Some(&error) {
-                    tracing::warn!(%group, error = error.as_str(), "a replica is not removed yet");
-                }
-                supervisor.removal_errors.insert(group, error);
-            }
-        });
-        ctx.spawn(removed);
     }
 
     fn rebuild(

@@ -28,8 +28,8 @@ pub(crate) struct ClusterHandle {
     pub held_at_seconds: AtomicU64,
     /// Groups that were bootstrapped here apart from the cluster's.
     pub apart: Mutex<BTreeSet<GroupId>>,
-    /// The replicas that the reconciler has last asked to have repaired.
-    pub damaged: tokio::sync::watch::Sender<Vec<(GroupId, ReplicaId)>>,
+    /// The replicas that the reconciler has last asked to have replaced. Each change wakes the repairs.
+    pub damaged: tokio::sync::watch::Sender<BTreeMap<GroupId, ReplicaId>>,
     pub shrinks: Mutex<Shrinks>,
     /// Notified when one of them begins to wait.
     pub shrink_waits: tokio::sync::Notify,
@@ -44,7 +44,7 @@ pub(crate) struct ClusterHandle {
     pub disk: Mutex<Option<(u64, u64)>>,
 }
 
-/// A change that leaves a group only this node's replica.
+/// A change that leaves a group this node's replica, and one more at most.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Shrink {
     pub group: GroupId,

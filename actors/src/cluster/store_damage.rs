@@ -18,8 +18,8 @@ pub struct StoreDamage(Mutex<Known>);
 struct Known {
     flaw: Option<String>,
     is_accepted: bool,
-    /// The one replica of each group that may be replaced while there is a flaw.
-    replaced: BTreeMap<GroupId, ReplicaId>,
+    /// The one state of each group that may be replaced while there is a flaw: its replica, and that one's earlier repairs.
+    replaced: BTreeMap<GroupId, (ReplicaId, u32)>,
 }
 
 impl StoreDamage {
@@ -43,18 +43,25 @@ impl StoreDamage {
         self.known().is_accepted = is_accepted;
     }
 
-    /// Allows the replacement of a damaged replica, or says why not.
+    /// Whether an operator wants damaged data to stay.
+    pub(crate) fn is_accepted(&self) -> bool {
+        self.known().is_accepted
+    }
+
+    /// Allows the repair of a damaged replica that has had this many `repairs` in place, or says why not.
     pub(crate) fn admit_repair(
         &self,
         group: GroupId,
         replica: ReplicaId,
+        repairs: u32,
     ) -> Result<(), &'static str> {
+        let state = (replica, repairs);
         let mut known = self.known();
         if known.is_accepted {
             return Err("the data directory has the file `accept-damage`");
         }
-        if known.flaw.is_some() && *known.replaced.entry(group).or_insert(replica) != replica {
-            return Err("its store is damaged, and a new replica has not helped");
+        if known.flaw.is_some() && *known.replaced.entry(group).or_insert(state) != state {
+            return Err("its store is damaged, and a repair has not helped");
         }
         Ok(())
     }
@@ -72,13 +79,14 @@ mod tests {
     fn a_damaged_store_gets_one_repair_of_each_group_and_an_accepted_one_none() {
         let damage = StoreDamage::default();
         let admits = |group, replica| {
-            damage.admit_repair(GroupId::new(group), ReplicaId::new(replica)).is_ok()
+            damage.admit_repair(GroupId::new(group), ReplicaId::new(replica), 0).is_ok()
         };
         assert!(admits(1, 3) && admits(1, 4));
         damage.set_flaw(Some((StoreKind::State, "page 7".into())));
         assert!(admits(1, 5));
         damage.set_flaw(Some((StoreKind::State, "page 9".into())));
         assert!(admits(1, 5) && !admits(1, 6) && admits(2, 6));
+        assert!(damage.admit_repair(GroupId::new(1), ReplicaId::new(5), 1).is_err());
         damage.set_flaw(None);
         assert!(admits(1, 6));
         damage.set_accepted(true);

@@ -71,7 +71,7 @@ async fn prefer_leaders(parts: &NodeParts, registry: &Registry) {
     let transfers = leaders.take_steady(steady, TRANSFERS_MAX, |group, led| {
         balancer::better_leader(registry, group, led)
     });
-    for (group, to) in survey::without_witnesses(parts, transfers).await {
+    for (group, to) in survey::to_fit_targets(parts, transfers, survey::Transfer::Preferred).await {
         parts
             .directory
             .tell(group, AskLeader { transfer_to: Some(to), reply: oneshot::channel().0 });

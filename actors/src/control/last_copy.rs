@@ -1,10 +1,11 @@
-//! Last copy: a group shrinks to one replica only after that one has read all of its data.
+//! Last copy: a group shrinks to one or two replicas only after its leader has read all of its data.
 //!
 //! ```text
 //! reconciler ─holds the change back→ this replica is verified, and its blocks repaired → a later pass makes the change
 //! ```
 //!
-//! A leader never removes itself, so the last copy is on this node. The read may take hours: no pass and no call waits for it.
+//! A leader never removes itself, so that copy is on this node. The read may take hours: no pass and no call waits for it.
+//! An operator's `accept-damage` lets the change go on without it.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -28,14 +29,14 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// The least ratio of that pause to the duration of the failed read.
 const PAUSE_PER_READ: u32 = 4;
 
-/// Takes out the steps that would leave only an unverified replica, and has those replicas verified.
+/// Takes out the steps that would leave too few replicas without a verified one, and has those replicas verified.
 pub(super) fn hold_back(
     parts: &NodeParts,
     registry: &Registry,
     local: &LocalNode,
     steps: &mut Vec<Step>,
 ) {
-    if registry.version() < WITH_DIGESTS {
+    if registry.version() < WITH_DIGESTS || parts.store_damage().is_accepted() {
         return;
     }
     let mut shrinks = lock(parts);
@@ -52,7 +53,7 @@ pub(super) fn hold_back(
     });
 }
 
-/// `None` unless the step removes members, and leaves a single one.
+/// `None` unless the step removes members and leaves a single one, or two of a group with more voters.
 fn shrink_of(registry: &Registry, local: &LocalNode, step: &Step) -> Option<Shrink> {
     let Step::Change { group, seen, change } = step else { return None };
     let configuration = &local.replicas.get(group)?.configuration;
@@ -61,7 +62,8 @@ fn shrink_of(registry: &Registry, local: &LocalNode, step: &Step) -> Option<Shri
     let left = configuration.members.iter().filter(|it| !removed.contains(&it.replica)).count();
     let generation = registry.groups().get(group)?.generation;
     let shrink = Shrink { group: *group, seen: *seen, generation };
-    (left == 1 && !removed.is_empty()).then_some(shrink)
+    let are_few = left == 1 || left == 2 && configuration.voters.len() > 2;
+    (are_few && !removed.is_empty()).then_some(shrink)
 }
 
 /// Verifies the replicas that changes wait for, one at a time.
@@ -73,7 +75,7 @@ pub(super) async fn run(parts: Arc<NodeParts>) {
             continue;
         };
         let (group, began) = (shrink.group, Instant::now());
-        tracing::info!(%group, "verifying the replica that is to be the only one");
+        tracing::info!(%group, "verifying the leader of a group that is to shrink");
         let (is_sound, lasts) = match verify(&parts, group).await {
             Ok(()) => (true, VERIFIED_FOR),
             Err(why) => {

@@ -4,6 +4,7 @@ pub mod balancing;
 mod block_repair;
 mod caller_check;
 pub mod checked_change;
+mod earlier_damage;
 pub mod fixed_groups;
 mod holds;
 mod last_copy;

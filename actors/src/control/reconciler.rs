@@ -37,8 +37,8 @@ use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
-    balancing, block_repair, caller_check, holds, last_copy, leader_calls, readiness,
-    registry_client, repair, scrub, survey, version_raise,
+    balancing, block_repair, caller_check, earlier_damage, holds, last_copy, leader_calls,
+    readiness, registry_client, repair, scrub, survey, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -92,10 +92,13 @@ impl Reconciler {
 
     fn reconcile(&mut self, ctx: &mut Context<Self>) {
         self.heed_callers();
+        self.parts.heed_store_damage();
+        earlier_damage::end_tolerance(&self.parts);
+        self.parts.list_damage();
         self.parts.save_fences();
         self.parts.slots.transfers.sweep();
         scrub::record_age(&self.parts);
-        self.parts.heed_store_damage();
+        repair::wake(&self.parts);
         if self.is_reconciling || self.parts.is_stopping() || self.parts.fencing.of_node().is_some()
         {
             return;
@@ -500,6 +503,7 @@ impl Actor for Reconciler {
         ctx.spawn(comparison::run(self.parts.clone()).into_actor(self));
         ctx.spawn(repair::run(self.parts.clone()).into_actor(self));
         ctx.spawn(block_repair::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(earlier_damage::run(self.parts.clone()).into_actor(self));
         ctx.spawn(last_copy::run(self.parts.clone()).into_actor(self));
         ctx.spawn(scrub::run(self.parts.clone()).into_actor(self));
     }

@@ -64,10 +64,12 @@ pub fn age(parts: &NodeParts) -> Option<Duration> {
 /// The known damage in this node's replica of a group that is not repaired yet.
 pub fn damage(parts: &NodeParts, group: GroupId) -> Option<String> {
     let cell = parts.directory.group(group)?;
-    damage_that_faults(parts, group).or_else(|| cell.tolerated()).or_else(|| {
+    let known = damage_that_faults(parts, group).or_else(|| cell.tolerated()).or_else(|| {
         let blocks = cell.bad_blocks();
         Some(format!("{} is bad ({} in all)", blocks.first()?, blocks.len()))
-    })
+    });
+    let earlier = "it was damaged before the restart, and has not been read again yet";
+    known.or_else(|| parts.fencing.is_unverified(group).then(|| earlier.to_owned()))
 }
 
 /// For how long the repair of a state file has been failing; `None` if it has no known bad block on this node.

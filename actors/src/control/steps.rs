@@ -67,7 +67,7 @@ pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
             Step::Delete { group, replica } => deletions.push((group, replica)),
         }
     }
-    for (group, to) in survey::without_witnesses(parts, transfers).await {
+    for (group, to) in survey::to_fit_targets(parts, transfers, survey::Transfer::Needed).await {
         parts.directory.tell(group, TransferLeader { to });
     }
     create_paced(parts, creations).await;

@@ -66,26 +66,37 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
     })
 }
 
+/// Why leadership is transferred.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Transfer {
+    /// The leader has to go.
+    Needed,
+    /// Another node is preferred.
+    Preferred,
+}
+
 /// Drops the transfers of leadership whose target says that its replica does not serve. A witness is in sync, but ignores a
-/// transfer, and writes stall meanwhile. Only a target that its group needs for a quorum is asked: no other stays a witness.
-pub(super) async fn without_witnesses(
+/// transfer, and writes stall meanwhile. A preferred leader must have no damage either, or it would only hand over again.
+pub(super) async fn to_fit_targets(
     parts: &NodeParts,
     mut transfers: Vec<(GroupId, NodeId)>,
+    why: Transfer,
 ) -> Vec<(GroupId, NodeId)> {
     if parts.cluster_version() < WITH_DIGESTS {
         return transfers;
     }
-    let needed: BTreeSet<NodeId> = transfers
-        .iter()
-        .filter(|(group, to)| !parts.directory.leaders.has_quorum_without(*group, *to))
-        .map(|(_, to)| *to)
-        .collect();
-    for peer in needed {
+    let is_preferred = why == Transfer::Preferred;
+    // Only a replica that its group needs for a quorum stays a witness.
+    let may_be_witness = |group, to| !parts.directory.leaders.has_quorum_without(group, to);
+    let asked = transfers.iter().filter(|(group, to)| is_preferred || may_be_witness(*group, *to));
+    for peer in BTreeSet::from_iter(asked.map(|(_, to)| *to)) {
         let answer = registry_client::call(parts, peer, RegistryBody::Survey, TARGET_MAX).await;
         if let Some(RegistryBody::Inventory(held)) = answer {
-            transfers.retain(|(group, to)| {
-                *to != peer || held.replicas.get(group).is_none_or(|it| it.serves)
-            });
+            let is_fit = |group: &GroupId| {
+                held.replicas.get(group).is_none_or(|it| it.serves)
+                    && !(is_preferred && held.damaged.contains(group))
+            };
+            transfers.retain(|(group, to)| *to != peer || is_fit(group));
         }
     }
     transfers
@@ -128,16 +139,19 @@ pub(crate) fn inventory(parts: &NodeParts) -> Inventory {
     let persists = !parts.log_progress.is_blocked(parts.clock.now());
     let held = held.map(|(group, it)| (group, HeldReplica { serves: it.serves && persists, ..it }));
     let fixed = parts.directory.groups().into_iter().filter(|(_, it)| !it.supports_snapshots());
-    let bad_blocks = parts
-        .directory
-        .groups()
-        .into_iter()
-        .map(|(_, it)| it.bad_blocks().len() as u64 + u64::from(it.tolerated().is_some()));
+    let mut damaged = parts.fencing.unverified();
+    let mut bad_blocks = damaged.len() + usize::from(parts.store_damage().flaw().is_some());
+    for (group, cell) in parts.directory.damaged() {
+        if damaged.insert(group) {
+            bad_blocks += cell.bad_blocks().len() + usize::from(cell.tolerated().is_some());
+        }
+    }
     Inventory {
         connected: versions(parts).into_keys().filter(|node| *node != parts.node).collect(),
         would_bootstrap: parts.would_bootstrap,
         replicas: held.collect(),
         fixed: fixed.map(|(group, _)| group).collect(),
-        bad_blocks: bad_blocks.sum::<u64>() + u64::from(parts.store_damage().flaw().is_some()),
+        bad_blocks: bad_blocks as u64,
+        damaged,
     }
 }

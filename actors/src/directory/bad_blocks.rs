@@ -1,14 +1,15 @@
 //! Bad blocks: those of a replica's state files that reads have met, until they are repaired. Also the damaged rows of a
-//! replica that stays in service.
+//! replica that stays in service, and the repair of one that does not.
 //!
-//! They are kept in memory only. After a restart a read, the scrub or the check of each last block finds them again.
+//! They are kept in memory. The disk only names their groups, which are read again after a restart (`control::earlier_damage`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::StorageError;
 use polyraft_core::ports::files::Block;
 use tokio::time::Instant;
@@ -30,6 +31,10 @@ pub(super) struct BadBlocks {
     has_progress: bool,
     /// The first damage of another kind with which it stays in service.
     other: Option<String>,
+    /// Set while a snapshot may replace its damaged state: the index that the snapshot must reach, for the log to go on from it.
+    repair_from: Option<LogIndex>,
+    /// How many snapshots have.
+    repairs: u32,
 }
 
 fn blocks_of(file: u64) -> RangeInclusive<Block> {
@@ -44,15 +49,61 @@ impl GroupCell {
     /// Whether the replica stays in service after a read has met this damage, which is then noted. A block is repaired in place.
     /// A sole voter has no successor, and what is sound of it is still worth serving.
     pub(crate) fn tolerates(&self, damage: &StorageError) -> bool {
-        let is_sole = self.with_status(|it| {
-            it.configuration.voters == [it.replica] && it.configuration.voters_outgoing.is_empty()
-        });
         match Block::of(damage) {
             Some(block) => self.note_bad_block(block),
-            None if is_sole => self.note_tolerated(damage),
+            None if self.is_sole_voter() => self.note_tolerated(damage),
             None => return false,
         }
         true
+    }
+
+    /// Whether no other replica votes.
+    pub(crate) fn is_sole_voter(&self) -> bool {
+        self.with_status(|it| {
+            it.configuration.voters == [it.replica] && it.configuration.voters_outgoing.is_empty()
+        })
+    }
+
+    /// Call it after the damage is noted, and without the lock.
+    pub(super) fn list_as_damaged(&self) {
+        self.news.damaged.lock().unwrap_or_else(PoisonError::into_inner).insert(self.group);
+    }
+
+    /// Whether it has damage of any kind that is not repaired yet.
+    pub(crate) fn has_known_damage(&self) -> bool {
+        let known = self.blocks();
+        self.is_damaged() || known.other.is_some() || !known.blocks.is_empty()
+    }
+
+    /// From now on only a snapshot that reaches `compacted` repairs the replica. Returns `false` if it is repaired already.
+    pub(crate) fn await_repair(&self, compacted: LogIndex) -> bool {
+        let mut known = self.blocks();
+        known.repair_from = self.is_damaged().then_some(compacted);
+        known.repair_from.is_some()
+    }
+
+    /// What [`Self::await_repair`] has set.
+    pub(crate) fn repair_from(&self) -> Option<LogIndex> {
+        self.blocks().repair_from
+    }
+
+    /// A snapshot has replaced the state. It may share its files with the old one, so their bad blocks stay. Returns whether
+    /// that was a repair.
+    pub(crate) fn note_repaired(&self) -> bool {
+        let mut known = self.blocks();
+        let is_repair = known.repair_from.take().is_some();
+        known.other = None;
+        if is_repair {
+            known.repairs += 1;
+            known.stopped_by = None;
+            self.is_damaged.store(false, Ordering::Release);
+        }
+        is_repair
+    }
+
+    /// How often a snapshot has replaced its damaged state since the node started.
+    pub(crate) fn repairs(&self) -> u32 {
+        self.blocks().repairs
     }
 
     /// Notes damage that is no bad block. It is logged and counted once.
@@ -60,6 +111,8 @@ impl GroupCell {
         let mut known = self.blocks();
         if known.other.is_none() {
             known.other = Some(damage.to_string());
+            drop(known);
+            self.list_as_damaged();
             tracing::error!(group = %self.group, %damage, "no other replica can take over: reads that meet the damage fail");
             count_damage(StoreKind::State, 1);
         }
@@ -105,6 +158,7 @@ impl GroupCell {
         if is_new {
             known.blocks.insert(block, None);
             drop(known);
+            self.list_as_damaged();
             tracing::error!(group = %self.group, %block, "a state file is damaged");
             count_damage(StoreKind::State, 1);
             self.news.bad_block.notify_one();
@@ -120,6 +174,12 @@ impl GroupCell {
         }
     }
 
+    /// Whether it waits for the repair of the block that has stopped it.
+    pub(crate) fn is_stopped_by_block(&self) -> bool {
+        let known = self.blocks();
+        known.stopped_by.is_some_and(|block| known.blocks.contains_key(&block))
+    }
+
     /// The block is sound, or its file is gone.
     pub(crate) fn forget_bad_block(&self, block: Block, is_repaired: bool) {
         let mut known = self.blocks();
@@ -133,6 +193,7 @@ impl GroupCell {
     pub(crate) fn take_repaired(&self) -> bool {
         let mut known = self.blocks();
         let is_repaired = known.has_progress
+            && known.repair_from.is_none()
             && known.stopped_by.is_some_and(|block| !known.blocks.contains_key(&block));
         if is_repaired {
             (known.stopped_by, known.has_progress) = (None, false);
@@ -143,6 +204,16 @@ impl GroupCell {
 }
 
 impl Directory {
+    /// The replicas with known damage of any kind. It visits no other.
+    pub(crate) fn damaged(&self) -> Vec<(GroupId, Arc<GroupCell>)> {
+        let mut cells = Vec::new();
+        self.news.damaged.lock().unwrap_or_else(PoisonError::into_inner).retain(|group| {
+            let cell = self.group(*group).filter(|cell| cell.has_known_damage());
+            cell.map(|cell| cells.push((*group, cell))).is_some()
+        });
+        cells
+    }
+
     /// Waits until a block has been noted since the last call.
     pub(crate) async fn next_bad_block(&self) {
         self.news.bad_block.notified().await;

@@ -5,7 +5,7 @@
 
 mod marks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -28,14 +28,16 @@ struct Known {
     saved: Fences,
     is_saving: bool,
     gates: BTreeMap<GroupId, ApplyGate>,
+    /// The groups that were damaged before this start, and have not been read since.
+    unverified: BTreeSet<GroupId>,
 }
 
 impl Fencing {
     /// With the fences that `store` has.
     pub fn new(store: Arc<dyn FenceStore>, fences: Fences) -> Self {
         let is_node_fenced = fences.node.is_some().into();
-        let known =
-            Known { saved: fences.clone(), fences, is_saving: false, gates: BTreeMap::new() };
+        let (saved, unverified) = (fences.clone(), fences.damaged.clone());
+        let known = Known { saved, fences, is_saving: false, gates: BTreeMap::new(), unverified };
         Self { store, known: Mutex::new(known), is_node_fenced }
     }
 
@@ -65,6 +67,21 @@ impl Fencing {
         let known = self.known();
         let fences = known.fences.replicas.values().map(|(_, fence)| fence);
         fences.filter(|it| matches!(it, ReplicaFence::Diverged | ReplicaFence::Differs)).count()
+    }
+
+    /// The groups that were damaged before this start, and have not been read since.
+    pub(crate) fn unverified(&self) -> BTreeSet<GroupId> {
+        self.known().unverified.clone()
+    }
+
+    /// Whether a group is one of [`Self::unverified`].
+    pub(crate) fn is_unverified(&self, group: GroupId) -> bool {
+        self.known().unverified.contains(&group)
+    }
+
+    /// A group's damage is known again, or gone.
+    pub(crate) fn note_verified(&self, group: GroupId) {
+        self.known().unverified.remove(&group);
     }
 
     fn save(&self, fences: Fences) {
@@ -126,6 +143,7 @@ impl NodeParts {
     /// This node's replica of `group` was deleted.
     pub(crate) fn forget_fence(&self, group: GroupId) {
         self.fencing.known().gates.remove(&group);
+        self.fencing.note_verified(group);
         self.lift_fence(group);
     }
 
@@ -133,6 +151,14 @@ impl NodeParts {
     pub(crate) fn lift_fence(&self, group: GroupId) {
         self.fencing.known().fences.replicas.remove(&group);
         self.save_fences();
+    }
+
+    /// Brings the list of damaged replicas up to date, for the next [`Self::save_fences`].
+    pub(crate) fn list_damage(&self) {
+        // In this order: a group leaves the first set only after it has entered the second.
+        let mut damaged = self.fencing.unverified();
+        damaged.extend(self.directory.damaged().into_iter().map(|(group, _)| group));
+        self.fencing.known().fences.damaged = damaged;
     }
 
     /// Has a worker write the fences down, unless the disk has them.

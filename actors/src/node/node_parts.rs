@@ -34,8 +34,8 @@ use crate::cluster::registry_view::RegistryView;
 use crate::cluster::store_damage::StoreDamage;
 #[doc(hidden)]
 pub use crate::deprecated::FaultDeskMailbox;
-use crate::directory::Directory;
 use crate::directory::creation::CreateAndStart;
+use crate::directory::{Directory, GroupCell};
 use crate::disk::handle::DiskHandle;
 use crate::disk::log_writer::{LogWriter, LogWriterConfig};
 use crate::disk::log_writer_progress::LogWriterProgress;
@@ -472,6 +472,17 @@ impl NodeParts {
         cell.publish_health(Health::Faulted(reason.clone()));
         cell.retire();
         cell.raise(GroupEvent::GroupFaulted { reason });
+    }
+
+    /// Whether a replica is out of service for damage alone, and a repair from a source with a digest can follow.
+    pub(crate) fn has_only_damage(&self, group: GroupId, cell: &GroupCell) -> bool {
+        cell.is_damaged()
+            && cell.with_status(|status| matches!(status.health, Health::Faulted(_)))
+            && cell.supports_snapshots()
+            && self.cluster_version() >= cluster_version::WITH_DIGESTS
+            && self.storage_failure().is_none()
+            && self.fencing.of_node().is_none()
+            && self.fencing.of_replica(group, cell.with_status(|status| status.replica)).is_none()
     }
 
     /// The known damage to the stores as a whole.

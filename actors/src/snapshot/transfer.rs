@@ -10,8 +10,8 @@
 //! the slower disk sets the pace. The rate limit delays the sender's parts and the receiver's asks. A lost part is asked for
 //! again; a sender that has forgotten the snapshot refuses it, and the transfer begins anew.
 //!
-//! Only a leader sends snapshots: it keeps the log behind the cut for its members. Workers read those of a machine's own
-//! storage, in place of the flusher.
+//! A leader sends snapshots: it keeps the log behind the cut for its members. Without one any replica does, because damaged ones
+//! may be what keeps a leader from being elected. Workers read those of a machine's own storage, in place of the flusher.
 //! Not here: what is read and in which order ([`polyraft_core::snapshot`]).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,7 +29,7 @@ use polyraft_core::snapshot::assembly::Assembly;
 use polyraft_core::snapshot::files::{LateAppends, has_files};
 use polyraft_core::snapshot::pace::{PAUSE_MAX, Pace};
 use polyraft_core::snapshot::window::{Part, SendWindow};
-use polyraft_core::status::{CopyStatus, Role};
+use polyraft_core::status::{CopyStatus, Health, Role};
 use polyraft_core::time::Moment;
 use polyraft_core::wire::snapshot_wire::{
     CHUNK_BYTES_MAX, PART_BYTES_MAX, SnapshotBody, SnapshotFrame, WINDOW_BYTES_MAX,
@@ -237,7 +237,10 @@ impl SnapshotTransfer {
     fn may_give(&self, group: GroupId) -> bool {
         let cell = self.parts.directory.group(group).filter(|cell| cell.storage.is_known());
         cell.is_some_and(|cell| {
-            self.parts.directory.has_snapshots(&cell) && cell.status().role == Role::Leader
+            let status = cell.status();
+            let has_no_leader = status.leader.is_none() && status.health == Health::Healthy;
+            self.parts.directory.has_snapshots(&cell)
+                && (status.role == Role::Leader || has_no_leader)
         })
     }
 

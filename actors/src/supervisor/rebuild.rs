@@ -115,6 +115,12 @@ pub(crate) async fn rebuild(
             begin_log_at(&actors, group, cut.clone(), create.clone()).await?;
         }
         install(&actors, group, copy, cut, jump).await?;
+        if cell.note_repaired() {
+            parts.fencing.gate(group).forget_stop();
+        }
+    }
+    if cell.is_damaged() && !cell.is_out() {
+        return Err(RebuildError::Inconsistent("its repair was interrupted".into()));
     }
     let state = open_state(&actors, group).await?;
     // Before the first command, which could append to a bad block.
@@ -148,9 +154,22 @@ async fn until_unused(cell: &GroupCell) {
     }
 }
 
-/// Whether a snapshot has entries that the replica has not committed.
+/// Whether a snapshot has entries that the replica has not committed. One that repairs its state need only reach its log.
 pub(crate) fn is_ahead(cut: &Cut, cell: &GroupCell) -> bool {
-    cut.applied > cell.status().commit || Mutation::OldSnapshotInstalled.is_on()
+    let first_useful = cell.repair_from().unwrap_or(cell.status().commit.next());
+    cut.applied >= first_useful || Mutation::OldSnapshotInstalled.is_on()
+}
+
+/// Deletes a group's state, once its actors are gone.
+pub(crate) async fn remove_state(
+    actors: &NodeActors,
+    cell: &GroupCell,
+    group: GroupId,
+) -> Result<(), RebuildError> {
+    until_unused(cell).await;
+    let (reply, removed) = oneshot::channel();
+    deliver_fact(&actors.flusher, RemoveState { group, reply });
+    Ok(removed.await.map_err(|_| RebuildError::Interrupted)??)
 }
 
 /// Deletes all that a group stored, once its actors are gone: its log last, by which the next start would still know
@@ -162,10 +181,7 @@ pub(crate) async fn remove(
     group: GroupId,
     replica: ReplicaId,
 ) -> Result<(), RebuildError> {
-    until_unused(cell).await;
-    let (reply, removed) = oneshot::channel();
-    deliver_fact(&actors.flusher, RemoveState { group, reply });
-    removed.await.map_err(|_| RebuildError::Interrupted)??;
+    remove_state(actors, cell, group).await?;
     own_storage::destroy(parts, cell, group).await?;
     let (reply, written) = oneshot::channel();
     let append = GroupAppend::removal(group, replica);
@@ -213,7 +229,8 @@ async fn open_state(
     Ok(opened.await.map_err(|_| RebuildError::Interrupted)??)
 }
 
-pub(super) async fn restore(
+/// A group's log, with the entries behind `applied`.
+pub(crate) async fn restore(
     actors: &NodeActors,
     group: GroupId,
     applied: LogIndex,

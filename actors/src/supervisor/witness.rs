@@ -5,6 +5,7 @@
 //! ```
 //!
 //! Each switch waits for a random time. So of two damaged replicas one votes, while the other one is replaced.
+//! One that stays needed gets a new state in place (`control::repair`).
 //!
 //! Promise: a log that is fenced, cannot be restored or ends before its state does not vote.
 //! Not here: Raft ([`Witness`]), and the proof that a replica can be spared (`control::repair`).
@@ -12,13 +13,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::maintenance::MaintenanceError;
 use polyraft_core::raft::output::StepError;
 use polyraft_core::raft::replica::Witness;
-use polyraft_core::status::Health;
 use polyraft_core::time::Moment;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -40,18 +39,6 @@ const INBOX_MAX: usize = 256;
 const INTERRUPTIONS_MAX: u32 = 12;
 
 type GroupWitness = Witness<BatchWaiters, ReadWaiter>;
-
-/// Whether a replica is out of service for damage alone, and a repair from a source with a digest can follow.
-pub(super) fn is_eligible(parts: &NodeParts, group: GroupId, cell: &GroupCell) -> bool {
-    cell.is_damaged()
-        && cell.with_status(|status| matches!(status.health, Health::Faulted(_)))
-        && cell.supports_snapshots()
-        && parts.cluster.map().has_registry()
-        && parts.cluster_version() >= WITH_DIGESTS
-        && parts.storage_failure().is_none()
-        && parts.fencing.of_node().is_none()
-        && parts.fencing.of_replica(group, cell.with_status(|status| status.replica)).is_none()
-}
 
 /// Starts a replica's task on this thread. It writes and sends nothing once the result is dropped there.
 pub(super) fn start(parts: Arc<NodeParts>, group: GroupId, cell: Arc<GroupCell>) -> JoinSet<()> {
@@ -96,7 +83,7 @@ impl DamagedReplica {
     }
 
     fn may_vote(&self) -> bool {
-        is_eligible(&self.parts, self.group, &self.cell)
+        self.parts.has_only_damage(self.group, &self.cell)
             && !self.parts.is_stopping()
             && !self.cell.has_left()
             && self.cell.are_retired_gone()

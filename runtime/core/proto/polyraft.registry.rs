@@ -453,6 +453,9 @@ pub struct Inventory {
     /// of state files
     #[prost(uint64, tag = "5")]
     pub bad_blocks: u64,
+    /// groups
+    #[prost(uint64, repeated, tag = "6")]
+    pub damaged: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeldReplica {

@@ -59,9 +59,15 @@ impl FenceFile {
 
 impl FenceStore for FenceFile {
     fn save(&self, fences: &Fences) -> io::Result<()> {
-        if *fences != Fences::default() {
+        let mut fences = fences.clone();
+        // Earlier releases cannot read these lines. They refuse a directory with copies.
+        let has_copies = small_file::has_copies(&self.dir);
+        fences.damaged.retain(|_| has_copies);
+        if fences != Fences::default() {
             let boot = last_boot(&self.dir).ok().flatten();
-            return replace_file(&self.dir, FILE, encode(fences, boot).as_bytes());
+            let mut text = encode(&fences, boot);
+            text.extend(has_copies.then(|| small_file::next_write(&self.dir, FILE)));
+            return replace_file(&self.dir, FILE, with_sum(text).as_bytes());
         }
         // If a crash brings it back, its lines are about replicas that are gone, or holds that end again.
         small_file::remove(&self.dir, FILE)
@@ -97,7 +103,8 @@ fn encode(fences: &Fences, boot: Option<u64>) -> String {
             };
         }
     }
-    with_sum(text)
+    text.extend(fences.damaged.iter().map(|group| format!("damaged {group}\n")));
+    text
 }
 
 /// The fences, and the start in which they were written.
@@ -116,6 +123,8 @@ fn decode(text: &str) -> Option<(Fences, Option<u64>)> {
         };
         match (what, &numbers[..]) {
             ("start", &[boot]) => start = Some(boot),
+            (small_file::WRITE, &[_]) => {}
+            ("damaged", &[group]) => _ = fences.damaged.insert(GroupId::new(group)),
             ("lost", &[group, id]) => replica(group, id, ReplicaFence::Lost),
             ("diverged", &[group, id]) => replica(group, id, ReplicaFence::Diverged),
             ("differs", &[group, id]) => replica(group, id, ReplicaFence::Differs),
@@ -148,6 +157,7 @@ mod tests {
     fn what_was_saved_is_loaded() {
         let dir = tempfile::tempdir().unwrap();
         let (file, by) = (FenceFile::new(dir.path()), NodeId::new(2));
+        small_file::keep_copies(dir.path()).unwrap();
         let (applied, durable) = (LogIndex::new(3), LogIndex::new(20));
         let kinds = [
             ReplicaFence::Lost,
@@ -165,11 +175,37 @@ mod tests {
         for node in nodes.map(Some).into_iter().chain([None]) {
             let marks = [((applied, 0), Mark::Skipped), ((durable, 2), Mark::Held(7))];
             let marks = [(GroupId::new(1), marks.into())].into();
-            let fences = Fences { node, replicas: replicas.clone().collect(), marks };
+            let damaged = [GroupId::new(5)].into();
+            let fences = Fences { node, replicas: replicas.clone().collect(), marks, damaged };
             file.save(&fences).unwrap();
             assert_eq!(file.load().unwrap(), fences);
         }
         file.save(&Fences::default()).unwrap();
         assert!(!dir.path().join(FILE).exists());
+    }
+
+    #[test]
+    fn damage_is_noted_only_where_earlier_releases_do_not_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let fences = Fences { damaged: [GroupId::new(1)].into(), ..Fences::default() };
+        FenceFile::new(dir.path()).save(&fences).unwrap();
+        assert!(!dir.path().join(FILE).exists());
+    }
+
+    #[test]
+    fn a_stale_file_or_copy_forgets_no_fence() {
+        for stale in ["fenced", "copies/fenced"] {
+            let dir = tempfile::tempdir().unwrap();
+            small_file::keep_copies(dir.path()).unwrap();
+            let (file, stale) = (FenceFile::new(dir.path()), dir.path().join(stale));
+            let of = |group| Fences { damaged: [GroupId::new(group)].into(), ..Fences::default() };
+            file.save(&of(100)).unwrap();
+            let earlier = std::fs::read(&stale).unwrap();
+            file.save(&of(2)).unwrap();
+            std::fs::write(&stale, earlier).unwrap();
+            assert_eq!(file.load().unwrap(), of(2));
+            small_file::mend(dir.path()).unwrap();
+            assert_eq!(file.load().unwrap(), of(2));
+        }
     }
 }

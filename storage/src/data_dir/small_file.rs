@@ -1,7 +1,7 @@
 //! Small file: text with a checksum that is replaced as a whole, and kept twice from cluster version 12 on.
 //!
 //! ```text
-//! write:  DIR/NAME, then DIR/copies/NAME        read:  DIR/NAME if it is whole, else its copy
+//! write:  DIR/NAME, then DIR/copies/NAME        read:  DIR/NAME, unless it is damaged or older than its copy
 //! ```
 //!
 //! Promise: a write returns once both are durable. After a crash between the two, the next start [mends](mend) the copy
@@ -20,7 +20,10 @@ pub(super) const COPIES: &str = "copies";
 /// The files that have a copy.
 const FILES: [&str; 6] = ["identity", "cluster", "fenced", "founding", "peers/given-up", "starts"];
 
-/// The file's bytes; those of its copy if only that is whole.
+/// Begins the line that numbers a file's writes. Of a file and its copy, the one with the lower number is stale.
+pub(super) const WRITE: &str = "write";
+
+/// The file's bytes; those of its copy if only that is whole, or if it is newer.
 pub(super) fn read(dir: &Path, name: &str) -> io::Result<Vec<u8>> {
     let path = dir.join(name);
     let first = fs::read(&path);
@@ -28,14 +31,31 @@ pub(super) fn read(dir: &Path, name: &str) -> io::Result<Vec<u8>> {
         Ok(bytes) => !is_whole(bytes),
         Err(error) => error.kind() != ErrorKind::PermissionDenied,
     };
-    if is_lost
-        && let Ok(copy) = fs::read(copy_of(dir, name))
+    let is_stale =
+        |copy: &[u8]| first.as_ref().is_ok_and(|it| recency(name, it) < recency(name, copy));
+    if let Ok(copy) = fs::read(copy_of(dir, name))
         && is_whole(&copy)
+        && (is_lost || is_stale(&copy))
     {
         tracing::warn!(file = %path.display(), "a file is damaged or missing; its copy is used");
         return Ok(copy);
     }
     first
+}
+
+/// The line that numbers the next write of a file.
+pub(super) fn next_write(dir: &Path, name: &str) -> String {
+    format!("{WRITE} {}\n", read(dir, name).map_or(0, |bytes| recency(name, &bytes)) + 1)
+}
+
+/// Grows with each write of a file; 0 if the file does not tell.
+fn recency(name: &str, bytes: &[u8]) -> u64 {
+    // Lines are only ever added to this one.
+    if name == "peers/given-up" {
+        return bytes.len() as u64;
+    }
+    let text = String::from_utf8_lossy(bytes);
+    text.lines().find_map(|line| line.strip_prefix(WRITE)?.trim().parse().ok()).unwrap_or(0)
 }
 
 /// Replaces the file `name` so that a crash leaves the old or the new one, durably the new one once
@@ -152,5 +172,16 @@ mod tests {
             remove(dir, name).and_then(|()| mend(dir)).unwrap();
             assert!(read(dir, name).is_err());
         }
+    }
+
+    #[test]
+    fn a_stale_list_of_given_up_directories_yields_to_its_copy() {
+        let (root, name) = (tempfile::tempdir().unwrap(), "peers/given-up");
+        let dir = root.path();
+        fs::create_dir(dir.join("peers")).and_then(|()| keep_copies(dir)).unwrap();
+        let [old, new] = ["2 a\n", "1 b\n2 a\n"].map(|text| with_sum(text.into()).into_bytes());
+        replace_file(dir, name, &new).unwrap();
+        fs::write(dir.join(name), old).and_then(|()| mend(dir)).unwrap();
+        assert_eq!(fs::read(dir.join(name)).unwrap(), new);
     }
 }

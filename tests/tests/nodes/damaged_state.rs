@@ -94,6 +94,8 @@ async fn a_damaged_row_is_counted_and_faults_its_group_and_is_not_served() {
     wait_until(DEADLINE, "node 3 to have flushed it", all_durable).await;
     cluster.stop(3).await;
     [1, 2].into_iter().for_each(|group| damage(&dir, group));
+    // No repair gets ahead of the checks.
+    std::fs::write(dir.join("accept-damage"), "").expect("room");
     cluster.start_node(3).await;
     cluster.wait_for_leaders().await;
     assert_eq!(failures(&metrics), 0, "nobody has met it");
@@ -118,9 +120,10 @@ async fn a_damaged_row_is_counted_and_faults_its_group_and_is_not_served() {
         assert_eq!(read, Ok(command(count)), "group {group} on node {node}");
     }
 
-    cluster.node(1).add_group("another", []).await.expect("all nodes run");
+    std::fs::remove_file(dir.join("accept-damage")).expect("it was written");
     for (group, count) in [(&read, 1), (&applied, 2)] {
-        cluster::is_replaced(group).await;
+        wait_until(DEADLINE, "a repair", || group.status().health == Health::Healthy).await;
+        assert_eq!(group.read(command(MARK)).await, Ok(command(count)));
         assert_eq!(group.read_stale(command(MARK)).await, Ok(command(count)));
     }
     cluster.stop_all().await;

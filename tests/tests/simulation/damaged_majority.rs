@@ -1,21 +1,22 @@
-//! Goal: one sound replica repairs two whose rows are damaged. Without one, a group stops and keeps its data.
+//! Goal: one sound replica repairs two whose rows are damaged, with or without a registry. Without such a replica, a group stops and keeps its data.
 //! Method: scripted runs of three nodes in virtual time. A row is overwritten on their disks, and a scrub meets it.
 
 use std::ops::Bound::Unbounded;
 use std::time::Duration;
 
-use polyraft::{GroupId, Health};
+use polyraft::{GroupId, Health, NodeId};
 use polyraft_actors::control::other_copies;
 use polyraft_actors::control::scrub::verify_replica;
 use polyraft_core::cluster::cluster_map::ClusterMap;
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::ReplicaId;
-use polyraft_storage::state::state_store::{STATE, STATE_2};
+use polyraft_storage::state::state_store::{APPLIED, STATE, STATE_2};
 use polyraft_storage::table::{TableId, TableRead, TableStore, WriteSize};
 use polyraft_tests::harness::ledger::{command, counts};
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryNode, MemoryOptions, Threads, settings, simulate, wait_until,
+    MemoryCluster, MemoryNode, MemoryOptions, Threads, keep_short_logs, settings, simulate,
+    wait_until,
 };
 use tokio::time::sleep;
 
@@ -42,6 +43,24 @@ fn with_group(test: impl AsyncFn(&mut MemoryCluster, GroupId)) {
             wait_until("the start", DEADLINE, || cluster.nodes.iter().all(is_ready)).await;
             write(&cluster, group, 1).await;
             test(&mut cluster, group).await;
+            cluster.stop().await;
+        });
+    }
+}
+
+/// The same without a registry, and with logs that keep this many bytes for a replica that is away.
+fn with_fixed_group(log_bytes: u64, test: impl AsyncFn(&mut MemoryCluster, GroupId)) {
+    for seed in 1..=5 {
+        simulate(async {
+            println!("seed {seed}");
+            let mut options = MemoryOptions::new(Threads::One, seed);
+            options.settings = settings(Duration::from_millis(100), 2, 10);
+            keep_short_logs(&mut options.settings, log_bytes);
+            let (mut cluster, group) = (MemoryCluster::start(3, options), GroupId::new(1));
+            cluster.create_group(group).await;
+            write(&cluster, group, 1).await;
+            test(&mut cluster, group).await;
+            assert!(!cluster.node(1).parts.cluster.map().has_registry());
             cluster.stop().await;
         });
     }
@@ -107,14 +126,12 @@ async fn restart(cluster: &mut MemoryCluster, nodes: &[u64]) {
     sleep(Duration::from_secs(1)).await;
 }
 
-/// Waits until the nodes 1 and 2 have new replicas. Node 3 must keep its own.
+/// Waits until the nodes 1 and 2 have new replicas or new states. Node 3 must keep its own.
 async fn heals(cluster: &MemoryCluster, group: GroupId, before: [Option<ReplicaId>; 3]) {
     wait_until("both repairs", DEADLINE, || {
         let now = replicas(cluster, group);
         assert_eq!(now[2], before[2], "the sound replica was deleted");
-        now[0] != before[0]
-            && now[1] != before[1]
-            && cluster.nodes.iter().all(|node| serves(node, group))
+        cluster.nodes.iter().all(|node| serves(node, group) && node.api.damage(group).is_none())
     })
     .await;
     for node in &cluster.nodes {
@@ -144,8 +161,9 @@ fn two_damaged_replicas_heal_after_a_restart() {
     with_group(async |cluster, group| {
         let before = replicas(cluster, group);
         damage(cluster, group, &[1, 2]).await;
+        sleep(Duration::from_secs(1)).await;
+        // No read and no scrub meets the damage after this.
         restart(cluster, &NODES).await;
-        scrub(cluster, group, &[1, 2]).await;
         heals(cluster, group, before).await;
         all_have(cluster, group, &[(1, 1)]).await;
     });
@@ -255,5 +273,143 @@ fn an_earlier_directory_is_needed_unless_two_other_copies_are_sound() {
         overwrite_row(cluster, group, &[3]);
         other_copies::verify(&parts, &map).await.expect_err("it meets the damage");
         other_copies::verify(&parts, &map).await.expect_err("one other copy serves");
+    });
+}
+
+#[test]
+fn a_restart_does_not_hide_damage_and_forgets_what_is_gone() {
+    with_group(async |cluster, group| {
+        let node = cluster.node(1);
+        let (table, key) = rows(node, group).pop().expect("it was written to");
+        let disk = node.remains.disks.state.clone();
+        let read = disk.read().expect("it is in memory");
+        let sound = read.get(table, &key).expect("it is in memory").expect("a row").to_vec();
+        drop(read);
+        node.parts.store_damage().set_accepted(true);
+        damage(cluster, group, &[1]).await;
+        sleep(Duration::from_secs(1)).await;
+        let remains = cluster.crash_node(1).await;
+        // The fault was in a cable.
+        let disk = &remains.disks.state;
+        disk.write(WriteSize::default(), &mut |write| write.put(table, &key, &sound))
+            .expect("it is in memory");
+        let before = [2, 3].map(|id| cluster.node(id).status(group).map(|it| it.configuration));
+        cluster.isolate(1, true);
+        cluster.restart(1, remains);
+        cluster.isolate(1, true);
+        let node = cluster.node(1);
+        node.started().await;
+        assert!(node.api.damage(group).is_some());
+        assert_eq!(node.api.health().await.nodes[&node.id].bad_blocks, 1);
+        cluster.isolate(1, false);
+        wait_until("the verification", DEADLINE, || node.api.damage(group).is_none()).await;
+        assert!(serves(node, group));
+        assert_eq!(
+            [2, 3].map(|id| cluster.node(id).status(group).map(|it| it.configuration)),
+            before
+        );
+        sleep(Duration::from_secs(1)).await;
+        restart(cluster, &[1]).await;
+        assert_eq!(cluster.node(1).api.damage(group), None);
+    });
+}
+
+#[test]
+fn replicas_heal_in_place_without_a_registry() {
+    for damaged in [&[1][..], &[1, 2]] {
+        with_fixed_group(1 << 20, async |cluster, group| {
+            let before = replicas(cluster, group);
+            damage(cluster, group, damaged).await;
+            heals(cluster, group, before).await;
+            assert_eq!(replicas(cluster, group), before);
+            write(cluster, group, 2).await;
+            all_have(cluster, group, &[(1, 1), (2, 1)]).await;
+        });
+    }
+}
+
+#[test]
+fn a_state_without_a_readable_index_heals_in_place() {
+    with_fixed_group(1 << 20, async |cluster, group| {
+        let before = replicas(cluster, group);
+        for number in 2..=12 {
+            write(cluster, group, number).await;
+        }
+        let remains = cluster.crash_node(1).await;
+        let (disk, key) = (&remains.disks.state, group.get().to_be_bytes());
+        disk.write(WriteSize::default(), &mut |write| {
+            write.put(APPLIED, &key, b"no checksum fits")
+        })
+        .expect("it is in memory");
+        cluster.restart(1, remains);
+        wait_until("the fault", DEADLINE, || cluster.node(1).api.damage(group).is_some()).await;
+        heals(cluster, group, before).await;
+        all_have(cluster, group, &Vec::from_iter((1..=12).map(|number| (number, 1)))).await;
+    });
+}
+
+/// Method: logs without a share, so that no damaged replica can vote, and no leader is elected.
+#[test]
+fn a_replica_that_cannot_be_elected_repairs_the_others() {
+    with_fixed_group(1, async |cluster, group| {
+        let before = replicas(cluster, group);
+        let accept = |is_accepted| {
+            cluster.nodes.iter().for_each(|it| it.parts.store_damage().set_accepted(is_accepted))
+        };
+        accept(true);
+        damage(cluster, group, &[1, 2]).await;
+        sleep(Duration::from_secs(30)).await;
+        let sound = cluster.node(3);
+        // A damaged replica acknowledges one entry before it stops, and an idle leader does not notice that.
+        for _ in 0..3 {
+            let _ = sound.group(group).propose(command(2)).await;
+            sleep(Duration::from_secs(10)).await;
+        }
+        wait_until("no leader", DEADLINE, || sound.api.leadership(group).is_none()).await;
+        accept(false);
+        heals(cluster, group, before).await;
+        // The outcome of the second number is unknown.
+        let known = counts(&sound.group(group).read("").await.expect("it has healed"));
+        assert_eq!(known[0], (1, 1));
+        all_have(cluster, group, &known).await;
+    });
+}
+
+#[test]
+fn damage_that_was_found_while_cut_off_is_repaired_afterwards() {
+    with_group(async |cluster, group| {
+        let before = replicas(cluster, group);
+        let peers = [(2, cluster.crash_node(2).await), (3, cluster.crash_node(3).await)];
+        sleep(Duration::from_secs(30)).await;
+        damage(cluster, group, &[1]).await;
+        assert!(serves(cluster.node(1), group));
+        peers.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
+        sleep(Duration::from_secs(1)).await;
+        heals(cluster, group, before).await;
+    });
+}
+
+#[test]
+fn a_group_does_not_shrink_to_two_damaged_replicas() {
+    with_group(async |cluster, group| {
+        let leader = cluster.leader(group, DEADLINE).await;
+        let staying = [leader, leader % 3 + 1];
+        overwrite_row(cluster, group, &staying);
+        let moved = cluster.node(1).api.move_group(group, staying.map(NodeId::new)).await;
+        moved.expect("the registry has a quorum");
+        let is_done = |id| serves(cluster.node(id), group);
+        wait_until("the move", DEADLINE, || {
+            replicas(cluster, group).iter().flatten().count() == 2
+                && staying.into_iter().all(is_done)
+        })
+        .await;
+        let read = || async { cluster.node(leader).group(group).read("").await };
+        let mut tries = 0;
+        while read().await.is_err() {
+            tries += 1;
+            assert!(tries < 30, "the only sound replica was deleted");
+            sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(counts(&read().await.expect("it has healed")), [(1, 1)]);
     });
 }

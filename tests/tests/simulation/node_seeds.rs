@@ -155,8 +155,10 @@ fn damage_deletes_nothing_that_may_be_needed() {
         "node removed",
         "healed after a stop",
         "healed after a cut",
+        "healed in place",
+        "one of two healed",
     ];
-    assert_holds(Workload::Damage, 48, &needed);
+    assert_holds(Workload::Damage, 52, &needed);
 }
 
 #[test]

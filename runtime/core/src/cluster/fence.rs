@@ -5,7 +5,7 @@
 //!
 //! Not here: how it is found ([`super::peer_data`], `raft/replica/staleness.rs`, [`crate::apply::executor`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 use crate::cluster::skip::Marks;
@@ -107,6 +107,8 @@ pub struct Fences {
     pub replicas: BTreeMap<GroupId, (ReplicaId, ReplicaFence)>,
     /// The commands that are held or skipped, by group.
     pub marks: BTreeMap<GroupId, Marks>,
+    /// The groups whose replica has known damage. That keeps none out of service, but the next start must look for it.
+    pub damaged: BTreeSet<GroupId>,
 }
 
 /// Where a node keeps its fences.

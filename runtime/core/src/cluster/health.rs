@@ -35,6 +35,8 @@ pub struct Inventory {
     pub fixed: BTreeSet<GroupId>,
     /// See [`NodeHealth::bad_blocks`].
     pub bad_blocks: u64,
+    /// The groups whose replicas have known damage.
+    pub damaged: BTreeSet<GroupId>,
 }
 
 /// One replica, as its node sees it.
@@ -139,7 +141,8 @@ pub struct NodeHealth {
     /// Whether it has answered this survey, or cannot be asked. A link outlasts a killed node by seconds.
     pub has_answered: bool,
     /// Blocks of its state files that are known to be bad, and are not repaired yet. Reads of them fail there. A replica that
-    /// serves with damaged rows counts as one more, and so does a store with damaged pages.
+    /// serves with damaged rows counts as one more. So do one whose damage from before a restart is being looked for, and a store
+    /// with damaged pages.
     pub bad_blocks: u64,
 }
 

@@ -263,6 +263,7 @@ fn inventory_to_proto(inventory: Inventory) -> proto::Inventory {
         replicas: replicas.collect(),
         fixed: inventory.fixed.iter().map(|group| group.get()).collect(),
         bad_blocks: inventory.bad_blocks,
+        damaged: inventory.damaged.iter().map(|group| group.get()).collect(),
     }
 }
 
@@ -288,6 +289,7 @@ fn inventory_from_proto(raw: proto::Inventory) -> Result<Inventory, CodecError> 
         would_bootstrap: raw.would_bootstrap,
         fixed: raw.fixed.into_iter().map(GroupId::new).collect(),
         bad_blocks: raw.bad_blocks,
+        damaged: raw.damaged.into_iter().map(GroupId::new).collect(),
     })
 }
 
@@ -374,6 +376,7 @@ mod tests {
                 replicas,
                 fixed,
                 bad_blocks: 2,
+                damaged: [GroupId::new(3)].into(),
             }),
         ];
         for body in bodies {

@@ -7,7 +7,7 @@
 //!   a follower's row is damaged, and in half of the runs another one of the leader
 //!       the follower's replica is replaced only if the leader's is sound
 //!   any row and the log's end are damaged (`disks`), on one, two or all nodes (`rows`)
-//!   the same meets a backup, a node's removal, or a node that is away (`operations`)
+//!   the same meets a backup, a node's removal, a node that is away, or a group of two voters (`operations`)
 //! ```
 
 mod disks;
@@ -33,7 +33,7 @@ use super::world::{CALM, DEADLINE, FIRST, World};
 use super::{Report, Run};
 
 /// Successive seeds play different scenarios. This many make a round.
-const ROUND_SEEDS: u64 = 12;
+const ROUND_SEEDS: u64 = 13;
 /// Between two looks at the nodes.
 const POLL_MS: u64 = 50;
 /// How long a repair that must not happen is waited for: an election, and its next attempts.
@@ -72,7 +72,8 @@ pub(super) async fn play(run: Run) -> Report {
         8 => Box::pin(operations::restore_stopped_group(&mut world, group)).await,
         9 => Box::pin(operations::back_up(&mut world, group)).await,
         10 => Box::pin(operations::remove_node(&mut world, group)).await,
-        _ => operations::with_node_away(&mut world, group, is_even_round).await,
+        11 => operations::with_node_away(&mut world, group, is_even_round).await,
+        _ => Box::pin(operations::with_two_voters(&mut world, added)).await,
     }
     world.end().await
 }
@@ -98,7 +99,8 @@ fn is_ready(world: &World) -> bool {
 
 /// Whether all entries of a group are in the stored rows of the nodes that are present.
 fn is_flushed(world: &World, group: GroupId) -> bool {
-    let cells = Vec::from_iter(present(world).into_iter().map(|node| world.node(node).cell(group)));
+    let cell = |node| world.node(node).parts.directory.group(group);
+    let cells = Vec::from_iter(present(world).into_iter().filter_map(cell));
     // A status may be older than an answer.
     let answered = world.groups.get(&group).and_then(|it| it.indexes.values().copied().max());
     let last = cells.iter().map(|cell| cell.status().last).chain(answered).max();

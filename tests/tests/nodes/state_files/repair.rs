@@ -10,6 +10,7 @@ use polyraft::{
 };
 use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable};
 use polyraft_actors::control::scrub::verify_replica;
+use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES, mask};
 use polyraft_storage::file_store::{FileStore, Folder};
 use polyraft_storage::state::state_store::STATE;
@@ -314,4 +315,29 @@ fn a_sole_replica_appends_to_a_short_or_missing_file_and_fails_only_reads_of_the
             cluster.stop().await;
         });
     }
+}
+
+#[test]
+fn a_preferred_leader_gets_no_leadership_while_it_has_a_bad_block() {
+    simulate(async {
+        let cluster = start(3, Duration::ZERO).await;
+        let first = cluster.leader(GROUP, DEADLINE).await;
+        let preferred = cluster.node(first % 3 + 1);
+        cluster.node(1).api.found_registry().await.expect("all nodes run");
+        let is_known =
+            || preferred.api.cluster_version() == NEWEST && preferred.api.open_changes() == 0;
+        wait_until("the registry", DEADLINE, is_known).await;
+        let whole = stored(preferred);
+        // No peer can repair it.
+        cluster.nodes.iter().for_each(|node| zero(node, 100, 10));
+        assert!(preferred.group(GROUP).read_file(1, 0, 1).await.is_err());
+        preferred.api.set_preferred_leader(GROUP, Some(preferred.id)).await.expect("a quorum");
+        tokio::time::sleep(DEADLINE).await;
+        assert_eq!(cluster.leader(GROUP, DEADLINE).await, first);
+        let files = preferred.remains.disks.state.files();
+        files.overwrite(FOLDER, 1, 100, &whole[100..110]).expect("it is within the file");
+        let leads = || cluster.agreed_leader(GROUP) == Some(preferred.id.get());
+        wait_until("the transfer", 2 * DEADLINE, leads).await;
+        cluster.stop().await;
+    });
 }

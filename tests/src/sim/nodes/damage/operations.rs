@@ -1,17 +1,18 @@
-//! Damage that nobody has noticed yet meets a backup, a node's removal, or a node that is away.
+//! Damage that nobody has noticed yet meets a backup, a node's removal, a node that is away, or a group of two voters.
 //!
 //! Promise under test: an operator's call may fail, and succeeds when it is repeated. No backup and no new node inherits the fault.
 
 use std::fmt::Display;
 
-use polyraft::{GroupId, NodeId, NodeState};
+use polyraft::{GroupId, Health, NodeId, NodeState};
+use polyraft_actors::control::scrub::verify_replica;
 use tokio::time::{Instant, sleep};
 
 use super::disks::damage_any_rows;
 use super::rows::{
     all_but, check_healed, check_other_groups, places_of, use_and_scrub, without_good_copy,
 };
-use super::{WATCH_MS, present, replica, until, write};
+use super::{Place, WATCH_MS, present, replica, until, write};
 use crate::harness::ledger::Outcomes;
 use crate::harness::memory_node::{NodeFile, NodeRemains, address};
 use crate::sim::nodes::backup::{Saved, download, upload};
@@ -131,6 +132,9 @@ pub(super) async fn with_node_away(world: &mut World, group: GroupId, is_down: b
     world.check_reads(others).await;
     write(world, &places, 3).await;
     world.pass_up_to(WATCH_MS).await;
+    if world.dice.per_mille(500) {
+        check_repaired_in_place(world, places[0]).await;
+    }
     assert_eq!(replica(world, damaged, group), before, "deleted although the quorum needs it");
     check_other_groups(world, group).await;
     match remains {
@@ -139,4 +143,39 @@ pub(super) async fn with_node_away(world: &mut World, group: GroupId, is_down: b
     }
     check_healed(world, &sound).await;
     world.note(if is_down { "healed after a stop" } else { "healed after a cut" }, String::new);
+}
+
+/// A quorum of two needs the damaged replica, so it cannot be replaced.
+pub(super) async fn with_two_voters(world: &mut World, group: GroupId) {
+    let mut voters = world.running();
+    let other = voters.remove(world.dice.below(voters.len() as u64) as usize);
+    let places = [(world.dice.pick(&voters), group)];
+    let mut sound = all_but(world, &places);
+    sound.remove(&(other, group));
+    let api = world.any_running().api.clone();
+    insist(world, || api.move_group(group, voters.clone())).await;
+    until(world, "the shrink", |world| replica(world, other, group).is_none()).await;
+    let before = replica(world, places[0].0, group);
+    damage_any_rows(world, &places).await;
+    use_and_scrub(world, &places).await;
+    write(world, &places, 3).await;
+    check_repaired_in_place(world, places[0]).await;
+    assert_eq!(replica(world, places[0].0, group), before);
+    let api = world.any_running().api.clone();
+    insist(world, || api.move_group(group, [])).await;
+    check_healed(world, &sound).await;
+    world.note("one of two healed", String::new);
+}
+
+/// The replica serves again, and has all that was acknowledged.
+async fn check_repaired_in_place(world: &mut World, (node, group): Place) {
+    until(world, "the repair in place", |world| {
+        let node = world.node(node);
+        node.api.damage(group).is_none()
+            && node.status(group).is_some_and(|it| it.health == Health::Healthy)
+    })
+    .await;
+    world.check_reads(vec![node]).await;
+    assert_eq!(verify_replica(&world.node(node).parts, node, group).await, Ok(()));
+    world.note("healed in place", String::new);
 }
