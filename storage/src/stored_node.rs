@@ -308,6 +308,9 @@ impl StoredNode {
             }
             log.commit = log.commit.max(applied.min(to));
         }
+        if !verifies && damage.is_empty() && self.fences.damaged.contains(&group) {
+            damage.push("its node has met damage, and has not seen it repaired: verify it".into());
+        }
         let fence = self.fences.replicas.get(&group).filter(|(of, _)| *of == replica);
         let (fenced, state) = (fence.map(|(_, why)| why.to_string()), state.map(|(it, _)| it));
         StoredReplica { group, name, replica, log: stored, state, fenced, damage }

@@ -136,11 +136,21 @@ async fn shed_leadership(parts: &NodeParts, any_damage: &Notify) {
     }
 }
 
-/// This node's answer to a peer, which checks the bytes itself.
+/// This node's answer to a peer, which checks the bytes itself. A block that is bad here too is noted.
 pub(super) async fn answer(parts: &NodeParts, call: ReadBlock) -> Outcome<Bytes> {
     let ReadBlock { group, file, start, end } = call;
     if end.checked_sub(start).is_none_or(|bytes| bytes > PART_BYTES_MAX as u64) {
         return Err(Refused(format!("bytes {start} to {end} are no block")));
+    }
+    if let Some(cell) = parts.directory.group(GroupId::new(group)).filter(|_| end > start) {
+        let block = Block::new(file, (end - 1) / BLOCK_BYTES);
+        let repair = BlockRepair { parts, group: GroupId::new(group), cell: &cell };
+        // A file with known damage has its neighbouring blocks checked by its own repair.
+        if cell.unrepaired_for(file).is_none()
+            && matches!(repair.span_if_bad(block).await, Ok(Some(_)))
+        {
+            cell.note_bad_block(block);
+        }
     }
     let read = with_files(parts, move |files| files.stored(GroupId::new(group), file, start..end));
     // A replica that is behind, or has removed the file, answers zeros.

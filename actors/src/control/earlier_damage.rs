@@ -16,10 +16,10 @@ use tokio::time::sleep;
 
 use crate::control::block_repair::reaches_most_members;
 use crate::control::maintenance::{Outcome, Unavailable, blocking};
-use crate::control::scrub;
+use crate::control::{own_stores, scrub};
 use crate::directory::GroupCell;
+use crate::messages::store_kind::{StoreKind, count_damage};
 use crate::node::node_parts::NodeParts;
-use crate::supervisor::rebuild;
 
 /// Between two rounds, while replicas cannot be read yet.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -30,26 +30,39 @@ const STEP_BYTES: usize = 256 << 10;
 
 /// Reads one such replica after the other, at full speed. Ends when none is left.
 pub(super) async fn run(parts: Arc<NodeParts>) {
+    count_damage(StoreKind::State, parts.fencing.unverified().len());
+    let mut pause = PAUSE;
     while !parts.fencing.unverified().is_empty() {
-        let mut pause = PAUSE;
+        sleep(std::mem::replace(&mut pause, PAUSE)).await;
         for group in parts.fencing.unverified() {
             let cell = parts.directory.group(group).filter(|cell| !cell.is_damaged());
-            let outcome = match cell {
-                None => Ok(()),
-                // A replica that reaches no peer would stay in service with its damage.
-                Some(cell) if cell.is_out() || !reaches_most_members(&parts, &cell) => continue,
-                Some(cell) => verify(&parts, group, &cell).await,
+            let Some(cell) = cell else {
+                parts.fencing.note_verified(group);
+                continue;
             };
-            match outcome {
+            if !is_due(&parts, &cell) {
+                continue;
+            }
+            match verify(&parts, group).await {
                 Ok(()) => parts.fencing.note_verified(group),
+                Err(_) if cell.has_known_damage() => {}
                 Err(why) => {
                     tracing::warn!(%group, %why, "a replica that was damaged cannot be read yet");
                     pause = FAILED_PAUSE;
                 }
             }
         }
-        sleep(pause).await;
     }
+}
+
+fn is_due(parts: &NodeParts, cell: &GroupCell) -> bool {
+    // A read ends at the first bad block, so it is repeated once that is repaired.
+    !cell.has_known_damage() && !cell.is_out() && may_leave_service(parts, cell)
+}
+
+/// A replica that reaches no peer may be all that is left. An operator who accepts damage wants to read around it.
+fn may_leave_service(parts: &NodeParts, cell: &GroupCell) -> bool {
+    reaches_most_members(parts, cell) && !parts.store_damage().is_accepted()
 }
 
 /// Takes a replica out of service that has kept its damage only because it reached no peer.
@@ -58,36 +71,30 @@ pub(super) fn end_tolerance(parts: &NodeParts) {
         if let Some(damage) = cell.tolerated()
             && !cell.is_out()
             && !cell.is_sole_voter()
-            && reaches_most_members(parts, &cell)
+            && may_leave_service(parts, &cell)
         {
             parts.quarantine(group, format!("the state is damaged: {damage}"), true);
         }
     }
 }
 
-/// `Ok` if the replica is sound, or its damage is known again.
-async fn verify(parts: &Arc<NodeParts>, group: GroupId, cell: &GroupCell) -> Outcome<()> {
+async fn verify(parts: &Arc<NodeParts>, group: GroupId) -> Outcome<()> {
     tracing::info!(%group, "reading a replica that was damaged before the restart");
-    match scrub::verify_replica(parts, parts.node, group).await {
-        Ok(()) => read_log(parts, group).await,
-        Err(_) if cell.has_known_damage() => Ok(()),
-        Err(why) => Err(why),
-    }
+    scrub::verify_replica(parts, parts.node, group).await?;
+    read_log(parts, group).await
 }
 
 async fn read_log(parts: &NodeParts, group: GroupId) -> Outcome<()> {
-    let actors = parts.actors().ok_or_else(|| Unavailable("the node has not started".into()))?;
     let mut next = LogIndex::ZERO;
     let mut end = None;
     loop {
-        let log = rebuild::restore(&actors, group, LogIndex::new(u64::MAX)).await;
-        let log = log.map_err(|error| Unavailable(with_causes(&error)))?;
+        let log = own_stores::log_of(parts, group).await?;
         // Entries are compacted and appended meanwhile.
         let range = next.max(log.compacted.index.next())..*end.get_or_insert(log.last.next());
         if range.is_empty() {
             return Ok(());
         }
-        let reader = actors.reader.clone();
+        let reader = own_stores::actors(parts)?.reader;
         match blocking(parts, move || reader.entries(group, range, STEP_BYTES)).await? {
             Ok(entries) => match entries.last() {
                 Some(entry) => next = entry.index.next(),

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::cluster::conf_change::ConfChangeKind;
-use polyraft_core::cluster::reconciler::{LocalNode, Step};
+use polyraft_core::cluster::reconciler::{LocalNode, LocalReplica, Step};
 use polyraft_core::cluster::registry::Registry;
 use polyraft_core::ids::{GroupId, ReplicaId};
 use tokio::time::Instant;
@@ -53,17 +53,23 @@ pub(super) fn hold_back(
     });
 }
 
-/// `None` unless the step removes members and leaves a single one, or two of a group with more voters.
+/// `None` unless the step removes a copy, and leaves a single member, or two of a group with more voters.
 fn shrink_of(registry: &Registry, local: &LocalNode, step: &Step) -> Option<Shrink> {
     let Step::Change { group, seen, change } = step else { return None };
-    let configuration = &local.replicas.get(group)?.configuration;
+    let LocalReplica { configuration, led, .. } = local.replicas.get(group)?;
     let removals = change.steps.iter().filter(|it| it.kind == ConfChangeKind::Remove);
     let removed: Vec<ReplicaId> = removals.map(|it| it.replica).collect();
     let left = configuration.members.iter().filter(|it| !removed.contains(&it.replica)).count();
     let generation = registry.groups().get(group)?.generation;
     let shrink = Shrink { group: *group, seen: *seen, generation };
+    // The learner of a cancelled move may never have had a copy.
+    let has_copy = |replica: &ReplicaId| {
+        configuration.is_voter(*replica)
+            || registry.has_settled_learner(*group, *replica)
+            || led.as_ref().and_then(|it| it.get(replica)).is_some_and(|it| it.has_caught_up())
+    };
     let are_few = left == 1 || left == 2 && configuration.voters.len() > 2;
-    (are_few && !removed.is_empty()).then_some(shrink)
+    (are_few && removed.iter().any(has_copy)).then_some(shrink)
 }
 
 /// Verifies the replicas that changes wait for, one at a time.

@@ -13,6 +13,7 @@ pub mod machine_calls;
 pub mod maintenance;
 pub mod metadata_calls;
 pub mod other_copies;
+mod own_stores;
 pub mod readiness;
 pub mod reconciler;
 pub mod registry_client;

@@ -142,9 +142,10 @@ pub(crate) fn inventory(parts: &NodeParts) -> Inventory {
     let mut damaged = parts.fencing.unverified();
     let mut bad_blocks = damaged.len() + usize::from(parts.store_damage().flaw().is_some());
     for (group, cell) in parts.directory.damaged() {
-        if damaged.insert(group) {
-            bad_blocks += cell.bad_blocks().len() + usize::from(cell.tolerated().is_some());
-        }
+        let known = cell.bad_blocks().len() + usize::from(cell.tolerated().is_some());
+        let known = known.max(usize::from(cell.is_damaged()));
+        // An unverified replica is counted once already.
+        bad_blocks += if damaged.insert(group) { known } else { known.saturating_sub(1) };
     }
     Inventory {
         connected: versions(parts).into_keys().filter(|node| *node != parts.node).collect(),

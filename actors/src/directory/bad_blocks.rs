@@ -82,6 +82,11 @@ impl GroupCell {
         known.repair_from.is_some()
     }
 
+    /// Undoes [`Self::await_repair`]. Returns whether the replica was still waiting.
+    pub(crate) fn end_wait_for_repair(&self) -> bool {
+        self.blocks().repair_from.take().is_some()
+    }
+
     /// What [`Self::await_repair`] has set.
     pub(crate) fn repair_from(&self) -> Option<LogIndex> {
         self.blocks().repair_from

@@ -224,6 +224,8 @@ pub struct Slots {
     pub(crate) metrics: Arc<EntryMetrics>,
     /// As the snapshot transfer published them last.
     snapshots: Mutex<Vec<CopyStatus>>,
+    /// The groups of those, and of the snapshots that wait for their turn.
+    receiving: Mutex<BTreeSet<GroupId>>,
     pub(crate) ticks: Arc<Ticks>,
     pub(crate) transfers: Transfers,
 }
@@ -366,8 +368,19 @@ impl NodeParts {
         self.slots.snapshots.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces [`Self::incoming_snapshots`].
-    pub(crate) fn note_incoming_snapshots(&self, snapshots: Vec<CopyStatus>) {
+    /// Whether a snapshot of a group is being received, or waits for its turn.
+    pub(crate) fn is_receiving(&self, group: GroupId) -> bool {
+        self.slots.receiving.lock().unwrap_or_else(PoisonError::into_inner).contains(&group)
+    }
+
+    /// Replaces [`Self::incoming_snapshots`], and the groups whose snapshots wait.
+    pub(crate) fn note_incoming_snapshots(
+        &self,
+        snapshots: Vec<CopyStatus>,
+        waiting: impl Iterator<Item = GroupId>,
+    ) {
+        let receiving = snapshots.iter().map(|it| it.group).chain(waiting).collect();
+        *self.slots.receiving.lock().unwrap_or_else(PoisonError::into_inner) = receiving;
         *self.slots.snapshots.lock().unwrap_or_else(PoisonError::into_inner) = snapshots;
     }
 

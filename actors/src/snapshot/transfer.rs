@@ -54,8 +54,8 @@ const OUTGOING_MAX: usize = 32;
 const EXPORTS_MAX: usize = 4;
 /// How long a receiver is told to wait for one chunk of an export.
 const EXPORT_READ_MAX: Duration = Duration::from_secs(600);
-/// After an export has failed. Its receiver would ask again at once.
-const EXPORT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// After an export has failed, or a read has met damage. Its receiver would ask again at once.
+const FAILED_READ_PAUSE: Duration = Duration::from_secs(1);
 /// Received chunks that wait for the disk, per snapshot. A correct sender's window holds fewer.
 const UNWRITTEN_MAX: usize = WINDOW_BYTES_MAX / PART_BYTES_MAX + 2;
 /// Until a full lane or the rate limit is tried again. Appends get a lane's room first: their link is woken at once.
@@ -265,8 +265,8 @@ impl SnapshotTransfer {
         let is_export = self.given.get(&copy).is_some_and(|given| given.export.is_some());
         let read = async move {
             let read = read.await;
-            if is_export && matches!(read, Ok(Err(_))) {
-                tokio::time::sleep(EXPORT_RETRY_PAUSE).await;
+            if matches!(&read, Ok(Err(error)) if is_export || error.is_damage()) {
+                tokio::time::sleep(FAILED_READ_PAUSE).await;
             }
             read
         };
@@ -579,7 +579,8 @@ impl SnapshotTransfer {
             from: taken.from,
             bytes: taken.bytes,
         };
-        self.parts.note_incoming_snapshots(self.taken.iter().map(status).collect());
+        let waiting = self.waiting.keys().copied();
+        self.parts.note_incoming_snapshots(self.taken.iter().map(status).collect(), waiting);
     }
 }
 

@@ -114,8 +114,10 @@ pub(crate) async fn rebuild(
         if Mutation::LogDroppedFirst.is_on() {
             begin_log_at(&actors, group, cut.clone(), create.clone()).await?;
         }
+        // A recovery's jump keeps the rows.
+        let has_new_rows = jump.is_none();
         install(&actors, group, copy, cut, jump).await?;
-        if cell.note_repaired() {
+        if has_new_rows && cell.note_repaired() {
             parts.fencing.gate(group).forget_stop();
         }
     }
@@ -135,7 +137,9 @@ pub(crate) async fn rebuild(
     failpoint::pass(Step::GroupRestored);
     let mut replica = replica(&parts, group, restored, state.durable_applied())?;
     replica.track_in_sync(parts.settings.in_sync, parts.settings.tick);
-    if cell.has_run() {
+    // A leader's lease may rest on the last answer of an earlier incarnation, or of a witness.
+    let has_voted = cell.witness().sent_at.is_some();
+    if cell.has_run() || has_voted {
         replica.resume(&cell.status_to_resume(parts.node));
     }
     // Those that die after this will find the new incarnation in its cell, and be replaced there.
@@ -160,18 +164,6 @@ pub(crate) fn is_ahead(cut: &Cut, cell: &GroupCell) -> bool {
     cut.applied >= first_useful || Mutation::OldSnapshotInstalled.is_on()
 }
 
-/// Deletes a group's state, once its actors are gone.
-pub(crate) async fn remove_state(
-    actors: &NodeActors,
-    cell: &GroupCell,
-    group: GroupId,
-) -> Result<(), RebuildError> {
-    until_unused(cell).await;
-    let (reply, removed) = oneshot::channel();
-    deliver_fact(&actors.flusher, RemoveState { group, reply });
-    Ok(removed.await.map_err(|_| RebuildError::Interrupted)??)
-}
-
 /// Deletes all that a group stored, once its actors are gone: its log last, by which the next start would still know
 /// of it.
 pub(crate) async fn remove(
@@ -181,7 +173,10 @@ pub(crate) async fn remove(
     group: GroupId,
     replica: ReplicaId,
 ) -> Result<(), RebuildError> {
-    remove_state(actors, cell, group).await?;
+    until_unused(cell).await;
+    let (reply, removed) = oneshot::channel();
+    deliver_fact(&actors.flusher, RemoveState { group, reply });
+    removed.await.map_err(|_| RebuildError::Interrupted)??;
     own_storage::destroy(parts, cell, group).await?;
     let (reply, written) = oneshot::channel();
     let append = GroupAppend::removal(group, replica);
@@ -229,8 +224,7 @@ async fn open_state(
     Ok(opened.await.map_err(|_| RebuildError::Interrupted)??)
 }
 
-/// A group's log, with the entries behind `applied`.
-pub(crate) async fn restore(
+pub(super) async fn restore(
     actors: &NodeActors,
     group: GroupId,
     applied: LogIndex,

@@ -133,9 +133,9 @@ impl DamagedReplica {
 
     async fn restore(&self, actors: &NodeActors) -> Outcome<GroupWitness> {
         let (state, group) = (self.parts.state.clone(), self.group);
-        let applied = blocking(&self.parts, move || state.copies().applied(group)).await?;
+        let applied = blocking(&self.parts, move || state.copies().applied_index(group)).await?;
         // The applied index may be what is damaged. The whole log is then read, for its changes of members.
-        let applied = applied.map_or(LogIndex::ZERO, |(index, _)| index);
+        let applied = applied.unwrap_or(LogIndex::ZERO);
         let log = rebuild::restore(actors, group, applied).await.map_err(|error| match error {
             RebuildError::Interrupted => interrupted(),
             other => refused(other),

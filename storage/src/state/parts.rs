@@ -356,6 +356,18 @@ mod tests {
     }
 
     #[test]
+    fn a_state_with_parts_tells_its_index_and_a_snapshot_leaves_none() {
+        let store = crashed_after(5);
+        assert!(has_parts(&store) && store.copies().applied(GROUP).is_err());
+        let index = store.copies().applied_index(GROUP).unwrap();
+        assert_eq!(index, store.open(GROUP).unwrap().durable_applied());
+        let (term, configuration) = Default::default();
+        let cut = polyraft_core::ports::Cut { applied: index, term, configuration };
+        store.copies().install(GROUP, &cut).unwrap();
+        assert!(!has_parts(&store));
+    }
+
+    #[test]
     fn a_removal_leaves_no_part() {
         let store = crashed_after(2);
         store.reset(GROUP).unwrap();

@@ -124,7 +124,16 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         file: u64,
         range: Range<u64>,
     ) -> Result<Vec<u8>, StorageError> {
-        read(&*self.files, folder(group, self.placement(group)?.side), file, range)
+        let side = match self.placement(group) {
+            Ok(placement) => placement.side,
+            // The peer checks these bytes itself, and may be the source that this state waits for.
+            Err(error) if error.is_damage() => {
+                let length = |side| self.files.length(folder(group, side), file).unwrap_or(0);
+                if length(Side::Second) > length(Side::First) { Side::Second } else { Side::First }
+            }
+            Err(error) => return Err(error),
+        };
+        read(&*self.files, folder(group, side), file, range)
     }
 
     fn mend(&self, group: GroupId, block: files::Block, peer: &[u8]) -> Result<bool, StorageError> {

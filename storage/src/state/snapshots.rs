@@ -19,6 +19,7 @@ use polyraft_core::ports::{Chunk, Cut, Jump, StateSnapshots, StorageError};
 use crate::field_reader::Malformed;
 use crate::state::applied_row::{self, AppliedRow, Placement};
 use crate::state::digest::Rows;
+use crate::state::parts;
 use crate::state::state_store::{APPLIED_ROWS, TableStateStore, size_of_rows};
 use crate::table::{TableRead, TableStore, TableWrite, WriteSize};
 
@@ -106,6 +107,15 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
         }
     }
 
+    fn applied_index(&self, group: GroupId) -> Result<LogIndex, StorageError> {
+        match applied_row::load(&self.table.read()?, group)? {
+            AppliedRow::Applied { index, .. } => Ok(index),
+            AppliedRow::Resetting => {
+                Err(corrupt(group, Malformed("state: its reset was interrupted")))
+            }
+        }
+    }
+
     fn receive(&self, group: GroupId, chunk: &Chunk) -> Result<(), StorageError> {
         let placement = self.placement(group)?;
         let side = placement.side.other();
@@ -155,7 +165,11 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
         };
         let (size, has_digests) =
             (WriteSize { operations: APPLIED_ROWS, ..WriteSize::default() }, self.has_digests());
-        self.write(size, &mut |write| applied_row::store(write, group, &row, has_digests))?;
+        self.write(size, &mut |write| {
+            // A damaged state may never have finished its last flush.
+            parts::delete_all(write, group)?;
+            applied_row::store(write, group, &row, has_digests)
+        })?;
         self.groups.set_placement(group, placement);
         self.receiving().remove(&group);
         Ok(())

@@ -34,7 +34,7 @@ const GAP_PAGES_MAX: u64 = 16;
 pub struct PageDamage {
     /// The file, the place and the rule.
     pub what: String,
-    /// Whether LMDB may crash on it, or overwrite sound rows. Otherwise rows are only stale or out of order.
+    /// Whether LMDB may crash on it, or overwrite sound rows. Otherwise rows are only hidden, stale or out of order.
     pub is_fatal: bool,
     /// Whether every table is sound, so that only a write can meet it.
     pub is_in_free_list: bool,
@@ -208,8 +208,11 @@ impl Walk<'_> {
 
     fn leaf(&mut self, page: Page<'_>, bounds: &Bounds) -> io::Result<()> {
         let nodes = page.leaf_nodes()?;
-        // LMDB moves rows by their lengths when it deletes one, so a wrong length spoils the others.
-        require(page.is_filled_by(&nodes), page.number, "has hidden or overlapping rows")?;
+        if !page.is_filled_by(&nodes) {
+            // LMDB moves rows by their lengths when it deletes one, so a row that is too long spoils the others. A gap does not.
+            require(!layout::overlap(&nodes), page.number, "has overlapping rows")?;
+            self.note(false, page.number, "has hidden or shortened rows")?;
+        }
         self.check_order(page.number, &nodes, bounds)?;
         self.counts.leaves += 1;
         self.counts.rows += nodes.len() as u64;

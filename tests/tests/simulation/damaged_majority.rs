@@ -348,9 +348,10 @@ fn a_state_without_a_readable_index_heals_in_place() {
     });
 }
 
-/// Method: logs without a share, so that no damaged replica can vote, and no leader is elected.
+/// Method: logs without a share. A damaged replica then stops voting, or lacks entries that the leader has compacted.
 #[test]
-fn a_replica_that_cannot_be_elected_repairs_the_others() {
+fn a_replica_that_cannot_commit_repairs_the_others() {
+    let leaderless = std::cell::Cell::new(0);
     with_fixed_group(1, async |cluster, group| {
         let before = replicas(cluster, group);
         let accept = |is_accepted| {
@@ -365,7 +366,8 @@ fn a_replica_that_cannot_be_elected_repairs_the_others() {
             let _ = sound.group(group).propose(command(2)).await;
             sleep(Duration::from_secs(10)).await;
         }
-        wait_until("no leader", DEADLINE, || sound.api.leadership(group).is_none()).await;
+        assert!(sound.group(group).propose(command(2)).await.is_err());
+        leaderless.update(|runs| runs + u32::from(sound.api.leadership(group).is_none()));
         accept(false);
         heals(cluster, group, before).await;
         // The outcome of the second number is unknown.
@@ -373,6 +375,7 @@ fn a_replica_that_cannot_be_elected_repairs_the_others() {
         assert_eq!(known[0], (1, 1));
         all_have(cluster, group, &known).await;
     });
+    assert!(leaderless.get() > 0, "every source was a leader");
 }
 
 #[test]
@@ -411,5 +414,40 @@ fn a_group_does_not_shrink_to_two_damaged_replicas() {
             sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(counts(&read().await.expect("it has healed")), [(1, 1)]);
+    });
+}
+
+#[test]
+fn accepted_damage_on_all_replicas_leaves_them_in_service_after_a_restart() {
+    with_group(async |cluster, group| {
+        damage(cluster, group, &NODES).await;
+        sleep(Duration::from_secs(1)).await;
+        for id in NODES {
+            let remains = cluster.crash_node(id).await;
+            cluster.restart(id, remains);
+            cluster.node(id).started().await;
+            cluster.node(id).parts.store_damage().set_accepted(true);
+        }
+        sleep(Duration::from_secs(30)).await;
+        assert!(cluster.nodes.iter().all(|it| serves(it, group) && it.api.damage(group).is_some()));
+    });
+}
+
+#[test]
+fn the_growth_of_a_damaged_sole_replica_can_be_cancelled() {
+    with_group(async |cluster, group| {
+        let node = cluster.node(1);
+        let is_settled =
+            || node.api.open_changes() == 0 && replicas(cluster, group)[1..] == [None; 2];
+        node.api.move_group(group, [node.id]).await.expect("the registry has a quorum");
+        wait_until("the shrink", DEADLINE, is_settled).await;
+        sleep(FLUSHED).await;
+        overwrite_row(cluster, group, &[1]);
+        node.api.move_group(group, []).await.expect("the registry has a quorum");
+        sleep(Duration::from_secs(10)).await;
+        let members = || node.status(group).map(|it| it.configuration.members.len());
+        assert!(members() == Some(3) && node.api.damage(group).is_some());
+        node.api.move_group(group, [node.id]).await.expect("the registry has a quorum");
+        wait_until("the cancellation", DEADLINE, || members() == Some(1) && is_settled()).await;
     });
 }

@@ -10,21 +10,23 @@
 
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{LogIndex, NodeId};
-use polyraft_core::maintenance::MaintenanceError;
 use polyraft_core::ports::RestoredLog;
 use tokio::time::sleep;
 
 use super::{PAUSE, Repair};
-use crate::control::maintenance::{Outcome, Refused, Unavailable, blocking, is_connected};
+use crate::control::maintenance::{
+    Outcome, Refused, Unavailable, blocking, is_connected, positions,
+};
+use crate::control::own_stores;
 use crate::messages::snapshot::FetchSnapshot;
 use crate::runtime::mailbox::{ActorKind, offer};
-use crate::supervisor::rebuild::{self, RebuildError};
 
 impl Repair {
     /// A replica that has left its group gets no new state. Nor does one whose id the cluster uses for another group.
     /// A bad block has a repair of its own, and a snapshot would keep it.
     pub(super) fn may_repair_in_place(&self) -> bool {
         self.parts.has_only_damage(self.group, &self.cell)
+            && self.cell.are_retired_gone()
             && !self.cell.has_left()
             && !self.cell.is_stopped_by_block()
             && !self.parts.apart().contains(&self.group)
@@ -33,43 +35,69 @@ impl Repair {
     /// Fetches one snapshot, and waits for its end.
     pub(super) async fn repair_in_place(&mut self) -> Outcome<()> {
         let (parts, group) = (self.parts.clone(), self.group);
-        let actors = parts.actors().ok_or_else(|| failed(RebuildError::Interrupted))?;
-        let log =
-            rebuild::restore(&actors, group, LogIndex::new(u64::MAX)).await.map_err(failed)?;
-        self.check_store(log.identity.replica)?;
-        let state = parts.state.clone();
-        let applied = blocking(&parts, move || state.copies().applied(group)).await?;
-        if applied.as_ref().is_ok_and(|(index, _)| *index > log.last) {
-            return Err(Refused("its log ends before its state, and must not vote again".into()));
-        }
+        let (log, _) = self.read_own().await?;
         let from = self.verified_source(&log).await?;
         // That may have taken hours.
-        self.check_store(log.identity.replica)?;
+        let (log, has_index) = self.read_own().await?;
+        self.check_reaches(from, log.compacted.index).await?;
         self.check_due()?;
         if !self.may_repair_in_place() || !self.cell.await_repair(log.compacted.index) {
             return Ok(());
         }
-        if applied.is_err() && !self.is_receiving() {
-            tracing::warn!(%group, "a damaged state has no readable index, and is deleted first");
-            rebuild::remove_state(&actors, &self.cell, group).await.map_err(failed)?;
+        let fetched = async {
+            if !has_index && !parts.is_receiving(group) {
+                tracing::warn!(%group, "a damaged state has no readable index, and is deleted first");
+                own_stores::remove_state(&parts, group).await?;
+            }
+            tracing::warn!(%group, %from, "a damaged replica gets a new state, and keeps its log");
+            self.fetch(from).await;
+            Ok(())
+        };
+        let fetched = fetched.await;
+        match self.cell.end_wait_for_repair() {
+            true => fetched.and(Err(Refused(format!("no snapshot of node {from} is installed")))),
+            false => Ok(()),
         }
-        tracing::warn!(%group, %from, "a damaged replica gets a new state, and keeps its log");
+    }
+
+    /// The replica's log, and whether its state has a readable index. Fails unless both may be used.
+    async fn read_own(&self) -> Outcome<(RestoredLog, bool)> {
+        let _turn = self.limits.calls.acquire().await;
+        let (state, group) = (self.parts.state.clone(), self.group);
+        let log = own_stores::log_of(&self.parts, group).await?;
+        self.check_store(log.identity.replica)?;
+        match blocking(&self.parts, move || state.copies().applied_index(group)).await? {
+            Ok(applied) if applied > log.last => {
+                Err(Refused("its log ends before its state, and must not vote again".into()))
+            }
+            Ok(_) => Ok((log, true)),
+            Err(error) if error.is_damage() => Ok((log, false)),
+            Err(error) => Err(Unavailable(with_causes(&error))),
+        }
+    }
+
+    /// Fails unless the source's state reaches the start of this replica's log.
+    async fn check_reaches(&self, source: NodeId, compacted: LogIndex) -> Outcome<()> {
+        let _turn = self.limits.calls.acquire().await;
+        let (replicas, _) = positions::of_group(&self.parts, self.group, false).await;
+        match replicas.0.get(&source) {
+            Some(position) if position.applied >= compacted.get() => Ok(()),
+            Some(_) => Err(Refused(format!("node {source} lacks entries that are compacted here"))),
+            None => Err(Unavailable(format!("node {source} does not answer"))),
+        }
+    }
+
+    async fn fetch(&self, from: NodeId) {
+        let (parts, group) = (&self.parts, self.group);
         if let Some(transfer) = parts.directory.snapshot_transfer() {
             let _ =
                 offer(&transfer, ActorKind::Copier, FetchSnapshot { group, from, create: None });
         }
         sleep(PAUSE).await;
-        while self.is_receiving() {
+        // A transfer without progress gives up by itself.
+        while parts.is_receiving(group) {
             sleep(PAUSE).await;
         }
-        match self.cell.repair_from() {
-            None => Ok(()),
-            Some(_) => Err(Refused(format!("no snapshot of node {from} has reached its log yet"))),
-        }
-    }
-
-    fn is_receiving(&self) -> bool {
-        self.parts.incoming_snapshots().iter().any(|it| it.group == self.group)
     }
 
     /// The leader if there is one, since no other replica sends a snapshot then. Otherwise the first sound member.
@@ -89,12 +117,5 @@ impl Repair {
             }
         }
         outcome
-    }
-}
-
-fn failed(error: RebuildError) -> MaintenanceError {
-    match error {
-        RebuildError::Interrupted => Unavailable(error.to_string()),
-        _ => Refused(with_causes(&error)),
     }
 }

@@ -140,8 +140,8 @@ pub struct NodeHealth {
     pub has_new_disk: bool,
     /// Whether it has answered this survey, or cannot be asked. A link outlasts a killed node by seconds.
     pub has_answered: bool,
-    /// Blocks of its state files that are known to be bad, and are not repaired yet. Reads of them fail there. A replica that
-    /// serves with damaged rows counts as one more. So do one whose damage from before a restart is being looked for, and a store
+    /// Blocks of its state files that are known to be bad, and are not repaired yet. Reads of them fail there. A replica
+    /// with other damage counts as one more. So do one whose damage from before a restart is being looked for, and a store
     /// with damaged pages.
     pub bad_blocks: u64,
 }

@@ -109,6 +109,14 @@ pub trait StateSnapshots {
     /// As for [`StateSnapshots::rows_after`].
     fn applied(&self, group: GroupId) -> Result<(LogIndex, Term), StorageError>;
 
+    /// The durable applied index, also in the middle of a flush in parts.
+    ///
+    /// # Errors
+    /// [`StorageError::Corrupt`] if the state cannot say where it is, and so cannot receive a snapshot before it is removed.
+    fn applied_index(&self, group: GroupId) -> Result<LogIndex, StorageError> {
+        self.applied(group).map(|(index, _)| index)
+    }
+
     /// Makes part of a snapshot durable, beside the state of `group` and without a change to it. Before the first
     /// part, what an earlier snapshot left must have been cleared.
     ///

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use polyraft::GroupHandle;
+use polyraft::{GroupHandle, ReadError};
 use polyraft_service::access::AccessRole;
 use prost::Message;
 use tonic::{Code, Status};
@@ -146,7 +146,17 @@ impl KeyspaceHandle {
                 Source::Local => self.group.read_stale(query).await,
                 Source::Leader => self.group.read_of_leader(query).await,
             };
-            accepted(decoded(reply.map_err(|error| statuses::of_read(&error))?)?)
+            accepted(decoded(reply.map_err(|error| self.status_of(&error))?)?)
+        }
+    }
+
+    /// Clients repeat `Unavailable` for ever, which cannot help where the only replica is damaged.
+    fn status_of(&self, error: &ReadError) -> Status {
+        match error {
+            ReadError::Damaged { .. } if self.group.status().configuration.members.len() == 1 => {
+                Status::data_loss(error.to_string())
+            }
+            _ => statuses::of_read(error),
         }
     }
 

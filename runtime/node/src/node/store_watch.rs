@@ -43,6 +43,13 @@ const PAIRING_ROUNDS: u64 = 10;
 const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// The pause after a check is this many times as long as the check.
 const PAUSE_FACTOR: u32 = 20;
+/// While a flaw is known, checks follow a snapshot after these times. The rows that it has replaced are deleted gradually.
+const RECHECKS: [Duration; 4] = [
+    Duration::from_secs(5),
+    Duration::from_secs(30),
+    Duration::from_secs(5 * 60),
+    Duration::from_secs(60 * 60),
+];
 /// Before a failed step is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// A damaged node surveys in one of this many rounds, at random, so that two rarely leave together.
@@ -86,6 +93,7 @@ impl StoreWatch {
             stopped,
             raise_due: Some(Instant::now()),
             is_check_due: false,
+            rechecks: Vec::new(),
             cut_offs: 0,
             pause_ends: Instant::now(),
         };
@@ -114,6 +122,8 @@ struct Watcher {
     /// The earliest time to raise the directory's format; `None` once that is done.
     raise_due: Option<Instant>,
     is_check_due: bool,
+    /// When the pages may be sound again.
+    rechecks: Vec<Instant>,
     /// Checks in a row that were cut off.
     cut_offs: u32,
     pause_ends: Instant,
@@ -176,13 +186,20 @@ impl Watcher {
     }
 
     fn check_if_due(&mut self) {
-        for _ in 0..self.events.len() {
-            self.is_check_due |= matches!(
-                self.events.try_recv(),
-                Ok((_, GroupEvent::GroupFaulted { .. })) | Err(TryRecvError::Lagged(_))
-            );
-        }
         let began = Instant::now();
+        for _ in 0..self.events.len() {
+            match self.events.try_recv() {
+                Ok((_, GroupEvent::GroupFaulted { .. })) | Err(TryRecvError::Lagged(_)) => {
+                    self.is_check_due = true;
+                }
+                Ok((_, GroupEvent::CopyInstalled { .. })) => {
+                    self.rechecks = RECHECKS.map(|pause| began + pause).into();
+                }
+                _ => {}
+            }
+        }
+        let is_recheck_due = self.rechecks.extract_if(.., |due| *due <= began).count() > 0;
+        self.is_check_due |= is_recheck_due && self.watched.parts.store_damage().flaw().is_some();
         self.is_check_due |= began >= self.pause_ends + CHECK_INTERVAL
             || self.watched.tables.iter().any(LmdbTable::is_suspect);
         if !self.is_check_due || began < self.pause_ends {

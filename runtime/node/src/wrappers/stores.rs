@@ -205,6 +205,10 @@ impl StateStore for Hooked<Arc<dyn StateStore>> {
 }
 
 impl StateSnapshots for Hooked<Arc<dyn StateStore>> {
+    fn applied_index(&self, group: GroupId) -> Stored<LogIndex> {
+        self.inner.copies().applied_index(group)
+    }
+
     fn rows_after(&self, group: GroupId, after: &[u8], bytes_max: usize) -> Stored<Rows> {
         self.hooks.rows_after(&*self.inner, group, after, bytes_max)
     }

@@ -145,8 +145,16 @@ pub(super) struct Page<'a> {
 pub(super) struct Node<'a, V> {
     pub key: &'a [u8],
     pub value: V,
-    /// The bytes that it takes of its page, without padding.
+    /// Where it begins in its page, and the bytes that it takes there, without padding.
+    at: usize,
     bytes: usize,
+}
+
+/// Whether two nodes of a page share a byte.
+pub(super) fn overlap<V>(nodes: &[Node<'_, V>]) -> bool {
+    let mut places = Vec::from_iter(nodes.iter().map(|node| (node.at, node.bytes)));
+    places.sort_unstable();
+    places.windows(2).any(|pair| pair[0].0 + pair[0].1 > pair[1].0)
 }
 
 /// A leaf's value for a key.
@@ -214,7 +222,7 @@ impl<'a> Page<'a> {
             let (key, rest) = rest.split_at_checked(usize::from(u16_at(header, 6)))?;
             let (value, value_bytes) = decode(u32_at(header, 0), u16_at(header, 4), rest)?;
             let bytes = NODE_BYTES + key.len() + value_bytes;
-            (at >= upper && at.is_multiple_of(2)).then_some(Node { key, value, bytes })
+            (at >= upper && at.is_multiple_of(2)).then_some(Node { key, value, at, bytes })
         };
         let nodes: Option<Vec<_>> = (HEADER_BYTES..lower).step_by(2).map(node).collect();
         nodes.ok_or_else(|| broken(self.number, "has a row with an impossible place or kind"))

@@ -117,3 +117,33 @@ fn stale_tables_do_not_pass_for_a_damaged_free_list() {
     let found = verdict(store.path(), walk(&file, &meta, &NAMES, &|| false)).unwrap().unwrap();
     assert!(found.is_fatal && !found.is_in_free_list, "{found}");
 }
+
+#[test]
+fn a_leaf_that_hides_a_row_is_no_fatal_damage_and_takes_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let write_all = |value: Option<&[u8]>| {
+        let mut change = |write: &mut dyn TableWrite| {
+            (0..400u64).map(u64::to_be_bytes).try_for_each(|key| match value {
+                Some(value) => write.put(ROWS, &key, value),
+                None => write.delete(ROWS, &key),
+            })
+        };
+        open(dir.path()).write(WriteSize::default(), &mut change).unwrap();
+    };
+    write_all(Some(b"value"));
+    let path = dir.path().join("data.mdb");
+    let mut bytes = std::fs::read(&path).unwrap();
+    let page_bytes = Meta::read(&File::open(&path).unwrap()).unwrap().page_bytes as usize;
+    let page = bytes.windows(5).position(|it| it == b"value").unwrap() / page_bytes * page_bytes;
+    // The end of the leaf's offsets.
+    let lower = bytes[page + 12..].first_chunk_mut::<2>().unwrap();
+    *lower = (u16::from_ne_bytes(*lower) - 2).to_ne_bytes();
+    std::fs::write(&path, bytes).unwrap();
+    let found = check_closed(dir.path(), &NAMES).unwrap().unwrap();
+    assert!(!found.is_fatal && found.what.contains("hidden"), "{found}");
+    assert_eq!(rows(dir.path()), 399);
+    for (value, left) in [(Some(&[7; 300][..]), 400), (None, 0), (Some(b"value"), 400)] {
+        write_all(value);
+        assert_eq!(rows(dir.path()), left);
+    }
+}

@@ -13,7 +13,7 @@ use polyraft_actors::control::scrub::verify_replica;
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES, mask};
 use polyraft_storage::file_store::{FileStore, Folder};
-use polyraft_storage::state::state_store::STATE;
+use polyraft_storage::state::state_store::{APPLIED, STATE};
 use polyraft_storage::table::{TableStore, WriteSize};
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
@@ -338,6 +338,42 @@ fn a_preferred_leader_gets_no_leadership_while_it_has_a_bad_block() {
         files.overwrite(FOLDER, 1, 100, &whole[100..110]).expect("it is within the file");
         let leads = || cluster.agreed_leader(GROUP) == Some(preferred.id.get());
         wait_until("the transfer", 2 * DEADLINE, leads).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_peer_that_is_asked_for_a_block_notices_that_its_own_is_bad() {
+    simulate(async {
+        let cluster = start(3, Duration::ZERO).await;
+        let whole = stored(cluster.node(1));
+        [1, 2].into_iter().for_each(|id| zero(cluster.node(id), BLOCK_BYTES + 100, 10));
+        assert!(cluster.node(1).group(GROUP).read_file(1, DATA_BYTES, 1).await.is_err());
+        until_repaired(&cluster, &whole).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_replica_without_a_readable_index_still_gives_its_blocks_to_its_source() {
+    simulate(async {
+        let mut cluster = start(2, Duration::ZERO).await;
+        let whole = stored(cluster.node(1));
+        zero(cluster.node(2), BLOCK_BYTES + 100, 10);
+        let remains = cluster.crash_node(1).await;
+        let key = GROUP.get().to_be_bytes();
+        let disk = &remains.disks.state;
+        disk.write(WriteSize::default(), &mut |write| {
+            write.put(APPLIED, &key, b"no checksum fits")
+        })
+        .expect("it is in memory");
+        cluster.restart(1, remains);
+        cluster.node(1).started().await;
+        let is_healthy =
+            || cluster.node(1).status(GROUP).is_some_and(|it| it.health == Health::Healthy);
+        wait_until("both repairs", 2 * DEADLINE, is_healthy).await;
+        assert_eq!(stored(cluster.node(2)), whole);
+        assert_eq!(verify(&cluster, 1).await, Ok(()));
         cluster.stop().await;
     });
 }

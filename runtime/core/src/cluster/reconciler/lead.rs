@@ -163,7 +163,7 @@ impl Led<'_> {
 
     /// Whether a learner has caught up now, or had before an earlier change was settled.
     fn has_snapshot(&self, replica: ReplicaId) -> bool {
-        self.has_caught_up(replica) || replica < self.registry.layout(self.group).first_new_learner
+        self.has_caught_up(replica) || self.registry.has_settled_learner(self.group, replica)
     }
 
     fn has_caught_up(&self, replica: ReplicaId) -> bool {

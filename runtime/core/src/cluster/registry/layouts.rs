@@ -75,6 +75,12 @@ pub enum LayoutCommand {
 }
 
 impl Registry {
+    /// Whether a learner of a group had caught up when an earlier change was settled.
+    #[doc(hidden)]
+    pub fn has_settled_learner(&self, group: GroupId, learner: ReplicaId) -> bool {
+        learner < self.layout(group).first_new_learner
+    }
+
     /// Where a node is, once it has said so.
     pub fn labels(&self, node: NodeId) -> Option<&NodeLabels> {
         self.profiles.get(&node).map(|profile| &profile.labels)

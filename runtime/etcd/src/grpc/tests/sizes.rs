@@ -437,6 +437,7 @@ async fn a_snapshot_has_the_pairs_of_its_first_moment_although_their_keys_are_li
     let request = tonic::Request::new(SnapshotRequest {});
     let mut blobs = service.snapshot(request).await.unwrap().into_inner().0;
     let first = blobs.recv().await.unwrap().unwrap();
+    // The newest pairs are read already, and the others are not overwritten.
     kv.put(put("k02999", "after")).await.unwrap();
     let mut file = first.blob.to_vec();
     while let Some(response) = blobs.recv().await {

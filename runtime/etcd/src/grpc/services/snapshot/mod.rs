@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use prost::Message as _;
 use ring::digest;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use self::bolt::{Layout, Pair};
 use self::pairs::{Pairs, Place};
@@ -35,6 +35,8 @@ use crate::wire::received::{Received, Sender, produced};
 const BLOB_BYTES: usize = 32 << 10;
 /// Responses that wait for the client.
 const QUEUE_MAX: usize = 16;
+/// Times that a snapshot begins, while compactions overtake its list of pairs.
+const ATTEMPTS_MAX: u32 = 4;
 /// Length of a lease that has ended while the snapshot was made: its keys end soon after a restore.
 const ENDED_SECONDS: i64 = 2;
 /// Buckets that etcd expects to find, whatever is in them.
@@ -53,9 +55,7 @@ pub(super) fn of(
 
 /// Sends the file and its hash, and waits until the client has taken all.
 async fn send(keyspace: &KeyspaceHandle, out: &Sender<SnapshotResponse>) -> Result<(), Status> {
-    let revision = keyspace.extent(false).await?.revision;
-    let leases = leases(keyspace).await?;
-    let mut pairs = Pairs::list(Read::new(keyspace, Source::Local), revision).await?;
+    let (revision, leases, mut pairs) = begin(keyspace).await?;
     let leases = with_named(leases, std::mem::take(&mut pairs.leases));
     let (places, auth) = (std::mem::take(&mut pairs.places), std::mem::take(&mut pairs.auth));
     let laid_out = blocking((), move || (lay_out(revision, &places, &leases, &auth), places));
@@ -80,6 +80,20 @@ async fn send(keyspace: &KeyspaceHandle, out: &Sender<SnapshotResponse>) -> Resu
     file.append(layout.tail).await?;
     file.respond(file.hash.clone().finish().as_ref().to_vec().into()).await?;
     out.taken().await
+}
+
+/// Takes the present revision, with its leases and pairs. Nothing is sent yet, so it can begin again after a compaction.
+async fn begin(keyspace: &KeyspaceHandle) -> Result<(i64, Vec<SavedLease>, Pairs<'_>), Status> {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let revision = keyspace.extent(false).await?.revision;
+        let leases = leases(keyspace).await?;
+        match Pairs::list(Read::new(keyspace, Source::Local), revision).await {
+            Err(status) if status.code() == Code::OutOfRange && attempts < ATTEMPTS_MAX => {}
+            listed => return Ok((revision, leases, listed?)),
+        }
+    }
 }
 
 /// The file on its way to the client.

@@ -5,8 +5,10 @@
 //! ```
 //!
 //! Promise: it holds one [`Place`] for each pair, and a bounded amount of keys. More keys than that are listed again for each part.
+//! The newest pairs are read first, and kept: they are the likeliest to be overwritten and compacted while a client downloads.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,9 +21,12 @@ use crate::messages::keyspace::answer::Kind as AnswerKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{Dump, Dumped, DumpedPair, SavedAuth, Slice};
 use crate::messages::mvccpb::KeyValue;
+use crate::mvcc::PAIR_BYTES;
 
 /// Bytes of keys that are kept at once. Tests have less, so that they pass it.
 const KEY_BYTES_MAX: usize = if cfg!(test) { 8 << 10 } else { 128 << 20 };
+/// Bytes of the newest pairs that are read first.
+const NEWEST_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 16 << 20 };
 /// One query asks for pairs up to this number, or these bytes.
 const WANTED_MAX: usize = 1_024;
 const WANTED_BYTES_MAX: usize = 256 << 10;
@@ -55,9 +60,12 @@ pub(super) struct Pairs<'k> {
     pub leases: BTreeSet<i64>,
     pub auth: SavedAuth,
     keys: Vec<u8>,
-    /// The first place that is not read, and the first whose key is not in `keys`.
-    next: usize,
-    keys_end: usize,
+    /// The places that are to be read next.
+    unread: Range<usize>,
+    /// The places whose keys are in `keys`.
+    keyed: Range<usize>,
+    /// The pairs behind `unread`.
+    newest: Vec<(Place, KeyValue)>,
 }
 
 impl<'k> Pairs<'k> {
@@ -80,20 +88,36 @@ impl<'k> Pairs<'k> {
             places
         };
         let places = blocking((), sort).await?;
-        let keys_end = if has_all_keys { places.len() } else { 0 };
-        Ok(Self { read, revision, places, leases, auth, keys, next: 0, keys_end })
+        let keyed = 0..if has_all_keys { places.len() } else { 0 };
+        let in_memory = |place: &Place| place.bytes as usize + PAIR_BYTES;
+        let older = places.len() - fitting(places.iter().rev(), NEWEST_BYTES_MAX, in_memory);
+        let (unread, newest) = (older..places.len(), Vec::new());
+        let mut pairs = Self { read, revision, places, leases, auth, keys, unread, keyed, newest };
+        while !pairs.unread.is_empty() {
+            let some = pairs.read_some().await?;
+            pairs.newest.extend(some);
+        }
+        pairs.unread = 0..older;
+        Ok(pairs)
     }
 
-    /// Reads the next pairs, each of the size that its place has; none at the end.
+    /// The next pairs, each of the size that its place has; none at the end.
     pub async fn next(&mut self) -> Result<Vec<(Place, KeyValue)>, Status> {
-        if self.next == self.places.len() {
-            return Ok(Vec::new());
+        match self.unread.is_empty() {
+            true => Ok(std::mem::take(&mut self.newest)),
+            false => self.read_some().await,
         }
-        if self.next == self.keys_end {
+    }
+
+    /// Reads one or more of the unread places.
+    async fn read_some(&mut self) -> Result<Vec<(Place, KeyValue)>, Status> {
+        let first = self.unread.start;
+        if !self.keyed.contains(&first) {
             self.list_next_keys().await?;
         }
-        let places = &self.places[self.next..self.keys_end.min(self.next + WANTED_MAX)];
-        let places = &places[..fitting(places, WANTED_BYTES_MAX, |place| place.bytes)];
+        let places =
+            &self.places[first..self.unread.end.min(self.keyed.end).min(first + WANTED_MAX)];
+        let places = &places[..fitting(places.iter(), WANTED_BYTES_MAX, |it| it.bytes as usize)];
         let wanted = places.iter().map(|place| {
             let key = &self.keys[place.key_at as usize..][..place.key_bytes as usize];
             let (key, mod_revision) = (Bytes::copy_from_slice(key), place.main);
@@ -114,14 +138,14 @@ impl<'k> Pairs<'k> {
             let kv = kv.filter(|kv| kv.encoded_len() == place.bytes as usize);
             pairs.push((*place, kv.ok_or_else(mismatched)?));
         }
-        self.next += pairs.len();
+        self.unread.start += pairs.len();
         if pairs.is_empty() { Err(mismatched()) } else { Ok(pairs) }
     }
 
     /// Replaces `keys` by those of the next places.
     async fn list_next_keys(&mut self) -> Result<(), Status> {
-        let rest = &mut self.places[self.next..];
-        let count = fitting(rest, KEY_BYTES_MAX, |place| place.key_bytes);
+        let rest = &mut self.places[self.unread.clone()];
+        let count = fitting(rest.iter(), KEY_BYTES_MAX, |place| place.key_bytes as usize);
         let (places, keys) = (&mut rest[..count], &mut self.keys);
         keys.clear();
         let mut found = 0;
@@ -133,19 +157,23 @@ impl<'k> Pairs<'k> {
             }
         });
         listed.await?;
-        self.keys_end = self.next + count;
+        self.keyed = self.unread.start..self.unread.start + count;
         if found == count { Ok(()) } else { Err(mismatched()) }
     }
 }
 
-/// How many of the first places take `bytes_max` at most: one at least.
-fn fitting(places: &[Place], bytes_max: usize, bytes_of: fn(&Place) -> u32) -> usize {
+/// How many of the first places take `bytes_max` at most. The very first counts whatever its size.
+fn fitting<'p>(
+    places: impl Iterator<Item = &'p Place>,
+    bytes_max: usize,
+    bytes_of: impl Fn(&Place) -> usize,
+) -> usize {
     let mut bytes = 0;
-    let fits = |place: &&Place| {
-        bytes += bytes_of(place) as usize;
-        bytes <= bytes_max
+    let fits = |(at, place): &(usize, &Place)| {
+        bytes += bytes_of(place);
+        *at == 0 || bytes <= bytes_max
     };
-    places.iter().take_while(fits).count().max(1)
+    places.enumerate().take_while(fits).count()
 }
 
 /// Visits every pair at `revision` without its value, by key. Returns the users and roles.
