@@ -281,6 +281,11 @@ fn kill_supervisor(node: &MemoryNode) {
     supervisor.try_send(Kill { mode: KillMode::Stop }).expect("an empty mailbox");
 }
 
+fn faults_raised(events: &mut tokio::sync::broadcast::Receiver<GroupEvent>) -> usize {
+    let events = std::iter::from_fn(|| events.try_recv().ok());
+    events.filter(|event| matches!(event, GroupEvent::GroupFaulted { .. })).count()
+}
+
 /// One injection: nothing hangs, whatever was acknowledged stays, and who does not serve says so.
 async fn injected(step: Step, supervisor_dies: bool) {
     const GROUP: GroupId = GroupId::new(1);
@@ -319,13 +324,13 @@ async fn injected(step: Step, supervisor_dies: bool) {
     })
     .await;
     for (node, events) in cluster.nodes.iter().zip(&mut events) {
-        let mut raised = 0;
-        while let Ok(event) = events.try_recv() {
-            raised += usize::from(matches!(event, GroupEvent::GroupFaulted { .. }));
-        }
+        let raised = faults_raised(events);
         let health = node.status(GROUP).expect("it is here").health;
         let faulted = matches!(health, Health::Faulted(_));
-        assert_eq!(raised, usize::from(faulted), "{step:?} on node {}: {health:?}", node.id);
+        // Damage that leaves the log sound is repaired in place.
+        let was_damaged = matches!(step, Step::CommitRefusesGroup) && node.id.get() == leader;
+        let expected = usize::from(faulted || was_damaged);
+        assert_eq!(raised, expected, "{step:?} on node {}: {health:?}", node.id);
         assert!(
             faulted || node.parts.storage_failure().is_none(),
             "{step:?}: a failed store serves"

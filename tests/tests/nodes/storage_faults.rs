@@ -265,8 +265,8 @@ impl Damage {
     }
 }
 
-/// Goal: ST-7, whatever table it is in, a damaged bit faults its group on its node, which then says
-/// nothing in that group's name: it votes for nobody with what is left of its log. Method: stop a node,
+/// Goal: ST-7, whatever table it is in, a damaged bit faults its group on its node. A damaged state is repaired. With a
+/// damaged log the node says nothing in that group's name: it votes for nobody with what is left. Method: stop a node,
 /// flip a bit, start it, and read every frame that it sends.
 async fn a_flipped_bit_silences_its_group(seed: u64, damage: Damage) {
     const MARK: u64 = 0x5EED_F00D_CAFE_D00D;
@@ -304,6 +304,12 @@ async fn a_flipped_bit_silences_its_group(seed: u64, damage: Damage) {
     if damage != Damage::State {
         assert_eq!(said.load(Relaxed), before, "a damaged replica took part");
     }
+    if damage != Damage::Journal {
+        wait_until("the repair", DEADLINE, || health() == Health::Healthy).await;
+        cluster.isolate(1, true);
+        node.propose(GROUP, command(2), DEADLINE).await.expect("two are a quorum");
+        return cluster.stop().await;
+    }
     tokio::time::sleep(SECOND).await; // What was said before the fault is on its way.
     let before = said.load(Relaxed);
     cluster.isolate(1, true); // Node 2 would need its vote.
@@ -317,7 +323,7 @@ async fn a_flipped_bit_silences_its_group(seed: u64, damage: Damage) {
 }
 
 #[test]
-fn a_flipped_bit_in_any_table_faults_its_group_which_votes_no_more() {
+fn a_flipped_bit_in_any_table_faults_its_group_and_a_damaged_log_votes_no_more() {
     let damages = [Damage::Journal, Damage::Applied, Damage::State];
     for (seed, damage) in damages.into_iter().enumerate() {
         println!("{damage:?}");
