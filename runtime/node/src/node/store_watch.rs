@@ -238,12 +238,28 @@ impl Watcher {
                 }
                 Some(found) => {
                     parts.storage_failed(found.what);
+                    if store == StoreKind::State {
+                        self.mark_if_hidden();
+                    }
                     return Ok(());
                 }
             }
         }
         parts.store_damage().set_flaw(flaw);
         Ok(())
+    }
+
+    /// A deletion that was under way may have freed the page with fatal damage, and left a lesser flaw. The next start would
+    /// serve that, and need another restart to leave.
+    fn mark_if_hidden(&self) {
+        let Watched { dir, tables: [_, state], .. } = &self.watched;
+        if damage::obstacle(dir).is_none()
+            && self.runs_after(ROUND)
+            && let Ok(Some(left)) = state.check_pages(&|| !self.runs_after(Duration::ZERO))
+            && !left.is_fatal
+        {
+            self.mark_if_spared(&left.what);
+        }
     }
 
     fn leave_if_spared(&self) {
@@ -256,8 +272,13 @@ impl Watcher {
         // It leaves first and then asks again. Of two nodes that do so at once, at least one sees that the other has
         // left, and restarts with its data.
         parts.storage_failed(flaw.clone());
+        self.mark_if_spared(&flaw);
+    }
+
+    /// Has the next start set the directory aside. The store must have failed already.
+    fn mark_if_spared(&self, flaw: &str) {
         if (0..CONFIRM_TRIES).any(|_| self.runs_after(ROUND) && self.is_spared())
-            && let Err(error) = damage::mark(dir, &flaw)
+            && let Err(error) = damage::mark(&self.watched.dir, flaw)
         {
             tracing::error!(%error, "the next start will not set the damaged data aside");
         }
