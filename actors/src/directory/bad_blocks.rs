@@ -140,6 +140,13 @@ impl GroupCell {
         failures.map(|failed| failed.map_or(Duration::ZERO, |(first, last)| last - first)).max()
     }
 
+    /// Whether peers may still repair a later block of the same file.
+    pub fn is_repairing_behind(&self, block: Block) -> bool {
+        let later = Block::new(block.file, block.number + 1)..=*blocks_of(block.file).end();
+        let is_pending = self.blocks().blocks.range(later).any(|(_, failed)| failed.is_none());
+        is_pending && !self.is_sole_voter()
+    }
+
     /// No peer has repaired this block.
     pub(crate) fn note_unrepaired(&self, block: Block) {
         self.note_bad_block(block);

@@ -16,6 +16,7 @@ use polyraft::backup::{BackupOptions, RestoreOptions};
 use polyraft::inspection::StoredNode;
 use polyraft::testing::{Simulation, check};
 use polyraft::{GroupHandle, GroupId, Health, LocalCluster, NodeId, ReadError, Response};
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_tests::harness::cluster::{Cluster, DEADLINE, Shape, wait_for, wait_until};
 use polyraft_tests::harness::memory_node::keep_short_logs;
 use segments::{APPEND, REGRET, REMOVE, SIGN, Segments, command, data};
@@ -238,4 +239,29 @@ fn the_test_kit_follows_files() {
         }
         Ok(())
     });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_foreign_file_from_before_the_masks_is_not_served_while_it_waits_for_its_repair() {
+    let shape = Shape::new(3, 2).settings(|it| it.hold_version = Some(WITH_DIGESTS - 1));
+    let mut cluster = start(shape).await;
+    for group in 1..=2 {
+        propose(&cluster.group(1, group), APPEND, 1, &[group as u8; 200_000]).await;
+        for node in 1..=3 {
+            until_durable(&cluster.group(node, group)).await;
+        }
+    }
+    cluster.stop_all().await;
+    let foreign = cluster.data_dir(1).join("state/files/2-1/1");
+    fs::copy(foreign, paths(&cluster, 1, 1).remove(0)).unwrap();
+    cluster.start_node(1).await;
+    let group = cluster.group(1, 1);
+    wait_until(DEADLINE, "a report", || cluster.node(1).damage(group.id()).is_some()).await;
+    let read = group.read_file(1, 70_000, 1).await;
+    assert!(matches!(read, Err(ReadError::Damaged { .. })), "{read:?}");
+    cluster.start_node(2).await;
+    let read =
+        wait_for(DEADLINE, "the repair", || async { group.read_file(1, 70_000, 1).await.ok() });
+    assert_eq!(read.await, Some(vec![1].into()));
+    cluster.stop_all().await;
 }

@@ -13,7 +13,7 @@ use polyraft_core::apply::files::{FileAnswer, FileQuery};
 use polyraft_core::error::ReadError;
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::limits::STATE_VALUE_BYTES_MAX;
-use polyraft_core::ports::files::StateFiles;
+use polyraft_core::ports::files::{Block, DATA_BYTES, StateFiles};
 use polyraft_core::wire::ORDINAL_MAX;
 use polyraft_core::wire::message::Freshness;
 use prost::Message;
@@ -42,6 +42,17 @@ impl FileReader {
         let read = move || {
             let (end, _turn) = (store.end(group, file).ok()??, turn);
             end.read((group, file), asked, |range| store.stored(group, file, range)).ok()
+        };
+        tokio::task::spawn_blocking(read).await.ok()?
+    }
+
+    /// Whether a block is sound in itself, and from before checksums named their group.
+    async fn is_unmasked(&self, group: GroupId, block: Block) -> Option<bool> {
+        let (store, turn) = (self.store.clone(), self.turns.clone().acquire_owned().await.ok()?);
+        let read = move || {
+            let (end, _turn) = (store.end(group, block.file).ok()??, turn);
+            let stored = store.stored(group, block.file, block.span(end)?).ok()?;
+            Some(block.checked(group, end, stored.clone())? == stored)
         };
         tokio::task::spawn_blocking(read).await.ok()?
     }
@@ -87,6 +98,9 @@ impl GroupHandle {
             (bytes_max.min(STATE_VALUE_BYTES_MAX), ReadError::TimedOut { group, deadline });
         let durable = match self.files.as_ref().and_then(Weak::upgrade).filter(|_| self.is_here()) {
             Some(files) => {
+                let block = Block::new(file, position / DATA_BYTES);
+                let checked = timeout(deadline, self.check_is_own(&files, block)).await;
+                checked.map_err(|_| timed_out.clone())??;
                 timeout(deadline, files.read((group, file), (position, bytes_max))).await
             }
             None => Ok(None),
@@ -110,6 +124,17 @@ impl GroupHandle {
             (_, true) => durable,
             _ => [durable, rest].concat().into(),
         }))
+    }
+
+    /// Only the later blocks of its file tie an unmasked block to this group. While those are bad, the file may be another group's.
+    async fn check_is_own(&self, files: &FileReader, block: Block) -> Result<(), ReadError> {
+        let group = self.id();
+        let is_in_doubt = self.group.cell().is_some_and(|cell| cell.is_repairing_behind(block));
+        if is_in_doubt && files.is_unmasked(group, block).await == Some(true) {
+            let what = format!("{block} cannot be trusted until the end of its file is repaired");
+            return Err(ReadError::Damaged { group, what });
+        }
+        Ok(())
     }
 
     /// Waits until an entry after `index` is applied, for long polls. Returns false if there was none within the handle's
