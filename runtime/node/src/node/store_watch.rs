@@ -54,6 +54,9 @@ const RECHECKS: [Duration; 4] = [
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// A damaged node surveys in one of this many rounds, at random, so that two rarely leave together.
 const SURVEY_ROUNDS: u32 = 3;
+/// A damaged node that can serve leaves only after its links have not changed for this long. During a rolling restart, a survey between
+/// two stops would miss that the next one needs this node.
+const STEADY_LINKS: Duration = Duration::from_secs(10);
 /// Surveys in which the groups of a node that has left may recover.
 const CONFIRM_TRIES: usize = 5;
 
@@ -94,6 +97,7 @@ impl StoreWatch {
             raise_due: Some(Instant::now()),
             is_check_due: false,
             rechecks: Vec::new(),
+            links: (Vec::new(), Instant::now()),
             cut_offs: 0,
             pause_ends: Instant::now(),
         };
@@ -124,6 +128,8 @@ struct Watcher {
     is_check_due: bool,
     /// When the pages may be sound again.
     rechecks: Vec<Instant>,
+    /// Whether each link is up and how often it came up, and since when that is so.
+    links: (Vec<(bool, u64)>, Instant),
     /// Checks in a row that were cut off.
     cut_offs: u32,
     pause_ends: Instant,
@@ -141,7 +147,9 @@ impl Watcher {
                     self.renew_pairing();
                 }
                 self.check_if_due();
-                self.leave_if_spared();
+                if self.are_links_steady() {
+                    self.leave_if_spared();
+                }
             }
             if let Some(reason) = self.reason_to_restart() {
                 self.watched.restart.send_replace(Some(reason));
@@ -260,6 +268,15 @@ impl Watcher {
         {
             self.mark_if_spared(&left.what);
         }
+    }
+
+    fn are_links_steady(&mut self) -> bool {
+        let links = self.watched.parts.transport.link_status();
+        let links = Vec::from_iter(links.iter().map(|link| (link.connected, link.connects)));
+        if self.links.0 != links {
+            self.links = (links, Instant::now());
+        }
+        self.links.1.elapsed() >= STEADY_LINKS
     }
 
     fn leave_if_spared(&self) {
