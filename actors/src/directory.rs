@@ -10,9 +10,11 @@
 //! restart and absent in between. The lock is held for a copy, never while waiting.
 
 mod bad_blocks;
+pub mod bypass;
 pub mod callers;
 pub mod creation;
 mod events;
+pub mod fitness;
 pub mod heartbeats;
 pub mod leaders;
 pub(crate) mod own_export;
@@ -42,8 +44,10 @@ use crate::apply::machine_lease::MachineLease;
 use crate::apply::progress::ApplyProgress;
 use crate::apply::scheduler::{ApplyScheduler, ApplyStatus};
 use crate::directory::bad_blocks::BadBlocks;
+use crate::directory::bypass::BypassSlot;
 use crate::directory::callers::Callers;
 use crate::directory::events::Events;
+use crate::directory::fitness::FitnessTable;
 use crate::directory::heartbeats::NodeHeartbeats;
 use crate::directory::leaders::Leaders;
 use crate::directory::own_storage::{Exporting, StorageFacts};
@@ -135,6 +139,10 @@ pub struct GroupCell {
     has_left: AtomicBool,
     is_retired: AtomicBool,
     is_damaged: AtomicBool,
+    /// Whether callers are served by other replicas, because this one falls behind.
+    pub bypass: BypassSlot,
+    /// The group's time, as this replica has applied it.
+    time_ms: AtomicU64,
     addrs: RwLock<Option<Arc<GroupAddrs>>>,
     /// Actors of earlier incarnations that were asked to stop.
     retired: RwLock<Vec<Arc<GroupAddrs>>>,
@@ -182,6 +190,8 @@ impl GroupCell {
             has_left: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
+            bypass: BypassSlot::default(),
+            time_ms: AtomicU64::new(0),
             addrs: RwLock::new(None),
             retired: RwLock::default(),
             incarnations: AtomicU64::new(0),
@@ -272,6 +282,16 @@ impl GroupCell {
     /// The size of the group's state, if its machine says.
     pub fn state_bytes(&self) -> Option<u64> {
         Some(self.state_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes != u64::MAX)
+    }
+
+    /// Whether another node's replica should serve this node's callers. All calls end at the leader, so that never is.
+    pub fn is_bypassed(&self) -> bool {
+        self.bypass.get().is_some() && self.with_status(|status| status.role != Role::Leader)
+    }
+
+    /// The group's time, as this replica has applied it.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms.load(Ordering::Relaxed)
     }
 
     /// Follows the status.
@@ -424,6 +444,10 @@ impl ApplyStatus for GroupCell {
         self.state_bytes.store(bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
+    fn publish_time(&self, time_ms: u64) {
+        self.time_ms.store(time_ms, Ordering::Relaxed);
+    }
+
     fn stays_despite(&self, damage: &StorageError) -> bool {
         self.tolerates(damage)
     }
@@ -447,6 +471,8 @@ pub struct Directory {
     pub elsewhere: RouteTable,
     /// The nodes that are live.
     pub beats: NodeHeartbeats,
+    /// How well this node and its peers can serve.
+    pub fitness: FitnessTable,
     /// What nodes without a link have said about this one.
     pub callers: Callers,
     /// Who leads each group of the cluster.
@@ -454,6 +480,8 @@ pub struct Directory {
     /// Labels, and minimums of replicas in sync.
     pub policies: Policies,
     pub(crate) exporting: Exporting,
+    /// A copy of `NodeParts::is_removed`, for every call.
+    pub(crate) is_removed: AtomicBool,
     groups: RwLock<Groups>,
     news: Arc<News>,
     links: RwLock<BTreeMap<NodeId, Address<dyn LinkMailbox>>>,

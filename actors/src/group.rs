@@ -44,6 +44,7 @@ use polyraft_core::wire::message::Envelope;
 
 use crate::apply::backlog::Queries;
 use crate::apply::scheduler::ApplyScheduler;
+use crate::directory::bypass::Bypass;
 use crate::directory::{Directory, GroupCell};
 use crate::disk::log_writer_progress::LogWriterProgress;
 use crate::group::commit_linger::CommitLinger;
@@ -261,7 +262,7 @@ impl Group {
                 false => self.read_timed_out(),
             });
         }
-        if output.needs_copy && self.ports.cell.supports_snapshots() {
+        if output.needs_copy && self.ports.cell.supports_snapshots() && !self.saves_space() {
             self.fetch_snapshot(status.leader);
         }
         self.elections.observe(now, &status, &output.events).record();
@@ -311,6 +312,11 @@ impl Group {
             self.replica.keep_for_members(share.of_one_group(exporting.unwrap_or(groups)));
             self.replica.keep_for_catch_up(share.catch_up_of_one_group(groups));
         }
+    }
+
+    /// Whether the replica falls behind on purpose, since its disk is nearly full.
+    fn saves_space(&self) -> bool {
+        self.ports.cell.bypass.get() == Some(Bypass::NoSpace)
     }
 
     fn fetch_snapshot(&self, leader: Option<NodeId>) {

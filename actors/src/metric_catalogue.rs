@@ -206,6 +206,7 @@ const PEER: Label = Label { name: "peer", values: Values::Bounded("node ids of t
 const PLACE: Label = Label { name: "place", values: Values::Bounded("watched kinds of threads") };
 const REFUSED: Label =
     label("reason", &["invalid", "apply_backlog_full", "disk_backlog_full", "raft"]);
+const IMPAIRMENT: Label = label("reason", polyraft_core::cluster::fitness::Impairment::NAMES);
 const RELOAD: Label = label("outcome", &["ok", "failed"]);
 const ROLE: Label = label("role", &["follower", "pre_candidate", "candidate", "leader"]);
 const PROPOSED: Label = label("outcome", PROPOSAL_OUTCOME_NAMES);
@@ -350,6 +351,8 @@ table! {
         => "Checksum failures, by store.";
     Gauge "polyraft_cluster_groups_lacking_replicas" Count [] None "a node that was added and has not joined"
         => "Groups of the cluster with fewer live voters than desired, as of this node's last survey.";
+    Gauge "polyraft_cluster_groups_refusing_writes" Count [] None "a follower that is away"
+        => "Groups of the cluster that have a leader and take no writes of their clients, as of this node's last survey.";
     Gauge "polyraft_cluster_groups_without_quorum" Count [] None "the loss of a group's majority"
         => "Groups of the cluster most of whose voters do not serve, as of this node's last survey.";
     Gauge "polyraft_cluster_nodes_down" Count [] None "a node that was added and has not joined"
@@ -476,6 +479,8 @@ table! {
         => "Most messages that one actor of the kind took in one turn within the last half minute.";
     Gauge "polyraft_node_fenced" Count [] None "a start on an older copy of the data directory"
         => "1 if this node is out of service because its data is stale, else 0.";
+    Gauge "polyraft_node_impaired" Count [IMPAIRMENT] None "a node that is cut off"
+        => "1 while this node serves worse than it should, by reason. Others take over where they do better.";
     Gauge "polyraft_node_info" Count [own("region"), own("datacenter"), own("zone"), own("rack")] None "a start"
         => "1, with this node's labels.";
     Gauge "polyraft_partitions" Count [] None "a new topic"

@@ -50,6 +50,24 @@ groups:
           summary: '{{ $value }} groups of {{ $labels.cluster }} have no quorum'
           description: 'Most of their voters are down or out of service, as at least one node sees it. They take no writes and answer no linearizable reads.'
           runbook_url: https://runbooks.example/polyraft/PolyraftGroupsWithoutQuorum.md
+      - alert: PolyraftGroupsRefuseWrites
+        expr: max by (cluster) (polyraft_cluster_groups_refusing_writes) >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $value }} groups of {{ $labels.cluster }} refuse writes'
+          description: 'They have leaders, but too few voters in sync or with space, or leaders that cannot serve.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftGroupsRefuseWrites.md
+      - alert: PolyraftNodeImpaired
+        expr: polyraft_node_impaired >= 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Node {{ $labels.node }} of {{ $labels.cluster }} is impaired: {{ $labels.reason }}'
+          description: 'It serves worse than it should. Other nodes have taken over where they do better.'
+          runbook_url: https://runbooks.example/polyraft/PolyraftNodeImpaired.md
       - alert: PolyraftGroupsLackReplicas
         expr: max by (cluster) (polyraft_cluster_groups_lacking_replicas) >= 1
         for: 15m
@@ -576,7 +594,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The disk of node {{ $labels.node }} of {{ $labels.cluster }} takes no records'
-          description: 'Every partition with a replica there refuses producers. Consumers, retention and deletions go on.'
+          description: 'Partitions without enough other voters refuse producers. Consumers, retention and deletions go on.'
           runbook_url: https://runbooks.example/polyraft/PolyraftKafkaDiskFull.md
       - alert: PolyraftKafkaRecordsRefused
         expr: cluster:polyraft_kafka_errors:refused_rate_5m > 0.1

@@ -9,6 +9,7 @@
 //! Promise: no file is created or changed. Damage in one file or group hides nothing of the others, except that groups
 //! are known by the log.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use polyraft_core::apply::files;
 use polyraft_core::cluster::fence::Fences;
+use polyraft_core::cluster::registry::{REGISTRY_GROUP, topic_in_row};
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::entry::{Configuration, EntryKind, LogEntry};
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
@@ -222,6 +225,27 @@ impl StoredNode {
     pub fn groups(&self) -> Vec<(GroupId, String)> {
         let groups = self.log.iter().flat_map(LogStore::groups);
         groups.map(|(group, identity)| (group, identity.name)).collect()
+    }
+
+    /// `TOPIC/INDEX` of the partitions among [`Self::groups`], as far as this node's replica of the registry knows their topics. A
+    /// node may have none, and damage ends the reading.
+    pub fn titles(&self) -> BTreeMap<GroupId, String> {
+        let mut topics = BTreeMap::new();
+        if let Some(store) = &self.state {
+            let mut add = |key: &[u8], value: &Bytes| {
+                topics.extend(topic_in_row(key, value).map(|it| (it.id(), it.name().to_owned())));
+                true
+            };
+            // `replicas` reports the registry's damage. Here it must only not be taken for that of another group.
+            let _ =
+                store.open(REGISTRY_GROUP).map(|it| it.scan(Unbounded, Unbounded, false, &mut add));
+            store.take_damage();
+        }
+        let title = |(group, name): (GroupId, String)| {
+            let partition = PartitionName::parse(&name)?;
+            Some((group, format!("{}/{}", topics.get(&partition.topic)?, partition.index)))
+        };
+        self.groups().into_iter().filter_map(title).collect()
     }
 
     /// Describes the replicas of the groups that are `wanted`, by id. Each step reads the keys of one group's state.

@@ -42,6 +42,8 @@ pub(super) struct Backlog {
     /// By the index that they wait for, each with when [`Self::end_old_queries`] first saw it.
     queries: BTreeMap<LogIndex, Vec<(Option<Moment>, Query)>>,
     queries_len: usize,
+    /// Those of them that wait for an entry after `last`, such as the polls of an idle feed.
+    future_len: usize,
     /// The urgent queries, and those others for which a slice had no time. Their entries are all here.
     first: Queries,
 }
@@ -50,7 +52,16 @@ impl Backlog {
     /// For the entries after `applied`.
     pub fn new(group: GroupId, applied: LogIndex) -> Self {
         let (entries, queries, first) = Default::default();
-        Self { group, entries, bytes: 0, last: applied, queries, queries_len: 0, first }
+        Self {
+            group,
+            entries,
+            bytes: 0,
+            last: applied,
+            queries,
+            queries_len: 0,
+            future_len: 0,
+            first,
+        }
     }
 
     /// Asks the processor for the first entry and its waiters.
@@ -75,6 +86,15 @@ impl Backlog {
         self.queries_len + self.first.others.len()
     }
 
+    /// Those that share a limit with `query`. Queries for entries that may never come leave room for all others.
+    pub fn queries_like(&self, query: &Query) -> usize {
+        if query.at_least > self.last {
+            self.future_len
+        } else {
+            self.queries_len() - self.future_len
+        }
+    }
+
     pub fn urgent_len(&self) -> usize {
         self.first.urgent.len()
     }
@@ -86,6 +106,9 @@ impl Backlog {
             let (group, last, index) = (self.group, self.last, entry.index);
             assert!(index == last.next(), "{group}: entry {index} committed after {last}");
             self.last = index;
+            if self.future_len > 0 {
+                self.future_len -= self.queries.get(&index).map_or(0, Vec::len);
+            }
             self.bytes += entry.charged_bytes();
         }
         match self.entries.is_empty() {
@@ -96,6 +119,7 @@ impl Backlog {
 
     pub fn add_query(&mut self, query: Query) {
         self.queries_len += 1;
+        self.future_len += usize::from(query.at_least > self.last);
         self.queries.entry(query.at_least).or_default().push((None, query));
     }
 
@@ -130,6 +154,7 @@ impl Backlog {
         let mut ready = std::mem::take(&mut self.first);
         while let Some(first) = self.queries.first_entry().filter(|first| *first.key() <= index) {
             self.queries_len -= first.get().len();
+            self.future_len -= if *first.key() > self.last { first.get().len() } else { 0 };
             ready.others.extend(first.remove().into_iter().map(|(_, query)| query));
         }
         ready
@@ -145,15 +170,16 @@ impl Backlog {
         self.first = queries;
     }
 
-    /// Ends queries that have waited for long: a caller that still wants an answer asks again.
+    /// Ends queries whose readers have gone, and those that have waited for long: a caller that still wants an answer asks again.
     pub fn end_old_queries(&mut self, now: Moment) {
         let (group, deadline) = (self.group, QUERY_WAIT_MAX);
-        let is_old = |(since, _): &mut (Option<Moment>, Query)| {
-            now.since(*since.get_or_insert(now)) >= deadline
+        let is_old = |(since, query): &mut (Option<Moment>, Query)| {
+            query.reply.is_abandoned() || now.since(*since.get_or_insert(now)) >= deadline
         };
         self.queries.retain(|_, waiting| {
             for (_, query) in waiting.extract_if(.., is_old) {
                 self.queries_len -= 1;
+                self.future_len -= usize::from(query.at_least > self.last);
                 query.reply.send(Err(ReadError::TimedOut { group, deadline }));
             }
             !waiting.is_empty()

@@ -62,6 +62,9 @@ pub trait ApplyStatus: Send + Sync + 'static {
     /// Publishes the size that the machine reports.
     fn publish_state_bytes(&self, bytes: Option<u64>);
 
+    /// Publishes the time of the last applied batch. By default nobody learns it.
+    fn publish_time(&self, _time_ms: u64) {}
+
     /// Publishes damage that a query has met, and returns whether the replica stays in service. By default it does not.
     fn stays_despite(&self, _damage: &StorageError) -> bool {
         false
@@ -359,7 +362,7 @@ impl<C: ApplyStatus> Work<C> {
     fn add_query(&mut self, query: Query, is_urgent: bool) {
         let group = self.group;
         let waiting =
-            if is_urgent { self.backlog.urgent_len() } else { self.backlog.queries_len() };
+            if is_urgent { self.backlog.urgent_len() } else { self.backlog.queries_like(&query) };
         let refusal = match self.executor {
             ExecutorSlot::Faulted => ReadError::Faulted { group },
             ExecutorSlot::Closed => ReadError::Stopped { group },
@@ -454,7 +457,10 @@ impl<C: ApplyStatus> Work<C> {
         }
         let ApplySlice { executor, entries, queries, took, open_first, .. } =
             slice.take().expect("it was just seen");
-        self.apply_ports.iter().for_each(|apply_ports| apply_ports.cell.add_busy_time(took));
+        if let Some(ApplyPorts { cell, .. }) = &self.apply_ports {
+            cell.add_busy_time(took);
+            cell.publish_time(executor.time_ms());
+        }
         (self.applied, self.has_own_storage) = (executor.applied(), executor.has_own_storage());
         self.executor = ExecutorSlot::Here(executor);
         self.backlog.put_back(entries, queries);

@@ -69,7 +69,11 @@ async fn prefer_leaders(parts: &NodeParts, registry: &Registry) {
     let steady = (parts.clock.now(), parts.settings.balance.leader_delay);
     let leaders = &parts.directory.leaders;
     let transfers = leaders.take_steady(steady, TRANSFERS_MAX, |group, led| {
-        balancer::better_leader(registry, group, led)
+        let kind = registry.partition_of(group).map_or("", |(topic, _)| topic.kind());
+        let would_stay = |node: &NodeId| {
+            parts.directory.fitness.conditions().would_keep_leading(*node, kind, steady.1)
+        };
+        balancer::better_leader(registry, group, led).filter(would_stay)
     });
     for (group, to) in survey::to_fit_targets(parts, transfers, survey::Transfer::Preferred).await {
         parts

@@ -19,6 +19,8 @@ pub mod reconciler;
 pub mod registry_client;
 mod repair;
 pub mod scrub;
+mod step_aside;
 mod steps;
+mod stuck_replicas;
 pub mod survey;
 pub mod version_raise;

@@ -20,6 +20,7 @@ use polyraft_core::status::{GroupStatus, Health};
 
 use crate::control::registry_client;
 use crate::directory::Directory;
+use crate::directory::bypass::Bypass;
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
 
@@ -45,9 +46,14 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     if reasons.is_empty() {
         let arrival = arrive(parts);
         let is_new_ignored = arrival.is_empty() && parts.cluster.map().has_registry();
-        let groups = parts.directory.groups().into_iter();
+        let (groups, registry) =
+            (parts.directory.groups().into_iter(), parts.registry_view().newest());
         for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
-            let trouble = cell.with_status(|status| trouble(status, is_new_ignored));
+            let stuck = cell.bypass.get().filter(|it| *it == Bypass::Stuck);
+            let trouble = cell.with_status(|status| {
+                let trouble = trouble(status, is_new_ignored).or(stuck.map(|it| it.to_string()));
+                trouble.map(|why| format!("{}: {why}", title_of(status, registry.as_deref())))
+            });
             reasons.extend(trouble.map(|why| match parts.fencing.gate(id).panic_ahead() {
                 Some(panic) if !cell.is_out() => format!("{why}; {}", panic.located()),
                 _ => why,
@@ -64,6 +70,10 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     reasons.extend(full.map(|(store, _)| format!("the disk or the map of the {store} is full")));
     if !parts.log_progress.is_full() && parts.log_progress.is_blocked(parts.clock.now()) {
         reasons.push(format!("the disk of the log has stalled for more than {STALL_MAX:?}"));
+    }
+    let disk = &parts.slots.disk;
+    if !disk.is_state_full.load(SeqCst) && disk.state_stall.lasts(parts.clock.now()) >= STALL_MAX {
+        reasons.push(format!("the disk of the state has stalled for more than {STALL_MAX:?}"));
     }
     reasons.extend(parts.storage_failure().map(str::to_owned));
     reasons
@@ -85,19 +95,27 @@ fn title(group: GroupId, name: &str) -> &str {
     if group == REGISTRY_GROUP { "the registry" } else { name }
 }
 
+/// `TOPIC/INDEX` for a partition that the registry knows.
+fn title_of(status: &GroupStatus, registry: Option<&Registry>) -> String {
+    match registry.filter(|registry| registry.partition_of(status.group).is_some()) {
+        Some(registry) => registry.title(status.group),
+        None => title(status.group, &status.name).to_owned(),
+    }
+}
+
 /// Why clients cannot count on a replica. A group in term 0 was just created.
 fn trouble(status: &GroupStatus, is_new_ignored: bool) -> Option<String> {
-    let (name, configuration) = (title(status.group, &status.name), &status.configuration);
+    let configuration = &status.configuration;
     let is_coming = !configuration.members.is_empty()
         && (!configuration.is_voter(status.replica)
             || is_new_ignored && status.term == Term::default());
     match &status.health {
-        Health::Faulted(reason) => Some(format!("{name}: faulted: {reason}")),
+        Health::Faulted(reason) => Some(format!("faulted: {reason}")),
         // It is being deleted.
         Health::Stopped if is_new_ignored => None,
         _ if is_coming => None,
-        Health::Healthy => status.leader.is_none().then(|| format!("{name}: no leader")),
-        health => Some(format!("{name}: {}", health.as_str())),
+        Health::Healthy => status.leader.is_none().then(|| "no leader".to_owned()),
+        health => Some(health.as_str().to_owned()),
     }
 }
 

@@ -38,7 +38,7 @@ use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
     balancing, block_repair, caller_check, earlier_damage, holds, last_copy, leader_calls,
-    readiness, registry_client, repair, scrub, survey, version_raise,
+    readiness, registry_client, repair, scrub, step_aside, survey, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -141,6 +141,7 @@ impl Reconciler {
     /// Fences the node if others have shown that it is stale, and links a blank node to the members that it has met.
     fn heed_callers(&self) {
         caller_check::judge(&self.parts);
+        self.parts.note_removal();
         if self
             .parts
             .founder
@@ -506,6 +507,8 @@ impl Actor for Reconciler {
         ctx.spawn(earlier_damage::run(self.parts.clone()).into_actor(self));
         ctx.spawn(last_copy::run(self.parts.clone()).into_actor(self));
         ctx.spawn(scrub::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(step_aside::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(step_aside::watch_state_disk(self.parts.clone()).into_actor(self));
     }
 }
 

@@ -68,12 +68,13 @@ pub fn registry_here(parts: &NodeParts) -> Option<Arc<GroupCell>> {
     parts.directory.group(REGISTRY_GROUP).filter(|cell| cell.is_stored())
 }
 
-/// The same, if it is a member and knows a leader.
+/// The same, if it is a member, knows a leader, and leads or keeps up.
 pub(crate) fn serving_here(parts: &NodeParts) -> Option<Arc<GroupCell>> {
     registry_here(parts).filter(|cell| {
         let status = cell.status();
         let is_member = status.configuration.node_of(status.replica).is_some();
-        status.leader.is_some() && is_member && !cell.has_left() && !status.health.is_out()
+        let is_in_service = !cell.has_left() && !status.health.is_out() && !cell.is_bypassed();
+        status.leader.is_some() && is_member && is_in_service
     })
 }
 
@@ -461,7 +462,7 @@ pub(crate) async fn call(
         request
     };
     let frame = RegistryFrame { request, body }.encode();
-    let asked = async { send(parts, to, frame).await.then_some(answered.await.ok()).flatten() };
+    let asked = async { if send(parts, to, frame).await { answered.await.ok() } else { None } };
     timeout(wait_max, asked).await.ok().flatten()
 }
 

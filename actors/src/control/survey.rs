@@ -133,11 +133,13 @@ pub fn upgraded(parts: &NodeParts) -> BTreeSet<NodeId> {
 /// What this node has.
 pub(crate) fn inventory(parts: &NodeParts) -> Inventory {
     let stored = parts.directory.groups().into_iter().filter(|(_, cell)| cell.is_stored());
-    let held =
-        stored.map(|(group, cell)| (group, cell.with_status(|status| HeldReplica::from(status))));
-    // A replica that cannot persist is healthy and follows the commit index, but is no help to a quorum.
+    // A replica that cannot persist or apply is healthy and follows the commit index, but is no lasting help to a quorum.
     let persists = !parts.log_progress.is_blocked(parts.clock.now());
-    let held = held.map(|(group, it)| (group, HeldReplica { serves: it.serves && persists, ..it }));
+    let held = stored.map(|(group, cell)| {
+        let held = cell.with_status(|status| HeldReplica::from(status));
+        let serves = held.serves && persists && cell.bypass.get().is_none();
+        (group, HeldReplica { serves, ..held })
+    });
     let fixed = parts.directory.groups().into_iter().filter(|(_, it)| !it.supports_snapshots());
     let mut damaged = parts.fencing.unverified();
     let mut bad_blocks = damaged.len() + usize::from(parts.store_damage().flaw().is_some());

@@ -60,6 +60,8 @@ pub(crate) struct Round<'a> {
     pub sequence: u64,
     /// How full its disk is; 0 if unknown.
     pub disk_percent: u32,
+    /// Its wall clock.
+    pub wall_ms: u64,
     /// Where it holds the cluster version.
     pub hold_version: Option<u32>,
     pub directory: &'a Directory,
@@ -232,6 +234,7 @@ impl NodeHeartbeats {
         let Some(Table { support, peers, .. }) = table.as_mut() else { return };
         let Some(peer) = peers.get_mut(&from) else { return };
         support.on_heartbeat(from, &frame.beat, now);
+        let echoed = support.echoed(&frame.beat);
         peer.heard.ends(now);
         peer.hold_version = frame.hold_version;
         peer.said = Some((frame.version, (frame.beat.data, frame.beat.life), frame.sequence));
@@ -247,6 +250,7 @@ impl NodeHeartbeats {
         peer.denied = asked.filter(|lead| !leads(lead)).collect();
         drop(table);
         self.heard_on_link().insert(from);
+        directory.fitness.on_heartbeat(from, echoed, (frame.wall_ms, frame.condition), now);
         directory.leaders.on_status(from, &frame.reports, now);
         for group in frame.reports.out.into_iter().take(SCANNED_MAX) {
             directory.tell(group, MemberOut { node: from });
@@ -265,6 +269,7 @@ impl Table {
             can_lead,
             sequence,
             disk_percent,
+            wall_ms,
             hold_version,
             directory,
             register,
@@ -272,6 +277,7 @@ impl Table {
         } = round;
         let mut questions = self.scan(directory, &peers);
         let Self { support, peers: known, .. } = self;
+        let condition = directory.fitness.conditions().own().clone();
         support.set_peers(acquaintances);
         known.retain(|peer, _| peers.contains(peer));
         for peer in peers {
@@ -292,6 +298,8 @@ impl Table {
                 sequence,
                 reports,
                 disk_percent,
+                wall_ms,
+                condition: Some(condition.clone()),
             };
             if transport.try_send(peer, Lane::Control, frame.encode()).is_ok() {
                 known.sent.ends(now);

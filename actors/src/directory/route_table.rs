@@ -382,6 +382,11 @@ impl RouteTable {
         self.calls().removed_by.insert(by);
     }
 
+    /// The peers that have dropped this node, and have not connected since.
+    pub(crate) fn removed_by(&self) -> BTreeSet<NodeId> {
+        self.calls().removed_by.clone()
+    }
+
     /// Whether the cluster goes on without this node: peers have said so, and no more are connected than those. Nodes that
     /// were removed together stay connected.
     pub fn is_removed(&self) -> bool {

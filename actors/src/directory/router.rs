@@ -13,17 +13,18 @@ mod attempts;
 mod proposals;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use polyraft_core::cluster::ack::Condition;
 use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::error::ReadError;
-use polyraft_core::ids::{GroupId, NodeId, ReplicaId, Term};
+use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
 use polyraft_core::wire::message::{Body, Envelope, Freshness, Query};
 use tokio::sync::{broadcast, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::attempts::{Attempts, GivenUp};
 use crate::directory::leaders::Leaders;
@@ -141,8 +142,9 @@ impl GroupRouter {
     /// Whether this node serves the group no more, neither itself nor through others.
     pub fn is_gone(&self) -> bool {
         let routes = &self.directory.elsewhere;
-        self.cell().is_none_or(|cell| cell.is_out() || cell.has_left())
-            && (routes.group(self.id).is_none() || routes.is_removed())
+        self.is_removed()
+            || self.cell().is_none_or(|cell| cell.is_out() || cell.has_left())
+                && (routes.group(self.id).is_none() || routes.is_removed())
     }
 
     /// This node's replica, if it has one.
@@ -153,10 +155,19 @@ impl GroupRouter {
         }
     }
 
-    /// The replica as it last published itself; without one here, what this node knows of the group.
+    /// The replica as it last published itself; without one here, what this node knows of the group. Of a bypassed replica, with
+    /// the last entry that this node's callers have seen elsewhere.
     pub fn status(&self) -> GroupStatus {
         if let Some(cell) = self.cell() {
-            return cell.status();
+            let status = cell.status();
+            // Readers wait for the entry after this one. The replicas that answer them must not have that already.
+            return match self.bypass(&cell).map(|route| route.applied()) {
+                Some(seen) if seen > status.applied => {
+                    let (commit, last) = (status.commit.max(seen), status.last.max(seen));
+                    GroupStatus { applied: seen, commit, last, ..status }
+                }
+                _ => status,
+            };
         }
         match (self.directory.elsewhere.group(self.id), &self.found) {
             (Some(remote), _) => remote.status(),
@@ -170,7 +181,20 @@ impl GroupRouter {
     /// The actors of the replica with which the group was found, while they serve it.
     fn running(&self) -> Option<Arc<GroupAddrs>> {
         let Found::Here(cell) = &self.found else { return None };
-        cell.addrs().filter(|_| !cell.has_left())
+        cell.addrs().filter(|_| !cell.has_left() && !cell.is_bypassed() && !self.is_removed())
+    }
+
+    /// Whether the cluster has removed this node. What its replicas acknowledged then would be lost.
+    fn is_removed(&self) -> bool {
+        self.directory.is_removed.load(Ordering::Relaxed)
+    }
+
+    /// The route to the other replicas, if the one here is bypassed.
+    fn bypass(&self, cell: &GroupCell) -> Option<Arc<RemoteGroup>> {
+        let remote =
+            (cell.is_bypassed() && !cell.is_out()).then(|| self.directory.route_around(cell))?;
+        self.leaders().of(self.id).inspect(|led| remote.reported(led));
+        Some(remote)
     }
 
     /// Who serves the group now. While its actors here are being rebuilt, waits for them until `until`.
@@ -180,6 +204,12 @@ impl GroupRouter {
         }
         let mut health = Health::Stopped;
         let mut next = self.directory.group(self.id);
+        if self.is_removed() {
+            return Err(health);
+        }
+        if let Some(remote) = next.as_deref().and_then(|cell| self.bypass(cell)) {
+            return Ok(Server::Remote(remote));
+        }
         while let Some(cell) = next.filter(|cell| !cell.has_left()) {
             health = match Box::pin(rebuilt(&cell, until)).await {
                 Ok(addrs) => return Ok(Server::Here(addrs)),
@@ -258,6 +288,23 @@ impl GroupRouter {
         // The machine is asked after that was confirmed, whatever it makes of the question.
         let answer = self.read(Bytes::new(), Freshness::Latest, deadline).await;
         matches!(answer, Ok(_) | Err(ReadError::Query { .. }))
+    }
+
+    /// Waits until the replica on `node` has applied `index` and answers. False if it has not within `deadline`.
+    pub(crate) async fn await_applied_on(
+        &self,
+        node: NodeId,
+        index: LogIndex,
+        deadline: Duration,
+    ) -> bool {
+        let remote = RemoteGroup::beside(self.status());
+        let call = self.directory.elsewhere.call_near(&remote, Some(node));
+        let Some(mut call) = call.filter(|call| call.at == node) else { return false };
+        // The feed's first page is empty, and the machine is not asked.
+        let query =
+            Query { request_id: call.id, query: Bytes::new(), freshness: Freshness::Feed(index) };
+        self.send(&call, Body::Query(query))
+            && matches!(timeout(deadline, gather(&mut call, &remote)).await, Ok(Some(Ok(_))))
     }
 
     async fn read_here(

@@ -29,7 +29,7 @@ use polyraft_core::time::Moment;
 use crate::disk::handle::DiskHandle;
 use crate::disk::panic_limit::PanicLimit;
 use crate::disk::snapshot_sessions::SnapshotSessions;
-use crate::messages::disk::{Flush, Flushed, OpenState, RemoveState};
+use crate::messages::disk::{Flush, Flushed, OpenState, Ping, RemoveState};
 use crate::messages::snapshot::{
     EndSnapshot, InstallSnapshot, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
 };
@@ -486,6 +486,12 @@ impl Actor for StateFlusher {
 }
 
 killable!(StateFlusher);
+
+impl Handler<Ping> for StateFlusher {
+    type Result = ();
+
+    fn handle(&mut self, _: Ping, _: &mut Self::Context) {}
+}
 
 impl Handler<Flush> for StateFlusher {
     type Result = ();

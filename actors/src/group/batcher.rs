@@ -26,6 +26,7 @@ use polyraft_core::prefetch;
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::compression::CompressionConfig;
+use polyraft_core::proposals::group_time::GroupTime;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::proposals::propose_batcher::{ProposeBatcher, Refused};
 use polyraft_core::proposals::stamp::Stamp;
@@ -48,7 +49,7 @@ use crate::proposals::proposal::{
 };
 use crate::proposals::proposal_trace::{TraceOutlet, TracedUnit};
 use crate::proposals::remote_reply::{Asked, FORMER_LEADER_WAIT, RemoteReply};
-use crate::proposals::resend;
+use crate::proposals::resend::{self, Copies};
 use crate::runtime::address::Mailbox;
 use crate::runtime::clock::Clock;
 use crate::runtime::gauge_share::GaugeShare;
@@ -99,6 +100,13 @@ struct Waiter {
     stamp: Option<Stamp>,
 }
 
+impl Waiter {
+    /// Whether its unit counts only in one term, which is `term` at the latest.
+    fn counts_only_until(&self, term: Term) -> bool {
+        self.stamp.as_ref().is_some_and(|it| it.term != Term::default() && it.term <= term)
+    }
+}
+
 /// A unit on another node.
 struct Outstanding {
     peer: NodeId,
@@ -106,9 +114,9 @@ struct Outstanding {
     waiter: Waiter,
     /// The term in which it was sent.
     term: Term,
-    /// When it is sent again, if it has a stamp; and whether it has been.
+    /// When it is sent again, if it has a stamp.
     resend_at: Moment,
-    is_resent: bool,
+    copies: Copies,
 }
 
 impl Outstanding {
@@ -146,9 +154,12 @@ impl Creditor for Credits {
 pub struct Batcher {
     group: GroupId,
     batcher: ProposeBatcher<Waiter>,
+    time: GroupTime,
     ports: BatcherPorts,
     leader: LeaderChanged,
     leader_since: Moment,
+    /// The last term in which this replica has led.
+    led_term: Term,
     /// Who was in sync when this replica led last.
     led: Option<Arc<Leadership>>,
     /// Those of the queued units, each with its last deadline.
@@ -182,9 +193,11 @@ impl Batcher {
         Self {
             group,
             batcher: ProposeBatcher::new(batching).expect(VALID),
+            time: GroupTime::default(),
             ports,
             leader: LeaderChanged { term: Term::default(), leader: None, leads: false },
             leader_since: Moment::START,
+            led_term: Term::default(),
             led: None,
             conditions: Vec::new(),
             forwards: BTreeMap::new(),
@@ -206,6 +219,9 @@ impl Batcher {
     }
 
     fn push(&mut self, now: Moment, unit: Unit, mut waiter: Waiter) {
+        if !self.leader.leads && waiter.counts_only_until(self.led_term) {
+            return waiter.reply.send(Err(self.not_leader()));
+        }
         let expires = waiter.expires;
         if let Some(trace) = &mut waiter.trace {
             **trace = trace.queued(now);
@@ -295,12 +311,8 @@ impl Batcher {
     }
 
     fn on_outcome(&mut self, now: Moment, message: ForwardOutcome) {
-        let Some(outstanding) = self.forwards.remove(&message.request_id) else { return };
-        let outcome = match outstanding.is_resent {
-            true => resend::outcome(self.group, message.outcome),
-            false => Some(message.outcome),
-        };
-        let Some(outcome) = outcome else {
+        let Some(mut outstanding) = self.forwards.remove(&message.request_id) else { return };
+        let Some(outcome) = outstanding.copies.on_answer(self.group, message.outcome) else {
             self.forwards.insert(message.request_id, outstanding);
             return;
         };
@@ -351,7 +363,8 @@ impl Batcher {
         if self.ports.directory.beats.cluster_version() >= WITH_LONG_KEYS {
             self.batcher.allow_long_keys();
         }
-        let time_ms = self.ports.clock.wall_ms();
+        let wall_ms = self.ports.directory.fitness.time_ms(self.ports.clock.wall_ms(), now);
+        let time_ms = self.time.next(wall_ms, self.ports.cell.time_ms(), now);
         while let Some(cut) =
             self.batcher.poll_stamped(now, time_ms, |waiter| waiter.stamp.as_ref())
         {
@@ -421,7 +434,8 @@ impl Batcher {
     ) -> Option<Envelope> {
         let resend_at = now.after(resend::wait(waiter.expires.since(now)));
         let (term, request_id) = (self.leader.term, self.next_request);
-        let outstanding = Outstanding { peer, unit, waiter, term, resend_at, is_resent: false };
+        let outstanding =
+            Outstanding { peer, unit, waiter, term, resend_at, copies: Copies::default() };
         let envelope = outstanding.envelope(&self.ports.cell, request_id, now)?;
         self.next_request += 1;
         self.forwards.insert(request_id, outstanding);
@@ -454,6 +468,12 @@ impl Batcher {
         }
         self.sweep_at = now.after(FORWARD_SWEEP);
         let group = self.group;
+        let is_over = |it: &Outstanding| it.resend_at.min(it.waiter.expires) <= now;
+        for (_, it) in
+            self.forwards.extract_if(.., |_, it| it.copies.lost().is_some() && is_over(it))
+        {
+            it.waiter.reply.send(Err(it.copies.lost().expect("it was just seen")));
+        }
         let expired = self.forwards.extract_if(.., |_, unit| unit.waiter.expires <= now);
         for (_, Outstanding { waiter: Waiter { reply, deadline, .. }, .. }) in expired {
             reply.send(Err(ProposeError::TimedOut { group, deadline }));
@@ -478,7 +498,7 @@ impl Batcher {
         for (request_id, it) in &mut self.forwards {
             if it.waiter.stamp.is_some() && it.resend_at <= now {
                 it.resend_at = now.after(resend::wait(it.waiter.expires.since(now)));
-                it.is_resent = true;
+                it.copies.on_resent();
                 envelopes.extend(it.envelope(&self.ports.cell, *request_id, now));
             }
         }
@@ -575,6 +595,14 @@ impl Handler<LeaderChanged> for Batcher {
     type Result = ();
 
     fn handle(&mut self, changed: LeaderChanged, _: &mut Self::Context) {
+        if self.leader.leads && !changed.leads {
+            // A node that is cut off would keep them until their deadlines, and their clients from going elsewhere.
+            let (group, LeaderChanged { term, leader, .. }) = (self.group, changed);
+            for waiter in self.batcher.fail_if(|waiter| waiter.counts_only_until(self.led_term)) {
+                waiter.reply.send(Err(ProposeError::NotLeader { group, term, leader }));
+            }
+        }
+        self.led_term = if changed.leads { changed.term } else { self.led_term };
         (self.leader, self.leader_since) = (changed, self.now());
         (self.hold_until, self.sweep_at) = (Moment::START, Moment::START);
         self.dirty = true;
@@ -622,6 +650,11 @@ impl Batcher {
         {
             let (deadline, expires) = waiter.patience;
             let UnitWaiter { reply, trace, priority, condition, .. } = waiter;
+            // It counts only here and now. Behind later units it would also lose its order.
+            if stamp.as_ref().is_some_and(|stamp| stamp.term != Term::default()) {
+                reply.send(Err(self.not_leader()));
+                continue;
+            }
             let trace = trace.map(Box::new);
             self.push(
                 self.now(),

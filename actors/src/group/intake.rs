@@ -5,6 +5,7 @@ use polyraft_core::failpoint::{self, Step};
 use polyraft_core::raft::output::{Refusal, Refused, StepError};
 use polyraft_core::status::Role;
 use polyraft_core::time::Moment;
+use polyraft_core::wire::message::Body;
 
 use crate::group::{Group, ReadWaiter, SPENT};
 use crate::messages::disk::AppendPersisted;
@@ -52,7 +53,13 @@ impl Group {
 
     fn on_message(&mut self, PeerMessage { from, envelope }: PeerMessage) {
         failpoint::pass(Step::MessageReceived);
-        let Err(error) = self.replica.on_message(from, envelope) else { return };
+        let has_entries =
+            matches!(&envelope.body, Body::Raft(message) if !message.entries.is_empty());
+        let stepped = match has_entries && self.saves_space() {
+            true => Err(StepError::DiskBacklogFull(self.id)),
+            false => self.replica.on_message(from, envelope),
+        };
+        let Err(error) = stepped else { return };
         if let StepError::Stale(fence) = error
             && let Some(scheduler) = self.ports.stale.take()
         {
@@ -75,6 +82,7 @@ impl Group {
                 SubmitRefused { batch, waiters, why: Refusal::NotLeader },
             );
         }
+        let Some(batch) = waiters.keep_in_order(self.id, batch) else { return };
         let waited = waiters.since(now);
         waiters.submitted(now);
         self.linger.submitted(now);
@@ -85,6 +93,7 @@ impl Group {
                 }
             }
             Err(Refused { waiter, batch, why }) => {
+                waiter.break_pipelines();
                 deliver_fact(&self.ports.refused, SubmitRefused { batch, waiters: waiter, why });
             }
         }

@@ -328,6 +328,7 @@ impl TransportEvents for LinkEvents {
 
     fn on_removed(&self, peer: NodeId) {
         self.directory.elsewhere.removed(peer);
+        self.wake_reconciler();
     }
 
     fn on_caller(&self, caller: Caller) -> bool {

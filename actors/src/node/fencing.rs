@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use polyraft_core::apply::gate::ApplyGate;
 use polyraft_core::cluster::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
 use polyraft_core::ids::{GroupId, ReplicaId};
+use polyraft_core::ports::Contact;
 
 use crate::node::node_parts::NodeParts;
 
@@ -159,6 +160,25 @@ impl NodeParts {
         let mut damaged = self.fencing.unverified();
         damaged.extend(self.directory.damaged().into_iter().map(|(group, _)| group));
         self.fencing.known().fences.damaged = damaged;
+    }
+
+    /// Believes the peers that said before this start that the cluster has removed this node, until they connect.
+    pub fn recall_removal(&self) {
+        let removed_by = self.fencing.known().fences.removed_by.clone();
+        let silent =
+            removed_by.into_iter().filter(|it| self.transport.contact(*it) != Contact::Connected);
+        silent.for_each(|peer| self.directory.elsewhere.removed(peer));
+        self.note_removal();
+    }
+
+    /// Stops or resumes the service of callers, and writes down whether the cluster has removed this node.
+    pub(crate) fn note_removal(&self) {
+        let is_removed = self.is_removed();
+        self.directory.is_removed.store(is_removed, SeqCst);
+        let mut removed_by = self.directory.elsewhere.removed_by();
+        removed_by.retain(|_| is_removed);
+        self.fencing.known().fences.removed_by = removed_by;
+        self.save_fences();
     }
 
     /// Has a worker write the fences down, unless the disk has them.

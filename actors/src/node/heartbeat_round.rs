@@ -17,6 +17,8 @@ impl NodeParts {
     pub(crate) fn begin_heartbeats(&self) {
         let now = self.clock.now();
         self.directory.beats.begin(now, || {
+            self.directory.fitness.conditions().begin(self.node, self.election_timeout());
+            self.directory.fitness.review_clocks(self.clock.wall_ms(), now);
             self.directory
                 .leaders
                 .begin(LeaderReports::new(self.node, mix(mix(self.data) ^ self.incarnation)));
@@ -37,6 +39,7 @@ impl NodeParts {
     pub(crate) fn pulse(&self, now: Moment, is_heartbeat: bool) -> bool {
         if is_heartbeat {
             self.note_cluster_version();
+            self.review_fitness(now);
         }
         self.directory.leaders.pulse(now, self.election_timeout(), &*self.transport);
         let round = is_heartbeat.then(|| Round {
@@ -47,6 +50,7 @@ impl NodeParts {
             disk_percent: self
                 .disk_usage()
                 .map_or(0, |(used, total)| used.saturating_mul(100).div_ceil(total) as u32),
+            wall_ms: self.clock.wall_ms(),
             hold_version: self.settings.hold_version.filter(|_| !Mutation::HoldUnannounced.is_on()),
             directory: &self.directory,
             register: &*self.register,

@@ -2,6 +2,7 @@
 
 pub(crate) mod entry_metrics;
 pub(crate) mod held_answers;
+pub mod pipeline;
 pub mod proposal;
 pub mod proposal_trace;
 pub mod remote_reply;

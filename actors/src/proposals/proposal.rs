@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
+use bytes::Bytes;
 use polyraft_core::apply::executor::NotApplied;
 use polyraft_core::cluster::ack::Condition;
 use polyraft_core::entry::LogEntry;
@@ -19,12 +20,14 @@ use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::state_machine::Response;
 use polyraft_core::prefetch;
+use polyraft_core::proposals::batch;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::proposals::propose_batcher::RefuseReason;
 use polyraft_core::time::Moment;
 use polyraft_core::wire::message::AppliedUnit;
 use tokio::sync::oneshot;
 
+use crate::proposals::pipeline::Position;
 use crate::proposals::proposal_trace::{TraceOutlet, TracedBatch, TracedUnit};
 use crate::proposals::remote_reply::{RemoteReplies, RemoteReply};
 use crate::proposals::reply_slots::{CallerReply, Outcome};
@@ -35,6 +38,8 @@ use crate::proposals::stage_clock::Durable;
 pub enum UnitReply {
     /// A caller of a handle on this node, who may have gone.
     Caller(CallerReply),
+    /// The same, of a command in a pipeline.
+    Pipelined(Box<(CallerReply, Position)>),
     /// Anybody else on this node; it has a timer of its own.
     Local(oneshot::Sender<Result<AppliedUnit, ProposeError>>),
     /// A caller's node, which forwarded the unit.
@@ -46,8 +51,16 @@ impl UnitReply {
     pub fn send(self, outcome: Result<AppliedUnit, ProposeError>) {
         match self {
             Self::Caller(mut reply) => reply.send(Outcome::Any(outcome)),
+            Self::Pipelined(mut pipelined) => pipelined.0.send(Outcome::Any(outcome)),
             Self::Local(reply) => drop(reply.send(outcome)),
             Self::Remote(reply) => reply.send(outcome),
+        }
+    }
+
+    fn position(&self) -> Option<&Position> {
+        match self {
+            Self::Pipelined(pipelined) => Some(&pipelined.1),
+            _ => None,
         }
     }
 }
@@ -134,13 +147,39 @@ pub struct BatchWaiters {
     credit: Option<BatchCredit>,
     /// Whether a unit asks for more than the commit.
     pub(crate) has_conditions: bool,
+    has_pipelines: bool,
 }
 
 impl BatchWaiters {
     /// Waiters in the order of the batch's units.
     pub fn new(units: Vec<UnitWaiter>, credit: Option<BatchCredit>) -> Self {
         let has_conditions = units.iter().any(|unit| !unit.condition.is_none());
-        Self { units, reached: None, traced: None, credit, has_conditions }
+        let has_pipelines = units.iter().any(|unit| unit.reply.position().is_some());
+        Self { units, reached: None, traced: None, credit, has_conditions, has_pipelines }
+    }
+
+    /// Refuses the units whose pipelines have a gap before them, and returns `batch` without them; `None` if none is left. The
+    /// others count as proposed, unless [`Self::break_pipelines`] follows.
+    pub(crate) fn keep_in_order(&mut self, group: GroupId, batch: Bytes) -> Option<Bytes> {
+        if !self.has_pipelines {
+            return Some(batch);
+        }
+        let is_next = |unit: &UnitWaiter| unit.reply.position().is_none_or(Position::advance);
+        let is_kept: Vec<bool> = self.units.iter().map(is_next).collect();
+        if !is_kept.contains(&false) {
+            return Some(batch);
+        }
+        let mut verdicts = is_kept.iter();
+        for refused in self.units.extract_if(.., |_| verdicts.next() == Some(&false)) {
+            refused.reply.send(Err(ProposeError::PipelineBroken { group }));
+        }
+        let is_any_left = !self.units.is_empty();
+        is_any_left.then(|| batch::retain(batch, &is_kept).expect("the batcher has encoded it"))
+    }
+
+    /// The batch was refused: no later unit of its pipelines may be proposed.
+    pub(crate) fn break_pipelines(&self) {
+        self.units.iter().filter_map(|unit| unit.reply.position()).for_each(Position::fail);
     }
 
     /// Diverts the answers of the units whose conditions must wait.
@@ -254,6 +293,7 @@ impl BatchWaiters {
                     };
                     callers.extend(reply.fill(outcome).inspect(prefetch::waker));
                 }
+                reply @ UnitReply::Pipelined(_) => reply.send(Ok(applied(own.collect()))),
                 UnitReply::Local(reply) => local.push((reply, applied(own.collect()))),
                 UnitReply::Remote(reply) => remote.add(reply, applied(own.collect())),
             }

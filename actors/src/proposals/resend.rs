@@ -18,16 +18,46 @@ pub(crate) fn wait(left: Duration) -> Duration {
     (left / 2).clamp(WAIT_MIN, WAIT_MAX)
 }
 
-/// What an answer says about a forward that was sent more than once: a refusal covers only one of the copies. `None` if the
-/// answer to another one is worth waiting for.
-pub(crate) fn outcome(
-    group: GroupId,
-    answer: Result<AppliedUnit, ProposeError>,
-) -> Option<Result<AppliedUnit, ProposeError>> {
-    match answer {
-        Err(ProposeError::Overloaded { .. } | ProposeError::Expired { .. }) => None,
-        Err(error) if !error.may_have_committed() => Some(Err(ProposeError::Unknown { group })),
-        answer => Some(answer),
+/// The copies of one forward.
+#[derive(Default)]
+pub(crate) struct Copies {
+    /// Those after the first that have no answer yet.
+    unanswered: u32,
+    is_resent: bool,
+    /// What a copy got that found the unit applied, and its answer too large to be kept.
+    lost: Option<ProposeError>,
+}
+
+impl Copies {
+    pub fn on_resent(&mut self) {
+        (self.unanswered, self.is_resent) = (self.unanswered + 1, true);
+    }
+
+    /// The outcome if no other answer comes before the next resend is due: another copy would get the same.
+    pub fn lost(&self) -> Option<ProposeError> {
+        self.lost.clone()
+    }
+
+    /// What an answer says about the forward: a refusal covers only one of the copies. `None` if the answer to another one is
+    /// worth waiting for.
+    pub fn on_answer(
+        &mut self,
+        group: GroupId,
+        answer: Result<AppliedUnit, ProposeError>,
+    ) -> Option<Result<AppliedUnit, ProposeError>> {
+        let is_last = self.unanswered == 0;
+        self.unanswered = self.unanswered.saturating_sub(1);
+        match answer {
+            answer if !self.is_resent => Some(answer),
+            // The large answer to the first copy is slower than this small one.
+            Err(lost @ ProposeError::AnswerLost { .. }) if !is_last => {
+                self.lost = Some(lost);
+                None
+            }
+            Err(ProposeError::Overloaded { .. } | ProposeError::Expired { .. }) => None,
+            Err(error) if !error.may_have_committed() => Some(Err(ProposeError::Unknown { group })),
+            answer => Some(answer),
+        }
     }
 }
 
@@ -36,6 +66,26 @@ mod tests {
     use polyraft_core::ids::{LogIndex, Term};
 
     use super::*;
+
+    /// The first answer to a forward that was sent twice.
+    fn outcome(
+        group: GroupId,
+        answer: Result<AppliedUnit, ProposeError>,
+    ) -> Option<Result<AppliedUnit, ProposeError>> {
+        let mut copies = Copies::default();
+        copies.on_resent();
+        copies.on_answer(group, answer)
+    }
+
+    #[test]
+    fn an_answer_is_not_lost_while_that_of_another_copy_may_come() {
+        let (group, mut copies) = (GroupId::new(1), Copies::default());
+        let lost = ProposeError::AnswerLost { group, index: LogIndex::new(2) };
+        copies.on_resent();
+        assert_eq!(copies.on_answer(group, Err(lost.clone())), None);
+        assert_eq!(copies.lost(), Some(lost.clone()));
+        assert_eq!(copies.on_answer(group, Err(lost.clone())), Some(Err(lost)));
+    }
 
     #[test]
     fn no_refusal_of_one_copy_says_that_nothing_was_applied() {

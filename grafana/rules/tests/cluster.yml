@@ -18,6 +18,37 @@ tests:
               summary: '2 groups of demo have no quorum'
               description: 'Most of their voters are down or out of service, as at least one node sees it. They take no writes and answer no linearizable reads.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftGroupsWithoutQuorum.md'
+  # PolyraftGroupsRefuseWrites: one alert, though two nodes see it; in another cluster it passes in time
+  - interval: 1m
+    input_series:
+      - {series: 'polyraft_cluster_groups_refusing_writes{cluster="demo", node="1"}', values: '0x4 2x40'}
+      - {series: 'polyraft_cluster_groups_refusing_writes{cluster="demo", node="2"}', values: '0x4 1x40'}
+      - {series: 'polyraft_cluster_groups_refusing_writes{cluster="spare", node="1"}', values: '0x4 1 0x40'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: PolyraftGroupsRefuseWrites, exp_alerts: []}
+      - eval_time: 6m
+        alertname: PolyraftGroupsRefuseWrites
+        exp_alerts:
+          - exp_labels: {cluster: 'demo', severity: 'critical'}
+            exp_annotations:
+              summary: '2 groups of demo refuse writes'
+              description: 'They have leaders, but too few voters in sync or with space, or leaders that cannot serve.'
+              runbook_url: 'https://runbooks.example/polyraft/PolyraftGroupsRefuseWrites.md'
+  # PolyraftNodeImpaired: the clock of node 1; the link of node 2 returns in time
+  - interval: 1m
+    input_series:
+      - {series: 'polyraft_node_impaired{cluster="demo", node="1", reason="wrong_clock"}', values: '0x4 1x40'}
+      - {series: 'polyraft_node_impaired{cluster="demo", node="2", reason="broken_link"}', values: '0x4 1x3 0x40'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: PolyraftNodeImpaired, exp_alerts: []}
+      - eval_time: 10m
+        alertname: PolyraftNodeImpaired
+        exp_alerts:
+          - exp_labels: {cluster: 'demo', node: '1', reason: 'wrong_clock', severity: 'warning'}
+            exp_annotations:
+              summary: 'Node 1 of demo is impaired: wrong_clock'
+              description: 'It serves worse than it should. Other nodes have taken over where they do better.'
+              runbook_url: 'https://runbooks.example/polyraft/PolyraftNodeImpaired.md'
   # PolyraftGroupsLackReplicas: one alert, though two nodes see it; in another cluster it passes in time
   - interval: 1m
     input_series:

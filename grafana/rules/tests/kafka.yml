@@ -16,7 +16,7 @@ tests:
           - exp_labels: {cluster: 'demo', node: '1', severity: 'critical'}
             exp_annotations:
               summary: 'The disk of node 1 of demo takes no records'
-              description: 'Every partition with a replica there refuses producers. Consumers, retention and deletions go on.'
+              description: 'Partitions without enough other voters refuse producers. Consumers, retention and deletions go on.'
               runbook_url: 'https://runbooks.example/polyraft/PolyraftKafkaDiskFull.md'
   # PolyraftKafkaRecordsRefused: neither a burst counts, nor errors of consumers, nor a producer's search for the leader
   - interval: 1m

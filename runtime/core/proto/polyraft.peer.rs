@@ -227,6 +227,34 @@ pub struct Beat {
     /// the cluster version must not rise above this by itself
     #[prost(uint32, optional, tag = "18")]
     pub hold_version: ::core::option::Option<u32>,
+    /// the sender's wall clock; 0 if it does not say
+    #[prost(uint64, tag = "19")]
+    pub wall_ms: u64,
+    /// absent if the sender does not say
+    #[prost(message, optional, tag = "20")]
+    pub condition: ::core::option::Option<NodeCondition>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeCondition {
+    /// 0 sound, 1 slow, 2 stalled
+    #[prost(uint32, tag = "1")]
+    pub disk: u32,
+    #[prost(bool, tag = "2")]
+    pub is_cut_off: bool,
+    /// nodes that the sender does not reach, or that are cut off
+    #[prost(uint64, repeated, tag = "3")]
+    pub missing: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "4")]
+    pub obstacles: ::prost::alloc::vec::Vec<Obstacle>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Obstacle {
+    /// of the groups
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// 0 low space, 1 no space, 2 no listener
+    #[prost(uint32, tag = "2")]
+    pub what: u32,
 }
 /// Changes of the groups that the sender leads. Its field has a number of its own within frames, as that of
 /// `FoundingFrame`.

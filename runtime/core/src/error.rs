@@ -186,6 +186,12 @@ pub enum ProposeError {
         /// That term.
         term: Term,
     },
+    /// Not proposed: an earlier command of its pipeline has failed. Send both again, in order, through a new pipeline.
+    #[error("group {group}: an earlier command of the pipeline has failed")]
+    PipelineBroken {
+        /// The group.
+        group: GroupId,
+    },
 }
 
 impl ProposeError {
@@ -208,7 +214,7 @@ impl ProposeError {
             Self::Expired { .. } => "expired",
             Self::TooLarge { .. } => "too_large",
             Self::BatchLength { .. } => "batch_length",
-            Self::Superseded { .. } => "superseded",
+            Self::Superseded { .. } | Self::PipelineBroken { .. } => "superseded",
             Self::Unknown { .. } => "unknown",
             Self::TimedOut { .. } => "timed_out",
             Self::Faulted { .. } => "faulted",

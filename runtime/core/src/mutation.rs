@@ -107,6 +107,20 @@ pub enum Mutation {
     RegistryPageUnchecked,
     /// A damaged replica is deleted before the source of its successor has been read.
     SourceUnverified,
+    /// A replica that applies nothing goes on leading and serving.
+    StuckReplicaKept,
+    /// A leader stays although another voter reaches more nodes.
+    BrokenLinksIgnored,
+    /// A leader stays on a node that its clients cannot reach.
+    ObstaclesIgnored,
+    /// Leadership returns to a preferred leader that would give it up again.
+    UnfitLeaderPreferred,
+    /// A leader stamps its own clock, whatever the others show.
+    OwnClockStamped,
+    /// A group's time stands still while it is ahead of the clocks.
+    GroupTimeStops,
+    /// A pipeline's command is proposed although the one before it was not.
+    PipelineGapIgnored,
 }
 
 thread_local! {

@@ -457,11 +457,12 @@ fn result_to_proto(result: Result<AppliedUnit, ProposeError>) -> proto::ForwardR
             Proto::TimedOut(proto::TimedOut { deadline_ms: millis(deadline) })
         }
         Err(ProposeError::Faulted { .. }) => Proto::Faulted(proto::Faulted {}),
-        // The caller's own node checks the version and the session.
+        // The caller's own node checks the version, the session and the pipeline.
         Err(
             ProposeError::Stopped { .. }
             | ProposeError::OlderCluster { .. }
-            | ProposeError::InvalidSession { .. },
+            | ProposeError::InvalidSession { .. }
+            | ProposeError::PipelineBroken { .. },
         ) => Proto::Stopped(proto::Stopped {}),
         Err(ProposeError::NotEnoughReplicas { what, in_sync, needed, .. }) => {
             let (of_datacenters, in_sync, needed) =

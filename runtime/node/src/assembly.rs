@@ -165,6 +165,7 @@ impl Assembly {
             slots: Slots::default(),
         });
         let chaos = faults.map(|faults| Chaos::new(parts.clone(), faults));
+        parts.recall_removal();
         start_supervisor(&parts);
         Ok((Self { parts, chaos, requested: requested.unwrap_or_default(), is_new }, connected))
     }

@@ -17,7 +17,7 @@ pub(crate) mod leader_guard;
 mod replication;
 mod session;
 pub(crate) mod slices;
-mod submit;
+pub(crate) mod submit;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -92,10 +92,12 @@ pub use deprecated::*;
 pub use group_handle::feed::{Feed, FeedEntry, FeedError};
 pub use group_handle::leader_guard::LeaderGuard;
 pub use group_handle::slices::{Slice, Slices};
+pub use group_handle::submit::Pipeline;
 pub use group_handle::{Applied, AppliedBatch, GroupHandle};
 pub use local_cluster::{LocalCluster, LocalClusterError};
 pub use metadata_watch::{MetadataEvent, MetadataWatch};
 pub use node::Node;
+pub use node::fitness::Fitness;
 pub use node::versions::Upgrade;
 pub use node_error::{CreateGroupError, NotReady, ReloadError, StartError};
 pub use node_status::{CertificateStatus, LogWriterStatus, NodeStatus};
@@ -105,6 +107,7 @@ pub use polyraft_actors::proposals::proposal_trace::{ProposalTrace, StageSpan, T
 pub use polyraft_core::cluster::ack::Ack;
 pub use polyraft_core::cluster::balancer::BalanceConfig;
 pub use polyraft_core::cluster::bootstrap::{LeaveOutError, WaitReason, WaitsFor};
+pub use polyraft_core::cluster::fitness::{Impairment, Obstacle, Outage};
 pub use polyraft_core::cluster::health::{ClusterHealth, GroupHealth, NodeHealth};
 pub use polyraft_core::cluster::leadership::{
     InSyncConfig, LeaderError, Leadership, ReplicaLag, ReplicaSync, Replication, SyncState,

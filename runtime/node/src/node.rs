@@ -11,6 +11,7 @@
 
 mod adapters;
 mod first_steps;
+pub(crate) mod fitness;
 mod health;
 mod joining;
 mod machines;

@@ -63,6 +63,7 @@ impl FenceStore for FenceFile {
         // Earlier releases cannot read these lines. They refuse a directory with copies.
         let has_copies = small_file::has_copies(&self.dir);
         fences.damaged.retain(|_| has_copies);
+        fences.removed_by.retain(|_| has_copies);
         if fences != Fences::default() {
             let boot = last_boot(&self.dir).ok().flatten();
             let mut text = encode(&fences, boot);
@@ -104,6 +105,7 @@ fn encode(fences: &Fences, boot: Option<u64>) -> String {
         }
     }
     text.extend(fences.damaged.iter().map(|group| format!("damaged {group}\n")));
+    text.extend(fences.removed_by.iter().map(|node| format!("removed-by {node}\n")));
     text
 }
 
@@ -125,6 +127,7 @@ fn decode(text: &str) -> Option<(Fences, Option<u64>)> {
             ("start", &[boot]) => start = Some(boot),
             (small_file::WRITE, &[_]) => {}
             ("damaged", &[group]) => _ = fences.damaged.insert(GroupId::new(group)),
+            ("removed-by", &[node]) => _ = fences.removed_by.insert(NodeId::new(node)),
             ("lost", &[group, id]) => replica(group, id, ReplicaFence::Lost),
             ("diverged", &[group, id]) => replica(group, id, ReplicaFence::Diverged),
             ("differs", &[group, id]) => replica(group, id, ReplicaFence::Differs),
@@ -176,7 +179,8 @@ mod tests {
             let marks = [((applied, 0), Mark::Skipped), ((durable, 2), Mark::Held(7))];
             let marks = [(GroupId::new(1), marks.into())].into();
             let damaged = [GroupId::new(5)].into();
-            let fences = Fences { node, replicas: replicas.clone().collect(), marks, damaged };
+            let (replicas, removed_by) = (replicas.clone().collect(), [by].into());
+            let fences = Fences { node, replicas, marks, damaged, removed_by };
             file.save(&fences).unwrap();
             assert_eq!(file.load().unwrap(), fences);
         }

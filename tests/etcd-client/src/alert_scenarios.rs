@@ -164,8 +164,8 @@ pub const SCENARIOS: [Scenario; 37] = [
     scenario(
         "disks",
         "a clock is stepped",
-        Injected(&[0], r#"{"kind":"clock","step":"+1s"}"#),
-        &["PolyraftFaultsInForce"],
+        Injected(&[0], r#"{"kind":"clock","step":"+1h"}"#),
+        &["PolyraftFaultsInForce", "PolyraftNodeImpaired"],
     ),
     scenario(
         "identity",
@@ -289,7 +289,11 @@ pub const SCENARIOS: [Scenario; 37] = [
             Operated("topic create strict --partitions 1 --voters 3 --min-in-sync 3", None),
             Killed(&[2]),
         ]),
-        &["PolyraftPartitionsBelowMinimum", "PolyraftBalancingBlocked"],
+        &[
+            "PolyraftPartitionsBelowMinimum",
+            "PolyraftGroupsRefuseWrites",
+            "PolyraftBalancingBlocked",
+        ],
     ),
     scenario(
         "topics",

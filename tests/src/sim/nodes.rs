@@ -19,6 +19,7 @@ mod damage;
 mod disasters;
 mod faults;
 mod files;
+mod lasting;
 mod members;
 mod network;
 mod sabotage;
@@ -65,11 +66,13 @@ pub enum Workload {
     Files,
     /// Hidden and stale rows, and damage at the log's end.
     Damage,
+    /// One node is half broken, and clients are judged meanwhile.
+    Lasting,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -81,6 +84,7 @@ impl Workload {
         Self::Comparisons,
         Self::Files,
         Self::Damage,
+        Self::Lasting,
     ];
 
     /// Its name on the command line.
@@ -166,6 +170,7 @@ impl Run {
                 Workload::Disasters => Box::pin(disasters::play(self)).await,
                 Workload::Comparisons => Box::pin(comparisons::play(self)).await,
                 Workload::Damage => Box::pin(damage::play(self)).await,
+                Workload::Lasting => Box::pin(lasting::play(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,
             }
         };

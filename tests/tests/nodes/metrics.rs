@@ -691,9 +691,10 @@ const OF_A_FULL_PROCESS: [&str; 2] =
 const OF_CHAOS: [&str; 2] = ["polyraft_faults_injected_total", "polyraft_faults_in_force"];
 const OF_A_DEATH: [&str; 3] =
     ["polyraft_actor_down_total", "polyraft_actor_panics_total", "polyraft_actor_restarts_total"];
-const OF_A_CUT: [&str; 5] = [
+const OF_A_CUT: [&str; 6] = [
     "polyraft_groups_without_leader",
     "polyraft_link_dropped_total",
+    "polyraft_node_impaired",
     "polyraft_proposals_pending",
     "polyraft_propose_queue_commands",
     "polyraft_replication_lag_max_entries",

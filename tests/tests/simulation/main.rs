@@ -2,6 +2,7 @@
 //!
 //! They use all of the processor, so they are kept apart from the tests that run in real time.
 
+mod callers;
 mod cluster_version;
 mod core_seeds;
 mod damaged_majority;

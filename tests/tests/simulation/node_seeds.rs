@@ -119,7 +119,7 @@ fn a_careless_operator_loses_nothing() {
 #[test]
 fn retries_duties_and_feeds_repeat_nothing() {
     let needed = ["timed out", "in the log again", "deposed", "expired", "snapshot", "term led"];
-    assert_holds(Workload::Sessions, 10, &needed);
+    assert_holds(Workload::Sessions, 20, &needed);
 }
 
 #[test]
@@ -159,6 +159,11 @@ fn damage_deletes_nothing_that_may_be_needed() {
         "one of two healed",
     ];
     assert_holds(Workload::Damage, 52, &needed);
+}
+
+#[test]
+fn clients_go_on_while_a_node_is_half_broken() {
+    assert_holds(Workload::Lasting, 44, &["lasting fault", "pipeline broken"]);
 }
 
 #[test]

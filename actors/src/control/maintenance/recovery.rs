@@ -70,7 +70,7 @@ pub(super) async fn recover(parts: &Arc<NodeParts>, call: Recover) -> Outcome<()
     until(|| addrs.desk.request_durable(before.last) || addrs.desk.has_ended()).await;
     let (status, (done, installed)) = (running(parts, call.group)?.0.status(), oneshot::channel());
     let voter = Member { replica: status.replica, node: parts.node };
-    let jump = Jump::new((before.last, status.term), voter, parts.clock.wall_ms(), call.command);
+    let jump = Jump::new((before.last, status.term), voter, parts.time_ms(), call.command);
     let (cut, jump) = (jump.cut.clone(), Some(Box::new(jump)));
     let install = InstallGroup { group, copy: 0, cut, create: None, jump, done };
     deliver_fact(&parts.supervisor().ok_or_else(restarted)?, install);

@@ -110,7 +110,7 @@ impl Sink {
                 continue;
             };
             keep(parts, (group, replica), Some(chunk)).await?;
-            let (voter, now_ms) = (Member { replica, node: parts.node }, parts.clock.wall_ms());
+            let (voter, now_ms) = (Member { replica, node: parts.node }, parts.time_ms());
             let Jump { cut, row, .. } =
                 Jump::new((cut.applied, cut.term), voter, now_ms, Bytes::new());
             let mark = Chunk { rows: vec![(row.0, Some(row.1))], ..Chunk::default() };

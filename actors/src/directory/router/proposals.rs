@@ -34,11 +34,12 @@ use crate::directory::GroupAddrs;
 use crate::directory::route_table::{Call, RemoteGroup};
 use crate::directory::session::Ticket;
 use crate::messages::group::Propose;
+use crate::proposals::pipeline::Position;
 use crate::proposals::proposal::{UnitReply, refusal};
 use crate::proposals::proposal_trace::TracedUnit;
 use crate::proposals::remote_reply::FORMER_LEADER_WAIT;
 use crate::proposals::reply_slots::{self, NoAnswer};
-use crate::proposals::resend;
+use crate::proposals::resend::{self, Copies};
 use crate::runtime::mailbox::{ActorKind, Offer, offer};
 
 /// Time that the outcome of a proposal may take beyond its deadline to reach the caller, so that the
@@ -61,6 +62,7 @@ struct Proposal {
     priority: Priority,
     condition: Condition,
     stamp: Option<Stamp>,
+    position: Option<Position>,
 }
 
 /// A unit that is kept for a retry. Most have one command, and need no allocation.
@@ -148,7 +150,15 @@ impl GroupRouter {
         };
         let kept = self.ticket(&unit)?.map(|ticket| (ticket, Kept::of(&unit)));
         let stamp = || kept.as_ref().map(|(ticket, _)| ticket.stamp.clone());
-        let proposal = |unit, stamp| Proposal { unit, deadline, trace, priority, condition, stamp };
+        let proposal = |unit, stamp| Proposal {
+            unit,
+            deadline,
+            trace,
+            priority,
+            condition,
+            stamp,
+            position: None,
+        };
         let outcome = match self.running() {
             Some(addrs) => self.propose_here(&addrs, proposal(unit, stamp()), wait).await,
             None => Box::pin(self.propose_anywhere(proposal(unit, stamp()), wait)).await,
@@ -175,16 +185,46 @@ impl GroupRouter {
         trace: Option<TraceContext>,
         priority: Priority,
     ) -> Result<AppliedUnit, ProposeError> {
+        self.propose_in_order((unit, None), deadline, trace, priority).await
+    }
+
+    /// As [`Self::propose_once`]. A unit with a position is proposed only behind all earlier ones of its pipeline.
+    ///
+    /// # Errors
+    /// See [`ProposeError`].
+    ///
+    /// # Cancellation
+    /// As for [`Self::propose`].
+    pub async fn propose_in_order(
+        &self,
+        (unit, position): (Unit, Option<Position>),
+        deadline: Duration,
+        trace: Option<TraceContext>,
+        priority: Priority,
+    ) -> Result<AppliedUnit, ProposeError> {
         let wait = Wait::new(deadline);
         let (deadline, trace) =
             (wait.deadline, trace.map(|it| TracedUnit::new(it, self.clock.now())));
         let condition = self.full_condition(deadline)?;
-        let addrs = self.cell().filter(|cell| !cell.has_left()).and_then(|cell| cell.addrs());
+        let addrs = self
+            .cell()
+            .filter(|cell| !cell.has_left() && !self.is_removed())
+            .and_then(|cell| cell.addrs());
         let addrs = addrs.ok_or(ProposeError::Stopped { group: self.id })?;
         let mut ticket = self.ticket(&unit)?;
         let stamp = ticket.as_ref().map(|ticket| ticket.stamp.clone());
-        let proposal = Proposal { unit, deadline, trace, priority, condition, stamp };
+        let proposal = Proposal {
+            unit,
+            deadline,
+            trace,
+            priority,
+            condition,
+            stamp,
+            position: position.clone(),
+        };
         let outcome = self.propose_here(&addrs, proposal, wait).await;
+        // Before the session is renewed: a later unit would be applied then.
+        position.iter().filter(|_| outcome.is_err()).for_each(Position::fail);
         if let (Err(ProposeError::SessionExpired { index, .. }), Some(ticket)) =
             (&outcome, &mut ticket)
         {
@@ -312,7 +352,7 @@ impl GroupRouter {
     fn propose_here(
         &self,
         addrs: &GroupAddrs,
-        Proposal { unit, deadline, trace, priority, condition, stamp }: Proposal,
+        Proposal { unit, deadline, trace, priority, condition, stamp, position }: Proposal,
         wait: Wait,
     ) -> impl Future<Output = Result<AppliedUnit, ProposeError>> + use<> {
         let group = self.id;
@@ -324,7 +364,10 @@ impl GroupRouter {
             priority,
             condition,
             stamp,
-            reply: UnitReply::Caller(reply),
+            reply: match position {
+                Some(position) => UnitReply::Pipelined(Box::new((reply, position))),
+                None => UnitReply::Caller(reply),
+            },
         };
         let offered = offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose);
         let deadline = wait.deadline;
@@ -393,7 +436,8 @@ impl GroupRouter {
     ) -> Result<AppliedUnit, ProposeError> {
         let (group, can_retry) = (self.id, forward.stamp.is_some());
         let (mut term, mut waited) = (self.leaders().of(group).map(|led| led.term), Duration::ZERO);
-        let (mut resend_at, mut is_resent) = (Instant::now() + resend::wait(wait.left()), false);
+        let (mut resend_at, mut copies) =
+            (Instant::now() + resend::wait(wait.left()), Copies::default());
         loop {
             if let Ok(body) = timeout(LEADER_POLL, call.answers.recv()).await {
                 let answer = match body.ok_or(ProposeError::Unknown { group })? {
@@ -401,14 +445,20 @@ impl GroupRouter {
                     _ => None,
                 };
                 let answer = answer.unwrap_or(Err(ProposeError::Stopped { group }));
-                match if is_resent { resend::outcome(group, answer) } else { Some(answer) } {
+                match copies.on_answer(group, answer) {
                     Some(outcome) => return outcome,
                     None => continue,
                 }
             }
+            let is_over = Instant::now() >= resend_at || wait.left() <= LEADER_POLL;
+            if let Some(lost) = copies.lost().filter(|_| is_over) {
+                return Err(lost);
+            }
             if can_retry && Instant::now() >= resend_at {
                 let again = Forward { timeout: wait.left(), ..forward.clone() };
-                is_resent |= self.send(call, Body::Forward(again));
+                if self.send(call, Body::Forward(again)) {
+                    copies.on_resent();
+                }
                 resend_at = Instant::now() + resend::wait(wait.left());
             }
             let Some(led) = self.leaders().of(group) else { continue };

@@ -275,6 +275,11 @@ impl Executor {
         self.state.state.applied().0
     }
 
+    /// The group's time, as of the last applied batch.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
     /// Bytes in the state's write buffer.
     pub fn buffered_bytes(&self) -> usize {
         self.state.state.buffered_bytes()

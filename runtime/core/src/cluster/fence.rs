@@ -109,6 +109,8 @@ pub struct Fences {
     pub marks: BTreeMap<GroupId, Marks>,
     /// The groups whose replica has known damage. That keeps none out of service, but the next start must look for it.
     pub damaged: BTreeSet<GroupId>,
+    /// The peers that have said that the cluster has removed this node, and have not connected since.
+    pub removed_by: BTreeSet<NodeId>,
 }
 
 /// Where a node keeps its fences.

@@ -3,10 +3,12 @@
 pub mod ack;
 pub mod balancer;
 pub mod bootstrap;
+pub mod clocks;
 pub mod cluster_map;
 pub mod cluster_version;
 pub mod conf_change;
 pub mod fence;
+pub mod fitness;
 pub mod health;
 pub mod leader_reports;
 pub mod leadership;

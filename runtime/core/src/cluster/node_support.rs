@@ -141,10 +141,16 @@ impl NodeSupport {
         NodeHeartbeat { data, life, sent: now, heard, support, asks, patience, is_stalled }
     }
 
+    /// When this incarnation sent the heartbeat that a peer's echoes, if that echoes one.
+    pub fn echoed(&self, heartbeat: &NodeHeartbeat) -> Option<Moment> {
+        let heard = heartbeat.heard.filter(|(incarnation, _)| *incarnation == self.incarnation);
+        heard.map(|(_, sent)| sent)
+    }
+
     /// A heartbeat of `peer` has arrived.
     pub fn on_heartbeat(&mut self, peer: NodeId, heartbeat: &NodeHeartbeat, now: Moment) {
         self.wake(now);
-        let (own, timeout) = (self.incarnation, self.timeout);
+        let (echoed, timeout) = (self.echoed(heartbeat), self.timeout);
         let Some(known) = self.peers.get_mut(&peer) else { return };
         if known.last.is_none_or(|(incarnation, _)| {
             known.data != heartbeat.data || incarnation < heartbeat.life
@@ -165,8 +171,6 @@ impl NodeSupport {
         }
         known.last = Some((heartbeat.life, heartbeat.sent));
         known.is_stalled = heartbeat.is_stalled;
-        let echoed =
-            heartbeat.heard.filter(|(incarnation, _)| *incarnation == own).map(|(_, sent)| sent);
         known.knows_incarnation |= echoed.is_some();
         // A node that can send but not receive cannot lead.
         if heartbeat.asks && echoed.is_some_and(|sent| now.since(sent) < timeout * 3 / 4) {

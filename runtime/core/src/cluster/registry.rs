@@ -34,6 +34,7 @@ use layouts::{Layout, Rule};
 pub use layouts::{LayoutCommand, NodeProfile};
 pub use metadata_error::MetadataError;
 pub use refusal::{Refusal, RegistryError};
+pub use rows::topic_in_row;
 pub use topics::{TopicDraft, TopicUpdate};
 
 /// The registry's own group.

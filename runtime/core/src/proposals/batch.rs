@@ -222,6 +222,17 @@ pub fn compress(batch: Bytes, codec: Codec) -> Bytes {
     seal(parts.concat())
 }
 
+/// A batch with stamps, less the units that `is_kept` leaves out. One unit at least must stay.
+///
+/// # Errors
+/// As for [`decode`].
+pub fn retain(batch: Bytes, is_kept: &[bool]) -> Result<Bytes, BatchDecodeError> {
+    let (Batch { time_ms, units }, stamps) = decode_stamped(batch)?;
+    let kept = || (0..units.len()).filter(|at| is_kept[*at]);
+    let stamps = crate::proposals::stamp::encode(kept().map(|at| stamps[at].as_ref()));
+    Ok(encode_as(BATCH_VERSION_STAMPS, time_ms, kept().map(|at| &units[at]), &stamps))
+}
+
 /// Sets the checksum.
 fn seal(mut out: Vec<u8>) -> Bytes {
     let crc = checksum(&out);

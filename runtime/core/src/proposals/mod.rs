@@ -6,6 +6,7 @@ pub mod batch;
 pub mod batch_config;
 mod chunked_queue;
 pub mod compression;
+pub mod group_time;
 pub mod pending;
 pub mod priority;
 pub mod propose_batcher;

@@ -14,9 +14,10 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::cluster::cluster_version::WITH_REGISTRY;
+use crate::cluster::fitness::{DiskCondition, NodeCondition, Obstacle};
 use crate::cluster::leader_reports::ReportStatus;
 use crate::cluster::node_support::{Epoch, NodeHeartbeat};
-use crate::ids::{GroupId, Term};
+use crate::ids::{GroupId, NodeId, Term};
 use crate::time::Moment;
 use crate::wire::{WireError, nonzero, proto, term};
 
@@ -45,6 +46,10 @@ pub struct HeartbeatFrame {
     pub reports: ReportStatus,
     /// How full the sender's disk is, rounded up; 0 if it does not say.
     pub disk_percent: u32,
+    /// The sender's wall clock; 0 if it does not say.
+    pub wall_ms: u64,
+    /// How well the sender can serve, if it says.
+    pub condition: Option<NodeCondition>,
 }
 
 /// Whether a frame holds a node heartbeat.
@@ -81,6 +86,8 @@ impl HeartbeatFrame {
             hold_version: self.hold_version,
             sequence: self.sequence,
             disk_percent: self.disk_percent,
+            wall_ms: self.wall_ms,
+            condition: self.condition.as_ref().map(condition_to_proto),
             report_sent: self.reports.sent,
             report_missed: self.reports.missed,
             out: self.reports.out.iter().map(|group| group.get()).collect(),
@@ -116,7 +123,35 @@ impl HeartbeatFrame {
             sequence: raw.sequence,
             reports,
             disk_percent: raw.disk_percent,
+            wall_ms: raw.wall_ms,
+            condition: raw.condition.map(condition_from_proto),
         })
+    }
+}
+
+fn condition_to_proto(condition: &NodeCondition) -> proto::NodeCondition {
+    let obstacle = |(kind, what): &(String, Obstacle)| proto::Obstacle {
+        kind: kind.clone(),
+        what: *what as u32,
+    };
+    proto::NodeCondition {
+        disk: condition.disk as u32,
+        is_cut_off: condition.is_cut_off,
+        missing: condition.missing.iter().map(|node| node.get()).collect(),
+        obstacles: condition.obstacles.iter().map(obstacle).collect(),
+    }
+}
+
+/// An obstacle of a later release is left out, and such a disk is not taken for sound.
+fn condition_from_proto(raw: proto::NodeCondition) -> NodeCondition {
+    let disks = [DiskCondition::Sound, DiskCondition::Slow, DiskCondition::Stalled];
+    let obstacles = [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener];
+    let obstacle = |raw: proto::Obstacle| Some((raw.kind, *obstacles.get(raw.what as usize)?));
+    NodeCondition {
+        disk: disks.get(raw.disk as usize).copied().unwrap_or(DiskCondition::Slow),
+        is_cut_off: raw.is_cut_off,
+        missing: raw.missing.into_iter().map(NodeId::new).collect(),
+        obstacles: raw.obstacles.into_iter().filter_map(obstacle).collect(),
     }
 }
 
@@ -160,6 +195,15 @@ mod tests {
             hold_version: Some(1),
             sequence: 8,
             disk_percent: 81,
+            wall_ms: 1_800_000_000_000,
+            condition: Some(NodeCondition {
+                disk: DiskCondition::Stalled,
+                is_cut_off: true,
+                missing: [NodeId::new(4)].into(),
+                obstacles: [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener]
+                    .map(|obstacle| (format!("{obstacle:?}"), obstacle))
+                    .into(),
+            }),
             reports: ReportStatus { sent: 4, missed: 5, out: vec![GroupId::new(6)] },
         }
     }
@@ -176,6 +220,8 @@ mod tests {
             sequence: 0,
             reports: ReportStatus::default(),
             disk_percent: 0,
+            wall_ms: 0,
+            condition: None,
         };
         for frame in [frame(), silent] {
             let bytes = frame.encode();
@@ -193,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_know_node_heartbeats_skips_them() {
-        let envelopes = decode_frame(frame().encode(), crate::ids::NodeId::new(1));
+        let envelopes = decode_frame(frame().encode(), NodeId::new(1));
         assert_eq!(envelopes.map(|envelopes| envelopes.len()), Ok(0));
     }
 

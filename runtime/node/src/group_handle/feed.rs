@@ -3,6 +3,9 @@
 //! The reader pulls pages from a replica's state, so a slow one holds nothing up and takes no memory there.
 
 use std::collections::VecDeque;
+use std::fmt;
+use std::pin::Pin;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +33,20 @@ pub struct Feed {
     fetched: VecDeque<FeedEntry>,
     /// Kept here, since calls may be cancelled again and again.
     leaderless_since: Option<Instant>,
+    asked: Asked,
+}
+
+type PageFuture = Pin<Box<dyn Future<Output = Result<Page, ReadError>> + Send>>;
+
+/// The question for the page at the cursor. It outlives a cancelled call, so that the next one does not ask again. The mutex is never
+/// locked, and keeps a feed `Sync`.
+#[derive(Default)]
+struct Asked(Mutex<Option<PageFuture>>);
+
+impl fmt::Debug for Asked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Asked")
+    }
 }
 
 /// The changes that the commands of one log entry have emitted.
@@ -86,7 +103,13 @@ impl GroupHandle {
     /// ```
     pub fn feed(&self, after: LogIndex) -> Feed {
         let cursor = Cursor { index: after.get().min(ORDINAL_MAX - 1) + 1, position: 0 };
-        Feed { group: self.clone(), cursor, fetched: VecDeque::new(), leaderless_since: None }
+        Feed {
+            group: self.clone(),
+            cursor,
+            fetched: VecDeque::new(),
+            leaderless_since: None,
+            asked: Asked::default(),
+        }
     }
 
     /// Waits until an entry is applied. The machine is not asked anything.
@@ -127,7 +150,7 @@ impl Feed {
                 return Ok(entry);
             }
             self.check_leader()?;
-            match self.group.page(self.cursor, index).await {
+            match self.next_page().await {
                 Ok(page) => self.add(page)?,
                 Err(_) if self.group.group.is_gone() => return Err(FeedError::Closed { group }),
                 Err(ReadError::TimedOut { .. }) => {}
@@ -143,6 +166,17 @@ impl Feed {
             }
             failing_since = None;
         }
+    }
+
+    async fn next_page(&mut self) -> Result<Page, ReadError> {
+        let asked = self.asked.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let page = asked.get_or_insert_with(|| {
+            let (group, cursor) = (self.group.clone(), self.cursor);
+            Box::pin(async move { group.page(cursor, LogIndex::new(cursor.index)).await })
+        });
+        let page = page.await;
+        *asked = None;
+        page
     }
 
     fn check_leader(&mut self) -> Result<(), FeedError> {

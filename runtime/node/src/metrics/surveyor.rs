@@ -9,6 +9,7 @@ use std::time::Duration;
 use polyraft_actors::control::survey::survey;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_actors::runtime::gauge_share::GaugeShare;
+use polyraft_core::cluster::fitness::Outage;
 use polyraft_core::cluster::health::ClusterHealth;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -66,8 +67,10 @@ async fn run(parts: Arc<NodeParts>, last: LastHealth) {
         metrics::gauge!("polyraft_cluster_nodes_down"),
         metrics::gauge!("polyraft_cluster_groups_lacking_replicas"),
         metrics::gauge!("polyraft_cluster_groups_without_quorum"),
+        metrics::gauge!("polyraft_cluster_groups_refusing_writes"),
     ]
     .map(GaugeShare::new);
+    let is_refusing = |group| parts.outage(group).is_some_and(|it| it != Outage::NoLeader);
     sleep(FIRST_AFTER).await;
     loop {
         let health = survey(&parts).await;
@@ -75,6 +78,7 @@ async fn run(parts: Arc<NodeParts>, last: LastHealth) {
             health.nodes.values().filter(|node| !node.is_up).count(),
             health.groups.values().filter(|group| group.lacks_replicas()).count(),
             health.groups.values().filter(|group| !group.has_quorum).count(),
+            health.groups.keys().filter(|group| is_refusing(**group)).count(),
         ];
         // A node that is no member any more sees nobody, and has nothing to say about the cluster.
         let is_member = !parts.is_removed() && parts.fencing.of_node().is_none();

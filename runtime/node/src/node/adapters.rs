@@ -113,6 +113,9 @@ impl Adapters {
         let seeker = quic();
         let quic = quic().data(data, incarnation, disk.register.clone());
         let mut settings = assembly::settings(&config);
+        // Absent members must not fill the disks of the others. They return by a snapshot instead.
+        let share = &mut settings.log_share.bytes;
+        *share = disk_bytes.map_or(*share, |disk| (disk / 16).min(*share));
         (hooks.settings)(&mut settings);
         let opened = Opened { config: config.clone(), settings, disk, quic, machine };
         let ((ready, started), (stop, stopped)) = (oneshot::channel(), oneshot::channel());

@@ -68,6 +68,8 @@ impl Heartbeats {
         let heartbeat = self.support.heartbeat(to, now, true);
         HeartbeatFrame {
             disk_percent: 0,
+            wall_ms: 0,
+            condition: None,
             beat: heartbeat,
             asked,
             denied,

@@ -24,6 +24,8 @@ pub(super) struct Network {
     up: BTreeSet<(NodeId, NodeId)>,
     /// Nodes that reach no other.
     pub cut: BTreeSet<NodeId>,
+    /// An ascending pair that has no link.
+    pub broken: Option<(NodeId, NodeId)>,
     /// Pairs, in both orders, that were linked in the present incarnation of both.
     pub admitted: BTreeSet<(NodeId, NodeId)>,
 }
@@ -32,8 +34,9 @@ impl Network {
     /// It dials until it is dropped.
     pub fn start(links: MemoryNetwork, sabotage: Option<Sabotage>) -> Rc<RefCell<Self>> {
         pairs().for_each(|(a, b)| links.disconnect(a, b));
-        let (endpoints, up, cut, admitted) = Default::default();
-        let network = Rc::new(RefCell::new(Self { links, sabotage, endpoints, up, cut, admitted }));
+        let (endpoints, up, cut, broken, admitted) = Default::default();
+        let network =
+            Rc::new(RefCell::new(Self { links, sabotage, endpoints, up, cut, broken, admitted }));
         let weak = Rc::downgrade(&network);
         actix::spawn(async move {
             while weak.upgrade().map(|network| network.borrow_mut().dial()).is_some() {
@@ -64,7 +67,7 @@ impl Network {
     /// Brings every link up that may be, and takes the others down.
     pub fn dial(&mut self) {
         for (a, b) in pairs() {
-            match (self.may_link(a, b), self.up.contains(&(a, b))) {
+            match (self.broken != Some((a, b)) && self.may_link(a, b), self.up.contains(&(a, b))) {
                 (true, false) => {
                     self.up.insert((a, b));
                     self.admitted.extend([(a, b), (b, a)]);

@@ -102,6 +102,16 @@ impl Sabotage {
         Self::ParityIgnored,
     ];
 
+    const OF_LASTING: &[Self] = &[
+        Self::Code(Mutation::StuckReplicaKept),
+        Self::Code(Mutation::BrokenLinksIgnored),
+        Self::Code(Mutation::ObstaclesIgnored),
+        Self::Code(Mutation::UnfitLeaderPreferred),
+        Self::Code(Mutation::OwnClockStamped),
+        Self::Code(Mutation::GroupTimeStops),
+        Self::Code(Mutation::PipelineGapIgnored),
+    ];
+
     const OF_DISASTERS: &[Self] = &[
         Self::Code(Mutation::FirstSurvivorChosen),
         Self::Code(Mutation::OldMembersKept),
@@ -170,6 +180,7 @@ impl Sabotage {
             Workload::Disasters => Self::OF_DISASTERS,
             Workload::Comparisons => &[Code(Mutation::EntriesMixed)],
             Workload::Damage => Self::OF_DAMAGE,
+            Workload::Lasting => Self::OF_LASTING,
             Workload::Sessions => &[
                 Code(Mutation::DuplicatesApplied),
                 Code(Mutation::ExpiredSessionAccepted),

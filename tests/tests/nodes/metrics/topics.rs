@@ -16,8 +16,9 @@ const OF_STUCK_MOVES: [&str; 4] = [
     "polyraft_balance_moves_total",
     "polyraft_balance_moves_waiting",
 ];
-const OF_A_STOPPED_NODE: [&str; 8] = [
+const OF_A_STOPPED_NODE: [&str; 9] = [
     "polyraft_balance_warnings",
+    "polyraft_cluster_groups_refusing_writes",
     "polyraft_datacenter_lag_max_entries",
     "polyraft_datacenter_lag_max_seconds",
     "polyraft_groups_off_preferred_leader",

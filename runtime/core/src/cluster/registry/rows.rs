@@ -12,7 +12,7 @@ use super::codec::proto::Row;
 use super::codec::{self, CodecError};
 use super::index::Touched;
 use crate::cluster::cluster_version::WITH_REGISTRY_SUM;
-use crate::cluster::topic::TopicId;
+use crate::cluster::topic::{Topic, TopicId};
 use crate::ids::{GroupId, NodeId};
 
 /// The subject of a row.
@@ -49,6 +49,12 @@ impl Key {
             _ => return None,
         })
     }
+}
+
+/// The topic in a stored row of the registry, if it has one that can be read.
+pub fn topic_in_row(key: &[u8], value: &Bytes) -> Option<Topic> {
+    let is_topic = matches!(Key::parse(key), Some(Key::Topic(_)));
+    is_topic.then(|| codec::layouts::decode_topic(value.clone()).ok()).flatten()
 }
 
 impl Registry {

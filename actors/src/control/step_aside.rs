@@ -1,0 +1,221 @@
+//! Step aside: a node that serves worse than others gives up its leaderships, and has other replicas serve its callers.
+//!
+//! ```text
+//! stuck replica, stalled disk, nearly full disk ─→ bypass: callers go to other nodes
+//! those, a broken link, no listener ─────────────→ a voter that does better gets the leadership
+//! ```
+//!
+//! It runs beside the reconciler's passes, and ends with that actor. It needs neither the registry nor a disk.
+//!
+//! Promise: nothing is given up unless another node does better. A bypass ends once the replica has caught up. Leadership
+//! returns only with the balancer's preferred leaders.
+//! Not here: who does better ([`polyraft_core::cluster::fitness`], [`super::stuck_replicas`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use polyraft_core::cluster::fitness::Impairment;
+use polyraft_core::cluster::leadership::Leadership;
+use polyraft_core::cluster::registry::NodeState;
+use polyraft_core::cluster::topic::PartitionName;
+use polyraft_core::ids::{GroupId, LogIndex, NodeId};
+use polyraft_core::time::Moment;
+use tokio::time::sleep;
+
+use crate::control::stuck_replicas::StuckReplicas;
+use crate::control::survey;
+use crate::directory::GroupCell;
+use crate::directory::bypass::Bypass;
+use crate::messages::disk::Ping;
+use crate::messages::group::TransferLeader;
+use crate::node::node_parts::NodeParts;
+use crate::runtime::gauge_share::GaugeShare;
+
+/// Rounds in an election timeout.
+const ROUNDS: u32 = 4;
+/// Leadership transfers that one round begins.
+const TRANSFERS_MAX: usize = 512;
+/// Election timeouts between two transfers of one group. One that fails refuses proposals for one of them.
+const RETRY_TIMEOUTS: u32 = 4;
+
+#[derive(Default)]
+struct StepAside {
+    stuck: StuckReplicas,
+    /// How often the node's groups had changed before the last scan.
+    changes: u64,
+    /// The bypassed replicas. Once the cause has ended, each with the entry that it must apply before it serves again.
+    bypassed: BTreeMap<GroupId, Option<LogIndex>>,
+    /// When a transfer of each group was begun last.
+    transfers: BTreeMap<GroupId, Moment>,
+}
+
+/// Never ends.
+pub(crate) async fn run(parts: Arc<NodeParts>) {
+    let mut step_aside = StepAside::default();
+    // An earlier reconciler may have left some.
+    let bypassed = parts.directory.groups().into_iter().filter(|(_, it)| it.bypass.get().is_some());
+    step_aside.bypassed.extend(bypassed.map(|(group, _)| (group, None)));
+    let mut reported = Vec::new();
+    let gauge = |why: &&'static str| metrics::gauge!("polyraft_node_impaired", "reason" => *why);
+    let mut gauges: Vec<_> = Impairment::NAMES.iter().map(gauge).map(GaugeShare::new).collect();
+    loop {
+        sleep(parts.election_timeout() / ROUNDS).await;
+        if !parts.is_stopping() {
+            step_aside.round(&parts).await;
+            report(&parts, &mut reported, &mut gauges);
+        }
+    }
+}
+
+/// Measures how long the state flusher is blocked. Never ends.
+pub(crate) async fn watch_state_disk(parts: Arc<NodeParts>) {
+    let disk = &parts.slots.disk;
+    loop {
+        sleep(parts.election_timeout() / 2).await;
+        let Some(actors) = parts.actors() else { continue };
+        disk.state_stall.begin(parts.clock.now());
+        // An Err means that it has ended. The supervisor starts the next one.
+        let _ = actors.flusher.send(Ping).await;
+        if !disk.is_state_full.load(Relaxed) {
+            disk.state_stall.end();
+        }
+    }
+}
+
+/// The kind of a group's topic; empty if it is no partition.
+fn kind_of(name: &str) -> &str {
+    PartitionName::parse(name).map_or("", |partition| partition.kind)
+}
+
+/// Sets the gauges, and logs each kind of impairment when it begins and when it ends.
+fn report(parts: &NodeParts, reported: &mut Vec<&'static str>, gauges: &mut [GaugeShare]) {
+    let mut impairments = parts.directory.fitness.impairments();
+    // Links take a moment to come up.
+    let has_started = parts.clock.now().since_start() > 3 * parts.election_timeout();
+    impairments.retain(|it| has_started || *it != Impairment::CutOff);
+    for new in impairments.iter().filter(|it| !reported.contains(&it.as_str())) {
+        tracing::warn!(why = %new, "this node is impaired");
+    }
+    let names: Vec<_> = impairments.iter().map(Impairment::as_str).collect();
+    for ended in reported.iter().filter(|name| !names.contains(name)) {
+        tracing::info!(reason = ended, "an impairment of this node has ended");
+    }
+    for (name, gauge) in Impairment::NAMES.iter().zip(gauges) {
+        gauge.set(names.contains(name).into());
+    }
+    *reported = names;
+}
+
+impl StepAside {
+    async fn round(&mut self, parts: &NodeParts) {
+        let (directory, now) = (&parts.directory, parts.clock.now());
+        let may_be_outdone = directory.fitness.conditions().may_be_outdone();
+        let has_changed = std::mem::replace(&mut self.changes, directory.changes()) != self.changes;
+        if !has_changed && !may_be_outdone && self.stuck.is_idle() && self.bypassed.is_empty() {
+            return;
+        }
+        self.stuck.begin_round(parts, now);
+        self.bypassed.retain(|group, _| directory.group(*group).is_some());
+        let retry = RETRY_TIMEOUTS * parts.election_timeout();
+        self.transfers.retain(|_, at| now.since(*at) < retry);
+        let (mut stuck, mut transfers, mut retiring) = (0, Vec::new(), None);
+        for (group, cell) in directory.groups() {
+            let ahead = self.stuck.check(parts, (group, &cell), now);
+            if ahead.is_empty() && !may_be_outdone && !self.bypassed.contains_key(&group) {
+                continue;
+            }
+            let led = directory.leaders.of(group);
+            let cause = bypass(parts, &cell, led.as_deref());
+            self.set_bypass(
+                parts,
+                (group, &cell),
+                cause.or((!ahead.is_empty()).then_some(Bypass::Stuck)),
+            );
+            stuck += usize::from(cell.bypass.get() == Some(Bypass::Stuck));
+            if let Some(led) = led.filter(|led| led.leader == parts.node)
+                && transfers.len() < TRANSFERS_MAX
+                && !self.transfers.contains_key(&group)
+            {
+                let retiring = retiring.get_or_insert_with(|| retiring_nodes(parts));
+                let mut targets = successors(parts, &cell, &led, &ahead);
+                targets.retain(|node| !retiring.contains(node));
+                // Each attempt has another target, since one may turn out to be unfit.
+                let attempt = now.since_start().as_millis() / retry.as_millis();
+                let turn = (group.get() as usize).wrapping_add(attempt as usize);
+                if let Some(to) = turn.checked_rem(targets.len()).map(|at| targets[at]) {
+                    self.transfers.insert(group, now);
+                    transfers.push((group, to));
+                }
+            }
+        }
+        directory.fitness.set_stuck_replicas(stuck);
+        for (group, to) in
+            survey::to_fit_targets(parts, transfers, survey::Transfer::Preferred).await
+        {
+            tracing::debug!(%group, %to, "another node serves better, and gets the leadership");
+            directory.tell(group, TransferLeader { to });
+        }
+    }
+
+    fn set_bypass(
+        &mut self,
+        parts: &NodeParts,
+        (group, cell): (GroupId, &GroupCell),
+        cause: Option<Bypass>,
+    ) {
+        if cause.is_some() {
+            self.bypassed.insert(group, None);
+            return cell.bypass.set(cause);
+        }
+        let Some(awaited) = self.bypassed.get_mut(&group) else { return };
+        let (applied, commit) = cell.with_status(|status| (status.applied, status.commit));
+        let seen = parts.directory.route_around(cell).applied();
+        if awaited
+            .replace(awaited.unwrap_or(commit.max(seen)))
+            .is_some_and(|index| applied >= index)
+        {
+            self.bypassed.remove(&group);
+            cell.bypass.set(None);
+        } else if cell.bypass.get() == Some(Bypass::NoSpace) {
+            // It must take entries to catch up.
+            cell.bypass.set(Some(Bypass::Stuck));
+        }
+    }
+}
+
+/// Why the node's disk keeps a replica from serving.
+fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Option<Bypass> {
+    let (name, configuration) = cell.with_status(|it| (it.name.clone(), it.configuration.clone()));
+    let topic = PartitionName::parse(&name).map(|partition| partition.topic);
+    let min_in_sync = topic.and_then(|it| parts.directory.policies.min_in_sync(it)).unwrap_or(0);
+    let conditions = parts.directory.fitness.conditions();
+    if led.is_some_and(|led| conditions.should_fall_behind(led, kind_of(&name), min_in_sync.into()))
+    {
+        return Some(Bypass::NoSpace);
+    }
+    let members = configuration.members.iter().map(|member| member.node);
+    conditions.is_stalled_beside(members).then_some(Bypass::DiskStalled)
+}
+
+/// The voters in sync that would lead better. `ahead` are those that have applied what this stuck replica has not.
+fn successors(
+    parts: &NodeParts,
+    cell: &GroupCell,
+    led: &Leadership,
+    ahead: &[NodeId],
+) -> Vec<NodeId> {
+    let name = cell.with_status(|status| status.name.clone());
+    let (kind, conditions) = (kind_of(&name), parts.directory.fitness.conditions());
+    let is_better = |node: &NodeId| match ahead.is_empty() {
+        true => conditions.does_better(*node, kind),
+        false => ahead.contains(node) && conditions.could_lead(*node, kind),
+    };
+    led.in_sync().filter(|node| *node != parts.node).filter(is_better).collect()
+}
+
+/// The nodes that are drained or leave. They would pass the leadership on.
+fn retiring_nodes(parts: &NodeParts) -> BTreeSet<NodeId> {
+    let nodes = parts.directory.elsewhere.nodes().into_iter();
+    nodes.filter(|(_, record)| record.state != NodeState::Member).map(|(node, _)| node).collect()
+}

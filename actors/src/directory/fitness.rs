@@ -1,0 +1,83 @@
+//! Fitness: this node's table of conditions and clocks, shared by heartbeats, batchers and callers.
+//!
+//! It passes no mailbox and no disk, so it stays current while those hang.
+//! Not here: any decision ([`polyraft_core::cluster::fitness`], [`polyraft_core::cluster::clocks`]), and acting on it
+//! (`control::step_aside`).
+
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use polyraft_core::cluster::clocks::{self, Clocks};
+use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition};
+use polyraft_core::ids::NodeId;
+use polyraft_core::time::Moment;
+
+/// The trusted offset before the clocks were first compared.
+const UNKNOWN: i64 = i64::MIN;
+
+/// One node's table.
+pub struct FitnessTable {
+    conditions: Mutex<Conditions>,
+    clocks: Mutex<Clocks>,
+    /// The result of the clocks' last review, for each batch.
+    trusted_offset: AtomicI64,
+    stuck_replicas: AtomicUsize,
+}
+
+impl Default for FitnessTable {
+    fn default() -> Self {
+        let (conditions, clocks, stuck_replicas) = Default::default();
+        Self { conditions, clocks, trusted_offset: AtomicI64::new(UNKNOWN), stuck_replicas }
+    }
+}
+
+impl FitnessTable {
+    /// Hold it only briefly: heartbeats wait for it.
+    pub fn conditions(&self) -> MutexGuard<'_, Conditions> {
+        self.conditions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn clocks(&self) -> MutexGuard<'_, Clocks> {
+        self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The time to stamp at `now`: `wall_ms`, unless this node's clock is wrong.
+    pub fn time_ms(&self, wall_ms: u64, now: Moment) -> u64 {
+        match self.trusted_offset.load(Relaxed) {
+            UNKNOWN => wall_ms,
+            trusted => clocks::stamp_ms(trusted, wall_ms, now),
+        }
+    }
+
+    /// Why this node serves worse than it should.
+    pub fn impairments(&self) -> Vec<Impairment> {
+        let mut impairments = self.conditions().impairments();
+        impairments.extend(self.clocks().error_ms().map(Impairment::wrong_clock));
+        let stuck = self.stuck_replicas.load(Relaxed);
+        impairments.extend((stuck > 0).then(|| Impairment::stuck_replicas(stuck)));
+        impairments
+    }
+
+    pub(crate) fn set_stuck_replicas(&self, count: usize) {
+        self.stuck_replicas.store(count, Relaxed);
+    }
+
+    pub(crate) fn review_clocks(&self, wall_ms: u64, now: Moment) {
+        self.trusted_offset.store(self.clocks().review(wall_ms, now), Relaxed);
+    }
+
+    /// A heartbeat has arrived, which echoes the one that this process sent at `echoed`.
+    pub(crate) fn on_heartbeat(
+        &self,
+        from: NodeId,
+        echoed: Option<Moment>,
+        (wall_ms, condition): (u64, Option<NodeCondition>),
+        now: Moment,
+    ) {
+        self.conditions().on_heartbeat(from, echoed, condition);
+        if wall_ms != 0 {
+            // Without an echo: no connection is older than this process.
+            self.clocks().on_heartbeat(from, wall_ms, echoed.unwrap_or(Moment::START), now);
+        }
+    }
+}

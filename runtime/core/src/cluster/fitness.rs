@@ -1,0 +1,455 @@
+//! Fitness: how well each node can serve, by what the nodes say in their heartbeats.
+//!
+//! ```text
+//! own disks, links, services ─→ NodeCondition ═heartbeat═→ each peer's table ─→ does another node do better? can clients write?
+//! ```
+//!
+//! Promise: nodes are only ever compared, so nobody steps aside for a fault that all have. A node is better only after it has
+//! been so for an election timeout. A node that says nothing is never better.
+//! Not here: clocks ([`super::clocks`]), single replicas that are stuck, and moving leaders.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use crate::cluster::leadership::{Leadership, SyncState};
+use crate::ids::NodeId;
+use crate::mutation::Mutation;
+use crate::time::Moment;
+
+/// How a node's disks do, whichever is worse.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum DiskCondition {
+    /// Writes end.
+    #[default]
+    Sound,
+    /// One has lasted for an election timeout. The gap to `Stalled` keeps equally slow nodes from taking turns.
+    Slow,
+    /// One has lasted for seconds, or finds no space.
+    Stalled,
+}
+
+/// What keeps a service from using this node for its groups. The worse one is greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// The disk is too full for new data. The service should take writes only while enough other voters have space.
+    LowSpace,
+    /// As `LowSpace`, and a replica here falls behind while enough other voters have space.
+    NoSpace,
+    /// The service's clients must reach a group's leader, and cannot reach this node.
+    NoListener,
+}
+
+/// What a node says of itself.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct NodeCondition {
+    /// Its disks.
+    pub disk: DiskCondition,
+    /// Whether it exchanges heartbeats with at most half of the nodes, itself included.
+    pub is_cut_off: bool,
+    /// The peers with which it exchanges none, and those that are cut off.
+    pub missing: BTreeSet<NodeId>,
+    /// By kind of group.
+    pub obstacles: BTreeSet<(String, Obstacle)>,
+}
+
+/// Why a node serves worse than it should.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Impairment {
+    /// A write to its log or its state has lasted for seconds, or finds no space.
+    DiskStalled,
+    /// It reaches at most half of the cluster's nodes, itself included.
+    CutOff,
+    /// It does not reach a node that others reach.
+    #[non_exhaustive]
+    BrokenLink {
+        /// That node.
+        peer: NodeId,
+    },
+    /// Its wall clock differs from the time that it stamps, or no majority of the clocks confirms it.
+    #[non_exhaustive]
+    WrongClock {
+        /// How far it is ahead; negative if it is behind.
+        offset_ms: i64,
+    },
+    /// Replicas here apply nothing, although other replicas of their groups do.
+    #[non_exhaustive]
+    StuckReplicas {
+        /// How many.
+        count: usize,
+    },
+    /// A service has reported an obstacle.
+    #[non_exhaustive]
+    Obstacle {
+        /// The kind of its groups.
+        kind: String,
+        /// What it has reported.
+        obstacle: Obstacle,
+    },
+}
+
+/// Why a group's clients cannot write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outage {
+    /// No node in reach reports that it leads the group.
+    NoLeader,
+    /// The leader's node has no listener for the group's clients.
+    #[non_exhaustive]
+    NoListener {
+        /// That node.
+        leader: NodeId,
+    },
+    /// The leader's disk is stalled, and no other replica has taken over.
+    #[non_exhaustive]
+    DiskStalled {
+        /// Its node.
+        leader: NodeId,
+    },
+    /// Fewer voters are in sync than a write needs: a majority, and the topic's minimum.
+    #[non_exhaustive]
+    TooFewInSync {
+        /// Those in sync.
+        voters: usize,
+        /// Those that are needed.
+        needed: usize,
+    },
+    /// Fewer voters are in sync and have free space than a write needs.
+    #[non_exhaustive]
+    NoSpace {
+        /// The voters that lack it.
+        nodes: BTreeSet<NodeId>,
+    },
+}
+
+/// The conditions of one node and of its peers.
+#[derive(Debug, Default)]
+pub struct Conditions {
+    node: NodeId,
+    own: NodeCondition,
+    peers: BTreeMap<NodeId, Peer>,
+    election_timeout: Duration,
+    /// The time of the last review.
+    now: Moment,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// When this node sent the last heartbeat that the peer has echoed.
+    echoed: Option<Moment>,
+    /// `None` for a node of an earlier release.
+    said: Option<NodeCondition>,
+    /// Whether heartbeats go both ways, as of the last review.
+    is_heard: bool,
+    /// Since when it reaches more nodes than this one.
+    better_linked_since: Option<Moment>,
+    /// Since when others reach it, and this node does not.
+    broken_since: Option<Moment>,
+    /// When it last did worse than this node, whatever the kind of group.
+    worse_at: Option<Moment>,
+}
+
+impl NodeCondition {
+    fn has(&self, kind: &str, obstacle: Obstacle) -> bool {
+        self.obstacles.iter().any(|(of, known)| of == kind && *known == obstacle)
+    }
+
+    fn lacks_space(&self, kind: &str) -> bool {
+        self.has(kind, Obstacle::LowSpace) || self.has(kind, Obstacle::NoSpace)
+    }
+
+    /// Less is better.
+    fn links(&self) -> (bool, usize) {
+        (self.is_cut_off, self.missing.len())
+    }
+}
+
+impl Conditions {
+    /// Of `node`, which has no peers yet.
+    pub fn begin(&mut self, node: NodeId, election_timeout: Duration) {
+        (self.node, self.election_timeout) = (node, election_timeout);
+    }
+
+    /// For this node's next heartbeats.
+    pub fn own(&self) -> &NodeCondition {
+        &self.own
+    }
+
+    /// Sets or clears an obstacle for the groups of `kind`.
+    pub fn set_obstacle(&mut self, kind: &str, obstacle: Obstacle, is_present: bool) {
+        let entry = (kind.to_owned(), obstacle);
+        let obstacles = &mut self.own.obstacles;
+        let _ = if is_present { obstacles.insert(entry) } else { obstacles.remove(&entry) };
+    }
+
+    /// A heartbeat has arrived. It echoes the one that this node sent at `echoed`.
+    pub fn on_heartbeat(
+        &mut self,
+        from: NodeId,
+        echoed: Option<Moment>,
+        said: Option<NodeCondition>,
+    ) {
+        if let Some(peer) = self.peers.get_mut(&from) {
+            (peer.echoed, peer.said) = (peer.echoed.max(echoed), said);
+        }
+    }
+
+    /// Brings everything up to date. Call it each heartbeat interval.
+    pub fn review(&mut self, now: Moment, peers: &[NodeId], disk: DiskCondition) {
+        self.now = now;
+        self.peers.retain(|node, _| peers.contains(node));
+        for node in peers {
+            let peer = self.peers.entry(*node).or_default();
+            peer.is_heard =
+                peer.echoed.is_some_and(|sent| now.since(sent) < self.election_timeout * 3 / 2);
+        }
+        let heard = self.peers.values().filter(|peer| peer.is_heard).count();
+        let is_missing =
+            |peer: &Peer| !peer.is_heard || peer.said.as_ref().is_some_and(|said| said.is_cut_off);
+        self.own.disk = disk;
+        self.own.is_cut_off = 2 * (heard + 1) <= peers.len() + 1;
+        self.own.missing =
+            self.peers.iter().filter(|(_, peer)| is_missing(peer)).map(|(node, _)| *node).collect();
+        let is_reached = |node: &&NodeId| {
+            let mut others = self.peers.values().filter_map(Peer::condition);
+            !self.peers[*node].is_heard && others.any(|other| !other.missing.contains(node))
+        };
+        let broken: Vec<NodeId> = self.own.missing.iter().filter(is_reached).copied().collect();
+        for (node, peer) in &mut self.peers {
+            let links = peer.condition().map(|said| said.links().cmp(&self.own.links()));
+            let is_stalled = peer.condition().is_some_and(|it| it.disk == DiskCondition::Stalled);
+            keep_since(&mut peer.better_linked_since, links == Some(Ordering::Less), now);
+            keep_since(&mut peer.broken_since, broken.contains(node), now);
+            if links == Some(Ordering::Greater) || is_stalled && disk != DiskCondition::Stalled {
+                peer.worse_at = Some(now);
+            }
+        }
+    }
+
+    fn of(&self, node: NodeId) -> Option<&NodeCondition> {
+        if node == self.node { Some(&self.own) } else { self.peers.get(&node)?.condition() }
+    }
+
+    fn has_lasted(&self, since: Option<Moment>) -> bool {
+        since.is_some_and(|since| self.now.since(since) >= self.election_timeout)
+    }
+
+    /// False if [`Self::does_better`] holds for no peer and kind.
+    pub fn may_be_outdone(&self) -> bool {
+        self.own.disk == DiskCondition::Stalled
+            || !self.own.obstacles.is_empty()
+            || self.peers.values().any(|peer| peer.better_linked_since.is_some())
+    }
+
+    /// Whether `node` should lead a group of `kind` in this node's place. The first difference decides, so that leadership
+    /// never goes in a circle: the listener, the disk, the links, free space.
+    pub fn does_better(&self, node: NodeId, kind: &str) -> bool {
+        let Some(peer) = self.peers.get(&node).filter(|_| self.could_lead(node, kind)) else {
+            return false;
+        };
+        let (own, Some(other)) = (&self.own, peer.condition()) else { return false };
+        if own.has(kind, Obstacle::NoListener) {
+            return !Mutation::ObstaclesIgnored.is_on();
+        }
+        match (own.disk, other.links().cmp(&own.links())) {
+            (DiskCondition::Stalled, _) => true,
+            (DiskCondition::Slow, _) | (_, Ordering::Greater) => false,
+            (_, Ordering::Less) => {
+                self.has_lasted(peer.better_linked_since) && !Mutation::BrokenLinksIgnored.is_on()
+            }
+            (_, Ordering::Equal) => own.lacks_space(kind) && !other.lacks_space(kind),
+        }
+    }
+
+    /// Whether `node` says that its disks are sound, and has a listener for `kind`.
+    pub fn could_lead(&self, node: NodeId, kind: &str) -> bool {
+        self.of(node).is_some_and(|it| {
+            it.disk == DiskCondition::Sound && !it.has(kind, Obstacle::NoListener)
+        })
+    }
+
+    /// Whether `node` would keep the leadership of a group of `kind`, and has done no worse than this node for `steady_for`.
+    pub fn would_keep_leading(&self, node: NodeId, kind: &str, steady_for: Duration) -> bool {
+        let Some(peer) = self.peers.get(&node) else { return true };
+        let is_only_there = |has: fn(&NodeCondition, &str) -> bool| {
+            peer.condition().is_some_and(|it| has(it, kind)) && !has(&self.own, kind)
+        };
+        let is_steady = peer.worse_at.is_none_or(|at| self.now.since(at) > steady_for);
+        Mutation::UnfitLeaderPreferred.is_on()
+            || is_steady
+                && !is_only_there(NodeCondition::lacks_space)
+                && !is_only_there(|it, kind| it.has(kind, Obstacle::NoListener))
+    }
+
+    /// Whether this node's disk is stalled, and that of one of `nodes` is sound.
+    pub fn is_stalled_beside(&self, mut nodes: impl Iterator<Item = NodeId>) -> bool {
+        self.own.disk == DiskCondition::Stalled
+            && nodes.any(|node| self.of(node).is_some_and(|it| it.disk == DiskCondition::Sound))
+    }
+
+    /// Whether this node's replica should take no entries: its disk is nearly full, and writes go on without it. Otherwise it
+    /// must take them, since they may free space.
+    pub fn should_fall_behind(&self, led: &Leadership, kind: &str, min_in_sync: usize) -> bool {
+        let has_space = |node: &NodeId| self.of(*node).is_some_and(|it| !it.lacks_space(kind));
+        self.own.has(kind, Obstacle::NoSpace)
+            && led.leader != self.node
+            && led.in_sync().filter(has_space).count() >= needed(led, min_in_sync)
+    }
+
+    /// Why clients cannot write to a group of `kind` that is `led` so; `None` if they can.
+    pub fn outage(
+        &self,
+        led: Option<&Leadership>,
+        kind: &str,
+        min_in_sync: usize,
+    ) -> Option<Outage> {
+        let Some(led) = led else { return Some(Outage::NoLeader) };
+        let (leader, needed) = (led.leader, needed(led, min_in_sync));
+        if self.of(leader).is_some_and(|it| it.has(kind, Obstacle::NoListener)) {
+            return Some(Outage::NoListener { leader });
+        }
+        let voters = || led.replicas.iter().filter(|it| it.is_voter);
+        let lacks_space = |node: &NodeId| self.of(*node).is_some_and(|it| it.lacks_space(kind));
+        let nodes: BTreeSet<NodeId> = voters().map(|it| it.node).filter(lacks_space).collect();
+        // A write waits for a joining voter.
+        let counted =
+            || voters().filter(|it| matches!(it.state, SyncState::InSync | SyncState::Joining));
+        if !nodes.is_empty() && counted().filter(|it| !nodes.contains(&it.node)).count() < needed {
+            return Some(Outage::NoSpace { nodes });
+        }
+        if self.of(leader).is_some_and(|it| it.disk == DiskCondition::Stalled) {
+            return Some(Outage::DiskStalled { leader });
+        }
+        let voters = counted().count();
+        (voters < needed).then_some(Outage::TooFewInSync { voters, needed })
+    }
+
+    /// Those of this node's impairments that its heartbeats show.
+    pub fn impairments(&self) -> Vec<Impairment> {
+        let NodeCondition { disk, is_cut_off, obstacles, .. } = &self.own;
+        let broken = self.peers.iter().filter(|(_, peer)| self.has_lasted(peer.broken_since));
+        let obstacles = obstacles.iter().cloned();
+        (*disk == DiskCondition::Stalled)
+            .then_some(Impairment::DiskStalled)
+            .into_iter()
+            .chain(is_cut_off.then_some(Impairment::CutOff))
+            .chain(broken.map(|(peer, _)| Impairment::BrokenLink { peer: *peer }))
+            .chain(obstacles.map(|(kind, obstacle)| Impairment::Obstacle { kind, obstacle }))
+            .collect()
+    }
+}
+
+impl Peer {
+    fn condition(&self) -> Option<&NodeCondition> {
+        self.said.as_ref().filter(|_| self.is_heard)
+    }
+}
+
+/// The voters that a write needs.
+fn needed(led: &Leadership, min_in_sync: usize) -> usize {
+    min_in_sync.max(led.replicas.iter().filter(|it| it.is_voter).count() / 2 + 1)
+}
+
+fn keep_since(since: &mut Option<Moment>, is_so: bool, now: Moment) {
+    *since = is_so.then(|| since.unwrap_or(now));
+}
+
+impl Impairment {
+    /// The names of all kinds, as [`Self::as_str`] gives them.
+    pub const NAMES: &[&str] = &[
+        "disk_stalled",
+        "cut_off",
+        "broken_link",
+        "wrong_clock",
+        "stuck_replicas",
+        "low_space",
+        "no_listener",
+    ];
+
+    /// Its name in metrics.
+    pub const fn as_str(&self) -> &'static str {
+        match self {
+            Self::DiskStalled => "disk_stalled",
+            Self::CutOff => "cut_off",
+            Self::BrokenLink { .. } => "broken_link",
+            Self::WrongClock { .. } => "wrong_clock",
+            Self::StuckReplicas { .. } => "stuck_replicas",
+            Self::Obstacle { obstacle: Obstacle::NoListener, .. } => "no_listener",
+            Self::Obstacle { .. } => "low_space",
+        }
+    }
+
+    /// [`Self::WrongClock`], for the runtime's other crates.
+    #[doc(hidden)]
+    pub const fn wrong_clock(offset_ms: i64) -> Self {
+        Self::WrongClock { offset_ms }
+    }
+
+    /// [`Self::StuckReplicas`], for the same.
+    #[doc(hidden)]
+    pub const fn stuck_replicas(count: usize) -> Self {
+        Self::StuckReplicas { count }
+    }
+}
+
+impl fmt::Display for Impairment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DiskStalled => f.write_str("a disk of this node is stalled or full"),
+            Self::CutOff => f.write_str("this node reaches no majority of the nodes"),
+            Self::BrokenLink { peer } => {
+                write!(f, "this node does not reach node {peer}, although others do")
+            }
+            Self::WrongClock { offset_ms } => {
+                let side = if *offset_ms < 0 { "behind" } else { "ahead" };
+                write!(f, "the clock of this node is {} s {side}", offset_ms.unsigned_abs() / 1_000)
+            }
+            Self::StuckReplicas { count } => {
+                write!(f, "replicas here apply nothing, although others do: {count}")
+            }
+            Self::Obstacle { kind, obstacle } => match obstacle {
+                Obstacle::LowSpace => write!(f, "the disk is too full for new data of {kind:?}"),
+                Obstacle::NoSpace => write!(f, "replicas of {kind:?} fall behind to save space"),
+                Obstacle::NoListener => write!(f, "this node has no listener for {kind:?}"),
+            },
+        }
+    }
+}
+
+impl Outage {
+    /// Whether linearizable reads go on. Of [`Self::DiskStalled`] that is not known.
+    pub fn allows_reads(&self) -> bool {
+        matches!(self, Self::TooFewInSync { .. } | Self::NoSpace { .. })
+    }
+}
+
+impl fmt::Display for Outage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoLeader => f.write_str("it has no leader"),
+            Self::NoListener { leader } => {
+                write!(f, "its leader, node {leader}, has no listener for its clients")
+            }
+            Self::DiskStalled { leader } => {
+                write!(f, "the disk of its leader, node {leader}, is stalled or full")
+            }
+            Self::TooFewInSync { voters, needed } => {
+                write!(f, "a write needs {needed} voters in sync, and it has {voters}")
+            }
+            Self::NoSpace { nodes } => {
+                let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+                write!(
+                    f,
+                    "too few of its voters have space, as these nodes have full disks: {}",
+                    nodes.join(",")
+                )
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,161 @@
+//! Goal: a node is outdone only by one that lacks its fault. Method: tables that exchange heartbeats over chosen links.
+
+use super::*;
+use crate::cluster::leadership::ReplicaSync;
+use crate::ids::Term;
+
+const KIND: &str = "log";
+
+struct Nodes {
+    tables: Vec<Conditions>,
+    disks: Vec<DiskCondition>,
+    /// Heartbeats from the first to the second are lost.
+    lost: Vec<(u64, u64)>,
+    now: Moment,
+}
+
+fn id(node: u64) -> NodeId {
+    NodeId::new(node)
+}
+
+impl Nodes {
+    fn new(count: u64) -> Self {
+        let table = |node| {
+            let mut table = Conditions::default();
+            table.begin(id(node), Duration::from_secs(1));
+            table
+        };
+        let (tables, disks) = (1..=count).map(|node| (table(node), DiskCondition::Sound)).unzip();
+        let mut nodes = Self { tables, disks, lost: Vec::new(), now: Moment::START };
+        nodes.pass(2_000);
+        nodes
+    }
+
+    fn at(&mut self, node: u64) -> &mut Conditions {
+        &mut self.tables[node as usize - 1]
+    }
+
+    fn pass(&mut self, millis: u64) {
+        let all = 1..=self.tables.len() as u64;
+        for _ in 0..millis / 100 {
+            self.now = self.now.after(Duration::from_millis(100));
+            for from in all.clone() {
+                let peers: Vec<_> = all.clone().filter(|it| *it != from).map(id).collect();
+                let (now, disk) = (self.now, self.disks[from as usize - 1]);
+                self.at(from).review(now, &peers, disk);
+                let said = self.at(from).own().clone();
+                for to in peers.iter().map(|peer| peer.get()) {
+                    let echoed = (!self.lost.contains(&(to, from))).then_some(now);
+                    if !self.lost.contains(&(from, to)) {
+                        self.at(to).on_heartbeat(id(from), echoed, Some(said.clone()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Each node with each that does better.
+    fn outdone(&self) -> Vec<(u64, u64)> {
+        let all = || 1..=self.tables.len() as u64;
+        let pairs = all().flat_map(|node| all().map(move |other| (node, other)));
+        pairs
+            .filter(|(node, other)| self.tables[*node as usize - 1].does_better(id(*other), KIND))
+            .collect()
+    }
+}
+
+fn led_by(leader: u64, states: [SyncState; 3]) -> Leadership {
+    let replica = |(node, state)| ReplicaSync { node: id(node), is_voter: true, state };
+    let replicas = (1..).zip(states).map(replica).collect();
+    Leadership { leader: id(leader), term: Term::new(1), replicas }
+}
+
+#[test]
+fn both_ends_of_a_broken_link_yield_to_the_node_that_reaches_both() {
+    for lost in [vec![(1, 2), (2, 1)], vec![(1, 2)]] {
+        let mut nodes = Nodes::new(3);
+        nodes.lost = lost;
+        nodes.pass(2_000);
+        assert_eq!(nodes.outdone(), [], "it has not lasted yet");
+        nodes.pass(1_000);
+        assert_eq!(nodes.outdone(), [(1, 3), (2, 3)]);
+        assert_eq!(nodes.at(1).impairments(), [Impairment::BrokenLink { peer: id(2) }]);
+        let steady = Duration::from_secs(5);
+        nodes.lost.clear();
+        nodes.pass(4_000);
+        assert!(nodes.outdone().is_empty() && !nodes.at(3).would_keep_leading(id(1), KIND, steady));
+        nodes.pass(2_000);
+        assert!(nodes.at(3).would_keep_leading(id(1), KIND, steady));
+    }
+}
+
+#[test]
+fn nobody_yields_for_a_node_that_is_dead_or_reaches_few() {
+    for reached in [None, Some(2)] {
+        let mut nodes = Nodes::new(5);
+        let others = (2..=5).filter(|other| Some(*other) != reached);
+        nodes.lost = others.flat_map(|other| [(1, other), (other, 1)]).collect();
+        nodes.pass(5_000);
+        assert_eq!(nodes.outdone(), Vec::from_iter(reached.map(|node| (1, node))));
+        assert_eq!(nodes.at(1).impairments()[0], Impairment::CutOff);
+        assert_eq!(nodes.at(3).impairments(), []);
+    }
+}
+
+#[test]
+fn a_stalled_disk_yields_only_to_a_sound_one() {
+    use DiskCondition::*;
+    let mut nodes = Nodes::new(3);
+    for (disks, outdone) in [
+        ([Stalled, Slow, Sound], &[(1, 3)][..]),
+        ([Stalled, Slow, Stalled], &[]),
+        ([Slow, Sound, Sound], &[]),
+    ] {
+        nodes.disks = disks.into();
+        nodes.pass(200);
+        assert_eq!(nodes.outdone(), outdone, "{disks:?}");
+    }
+}
+
+#[test]
+fn a_listener_counts_before_free_space_and_only_for_its_kind() {
+    let mut nodes = Nodes::new(3);
+    nodes.at(1).set_obstacle(KIND, Obstacle::NoListener, true);
+    nodes.at(2).set_obstacle(KIND, Obstacle::LowSpace, true);
+    nodes.at(3).set_obstacle("other", Obstacle::NoListener, true);
+    nodes.pass(200);
+    assert_eq!(nodes.outdone(), [(1, 2), (1, 3), (2, 3)]);
+    let keeps = [1, 2].map(|node| nodes.at(3).would_keep_leading(id(node), KIND, Duration::ZERO));
+    assert_eq!(keeps, [false; 2]);
+    let led = led_by(1, [SyncState::InSync; 3]);
+    assert_eq!(nodes.at(3).outage(Some(&led), KIND, 2), Some(Outage::NoListener { leader: id(1) }));
+}
+
+#[test]
+fn a_full_replica_falls_behind_only_while_writes_go_on_without_it() {
+    use SyncState::*;
+    let (mut nodes, led) = (Nodes::new(3), led_by(1, [InSync; 3]));
+    nodes.at(3).set_obstacle(KIND, Obstacle::NoSpace, true);
+    nodes.pass(200);
+    let full = nodes.at(3);
+    assert!(full.should_fall_behind(&led, KIND, 2) && full.outage(Some(&led), KIND, 2).is_none());
+    assert!(!full.should_fall_behind(&led, KIND, 3));
+    assert!(!full.should_fall_behind(&led_by(1, [InSync, Unreachable, CatchingUp]), KIND, 2));
+    nodes.at(2).set_obstacle(KIND, Obstacle::LowSpace, true);
+    nodes.pass(200);
+    assert!(!nodes.at(3).should_fall_behind(&led, KIND, 2), "retention needs a quorum");
+    let outage = Outage::NoSpace { nodes: [id(2), id(3)].into() };
+    assert_eq!(nodes.at(1).outage(Some(&led), KIND, 2), Some(outage));
+}
+
+#[test]
+fn a_write_needs_a_leader_a_majority_and_the_minimum() {
+    use SyncState::*;
+    let nodes = Nodes::new(3);
+    let outage = |states, minimum| nodes.tables[1].outage(Some(&led_by(1, states)), "", minimum);
+    assert_eq!(nodes.tables[1].outage(None, "", 0), Some(Outage::NoLeader));
+    assert_eq!(outage([InSync, Joining, Unreachable], 2), None);
+    let too_few = |voters, needed| Some(Outage::TooFewInSync { voters, needed });
+    assert_eq!(outage([InSync, InSync, CatchingUp], 3), too_few(2, 3));
+    assert_eq!(outage([InSync, Unreachable, Unreachable], 0), too_few(1, 2));
+}

@@ -1,0 +1,55 @@
+//! Fitness: how well this node can serve, and whether each group's clients can write.
+
+use polyraft_actors::node::node_parts::NodeParts;
+use polyraft_core::cluster::fitness::{Impairment, Obstacle, Outage};
+use polyraft_core::ids::GroupId;
+
+use crate::node::Node;
+
+impl Node {
+    /// How well this node can serve. A node that does worse than another gives up its leaderships by itself.
+    ///
+    /// # Examples
+    /// ```
+    /// # fn run(node: polyraft::Node) {
+    /// for impairment in node.fitness().impairments() {
+    ///     eprintln!("{impairment}");
+    /// }
+    /// # }
+    /// ```
+    pub fn fitness(&self) -> Fitness<'_> {
+        Fitness { parts: self.parts() }
+    }
+}
+
+/// What node heartbeats tell of the nodes' disks, links and clocks. Made by [`Node::fitness`]. No call waits.
+#[derive(Clone, Copy)]
+pub struct Fitness<'a> {
+    parts: &'a NodeParts,
+}
+
+impl Fitness<'_> {
+    /// Why this node serves worse than it should; empty if it is sound. A service whose clients choose their nodes should send
+    /// them elsewhere after [`Impairment::CutOff`] or [`Impairment::BrokenLink`]: this node may not know the leaders.
+    pub fn impairments(self) -> Vec<Impairment> {
+        self.parts.directory.fitness.impairments()
+    }
+
+    /// Tells all nodes that the partitions of topics of `kind` meet an obstacle here, or no longer. Leaders then move to voters
+    /// without it. It lasts until the node stops.
+    pub fn set_obstacle(self, kind: &str, obstacle: Obstacle, is_present: bool) {
+        self.parts.directory.fitness.conditions().set_obstacle(kind, obstacle, is_present);
+    }
+
+    /// Why a group's clients cannot write, as its leader and the nodes last reported it here; `None` if they can. A group that
+    /// this node does not know has [`Outage::NoLeader`].
+    pub fn outage(self, group: GroupId) -> Option<Outage> {
+        self.parts.outage(group)
+    }
+
+    /// The wall time in milliseconds since the Unix epoch: this node's, or that of most nodes if it differs by more than 5 s.
+    /// Use it for whatever deletes by age. A step that no other node can confirm counts after ten minutes.
+    pub fn time_ms(self) -> u64 {
+        self.parts.time_ms()
+    }
+}
