@@ -30,7 +30,6 @@ mod service;
 mod settings;
 mod topic_settings;
 mod user_routes;
-mod wall_clock;
 
 pub use cluster::{GROUPS_KIND, PARTITION_KIND};
 pub use service::{KafkaPort, services};

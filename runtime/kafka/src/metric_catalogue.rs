@@ -24,8 +24,8 @@ pub(crate) const ERRORS: [&str; 9] = [
     "sequence",
     "other",
 ];
-pub(crate) const CLOSE_REASONS: [&str; 4] =
-    ["malformed", "oversized", "unauthenticated", "stalled"];
+pub(crate) const CLOSE_REASONS: [&str; 6] =
+    ["malformed", "oversized", "unauthenticated", "stalled", "order", "redirected"];
 
 const API: Label = label("api", &APIS);
 const DATA_API: Label = label("api", &["Produce", "Fetch"]);
@@ -43,7 +43,7 @@ table! {
     Gauge "polyraft_kafka_consumer_lag_max_records" Count [] None "consumer groups"
         => "Records that the consumer group furthest behind has not committed, among those with members that are coordinated here.";
     Gauge "polyraft_kafka_disk_full" Count [] None "a disk that takes no records"
-        => "1 while this node's disk is too full for records: the partitions with a replica here refuse producers.";
+        => "1 while this node's disk is too full for records: partitions without enough other voters refuse producers.";
     Counter "polyraft_kafka_errors_total" Count [DATA_API, ERROR] None "a Kafka client that misbehaves"
         => "Partitions of Produce and Fetch requests that were answered with an error.";
     Counter "polyraft_kafka_fetched_bytes_total" Bytes [] None "Kafka's clients"

@@ -28,6 +28,10 @@ pub enum CloseReason {
     Oversized,
     Unauthenticated,
     Stalled,
+    /// Its next batch would overtake one that was refused.
+    Order,
+    /// Another node may know more.
+    Redirected,
 }
 
 impl Meters {

@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cluster::Cluster;
 use crate::partition::{Tail, Tails, Trim};
 use crate::topic_settings::TopicSettings;
-use crate::wall_clock::now_ms;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval is a multiple with more replicas than this, or the sweeps would be a tenth of an idle node's work.
@@ -69,7 +68,8 @@ impl Retention {
         for tail in tails {
             let summary = tail.summary();
             bytes += summary.bytes;
-            let trim = trims.entry(tail.topic).or_insert_with(|| trim_of(&registry, &tail));
+            let trim =
+                trims.entry(tail.topic).or_insert_with(|| trim_of(&self.cluster, &registry, &tail));
             let Some(oldest) = trim.and_then(|trim| summary.due(&trim)) else { continue };
             let known = earlier.get(&tail.group).filter(|(base, _)| *base == oldest.base);
             self.due.insert(tail.group, known.copied().unwrap_or((oldest.base, Instant::now())));
@@ -92,7 +92,8 @@ impl Retention {
     }
 
     fn propose(&mut self, registry: &Registry, group: GroupHandle, tail: &Tail) {
-        let Some(trim) = trim_of(registry, tail).filter(|it| tail.summary().due(it).is_some())
+        let Some(trim) =
+            trim_of(&self.cluster, registry, tail).filter(|it| tail.summary().due(it).is_some())
         else {
             return;
         };
@@ -109,6 +110,6 @@ impl Retention {
     }
 }
 
-fn trim_of(registry: &Registry, tail: &Tail) -> Option<Trim> {
-    Some(Trim::of(&TopicSettings::of(registry.topic_by_id(tail.topic)?), now_ms()))
+fn trim_of(cluster: &Cluster, registry: &Registry, tail: &Tail) -> Option<Trim> {
+    Some(Trim::of(&TopicSettings::of(registry.topic_by_id(tail.topic)?), cluster.now_ms()))
 }

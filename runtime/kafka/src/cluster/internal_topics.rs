@@ -11,8 +11,8 @@ use super::{CLUSTER_KIND, CLUSTER_VERSION, Cluster, GROUPS_KIND, Shared, Unavail
 const READY_MAX: Duration = Duration::from_secs(10);
 /// Longest that the first client waits for the addresses of the other nodes.
 const ADDRESSES_MAX: Duration = Duration::from_secs(2);
-/// Between two looks at the cluster version.
-const VERSION_POLL: Duration = Duration::from_millis(50);
+/// Between two looks at the cluster version, or for a topic.
+const REGISTRY_POLL: Duration = Duration::from_millis(50);
 
 struct Internal {
     name: &'static str,
@@ -93,7 +93,15 @@ impl Cluster {
         if let Some(topic) = self.existing(internal) {
             return Ok(topic);
         }
-        timeout(READY_MAX, self.create(internal)).await.unwrap_or_else(|_| {
+        // After a restart the topic exists, and this node reads of it while a question to the registry is still unanswered.
+        let found = async {
+            tokio::select! {
+                biased;
+                created = self.create(internal) => created,
+                topic = self.await_existing(internal) => Ok(topic),
+            }
+        };
+        timeout(READY_MAX, found).await.unwrap_or_else(|_| {
             Err(Unavailable(match self.node.cluster_version() {
                 CLUSTER_VERSION.. => "no quorum of the registry has answered".to_owned(),
                 version => {
@@ -103,12 +111,21 @@ impl Cluster {
         })
     }
 
+    async fn await_existing(&self, internal: &Internal) -> Topic {
+        loop {
+            sleep(REGISTRY_POLL).await;
+            if let Some(topic) = self.existing(internal) {
+                return topic;
+            }
+        }
+    }
+
     async fn create(&self, internal: &Internal) -> Result<Topic, Unavailable> {
         let _alone = self.creating.lock().await;
         while self.existing(internal).is_none() {
             let registry = self.node.read_metadata().await.map_err(Unavailable::of)?;
             if registry.version() < CLUSTER_VERSION {
-                sleep(VERSION_POLL).await;
+                sleep(REGISTRY_POLL).await;
                 continue;
             }
             if registry.topic(internal.name).is_some() {

@@ -36,7 +36,7 @@ fn mismatches(brokers: &BTreeMap<u64, BrokerRow>) -> Vec<String> {
     let has_sasl = brokers.values().any(|row| row.sasl);
     for (node, BrokerRow { host, port, sasl, .. }) in brokers {
         if host.is_empty() {
-            found.push(format!("node {node} has no [server.kafka]: Kafka's clients cannot reach the partitions that it leads"));
+            found.push(format!("node {node} has no [server.kafka]: Kafka's clients cannot reach the partitions that only it can lead"));
             continue;
         }
         if has_sasl && !sasl {

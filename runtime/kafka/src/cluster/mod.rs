@@ -14,18 +14,22 @@ mod machine;
 mod mismatches;
 #[cfg(test)]
 pub mod testing;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyraft::{GroupHandle, Node, NodeId, Response, Role, Term, with_causes};
-use prost::Message;
+use polyraft::{
+    GroupHandle, Impairment, Node, NodeId, Obstacle, Response, Role, Term, with_causes,
+};
 use tokio::sync::{Mutex, watch};
 
 pub use self::machine::ClusterMachine;
-use self::machine::{BrokerRow, Command, PRODUCER_IDS, Rows, SwapUser};
+use self::machine::{BrokerRow, Command, PRODUCER_IDS, SwapUser};
+use self::users::ConfirmedUsers;
+pub use self::users::Users;
 use crate::settings::KafkaSettings;
 
 /// The kind of users' topics. Topics of other kinds are invisible to Kafka's clients.
@@ -64,7 +68,7 @@ impl Unavailable {
 struct Shared {
     is_read: bool,
     brokers: BTreeMap<u64, BrokerRow>,
-    users: Arc<BTreeMap<String, Bytes>>,
+    users: Users,
     users_version: u64,
 }
 
@@ -76,6 +80,7 @@ pub struct Cluster {
     pub settings: KafkaSettings,
     own: watch::Sender<BrokerRow>,
     shared: watch::Sender<Shared>,
+    confirmed_users: ConfirmedUsers,
     /// Held while an internal topic is created.
     creating: Mutex<()>,
     producer_ids: Mutex<Range<u64>>,
@@ -103,8 +108,8 @@ impl Cluster {
             is_full: false,
             sasl: settings.sasl,
         });
-        let (shared, creating, producer_ids) = Default::default();
-        Arc::new(Self { node, settings, own, shared, creating, producer_ids })
+        let (shared, confirmed_users, creating, producer_ids) = Default::default();
+        Arc::new(Self { node, settings, own, shared, confirmed_users, creating, producer_ids })
     }
 
     /// Kafka's cluster id: the cluster's name.
@@ -117,14 +122,32 @@ impl Cluster {
         self.node.id().get() as i32
     }
 
-    /// The brokers that this node has a link to, and itself, by id. A node that is cut off from most names all, or its clients would
-    /// forget the others.
+    /// The brokers that this node or one of its peers reaches, by id. A node that is cut off from most names all, or its clients
+    /// would forget the others.
     pub fn brokers(&self) -> Vec<Broker> {
         let (mut nodes, members) = (self.live_nodes(), self.members());
         if 2 * nodes.len() <= members.len() {
             nodes.extend(members);
         }
+        for impairment in self.node.fitness().impairments() {
+            if let Impairment::BrokenLink { peer, .. } = impairment {
+                nodes.insert(peer);
+            }
+        }
         nodes.into_iter().filter_map(|node| self.broker(node)).collect()
+    }
+
+    /// Whether another node may know of leaders that this one does not.
+    pub fn lacks_links(&self) -> bool {
+        let impairments = self.node.fitness().impairments();
+        impairments
+            .iter()
+            .any(|it| matches!(it, Impairment::CutOff | Impairment::BrokenLink { .. }))
+    }
+
+    /// The time for records and retention, in milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> u64 {
+        self.node.fitness().time_ms()
     }
 
     fn members(&self) -> BTreeSet<NodeId> {
@@ -170,6 +193,7 @@ impl Cluster {
 
     /// Tells all nodes whether this one's disk takes records.
     pub fn set_full(&self, is_full: bool) {
+        self.node.fitness().set_obstacle(PARTITION_KIND, Obstacle::LowSpace, is_full);
         self.own.send_if_modified(|own| std::mem::replace(&mut own.is_full, is_full) != is_full);
     }
 
@@ -183,25 +207,6 @@ impl Cluster {
         }
         full.extend(self.own.borrow().is_full.then(|| self.node.id()));
         full
-    }
-
-    /// The encoded users by name, as this node has read them last.
-    pub fn users(&self) -> Arc<BTreeMap<String, Bytes>> {
-        self.shared.borrow().users.clone()
-    }
-
-    /// The same with every change that was acknowledged before the call.
-    ///
-    /// # Errors
-    /// No quorum answers.
-    pub async fn read_users(&self) -> Result<Arc<BTreeMap<String, Bytes>>, Unavailable> {
-        let (version, users) = {
-            let shared = self.shared.borrow();
-            (shared.users_version, shared.users.clone())
-        };
-        let rows = self.shared_group().await?.read(version.to_be_bytes().to_vec()).await;
-        let rows = Rows::decode(rows.map_err(Unavailable::of)?).map_err(Unavailable::of)?;
-        Ok(if rows.users_version == version { users } else { Arc::new(rows.users) })
     }
 
     /// Replaces, adds or removes a user. False if it is no longer `old`.

@@ -2,7 +2,6 @@
 //!
 //! Promise: before its sign-in a client gets only ApiVersions and the SASL calls.
 
-use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,11 +9,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use polyraft_service::listener::Connection;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::frames::Frame;
+use super::redirect::{self, Lookup};
 use super::{End, Pending, Reply, Server};
 use crate::admin;
+use crate::cluster::{Unavailable, Users};
+use crate::log::order::ProduceOrder;
 use crate::metrics::{CloseReason, METERS};
 use crate::protocol::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use crate::protocol::fetch::FetchRequest;
@@ -29,18 +31,14 @@ use crate::security::{Caller, Session};
 
 /// Delays the answer to a wrong password.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
-/// Longest that a sign-in waits for a quorum. Then it uses the users that this node has.
-const USERS_WAIT_MAX: Duration = Duration::from_secs(2);
-
-type Users = Arc<BTreeMap<String, Bytes>>;
 
 /// One connection's.
 pub struct Dispatcher {
     server: Arc<Server>,
     /// `None` only while a blocking thread has it.
     session: Option<Session>,
-    /// Those of a sign-in, until this node's copy has changed too.
-    fresh_users: Option<(Users, Users)>,
+    order: ProduceOrder,
+    opened: Instant,
     stop: watch::Receiver<bool>,
 }
 
@@ -68,7 +66,7 @@ impl Call {
         METERS.count_request(self.key, self.began.elapsed());
         Reply {
             chunks: encode_response::<R>(response, self.version, self.correlation_id),
-            _memory: None,
+            ..Reply::default()
         }
     }
 
@@ -82,6 +80,23 @@ impl Call {
         self.frame.memory.take_if(|_| matches!(R::KEY, ApiKey::JoinGroup | ApiKey::SyncGroup));
         Ok(Box::pin(async move { Ok(self.reply::<R>(&response.await)) }))
     }
+
+    /// The same for a lookup, after which a connection that was `opened` then may end.
+    fn lookup<R: Request<Response: Lookup>, F>(
+        mut self,
+        (server, opened): (Arc<Server>, Instant),
+        handler: impl FnOnce(R) -> F,
+    ) -> Result<Pending, End>
+    where
+        F: Future<Output = R::Response> + Send + 'static,
+    {
+        let response = handler(self.request()?);
+        Ok(Box::pin(async move {
+            let response = response.await;
+            let end = redirect::after(&server.logs.cluster, &response, opened);
+            Ok(Reply { end, ..self.reply::<R>(&response) })
+        }))
+    }
 }
 
 fn now(reply: Reply) -> Result<Pending, End> {
@@ -90,6 +105,11 @@ fn now(reply: Reply) -> Result<Pending, End> {
 
 fn unauthenticated(why: impl Into<String>) -> End {
     End::Because(CloseReason::Unauthenticated, why.into())
+}
+
+/// Clients try another broker when their connection ends, so that is the answer while this one knows too little.
+fn cannot_serve(error: Unavailable) -> End {
+    End::Because(CloseReason::Stalled, format!("this node cannot serve yet: {error}"))
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {
@@ -103,7 +123,8 @@ impl Dispatcher {
             true => Session::new(connection.peer, connection.is_tls, certified),
             false => Session::open(connection.peer),
         };
-        Self { server, session: Some(session), fresh_users: None, stop: connection.stop.clone() }
+        let (order, opened) = (ProduceOrder::default(), Instant::now());
+        Self { server, session: Some(session), order, opened, stop: connection.stop.clone() }
     }
 
     pub fn is_authenticated(&self) -> bool {
@@ -114,8 +135,12 @@ impl Dispatcher {
         stopped(self.stop.clone())
     }
 
-    /// Fails after a sign-in that has failed.
-    pub fn check_sign_in(&self) -> Result<(), End> {
+    /// Fails after a sign-in that has failed, and once a batch would overtake a refused one.
+    pub fn check_end(&self) -> Result<(), End> {
+        if self.order.must_end() {
+            let why = "its batches follow one that was refused, and must be sent again in order";
+            return Err(End::Because(CloseReason::Order, why.into()));
+        }
         match self.session.as_ref().is_none_or(Session::has_failed) {
             true => Err(unauthenticated("its sign-in has failed")),
             false => Ok(()),
@@ -128,7 +153,7 @@ impl Dispatcher {
                 self.sign_in(move |session, users| session.raw_token(users, frame.bytes)).await?;
             let token = token.ok_or_else(|| unauthenticated("its sign-in has failed"))?;
             let length = Bytes::copy_from_slice(&(token.len() as u32).to_be_bytes());
-            return now(Reply { chunks: vec![length, token], _memory: None });
+            return now(Reply { chunks: vec![length, token], ..Reply::default() });
         }
         let RequestHeader { api_key, version, correlation_id, client_id } =
             decode_header(&mut frame.bytes)?;
@@ -154,7 +179,7 @@ impl Dispatcher {
                 match key {
                     ApiKey::Produce => self.produce(call, &caller).await,
                     ApiKey::Fetch => self.fetch(call, caller),
-                    _ => handle(self.server.clone(), call, caller),
+                    _ => handle(self.server.clone(), call, caller, self.opened),
                 }
             }
         }
@@ -164,14 +189,6 @@ impl Dispatcher {
         self.session.as_mut().ok_or(End::Quietly)
     }
 
-    /// Clients try another broker when their connection ends, so that is the answer while this one knows too little.
-    async fn ready(&self) -> Result<(), End> {
-        let ready = self.server.logs.cluster.ready().await;
-        ready.map_err(|error| {
-            End::Because(CloseReason::Stalled, format!("this node cannot serve yet: {error}"))
-        })
-    }
-
     async fn caller(&mut self, key: ApiKey, client_id: String) -> Result<Caller, End> {
         if !self.is_authenticated() {
             return Err(unauthenticated(format!(
@@ -179,10 +196,12 @@ impl Dispatcher {
                 key.name()
             )));
         }
-        self.ready().await?;
-        let copy = self.server.logs.cluster.users();
-        self.fresh_users.take_if(|(_, replaced)| !Arc::ptr_eq(replaced, &copy));
-        let users = self.fresh_users.as_ref().map_or(copy, |(fresh, _)| fresh.clone());
+        let cluster = &self.server.logs.cluster;
+        cluster.ready().await.map_err(cannot_serve)?;
+        let users = match cluster.settings.sasl {
+            true => cluster.users_for_request().await.map_err(cannot_serve)?,
+            false => Users::default(),
+        };
         let caller = self.session()?.caller(&users, client_id);
         caller.ok_or_else(|| unauthenticated("its user was removed, or has a new password"))
     }
@@ -192,13 +211,10 @@ impl Dispatcher {
         &mut self,
         step: impl FnOnce(&mut Session, &Users) -> T + Send + 'static,
     ) -> Result<T, End> {
-        self.ready().await?;
         let cluster = &self.server.logs.cluster;
+        cluster.ready().await.map_err(cannot_serve)?;
         let turn = self.server.sign_ins.clone().acquire_owned();
-        let copy = cluster.users();
-        let fresh = timeout(USERS_WAIT_MAX, cluster.read_users()).await.ok().and_then(Result::ok);
-        let users = fresh.unwrap_or_else(|| copy.clone());
-        self.fresh_users = (!Arc::ptr_eq(&users, &copy)).then(|| (users.clone(), copy));
+        let users = cluster.users_for_sign_in().await.map_err(cannot_serve)?;
         let (mut session, turn) = (self.session.take().ok_or(End::Quietly)?, turn.await);
         let done =
             tokio::task::spawn_blocking(move || (step(&mut session, &users), session, turn)).await;
@@ -209,10 +225,11 @@ impl Dispatcher {
         Ok(answer)
     }
 
-    async fn produce(&self, mut call: Call, caller: &Caller) -> Result<Pending, End> {
+    async fn produce(&mut self, mut call: Call, caller: &Caller) -> Result<Pending, End> {
         let request: ProduceRequest = call.request()?;
         let is_answered = request.acks != 0;
-        let response = self.server.logs.produce(caller, call.version, request).await;
+        let order = (&mut self.order, call.frame.sent_after);
+        let response = self.server.logs.produce(caller, call.version, request, order).await;
         call.frame.memory = None;
         Ok(Box::pin(async move {
             let response = response.await;
@@ -260,11 +277,20 @@ fn api_versions(mut call: Call) -> Result<Reply, End> {
 }
 
 /// The APIs whose handlers have the same form.
-fn handle(server: Arc<Server>, call: Call, caller: Caller) -> Result<Pending, End> {
+fn handle(
+    server: Arc<Server>,
+    call: Call,
+    caller: Caller,
+    opened: Instant,
+) -> Result<Pending, End> {
     let version = call.version;
     macro_rules! handlers {
-        ($($key:ident => $handler:path, $($context:ident).+;)*) => {
+        (
+            lookups { $($lookup:ident => $finder:path, $($place:ident).+;)* }
+            $($key:ident => $handler:path, $($context:ident).+;)*
+        ) => {
             match call.key {
+                $(ApiKey::$lookup => call.lookup((server.clone(), opened), |it| async move { $finder(&server.$($place).+, &caller, version, it).await }),)*
                 $(ApiKey::$key => call.later(|it| async move { $handler(&server.$($context).+, &caller, version, it).await }),)*
                 ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate | ApiKey::Produce | ApiKey::Fetch => {
                     unreachable!("dispatch serves these")
@@ -275,12 +301,15 @@ fn handle(server: Arc<Server>, call: Call, caller: Caller) -> Result<Pending, En
     use crate::consumers::Coordinators as Groups;
     use crate::log::Logs;
     handlers! {
-        InitProducerId => Logs::init_producer_id, logs;
+        lookups {
+            Metadata => admin::metadata, logs.cluster;
+            FindCoordinator => Groups::find_coordinator, coordinators;
+            InitProducerId => Logs::init_producer_id, logs;
+        }
         ListOffsets => Logs::list_offsets, logs;
         OffsetForLeaderEpoch => Logs::offset_for_leader_epoch, logs;
         DeleteRecords => Logs::delete_records, logs;
         DescribeLogDirs => Logs::describe_log_dirs, logs;
-        FindCoordinator => Groups::find_coordinator, coordinators;
         JoinGroup => Groups::join_group, coordinators;
         SyncGroup => Groups::sync_group, coordinators;
         Heartbeat => Groups::heartbeat, coordinators;
@@ -291,7 +320,6 @@ fn handle(server: Arc<Server>, call: Call, caller: Caller) -> Result<Pending, En
         DescribeGroups => Groups::describe_groups, coordinators;
         DeleteGroups => Groups::delete_groups, coordinators;
         OffsetDelete => Groups::offset_delete, coordinators;
-        Metadata => admin::metadata, logs.cluster;
         DescribeCluster => admin::describe_cluster, logs.cluster;
         CreateTopics => admin::create_topics, logs.cluster;
         DeleteTopics => admin::delete_topics, logs.cluster;

@@ -1,14 +1,19 @@
 //! Frames: the requests of a connection, each after its length.
 //!
-//! Promise: a length is checked before anything is allocated for it. Large requests wait for memory, and only for each other.
+//! Promise: a length is checked before anything is allocated for it. Large requests wait for memory, and only for each other. One
+//! whose sender has stalled loses its memory, and its connection, as soon as another one waits.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, timeout};
 
 use super::End;
 use crate::metrics::CloseReason;
@@ -26,12 +31,21 @@ const IDLE_MAX: Duration = Duration::from_secs(600);
 /// The same before the sign-in; and the time for a request's bytes, with a second more for each [`BYTES_PER_SECOND_MIN`].
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 const BYTES_PER_SECOND_MIN: usize = 256 << 10;
+/// How long a request may hold memory that others wait for while nothing of it arrives, or beyond its time at that rate.
+const CONTENDED_SILENCE_MAX: Duration = Duration::from_millis(500);
 
 /// One permit per byte of the requests that a node is reading or checking.
 #[derive(Clone)]
 pub struct RequestMemory {
-    medium: Arc<Semaphore>,
-    large: Arc<Semaphore>,
+    medium: MemoryPart,
+    large: MemoryPart,
+}
+
+#[derive(Clone)]
+struct MemoryPart {
+    bytes: Arc<Semaphore>,
+    /// Each waiting request holds a clone of the inner one.
+    waiters: Arc<Arc<()>>,
 }
 
 /// The first bytes of a request.
@@ -43,28 +57,54 @@ pub struct Begun {
 pub struct Frame {
     pub bytes: Bytes,
     pub memory: Option<OwnedSemaphorePermit>,
+    /// The connection had nothing to read then.
+    pub sent_after: Instant,
 }
 
 pub struct Frames {
     reader: BufReader<Box<dyn AsyncRead + Send + Unpin>>,
     memory: RequestMemory,
+    /// When the last wait for a request ended.
+    drained: Instant,
 }
 
 impl RequestMemory {
     pub fn new() -> Self {
-        let part = || Arc::new(Semaphore::new(MEMORY_PART_BYTES));
+        let part = || MemoryPart {
+            bytes: Arc::new(Semaphore::new(MEMORY_PART_BYTES)),
+            waiters: Arc::default(),
+        };
         Self { medium: part(), large: part() }
     }
 
-    async fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    /// `None` for a small request.
+    fn part(&self, bytes: usize) -> Option<MemoryPart> {
         let part = if bytes <= MEDIUM_BYTES_MAX { &self.medium } else { &self.large };
-        part.clone().acquire_many_owned(bytes as u32).await.ok()
+        (bytes > SMALL_BYTES_MAX).then(|| part.clone())
+    }
+}
+
+impl MemoryPart {
+    async fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = self.bytes.clone().try_acquire_many_owned(bytes as u32) {
+            return Some(permit);
+        }
+        let _waiting = Arc::clone(&*self.waiters);
+        self.bytes.clone().acquire_many_owned(bytes as u32).await.ok()
+    }
+
+    fn is_contended(&self) -> bool {
+        Arc::strong_count(&*self.waiters) > 1
     }
 }
 
 impl Frames {
     pub fn new(reader: Box<dyn AsyncRead + Send + Unpin>, memory: RequestMemory) -> Self {
-        Self { reader: BufReader::with_capacity(BUFFER_BYTES, reader), memory }
+        Self {
+            reader: BufReader::with_capacity(BUFFER_BYTES, reader),
+            memory,
+            drained: Instant::now(),
+        }
     }
 
     /// Reads the next request up to where it needs memory, so that one which is only announced takes none from others.
@@ -73,40 +113,69 @@ impl Frames {
             true => (IDLE_MAX, REQUEST_BYTES_MAX),
             false => (SILENCE_MAX, SMALL_BYTES_MAX),
         };
-        timeout(idle_max, self.reader.fill_buf()).await.map_err(|_| End::Quietly)??;
+        if !self.has_input().await {
+            timeout(idle_max, self.reader.fill_buf()).await.map_err(|_| End::Quietly)??;
+            self.drained = Instant::now();
+        }
         let length =
             timeout(SILENCE_MAX, self.reader.read_u32()).await.map_err(|_| stalled(4))?? as usize;
         if length > bytes_max {
             return Err(oversized(length, bytes_max));
         }
         let mut bytes = Vec::new();
-        self.read(&mut bytes, length.min(SMALL_BYTES_MAX)).await?;
+        self.read(&mut bytes, length.min(SMALL_BYTES_MAX), None).await?;
         Ok(Begun { bytes, length })
     }
 
     pub async fn finish(&mut self, Begun { mut bytes, length }: Begun) -> Result<Frame, End> {
-        let memory = if length > SMALL_BYTES_MAX { self.memory.take(length).await } else { None };
-        self.read(&mut bytes, length).await?;
-        Ok(Frame { bytes: bytes.into(), memory })
+        let part = self.memory.part(length);
+        let memory = match &part {
+            Some(part) => part.take(length).await,
+            None => None,
+        };
+        self.read(&mut bytes, length, part.as_ref()).await?;
+        Ok(Frame { bytes: bytes.into(), memory, sent_after: self.drained })
     }
 
-    async fn read(&mut self, bytes: &mut Vec<u8>, length: usize) -> Result<(), End> {
+    /// Drops all that the client sends, until it ends the connection.
+    pub async fn discard(&mut self) {
+        let _ = tokio::io::copy_buf(&mut self.reader, &mut tokio::io::sink()).await;
+    }
+
+    /// Whether a read would not wait. A task that has only used up its turn would otherwise seem to wait too.
+    async fn has_input(&mut self) -> bool {
+        let poll =
+            poll_fn(|cx| Poll::Ready(Pin::new(&mut self.reader).poll_fill_buf(cx).is_ready()));
+        unconstrained(poll).await
+    }
+
+    /// Fills `bytes` up to `length`, which may hold memory of a `part`.
+    async fn read(
+        &mut self,
+        bytes: &mut Vec<u8>,
+        length: usize,
+        part: Option<&MemoryPart>,
+    ) -> Result<(), End> {
         bytes.reserve_exact(length - bytes.len());
-        let fill = async {
-            while let missing @ 1.. = length - bytes.len() {
-                let mut rest = bytes.limit(missing);
-                if timeout(SILENCE_MAX, self.reader.read_buf(&mut rest))
-                    .await
-                    .map_err(|_| stalled(length))??
-                    == 0
-                {
-                    return Err(End::Quietly);
-                }
+        let began = Instant::now();
+        let mut heard = began;
+        while let missing @ 1.. = length - bytes.len() {
+            let mut rest = bytes.limit(missing);
+            match timeout(CONTENDED_SILENCE_MAX, self.reader.read_buf(&mut rest)).await {
+                Ok(Ok(0) | Err(_)) => return Err(End::Quietly),
+                Ok(Ok(_)) => heard = Instant::now(),
+                Err(_) => {}
             }
-            Ok(())
-        };
-        let allowed = SILENCE_MAX + Duration::from_secs((length / BYTES_PER_SECOND_MIN) as u64);
-        timeout(allowed, fill).await.map_err(|_| stalled(length))?
+            let is_contended = part.is_some_and(MemoryPart::is_contended);
+            let allowed = if is_contended { CONTENDED_SILENCE_MAX } else { SILENCE_MAX };
+            let earned = Duration::from_millis((1_000 * bytes.len() / BYTES_PER_SECOND_MIN) as u64);
+            if bytes.len() < length
+                && (heard.elapsed() >= allowed || began.elapsed() >= allowed + earned)
+            {
+                return Err(stalled(length));
+            }
+        }
+        Ok(())
     }
 }
 

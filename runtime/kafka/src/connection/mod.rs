@@ -11,6 +11,7 @@
 
 mod dispatch;
 mod frames;
+mod redirect;
 #[cfg(test)]
 mod tests;
 
@@ -37,6 +38,8 @@ use crate::protocol::ApiKey;
 const IN_FLIGHT_MAX: u32 = 64;
 /// Longest that a client may read nothing of a response.
 const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
+/// Longest wait for a client to end a connection that this node has ended to keep the order of its batches.
+const LINGER_MAX: Duration = Duration::from_secs(2);
 /// Of one vectored write.
 const CHUNKS_MAX: usize = 64;
 /// Between two warnings about ended connections.
@@ -65,6 +68,8 @@ enum End {
 struct Reply {
     chunks: Vec<Bytes>,
     _memory: Option<OwnedSemaphorePermit>,
+    /// Why the connection ends after it, if it does.
+    end: Option<End>,
 }
 
 type Pending = Pin<Box<dyn Future<Output = Result<Reply, End>> + Send>>;
@@ -106,16 +111,23 @@ impl Server {
         METERS.connections.increment(1);
         let (_counted, peer) = (Counted, connection.peer);
         let dispatcher = Dispatcher::new(self.clone(), &connection);
-        let frames = Frames::new(connection.reader, self.memory.clone());
+        let mut frames = Frames::new(connection.reader, self.memory.clone());
         let (queue, responses) = mpsc::channel(IN_FLIGHT_MAX as usize);
+        let mut must_linger = false;
         let reading = async {
-            self.report(peer, read_requests(frames, dispatcher, queue).await);
+            let end = read_requests(&mut frames, dispatcher, queue).await;
+            must_linger = matches!(end, End::Because(CloseReason::Order, _));
+            self.report(peer, end);
             std::future::pending().await
         };
         tokio::select! {
             biased;
             () = reading => {}
             end = write_responses(connection.writer, responses) => self.report(peer, end),
+        }
+        // To close with unread requests resets the connection. The client might lose its answers, and send those batches twice.
+        if must_linger {
+            let _ = timeout(LINGER_MAX, frames.discard()).await;
         }
     }
 
@@ -131,7 +143,7 @@ impl Server {
 }
 
 async fn read_requests(
-    mut frames: Frames,
+    frames: &mut Frames,
     mut dispatcher: Dispatcher,
     queue: mpsc::Sender<Queued>,
 ) -> End {
@@ -148,7 +160,7 @@ async fn read_requests(
             let turn = turns.clone().acquire_many_owned(count).await.map_err(|_| End::Quietly)?;
             let pending = dispatcher.dispatch(frames.finish(begun).await?).await?;
             queue.send((pending, turn)).await.map_err(|_| End::Quietly)?;
-            dispatcher.check_sign_in()
+            dispatcher.check_end()
         };
         if let Err(end) = served.await {
             return end;
@@ -161,7 +173,12 @@ async fn write_responses(
     mut responses: mpsc::Receiver<Queued>,
 ) -> End {
     while let Some((pending, _turn)) = responses.recv().await {
-        if let Err(end) = async { write(&mut writer, &mut pending.await?.chunks).await }.await {
+        let written = async {
+            let mut reply = pending.await?;
+            write(&mut writer, &mut reply.chunks).await?;
+            reply.end.take().map_or(Ok(()), Err)
+        };
+        if let Err(end) = written.await {
             return end;
         }
     }

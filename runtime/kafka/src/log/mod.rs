@@ -8,6 +8,7 @@ mod fetch;
 mod inflation;
 mod log_dirs;
 mod offsets;
+pub mod order;
 mod produce;
 
 use std::sync::Arc;

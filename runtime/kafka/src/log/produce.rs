@@ -4,31 +4,31 @@
 //! check each batch → wait for room in its partition → submit    then, beside the connection's next requests: the outcomes
 //! ```
 //!
-//! Promise: one connection's batches for a partition are appended in the order in which they came.
+//! Promise: one connection's batches for a partition are appended in the order in which they came. While one waits for room, the
+//! connection is not read.
+//! Not here: what follows a refusal (`order`).
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{Ack, GroupHandle, NodeId, ProposeError, Topic};
+use polyraft::{Ack, Applied, GroupHandle, Outage, ProposeError, Topic};
 use prost::Message;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
+use super::order::{OpenBatch, ProduceOrder};
 use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
 use crate::metrics::METERS;
-use crate::partition::{IN_FLIGHT_BYTES_MAX, Outcome, Roll, Tail};
+use crate::partition::{IN_FLIGHT_BYTES_MAX, Outcome, Query, Roll, Tail};
 use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::protocol::produce::*;
 use crate::protocol::{ApiKey, ErrorCode};
-use crate::records::{BatchHeader, Invalid, Rules};
+use crate::records::{self, BatchHeader, Invalid, Rules};
 use crate::security::{Caller, Resource, Right};
 use crate::topic_settings::TopicSettings;
-use crate::wall_clock::now_ms;
 
 /// Bytes of the batches that wait for their commit, on a node.
 pub const MEMORY_BYTES: usize = 256 << 20;
-/// Longest that a request waits for room in its partitions. Meanwhile it holds memory that other requests may need.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A batch counts as this many bytes at least among those in flight.
 const CHARGE_MIN: usize = 1 << 10;
 /// Bytes that are checked before other requests get the thread.
@@ -39,7 +39,9 @@ const INFLATED_BYTES_GUESS: usize = 64 << 10;
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
 
 type Appended = Result<PartitionProduceResponse, Invalid>;
-type Submitted = Result<JoinHandle<Appended>, Invalid>;
+type Submitted = Result<JoinHandle<Result<Appended, ProposeError>>, Invalid>;
+/// A partition's index, its batch unless the partition is unknown, and what became of that.
+type Sent = (i32, Option<OpenBatch>, Submitted);
 
 /// What the partitions of one topic in a request have in common.
 struct Target<'a> {
@@ -50,7 +52,6 @@ struct Target<'a> {
     /// The end of its wait for room.
     room_until: Instant,
     deadline: Duration,
-    full_nodes: &'a [NodeId],
 }
 
 fn refusal(code: ErrorCode, message: impl Into<String>) -> Invalid {
@@ -58,28 +59,23 @@ fn refusal(code: ErrorCode, message: impl Into<String>) -> Invalid {
 }
 
 impl Logs {
-    /// Submits the batches of a request. The future that it returns has the response.
+    /// Submits the batches of a request, which was sent after `sent_after`. The future that it returns has the response.
     pub async fn produce(
         &self,
         caller: &Caller,
         version: i16,
         request: ProduceRequest,
+        (order, sent_after): (&mut ProduceOrder, Instant),
     ) -> impl Future<Output = ProduceResponse> + Send + use<> {
-        let (registry, full_nodes) = (self.cluster.node.metadata(), self.cluster.full_nodes());
-        let (refused, mut checked_bytes) = (refusal_of(&request, version), 0);
-        let room_until = Instant::now() + ROOM_WAIT_MAX;
+        let registry = self.cluster.node.metadata();
+        let refused = refusal_of(&request, version);
+        let terms = (request.acks, deadline(request.timeout_ms), Instant::now());
+        let mut checked_bytes = 0;
         let mut topics = Vec::with_capacity(request.topic_data.len());
         for TopicProduceData { name, partition_data } in request.topic_data {
             let found = topic(&registry, &name, caller.may(Right::Write, Resource::Topic(&name)));
             let found = refused.clone().map_or(found.map_err(|code| refusal(code, "")), Err);
-            let target = found.map(|it| {
-                Target::new(
-                    it,
-                    version,
-                    (request.acks, request.timeout_ms, room_until),
-                    &full_nodes,
-                )
-            });
+            let target = found.map(|it| Target::new(it, version, terms, self.cluster.now_ms()));
             let mut partitions = Vec::with_capacity(partition_data.len());
             for PartitionProduceData { index, records } in partition_data {
                 let batch = records.unwrap_or_default();
@@ -87,8 +83,13 @@ impl Logs {
                 checked_bytes +=
                     batch.len().max(if is_compressed { INFLATED_BYTES_GUESS } else { CHARGE_MIN });
                 partitions.push(match &target {
-                    Ok(target) => (index, self.submit(target, index, batch).await),
-                    Err(refused) => (index, Err(refused.clone())),
+                    Ok(target) => {
+                        let open = order.begin(target.topic.id(), index, sent_after);
+                        let submitted = self.submit(target, index, batch, (order, &open)).await;
+                        let submitted = submitted.inspect_err(|refused| open.refuse(refused.code));
+                        (index, Some(open), submitted)
+                    }
+                    Err(refused) => (index, None, Err(refused.clone())),
                 });
                 if checked_bytes > CHECKED_AT_ONCE {
                     checked_bytes = 0;
@@ -100,7 +101,13 @@ impl Logs {
         response(topics, version)
     }
 
-    async fn submit(&self, target: &Target<'_>, index: i32, batch: Bytes) -> Submitted {
+    async fn submit(
+        &self,
+        target: &Target<'_>,
+        index: i32,
+        batch: Bytes,
+        (order, open): (&mut ProduceOrder, &OpenBatch),
+    ) -> Submitted {
         let replica = self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""));
         if !(-1..=1).contains(&target.acks)
             && (0..target.topic.partitions() as i32).contains(&index)
@@ -108,10 +115,15 @@ impl Logs {
             let rule = format!("acks = {}: must be 0, 1 or -1", target.acks);
             return Err(refusal(ErrorCode::INVALID_REQUIRED_ACKS, rule));
         }
-        let Replica { partition, tail, .. } = replica?;
+        let replica = replica?;
+        let (group, tail, epoch) = (&replica.partition.group, replica.tail.clone(), replica.epoch);
         let may_be_first =
-            BatchHeader::parse(&batch).is_some_and(|it| tail.first_batches.arrived(&it));
-        target.admit(&partition.group, batch.len())?;
+            BatchHeader::parse(&batch).is_some_and(|it| tail.first_batches.arrived(&it, epoch));
+        self.admit(target, group, batch.len())?;
+        if !order.admits(open) {
+            let advice = "an earlier batch for this partition was refused: send that again first";
+            return Err(refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER, advice));
+        }
         let (header, batch) = self.inflation.check(batch, &target.rules).await?;
         let charge = batch.len().clamp(CHARGE_MIN, IN_FLIGHT_BYTES_MAX) as u32;
         let room = async {
@@ -125,9 +137,13 @@ impl Logs {
             )
         };
         let room = timeout_at(target.room_until, room).await.map_err(overloaded)?;
-        let command = self.roll(&target.settings, &tail)?.append(&batch, may_be_first);
-        let applied = target.handle(&partition.group).submit_here(command);
+        let (roll, handle) = (self.roll(&target.settings, &tail)?, target.handle(group));
+        let submit = |batch: &[u8]| open.submit(&handle, roll.append(batch, may_be_first));
         let is_log_time = target.settings.log_append_time;
+        let applied = match is_log_time {
+            true => self.submit_stamped(&replica, batch, submit).await?,
+            false => submit(&batch),
+        };
         // A task of its own returns the room even if the client reads no answers.
         Ok(tokio::spawn(async move {
             let applied = applied.await;
@@ -135,10 +151,47 @@ impl Logs {
             if matches!(applied, Err(ProposeError::Overloaded { .. })) {
                 tokio::time::sleep(OVERLOAD_PAUSE).await;
             }
-            let applied =
-                applied.map_err(|error| refusal(code_of_proposal(&error), error.to_string()))?;
-            appended(applied.response.body(), &header, is_log_time, &tail)
+            Ok(appended(&applied?, &header, is_log_time, (&tail, epoch)))
         }))
+    }
+
+    /// Submits a batch with an append time that is not below that of any batch before it.
+    async fn submit_stamped<T>(
+        &self,
+        replica: &Replica,
+        batch: Bytes,
+        submit: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, Invalid> {
+        let tail = &replica.tail;
+        if tail.append_time().epoch != replica.epoch {
+            // The batches of earlier leaders must be applied here first.
+            replica.ask(Query::default()).await.map_err(|code| refusal(code, ""))?;
+        }
+        let applied_ms = tail.summary().active.map_or(0, |active| active.appended_ms);
+        // Held until the batch is queued, so that the log has the order of the times.
+        let mut last = tail.append_time();
+        (last.epoch, last.ms) = (replica.epoch, last.ms.max(applied_ms).max(self.cluster.now_ms()));
+        Ok(submit(&records::with_append_time(batch, last.ms as i64)))
+    }
+
+    fn admit(&self, target: &Target<'_>, group: &GroupHandle, bytes: usize) -> Result<(), Invalid> {
+        let max = target.settings.max_message_bytes;
+        if bytes > max {
+            let rule =
+                format!("a record batch has {bytes} bytes; the topic's max.message.bytes is {max}");
+            return Err(refusal(ErrorCode::MESSAGE_TOO_LARGE, rule));
+        }
+        match self.cluster.node.fitness().outage(group.id()) {
+            Some(Outage::NoSpace { nodes, .. }) => {
+                let node = nodes.first().copied().unwrap_or_default();
+                let rule = format!(
+                    "the disk of broker {node} is full: delete records or topics, or lower their retention"
+                );
+                Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, rule))
+            }
+            // The proposal finds any other outage, and knows more of it.
+            _ => Ok(()),
+        }
     }
 
     /// A segment with known damage gets no further batch, which could share a bad block and be unreadable too.
@@ -187,10 +240,10 @@ impl<'a> Target<'a> {
     fn new(
         topic: &'a Topic,
         version: i16,
-        (acks, timeout_ms, room_until): (i16, i32, Instant),
-        full_nodes: &'a [NodeId],
+        (acks, deadline, began): (i16, Duration, Instant),
+        now_ms: u64,
     ) -> Self {
-        let (settings, now) = (TopicSettings::of(topic), now_ms() as i64);
+        let (settings, now) = (TopicSettings::of(topic), now_ms as i64);
         let rules = Rules {
             produce_version: version,
             timestamps: now.saturating_sub_unsigned(settings.timestamp_before_max_ms)
@@ -198,35 +251,7 @@ impl<'a> Target<'a> {
             log_append_time: settings.log_append_time.then_some(now),
             inflated_bytes_max: 0,
         };
-        Self {
-            topic,
-            settings,
-            rules,
-            acks,
-            room_until,
-            deadline: deadline(timeout_ms),
-            full_nodes,
-        }
-    }
-
-    fn admit(&self, group: &GroupHandle, bytes: usize) -> Result<(), Invalid> {
-        let max = self.settings.max_message_bytes;
-        if bytes > max {
-            let rule =
-                format!("a record batch has {bytes} bytes; the topic's max.message.bytes is {max}");
-            return Err(refusal(ErrorCode::MESSAGE_TOO_LARGE, rule));
-        }
-        let has_replica =
-            |node: &&NodeId| group.status().configuration.replica_on(**node).is_some();
-        match self.full_nodes.iter().find(has_replica) {
-            Some(node) => {
-                let rule = format!(
-                    "the disk of broker {node} is full: delete records or topics, or lower their retention"
-                );
-                Err(refusal(ErrorCode::KAFKA_STORAGE_ERROR, rule))
-            }
-            None => Ok(()),
-        }
+        Self { topic, settings, rules, acks, room_until: began + deadline, deadline }
     }
 
     fn handle(&self, group: &GroupHandle) -> GroupHandle {
@@ -251,11 +276,17 @@ fn refusal_of(request: &ProduceRequest, version: i16) -> Option<Invalid> {
     is_transactional.then(|| refusal(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, rule))
 }
 
-fn appended(answer: &[u8], header: &BatchHeader, is_log_time: bool, tail: &Tail) -> Appended {
+fn appended(
+    applied: &Applied,
+    header: &BatchHeader,
+    is_log_time: bool,
+    (tail, epoch): (&Tail, i32),
+) -> Appended {
+    let answer: &[u8] = applied.response.body();
     let outcome = Outcome::decode(answer)
         .map_err(|_| refusal(ErrorCode::UNKNOWN_SERVER_ERROR, String::from_utf8_lossy(answer)))?;
     if outcome.error == i32::from(ErrorCode::UNKNOWN_PRODUCER_ID.0) {
-        tail.first_batches.refused(header);
+        tail.first_batches.refused(header, epoch);
         let advice =
             "the producer is new here, and its sequence is not 0: send its oldest batch again";
         // Every client retries this code, in order.
@@ -278,17 +309,26 @@ fn appended(answer: &[u8], header: &BatchHeader, is_log_time: bool, tail: &Tail)
     })
 }
 
-async fn response(topics: Vec<(String, Vec<(i32, Submitted)>)>, version: i16) -> ProduceResponse {
+async fn response(topics: Vec<(String, Vec<Sent>)>, version: i16) -> ProduceResponse {
     let mut responses = Vec::with_capacity(topics.len());
+    let mut answered = Vec::new();
     for (name, partitions) in topics {
         let mut partition_responses = Vec::with_capacity(partitions.len());
-        for (index, submitted) in partitions {
+        for (index, open, submitted) in partitions {
+            let failed = |code, message| {
+                open.iter().for_each(|open| open.refuse(code));
+                Err(refusal(code, message))
+            };
             let appended = match submitted {
-                Ok(task) => {
-                    task.await.unwrap_or_else(|_| Err(refusal(ErrorCode::REQUEST_TIMED_OUT, "")))
-                }
+                Ok(task) => match task.await {
+                    Ok(Ok(appended)) => appended,
+                    Ok(Err(error)) => failed(code_of_proposal(&error), error.to_string()),
+                    Err(_) => failed(ErrorCode::REQUEST_TIMED_OUT, String::new()),
+                },
                 Err(refused) => Err(refused),
             };
+            // It counts as answered only with its whole request.
+            answered.extend(open);
             partition_responses.push(PartitionProduceResponse {
                 index,
                 ..appended.unwrap_or_else(|it| failure(it, version))

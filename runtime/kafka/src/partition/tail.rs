@@ -35,7 +35,16 @@ pub struct Tail {
     /// One permit per byte of [`IN_FLIGHT_BYTES_MAX`].
     pub in_flight: Arc<Semaphore>,
     pub first_batches: FirstBatches,
+    append_time: Mutex<AppendTime>,
     applied: Mutex<Applied>,
+}
+
+/// The last time that this node has given a batch under `LogAppendTime`.
+#[derive(Default)]
+pub struct AppendTime {
+    /// The leader epoch in which it did.
+    pub epoch: i32,
+    pub ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -72,8 +81,9 @@ impl Tails {
     /// The tail for a new state machine. It replaces that of the partition's earlier one.
     pub fn open(&self, group: GroupId, topic: TopicId, index: u32) -> Arc<Tail> {
         let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX));
-        let (first_batches, applied) = Default::default();
-        let tail = Arc::new(Tail { group, topic, index, in_flight, first_batches, applied });
+        let (first_batches, append_time, applied) = Default::default();
+        let tail =
+            Arc::new(Tail { group, topic, index, in_flight, first_batches, append_time, applied });
         lock(&self.0).insert((topic, index), Arc::downgrade(&tail));
         tail
     }
@@ -100,6 +110,10 @@ impl Summary {
 impl Tail {
     pub fn summary(&self) -> Summary {
         lock(&self.applied).summary
+    }
+
+    pub fn append_time(&self) -> MutexGuard<'_, AppendTime> {
+        lock(&self.append_time)
     }
 
     /// The log's start and end, and the place of `offset` if that is among the last batches. `waiter` counts all later ones.

@@ -21,4 +21,4 @@ mod validation;
 
 pub use header::{BatchHeader, HEADER_BYTES};
 pub use lookup::first_at_or_after;
-pub use validation::{Invalid, Rules, check};
+pub use validation::{Invalid, Rules, check, with_append_time};

@@ -68,11 +68,23 @@ pub fn check(mut batch: Bytes, rules: &Rules) -> Result<(BatchHeader, Bytes), In
     if stamped == header {
         return Ok((header, batch));
     }
+    Ok((stamped, restamped(&batch, attributes, max_timestamp)))
+}
+
+/// A batch that [`check`] has given an append time, with this one instead.
+pub fn with_append_time(batch: Bytes, time_ms: i64) -> Bytes {
+    match BatchHeader::parse(&batch).filter(|header| header.max_timestamp != time_ms) {
+        Some(header) => restamped(&batch, header.attributes, time_ms),
+        None => batch,
+    }
+}
+
+fn restamped(batch: &[u8], attributes: i16, max_timestamp: i64) -> Bytes {
     let mut copy = batch.to_vec();
     copy[ATTRIBUTES_AT..][..2].copy_from_slice(&attributes.to_be_bytes());
     copy[MAX_TIMESTAMP_AT..][..8].copy_from_slice(&max_timestamp.to_be_bytes());
     seal(&mut copy);
-    Ok((stamped, copy.into()))
+    copy.into()
 }
 
 /// The header of the one batch in `bytes`.

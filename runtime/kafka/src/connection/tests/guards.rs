@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::protocol::api_versions::ApiVersionsRequest;
+use crate::protocol::metadata::MetadataRequest;
 use crate::protocol::sasl_authenticate::SaslAuthenticateRequest;
 use crate::protocol::sasl_handshake::SaslHandshakeRequest;
 use crate::records::testing::{Codec, compressed_batch};
@@ -46,7 +47,7 @@ async fn a_bad_request_ends_its_connection_after_the_answers_before_it() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_cut_off_from_most_names_all_brokers() {
+async fn a_node_that_is_cut_off_from_most_names_all_brokers_and_ends_the_connection() {
     let brokers = Brokers::start(3, false, |it| it).await;
     let (broker, count) = (brokers.broker(1), || brokers.broker(1).brokers().len());
     brokers.broker(3).node.stop().await;
@@ -54,6 +55,16 @@ async fn a_node_that_is_cut_off_from_most_names_all_brokers() {
     brokers.broker(2).node.stop().await;
     until(async || broker.node.links().iter().all(|link| !link.connected).then_some(())).await;
     assert_eq!(count(), 3);
+    // Its clients are told that, and then sent to those.
+    until(async || broker.lacks_links().then_some(())).await;
+    let group = brokers.partition(1, 0).await;
+    until(async || broker.leader(&group).is_none().then_some(())).await;
+    let mut client = brokers.connect(1).await;
+    assert_eq!(
+        client.call(&MetadataRequest { topics: None, ..Default::default() }).await.brokers.len(),
+        3
+    );
+    assert_eq!(timeout(Duration::from_secs(25), client.frame()).await.unwrap(), None);
 }
 
 #[tokio::test]
@@ -108,4 +119,22 @@ async fn with_sasl_a_client_gets_what_its_user_is_granted_and_nothing_before() {
     until(async || brokers.broker(1).users().is_empty().then_some(())).await;
     right.send(&fetch(&[0], 1)).await;
     assert_eq!(right.frame().await, None);
+}
+
+#[tokio::test]
+async fn a_node_whose_users_no_quorum_confirms_refuses_every_client() {
+    let brokers = Brokers::start(3, true, |it| it).await;
+    let user = encoded_user(Some("secret"), &[grant(Right::Read, Scope::Topics, "t")]);
+    assert_eq!(brokers.broker(1).swap_user("ada", None, Some(user)).await, Ok(true));
+    let mut client = brokers.lead(1, 0).await;
+    assert_eq!(client.sign_in("secret").await, NONE);
+    for node in [2, 3] {
+        brokers.broker(node).node.stop().await;
+    }
+    until(async || {
+        client.send(&fetch(&[0], 1)).await;
+        client.frame().await.is_none().then_some(())
+    })
+    .await;
+    assert!(brokers.broker(1).users_for_sign_in().await.is_err());
 }

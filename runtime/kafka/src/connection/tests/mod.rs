@@ -2,6 +2,7 @@
 
 mod damage;
 mod guards;
+mod order;
 mod partitions;
 
 use polyraft::{GroupHandle, NodeId, StateMachine, TopicSpec};
@@ -132,7 +133,12 @@ impl Client {
 
     async fn produce(&mut self, acks: i16, batch: Bytes) -> Result<i64, ErrorCode> {
         self.send(&produce(acks, 0, batch)).await;
-        self.produced().await
+        let produced = self.produced().await;
+        if produced.is_err() {
+            // As every client does before it retries.
+            tokio::time::sleep(2 * crate::log::order::RETRY_PAUSE_MIN).await;
+        }
+        produced
     }
 
     /// The base offsets of each partition's batches.
@@ -159,7 +165,8 @@ impl Client {
 }
 
 fn record(value: &[u8]) -> Bytes {
-    batch(None, &[(crate::wall_clock::now_ms() as i64, value)])
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap();
+    batch(None, &[(now.as_millis() as i64, value)])
 }
 
 fn produce(acks: i16, index: i32, batch: Bytes) -> ProduceRequest {

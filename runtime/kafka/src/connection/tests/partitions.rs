@@ -108,21 +108,6 @@ async fn a_fetch_that_repeats_an_old_offset_is_cut_short() {
 }
 
 #[tokio::test]
-async fn a_partition_without_room_holds_up_a_connection_only_for_a_while() {
-    let brokers = Brokers::start(1, false, |it| it.partitions(2)).await;
-    let (_, mut client) = (brokers.lead(1, 1).await, brokers.lead(1, 0).await);
-    let tail = brokers.logs[0].tails.get(brokers.broker(1).topic("t").unwrap().id(), 0).unwrap();
-    let _taken = tail.in_flight.acquire_many(crate::partition::IN_FLIGHT_BYTES_MAX as u32).await;
-    for index in 0..2 {
-        client.send(&produce(1, index, record(b"x"))).await;
-    }
-    assert_eq!(
-        [client.produced().await, client.produced().await],
-        [Err(ErrorCode::REQUEST_TIMED_OUT), Ok(0)]
-    );
-}
-
-#[tokio::test]
 async fn an_unknown_producer_resumes_only_with_the_oldest_batch_that_it_retries() {
     let brokers = Brokers::start(1, false, |it| it).await;
     let mut client = brokers.lead(1, 0).await;
@@ -269,4 +254,17 @@ async fn producers_are_refused_for_a_followers_disk_and_below_the_minimum() {
     await_outcome(-1, Some(ErrorCode::NOT_ENOUGH_REPLICAS)).await;
     await_outcome(1, None).await;
     assert!(until(async || Some(client.delete_before(-1).await).filter(|it| *it != -1)).await >= 2);
+}
+
+#[tokio::test]
+async fn producers_go_on_beside_one_full_disk_and_stop_at_two() {
+    let brokers = Brokers::start(3, false, |it| it).await;
+    let (_, group) = (brokers.lead(1, 0).await, brokers.partition(3, 0).await);
+    brokers.broker(1).set_full(true);
+    let leader = until(async || Some(group.leadership()?.leader.get()).filter(|it| *it != 1)).await;
+    let mut client = brokers.connect(leader).await;
+    until(async || client.produce(-1, record(b"x")).await.ok()).await;
+    brokers.broker(5 - leader).set_full(true);
+    let full = Err(ErrorCode::KAFKA_STORAGE_ERROR);
+    until(async || (client.produce(-1, record(b"x")).await == full).then_some(())).await;
 }

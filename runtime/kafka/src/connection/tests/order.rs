@@ -1,0 +1,79 @@
+//! The order of batches and of their times, under overload and across leaders.
+
+use super::*;
+use crate::partition::IN_FLIGHT_BYTES_MAX;
+use crate::records::testing::Codec;
+
+#[tokio::test]
+async fn a_batch_waits_for_room_until_its_timeout_and_nothing_is_appended_behind_it() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let mut client = brokers.lead(1, 0).await;
+    let tail = brokers.logs[0].tails.get(brokers.broker(1).topic("t").unwrap().id(), 0).unwrap();
+    let taken = tail.in_flight.acquire_many(IN_FLIGHT_BYTES_MAX as u32).await;
+    client.send(&ProduceRequest { timeout_ms: 1_000, ..produce(1, 0, record(b"first")) }).await;
+    for _ in 0..3 {
+        client.send(&produce(1, 0, record(b"later"))).await;
+    }
+    assert_eq!(client.produced().await, Err(ErrorCode::REQUEST_TIMED_OUT));
+    drop(taken);
+    assert_eq!(client.produced().await, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+    assert_eq!(client.frame().await, None, "the others are not read");
+    assert_eq!(brokers.connect(1).await.produce(1, record(b"first")).await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_second_batch_does_not_overtake_a_first_one_that_meets_other_leaders() {
+    let brokers = Brokers::start(3, false, |it| it).await;
+    let mut client = brokers.connect(1).await;
+    let numbered = |sequence| batch(Some((7, 0, sequence)), &[(1, b"x")]);
+    for _ in 0..2 {
+        for (leader, sequence) in [(2, 0), (1, 1)] {
+            brokers.lead(leader, 0).await;
+            let refused = client.produce(-1, numbered(sequence)).await;
+            assert_eq!(refused, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+        }
+    }
+    for sequence in 0..2 {
+        assert_eq!(client.produce(-1, numbered(sequence)).await, Ok(sequence.into()));
+    }
+}
+
+#[tokio::test]
+async fn append_times_never_fall_however_long_a_batch_waits() {
+    let shape = |it: TopicSpec| it.setting("message.timestamp.type", "LogAppendTime");
+    let brokers = Brokers::start(1, false, shape).await;
+    let (mut waiting, mut quick) = (brokers.lead(1, 0).await, brokers.connect(1).await);
+    // It inflates on another thread, while the other connection's batches are appended.
+    let slow =
+        crate::records::testing::compressed_batch(Codec::Zstd, None, &[(1, &vec![0; 64 << 20])]);
+    waiting.send(&produce(1, 0, slow)).await;
+    let others = async {
+        loop {
+            quick.produce(1, record(b"x")).await.unwrap();
+        }
+    };
+    let offset = tokio::select! { offset = waiting.produced() => offset.unwrap(), () = others => unreachable!() };
+    let mut response = waiting.call(&fetch(&[0], 8 << 20)).await;
+    let records = response.responses.remove(0).partitions.remove(0).records.unwrap();
+    let times: Vec<_> = batches(&records).map(|(_, header)| header.max_timestamp).collect();
+    assert!(
+        offset > 0 && times.len() > offset as usize && times.is_sorted(),
+        "{offset}: {times:?}"
+    );
+}
+
+#[tokio::test]
+async fn half_sent_requests_lose_their_memory_to_a_whole_one() {
+    let brokers = Brokers::start(1, false, |it| it).await;
+    let mut client = brokers.lead(1, 0).await;
+    let mut stalled = Vec::new();
+    for _ in 0..70 {
+        let mut sender = brokers.connect(1).await;
+        sender.0.write_u32(2 << 20).await.unwrap();
+        sender.0.write_all(&[0; 70_000]).await.unwrap();
+        stalled.push(sender);
+    }
+    // Shorter than the time after which they end anyway.
+    let produced = timeout(Duration::from_secs(25), client.produce(1, record(&[0; 100_000]))).await;
+    assert_eq!(produced.unwrap(), Ok(0));
+}
