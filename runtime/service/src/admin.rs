@@ -60,10 +60,11 @@ use tokio::net::TcpListener;
 
 use crate::access::{Access, AccessRole};
 use crate::admin::group_costs::{BY_COST, costliest};
-use crate::admin::group_ranking::{RankedGroup, Ranking};
+use crate::admin::group_ranking::{RankedGroup, Ranking, Titled};
 use crate::admin::group_rates::GroupRates;
 use crate::admin::status_report::StatusReport;
 use crate::admin::summary::SummarySource;
+use crate::cluster::wording::partition_titles;
 use crate::kinds::Kinds;
 use crate::listener::Listener;
 use crate::process::descriptors;
@@ -205,13 +206,24 @@ async fn groups(
     let by_cost = query.extract_if(.., |name, by| name == "by" && by == BY_COST).count() > 0;
     let ranking = Ranking::from_query(&query);
     let ranking = ranking.map_err(|error| (StatusCode::BAD_REQUEST, format!("{error}\n")))?;
+    let replicas: BTreeMap<_, _> =
+        node.status().groups.into_iter().map(|it| (it.group, it)).collect();
     let ranked = |group: &GroupHandle| {
-        RankedGroup::new(GroupReport::from(&group.status()), rates.of(group.id().get()))
+        // A handle reports how far its callers are, which may be beyond a stuck replica.
+        let status = replicas.get(&group.id()).cloned().unwrap_or_else(|| group.status());
+        RankedGroup::new(GroupReport::from(&status), rates.of(group.id().get()))
     };
     Ok(match by_cost {
-        true => Json(costliest(&node, ranking.top, ranked).await).into_response(),
-        false => Json(ranking.pick(node.id().get(), node.groups().iter().map(ranked).collect()))
-            .into_response(),
+        true => {
+            let body = costliest(&node, ranking.top, ranked).await;
+            let ids = body.groups.iter().map(|it| it.ranked.group.group);
+            Json(Titled { titles: partition_titles(&node.metadata(), ids), body }).into_response()
+        }
+        false => {
+            let body = ranking.pick(node.id().get(), node.groups().iter().map(ranked).collect());
+            let ids = body.groups.iter().map(|it| it.group.group);
+            Json(Titled { titles: partition_titles(&node.metadata(), ids), body }).into_response()
+        }
     })
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use polyraft::{Node, NodeId};
+use polyraft::{Node, NodeId, Risk};
 
 use crate::admin::cluster_routes::Answer;
 use crate::cluster::change_refusal;
@@ -31,7 +31,12 @@ pub(crate) async fn check(
     // Before the survey: a registry that appears meanwhile is not in it.
     let is_bootstrapping = is_bootstrapping(&node);
     let health = node.health().await;
-    let risks = health.risks_without(&without.iter().copied().map(NodeId::new).collect());
+    let mut risks = health.risks_without(&without.iter().copied().map(NodeId::new).collect());
+    for risk in &mut risks {
+        if let (Risk::Group { group, name, .. }, Some(registry)) = (risk, &health.registry) {
+            *name = wording::partition_title(registry, *group).unwrap_or_else(|| name.clone());
+        }
+    }
     let view = ClusterView::of_health(&node, &health).await;
     let unregistered = health.registry.as_ref().and_then(|registry| registry.unregistered());
     let damaged = health.nodes.iter().filter(|(_, seen)| seen.bad_blocks > 0);
@@ -110,6 +115,9 @@ fn verdict(view: &ClusterView, without: &BTreeSet<u64>, risks: String) -> Answer
             not_now(&format!("not every node answers ({absent})\n"))
         }
         (true, true, _) => (StatusCode::OK, "safe: every group has all of its replicas\n".into()),
+        (true, false, _) if health.groups().any(|(_, group)| group.outage.is_some()) => {
+            not_now(&format!("some groups take no writes\n{troubles}"))
+        }
         (true, false, _) => not_now(&format!("some groups lack replicas\n{troubles}")),
         (false, _, true) => (StatusCode::OK, format!("safe: {nodes} may be stopped now\n")),
         (false, _, false) => not_now(&format!("{nodes} must keep running\n{risks}")),
@@ -172,6 +180,19 @@ mod tests {
         view.app().needs_witness = true;
         let text = verdict(&view, &BTreeSet::new(), String::new()).1;
         assert!(text.starts_with("not safe") && text.contains("keeps its quorum"), "{text}");
+    }
+
+    #[test]
+    fn a_partition_that_takes_no_writes_is_not_safe_and_has_its_title() {
+        let mut view = ClusterView::of_three();
+        view.app().title = Some("orders/0".into());
+        view.app().outage = Some("it has no leader".into());
+        let text = verdict(&view, &BTreeSet::new(), String::new()).1;
+        assert!(text.starts_with("not safe: some groups take no writes\n"), "{text}");
+        assert!(
+            text.ends_with("partition \"orders/0\" takes no writes: it has no leader\n"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -95,6 +95,25 @@ pub struct RankedGroup {
     pub entries_per_second: f64,
 }
 
+/// An answer that lists groups, with the names that operators know the partitions by.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Titled<T> {
+    /// The list.
+    #[serde(flatten)]
+    pub body: T,
+    /// `TOPIC/INDEX` of each listed partition, by its group's id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub titles: BTreeMap<u64, String>,
+}
+
+impl<T> Titled<T> {
+    /// The title of a listed group, or else its name.
+    pub fn title(&self, group: &GroupReport) -> String {
+        self.titles.get(&group.group).unwrap_or(&group.name).clone()
+    }
+}
+
 impl RankedGroup {
     /// A group that commits this many entries per second.
     pub fn new(group: GroupReport, entries_per_second: f64) -> Self {

@@ -1,6 +1,9 @@
 //! The answer of `GET /status`: a node's report, and why it does not serve.
 
-use polyraft::{GroupId, Node, REGISTRY_GROUP};
+use std::collections::BTreeMap;
+
+use crate::cluster::wording;
+use polyraft::{GroupId, Impairment, Node, REGISTRY_GROUP};
 use polyraft_api::report::{NodeReport, readiness_of};
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +26,12 @@ pub struct StatusReport {
     /// Since the scrub finished reading the node's replicas; none if it has not since the node started.
     #[serde(default)]
     pub scrub_age_seconds: Option<u64>,
+    /// A line for each reason why the node serves worse than it should.
+    #[serde(default)]
+    pub impairments: Vec<String>,
+    /// `TOPIC/INDEX` of each group in the report that is a partition, by its id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub titles: BTreeMap<u64, String>,
 }
 
 impl StatusReport {
@@ -30,7 +39,12 @@ impl StatusReport {
     pub fn of(node: &Node, groups_expected: usize) -> Self {
         let unready = readiness_of(node, groups_expected).err().unwrap_or_default();
         let report = NodeReport::of(node);
-        let groups = report.groups.iter().map(|it| (GroupId::new(it.group), it.name.as_str()));
+        let titles =
+            wording::partition_titles(&node.metadata(), report.groups.iter().map(|it| it.group));
+        let groups = report
+            .groups
+            .iter()
+            .map(|it| (GroupId::new(it.group), titles.get(&it.group).unwrap_or(&it.name).as_str()));
         let damage = groups
             .filter(|(group, _)| *group != REGISTRY_GROUP)
             .chain([(REGISTRY_GROUP, "the registry")])
@@ -38,6 +52,15 @@ impl StatusReport {
             .chain(node.store_damage())
             .collect();
         let scrub_age_seconds = node.scrub_age().map(|age| age.as_secs());
-        Self { report, fenced: node.fenced(), unready, damage, scrub_age_seconds }
+        let impairments = node.fitness().impairments().iter().map(Impairment::to_string).collect();
+        Self {
+            report,
+            fenced: node.fenced(),
+            unready,
+            damage,
+            scrub_age_seconds,
+            impairments,
+            titles,
+        }
     }
 }

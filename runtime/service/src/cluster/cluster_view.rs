@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use polyraft::{
-    ClusterHealth, GroupHealth, GroupId, GroupRecord, Node, NodeHealth, NodeId, NodeState,
+    ClusterHealth, GroupHealth, GroupId, GroupRecord, Node, NodeHealth, NodeId, NodeState, Outage,
     Placement, REGISTRY_GROUP, Risk,
 };
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,8 @@ use crate::kinds::Kinds;
 
 /// The first cluster version whose nodes tell each other of their replicas.
 const VERSION_WITH_HEALTH: u32 = 2;
+/// The first one whose leaders report to all nodes.
+const VERSION_WITH_REPORTS: u32 = 6;
 
 /// The answer of `GET /cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -93,6 +95,12 @@ pub struct NodeView {
 pub struct GroupView {
     /// Its name.
     pub name: String,
+    /// `TOPIC/INDEX`, if it is a partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub title: Option<String>,
+    /// Why its clients cannot write, if they cannot although it has a quorum.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<String>,
     /// Its leader, if it has one.
     pub leader: Option<u64>,
     /// Whether it is meant for every node.
@@ -188,6 +196,14 @@ fn has_majority_in_sync(node: &Node, health: &ClusterHealth, id: GroupId) -> boo
     group.live.contains(&led.leader) && 2 * votes > group.voters.len()
 }
 
+/// Why the clients of a group with a quorum cannot write.
+fn outage(node: &Node, id: GroupId, group: &GroupHealth) -> Option<Outage> {
+    // The survey may know a leader whose report has not come yet. Leaders of early releases say nothing to either.
+    let has_no_leader = group.leader.is_none() && node.cluster_version() >= VERSION_WITH_REPORTS;
+    let outage = node.fitness().outage(id).filter(|_| group.has_quorum);
+    outage.filter(|outage| *outage != Outage::NoLeader || has_no_leader)
+}
+
 /// Whether the last error of a link shows that something runs at the other end.
 fn is_refusal(error: &str) -> bool {
     error.starts_with("refused") || error.contains("handshake failed")
@@ -229,6 +245,9 @@ impl HealthView {
         let groups = health.groups.iter().map(|(id, group)| {
             let mut view = GroupView::of(group, records.and_then(|records| records.get(id)));
             view.needs_witness = !group.has_quorum && has_majority_in_sync(node, health, *id);
+            view.title =
+                health.registry.as_deref().and_then(|it| wording::partition_title(it, *id));
+            view.outage = outage(node, *id, group).map(|it| it.to_string());
             // A node of an older version does not say what it leads; a replica here may know.
             let followed = || node.group_by_id(*id)?.status().leader.filter(is_older);
             (
@@ -312,11 +331,16 @@ impl HealthView {
         wording::list(kinds.map(|(kind, nodes)| format!("{kind}: {}", wording::nodes(nodes))), "; ")
     }
 
-    /// A sentence for each group that lacks a quorum, then for each that lacks replicas.
+    /// A sentence for each group that lacks a quorum, then for each that takes no writes or lacks replicas.
     pub fn troubles(&self) -> Vec<String> {
         let mut troubled: Vec<_> = self.groups().filter(|(_, group)| group.is_troubled()).collect();
-        troubled.sort_by_key(|(_, group)| (group.has_quorum, group.needs_witness));
+        troubled.sort_by_key(|(_, group)| {
+            (group.has_quorum, group.needs_witness, group.outage.is_none())
+        });
         let sentence = |(id, group): (u64, &GroupView)| {
+            if let Some(outage) = &group.outage {
+                return format!("{} takes no writes: {outage}", group.label(id));
+            }
             let (what, needed) = match group.has_quorum {
                 true => ("lacks replicas", &group.asked),
                 false if group.needs_witness => {
@@ -324,7 +348,7 @@ impl HealthView {
                 }
                 false => ("has no quorum", &group.voters),
             };
-            let (name, live) = (wording::group(id, &group.name), wording::nodes(&group.live));
+            let (name, live) = (group.label(id), wording::nodes(&group.live));
             let needed = if needed.is_empty() { &group.asked } else { needed };
             match needed.is_empty() {
                 true => format!("{name} {what}: no replica serves"),
@@ -367,6 +391,8 @@ impl GroupView {
         let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.get()).collect();
         Self {
             name: group.name.clone(),
+            title: None,
+            outage: None,
             leader: group.leader.map(NodeId::get),
             is_everywhere: record.is_some_and(|record| record.placement == Placement::Everywhere),
             asked: ids(&group.asked),
@@ -378,8 +404,15 @@ impl GroupView {
         }
     }
 
+    /// How a message names the group `id`.
+    pub fn label(&self, id: u64) -> String {
+        self.title
+            .as_ref()
+            .map_or_else(|| wording::group(id, &self.name), |title| format!("partition {title:?}"))
+    }
+
     fn is_troubled(&self) -> bool {
-        !self.has_quorum || self.lacks_replicas
+        !self.has_quorum || self.lacks_replicas || self.outage.is_some()
     }
 }
 

@@ -4,7 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use polyraft::{Assignment, GroupId, Node, NodeId, NodeLabels, Registry, Spread, SyncState};
+use polyraft::{
+    Assignment, GroupId, Node, NodeId, NodeLabels, Outage, Registry, Spread, SyncState,
+};
 use serde::{Deserialize, Serialize};
 
 /// Most rows of a list in one answer.
@@ -43,9 +45,12 @@ pub struct GroupState {
     pub term: Option<u64>,
     /// The voters and learners that are in sync.
     pub in_sync: Vec<u64>,
-    /// Whether it has a leader, but too few voters in sync for its topic's minimum.
+    /// Whether it has a leader, and its clients still cannot write.
     #[serde(default)]
     pub is_refusing_writes: bool,
+    /// Why they cannot, with or without a leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<String>,
     /// Whether its leader reports a voter that is not in sync.
     pub is_under_replicated: bool,
     /// Whether it has a leader, and a desired learner is not in sync.
@@ -108,11 +113,7 @@ impl GroupState {
         let assignment = registry.assignment(group)?;
         let (led, spread) = (node.leadership(group), registry.spread(group));
         let replicas = led.iter().flat_map(|led| &led.replicas);
-        // A write waits for a joining voter.
-        let counted = replicas
-            .clone()
-            .filter(|it| it.is_voter && matches!(it.state, SyncState::InSync | SyncState::Joining));
-        let minimum = registry.partition_of(group).map_or(0, |(topic, _)| topic.min_in_sync());
+        let outage = node.fitness().outage(group);
         let is_behind = |node: &NodeId| led.as_ref().is_some_and(|led| !led.is_in_sync(*node));
         let in_sync = replicas.filter(|it| it.state == SyncState::InSync).map(|it| it.node.get());
         Some(Self {
@@ -124,7 +125,9 @@ impl GroupState {
             leader: led.as_ref().map(|led| led.leader.get()),
             term: led.as_ref().map(|led| led.term.get()),
             in_sync: in_sync.collect(),
-            is_refusing_writes: led.is_some() && counted.count() < minimum.into(),
+            is_refusing_writes: led.is_some()
+                && outage.as_ref().is_some_and(|it| *it != Outage::NoLeader),
+            outage: outage.as_ref().map(Outage::to_string),
             is_under_replicated: led.as_ref().is_some_and(|led| led.is_under_replicated()),
             is_learner_behind: assignment.learners.iter().any(is_behind),
             is_moving: !registry.groups().get(&group)?.is_settled,

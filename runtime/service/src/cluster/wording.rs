@@ -1,6 +1,8 @@
 //! How messages name nodes and groups, and list many things in a few lines.
 
-use polyraft::REGISTRY_GROUP;
+use std::collections::BTreeMap;
+
+use polyraft::{GroupId, REGISTRY_GROUP, Registry};
 
 /// Most entries of a list in a message.
 const LISTED_MAX: usize = 10;
@@ -11,6 +13,19 @@ pub fn group(id: u64, name: &str) -> String {
         true => "the registry".to_owned(),
         false => format!("keyspace {name:?}"),
     }
+}
+
+/// `TOPIC/INDEX`; `None` for a group that is no partition.
+pub fn partition_title(registry: &Registry, group: GroupId) -> Option<String> {
+    registry.partition_of(group).map(|_| registry.title(group))
+}
+
+/// The titles of the partitions among `groups`.
+pub fn partition_titles(
+    registry: &Registry,
+    groups: impl Iterator<Item = u64>,
+) -> BTreeMap<u64, String> {
+    groups.filter_map(|id| Some((id, partition_title(registry, GroupId::new(id))?))).collect()
 }
 
 /// `1,2,3`, as `--nodes` takes it.

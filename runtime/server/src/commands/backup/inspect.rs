@@ -20,7 +20,7 @@ const SHOWN_BYTES_MAX: usize = 200;
 pub struct InspectArgs {
     /// The node's data directory, or a copy of it. Nothing is written there.
     dir: PathBuf,
-    /// Only this group: its name, or else its id.
+    /// Only this group: its name, TOPIC/INDEX, or else its id.
     #[arg(long, value_name = "NAME|ID")]
     group: Option<String>,
     /// Show this entry of the group's log, with its commands.
@@ -72,11 +72,10 @@ fn find(
 ) -> Result<GroupId, CommandError> {
     // A name can pass to a later group before the earlier one's replica is deleted.
     let by_name = groups.iter().rfind(|(_, name)| name == asked);
-    let found =
-        by_name.or_else(|| groups.iter().find(|(group, _)| asked.parse() == Ok(group.get())));
-    found.map(|(group, _)| *group).ok_or_else(|| CommandError::NotStored {
-        group: asked.to_owned(),
-        damage: node.damage().to_vec(),
+    let by_id = || groups.iter().find(|(group, _)| asked.parse() == Ok(group.get()));
+    let by_title = || Some(node.titles().into_iter().rfind(|(_, title)| title == asked)?.0);
+    by_name.or_else(by_id).map(|(group, _)| *group).or_else(by_title).ok_or_else(|| {
+        CommandError::NotStored { group: asked.to_owned(), damage: node.damage().to_vec() }
     })
 }
 
@@ -102,8 +101,10 @@ fn node_text(node: &StoredNode, replicas: &[StoredReplica], is_verified: bool) -
     ]);
     let mut findings: Vec<_> = node.damage().iter().map(|it| format!("damaged: {it}")).collect();
     findings.extend(node.fenced().map(|why| format!("fenced: {why}")));
+    let titles = node.titles();
     for StoredReplica { group, name, log, state, fenced, damage, .. } in replicas {
-        let (log, name) = (log.as_ref(), name.escape_debug().to_string());
+        let (log, name) =
+            (log.as_ref(), titles.get(group).unwrap_or(name).escape_debug().to_string());
         let voters = log.map(|it| nodes(&it.configuration, &it.configuration.voters));
         findings.extend(damage.iter().map(|what| format!("damaged: {name}: {what}")));
         findings.extend(fenced.iter().map(|why| format!("fenced: {name}: {why}")));

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use polyraft_service::admin::group_costs::{BY_COST, CostlyGroups};
-use polyraft_service::admin::group_ranking::{RankedGroups, TOP_DEFAULT, TOP_MAX};
+use polyraft_service::admin::group_ranking::{RankedGroups, TOP_DEFAULT, TOP_MAX, Titled};
 
 use crate::commands::client::admin_args::{AdminArgs, Table};
 use crate::commands::error::CommandError;
@@ -29,12 +29,13 @@ pub(crate) async fn run(args: GroupsArgs) -> Result<(), CommandError> {
     }
 }
 
-fn table_of_costs(costly: &CostlyGroups) -> String {
+fn table_of_costs(answer: &Titled<CostlyGroups>) -> String {
+    let costly = &answer.body;
     let mut table = Table::new(["keyspace", "role", ">busy", ">entries/s", ">lag"]);
     for costly in &costly.groups {
         let ranked = &costly.ranked;
         table.push([
-            ranked.group.name.clone(),
+            answer.title(&ranked.group),
             ranked.group.role.clone(),
             format!("{:.1} %", 100.0 * costly.busy),
             format!("{:.1}", ranked.entries_per_second),
@@ -45,7 +46,8 @@ fn table_of_costs(costly: &CostlyGroups) -> String {
     format!("node {}, {shown} of {total} groups\n\n{}", costly.node, table.text())
 }
 
-fn table(ranked: &RankedGroups) -> String {
+fn table(answer: &Titled<RankedGroups>) -> String {
+    let ranked = &answer.body;
     let mut table = Table::new([
         "keyspace",
         "role",
@@ -59,7 +61,7 @@ fn table(ranked: &RankedGroups) -> String {
     for ranked in &ranked.groups {
         let group = &ranked.group;
         table.push([
-            group.name.clone(),
+            answer.title(group),
             group.role.clone(),
             group.term.to_string(),
             group.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),
@@ -107,7 +109,12 @@ node 1, 1 of 1000 groups
 keyspace  role    term  leader  entries/s  lag  commit  health
 orders    leader     3       1       12.3    2     120  healthy
 ";
-        assert_eq!(table(&ranked), expected);
+        let mut answer: Titled<_> =
+            serde_json::from_slice(&serde_json::to_vec(&ranked).unwrap()).unwrap();
+        assert_eq!(table(&answer), expected);
+        answer.titles.insert(7, "events/3".into());
+        let answer = serde_json::from_slice(&serde_json::to_vec(&answer).unwrap()).unwrap();
+        assert!(table(&answer).contains("\nevents/3  leader"));
     }
 
     #[test]

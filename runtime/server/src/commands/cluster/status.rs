@@ -62,6 +62,9 @@ fn table(status: &StatusReport) -> String {
     if !damage.is_empty() {
         let _ = write!(text, "\ndamaged:\n{}", wording::lines(damage));
     }
+    if !status.impairments.is_empty() {
+        let _ = write!(text, "\nimpaired:\n{}", wording::lines(&status.impairments));
+    }
     if !unready.is_empty() {
         let _ = write!(text, "\nnot ready:\n{}", wording::lines(unready));
     }
@@ -69,7 +72,7 @@ fn table(status: &StatusReport) -> String {
         Table::new(["keyspace", "role", ">term", ">leader", ">commit", ">applied", "health"]);
     for group in &report.groups {
         groups.push([
-            group.name.clone(),
+            status.titles.get(&group.group).unwrap_or(&group.name).clone(),
             group.role.clone(),
             group.term.to_string(),
             group.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()),

@@ -138,8 +138,9 @@ fn version_line(health: &HealthView) -> String {
 
 /// The keyspaces on named nodes that survive no failure. The removal of a node may have left them so.
 fn thin_keyspaces(health: &HealthView) -> String {
-    let thin = health.keyspaces.values().filter(|g| !g.is_everywhere && g.asked.len() < 3);
-    let line = |g: &GroupView| format!("keyspace {:?}: {}", g.name, wording::nodes(&g.asked));
+    let thin = health.keyspaces.iter().filter(|(_, g)| !g.is_everywhere && g.asked.len() < 3);
+    let line =
+        |(id, g): (&u64, &GroupView)| format!("{}: {}", g.label(*id), wording::nodes(&g.asked));
     match wording::lines(thin.map(line)) {
         lines if lines.is_empty() || health.registry.is_none() => String::new(),
         lines => {
@@ -151,7 +152,7 @@ fn thin_keyspaces(health: &HealthView) -> String {
 /// What a node with a new disk waits for.
 fn new_disk(health: &HealthView, node: u64) -> String {
     let stuck = health.groups().filter(|(_, g)| g.voters.contains(&node) && !g.has_quorum);
-    match wording::lines(stuck.map(|(id, group)| wording::group(id, &group.name))).as_str() {
+    match wording::lines(stuck.map(|(id, group)| group.label(id))).as_str() {
         "" if !health.is_confirmed => format!(
             "node {node} has a new disk, and waits for a quorum of the registry: start its other nodes, or give this one \
              its data back\n"

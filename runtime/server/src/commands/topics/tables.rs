@@ -57,7 +57,13 @@ pub(super) fn topic(view: &TopicView, has_lag: bool) -> String {
     if let Some(next) = view.partitions.last().map(|last| last.index as usize + 1) {
         text += &more(counts.groups.saturating_sub(next), &format!(": give --from {next}"));
     }
-    with_notes(if has_lag { text + "\n" + &lags(view) } else { text }, &notes(&view.conditions))
+    let refusing = view.partitions.iter().map(|it| &it.state).filter(|it| it.is_refusing_writes);
+    let why = |it: &GroupState| Some(format!("{}: {}", shown(&it.title), it.outage.as_ref()?));
+    let notes = match wording::lines(refusing.filter_map(why)) {
+        lines if lines.is_empty() => notes(&view.conditions),
+        lines => format!("refusing writes:\n{lines}{}", notes(&view.conditions)),
+    };
+    with_notes(if has_lag { text + "\n" + &lags(view) } else { text }, &notes)
 }
 
 pub(super) fn balance(view: &BalanceView) -> String {

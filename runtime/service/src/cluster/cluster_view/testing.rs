@@ -19,6 +19,8 @@ impl ClusterView {
             leads: usize::from(*node == 1),
         };
         let group = |name: &str| GroupView {
+            title: None,
+            outage: None,
             name: name.to_owned(),
             leader: Some(1),
             is_everywhere: true,
