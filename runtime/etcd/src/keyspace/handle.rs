@@ -138,6 +138,13 @@ impl KeyspaceHandle {
         source: Source,
     ) -> impl Future<Output = Result<Part, Status>> {
         let Caller { token, proof, user: certified_user, .. } = self.caller.clone();
+        // A replica without a leader may have missed the removal of this user, or of a permission.
+        let has_user = !token.is_empty() || proof.is_some() || !certified_user.is_empty();
+        let reads_keys =
+            matches!(query, QueryKind::Range(_) | QueryKind::Txn(_) | QueryKind::MayRead(_));
+        let needs_leader =
+            source == Source::Local && has_user && reads_keys && self.is_leaderless();
+        let source = if needs_leader { Source::Latest } else { source };
         let (kind, access) = (Some(query), access.into());
         let query = Query { kind, token, proof, certified_user, slice, access }.encode_to_vec();
         async move {

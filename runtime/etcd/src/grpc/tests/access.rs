@@ -176,6 +176,23 @@ async fn tokens_are_checked_before_anything_is_proposed_and_stay_out_of_the_log(
     assert!(has("logged key") && !has(root.rsplit('.').next().unwrap()));
 }
 
+#[tokio::test]
+async fn a_node_without_a_leader_gives_a_user_no_keys() {
+    let [node, other] = Lone::pair().await;
+    let root = secured(&node).await;
+    let range = || json!({ "key": BASE64_STANDARD.encode("k"), "serializable": true });
+    must(&node, &root, "kv/range", range()).await;
+    other.instance.stop().await;
+    let (group, began) = (node.instance.node().group("default").unwrap(), Instant::now());
+    while group.status().leader.is_some() {
+        assert!(began.elapsed() < Duration::from_secs(60), "it keeps its leader");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let answer = ask(&node, &root, "kv/range", range()).await;
+    assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+    must(&node, &root, "maintenance/status", json!({})).await;
+}
+
 /// Method: of two tokens one is used all the time, until well after the other has ended.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_ends_only_when_it_is_not_used() {
