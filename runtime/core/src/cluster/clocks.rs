@@ -79,7 +79,13 @@ impl Clocks {
         let own = offset(wall_ms, now);
         let before = self.trusted.unwrap_or(own);
         let peers = self.samples.len();
-        let agreeing = |offset| self.samples.values().filter(|it| it.agrees_with(offset)).count();
+        let agreeing = |offset: i64| {
+            // A heartbeat that may be late agrees with every step forward, and so confirms none.
+            let is_step = offset.abs_diff(before) > TOLERANCE_MS as u64;
+            let counted =
+                self.samples.values().filter(|it| !is_step || it.delay_ms <= TOLERANCE_MS);
+            counted.filter(|it| it.agrees_with(offset)).count()
+        };
         let is_most = |clocks: usize| 2 * clocks > peers + 1;
         let is_confirmed = peers > 0 && is_most(agreeing(own) + 1);
         let of_peers =
@@ -156,6 +162,15 @@ mod tests {
         assert_eq!(review(&mut clocks, 501, DAY, &[]).0, 0);
         assert_eq!(review(&mut clocks, 1_100, DAY, &[]).0, 0);
         assert_eq!(review(&mut clocks, 1_101, DAY, &[]), (DAY, None));
+    }
+
+    #[test]
+    fn the_first_heartbeat_of_a_restarted_peer_confirms_no_step() {
+        let mut clocks = Clocks::default();
+        review(&mut clocks, 1, 0, &[0, 0]);
+        let now = Moment::new(Duration::from_secs(90_000));
+        clocks.on_heartbeat(NodeId::new(3), START_MS + 90_000_000, Moment::START, now);
+        assert_eq!(review(&mut clocks, 90_000, DAY, &[0]), (0, Some(DAY)));
     }
 
     #[test]

@@ -18,6 +18,10 @@ use crate::ids::NodeId;
 use crate::mutation::Mutation;
 use crate::time::Moment;
 
+/// Election timeouts for which a peer's disks must have been sound to be better than stalled ones. One look proves nothing:
+/// an equally slow disk is sound at the start of each write.
+const SOUND_TIMEOUTS: u32 = 10;
+
 /// How a node's disks do, whichever is worse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DiskCondition {
@@ -148,6 +152,8 @@ struct Peer {
     better_linked_since: Option<Moment>,
     /// Since when others reach it, and this node does not.
     broken_since: Option<Moment>,
+    /// When its disks were last slow or stalled.
+    slow_at: Option<Moment>,
     /// When it last did worse than this node, whatever the kind of group.
     worse_at: Option<Moment>,
 }
@@ -221,6 +227,9 @@ impl Conditions {
         for (node, peer) in &mut self.peers {
             let links = peer.condition().map(|said| said.links().cmp(&self.own.links()));
             let is_stalled = peer.condition().is_some_and(|it| it.disk == DiskCondition::Stalled);
+            if peer.condition().is_some_and(|it| it.disk != DiskCondition::Sound) {
+                peer.slow_at = Some(now);
+            }
             keep_since(&mut peer.better_linked_since, links == Some(Ordering::Less), now);
             keep_since(&mut peer.broken_since, broken.contains(node), now);
             if links == Some(Ordering::Greater) || is_stalled && disk != DiskCondition::Stalled {
@@ -235,6 +244,13 @@ impl Conditions {
 
     fn has_lasted(&self, since: Option<Moment>) -> bool {
         since.is_some_and(|since| self.now.since(since) >= self.election_timeout)
+    }
+
+    fn has_been_sound(&self, peer: &Peer) -> bool {
+        peer.condition().is_some_and(|it| it.disk == DiskCondition::Sound)
+            && peer
+                .slow_at
+                .is_none_or(|at| self.now.since(at) >= SOUND_TIMEOUTS * self.election_timeout)
     }
 
     /// False if [`Self::does_better`] holds for no peer and kind.
@@ -255,7 +271,7 @@ impl Conditions {
             return !Mutation::ObstaclesIgnored.is_on();
         }
         match (own.disk, other.links().cmp(&own.links())) {
-            (DiskCondition::Stalled, _) => true,
+            (DiskCondition::Stalled, _) => self.has_been_sound(peer),
             (DiskCondition::Slow, _) | (_, Ordering::Greater) => false,
             (_, Ordering::Less) => {
                 self.has_lasted(peer.better_linked_since) && !Mutation::BrokenLinksIgnored.is_on()
@@ -284,10 +300,10 @@ impl Conditions {
                 && !is_only_there(|it, kind| it.has(kind, Obstacle::NoListener))
     }
 
-    /// Whether this node's disk is stalled, and that of one of `nodes` is sound.
+    /// Whether this node's disk is stalled, and that of one of `nodes` has been sound for a while.
     pub fn is_stalled_beside(&self, mut nodes: impl Iterator<Item = NodeId>) -> bool {
         self.own.disk == DiskCondition::Stalled
-            && nodes.any(|node| self.of(node).is_some_and(|it| it.disk == DiskCondition::Sound))
+            && nodes.any(|node| self.peers.get(&node).is_some_and(|peer| self.has_been_sound(peer)))
     }
 
     /// Whether this node's replica should take no entries: its disk is nearly full, and writes go on without it. Otherwise it

@@ -118,6 +118,20 @@ fn a_stalled_disk_yields_only_to_a_sound_one() {
 }
 
 #[test]
+fn equally_slow_disks_do_not_take_turns() {
+    use DiskCondition::*;
+    let mut nodes = Nodes::new(3);
+    nodes.disks = vec![Sound, Slow, Slow];
+    nodes.pass(200);
+    nodes.disks = vec![Stalled, Sound, Sound];
+    nodes.pass(9_000);
+    assert!(nodes.outdone().is_empty() && !nodes.at(1).is_stalled_beside((1..=3).map(id)));
+    nodes.pass(1_500);
+    assert_eq!(nodes.outdone(), [(1, 2), (1, 3)]);
+    assert!(nodes.at(1).is_stalled_beside((1..=3).map(id)));
+}
+
+#[test]
 fn a_listener_counts_before_free_space_and_only_for_its_kind() {
     let mut nodes = Nodes::new(3);
     nodes.at(1).set_obstacle(KIND, Obstacle::NoListener, true);
