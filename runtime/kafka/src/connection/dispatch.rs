@@ -17,6 +17,7 @@ use super::{End, Pending, Reply, Server};
 use crate::admin;
 use crate::cluster::{Unavailable, Users};
 use crate::log::order::ProduceOrder;
+use crate::log::produce::Source;
 use crate::metrics::{CloseReason, METERS};
 use crate::protocol::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use crate::protocol::fetch::FetchRequest;
@@ -228,8 +229,9 @@ impl Dispatcher {
     async fn produce(&mut self, mut call: Call, caller: &Caller) -> Result<Pending, End> {
         let request: ProduceRequest = call.request()?;
         let is_answered = request.acks != 0;
-        let order = (&mut self.order, call.frame.sent_after);
-        let response = self.server.logs.produce(caller, call.version, request, order).await;
+        let (sent_after, is_contended) = (call.frame.sent_after, &|| call.frame.is_contended());
+        let source = Source { order: &mut self.order, sent_after, is_contended };
+        let response = self.server.logs.produce(caller, call.version, request, source).await;
         call.frame.memory = None;
         Ok(Box::pin(async move {
             let response = response.await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout};
 
@@ -44,8 +44,8 @@ pub struct RequestMemory {
 #[derive(Clone)]
 struct MemoryPart {
     bytes: Arc<Semaphore>,
-    /// Each waiting request holds a clone of the inner one.
-    waiters: Arc<Arc<()>>,
+    /// Each waiting request holds a receiver.
+    waiters: watch::Sender<()>,
 }
 
 /// The first bytes of a request.
@@ -59,6 +59,7 @@ pub struct Frame {
     pub memory: Option<OwnedSemaphorePermit>,
     /// The connection had nothing to read then.
     pub sent_after: Instant,
+    part: Option<MemoryPart>,
 }
 
 pub struct Frames {
@@ -68,11 +69,18 @@ pub struct Frames {
     drained: Instant,
 }
 
+impl Frame {
+    /// Whether other requests wait for the memory that this one holds.
+    pub fn is_contended(&self) -> bool {
+        self.part.as_ref().is_some_and(MemoryPart::is_contended)
+    }
+}
+
 impl RequestMemory {
     pub fn new() -> Self {
         let part = || MemoryPart {
             bytes: Arc::new(Semaphore::new(MEMORY_PART_BYTES)),
-            waiters: Arc::default(),
+            waiters: watch::Sender::new(()),
         };
         Self { medium: part(), large: part() }
     }
@@ -89,12 +97,12 @@ impl MemoryPart {
         if let Ok(permit) = self.bytes.clone().try_acquire_many_owned(bytes as u32) {
             return Some(permit);
         }
-        let _waiting = Arc::clone(&*self.waiters);
+        let _waiting = self.waiters.subscribe();
         self.bytes.clone().acquire_many_owned(bytes as u32).await.ok()
     }
 
     fn is_contended(&self) -> bool {
-        Arc::strong_count(&*self.waiters) > 1
+        self.waiters.receiver_count() > 0
     }
 }
 
@@ -134,7 +142,7 @@ impl Frames {
             None => None,
         };
         self.read(&mut bytes, length, part.as_ref()).await?;
-        Ok(Frame { bytes: bytes.into(), memory, sent_after: self.drained })
+        Ok(Frame { bytes: bytes.into(), memory, sent_after: self.drained, part })
     }
 
     /// Drops all that the client sends, until it ends the connection.

@@ -38,7 +38,7 @@ use crate::protocol::ApiKey;
 const IN_FLIGHT_MAX: u32 = 64;
 /// Longest that a client may read nothing of a response.
 const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
-/// Longest wait for a client to end a connection that this node has ended to keep the order of its batches.
+/// Longest wait for a client to end a connection that this node has ended, and whose requests it may send again.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 /// Of one vectored write.
 const CHUNKS_MAX: usize = 64;
@@ -75,6 +75,14 @@ struct Reply {
 type Pending = Pin<Box<dyn Future<Output = Result<Reply, End>> + Send>>;
 /// With its request's turn.
 type Queued = (Pending, OwnedSemaphorePermit);
+
+impl End {
+    /// Whether a sound client may connect again, and repeat what it has no answer to.
+    fn is_retried(&self) -> bool {
+        use CloseReason::*;
+        matches!(self, Self::Because(Order | Redirected | Stalled, _))
+    }
+}
 
 impl From<std::io::Error> for End {
     fn from(_: std::io::Error) -> Self {
@@ -116,15 +124,17 @@ impl Server {
         let mut must_linger = false;
         let reading = async {
             let end = read_requests(&mut frames, dispatcher, queue).await;
-            must_linger = matches!(end, End::Because(CloseReason::Order, _));
+            must_linger = end.is_retried();
             self.report(peer, end);
             std::future::pending().await
         };
-        tokio::select! {
+        let end = tokio::select! {
             biased;
-            () = reading => {}
-            end = write_responses(connection.writer, responses) => self.report(peer, end),
-        }
+            end = reading => end,
+            end = write_responses(connection.writer, responses) => end,
+        };
+        must_linger |= end.is_retried();
+        self.report(peer, end);
         // To close with unread requests resets the connection. The client might lose its answers, and send those batches twice.
         if must_linger {
             let _ = timeout(LINGER_MAX, frames.discard()).await;
@@ -179,6 +189,9 @@ async fn write_responses(
             reply.end.take().map_or(Ok(()), Err)
         };
         if let Err(end) = written.await {
+            if end.is_retried() {
+                let _ = timeout(LINGER_MAX, writer.shutdown()).await;
+            }
             return end;
         }
     }

@@ -9,7 +9,7 @@ mod inflation;
 mod log_dirs;
 mod offsets;
 pub mod order;
-mod produce;
+pub mod produce;
 
 use std::sync::Arc;
 use std::time::Duration;

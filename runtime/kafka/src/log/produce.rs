@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Promise: one connection's batches for a partition are appended in the order in which they came. While one waits for room, the
-//! connection is not read.
+//! connection is not read. It waits only briefly with memory that other requests need.
 //! Not here: what follows a refusal (`order`).
 
 use std::time::Duration;
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use polyraft::{Ack, Applied, GroupHandle, Outage, ProposeError, Topic};
 use prost::Message;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::order::{OpenBatch, ProduceOrder};
 use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
@@ -37,11 +37,22 @@ const CHECKED_AT_ONCE: usize = 512 << 10;
 const INFLATED_BYTES_GUESS: usize = 64 << 10;
 /// Delays the answer to a batch that found the runtime's queue full, and with it the client.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
+/// Longest wait of a request for room while others wait for its memory. They may be for partitions that have room.
+const CONTENDED_WAIT_MAX: Duration = Duration::from_secs(2);
 
 type Appended = Result<PartitionProduceResponse, Invalid>;
 type Submitted = Result<JoinHandle<Result<Appended, ProposeError>>, Invalid>;
 /// A partition's index, its batch unless the partition is unknown, and what became of that.
 type Sent = (i32, Option<OpenBatch>, Submitted);
+
+/// The connection that a request came from.
+pub struct Source<'a> {
+    pub order: &'a mut ProduceOrder,
+    /// The client has sent the request after this.
+    pub sent_after: Instant,
+    /// Whether other requests wait for its memory.
+    pub is_contended: &'a (dyn Fn() -> bool + Sync),
+}
 
 /// What the partitions of one topic in a request have in common.
 struct Target<'a> {
@@ -49,8 +60,8 @@ struct Target<'a> {
     settings: TopicSettings,
     rules: Rules,
     acks: i16,
-    /// The end of its wait for room.
-    room_until: Instant,
+    /// When the request was read.
+    began: Instant,
     deadline: Duration,
 }
 
@@ -59,13 +70,13 @@ fn refusal(code: ErrorCode, message: impl Into<String>) -> Invalid {
 }
 
 impl Logs {
-    /// Submits the batches of a request, which was sent after `sent_after`. The future that it returns has the response.
+    /// Submits the batches of a request. The future that it returns has the response.
     pub async fn produce(
         &self,
         caller: &Caller,
         version: i16,
         request: ProduceRequest,
-        (order, sent_after): (&mut ProduceOrder, Instant),
+        mut source: Source<'_>,
     ) -> impl Future<Output = ProduceResponse> + Send + use<> {
         let registry = self.cluster.node.metadata();
         let refused = refusal_of(&request, version);
@@ -84,8 +95,9 @@ impl Logs {
                     batch.len().max(if is_compressed { INFLATED_BYTES_GUESS } else { CHARGE_MIN });
                 partitions.push(match &target {
                     Ok(target) => {
-                        let open = order.begin(target.topic.id(), index, sent_after);
-                        let submitted = self.submit(target, index, batch, (order, &open)).await;
+                        let open = source.order.begin(target.topic.id(), index, source.sent_after);
+                        let submitted =
+                            self.submit(target, index, batch, (&mut source, &open)).await;
                         let submitted = submitted.inspect_err(|refused| open.refuse(refused.code));
                         (index, Some(open), submitted)
                     }
@@ -106,7 +118,7 @@ impl Logs {
         target: &Target<'_>,
         index: i32,
         batch: Bytes,
-        (order, open): (&mut ProduceOrder, &OpenBatch),
+        (source, open): (&mut Source<'_>, &OpenBatch),
     ) -> Submitted {
         let replica = self.leader(target.topic, index, -1).map_err(|code| refusal(code, ""));
         if !(-1..=1).contains(&target.acks)
@@ -120,7 +132,7 @@ impl Logs {
         let may_be_first =
             BatchHeader::parse(&batch).is_some_and(|it| tail.first_batches.arrived(&it, epoch));
         self.admit(target, group, batch.len())?;
-        if !order.admits(open) {
+        if !source.order.admits(open) {
             let advice = "an earlier batch for this partition was refused: send that again first";
             return Err(refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER, advice));
         }
@@ -130,13 +142,14 @@ impl Logs {
             let of_partition = tail.in_flight.clone().acquire_many_owned(charge).await;
             (of_partition, self.produce_memory.clone().acquire_many_owned(charge).await)
         };
-        let overloaded = |_| {
-            refusal(
-                ErrorCode::REQUEST_TIMED_OUT,
-                "the partition is overloaded; the batch was not appended",
-            )
+        let room = tokio::select! {
+            biased;
+            room = room => room,
+            () = target.end_of_wait(source.is_contended) => {
+                let why = "the partition is overloaded; the batch was not appended";
+                return Err(refusal(ErrorCode::REQUEST_TIMED_OUT, why));
+            }
         };
-        let room = timeout_at(target.room_until, room).await.map_err(overloaded)?;
         let (roll, handle) = (self.roll(&target.settings, &tail)?, target.handle(group));
         let submit = |batch: &[u8]| open.submit(&handle, roll.append(batch, may_be_first));
         let is_log_time = target.settings.log_append_time;
@@ -251,7 +264,19 @@ impl<'a> Target<'a> {
             log_append_time: settings.log_append_time.then_some(now),
             inflated_bytes_max: 0,
         };
-        Self { topic, settings, rules, acks, room_until: began + deadline, deadline }
+        Self { topic, settings, rules, acks, began, deadline }
+    }
+
+    /// Returns when the request may wait for room no longer.
+    async fn end_of_wait(&self, is_contended: &(dyn Fn() -> bool + Sync)) {
+        let (end, mut next) = (self.began + self.deadline, self.began + CONTENDED_WAIT_MAX);
+        loop {
+            sleep_until(next.min(end)).await;
+            if next >= end || is_contended() {
+                return;
+            }
+            next += CONTENDED_WAIT_MAX / 4;
+        }
     }
 
     fn handle(&self, group: &GroupHandle) -> GroupHandle {

@@ -60,11 +60,11 @@ async fn a_node_that_is_cut_off_from_most_names_all_brokers_and_ends_the_connect
     let group = brokers.partition(1, 0).await;
     until(async || broker.leader(&group).is_none().then_some(())).await;
     let mut client = brokers.connect(1).await;
-    assert_eq!(
-        client.call(&MetadataRequest { topics: None, ..Default::default() }).await.brokers.len(),
-        3
-    );
-    assert_eq!(timeout(Duration::from_secs(25), client.frame()).await.unwrap(), None);
+    client.send(&MetadataRequest { topics: None, ..Default::default() }).await;
+    client.send(&produce(1, 0, record(&[0; 80_000]))).await;
+    assert_eq!(client.receive::<MetadataRequest>().await.brokers.len(), 3);
+    let end = timeout(Duration::from_secs(25), client.0.read(&mut [0])).await.unwrap();
+    assert_eq!(end.expect("a reset might lose answers"), 0);
 }
 
 #[tokio::test]

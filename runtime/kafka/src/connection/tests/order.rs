@@ -77,3 +77,24 @@ async fn half_sent_requests_lose_their_memory_to_a_whole_one() {
     let produced = timeout(Duration::from_secs(25), client.produce(1, record(&[0; 100_000]))).await;
     assert_eq!(produced.unwrap(), Ok(0));
 }
+
+#[tokio::test]
+async fn batches_that_wait_for_room_give_their_memory_to_other_partitions() {
+    let brokers = Brokers::start(1, false, |it| it.partitions(2)).await;
+    let (_, mut client) = (brokers.lead(1, 0).await, brokers.lead(1, 1).await);
+    let tail = brokers.logs[0].tails.get(brokers.broker(1).topic("t").unwrap().id(), 0).unwrap();
+    let _taken = tail.in_flight.acquire_many(IN_FLIGHT_BYTES_MAX as u32).await;
+    let batch = record(&vec![0; 1_000_000]);
+    let mut waiting = Vec::new();
+    // As many as the memory holds.
+    for _ in 0..134 {
+        let mut sender = brokers.connect(1).await;
+        sender.send(&ProduceRequest { timeout_ms: 30_000, ..produce(1, 0, batch.clone()) }).await;
+        waiting.push(sender);
+    }
+    let answered = async {
+        client.send(&produce(1, 1, batch)).await;
+        client.produced().await
+    };
+    assert_eq!(timeout(Duration::from_secs(20), answered).await.unwrap(), Ok(0));
+}
