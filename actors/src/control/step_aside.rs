@@ -176,6 +176,7 @@ impl StepAside {
             .is_some_and(|index| applied >= index)
         {
             self.bypassed.remove(&group);
+            cell.bypass.note_seen(seen);
             cell.bypass.set(None);
         } else if cell.bypass.get() == Some(Bypass::NoSpace) {
             // It must take entries to catch up.

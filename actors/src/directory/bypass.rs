@@ -1,8 +1,10 @@
 //! Bypass: whether a replica that runs is left out when this node serves its callers.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+
+use polyraft_core::ids::LogIndex;
 
 use super::route_table::RemoteGroup;
 use super::{Directory, GroupCell};
@@ -22,6 +24,7 @@ pub enum Bypass {
 #[derive(Default)]
 pub struct BypassSlot {
     cause: AtomicU8,
+    seen: AtomicU64,
     /// To the other members, in a cluster without a registry. They never change there.
     route: OnceLock<Arc<RemoteGroup>>,
 }
@@ -33,6 +36,15 @@ impl BypassSlot {
         [Bypass::Stuck, Bypass::DiskStalled, Bypass::NoSpace]
             .into_iter()
             .find(|it| *it as u8 == raw)
+    }
+
+    /// The last entry that callers have seen elsewhere. The replica may lack it yet when it serves again.
+    pub(crate) fn seen(&self) -> LogIndex {
+        LogIndex::new(self.seen.load(Relaxed))
+    }
+
+    pub(crate) fn note_seen(&self, index: LogIndex) {
+        self.seen.fetch_max(index.get(), Relaxed);
     }
 
     pub(crate) fn set(&self, bypass: Option<Bypass>) {

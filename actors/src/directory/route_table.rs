@@ -382,6 +382,14 @@ impl RouteTable {
         self.calls().removed_by.insert(by);
     }
 
+    /// A peer has dropped this node before its start. That counts unless it has connected since.
+    pub(crate) fn removed_earlier(&self, by: NodeId) {
+        let mut calls = self.calls();
+        if !calls.connected.contains(&by) {
+            calls.removed_by.insert(by);
+        }
+    }
+
     /// The peers that have dropped this node, and have not connected since.
     pub(crate) fn removed_by(&self) -> BTreeSet<NodeId> {
         self.calls().removed_by.clone()

@@ -161,8 +161,8 @@ impl GroupRouter {
         if let Some(cell) = self.cell() {
             let status = cell.status();
             // Readers wait for the entry after this one. The replicas that answer them must not have that already.
-            return match self.bypass(&cell).map(|route| route.applied()) {
-                Some(seen) if seen > status.applied => {
+            return match self.bypass(&cell).map_or(cell.bypass.seen(), |route| route.applied()) {
+                seen if seen > status.applied => {
                     let (commit, last) = (status.commit.max(seen), status.last.max(seen));
                     GroupStatus { applied: seen, commit, last, ..status }
                 }
@@ -319,6 +319,7 @@ impl GroupRouter {
         let reply = reader.into();
         let sent = if let Some(at_least) = freshness.at_least() {
             let of_feed = matches!(freshness, Freshness::Feed(_));
+            let at_least = self.cell().map_or(at_least, |cell| at_least.max(cell.bypass.seen()));
             let query = crate::messages::group::Query { query, at_least, of_feed, reply };
             addrs.desk.ask(query);
             Offer::Queued

@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use polyraft_core::apply::gate::ApplyGate;
 use polyraft_core::cluster::fence::{FenceStore, Fences, NodeFence, ReplicaFence};
 use polyraft_core::ids::{GroupId, ReplicaId};
-use polyraft_core::ports::Contact;
 
 use crate::node::node_parts::NodeParts;
 
@@ -165,9 +164,7 @@ impl NodeParts {
     /// Believes the peers that said before this start that the cluster has removed this node, until they connect.
     pub fn recall_removal(&self) {
         let removed_by = self.fencing.known().fences.removed_by.clone();
-        let silent =
-            removed_by.into_iter().filter(|it| self.transport.contact(*it) != Contact::Connected);
-        silent.for_each(|peer| self.directory.elsewhere.removed(peer));
+        removed_by.into_iter().for_each(|peer| self.directory.elsewhere.removed_earlier(peer));
         self.note_removal();
     }
 

@@ -239,11 +239,21 @@ impl NodeParts {
     }
 
     /// Connects this node with exactly these, itself left out.
-    pub fn set_peers(&self, mut peers: Vec<PeerAddress>) {
+    pub fn set_peers(&self, peers: Vec<PeerAddress>) {
+        self.connect(peers, true);
+    }
+
+    /// Connects this node with those of its configuration, unless it has peers already. A member that it dropped would believe
+    /// that the cluster has removed it.
+    pub fn set_first_peers(&self) {
+        self.connect(self.listed.clone(), false);
+    }
+
+    fn connect(&self, mut peers: Vec<PeerAddress>, may_replace: bool) {
         peers.retain(|peer| peer.node != self.node);
         peers.sort_by_key(|peer| peer.node);
         let mut current = self.slots.cluster.peers.write().unwrap_or_else(PoisonError::into_inner);
-        if current.as_ref() != Some(&peers) {
+        if current.as_ref().is_none_or(|current| may_replace && *current != peers) {
             self.transport.set_peers(&peers);
             *current = Some(peers);
         }

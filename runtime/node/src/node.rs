@@ -182,7 +182,7 @@ impl Node {
         while parts.actors().is_none() && parts.storage_failure().is_none() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        parts.set_peers(parts.listed.clone());
+        parts.set_first_peers();
         if is_new && let Err(error) = joining::look_for_cluster(self).await {
             self.stop().await;
             return Err(error);

@@ -212,7 +212,10 @@ impl GroupRouter {
             .and_then(|cell| cell.addrs());
         let addrs = addrs.ok_or(ProposeError::Stopped { group: self.id })?;
         let mut ticket = self.ticket(&unit)?;
-        let stamp = ticket.as_ref().map(|ticket| ticket.stamp.clone());
+        let mut stamp = ticket.as_ref().map(|ticket| ticket.stamp.clone());
+        if let Some((stamp, position)) = stamp.as_mut().zip(position.as_ref()) {
+            stamp.since = position.since(stamp.since);
+        }
         let proposal = Proposal {
             unit,
             deadline,
@@ -223,8 +226,7 @@ impl GroupRouter {
             position: position.clone(),
         };
         let outcome = self.propose_here(&addrs, proposal, wait).await;
-        // Before the session is renewed: a later unit would be applied then.
-        position.iter().filter(|_| outcome.is_err()).for_each(Position::fail);
+        position.iter().for_each(if outcome.is_ok() { Position::succeed } else { Position::fail });
         if let (Err(ProposeError::SessionExpired { index, .. }), Some(ticket)) =
             (&outcome, &mut ticket)
         {
@@ -335,8 +337,12 @@ impl GroupRouter {
                     return self.propose_here(&addrs, proposal, wait).await;
                 }
                 Server::Remote(remote) => {
+                    let bypassed = self.cell().filter(|cell| cell.is_bypassed());
                     let there = self.propose_there(&remote, proposal.clone(), wait, &mut attempts);
                     if let Some(outcome) = there.await {
+                        if let (Some(cell), Ok(applied)) = (bypassed, &outcome) {
+                            cell.bypass.note_seen(applied.index);
+                        }
                         return outcome;
                     }
                 }
