@@ -101,9 +101,11 @@ struct Waiter {
 }
 
 impl Waiter {
-    /// Whether its unit counts only in one term, which is `term` at the latest.
+    /// Whether its unit is of a pipeline that ends with `term`, or has before. A guard's unit goes on to the next leader, which
+    /// alone can say whether an earlier attempt was applied.
     fn counts_only_until(&self, term: Term) -> bool {
-        self.stamp.as_ref().is_some_and(|it| it.term != Term::default() && it.term <= term)
+        matches!(self.reply, UnitReply::Pipelined(_))
+            && self.stamp.as_ref().is_some_and(|it| it.term <= term)
     }
 }
 
