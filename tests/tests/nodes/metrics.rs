@@ -329,10 +329,10 @@ async fn stall_a_disk(cluster: &Cluster, scraper: &mut Scraper) {
     cluster.wait_for_leaders().await;
 }
 
-/// A machine holds every command, so that what is committed waits.
+/// A machine holds every command, so that what is committed waits. On all nodes, since each overwrites the gauge of the maximum.
 async fn hold_a_machine(cluster: &Cluster, scraper: &mut Scraper) {
     let leader = cluster.leader(1).await;
-    cluster.controls(leader, 1).close_gate();
+    (1..=3).for_each(|node| cluster.controls(node, 1).close_gate());
     let mut calls = JoinSet::new();
     for number in 0..50_u32 {
         let group = cluster.group(leader, 1);
@@ -341,7 +341,7 @@ async fn hold_a_machine(cluster: &Cluster, scraper: &mut Scraper) {
     }
     let lags = ["polyraft_apply_lag_entries", "polyraft_apply_lag_max_entries"];
     scraper.expect("a slow machine", &lags).await;
-    cluster.controls(leader, 1).open_gate();
+    (1..=3).for_each(|node| cluster.controls(node, 1).open_gate());
     calls.join_all().await;
 }
 
