@@ -184,6 +184,17 @@ pub enum IdentityError {
         /// The log's folder.
         path: PathBuf,
     },
+    /// The node has not stopped cleanly, and its log on a disk of its own has been replaced by a copy.
+    #[error(
+        "{} is a copy of the log, and the node did not stop cleanly. A copy that was taken while the node ran lacks acknowledged writes: use the original. If it was taken after the node had ended, delete {}",
+        path.display(), record.display()
+    )]
+    CopiedLog {
+        /// The log's folder.
+        path: PathBuf,
+        /// The file that names the original.
+        record: PathBuf,
+    },
 }
 
 /// Locks `dir`, creating it if it is missing, and checks or creates its identity. The incarnation is

@@ -8,6 +8,7 @@
 //! DIR/founding            before the first group       bootstrap_file
 //! DIR/cluster             where the nodes are          cluster_file
 //! DIR/*/pair              which log has which state    pairing
+//! DIR/state/log-in-use    which files are the log      log_in_use
 //! DIR/copies/             the small files once more    small_file
 //! DIR/damaged, stopped    what the next start does     damage
 //! DIR/stale-N/            data that was set aside      set_aside, stale_folder
@@ -21,6 +22,7 @@ pub mod damage;
 pub mod fence_file;
 pub mod identity;
 pub mod inspection;
+pub mod log_in_use;
 pub mod pairing;
 pub mod peer_register;
 pub(crate) mod set_aside;

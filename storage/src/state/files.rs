@@ -150,7 +150,11 @@ impl<T: TableStore> TableStateStore<T> {
 
     /// A write as the disk gets it. Earlier versions would take a masked checksum for damage.
     pub(super) fn for_disk(&self, write: FileWrite) -> FileWrite {
-        if self.has_digests() { masked(write) } else { write }
+        if self.has_digests() {
+            return masked(write);
+        }
+        self.groups.unmasked.add(write.folder.group, write.file);
+        write
     }
 
     /// A missing or short file is damage of its group. Any other failure but `Full` poisons, as that of a transaction does.
@@ -189,10 +193,11 @@ impl<T: TableStore> TableStateStore<T> {
             let rows = writes.range::<[u8], _>((Included(&first[..]), Included(&last[..])));
             let removed =
                 rows.filter_map(|(key, row)| files::file_of(key).filter(|_| row.is_none()));
-            self.unlink(
-                folder(*group, self.groups.placement(*group).side),
-                &Vec::from_iter(removed),
-            );
+            let removed = Vec::from_iter(removed);
+            if !removed.is_empty() {
+                self.groups.unmasked.remove(*group, |file| removed.binary_search(&file).is_ok());
+            }
+            self.unlink(folder(*group, self.groups.placement(*group).side), &removed);
         }
     }
 
@@ -218,6 +223,7 @@ impl<T: TableStore> TableStateStore<T> {
                 drop(self.files.truncate(folder, file, end.stored));
             }
             self.check_outer_blocks(folder, file, *end);
+            self.note_if_unmasked(folder, file, *end);
         }
         self.unlink(folder, &Vec::from_iter(found.into_keys()));
         Ok(())

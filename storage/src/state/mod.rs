@@ -6,6 +6,7 @@ mod digest;
 pub(crate) mod files;
 #[cfg(test)]
 mod hidden_row_tests;
+mod masking;
 mod open_groups;
 mod parts;
 mod received_files;

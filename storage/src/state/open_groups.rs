@@ -8,6 +8,7 @@ use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::StorageError;
 
 use crate::state::applied_row::Placement;
+use crate::state::masking::UnmaskedFiles;
 
 /// The part that the store and a group's buffers share.
 #[derive(Debug, Default)]
@@ -27,7 +28,10 @@ impl OpenGroup {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct OpenGroups(Mutex<Groups>);
+pub(super) struct OpenGroups {
+    groups: Mutex<Groups>,
+    pub unmasked: UnmaskedFiles,
+}
 
 #[derive(Debug, Default)]
 struct Groups {
@@ -46,7 +50,7 @@ struct Groups {
 
 impl OpenGroups {
     fn lock(&self) -> MutexGuard<'_, Groups> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes the place of the group's earlier entry.
@@ -66,6 +70,7 @@ impl OpenGroups {
         groups.damaged.remove(&group);
         groups.unreported.remove(&group);
         groups.unreported_files.remove(&group);
+        self.unmasked.remove(group, |_| true);
     }
 
     /// Notes damage that a write has met, once.
@@ -113,8 +118,10 @@ impl OpenGroups {
         self.lock().all.get(&group).map_or(LogIndex::ZERO, |open| open.durable())
     }
 
-    pub fn unlisted_count(&self) -> usize {
-        self.lock().unlisted.len()
+    /// Those with rows that no digest lists, or with files without a mask.
+    pub fn unprotected_count(&self) -> usize {
+        let unlisted = &self.lock().unlisted;
+        unlisted.len() + self.unmasked.count_beside(unlisted)
     }
 
     /// Some of the groups whose digests can be built further.

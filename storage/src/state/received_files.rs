@@ -148,6 +148,7 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         self.files
             .overwrite(own_folder, block.file, span.start, &self.for_disk(write).pieces.concat())
             .map_err(|error| super::files::failed("repairing a state file", error))?;
+        self.groups.unmasked.note_repair(group, block);
         Ok(true)
     }
 

@@ -245,11 +245,11 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
     }
 
     fn build_digests(&self) -> Result<bool, StorageError> {
-        self.build_some()
+        Ok(self.build_some()? || self.mask_some()?)
     }
 
     fn groups_without_digest(&self) -> usize {
-        self.groups.unlisted_count()
+        self.groups.unprotected_count()
     }
 
     fn take_damage(&self) -> Vec<(GroupId, StorageError)> {

@@ -58,7 +58,7 @@ pub trait StateStore: Send + Sync {
     /// As for [`StateStore::flush`].
     fn remove(&self, group: GroupId) -> Result<bool, StorageError>;
 
-    /// Does one bounded transaction towards the digests of open groups whose states have none. Returns false if there is
+    /// Does one bounded step towards the digests of open groups, or the [masks](super::files::mask) of their files. Returns false if there is
     /// nothing to do, or if the cluster version or the disk's room do not allow it yet.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ pub trait StateStore: Send + Sync {
         Ok(false)
     }
 
-    /// How many open groups have rows that no digest covers yet. Never blocks.
+    /// How many open groups have rows that no digest covers yet, or files without their mask. Never blocks.
     fn groups_without_digest(&self) -> usize {
         0
     }

@@ -24,6 +24,7 @@ use polyraft_storage::data_dir::bootstrap_file::FileBootstrapStore;
 use polyraft_storage::data_dir::cluster_file::ClusterFile;
 use polyraft_storage::data_dir::fence_file::FenceFile;
 use polyraft_storage::data_dir::identity::{DataIdentity, has_digest_format};
+use polyraft_storage::data_dir::log_in_use;
 use polyraft_storage::data_dir::peer_register::FilePeerRegister;
 use polyraft_storage::journal::{Journal, JournalOptions};
 use polyraft_storage::state::state_store::TableStateStore;
@@ -104,6 +105,9 @@ impl Adapters {
         let (node, name) = (config.node_id(), config.cluster().name());
         let cluster = ClusterName::new(name)?;
         let storage = Storage::open(config.data_dir(), &storage_options(&config), name, node)?;
+        if let Err(error) = log_in_use::begin(config.data_dir()) {
+            tracing::warn!(%error, "after a crash, a recent copy of the log would not be refused");
+        }
         let files = OpenFiles::of(config.data_dir()).following(storage.state.table());
         failpoint::pass(Step::StoresOpen);
         let tables = [storage.journal.table().table().clone(), storage.state.table().clone()];

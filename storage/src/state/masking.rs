@@ -1,0 +1,164 @@
+//! Masking: gives state files from before cluster version 12 their group's [mask](polyraft_core::ports::files::mask), while they serve.
+//!
+//! ```text
+//! the file's row proves its last blocks ─→ they are masked, and prove the blocks before them ─→ … ─→ the first checksum
+//! ```
+//!
+//! Promise: only blocks that the row proves are masked, so another group's file never gets this group's mask. The first checksum
+//! comes last, and so tells a start whether the file is done. A file with a bad block waits for its repair.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use polyraft_core::ids::GroupId;
+use polyraft_core::ports::StorageError;
+use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, StateFiles};
+
+use crate::file_store::{FileWrite, Folder};
+use crate::state::files::{failed, folder, read};
+use crate::state::state_store::TableStateStore;
+use crate::table::{TableStore, is_full};
+
+/// Blocks that one step reads and writes.
+const STEP_BLOCKS: u64 = 16;
+/// Those whose spans have the first checksum. They are a step of their own.
+const FIRST_BLOCKS: u64 = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    /// Everything behind this end is masked; `None` before the first step.
+    Before(Option<FileEnd>),
+    /// A step is under way, or has met damage.
+    Waiting,
+}
+
+/// The files of open groups that may have plain checksums.
+#[derive(Debug, Default)]
+pub(super) struct UnmaskedFiles(Mutex<BTreeMap<GroupId, BTreeMap<u64, Progress>>>);
+
+impl UnmaskedFiles {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, BTreeMap<u64, Progress>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The file is masked from its end, whatever has been done.
+    pub fn add(&self, group: GroupId, file: u64) {
+        self.lock().entry(group).or_default().insert(file, Progress::Before(None));
+    }
+
+    /// A file that has waited goes on. So does one whose first checksum the repair has masked ahead of the others.
+    pub fn note_repair(&self, group: GroupId, block: Block) {
+        let progress = self.lock().get(&group).and_then(|files| files.get(&block.file).copied());
+        if progress == Some(Progress::Waiting) || block.number < FIRST_BLOCKS {
+            self.add(group, block.file);
+        }
+    }
+
+    pub fn remove(&self, group: GroupId, is_removed: impl Fn(u64) -> bool) {
+        let mut groups = self.lock();
+        if let Some(files) = groups.get_mut(&group) {
+            files.retain(|file, _| !is_removed(*file));
+            if files.is_empty() {
+                groups.remove(&group);
+            }
+        }
+    }
+
+    /// How many groups have such files, but for those that are `counted` already.
+    pub fn count_beside(&self, counted: &BTreeSet<GroupId>) -> usize {
+        self.lock().keys().filter(|group| !counted.contains(group)).count()
+    }
+
+    fn begin_step(&self) -> Option<(GroupId, u64, Option<FileEnd>)> {
+        self.lock().iter_mut().find_map(|(group, files)| {
+            files.iter_mut().find_map(|(file, progress)| {
+                let Progress::Before(end) = std::mem::replace(progress, Progress::Waiting) else {
+                    return None;
+                };
+                Some((*group, *file, end))
+            })
+        })
+    }
+
+    /// Without `next` the file is done. The step does not count if the file was repaired or closed meanwhile.
+    fn end_step(&self, group: GroupId, file: u64, next: Option<Progress>) {
+        let mut groups = self.lock();
+        let Some(files) = groups.get_mut(&group) else { return };
+        if files.get(&file) == Some(&Progress::Waiting) {
+            files.remove(&file);
+            files.extend(next.map(|next| (file, next)));
+        }
+        if files.is_empty() {
+            groups.remove(&group);
+        }
+    }
+}
+
+impl<T: TableStore> TableStateStore<T> {
+    /// Notes a file of a state that is opened, if its first checksum is plain.
+    pub(super) fn note_if_unmasked(&self, folder: Folder, file: u64, end: FileEnd) {
+        let is_plain = |first: Vec<u8>| FileEnd::empty(file).after(&first).is_some();
+        if end.stored >= BLOCK_BYTES
+            && read(&*self.files, folder, file, 0..BLOCK_BYTES).is_ok_and(is_plain)
+        {
+            self.groups.unmasked.add(folder.group, file);
+        }
+    }
+
+    /// Masks some blocks of one file. Returns false if there is nothing to do yet. Not to be called during a flush.
+    pub(super) fn mask_some(&self) -> Result<bool, StorageError> {
+        let unmasked = &self.groups.unmasked;
+        let step = self.has_digests().then(|| unmasked.begin_step()).flatten();
+        let Some((group, file, proven)) = step else { return Ok(false) };
+        match self.mask_before(group, file, proven) {
+            Ok(rest) => {
+                unmasked.end_step(group, file, rest.map(|end| Progress::Before(Some(end))));
+            }
+            Err(error) if is_full(&error) => {
+                unmasked.end_step(group, file, Some(Progress::Before(proven)));
+                return Err(error);
+            }
+            Err(error) if error.is_damage() => self.groups.note_damaged_file(group, file, error),
+            Err(error) => return Err(error),
+        }
+        Ok(true)
+    }
+
+    /// Returns the end of the blocks that are left.
+    fn mask_before(
+        &self,
+        group: GroupId,
+        file: u64,
+        proven: Option<FileEnd>,
+    ) -> Result<Option<FileEnd>, StorageError> {
+        // It may have been removed.
+        let Some(end) = self.end(group, file)?.map(|end| proven.unwrap_or(end)) else {
+            return Ok(None);
+        };
+        let first = match end.stored.div_ceil(BLOCK_BYTES) {
+            ..=FIRST_BLOCKS => Block::new(file, 0),
+            blocks => Block::new(file, blocks.saturating_sub(STEP_BLOCKS).max(FIRST_BLOCKS)),
+        };
+        let Some(offset) = first.span(end).map(|span| span.start) else { return Ok(None) };
+        let folder = folder(group, self.groups.placement(group).side);
+        let found = read(&*self.files, folder, file, offset..end.stored)?;
+        let Some(plain) = first.checked(group, end, found.clone()) else {
+            // Only a read names the bad block.
+            let all = (first.number * DATA_BYTES, usize::MAX);
+            return end.read((group, file), all, |_| Ok(found)).map(|_| Some(end));
+        };
+        let crc = plain.first_chunk().filter(|_| offset > 0).map(|crc| u32::from_le_bytes(*crc));
+        let write = FileWrite { folder, file, offset, pieces: vec![plain.into()] };
+        let masked = self.for_disk(write).pieces.concat();
+        if masked != found {
+            self.poisoning(|| {
+                let written = self.files.overwrite(folder, file, offset, &masked);
+                written.map_err(|error| failed("masking a state file", error))
+            })?;
+        }
+        Ok(crc.map(|crc| FileEnd { stored: first.number * BLOCK_BYTES, crc }))
+    }
+}
+
+#[cfg(test)]
+mod tests;
