@@ -1,6 +1,7 @@
 //! Fitness: what this node enters in its [table](crate::directory::fitness), and what follows from that for time and groups.
 
 use polyraft_core::cluster::fitness::{DiskCondition, Outage};
+use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::GroupId;
 use polyraft_core::time::Moment;
 
@@ -32,6 +33,9 @@ impl NodeParts {
         let topic = registry.as_ref().and_then(|it| it.partition_of(group)).map(|(topic, _)| topic);
         let (kind, minimum) = topic.map_or(("", 0), |topic| (topic.kind(), topic.min_in_sync()));
         let led = self.directory.leaders.of(group);
-        self.directory.fitness.conditions().outage(led.as_deref(), kind, minimum.into())
+        let outage =
+            self.directory.fitness.conditions().outage(led.as_deref(), kind, minimum.into());
+        // The registry takes changes on a short disk: they may free space.
+        outage.filter(|it| group != REGISTRY_GROUP || !matches!(it, Outage::NoSpace { .. }))
     }
 }

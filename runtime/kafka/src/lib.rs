@@ -28,6 +28,8 @@ mod retention;
 pub mod security;
 mod service;
 mod settings;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod topic_settings;
 mod user_routes;
 

@@ -3,10 +3,11 @@
 //! Every node has the state machines and retention. Only one with `[server.kafka]` listens.
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use polyraft::backup::FIRST_SETTING;
-use polyraft::{Node, Registry, StateMachine};
+use polyraft::{GroupSpec, Node, Registry, StateMachine};
 use polyraft_service::host::{Host, Machines, Service};
 use polyraft_service::kinds::{TopicAction, TopicRule};
 use polyraft_service::listener::Listener;
@@ -25,6 +26,9 @@ use crate::partition::{PartitionMachine, Tails};
 use crate::retention::Retention;
 use crate::settings::{KafkaSettings, host_and_port};
 use crate::{disk, metric_catalogue, topic_settings, user_routes};
+
+/// A background task. It runs until it is dropped.
+pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A bound port for Kafka's clients.
 pub struct KafkaPort {
@@ -62,12 +66,7 @@ impl Service for Partitions {
 
     fn machines(&self) -> Machines {
         let tails = self.tails.clone();
-        Box::new(move |group| {
-            // A group that only looks like a partition gets a tail that nobody reads.
-            let name = group.partition().map(|it| (it.topic, it.index));
-            let (topic, index) = name.unwrap_or((polyraft::TopicId::new(0), 0));
-            Box::new(PartitionMachine::new(tails.open(group.id(), topic, index)))
-        })
+        Box::new(move |group| partition_machine(&tails, group))
     }
 
     fn topic_rule(&self) -> TopicRule {
@@ -89,16 +88,12 @@ impl Service for Partitions {
         let advertised = port.as_ref().and_then(|port| advertised(port, &host.node));
         let settings = port.as_ref().map(|port| port.settings.clone()).unwrap_or_default();
         let cluster = Cluster::new(host.node.clone(), settings, advertised);
-        host.until_stopped(cluster.clone().run());
-        host.until_stopped(disk::watch(cluster.clone()));
-        host.until_stopped(Retention::new(cluster.clone(), tails.clone()).run());
         for (role, routes) in user_routes::routes(cluster.clone()) {
             host.add_admin_routes(role, routes);
         }
+        run_duties(&cluster, &tails, |task| host.until_stopped(task));
         let Some(KafkaPort { socket, tls, places_kept, .. }) = port else { return };
-        let coordinators = Coordinators::new(cluster.clone());
-        host.until_stopped(coordinators.clone().run());
-        let server = Server::new(Logs::new(cluster, tails), coordinators);
+        let server = run_server(cluster, tails, |task| host.until_stopped(task));
         let listener = Listener::new(socket, "kafka", descriptors::for_clients())
             .keeping(places_kept)
             .secured(tls);
@@ -131,6 +126,31 @@ impl Service for Internal {
     }
 
     fn start(self: Box<Self>, _: &mut Host, _: Option<&Otlp>) {}
+}
+
+pub(crate) fn partition_machine(tails: &Tails, group: &GroupSpec) -> Box<dyn StateMachine> {
+    // A group that only looks like a partition gets a tail that nobody reads.
+    let name = group.partition().map(|it| (it.topic, it.index));
+    let (topic, index) = name.unwrap_or((polyraft::TopicId::new(0), 0));
+    Box::new(PartitionMachine::new(tails.open(group.id(), topic, index)))
+}
+
+/// Spawns the tasks of every node.
+pub(crate) fn run_duties(cluster: &Arc<Cluster>, tails: &Arc<Tails>, mut spawn: impl FnMut(Task)) {
+    spawn(Box::pin(cluster.clone().run()));
+    spawn(Box::pin(disk::watch(cluster.clone())));
+    spawn(Box::pin(Retention::new(cluster.clone(), tails.clone()).run()));
+}
+
+/// Spawns those of a node with a listener, and returns what serves its connections.
+pub(crate) fn run_server(
+    cluster: Arc<Cluster>,
+    tails: Arc<Tails>,
+    spawn: impl FnOnce(Task),
+) -> Arc<Server> {
+    let coordinators = Coordinators::new(cluster.clone());
+    spawn(Box::pin(coordinators.clone().run()));
+    Server::new(Logs::new(cluster, tails), coordinators)
 }
 
 /// The host and port at which clients reach this node.

@@ -97,7 +97,11 @@ async fn may_have_users(cluster: &Cluster) -> Result<bool, Failure> {
 }
 
 /// Starts again whenever another change of the user came first.
-async fn change(cluster: &Cluster, name: &str, change: UserChange) -> Result<String, Failure> {
+pub(crate) async fn change(
+    cluster: &Cluster,
+    name: &str,
+    change: UserChange,
+) -> Result<String, Failure> {
     loop {
         let users = cluster.read_users().await.map_err(unavailable)?;
         let changed = change.apply(&users, name);

@@ -23,5 +23,6 @@ pub mod host;
 pub mod kinds;
 pub mod listener;
 pub mod metric_catalogue;
+pub mod mutation;
 pub mod otlp;
 pub mod process;

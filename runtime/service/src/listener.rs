@@ -18,7 +18,7 @@ use std::future::{Future, poll_fn};
 use std::io::{self, Cursor, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -107,6 +107,19 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// One over any stream, of a listener that never stops. With a `user` it counts as having TLS.
+    pub fn over(
+        stream: impl AsyncRead + AsyncWrite + Send + 'static,
+        peer: SocketAddr,
+        user: Option<CertifiedUser>,
+    ) -> Self {
+        // A receiver whose sender is gone counts as stopped.
+        static NEVER: LazyLock<watch::Sender<bool>> = LazyLock::new(watch::Sender::default);
+        let (reader, writer) = tokio::io::split(stream);
+        let (is_tls, stop) = (user.is_some(), NEVER.subscribe());
+        Self { reader: Box::new(reader), writer: Box::new(writer), peer, is_tls, user, stop }
+    }
+
     async fn open(
         stream: TcpStream,
         &Client { peer, .. }: &Client,

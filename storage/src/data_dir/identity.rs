@@ -214,6 +214,7 @@ pub fn claim(
     }
     fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
     let lock = lock(dir)?;
+    super::reserve::release_for_start(dir);
     let log = dir.join(LOG_FILE);
     small_file::mend(dir).map_err(|e| io_error(dir, e))?;
     if dir.join(set_aside::DAMAGED_FILE).exists() || FenceFile::new(dir).is_older_copy()? {

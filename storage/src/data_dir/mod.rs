@@ -9,6 +9,7 @@
 //! DIR/cluster             where the nodes are          cluster_file
 //! DIR/*/pair              which log has which state    pairing
 //! DIR/state/log-in-use    which files are the log      log_in_use
+//! DIR/reserve             space for a full disk        reserve
 //! DIR/copies/             the small files once more    small_file
 //! DIR/damaged, stopped    what the next start does     damage
 //! DIR/stale-N/            data that was set aside      set_aside, stale_folder
@@ -25,6 +26,7 @@ pub mod inspection;
 pub mod log_in_use;
 pub mod pairing;
 pub mod peer_register;
+pub mod reserve;
 pub(crate) mod set_aside;
 pub(crate) mod small_file;
 pub mod stale_folder;

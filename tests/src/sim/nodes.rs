@@ -23,6 +23,7 @@ mod lasting;
 mod members;
 mod network;
 mod sabotage;
+mod services;
 mod sessions;
 mod snapshots;
 mod stores;
@@ -36,6 +37,7 @@ use std::sync::Once;
 
 pub use faults::Fault;
 use polyraft_core::mutation::Mutation;
+use polyraft_service::mutation::Mutation as ServiceMutation;
 pub use sabotage::Sabotage;
 
 use crate::harness::linearizability::{Log, Operation};
@@ -68,11 +70,15 @@ pub enum Workload {
     Damage,
     /// One node is half broken, and clients are judged meanwhile.
     Lasting,
+    /// Kafka's service and its clients, under short faults and a lasting one.
+    Kafka,
+    /// The same for etcd's.
+    Etcd,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Faults,
         Self::Bootstrap,
         Self::Snapshots,
@@ -85,6 +91,8 @@ impl Workload {
         Self::Files,
         Self::Damage,
         Self::Lasting,
+        Self::Kafka,
+        Self::Etcd,
     ];
 
     /// Its name on the command line.
@@ -159,6 +167,7 @@ impl Run {
         });
         PANICS.set(Some(Vec::new()));
         Mutation::set(self.sabotage.and_then(Sabotage::mutation));
+        ServiceMutation::set(self.sabotage.and_then(Sabotage::service_mutation));
         let play = async {
             match self.workload {
                 Workload::Faults => Box::pin(faults::play(self)).await,
@@ -171,12 +180,15 @@ impl Run {
                 Workload::Comparisons => Box::pin(comparisons::play(self)).await,
                 Workload::Damage => Box::pin(damage::play(self)).await,
                 Workload::Lasting => Box::pin(lasting::play(self)).await,
+                Workload::Kafka => Box::pin(services::play::<services::Kafka>(self)).await,
+                Workload::Etcd => Box::pin(services::play::<services::Etcd>(self)).await,
                 Workload::Sessions => Box::pin(sessions::play(self)).await,
             }
         };
         let panicked = |_| Report { failure: Some("a panic".to_owned()), ..Report::default() };
         let report = catch_unwind(AssertUnwindSafe(|| simulate(play))).unwrap_or_else(panicked);
         Mutation::set(None);
+        ServiceMutation::set(None);
         let panic = PANICS.take().and_then(|panics| panics.into_iter().next());
         Report { failure: panic.or(report.failure), ..report }
     }

@@ -167,6 +167,16 @@ fn clients_go_on_while_a_node_is_half_broken() {
 }
 
 #[test]
+fn kafkas_clients_lose_nothing_and_go_on() {
+    assert_holds(Workload::Kafka, 12, &["held up", "refused", "joined", "removed user refused"]);
+}
+
+#[test]
+fn etcds_clients_lose_nothing_and_go_on() {
+    assert_holds(Workload::Etcd, 12, &["held up", "watch ended", "watcher", "locker"]);
+}
+
+#[test]
 fn state_files_survive_disturbed_snapshots() {
     assert_holds(Workload::Files, 10, &["transfer"]);
 }

@@ -85,12 +85,12 @@ pub enum Impairment {
         /// How many.
         count: usize,
     },
-    /// A service has reported an obstacle.
+    /// Groups of one kind meet an obstacle here.
     #[non_exhaustive]
     Obstacle {
-        /// The kind of its groups.
+        /// The kind of its topics; empty for the groups outside of topics.
         kind: String,
-        /// What it has reported.
+        /// What keeps those from using this node.
         obstacle: Obstacle,
     },
 }
@@ -427,6 +427,9 @@ impl fmt::Display for Impairment {
                 write!(f, "replicas here apply nothing, although others do: {count}")
             }
             Self::Obstacle { kind, obstacle } => match obstacle {
+                Obstacle::LowSpace if kind.is_empty() => {
+                    f.write_str("the disk is too full for new data")
+                }
                 Obstacle::LowSpace => write!(f, "the disk is too full for new data of {kind:?}"),
                 Obstacle::NoSpace => write!(f, "replicas of {kind:?} fall behind to save space"),
                 Obstacle::NoListener => write!(f, "this node has no listener for {kind:?}"),

@@ -25,7 +25,7 @@ use crate::limits::statuses;
 use crate::messages::keyspace::command::Kind as CommandKind;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{Command, Expire, Position, Space};
-use crate::mvcc::{Keyspace, SpaceNow, TermNow, Vitals};
+use crate::mvcc::{Keyspace, SpaceNow, TermNow, Vitals, now};
 use crate::routing::keyspaces::Keyspaces;
 
 /// The name by which log filters know this module.
@@ -68,13 +68,13 @@ impl Lessor {
         let mut expiring = HashMap::<GroupId, JoinHandle<()>>::new();
         let mut interval = tokio::time::interval(POLL_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut seen, mut leased, mut polled) = (None, Vec::new(), Instant::now());
+        let (mut seen, mut leased, mut polled) = (None, Vec::new(), now());
         let asked = node.clone();
         let space_now: Arc<dyn Fn() -> Space + Send + Sync> = Arc::new(move || space_of(&asked));
         self.space.get_or_init(|| Arc::downgrade(&space_now));
         loop {
             interval.tick().await;
-            let gap = std::mem::replace(&mut polled, Instant::now()).elapsed();
+            let gap = now() - std::mem::replace(&mut polled, now());
             let changes = node.changes();
             // No lease and no key comes or goes while nothing is committed.
             if seen.replace(changes) != Some(changes) {
@@ -98,7 +98,7 @@ impl Lessor {
                 if gap > STALLED_AFTER {
                     vitals.leases.postpone(gap);
                 }
-                let (term, now) = (group.status().term.get(), Instant::now());
+                let (term, now) = (group.status().term.get(), now());
                 if vitals.leases.has_due(term, now) && !deletions::is_nearly_full(space) {
                     expiring.entry(group.id()).or_insert_with(|| {
                         let ended =

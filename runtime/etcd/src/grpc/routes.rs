@@ -80,6 +80,7 @@ pub(crate) fn routes_until(
     let ending = keyspaces.clone();
     tokio::spawn(async move {
         tokio::select! {
+            biased;
             () = stopped => {}
             never = ending.follow_service() => match never {},
         }

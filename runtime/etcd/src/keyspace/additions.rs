@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use polyraft::Outage;
+use polyraft_service::mutation::Mutation;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::commons::Commons;
-use super::handle::KeyspaceHandle;
+use super::handle::{KeyspaceHandle, Source};
 use crate::limits::{Limit, WAIT_MAX, statuses};
 use crate::messages::keyspace::Space;
 
@@ -39,7 +41,7 @@ pub(crate) fn unflushed_max(space: Space) -> u64 {
     space.room_bytes / 8
 }
 
-/// Waits until the disk has room for `bytes` more. Refuses them on a short disk.
+/// Waits until the disk has room for `bytes` more. Refuses them if too many voters are short of space.
 pub(crate) async fn admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed, Status> {
     if let Some(proposed) = try_admit(keyspace, bytes).await? {
         return Ok(proposed);
@@ -67,11 +69,22 @@ async fn admit_in_turn(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Proposed
     }
 }
 
-async fn try_admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Option<Proposed>, Status> {
-    let (commons, space) = (keyspace.commons(), keyspace.space(bytes).await?);
-    if space.is_short {
-        return Err(Limit::Disk.refuse(statuses::NO_SPACE));
+/// The space by which a write is admitted. The leader's counts if only a minority of the voters is short.
+async fn space_for(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Space, Status> {
+    let no_space = || Limit::Disk.refuse(statuses::NO_SPACE);
+    let outage = keyspace.commons().node.fitness().outage(keyspace.group().id());
+    if matches!(outage, Some(Outage::NoSpace { .. })) && !Mutation::FullDisksIgnored.is_on() {
+        return Err(no_space());
     }
+    let mut space = keyspace.space(bytes).await?;
+    if space.is_short && outage.is_none() {
+        space = keyspace.space_of(Source::Leader, bytes).await?;
+    }
+    if space.is_short { Err(no_space()) } else { Ok(space) }
+}
+
+async fn try_admit(keyspace: &KeyspaceHandle, bytes: u64) -> Result<Option<Proposed>, Status> {
+    let (commons, space) = (keyspace.commons(), space_for(keyspace, bytes).await?);
     let before = NODES * commons.proposed.fetch_add(bytes, Relaxed) + space.unflushed_bytes;
     let proposed = Proposed(commons.clone(), bytes);
     let has_room =

@@ -102,6 +102,11 @@ impl Commons {
         self.version.load(Relaxed)
     }
 
+    /// Seconds after 1970, by the clocks of most nodes.
+    pub fn now_s(&self) -> u64 {
+        self.node.fitness().time_ms() / 1_000
+    }
+
     /// Whether every node understands the proofs of tokens.
     pub fn has_proofs(&self) -> bool {
         self.version() >= WITH_PROOFS

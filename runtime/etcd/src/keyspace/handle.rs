@@ -3,11 +3,11 @@
 //! Not here: commands ([`super::writes`]).
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use polyraft::{GroupHandle, ReadError};
 use polyraft_service::access::AccessRole;
+use polyraft_service::mutation::Mutation;
 use prost::Message;
 use tonic::{Code, Status};
 
@@ -52,11 +52,6 @@ pub(crate) struct Caller {
     pub admin: Option<AccessRole>,
 }
 
-/// Seconds after 1970.
-pub(crate) fn now_s() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
-}
-
 impl KeyspaceHandle {
     /// Checks the caller's token, and puts its proof in its place. An invalid token is refused where a user is needed.
     pub async fn check_token(&mut self) -> Result<(), Status> {
@@ -67,7 +62,7 @@ impl KeyspaceHandle {
                     proof.iter().for_each(|proof| self.commons.tokens.add(id, proof));
                 }
                 // This replica may be behind the entry that enables authentication.
-                Ok(_) => proof = proof.filter(|proof| now_s() < proof.end),
+                Ok(_) => proof = proof.filter(|proof| self.commons.now_s() < proof.end),
                 Err(status) if status.code() == Code::Unauthenticated => {
                     proof = Some(TokenProof::default());
                 }
@@ -149,8 +144,8 @@ impl KeyspaceHandle {
         let query = Query { kind, token, proof, certified_user, slice, access }.encode_to_vec();
         async move {
             let reply = match source {
-                Source::Latest => self.group.read(query).await,
-                Source::Local => self.group.read_stale(query).await,
+                Source::Latest if !Mutation::ReadsAreLocal.is_on() => self.group.read(query).await,
+                Source::Latest | Source::Local => self.group.read_stale(query).await,
                 Source::Leader => self.group.read_of_leader(query).await,
             };
             accepted(decoded(reply.map_err(|error| self.status_of(&error))?)?)
@@ -231,12 +226,21 @@ impl KeyspaceHandle {
         if self.group.is_here() {
             return Ok(space_of(&self.commons.node));
         }
-        let (spaces, id) = (&self.commons.spaces, self.group.id());
-        if let Some(space) = spaces.take(id, bytes) {
+        self.space_of(Source::Local, bytes).await
+    }
+
+    /// The same of the node that `source` names.
+    pub async fn space_of(&self, source: Source, bytes: u64) -> Result<Space, Status> {
+        let (spaces, of) = (&self.commons.spaces, (self.group.id(), source == Source::Leader));
+        if let Some(space) = spaces.take(of, bytes) {
             return Ok(space);
         }
-        let space = Box::pin(self.extent(true)).await?.space.unwrap_or(AMPLE);
-        spaces.note(id, space);
+        let asked = self.ask(QueryKind::Position(Position::default()), None, source);
+        let AnswerKind::Position(position) = Box::pin(asked).await?.kind else {
+            return Err(mismatched());
+        };
+        let space = position.space.unwrap_or(AMPLE);
+        spaces.note(of, space);
         Ok(space)
     }
 

@@ -27,7 +27,10 @@ pub(crate) fn space_of(node: &Node) -> Space {
 
 /// What the replicas of keyspaces on other nodes have said.
 #[derive(Default)]
-pub(crate) struct Spaces(Mutex<HashMap<GroupId, Known>>);
+pub(crate) struct Spaces(Mutex<HashMap<Of, Known>>);
+
+/// A keyspace, and whether it was its leader that was asked.
+type Of = (GroupId, bool);
 
 struct Known {
     space: Space,
@@ -37,19 +40,19 @@ struct Known {
 }
 
 impl Spaces {
-    fn known(&self) -> MutexGuard<'_, HashMap<GroupId, Known>> {
+    fn known(&self) -> MutexGuard<'_, HashMap<Of, Known>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// For a write of `bytes`, unless a replica has to be asked.
-    pub fn take(&self, keyspace: GroupId, bytes: u64) -> Option<Space> {
+    pub fn take(&self, keyspace: Of, bytes: u64) -> Option<Space> {
         let mut all = self.known();
         let Known { space, since, written } = all.get_mut(&keyspace)?;
         *written = written.saturating_add(bytes);
         (since.elapsed() < KNOWN_FOR && *written <= space.room_bytes / 16).then_some(*space)
     }
 
-    pub fn note(&self, keyspace: GroupId, space: Space) {
+    pub fn note(&self, keyspace: Of, space: Space) {
         let mut all = self.known();
         all.retain(|_, known| known.since.elapsed() < KNOWN_FOR);
         all.insert(keyspace, Known { space, since: Instant::now(), written: 0 });
@@ -62,7 +65,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_room_of_another_node_is_asked_for_again_after_time_or_bytes() {
-        let (spaces, [a, b]) = (Spaces::default(), [1, 2].map(GroupId::new));
+        let (spaces, [a, b]) = (Spaces::default(), [1, 2].map(|id| (GroupId::new(id), false)));
         let space = Space { room_bytes: 1_600, ..AMPLE };
         assert_eq!(spaces.take(a, 0), None);
         [a, b].into_iter().for_each(|keyspace| spaces.note(keyspace, space));

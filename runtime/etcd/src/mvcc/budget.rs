@@ -75,7 +75,7 @@ impl Budget {
 
     /// Since the clock was first read.
     fn elapsed(&self) -> Duration {
-        let now = Instant::now();
+        let now = super::now();
         let began = self.began.get().unwrap_or(now);
         self.began.set(Some(began));
         now - began

@@ -277,6 +277,9 @@ impl Keyspace {
             CommandKind::Sweep(_) => return self.sweep_now(state),
             _ => unreachable!("changes of users were carried out above"),
         };
+        // Only in debug builds: a panic in `apply` would stop every replica.
+        debug_assert!((self.revision..=self.revision + 1).contains(&writer.revision()));
+        debug_assert_eq!(writer.revision() > self.revision, writer.added() > 0, "no event");
         self.revision = writer.revision();
         let added = writer.added();
         let events_max =
@@ -307,6 +310,7 @@ impl Keyspace {
     }
 
     fn tell_vitals(&self) {
+        debug_assert!(self.compacted <= self.revision, "compacted beyond the last revision");
         self.vitals.tell(self.size(), (self.compacted, self.revision), self.sweeping);
     }
 

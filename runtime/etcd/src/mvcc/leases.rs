@@ -15,11 +15,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use polyraft_service::mutation::Mutation;
+
 /// After this long a lease that should have ended is named again: the entry that ends it may have been lost.
 const NAMED_AGAIN: Duration = Duration::from_secs(1);
 
 /// Tells the term in which a keyspace is led now, as far as its node knows.
 pub type TermNow = dyn Fn() -> u64 + Send + Sync;
+
+/// The runtime's clock, which the simulator controls.
+pub(crate) fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
 
 /// The leases of one keyspace.
 #[derive(Debug, Default)]
@@ -48,10 +55,9 @@ struct Lease {
 impl Table {
     /// In another term than before nothing counts that another leader may have seen otherwise.
     fn enter(&mut self, term: u64) {
-        if self.term == term {
+        if std::mem::replace(&mut self.term, term) == term || Mutation::LeaseTermIgnored.is_on() {
             return;
         }
-        self.term = term;
         self.ends.clear();
         self.over.clear();
         for lease in self.by_id.values_mut() {
@@ -75,6 +81,7 @@ impl Table {
             self.ends.remove(&(before, id));
         }
         self.ends.extend(end.map(|end| (end, id)));
+        debug_assert!(self.ends.len() <= self.by_id.len(), "a deadline without a lease");
     }
 }
 
@@ -109,7 +116,7 @@ impl Leases {
         let mut table = self.table();
         table.by_id.insert(id, Lease::new(seconds));
         if table.term > 0 {
-            let end = Instant::now() + table.by_id[&id].length;
+            let end = now() + table.by_id[&id].length;
             table.set_end(id, Some(end));
         }
     }
@@ -128,7 +135,7 @@ impl Leases {
         let mut table = self.table_now();
         let lease = table.by_id.get(&id).filter(|lease| lease.over.is_none())?;
         let length = lease.length;
-        table.set_end(id, Some(Instant::now() + length));
+        table.set_end(id, Some(now() + length));
         Some(length.as_secs() as i64)
     }
 
@@ -136,7 +143,7 @@ impl Leases {
     pub(super) fn time_to_live(&self, id: i64) -> Option<(i64, i64)> {
         let table = self.table_now();
         let lease = table.by_id.get(&id)?;
-        let left = lease.ends.map_or(lease.length, |end| end.duration_since(Instant::now()));
+        let left = lease.ends.map_or(lease.length, |end| end.duration_since(now()));
         let left = if lease.over.is_some() { Duration::ZERO } else { left };
         Some((left.as_secs() as i64, lease.length.as_secs() as i64))
     }

@@ -56,6 +56,7 @@ mod writer;
 pub(crate) use budget::PAIR_BYTES;
 pub(crate) use counts::counts_for;
 pub use keyspace::Keyspace;
+pub(crate) use leases::now;
 pub use leases::{Leases, TermNow};
 pub(crate) use range::{Selection, is_filtered};
 pub(crate) use rows::KeyRange;

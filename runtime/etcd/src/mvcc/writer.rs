@@ -196,6 +196,7 @@ impl<'a> Writer<'a> {
     fn write(&mut self, key: &[u8], row: Bytes) -> Result<(), Refused> {
         let revision = Revision { main: self.base + 1, sub: self.writes };
         let (version, event) = (rows::version_row(key, revision), rows::event_row(revision));
+        debug_assert!(matches!(self.state.get(&event), Ok(None) | Err(_)), "{revision:?} again");
         self.added += size::of_row(&version, &row) + size::of_row(&event, key);
         self.state.put(&version, row)?;
         self.state.put(&event, Bytes::copy_from_slice(key))?;

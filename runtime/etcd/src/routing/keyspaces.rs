@@ -178,6 +178,7 @@ impl Keyspaces {
         let (stopped, mut is_out) = (self.stopped(), self.is_out.subscribe());
         async move {
             tokio::select! {
+                biased;
                 () = stopped => {}
                 _ = is_out.wait_for(|is_out| *is_out) => {}
             }
@@ -192,6 +193,7 @@ impl Keyspaces {
         let (of_node, of_keyspace) = (self.service_end(), self.stream_ends.of(keyspace));
         async move {
             tokio::select! {
+                biased;
                 () = of_node => statuses::stopped(),
                 status = of_keyspace => status,
             }

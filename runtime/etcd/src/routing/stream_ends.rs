@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use polyraft::{GroupHandle, GroupId, Health, Node, ReadError};
+use polyraft_service::mutation::Mutation;
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -56,6 +57,7 @@ impl StreamEnds {
         let leaderless = keyspace.requires_leader.then(|| causes.leaderless.subscribe());
         async move {
             tokio::select! {
+                biased;
                 _ = of_all.changed() => {}
                 Some(()) = async { leaderless?.changed().await.ok() } => return statuses::no_leader(),
             }
@@ -72,7 +74,7 @@ impl StreamEnds {
                 causes.of_all.send_replace(cause);
             } else if causes.leaderless.is_closed() || is_led(&group, timeout).await {
                 led = Instant::now();
-            } else if led.elapsed() > timeout {
+            } else if led.elapsed() > timeout && !Mutation::StreamsOutliveLeader.is_on() {
                 causes.leaderless.send_replace(());
             }
         }

@@ -11,11 +11,12 @@
 //! Promise: a watcher gets every event that it wants from its first revision on, once and in order, those of one
 //! transaction together. One that is slow costs its own queue, and nobody else's time.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use polyraft::{GroupHandle, LogIndex, ReadError};
+use polyraft_service::mutation::Mutation;
 use tokio::task::AbortHandle;
 
 use super::delivery::{Delivery, Pick};
@@ -57,7 +58,7 @@ struct Table {
     /// Up to here watchers that are up to date have everything.
     revision: i64,
     next_id: u64,
-    watchers: HashMap<u64, Watcher>,
+    watchers: BTreeMap<u64, Watcher>,
     /// Of those that are up to date.
     index: Index,
     /// Watchers that want previous values.
@@ -189,7 +190,7 @@ impl Feed {
             tokio::spawn(self.clone().run());
         }
         let id = table.insert(Watcher { watch, interest, next, to, catching_up: None });
-        if next <= table.revision {
+        if next + i64::from(Mutation::WatchSkipsRevision.is_on()) <= table.revision {
             self.begin_to_catch_up(&mut table, id);
         }
         Watching { feed: self.clone(), id }

@@ -8,6 +8,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -27,6 +28,7 @@ pub(crate) struct Outbox {
     room: Arc<Semaphore>,
     /// For the one watcher that reads to catch up.
     reading: Arc<Semaphore>,
+    id: u64,
 }
 
 /// The end where they come out.
@@ -54,13 +56,15 @@ type Room = OwnedSemaphorePermit;
 pub(crate) fn outbox(places: usize) -> (Outbox, Notices) {
     let (notices, queue) = mpsc::channel(places);
     let (room, reading) = (Arc::new(Semaphore::new(BYTES_MAX)), Arc::new(Semaphore::new(1)));
-    (Outbox { notices, room, reading }, Notices { queue, begun: None, held: None })
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    let id = NEXT_ID.fetch_add(1, Relaxed);
+    (Outbox { notices, room, reading, id }, Notices { queue, begun: None, held: None })
 }
 
 impl Outbox {
-    /// Equal for all clones, and different from that of every other outbox that exists.
-    pub fn id(&self) -> usize {
-        Arc::as_ptr(&self.room).addr()
+    /// Equal for all clones, and higher for a later outbox.
+    pub fn id(&self) -> u64 {
+        self.id
     }
 
     /// Puts a notice in, if there is room now.

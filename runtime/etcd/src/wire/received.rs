@@ -40,6 +40,7 @@ where
     let work = produce(Sender(out.clone()));
     tokio::spawn(async move {
         tokio::select! {
+            biased;
             ended = work => ended.unwrap_or_else(|status| drop(last.send(Err(status)))),
             () = out.closed() => {}
         }

@@ -92,6 +92,7 @@ impl Cluster {
                 tracing::debug!(%error, "Kafka's internal topics keep their number of voters");
             }
             tokio::select! {
+                biased;
                 _ = own.changed() => {}
                 _ = shared.changed() => {}
                 () = sleep(POLL_MAX) => {}

@@ -21,9 +21,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyraft::{
-    GroupHandle, Impairment, Node, NodeId, Obstacle, Response, Role, Term, with_causes,
-};
+use polyraft::{GroupHandle, Impairment, Node, NodeId, Response, Role, Term, with_causes};
 use tokio::sync::{Mutex, watch};
 
 pub use self::machine::ClusterMachine;
@@ -191,9 +189,8 @@ impl Cluster {
         self.members().len().clamp(1, 3) as u8
     }
 
-    /// Tells all nodes whether this one's disk takes records.
-    pub fn set_full(&self, is_full: bool) {
-        self.node.fitness().set_obstacle(PARTITION_KIND, Obstacle::LowSpace, is_full);
+    /// Says in this broker's row whether its disk takes records. Nodes of release 0.1.2 learn it only from there.
+    pub fn publish_full(&self, is_full: bool) {
         self.own.send_if_modified(|own| std::mem::replace(&mut own.is_full, is_full) != is_full);
     }
 

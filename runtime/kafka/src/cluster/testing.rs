@@ -64,6 +64,12 @@ fn kind(group: &GroupSpec) -> &str {
 }
 
 impl Cluster {
+    /// As if its disk had reached the margin, or left it.
+    pub fn set_full(&self, is_full: bool) {
+        self.node.fitness().set_obstacle(PARTITION_KIND, polyraft::Obstacle::LowSpace, is_full);
+        self.publish_full(is_full);
+    }
+
     /// A user's topic, from this node's copy of the registry.
     pub fn topic(&self, name: &str) -> Option<Topic> {
         self.node.metadata().topic(name).filter(|topic| topic.kind() == PARTITION_KIND).cloned()

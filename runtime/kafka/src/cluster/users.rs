@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft_service::mutation::Mutation;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -114,7 +115,7 @@ impl Cluster {
         if age >= RENEWED_AFTER {
             self.confirmed_users.is_aging.notify_one();
         }
-        (age < AGE_MAX).then(|| last.users.clone())
+        (age < AGE_MAX || Mutation::UsersNeverAge.is_on()).then(|| last.users.clone())
     }
 
     /// Keeps the confirmed copy young while requests use it. Runs until it is dropped.

@@ -4,15 +4,15 @@
 
 use std::future::ready;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft_service::listener::Connection;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::frames::Frame;
-use super::redirect::{self, Lookup};
+use super::redirect;
 use super::{End, Pending, Reply, Server};
 use crate::admin;
 use crate::cluster::{Unavailable, Users};
@@ -72,30 +72,28 @@ impl Call {
     }
 
     /// The response of `handler`, which runs when the responses before it are written.
-    fn later<R: Request, F>(mut self, handler: impl FnOnce(R) -> F) -> Result<Pending, End>
+    fn later<R: Request, F>(self, handler: impl FnOnce(R) -> F) -> Result<Pending, End>
+    where
+        F: Future<Output = R::Response> + Send + 'static,
+    {
+        self.later_ending(handler, |_| None)
+    }
+
+    /// The same, after which the connection ends if `end` says why.
+    fn later_ending<R: Request, F>(
+        mut self,
+        handler: impl FnOnce(R) -> F,
+        end: impl FnOnce(&R::Response) -> Option<End> + Send + 'static,
+    ) -> Result<Pending, End>
     where
         F: Future<Output = R::Response> + Send + 'static,
     {
         let response = handler(self.request()?);
         // These wait for other clients, and keep only what their group's limit allows.
         self.frame.memory.take_if(|_| matches!(R::KEY, ApiKey::JoinGroup | ApiKey::SyncGroup));
-        Ok(Box::pin(async move { Ok(self.reply::<R>(&response.await)) }))
-    }
-
-    /// The same for a lookup, after which a connection that was `opened` then may end.
-    fn lookup<R: Request<Response: Lookup>, F>(
-        mut self,
-        (server, opened): (Arc<Server>, Instant),
-        handler: impl FnOnce(R) -> F,
-    ) -> Result<Pending, End>
-    where
-        F: Future<Output = R::Response> + Send + 'static,
-    {
-        let response = handler(self.request()?);
         Ok(Box::pin(async move {
             let response = response.await;
-            let end = redirect::after(&server.logs.cluster, &response, opened);
-            Ok(Reply { end, ..self.reply::<R>(&response) })
+            Ok(Reply { end: end(&response), ..self.reply::<R>(&response) })
         }))
     }
 }
@@ -292,7 +290,11 @@ fn handle(
             $($key:ident => $handler:path, $($context:ident).+;)*
         ) => {
             match call.key {
-                $(ApiKey::$lookup => call.lookup((server.clone(), opened), |it| async move { $finder(&server.$($place).+, &caller, version, it).await }),)*
+                $(ApiKey::$lookup => {
+                    let cluster = server.logs.cluster.clone();
+                    let find = |it| async move { $finder(&server.$($place).+, &caller, version, it).await };
+                    call.later_ending(find, move |answer| redirect::after(&cluster, answer, opened))
+                })*
                 $(ApiKey::$key => call.later(|it| async move { $handler(&server.$($context).+, &caller, version, it).await }),)*
                 ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate | ApiKey::Produce | ApiKey::Fetch => {
                     unreachable!("dispatch serves these")

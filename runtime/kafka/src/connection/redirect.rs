@@ -3,7 +3,10 @@
 //! Clients ask the broker to which they are connected, again and again, and another one only once that connection has ended. The
 //! answer is still sent: it names the other brokers, and the partitions that this node can serve.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use polyraft_service::mutation::Mutation;
+use tokio::time::Instant;
 
 use super::End;
 use crate::cluster::Cluster;
@@ -55,7 +58,8 @@ impl Lookup for InitProducerIdResponse {
 /// Why a connection that was `opened` then ends after this answer, if it does.
 pub fn after(cluster: &Cluster, answer: &impl Lookup, opened: Instant) -> Option<End> {
     let is_of_use = || answer.leads_to(cluster.own_id()) && opened.elapsed() < SERVED_MIN;
-    (answer.is_incomplete() && cluster.lacks_links() && !is_of_use()).then(|| {
+    let is_lost = answer.is_incomplete() && cluster.lacks_links();
+    (is_lost && !is_of_use() && !Mutation::NoRedirect.is_on()).then(|| {
         let why = "this node does not reach all others, so the client should ask another one";
         End::Because(CloseReason::Redirected, why.into())
     })

@@ -130,10 +130,12 @@ impl Coordinators {
         let offer = Offer(&self.loaded[index as usize]);
         offer.0.send_replace(Some(coordinator.clone()));
         tokio::select! {
-            ended = coordinator.run_writes() => ended,
-            ended = coordinator.run_timers() => ended,
-            ended = sweep::run(&coordinator, &self.cluster) => ended,
+            biased;
+            // The busiest comes last, or it would leave the others nothing of the task's budget.
             ended = lag::run(&coordinator, &self.cluster) => ended,
+            ended = sweep::run(&coordinator, &self.cluster) => ended,
+            ended = coordinator.run_timers() => ended,
+            ended = coordinator.run_writes() => ended,
         }
     }
 }

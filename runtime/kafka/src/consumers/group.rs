@@ -20,6 +20,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use polyraft_service::mutation::Mutation;
+
 pub use self::join::Join;
 use self::member::{Member, bytes_of, millis};
 use super::limits::GROUP_BYTES_MAX;
@@ -174,7 +176,7 @@ impl Group {
         generation: i32,
         now: Instant,
     ) -> Result<(), ErrorCode> {
-        if generation < 0 && self.phase == Phase::Empty {
+        if generation < 0 && self.phase == Phase::Empty || Mutation::GenerationIgnored.is_on() {
             return Ok(());
         }
         let is_completing = self.phase == Phase::CompletingRebalance;
@@ -366,6 +368,20 @@ impl Group {
         self.bytes = self.protocol_type.len() + members.chain(pending).sum::<usize>();
         let expiries = self.members.values().filter_map(Member::expiry);
         self.wake = expiries.chain(self.pending.values().copied()).chain(self.deadline).min();
+        self.check_invariants();
+    }
+
+    fn check_invariants(&self) {
+        let (phase, mut members) = (self.phase, self.members.values());
+        debug_assert!(phase != Phase::Empty || self.members.is_empty(), "members in {phase:?}");
+        let has_leader = self.members.contains_key(&self.leader);
+        let is_formed = matches!(phase, Phase::CompletingRebalance | Phase::Stable);
+        debug_assert!(!is_formed || has_leader, "no member leads in {phase:?}");
+        debug_assert!(
+            phase == Phase::CompletingRebalance || members.all(|it| it.syncing.is_none()),
+            "a SyncGroup waits in {phase:?}"
+        );
+        debug_assert!(self.pending.keys().all(|id| !self.members.contains_key(id)));
     }
 }
 

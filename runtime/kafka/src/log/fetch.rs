@@ -90,6 +90,7 @@ impl Logs {
             waiter.count(fetched.bytes as u64);
             drop(fetched);
             tokio::select! {
+                biased;
                 _ = timeout_at(until, waiter.wait()) => {}
                 () = stop => {}
             }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use polyraft::{Ack, Applied, GroupHandle, Outage, ProposeError, Topic};
+use polyraft_service::mutation::Mutation;
 use prost::Message;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
@@ -132,7 +133,7 @@ impl Logs {
         let may_be_first =
             BatchHeader::parse(&batch).is_some_and(|it| tail.first_batches.arrived(&it, epoch));
         self.admit(target, group, batch.len())?;
-        if !source.order.admits(open) {
+        if !Mutation::RefusedBatchOvertaken.is_on() && !source.order.admits(open) {
             let advice = "an earlier batch for this partition was refused: send that again first";
             return Err(refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER, advice));
         }
@@ -183,7 +184,8 @@ impl Logs {
         let applied_ms = tail.summary().active.map_or(0, |active| active.appended_ms);
         // Held until the batch is queued, so that the log has the order of the times.
         let mut last = tail.append_time();
-        (last.epoch, last.ms) = (replica.epoch, last.ms.max(applied_ms).max(self.cluster.now_ms()));
+        let floor_ms = if Mutation::AppendTimeFalls.is_on() { 0 } else { last.ms.max(applied_ms) };
+        (last.epoch, last.ms) = (replica.epoch, floor_ms.max(self.cluster.now_ms()));
         Ok(submit(&records::with_append_time(batch, last.ms as i64)))
     }
 
@@ -195,7 +197,7 @@ impl Logs {
             return Err(refusal(ErrorCode::MESSAGE_TOO_LARGE, rule));
         }
         match self.cluster.node.fitness().outage(group.id()) {
-            Some(Outage::NoSpace { nodes, .. }) => {
+            Some(Outage::NoSpace { nodes, .. }) if !Mutation::FullDisksIgnored.is_on() => {
                 let node = nodes.first().copied().unwrap_or_default();
                 let rule = format!(
                     "the disk of broker {node} is full: delete records or topics, or lower their retention"

@@ -51,6 +51,17 @@ impl PartitionMachine {
         }
     }
 
+    /// Only in debug builds: a panic in `apply` would stop every replica.
+    fn check_invariants(&self) {
+        let (Head { start, end, active, .. }, closed) = (&self.head, &self.closed);
+        debug_assert!(start <= end, "the log begins at {start}, behind its end {end}");
+        debug_assert!(active.is_none_or(|it| it.end == *end), "{active:?} does not end at {end}");
+        let last = closed.back().map(|it| it.end);
+        debug_assert!(last.is_none() || last == active.map(|it| it.base), "a gap at {last:?}");
+        let first = closed.front().or(active.as_ref()).map_or(*end, |it| it.base);
+        debug_assert!(first <= *start, "offsets from {start} to {first} have no segment");
+    }
+
     fn append(
         &mut self,
         state: &mut dyn State,
@@ -67,6 +78,7 @@ impl PartitionMachine {
             Verdict::Refuse(error) => return Ok(refusal(error)),
         }
         let (base, epoch) = (self.head.end, leader_epoch(at.term));
+        debug_assert!(epoch >= self.head.epoch, "the leader epoch falls to {epoch}");
         if std::mem::replace(&mut self.head.epoch, epoch) != epoch {
             EPOCHS.put(state, epoch.into(), &EpochRow { start: base })?;
         }
@@ -74,6 +86,7 @@ impl PartitionMachine {
         // Neither the offset nor the epoch is under the batch's checksum.
         let parts = [&base.to_be_bytes(), &batch[8..12], &epoch.to_be_bytes(), &batch[16..]];
         let position = state.append_to_file(segment.base as u64, &parts)?;
+        debug_assert_eq!(position, segment.bytes, "a segment's row and its file differ");
         if position == 0 || position - self.head.indexed >= INDEX_INTERVAL_BYTES {
             INDEX.put(
                 state,
@@ -182,6 +195,7 @@ impl StateMachine for PartitionMachine {
             Command::Append(append) => self.append(state, at, append)?,
             Command::Trim(trim) => self.trim(state, trim)?,
         };
+        self.check_invariants();
         let body = outcome.encode_to_vec().into();
         Ok(if outcome.error == 0 { Response::Accepted(body) } else { Response::Rejected(body) })
     }

@@ -5,6 +5,7 @@
 //! Source: KIP-98, KIP-360.
 
 use polyraft::{ApplyError, State};
+use polyraft_service::mutation::Mutation;
 use prost::Message;
 
 use super::rows::{Head, PRODUCERS};
@@ -94,7 +95,8 @@ impl Producer {
         let batches = if epoch == self.epoch { &self.batches[..] } else { &[] };
         let sent = (header.base_sequence, header.last_offset_delta);
         if let Some(batch) = batches.iter().find(|it| (it.sequence, it.last_delta) == sent) {
-            return Verdict::Duplicate(*batch);
+            let is_ignored = Mutation::DuplicatesAppended.is_on();
+            return if is_ignored { Verdict::Append } else { Verdict::Duplicate(*batch) };
         }
         // Sequences wrap to 0.
         let after = |it: &Batch| it.sequence.wrapping_add(it.last_delta).wrapping_add(1) & i32::MAX;

@@ -6,7 +6,7 @@
 //!
 //! Promise: a fetch at the end of a log, and a sweep that finds nothing due, wake no group.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -25,7 +25,7 @@ pub const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
 /// The tails of one node.
 #[derive(Default)]
-pub struct Tails(Mutex<HashMap<(TopicId, u32), Weak<Tail>>>);
+pub struct Tails(Mutex<BTreeMap<(TopicId, u32), Weak<Tail>>>);
 
 /// It lasts as long as its state machine.
 pub struct Tail {

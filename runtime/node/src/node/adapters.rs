@@ -40,6 +40,7 @@ use crate::config::NodeConfig;
 use crate::group_handle::files::FileReader;
 use crate::metrics::observer::{Observed, Observer};
 use crate::metrics::surveyor::{LastHealth, Surveyor};
+use crate::node::space_watch::{MarginKinds, Space, SpaceWatch};
 use crate::node::store_watch::{StoreWatch, Watched};
 use crate::node_error::StartError;
 use crate::test_hooks::{TestHooks, WrapLog};
@@ -61,6 +62,7 @@ pub(super) struct Adapters {
     pub files: Arc<FileReader>,
     pub certificates: Arc<CertificateFiles>,
     pub surveyed: LastHealth,
+    pub margin_kinds: MarginKinds,
     /// Why only a restart helps, once that is so.
     pub restart: watch::Receiver<Option<String>>,
     running: Mutex<Option<Running>>,
@@ -75,6 +77,7 @@ struct Running {
     observer: Observer,
     surveyor: Surveyor,
     stores: StoreWatch,
+    space: SpaceWatch,
     lasting: watch::Sender<()>,
 }
 
@@ -104,10 +107,7 @@ impl Adapters {
         let config = config.clone().fitted_to(disk_bytes.unwrap_or(u64::MAX));
         let (node, name) = (config.node_id(), config.cluster().name());
         let cluster = ClusterName::new(name)?;
-        let storage = Storage::open(config.data_dir(), &storage_options(&config), name, node)?;
-        if let Err(error) = log_in_use::begin(config.data_dir()) {
-            tracing::warn!(%error, "after a crash, a recent copy of the log would not be refused");
-        }
+        let storage = open_storage(&config)?;
         let files = OpenFiles::of(config.data_dir()).following(storage.state.table());
         failpoint::pass(Step::StoresOpen);
         let tables = [storage.journal.table().table().clone(), storage.state.table().clone()];
@@ -146,10 +146,11 @@ impl Adapters {
             config,
         };
         let (stores, restart) = watch_stores(&observed)?;
+        let (space, margin_kinds) = watch_space(&observed, &state)?;
         let observer = Observer::start(observed).map_err(StartError::Thread)?;
         let surveyor = Surveyor::start(parts, surveyed.clone()).map_err(StartError::Thread)?;
         let (lasting, ended) = watch::channel(());
-        let running = Running { stop, thread, observer, surveyor, stores, lasting };
+        let running = Running { stop, thread, observer, surveyor, stores, space, lasting };
         let files = Arc::new(FileReader::new(state.clone()));
         let adapters = Self {
             transport,
@@ -159,6 +160,7 @@ impl Adapters {
             files,
             certificates,
             surveyed,
+            margin_kinds,
             restart,
             running: Mutex::new(Some(running)),
             ended,
@@ -169,12 +171,14 @@ impl Adapters {
     /// Joins every thread, and releases the data directory and the socket. Every call waits for that, and none can cancel it.
     pub async fn stop(&self) {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(Running { stop, thread, observer, surveyor, stores, lasting }) = running {
+        if let Some(Running { stop, thread, observer, surveyor, stores, space, lasting }) = running
+        {
             let _ = stop.send(());
             let (tables, transport) = (self.tables.clone(), self.transport.clone());
             tokio::task::spawn_blocking(move || {
                 surveyor.join();
                 observer.join();
+                space.join();
                 if thread.join().is_err() {
                     tracing::error!("the node's thread panicked");
                 }
@@ -258,6 +262,32 @@ fn watch_stores(
         restart,
     };
     Ok((StoreWatch::start(watched).map_err(StartError::Thread)?, asked))
+}
+
+/// Also returns where services name the kinds that keep a margin.
+fn watch_space(
+    observed: &Observed,
+    state: &Arc<TableStateStore<LmdbTable>>,
+) -> Result<(SpaceWatch, MarginKinds), StartError> {
+    let kinds = MarginKinds::default();
+    let space = Space {
+        parts: observed.parts.clone(),
+        dir: observed.config.data_dir().to_owned(),
+        log: observed.tables[0].clone(),
+        state: state.clone(),
+        kinds: kinds.clone(),
+    };
+    Ok((SpaceWatch::start(space).map_err(StartError::Thread)?, kinds))
+}
+
+/// Opens the data directory.
+fn open_storage(config: &NodeConfig) -> Result<Storage<LogTable, LmdbTable>, StartError> {
+    let (dir, name) = (config.data_dir(), config.cluster().name());
+    let storage = Storage::open(dir, &storage_options(config), name, config.node_id())?;
+    if let Err(error) = log_in_use::begin(dir) {
+        tracing::warn!(%error, "after a crash, a recent copy of the log would not be refused");
+    }
+    Ok(storage)
 }
 
 /// Reads the small files of a data directory, and records the present start.

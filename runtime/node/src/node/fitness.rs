@@ -1,5 +1,7 @@
 //! Fitness: how well this node can serve, and whether each group's clients can write.
 
+use std::sync::PoisonError;
+
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::fitness::{Impairment, Obstacle, Outage};
 use polyraft_core::ids::GroupId;
@@ -18,13 +20,14 @@ impl Node {
     /// # }
     /// ```
     pub fn fitness(&self) -> Fitness<'_> {
-        Fitness { parts: self.parts() }
+        Fitness { node: self, parts: self.parts() }
     }
 }
 
 /// What node heartbeats tell of the nodes' disks, links and clocks. Made by [`Node::fitness`]. No call waits.
 #[derive(Clone, Copy)]
 pub struct Fitness<'a> {
+    node: &'a Node,
     parts: &'a NodeParts,
 }
 
@@ -39,6 +42,19 @@ impl Fitness<'_> {
     /// without it. It lasts until the node stops.
     pub fn set_obstacle(self, kind: &str, obstacle: Obstacle, is_present: bool) {
         self.parts.directory.fitness.conditions().set_obstacle(kind, obstacle, is_present);
+    }
+
+    /// Has the node set the obstacles of `kind` by its free space, for a service that stores bulk data. [`Obstacle::LowSpace`] begins
+    /// at a margin of 5 % of the disk, but 256 MiB to 4 GiB, and a quarter at most. [`Obstacle::NoSpace`] begins at a quarter of that
+    /// margin. The node also reserves up to 128 MiB for deletions on a full disk. It lasts until the node stops.
+    ///
+    /// The service should refuse new data while [`Self::outage`] is [`Outage::NoSpace`]. Groups outside of topics get that verdict
+    /// without this call, once too many of their voters are [short of space](Node::is_short_of_space).
+    pub fn keep_space_margin(self, kind: &str) {
+        if let Some(adapters) = self.node.adapters() {
+            let kinds = adapters.margin_kinds.lock();
+            kinds.unwrap_or_else(PoisonError::into_inner).insert(kind.to_owned());
+        }
     }
 
     /// Why a group's clients cannot write, as its leader and the nodes last reported it here; `None` if they can. A group that

@@ -8,14 +8,16 @@
 //!
 //! Pipelines with a failing command run throughout.
 
+pub(super) mod fault;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyraft::testing::harness::ledger::command;
-use polyraft::{GroupId, Impairment, NodeId, Obstacle, Outage, ProposeError, Term, TopicSpec};
+use polyraft::{GroupId, Impairment, NodeId, Outage, ProposeError, Term, TopicSpec};
 use polyraft_actors::runtime::clock::Clock;
-use polyraft_actors::runtime::mailbox::ActorKind;
 
+use self::fault::{Fault, MONTH_MS};
 use super::world::{CALM, FIRST, World};
 use super::{Report, Run};
 
@@ -24,26 +26,6 @@ const SETTLE_TIMEOUTS: u64 = 9;
 /// Rounds of calls that are judged, one second apart. Preferred leaders are due several times meanwhile.
 const JUDGED_ROUNDS: u64 = 12;
 const KIND: &str = "log";
-const MONTH_MS: i64 = 30 * 86_400_000;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
-    /// No machine of the node returns.
-    StuckApply,
-    StalledState,
-    StuckLogWriter,
-    /// Between the node and the next one.
-    BrokenLink,
-    CutOff,
-    NoListener,
-    NoSpace,
-    /// By this many milliseconds.
-    WrongClock(i64),
-    /// All clocks were ahead for a moment.
-    WrongStamp,
-    /// Every machine of every node takes seconds.
-    SlowEverywhere,
-}
 
 const FAULTS: [Fault; 11] = [
     Fault::StuckApply,
@@ -80,7 +62,7 @@ pub(super) async fn play(run: Run) -> Report {
     let terms = lasting.terms();
     lasting.set_fault(true).await;
     for _ in 0..2 * SETTLE_TIMEOUTS {
-        lasting.write_everywhere();
+        lasting.world.write_everywhere();
         lasting.run_pipeline().await;
         lasting.world.pass(500).await;
     }
@@ -98,17 +80,7 @@ pub(super) async fn play(run: Run) -> Report {
 
 /// Returns its partition, and that one's preferred leader.
 async fn create_topic(world: &mut World, nodes: u64) -> (GroupId, NodeId) {
-    // The first change bootstraps the registry.
-    let api = world.node(NodeId::new(1)).started().await.clone();
-    while api.resume_balancing().await.is_err() {
-        world.pass(1_000).await;
-    }
-    let is_ready = |world: &World| {
-        let mut nodes = world.cluster.nodes.iter().map(|node| &node.api);
-        nodes.all(|api| api.unready().is_empty() && api.has_registry() && api.open_changes() == 0)
-    };
-    assert!(world.wait_for(CALM.as_millis() as u64, is_ready).await, "{}", world.describe());
-    world.pass(3_000).await;
+    let api = world.bootstrap_registry().await;
     let topic = api.create_topic(TopicSpec::new("t", KIND).voters(nodes as u8)).await;
     let topic = topic.expect("every node runs");
     let registry = api.read_metadata().await.expect("every node runs");
@@ -120,52 +92,7 @@ async fn create_topic(world: &mut World, nodes: u64) -> (GroupId, NodeId) {
 
 impl Lasting {
     async fn set_fault(&mut self, is_on: bool) {
-        let (node, sign) = (self.world.node(self.victim), if is_on { 1 } else { -1 });
-        let obstacle = |obstacle| node.api.fitness().set_obstacle(KIND, obstacle, is_on);
-        match self.fault {
-            Fault::StuckApply => node.gate.shut(ActorKind::Applier, is_on),
-            Fault::StalledState => node.gate.shut(ActorKind::StateFlusher, is_on),
-            Fault::StuckLogWriter => node.gate.shut(ActorKind::LogWriter, is_on),
-            Fault::NoListener => obstacle(Obstacle::NoListener),
-            Fault::NoSpace => obstacle(Obstacle::NoSpace),
-            Fault::WrongClock(by_ms) => node.clock.step_wall(sign * by_ms),
-            Fault::CutOff => self.world.set_cut(is_on.then_some(self.victim)),
-            Fault::BrokenLink => {
-                let next = NodeId::new(self.victim.get() % self.world.running().len() as u64 + 1);
-                let mut network = self.world.network.borrow_mut();
-                network.broken = is_on.then_some((self.victim.min(next), self.victim.max(next)));
-                network.dial();
-            }
-            Fault::WrongStamp if is_on => {
-                for by_ms in [MONTH_MS, -MONTH_MS] {
-                    self.world.cluster.nodes.iter().for_each(|node| node.clock.step_wall(by_ms));
-                    self.world.pass(1_000).await;
-                    self.write_everywhere();
-                    self.world.finish_writes().await;
-                }
-            }
-            Fault::WrongStamp => {}
-            Fault::SlowEverywhere => {
-                let takes = Duration::from_secs(if is_on { 3 } else { 0 });
-                let gates = self.world.cluster.nodes.iter().map(|node| &node.gate);
-                gates.for_each(|gate| gate.set_takes(ActorKind::Applier, takes));
-            }
-        }
-    }
-
-    /// The nodes whose clients must be served.
-    fn connected(&self) -> Vec<NodeId> {
-        let cut = self.world.cut();
-        self.world.running().into_iter().filter(|node| !cut.contains(node)).collect()
-    }
-
-    /// Returns how many writes it has begun.
-    fn write_everywhere(&mut self) -> usize {
-        let nodes = self.connected();
-        for (node, group) in nodes.iter().flat_map(|it| [(*it, FIRST), (*it, self.partition)]) {
-            self.world.write(node, group);
-        }
-        2 * nodes.len()
+        self.fault.set(&mut self.world, (self.victim, KIND), is_on).await;
     }
 
     /// The highest term of each group.
@@ -177,7 +104,11 @@ impl Lasting {
     }
 
     fn leader(&self) -> Option<NodeId> {
-        self.world.node(self.connected()[0]).api.leadership(self.partition).map(|led| led.leader)
+        self.world
+            .node(self.world.connected()[0])
+            .api
+            .leadership(self.partition)
+            .map(|led| led.leader)
     }
 
     /// The partition's time, and the true one.
@@ -214,7 +145,7 @@ impl Lasting {
             |world: &World| world.groups.values().map(|it| it.indexes.len()).sum::<usize>();
         let (terms, (first_ms, _)) = (self.terms(), self.times());
         for _ in 0..JUDGED_ROUNDS {
-            let expected = acknowledged(&self.world) + self.write_everywhere();
+            let expected = acknowledged(&self.world) + self.world.write_everywhere();
             self.world.finish_writes().await;
             assert_eq!(
                 acknowledged(&self.world),
@@ -223,7 +154,7 @@ impl Lasting {
                 self.world.describe()
             );
             for (node, group) in
-                self.connected().iter().flat_map(|it| [(*it, FIRST), (*it, self.partition)])
+                self.world.connected().iter().flat_map(|it| [(*it, FIRST), (*it, self.partition)])
             {
                 let read = self.world.check_read(node, group).await;
                 assert_eq!(read, Ok(()), "n{node} cannot read g{group}");
@@ -254,6 +185,7 @@ impl Lasting {
             Fault::NoSpace => ("low_space", false),
             Fault::WrongClock(_) => ("wrong_clock", true),
             Fault::WrongStamp | Fault::SlowEverywhere => return assert_eq!(reasons, [""; 0]),
+            Fault::NoSpaceOnMost | Fault::AllCutOff => unreachable!("only services meet these"),
         };
         assert_eq!(reasons, [reason]);
         assert!(may_lead || self.leader() != Some(self.victim), "it leads despite {reason}");

@@ -1,6 +1,7 @@
 //! Sabotage: the broken variants that the simulator of whole nodes must catch.
 
 use polyraft_core::mutation::Mutation;
+use polyraft_service::mutation::Mutation as ServiceMutation;
 
 use super::{Run, Workload, topics};
 
@@ -12,6 +13,8 @@ const SEEDS_MAX: u64 = 200;
 pub enum Sabotage {
     /// A bug in production code.
     Code(Mutation),
+    /// One in a service.
+    Service(ServiceMutation),
     /// Disks report syncs that never happened, and crashes take back what was not synced.
     LyingDisks,
     /// The log is written without terms, votes and commit indexes.
@@ -112,6 +115,29 @@ impl Sabotage {
         Self::Code(Mutation::PipelineGapIgnored),
     ];
 
+    const OF_KAFKA: &[Self] = &[
+        Self::Service(ServiceMutation::FullDisksIgnored),
+        Self::Service(ServiceMutation::RefusedBatchOvertaken),
+        Self::Service(ServiceMutation::NoRedirect),
+        Self::Service(ServiceMutation::UsersNeverAge),
+        Self::Service(ServiceMutation::DuplicatesAppended),
+        Self::Service(ServiceMutation::AppendTimeFalls),
+        Self::Service(ServiceMutation::GenerationIgnored),
+        Self::Code(Mutation::StuckReplicaKept),
+        Self::Code(Mutation::BrokenLinksIgnored),
+        Self::Code(Mutation::ObstaclesIgnored),
+    ];
+
+    const OF_ETCD: &[Self] = &[
+        Self::Service(ServiceMutation::FullDisksIgnored),
+        Self::Service(ServiceMutation::LeaseTermIgnored),
+        Self::Service(ServiceMutation::WatchSkipsRevision),
+        Self::Service(ServiceMutation::StreamsOutliveLeader),
+        Self::Service(ServiceMutation::ReadsAreLocal),
+        Self::Code(Mutation::StuckReplicaKept),
+        Self::Code(Mutation::BrokenLinksIgnored),
+    ];
+
     const OF_DISASTERS: &[Self] = &[
         Self::Code(Mutation::FirstSurvivorChosen),
         Self::Code(Mutation::OldMembersKept),
@@ -181,6 +207,8 @@ impl Sabotage {
             Workload::Comparisons => &[Code(Mutation::EntriesMixed)],
             Workload::Damage => Self::OF_DAMAGE,
             Workload::Lasting => Self::OF_LASTING,
+            Workload::Kafka => Self::OF_KAFKA,
+            Workload::Etcd => Self::OF_ETCD,
             Workload::Sessions => &[
                 Code(Mutation::DuplicatesApplied),
                 Code(Mutation::ExpiredSessionAccepted),
@@ -214,6 +242,10 @@ impl Sabotage {
             };
         }
         Err(format!("not caught within {SEEDS_MAX} seeds"))
+    }
+
+    pub(super) fn service_mutation(self) -> Option<ServiceMutation> {
+        if let Self::Service(mutation) = self { Some(mutation) } else { None }
     }
 
     pub(super) fn mutation(self) -> Option<Mutation> {

@@ -8,7 +8,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{Applied, Configuration, GroupId, GroupStatus, LogIndex, NodeId, ProposeError};
+use polyraft::{
+    Applied, Configuration, GroupId, GroupStatus, LogIndex, Node, NodeId, ProposeError,
+};
 use polyraft_core::split_mix;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -137,6 +139,30 @@ impl World {
         self.network.borrow().cut.clone()
     }
 
+    /// The nodes whose clients must be served.
+    pub fn connected(&self) -> Vec<NodeId> {
+        let cut = self.cut();
+        self.running().into_iter().filter(|node| !cut.contains(node)).collect()
+    }
+
+    /// Returns node 1, once every node is ready and has the registry.
+    pub async fn bootstrap_registry(&mut self) -> Node {
+        // The first change does it.
+        let api = self.node(NodeId::new(1)).started().await.clone();
+        while api.resume_balancing().await.is_err() {
+            self.pass(1_000).await;
+        }
+        let is_ready = |world: &World| {
+            let mut nodes = world.cluster.nodes.iter().map(|node| &node.api);
+            nodes.all(|api| {
+                api.unready().is_empty() && api.has_registry() && api.open_changes() == 0
+            })
+        };
+        assert!(self.wait_for(CALM.as_millis() as u64, is_ready).await, "{}", self.describe());
+        self.pass(3_000).await;
+        api
+    }
+
     pub fn set_cut(&mut self, cut: impl IntoIterator<Item = NodeId>) {
         let cut = cut.into_iter().collect();
         self.note("cut", || format!("{cut:?}"));
@@ -175,6 +201,15 @@ impl World {
             self.writes
                 .spawn(async move { (group, number, handle.propose(command(number)).await) });
         }
+    }
+
+    /// Begins a write to each group through each connected node, and returns their number.
+    pub fn write_everywhere(&mut self) -> usize {
+        let (nodes, groups) = (self.connected(), Vec::from_iter(self.groups.keys().copied()));
+        for node in &nodes {
+            groups.iter().for_each(|group| self.write(*node, *group));
+        }
+        nodes.len() * groups.len()
     }
 
     /// Waits for all writes.

@@ -9,7 +9,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::lease::wait_until_ready;
 use crate::auth::tokens::{COSTS, NO_HASH, hash, imported, is_right, proof_of, sign};
-use crate::keyspace::handle::{mismatched, now_s};
+use crate::keyspace::handle::mismatched;
 use crate::keyspace::validate::check_permission;
 use crate::messages::etcdserverpb::auth_server::Auth;
 use crate::messages::etcdserverpb::*;
@@ -87,7 +87,7 @@ impl AuthService {
         let (keyspace, is_routed) = self.0.pick_for(&request, &request.get_ref().name).await?;
         let AuthenticateRequest { name, password } = request.into_inner();
         let (id, commons) = (keyspace.group().id(), &self.0.commons);
-        let end = now_s() + commons.bounds.token_lifetime.as_secs() + 1;
+        let end = commons.now_s() + commons.bounds.token_lifetime.as_secs() + 1;
         let asked = QueryKind::Credentials(AskCredentials { name: name.clone() });
         let token = match keyspace.read(asked, false).await {
             Ok(AnswerKind::Credentials(known)) => {

@@ -85,8 +85,9 @@ impl Election for ElectionService {
             let (_turn, mut observer) =
                 (turn, Observer { keyspace, name, out, leader: None, known: 0 });
             tokio::select! {
-                Err(status) = observer.run(feed) => Err(status),
+                biased;
                 status = end => Err(status),
+                Err(status) = observer.run(feed) => Err(status),
             }
         }));
         response.extensions_mut().insert(room);

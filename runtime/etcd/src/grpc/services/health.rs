@@ -24,6 +24,7 @@ pub(crate) fn health_service(
     let (mut reporter, service) = health_reporter();
     tokio::spawn(async move {
         tokio::select! {
+            biased;
             never = report(&node, &reporter) => match never {},
             () = stopped => {}
         }

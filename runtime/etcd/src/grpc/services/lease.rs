@@ -84,8 +84,9 @@ impl Lease for LeaseService {
         Ok(Response::new(produced(QUEUE_MAX, |out| async move {
             let _turn = turn;
             tokio::select! {
-                ended = keep_all_alive(&keyspace, request.into_inner(), &out) => ended,
+                biased;
                 status = end => Err(status),
+                ended = keep_all_alive(&keyspace, request.into_inner(), &out) => ended,
             }
         })))
     }
@@ -164,6 +165,7 @@ async fn keep_all_alive(
     let (mut asked, mut is_open) = (VecDeque::<JoinHandle<_>>::new(), true);
     while is_open || !asked.is_empty() {
         tokio::select! {
+            biased;
             request = requests.message(), if is_open && asked.len() < KEPT_AT_ONCE => {
                 match request? {
                     Some(LeaseKeepAliveRequest { id }) => {

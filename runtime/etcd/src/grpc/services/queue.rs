@@ -161,6 +161,7 @@ pub(super) async fn take_turn(
     let queued = tokio::spawn(queue_up(keyspace.clone(), key, lease, value)).await;
     let mut place = queued.map_err(|_| Status::internal("polyraft: no answer"))??;
     let header = tokio::select! {
+        biased;
         header = wait_for_turn(keyspaces, keyspace, name, &mut place) => header?,
         // The client does not know this lease yet.
         Err(status) = keep_renewing(keyspace, lease), if is_own => return Err(status),

@@ -55,7 +55,7 @@ async fn a_node_that_is_cut_off_from_most_names_all_brokers_and_ends_the_connect
     brokers.broker(2).node.stop().await;
     until(async || broker.node.links().iter().all(|link| !link.connected).then_some(())).await;
     assert_eq!(count(), 3);
-    // Its clients are told that, and then sent to those.
+    // A client learns that no leader is known, and loses its connection, so that it asks another broker.
     until(async || broker.lacks_links().then_some(())).await;
     let group = brokers.partition(1, 0).await;
     until(async || broker.leader(&group).is_none().then_some(())).await;

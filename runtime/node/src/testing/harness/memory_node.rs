@@ -86,6 +86,8 @@ pub struct MemoryOptions {
     pub slice_takes: Duration,
     /// Makes the state machine of a group on a node.
     pub machine: Arc<dyn Fn(NodeId, GroupId) -> Box<dyn crate::StateMachine> + Send + Sync>,
+    /// Goes before `machine`, for groups that a service knows by their names.
+    pub service: Arc<ServiceMachines>,
     /// Sees every frame: sender, receiver, lane, bytes.
     pub observe: Arc<ObserveAll>,
     /// Changes or drops frames as they arrive.
@@ -129,6 +131,9 @@ impl NodeFile {
     }
 }
 
+/// Makes the state machine of a group, if that is the service's.
+pub type ServiceMachines = dyn Fn(&GroupSpec) -> Option<Box<dyn crate::StateMachine>> + Send + Sync;
+
 /// Sees a frame: sender, receiver, lane, bytes.
 pub type ObserveAll = dyn Fn(NodeId, NodeId, polyraft_core::ports::Lane, &Bytes) + Send + Sync;
 
@@ -142,6 +147,7 @@ impl MemoryOptions {
             weather: NetworkWeather::default(),
             slice_takes: Duration::ZERO,
             machine: Arc::new(|_, _| Box::new(Ledger::default())),
+            service: Arc::new(|_| None),
             observe: Arc::new(|_, _, _, _| {}),
             rewrite: Arc::new(|_, _, frame| Some(frame)),
             journal: JournalOptions::default(),
@@ -426,6 +432,7 @@ impl MemoryNode {
             (note_start(&remains, &storage, entropy.next_u64()), entropy.next_u64());
         let (clock, gate) = (VirtualClock::start(1_700_000_000_000), Arc::<Gate>::default());
         let ((spawner, workers), make) = (threads(options, &gate), options.machine.clone());
+        let service = options.service.clone();
         let ports = NodePorts {
             disk: disk_ports(&remains, storage, redo, options),
             spawner,
@@ -436,7 +443,7 @@ impl MemoryNode {
                 Threads::Own => Arc::new(SystemClock::start()),
             },
             entropy: Arc::new(entropy),
-            machine: Box::new(move |spec| make(id, spec.id())),
+            machine: Box::new(move |spec| service(spec).unwrap_or_else(|| make(id, spec.id()))),
         };
         let mut events = None;
         let connect = |to| {
@@ -475,8 +482,14 @@ impl MemoryNode {
     /// # Panics
     /// If the start fails.
     pub async fn started(&self) -> &Node {
-        self.started.clone().wait_for(|is_done| *is_done).await.expect("the node starts");
+        self.start_ended().await;
         &self.api
+    }
+
+    /// The same, for a task of its own.
+    pub fn start_ended(&self) -> impl Future<Output = ()> + use<> {
+        let mut started = self.started.clone();
+        async move { drop(started.wait_for(|is_done| *is_done).await.expect("the node starts")) }
     }
 
     /// Creates this node's replica of `group`, once the node has started.

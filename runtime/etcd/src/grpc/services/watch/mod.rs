@@ -102,6 +102,21 @@ impl WatchStream {
         loop {
             let owed = self.owed_progress;
             tokio::select! {
+                biased;
+                _ = progress.tick() => self.tell_progress(),
+                () = tokio::time::sleep(owed.unwrap_or_default().1), if owed.is_some() => {
+                    self.answer_progress();
+                }
+                status = &mut end => {
+                    tokio::select! {
+                        biased;
+                        _ = out.send(Notice::End(status)) => {}
+                        () = keyspaces.stopped() => {}
+                    }
+                    return;
+                }
+                () = out.closed() => return,
+                // Last, so that a client that never pauses holds up nothing else.
                 request = requests.message(), if is_open => match request {
                     Ok(Some(WatchRequest { request_union: Some(request) })) => {
                         if let Err(status) = self.handle(request).await {
@@ -117,19 +132,6 @@ impl WatchStream {
                         return;
                     }
                 },
-                _ = progress.tick() => self.tell_progress(),
-                () = tokio::time::sleep(owed.unwrap_or_default().1), if owed.is_some() => {
-                    self.answer_progress();
-                }
-                status = &mut end => {
-                    tokio::select! {
-                        biased;
-                        _ = out.send(Notice::End(status)) => {}
-                        () = keyspaces.stopped() => {}
-                    }
-                    return;
-                }
-                () = out.closed() => return,
             }
         }
     }

@@ -1,0 +1,77 @@
+//! The service without a host or sockets, for the simulator.
+
+use std::sync::Arc;
+
+use polyraft::{GroupSpec, Node, StateMachine};
+use polyraft_service::listener::Connection;
+
+use crate::cluster::{CLUSTER_KIND, Cluster, ClusterMachine, GROUPS_KIND, PARTITION_KIND};
+use crate::connection::Server;
+use crate::consumers::GroupsMachine;
+use crate::partition::Tails;
+use crate::security::{Grant, Right, Scope, UserChange, UserSetup};
+use crate::service::{Task, partition_machine, run_duties, run_server};
+use crate::settings::KafkaSettings;
+use crate::user_routes::change;
+
+/// The state machines of one run of a node.
+#[derive(Clone, Default)]
+pub struct Machines(Arc<Tails>);
+
+/// The service on a running node.
+#[derive(Clone)]
+pub struct Broker {
+    cluster: Arc<Cluster>,
+    server: Option<Arc<Server>>,
+}
+
+impl Machines {
+    /// `None` for a group of another service.
+    pub fn of(&self, group: &GroupSpec) -> Option<Box<dyn StateMachine>> {
+        match group.partition()?.kind {
+            PARTITION_KIND => Some(partition_machine(&self.0, group)),
+            GROUPS_KIND => Some(Box::new(GroupsMachine)),
+            CLUSTER_KIND => Some(Box::new(ClusterMachine)),
+            _ => None,
+        }
+    }
+}
+
+impl Broker {
+    /// Starts the service on the node that has these `machines`. Without an address it has no listener.
+    pub fn start(
+        (node, Machines(tails)): (Node, Machines),
+        settings: KafkaSettings,
+        advertised: Option<(String, u16)>,
+        mut spawn: impl FnMut(Task),
+    ) -> Self {
+        let has_listener = advertised.is_some();
+        let cluster = Cluster::new(node, settings, advertised);
+        run_duties(&cluster, &tails, &mut spawn);
+        Self { server: has_listener.then(|| run_server(cluster.clone(), tails, spawn)), cluster }
+    }
+
+    /// The task that serves a connection; `None` without a listener.
+    pub fn serve(&self, connection: Connection) -> Option<Task> {
+        Some(Box::pin(self.server.clone()?.serve(connection)))
+    }
+
+    /// Adds a user with all rights who signs in by a certificate, or removes it.
+    ///
+    /// # Errors
+    /// Why the change has failed, in words. It may be repeated.
+    pub async fn set_user(&self, name: &str, exists: bool) -> Result<(), String> {
+        let all =
+            |scope| UserChange::Grant(Grant { scope, prefix: String::new(), right: Right::Admin });
+        let steps = match exists {
+            true => {
+                vec![UserChange::Set(UserSetup::default()), all(Scope::Topics), all(Scope::Groups)]
+            }
+            false => vec![UserChange::Remove],
+        };
+        for step in steps {
+            change(&self.cluster, name, step).await.map_err(|(_, why)| why)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,50 @@
+//! Mutations: deliberate bugs of the services, which the simulator must catch.
+//!
+//! Without the feature `mutations` every switch is off at compile time.
+
+use std::cell::Cell;
+
+/// One bug.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mutation {
+    /// New data is taken although too few voters have space.
+    FullDisksIgnored,
+    /// Kafka: a batch is appended behind one that was refused.
+    RefusedBatchOvertaken,
+    /// Kafka: a node that knows no leader keeps its clients.
+    NoRedirect,
+    /// Kafka: a node's copy of the users counts however old it is.
+    UsersNeverAge,
+    /// Kafka: a batch that is sent again is appended again.
+    DuplicatesAppended,
+    /// Kafka: a batch gets its node's time, whatever those before it have.
+    AppendTimeFalls,
+    /// Kafka: a member of an earlier generation may commit offsets.
+    GenerationIgnored,
+    /// etcd: a node that leads again goes on with the deadlines that its leases had.
+    LeaseTermIgnored,
+    /// etcd: a watcher that is one revision behind does not catch up.
+    WatchSkipsRevision,
+    /// etcd: streams that require a leader go on without one.
+    StreamsOutliveLeader,
+    /// etcd: a linearizable read is answered by the local replica.
+    ReadsAreLocal,
+}
+
+thread_local! {
+    static ON: Cell<Option<Mutation>> = const { Cell::new(None) };
+}
+
+impl Mutation {
+    /// Whether this bug is switched on for the current thread.
+    #[inline]
+    pub fn is_on(self) -> bool {
+        cfg!(feature = "mutations") && ON.get() == Some(self)
+    }
+
+    /// Switches one bug on for the current thread, or none.
+    #[cfg(feature = "mutations")]
+    pub fn set(mutation: Option<Self>) {
+        ON.set(mutation);
+    }
+}

@@ -1,0 +1,76 @@
+//! The faults that last: what is half broken, and on which nodes.
+
+use std::time::Duration;
+
+use polyraft::{NodeId, Obstacle};
+use polyraft_actors::runtime::mailbox::ActorKind;
+
+use crate::sim::nodes::world::World;
+
+pub const MONTH_MS: i64 = 30 * 86_400_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// No machine of the node returns.
+    StuckApply,
+    StalledState,
+    StuckLogWriter,
+    /// Between the node and the next one.
+    BrokenLink,
+    CutOff,
+    NoListener,
+    NoSpace,
+    /// By this many milliseconds.
+    WrongClock(i64),
+    /// All clocks were ahead for a moment.
+    WrongStamp,
+    /// Every machine of every node takes seconds.
+    SlowEverywhere,
+    /// On all other nodes.
+    NoSpaceOnMost,
+    /// No node reaches another.
+    AllCutOff,
+}
+
+impl Fault {
+    /// Begins or ends it on `victim`. Obstacles are those of the groups of `kind`.
+    pub async fn set(self, world: &mut World, (victim, kind): (NodeId, &str), is_on: bool) {
+        let (node, sign) = (world.node(victim), if is_on { 1 } else { -1 });
+        let obstacle = |obstacle| node.api.fitness().set_obstacle(kind, obstacle, is_on);
+        match self {
+            Self::StuckApply => node.gate.shut(ActorKind::Applier, is_on),
+            Self::StalledState => node.gate.shut(ActorKind::StateFlusher, is_on),
+            Self::StuckLogWriter => node.gate.shut(ActorKind::LogWriter, is_on),
+            Self::NoListener => obstacle(Obstacle::NoListener),
+            Self::NoSpace => obstacle(Obstacle::NoSpace),
+            Self::NoSpaceOnMost => {
+                for other in world.cluster.nodes.iter().filter(|it| it.id != victim) {
+                    other.api.fitness().set_obstacle(kind, Obstacle::LowSpace, is_on);
+                }
+            }
+            Self::WrongClock(by_ms) => node.clock.step_wall(sign * by_ms),
+            Self::CutOff => world.set_cut(is_on.then_some(victim)),
+            Self::AllCutOff => world.set_cut(world.running().into_iter().filter(|_| is_on)),
+            Self::BrokenLink => {
+                let next = NodeId::new(victim.get() % world.running().len() as u64 + 1);
+                let mut network = world.network.borrow_mut();
+                network.broken = is_on.then_some((victim.min(next), victim.max(next)));
+                network.dial();
+            }
+            Self::WrongStamp if is_on => {
+                for by_ms in [MONTH_MS, -MONTH_MS] {
+                    world.cluster.nodes.iter().for_each(|node| node.clock.step_wall(by_ms));
+                    world.pass(1_000).await;
+                    world.write_everywhere();
+                    world.finish_writes().await;
+                }
+            }
+            Self::WrongStamp => {}
+            Self::SlowEverywhere => {
+                let takes = Duration::from_secs(if is_on { 3 } else { 0 });
+                let gates = world.cluster.nodes.iter().map(|node| &node.gate);
+                gates.for_each(|gate| gate.set_takes(ActorKind::Applier, takes));
+            }
+        }
+    }
+}

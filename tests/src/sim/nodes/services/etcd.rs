@@ -1,0 +1,174 @@
+//! etcd's service in the simulator: a counter, watchers and a lock, through every node.
+//!
+//! Clients call the routes of the client port as gRPC, without HTTP/2 in between.
+
+mod counter;
+mod lock;
+mod watcher;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use polyraft::{GroupId, NodeId};
+use polyraft_etcd::auto_compaction::AutoCompaction;
+use polyraft_etcd::{Compactor, Keyspaces, Lessor, client_routes};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tonic::service::Routes;
+use tonic::{Code, Status};
+
+use super::clients::{Client, Clients, REQUEST_TIMEOUT};
+use super::{Simulated, spawn_on};
+use crate::harness::memory_node::{MemoryNode, ServiceMachines, spec};
+use crate::sim::nodes::world::{FIRST, World};
+
+/// Nothing is recorded in it.
+static METRICS: LazyLock<PrometheusHandle> =
+    LazyLock::new(|| PrometheusBuilder::new().build_recorder().handle());
+
+/// A node's client port.
+#[derive(Clone)]
+struct Port {
+    routes: Routes,
+    /// Its sender ends with the node.
+    life: watch::Receiver<()>,
+}
+
+/// What the clients of one run share.
+struct Shared {
+    clients: Rc<Clients>,
+    ports: RefCell<BTreeMap<NodeId, Port>>,
+    /// The revision at which the counter got each value, as clients were told.
+    revisions: RefCell<BTreeMap<u64, i64>>,
+    holder: RefCell<Option<lock::Holder>>,
+    /// The last id of a lease.
+    leases: Cell<i64>,
+}
+
+pub struct Etcd {
+    shared: Rc<Shared>,
+    /// Of the node that starts next.
+    lessor: Arc<Lessor>,
+}
+
+impl Port {
+    /// The result of `call`, unless the node ends first.
+    async fn unless_ended<T>(
+        &mut self,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            _ = self.life.changed() => Err(Status::unavailable("the connection has ended")),
+            result = call => result,
+        }
+    }
+}
+
+impl Shared {
+    fn port(&self, node: NodeId) -> Result<Port, Status> {
+        self.ports.borrow().get(&node).cloned().ok_or(Status::unavailable("nothing listens"))
+    }
+
+    /// A call with the network's delays. One that is held up is delivered after its client has given up.
+    async fn call<T: 'static>(
+        &self,
+        node: NodeId,
+        call: impl AsyncFnOnce(Routes) -> Result<tonic::Response<T>, Status> + 'static,
+    ) -> Result<T, Status> {
+        let (mut port, latency) = (self.port(node)?, self.clients.latency);
+        let held_up = self.clients.hold_up();
+        let delivered = async move {
+            sleep(latency + held_up).await;
+            let answer = port.unless_ended(call(port.routes.clone())).await;
+            sleep(latency).await;
+            answer
+        };
+        let answer = match held_up.is_zero() {
+            true => timeout(REQUEST_TIMEOUT, delivered).await.ok(),
+            false => {
+                actix::spawn(delivered);
+                sleep(REQUEST_TIMEOUT).await;
+                None
+            }
+        };
+        let answer = answer.unwrap_or_else(|| Err(Status::deadline_exceeded("no answer")));
+        let unexpected = [Code::Internal, Code::InvalidArgument, Code::DataLoss];
+        if let Err(status) = &answer {
+            assert!(!unexpected.contains(&status.code()), "n{node} answers {status}");
+            self.clients.note("failed", || format!("n{node}: {status}"));
+        }
+        answer.map(tonic::Response::into_inner)
+    }
+
+    /// The counter has got `value` at `revision`.
+    fn note_value(&self, value: u64, revision: i64) {
+        let known = *self.revisions.borrow_mut().entry(value).or_insert(revision);
+        assert_eq!(known, revision, "the counter has become {value} twice");
+    }
+
+    /// The highest value that a client was told.
+    fn value(&self) -> u64 {
+        self.revisions.borrow().last_key_value().map_or(0, |(value, _)| *value)
+    }
+}
+
+impl Simulated for Etcd {
+    const KIND: &str = "";
+
+    fn new(clients: Rc<Clients>) -> Self {
+        let (ports, revisions, holder, leases) = Default::default();
+        let shared = Rc::new(Shared { clients, ports, revisions, holder, leases });
+        Self { shared, lessor: Arc::default() }
+    }
+
+    fn machines(&mut self) -> Arc<ServiceMachines> {
+        self.lessor = Arc::default();
+        let lessor = self.lessor.clone();
+        Arc::new(move |group| Some(Box::new(lessor.keyspace(group.name()))))
+    }
+
+    /// Every node has etcd's port.
+    fn start(&mut self, node: &MemoryNode, _: bool) {
+        let (shared, lessor, api) = (self.shared.clone(), self.lessor.clone(), node.api.clone());
+        let started = node.start_ended();
+        spawn_on(&node.gate, async move {
+            started.await;
+            let keyspaces = Keyspaces::new(api.clone(), BTreeMap::new());
+            let keyspaces = keyspaces.only(spec(FIRST).name(), BTreeMap::new());
+            let (_alive, life) = watch::channel(());
+            let mut ended = life.clone();
+            let stopped = async move { drop(ended.changed().await) };
+            let routes = client_routes(keyspaces.clone(), None, METRICS.clone(), stopped);
+            shared.ports.borrow_mut().insert(api.id(), Port { routes, life });
+            let compactor = Compactor::new(AutoCompaction::Revisions(60), BTreeMap::new());
+            tokio::join!(lessor.run_for(&keyspaces), compactor.run(api, lessor.clone()));
+        });
+    }
+
+    async fn begin(&mut self, _: &mut World) -> Vec<GroupId> {
+        let (shared, clients) = (&self.shared, &self.shared.clients);
+        for node in clients.nodes() {
+            let client =
+                |role, home, writes| Client { role, number: node.get() as u8, home, writes };
+            let writer = client("writer", Some(node), true);
+            clients.spawn(writer, counter::run(shared.clone(), writer, node));
+            let watcher = client("watcher", None, false);
+            clients.spawn(watcher, watcher::run(shared.clone(), watcher, node));
+            let locker = client("locker", Some(node), false);
+            clients.spawn(locker, lock::run(shared.clone(), locker, node));
+        }
+        vec![FIRST]
+    }
+
+    async fn check(&mut self) {
+        for node in self.shared.clients.nodes() {
+            while counter::read(&self.shared, node).await.is_err() {
+                sleep(REQUEST_TIMEOUT).await;
+            }
+        }
+    }
+}

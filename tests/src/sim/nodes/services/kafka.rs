@@ -1,0 +1,159 @@
+//! Kafka's service in the simulator: producers with and without idempotence, a consumer group, and a user who is removed.
+//!
+//! The clients use the codec of the crate `kafka-protocol`, which shares nothing with the server's.
+
+mod consumer;
+mod link;
+mod producer;
+mod records;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::ResponseError;
+use polyraft::{GroupId, NodeId, TopicSpec};
+use polyraft_kafka::simulation::{Broker, Machines};
+use polyraft_kafka::{KafkaSettings, PARTITION_KIND};
+use tokio::time::{Instant, sleep};
+
+use self::link::Link;
+use self::records::Told;
+use super::clients::{Client, Clients, RETRY_PAUSE};
+use super::{Simulated, spawn_on};
+use crate::harness::gate::Gate;
+use crate::harness::memory_node::{MemoryNode, ServiceMachines};
+use crate::sim::nodes::world::World;
+
+const TOPIC: &str = "t";
+const PARTITIONS: i32 = 2;
+const USER: &str = "app";
+const REMOVED_USER: &str = "former";
+/// After which no node may let a removed user in.
+const USERS_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// What the clients of one run share.
+struct Shared {
+    clients: Rc<Clients>,
+    has_users: bool,
+    brokers: RefCell<BTreeMap<NodeId, (Broker, Arc<Gate>)>>,
+    told: RefCell<Told>,
+}
+
+pub struct Kafka {
+    shared: Rc<Shared>,
+    /// Of the node that starts next.
+    machines: Machines,
+}
+
+/// Whether Kafka's clients try again after this error.
+fn is_retried(code: i16) -> bool {
+    ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable())
+}
+
+impl Shared {
+    fn broker(&self, node: NodeId) -> Option<(Broker, Arc<Gate>)> {
+        self.brokers.borrow().get(&node).cloned()
+    }
+
+    async fn set_user(&self, through: NodeId, name: &str, exists: bool) {
+        loop {
+            let (broker, _) = self.broker(through).expect("that node runs");
+            match broker.set_user(name, exists).await {
+                // An earlier attempt may have removed it.
+                Err(why) if exists || !why.contains("there is no Kafka user") => {
+                    sleep(RETRY_PAUSE).await;
+                }
+                _ => return,
+            }
+        }
+    }
+}
+
+impl Simulated for Kafka {
+    const KIND: &str = PARTITION_KIND;
+
+    fn new(clients: Rc<Clients>) -> Self {
+        let (has_users, (brokers, told)) = (clients.below(2) == 0, Default::default());
+        let shared = Rc::new(Shared { clients, has_users, brokers, told });
+        Self { shared, machines: Machines::default() }
+    }
+
+    fn machines(&mut self) -> Arc<ServiceMachines> {
+        self.machines = Machines::default();
+        let machines = self.machines.clone();
+        Arc::new(move |group| machines.of(group))
+    }
+
+    fn start(&mut self, node: &MemoryNode, has_listener: bool) {
+        let (shared, id, gate) = (self.shared.clone(), node.id, node.gate.clone());
+        let (parts, started) = ((node.api.clone(), self.machines.clone()), node.start_ended());
+        let mut settings = KafkaSettings::default();
+        (settings.sasl, settings.group_initial_delay) = (shared.has_users, Duration::ZERO);
+        shared.brokers.borrow_mut().remove(&id);
+        spawn_on(&node.gate, async move {
+            started.await;
+            let address = has_listener.then(|| (format!("node-{id}"), 9092));
+            let broker = Broker::start(parts, settings, address, |task| spawn_on(&gate, task));
+            shared.brokers.borrow_mut().insert(id, (broker, gate));
+        });
+    }
+
+    async fn begin(&mut self, world: &mut World) -> Vec<GroupId> {
+        let (shared, first) = (&self.shared, NodeId::new(1));
+        let api = world.node(first).api.clone();
+        let spec = TopicSpec::new(TOPIC, PARTITION_KIND).partitions(PARTITIONS as u32);
+        let spec = spec.voters(world.running().len() as u8).setting("retention.ms", "-1");
+        let spec = spec.setting("message.timestamp.type", "LogAppendTime");
+        let topic = api.create_topic(spec.setting("segment.ms", "20000")).await;
+        let topic = topic.expect("every node runs");
+        for user in [USER, REMOVED_USER].into_iter().filter(|_| shared.has_users) {
+            shared.set_user(first, user, true).await;
+        }
+        let client = |role, number, writes| Client { role, number, home: None, writes };
+        for number in 0..2 * PARTITIONS as u8 {
+            let client = client("producer", number, true);
+            shared.clients.spawn(client, producer::run(shared.clone(), client));
+        }
+        for client in (0..PARTITIONS as u8).map(|number| client("consumer", number, false)) {
+            shared.clients.spawn(client, consumer::run(shared.clone(), client));
+        }
+        let registry = api.read_metadata().await.expect("every node runs");
+        (0..PARTITIONS as u32).filter_map(|index| registry.partition(&topic, index)).collect()
+    }
+
+    /// Removes a user, who goes on calling the victim.
+    fn on_lasting_fault(&mut self, victim: NodeId, sound: NodeId) {
+        let shared = self.shared.clone();
+        actix::spawn(async move {
+            if shared.has_users {
+                shared.set_user(sound, REMOVED_USER, false).await;
+                sleep(USERS_AGE_MAX).await;
+                let until = Instant::now() + USERS_AGE_MAX;
+                while Instant::now() < until {
+                    let mut link = Link::new(shared.clone(), REMOVED_USER, victim);
+                    assert!(link.metadata().await.is_none(), "n{victim} lets a removed user in");
+                    shared.clients.note("removed user refused", String::new);
+                    sleep(10 * RETRY_PAUSE).await;
+                }
+            }
+        });
+    }
+
+    async fn check(&mut self) {
+        for partition in 0..PARTITIONS {
+            let mut link = Link::new(self.shared.clone(), USER, NodeId::new(1));
+            let mut log = Vec::new();
+            loop {
+                match records::fetch(&mut link, partition, log.len() as i64).await {
+                    Some((more, end)) if log.len() as i64 >= end && more.is_empty() => break,
+                    Some((more, _)) => log.extend(more),
+                    None => sleep(RETRY_PAUSE).await,
+                }
+            }
+            self.shared.told.borrow().check(partition, &log);
+        }
+    }
+}
