@@ -71,6 +71,7 @@ use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::inbox::{OwnInbox, TakesTurns};
 use crate::runtime::mailbox::{ActorKind, deliver_fact, messages, offer};
+use crate::runtime::memory_budget::Charge;
 use crate::runtime::next_tick::NextTick;
 use crate::runtime::turn_end::at_turn_end;
 use crate::runtime::workers::Workers;
@@ -107,6 +108,8 @@ pub struct GroupPorts {
     pub directory: Arc<Directory>,
     /// How much of the log is kept.
     pub log_share: LogShare,
+    /// Counts the entries in memory.
+    pub memory: Charge,
     /// Where the group is published.
     pub cell: Arc<GroupCell>,
     /// Receives leader changes.
@@ -474,6 +477,7 @@ impl TakesTurns for Group {
             self.dirty = self.ports.desk.progress.set_awaited(is_awaited, applied);
             self.dirty |= self.transfer_if_drained(ctx);
         }
+        self.replica.hold_within(|bytes| self.ports.memory.hold(bytes));
         // Any acknowledgement may release a held answer.
         Some(if self.leading.held.is_empty() {
             self.replica.wake_filter()

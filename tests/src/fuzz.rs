@@ -13,7 +13,10 @@ mod cluster;
 mod config;
 mod etcd;
 mod files;
+mod gateway;
+mod import;
 mod journal;
+mod kafka;
 mod redo;
 mod replica;
 mod script;
@@ -45,4 +48,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "files", run: files::run, seeds: files::seeds },
     Target { name: "config", run: config::run, seeds: config::seeds },
     Target { name: "etcd", run: etcd::run, seeds: etcd::seeds },
+    Target { name: "gateway", run: gateway::run, seeds: gateway::seeds },
+    Target { name: "import", run: import::run, seeds: import::seeds },
+    Target { name: "kafka", run: kafka::request, seeds: kafka::request_seeds },
+    Target { name: "records", run: kafka::records, seeds: kafka::record_seeds },
 ];

@@ -19,6 +19,8 @@ const APPENDS_PUT_OFF_MAX: u32 = 9;
 #[derive(Default)]
 pub(super) struct FlushProgress {
     outstanding: Option<StateFlush>,
+    /// Its bytes.
+    frozen_bytes: usize,
     /// It has become durable, and the state does not know yet.
     completed: bool,
     /// An interval has passed, or the buffer is full.
@@ -37,6 +39,11 @@ impl FlushProgress {
     /// Whether applying has to wait for the outstanding flush.
     pub fn is_buffer_full(&self, flush_bytes: usize) -> bool {
         self.outstanding.is_some() && self.buffered_bytes >= 2 * flush_bytes
+    }
+
+    /// The bytes of the outstanding flush, unless that is durable.
+    pub fn frozen_bytes(&self) -> usize {
+        if self.is_outstanding() && !self.completed { self.frozen_bytes } else { 0 }
     }
 
     /// Whether a flush is outstanding.
@@ -94,9 +101,13 @@ impl FlushProgress {
         // The machine's own storage comes first, on a worker.
         let begins = self.may_begin() && !executor.must_persist();
         if begins {
-            let outstanding = executor.freeze();
-            *self =
-                Self { outstanding, buffered_bytes: executor.buffered_bytes(), ..Self::default() };
+            let (frozen_bytes, outstanding) = (self.buffered_bytes, executor.freeze());
+            *self = Self {
+                outstanding,
+                frozen_bytes,
+                buffered_bytes: executor.buffered_bytes(),
+                ..Self::default()
+            };
         }
         begins
     }

@@ -43,6 +43,7 @@ use crate::proposals::held_answers::{HeldAnswer, HeldAnswers};
 use crate::proposals::proposal::CommittedEntry;
 use crate::runtime::clock::Clock;
 use crate::runtime::mailbox::{deliver_fact, messages};
+use crate::runtime::memory_budget::Charge;
 use crate::runtime::turn_end::at_turn_end;
 use crate::runtime::workers::{Job, Workers};
 
@@ -98,6 +99,10 @@ struct Work<C> {
     group: GroupId,
     incarnation: Incarnation,
     config: ApplierConfig,
+    /// Counts the write buffers.
+    memory: Charge,
+    /// The configuration's, or less while the node's write buffers are too large.
+    flush_bytes: usize,
     apply_ports: Option<ApplyPorts<C>>,
     executor: ExecutorSlot,
     /// Whether a worker has a job of this scheduler, or is about to get one.
@@ -132,6 +137,7 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
         (group, incarnation): (GroupId, Incarnation),
         state: &dyn GroupState,
         config: ApplierConfig,
+        memory: Charge,
     ) -> Arc<Self> {
         let (applied, durable) = (state.applied().0, state.durable_applied());
         let work = Work {
@@ -149,6 +155,8 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
             durable,
             has_own_storage: false,
             flush: FlushProgress::default(),
+            memory,
+            flush_bytes: config.flush_bytes,
             jobs: Vec::new(),
             reported: None,
         };
@@ -387,7 +395,7 @@ impl<C: ApplyStatus> Work<C> {
 
     fn has_slice(&self) -> bool {
         let ExecutorSlot::Here(executor) = &self.executor else { return false };
-        let may_apply = !self.flush.is_buffer_full(self.config.flush_bytes);
+        let may_apply = !self.flush.is_buffer_full(self.flush_bytes);
         let has_work = !self.opened
             || !self.jobs.is_empty()
             || may_apply && self.backlog.entries_len() > 0
@@ -411,7 +419,7 @@ impl<C: ApplyStatus> Work<C> {
         else {
             unreachable!("a slice needs the executor");
         };
-        let entries = match self.flush.is_buffer_full(self.config.flush_bytes) {
+        let entries = match self.flush.is_buffer_full(self.flush_bytes) {
             true => Default::default(),
             false => self.backlog.take_entries(self.config.slice_bytes_max),
         };
@@ -474,9 +482,11 @@ impl<C: ApplyStatus> Work<C> {
 
     /// Ends a flush that became durable and starts the next if it is due, while the executor is here.
     fn turn_flush(&mut self) {
-        if let ExecutorSlot::Here(executor) = &mut self.executor
-            && self.flush.turn(executor, self.config.flush_bytes)
-        {
+        let ExecutorSlot::Here(executor) = &mut self.executor else { return };
+        // A group holds three times as much: one buffer is flushed, and the next may be twice as large.
+        let share = self.memory.hold(self.flush.frozen_bytes() + executor.buffered_bytes());
+        self.flush_bytes = self.config.flush_bytes.min(share.div_ceil(3));
+        if self.flush.turn(executor, self.flush_bytes) {
             self.submit_flush();
             self.publish_state_bytes();
         }

@@ -63,6 +63,7 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
         sleep(parts.election_timeout() / ROUNDS).await;
         if !parts.is_stopping() {
             step_aside.round(&parts).await;
+            parts.directory.fitness.note_bypasses(!step_aside.bypassed.is_empty());
             report(&parts, &mut reported, &mut gauges);
         }
     }

@@ -11,6 +11,7 @@ use polyraft_core::cluster::clocks::{self, Clocks};
 use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition};
 use polyraft_core::ids::NodeId;
 use polyraft_core::time::Moment;
+use tokio::sync::Notify;
 
 /// The trusted offset before the clocks were first compared.
 const UNKNOWN: i64 = i64::MIN;
@@ -22,12 +23,15 @@ pub struct FitnessTable {
     /// The result of the clocks' last review, for each batch.
     trusted_offset: AtomicI64,
     stuck_replicas: AtomicUsize,
+    /// Told again and again while any node bypasses a replica.
+    bypasses: Notify,
 }
 
 impl Default for FitnessTable {
     fn default() -> Self {
-        let (conditions, clocks, stuck_replicas) = Default::default();
-        Self { conditions, clocks, trusted_offset: AtomicI64::new(UNKNOWN), stuck_replicas }
+        let (conditions, clocks, stuck_replicas, bypasses) = Default::default();
+        let trusted_offset = AtomicI64::new(UNKNOWN);
+        Self { conditions, clocks, trusted_offset, stuck_replicas, bypasses }
     }
 }
 
@@ -60,6 +64,24 @@ impl FitnessTable {
 
     pub(crate) fn set_stuck_replicas(&self, count: usize) {
         self.stuck_replicas.store(count, Relaxed);
+    }
+
+    /// Call it in each round, whether or not anything has changed.
+    pub(crate) fn note_bypasses(&self, has_own: bool) {
+        self.conditions().set_bypasses(has_own);
+        if !self.conditions().all_keep_up() {
+            self.bypasses.notify_waiters();
+        }
+    }
+
+    /// Returns once a replica is bypassed on some node, and `concerns` holds.
+    pub(crate) async fn until_bypass(&self, concerns: impl Fn() -> bool) {
+        loop {
+            self.bypasses.notified().await;
+            if concerns() {
+                return;
+            }
+        }
     }
 
     pub(crate) fn review_clocks(&self, wall_ms: u64, now: Moment) {

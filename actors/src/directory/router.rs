@@ -24,6 +24,7 @@ use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
 use polyraft_core::wire::message::{Body, Envelope, Freshness, Query};
 use tokio::sync::{broadcast, oneshot};
+use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use self::attempts::{Attempts, GivenUp};
@@ -36,6 +37,8 @@ use crate::runtime::mailbox::{ActorKind, Offer, offer};
 
 /// Before the next node is asked, once two have refused.
 const ASK_PAUSE: Duration = Duration::from_millis(10);
+/// A read that has waited this long also watches whether its replica is bypassed. Most never pay for that.
+const PATIENCE: Duration = Duration::from_millis(100);
 /// Longer deadlines are cut to ten years, which clocks can still add.
 const DEADLINE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
@@ -247,16 +250,17 @@ impl GroupRouter {
                 Server::Here(addrs) => {
                     let answer = self.read_here(&addrs, query.clone(), freshness, wait).await;
                     let is_stopped = matches!(answer, Err(ReadError::Stopped { .. }));
+                    let is_elsewhere = |cell: Arc<GroupCell>| cell.has_left() || cell.is_bypassed();
                     let may_move = freshness == Freshness::OfLeader;
-                    if !is_stopped || !may_move && !self.cell().is_none_or(|cell| cell.has_left()) {
+                    if !is_stopped || !may_move && !self.cell().is_none_or(is_elsewhere) {
                         return answer;
                     }
                 }
                 Server::Remote(remote) => {
                     let is_near = attempts.count == 0 && freshness.at_least().is_some();
                     let led = is_near.then(|| self.leaders().of(self.id)).flatten();
-                    let (query, near) =
-                        (query.clone(), led.and_then(|led| self.directory.policies.nearest(&led)));
+                    let near = led.and_then(|led| self.directory.policies.nearest(&led));
+                    let (query, near) = (query.clone(), near.filter(|node| self.keeps_up(*node)));
                     let there =
                         self.read_there((&remote, near), query, freshness, wait, &mut attempts);
                     if let Some(answer) = Box::pin(there).await {
@@ -319,7 +323,7 @@ impl GroupRouter {
         let reply = reader.into();
         let sent = if let Some(at_least) = freshness.at_least() {
             let of_feed = matches!(freshness, Freshness::Feed(_));
-            let at_least = self.cell().map_or(at_least, |cell| at_least.max(cell.bypass.seen()));
+            let at_least = at_least.max(self.seen_elsewhere());
             let query = crate::messages::group::Query { query, at_least, of_feed, reply };
             addrs.desk.ask(query);
             Offer::Queued
@@ -332,11 +336,46 @@ impl GroupRouter {
             Offer::Dropped => return Err(ReadError::Overloaded { group, what: "a mailbox" }),
             Offer::Closed => return Err(ReadError::Stopped { group }),
         }
-        match timeout_at(wait.until, answer).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(ReadError::Stopped { group }),
+        let is_bypassed = || self.cell().is_some_and(|cell| cell.is_bypassed());
+        match self.unless_bypassed(answer, wait.until, is_bypassed).await {
+            Ok(Some(Ok(answer))) => answer,
+            Ok(_) => Err(ReadError::Stopped { group }),
             Err(_) => Err(ReadError::TimedOut { group, deadline }),
         }
+    }
+
+    /// The last entry that callers have seen while the replica here was bypassed.
+    fn seen_elsewhere(&self) -> LogIndex {
+        match &self.found {
+            Found::Here(cell) if !cell.is_out() => cell.bypass.seen(),
+            _ => self.cell().map_or(LogIndex::ZERO, |cell| cell.bypass.seen()),
+        }
+    }
+
+    fn keeps_up(&self, node: NodeId) -> bool {
+        self.directory.fitness.conditions().keeps_up(node)
+    }
+
+    /// Waits for an answer until `until`; `None` once the replica that owes it `is_bypassed`. A long poll would otherwise be
+    /// silent to its end, while other replicas go on.
+    async fn unless_bypassed<T>(
+        &self,
+        answer: impl Future<Output = T>,
+        until: Instant,
+        is_bypassed: impl Fn() -> bool,
+    ) -> Result<Option<T>, Elapsed> {
+        let mut answer = std::pin::pin!(answer);
+        if let Ok(answer) = timeout_at(until.min(Instant::now() + PATIENCE), &mut answer).await {
+            return Ok(Some(answer));
+        }
+        let watched = async {
+            tokio::select! {
+                biased;
+                answer = answer => Some(answer),
+                () = self.directory.fitness.until_bypass(is_bypassed) => None,
+            }
+        };
+        Box::pin(timeout_at(until, watched)).await
     }
 
     /// `None` if another node may be asked. One that does not answer gets half of the time that is left.
@@ -365,10 +404,14 @@ impl GroupRouter {
         }
         let (group, deadline) = (self.id, wait.deadline);
         let until = if is_awaited { wait.until } else { Instant::now() + wait.left() / 2 };
-        let answer = match timeout_at(until, gather(&mut call, remote)).await {
-            Ok(Some(answer)) => answer,
+        let at = call.at;
+        let is_bypassed =
+            || !self.keeps_up(at) && self.leaders().of(group).is_some_and(|led| led.leader != at);
+        let answer = match self.unless_bypassed(gather(&mut call, remote), until, is_bypassed).await
+        {
+            Ok(Some(Some(answer))) => answer,
             Err(_) if is_awaited => Err(ReadError::TimedOut { group, deadline }),
-            Ok(None) | Err(_) => Err(ReadError::Stopped { group: self.id }),
+            Ok(_) | Err(_) => Err(ReadError::Stopped { group: self.id }),
         };
         let is_out = |error: &ReadError| {
             use ReadError::{Damaged, Faulted, Stopped};

@@ -56,6 +56,7 @@ use crate::runtime::address::{Address, mailbox};
 use crate::runtime::clock::Clock;
 use crate::runtime::entropy::Entropy;
 use crate::runtime::guard::{Down, Kill};
+use crate::runtime::memory_budget::MemoryBudget;
 use crate::runtime::next_tick::Ticks;
 use crate::runtime::spawner::Spawner;
 use crate::runtime::stall::Stall;
@@ -106,6 +107,8 @@ pub struct NodeSettings {
     pub retention: Retention,
     /// How much of the logs is kept for members that are away.
     pub log_share: LogShare,
+    /// The node's memory. The entries of all groups get an eighth, and so do their write buffers.
+    pub memory_bytes: usize,
     /// Applied entries kept in memory, per group, in bytes.
     pub tail_bytes_max: usize,
     /// Committed entries that an applier may hold, in bytes.
@@ -228,6 +231,8 @@ pub struct Slots {
     receiving: Mutex<BTreeSet<GroupId>>,
     pub(crate) ticks: Arc<Ticks>,
     pub(crate) transfers: Transfers,
+    pub(crate) entries: Arc<MemoryBudget>,
+    pub(crate) write_buffers: Arc<MemoryBudget>,
 }
 
 impl NodeParts {

@@ -7,6 +7,7 @@ pub mod gauge_share;
 pub mod guard;
 pub mod inbox;
 pub mod mailbox;
+pub mod memory_budget;
 pub mod next_tick;
 pub mod spawner;
 pub mod stall;

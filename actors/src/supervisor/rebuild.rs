@@ -300,7 +300,12 @@ impl GroupStart {
             batcher: batcher.addr.clone().into(),
             applier: applier.addr.clone().into(),
             next_tick: Arc::new(NextTick::new(self.group, self.parts.slots.ticks.clone())),
-            desk: ApplyScheduler::new(identity, &*state, self.parts.settings.applier),
+            desk: ApplyScheduler::new(
+                identity,
+                &*state,
+                self.parts.settings.applier,
+                self.parts.slots.write_buffers.charge(self.parts.settings.memory_bytes / 8),
+            ),
             machine: MachineLease::default(),
         };
         if let Some(flush) = clean_up {
@@ -409,6 +414,7 @@ impl GroupStart {
             desk: addrs.desk.clone(),
             directory: parts.directory.clone(),
             log_share: parts.settings.log_share,
+            memory: parts.slots.entries.charge(parts.settings.memory_bytes / 8),
             cell: self.cell.clone(),
             leader_changed: addrs.batcher.recipient(),
             in_sync_changed: addrs.batcher.recipient(),

@@ -246,6 +246,8 @@ pub struct NodeCondition {
     pub missing: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, repeated, tag = "4")]
     pub obstacles: ::prost::alloc::vec::Vec<Obstacle>,
+    #[prost(bool, tag = "5")]
+    pub has_bypasses: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Obstacle {

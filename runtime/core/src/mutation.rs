@@ -121,6 +121,8 @@ pub enum Mutation {
     GroupTimeStops,
     /// A pipeline's command is proposed although the one before it was not.
     PipelineGapIgnored,
+    /// Reads go on waiting for a replica that is bypassed, and clients are sent to it.
+    BypassesUntold,
 }
 
 thread_local! {

@@ -43,6 +43,9 @@ mod wire;
 pub use background::compactor::Compactor;
 pub use background::lessor::Lessor;
 pub use client_port::client_routes;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub use gateway::json::translate_request;
 pub use grpc::kv_calls::KvCalls;
 pub use grpc::routes;
 #[cfg(feature = "fuzzing")]

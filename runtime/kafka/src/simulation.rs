@@ -1,7 +1,8 @@
-//! The service without a host or sockets, for the simulator.
+//! The service without a host or sockets, for the simulator; and its decoders, for tests/fuzz.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use polyraft::{GroupSpec, Node, StateMachine};
 use polyraft_service::listener::Connection;
 
@@ -9,6 +10,8 @@ use crate::cluster::{CLUSTER_KIND, Cluster, ClusterMachine, GROUPS_KIND, PARTITI
 use crate::connection::Server;
 use crate::consumers::GroupsMachine;
 use crate::partition::Tails;
+pub use crate::protocol::fuzzing::decode_any;
+use crate::records::{self, Rules};
 use crate::security::{Grant, Right, Scope, UserChange, UserSetup};
 use crate::service::{Task, partition_machine, run_duties, run_server};
 use crate::settings::KafkaSettings;
@@ -74,4 +77,16 @@ impl Broker {
         }
         Ok(())
     }
+}
+
+/// What would be stored of a producer's batch: its bytes, its largest timestamp, and the first offset that a search for that finds.
+pub fn check_batch(
+    batch: Bytes,
+    log_append_time: Option<i64>,
+) -> Option<(Bytes, i64, Option<i64>)> {
+    let (timestamps, inflated_bytes_max) = (0..=i64::MAX, 1 << 20);
+    let rules = Rules { produce_version: 9, timestamps, log_append_time, inflated_bytes_max };
+    let (header, stored) = records::check(batch, &rules).ok()?;
+    let found = records::first_at_or_after(&stored, header.max_timestamp, i64::MIN);
+    Some((stored, header.max_timestamp, found.map(|(offset, _)| offset)))
 }

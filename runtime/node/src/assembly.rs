@@ -207,7 +207,14 @@ fn groups_everywhere(cluster: &ClusterConfig) -> BTreeSet<GroupId> {
 pub fn settings(config: &NodeConfig) -> NodeSettings {
     let timing = config.cluster().effective_timing();
     let limits = config.limits();
+    let memory_bytes =
+        usize::try_from(config.memory_bytes().unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+    let mut outbox = OutboxLimits::default();
+    for lane in [&mut outbox.append_bytes_max, &mut outbox.request_bytes_max] {
+        *lane = (*lane).min(memory_bytes / 16);
+    }
     NodeSettings {
+        memory_bytes,
         tick: timing.tick,
         heartbeat_ticks: timing.heartbeat_ticks.into(),
         election_ticks: timing.election_ticks.into(),
@@ -233,7 +240,7 @@ pub fn settings(config: &NodeConfig) -> NodeSettings {
         apply_in_flight_bytes_max: APPLY_IN_FLIGHT_BYTES_MAX,
         apply_backlog_bytes_max: APPLY_BACKLOG_BYTES_MAX,
         append_in_flight_bytes_max: APPEND_INFLIGHT_BYTES_MAX,
-        outbox: OutboxLimits::default(),
+        outbox,
         applier: ApplierConfig::default(),
         log_writer: LogWriterConfig::default(),
         state_flusher: StateFlusherConfig::default(),

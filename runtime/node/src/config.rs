@@ -15,6 +15,7 @@ pub(crate) mod cluster;
 pub(crate) mod error;
 pub(crate) mod file;
 pub(crate) mod limits;
+mod memory;
 mod placement;
 pub(crate) mod print;
 pub(crate) mod profile;
@@ -64,6 +65,8 @@ pub struct NodeConfig {
     batching: BatchingConfig,
     compression: CompressionConfig,
     limits: LimitsConfig,
+    memory_bytes: Option<u64>,
+    control_group_bytes: Option<u64>,
     storage: StorageConfig,
     threads: ThreadsConfig,
     labels: NodeLabels,
@@ -355,6 +358,7 @@ pub struct NodeConfigBuilder {
     pub(crate) batching: BatchingConfig,
     pub(crate) compression: CompressionConfig,
     pub(crate) limits: LimitsConfig,
+    pub(crate) memory_bytes: Option<u64>,
     pub(crate) storage: StorageConfig,
     pub(crate) threads: ThreadsConfig,
     pub(crate) labels: NodeLabels,
@@ -596,6 +600,7 @@ impl NodeConfigBuilder {
         }
         self.batching.check(findings);
         self.limits.check(findings);
+        memory::check(self.memory_bytes, findings);
         self.storage.check(&self.limits, findings);
         self.threads.check(findings);
         placement::check_labels(&self.labels, findings);
@@ -636,6 +641,8 @@ impl NodeConfigBuilder {
             batching: self.batching,
             compression: self.compression,
             limits: self.limits,
+            memory_bytes: self.memory_bytes,
+            control_group_bytes: memory::control_group_bytes(),
             storage: self.storage,
             threads: self.threads,
             labels: self.labels,

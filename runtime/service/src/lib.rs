@@ -22,6 +22,7 @@ pub mod cluster;
 pub mod host;
 pub mod kinds;
 pub mod listener;
+pub mod memory;
 pub mod metric_catalogue;
 pub mod mutation;
 pub mod otlp;

@@ -71,7 +71,8 @@ impl Rig {
         let (flusher, flushes) = Probe::start();
         let (down_to, downs) = Probe::start();
         let guard = DownGuard::new(ActorKind::Applier, Some(GROUP), INCARNATION, down_to);
-        let scheduler = ApplyScheduler::new((GROUP, INCARNATION), &*state, config);
+        let scheduler =
+            ApplyScheduler::new((GROUP, INCARNATION), &*state, config, Default::default());
         scheduler.progress.set_awaited(true, LogIndex::ZERO);
         let identity = GroupIdentity { name: "g".into(), replica: ReplicaId::new(1) };
         let cell =

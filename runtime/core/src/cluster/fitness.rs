@@ -57,6 +57,8 @@ pub struct NodeCondition {
     pub missing: BTreeSet<NodeId>,
     /// By kind of group.
     pub obstacles: BTreeSet<(String, Obstacle)>,
+    /// Whether it bypasses some of its replicas. They may count as in sync, and still apply nothing.
+    pub has_bypasses: bool,
 }
 
 /// Why a node serves worse than it should.
@@ -189,6 +191,21 @@ impl Conditions {
         let entry = (kind.to_owned(), obstacle);
         let obstacles = &mut self.own.obstacles;
         let _ = if is_present { obstacles.insert(entry) } else { obstacles.remove(&entry) };
+    }
+
+    /// For this node's next heartbeats.
+    pub fn set_bypasses(&mut self, has_bypasses: bool) {
+        self.own.has_bypasses = has_bypasses;
+    }
+
+    /// False if `node` says that it bypasses some of its replicas.
+    pub fn keeps_up(&self, node: NodeId) -> bool {
+        self.of(node).is_none_or(|it| !it.has_bypasses) || Mutation::BypassesUntold.is_on()
+    }
+
+    /// Whether that holds for every node.
+    pub fn all_keep_up(&self) -> bool {
+        self.peers.keys().chain([&self.node]).all(|node| self.keeps_up(*node))
     }
 
     /// A heartbeat has arrived. It echoes the one that this node sent at `echoed`.

@@ -95,6 +95,8 @@ pub struct Replica<W, R> {
     reads: ReadQueue<R>,
     lease: ReadLease,
     applying: ApplyQueue,
+    /// Lowers the limits of entries in memory, while the node has too many.
+    memory_share: usize,
     windows: AppendWindows,
     compaction: Compaction,
     timer: ElectionTimer,
@@ -170,6 +172,7 @@ impl<W, R> Replica<W, R> {
             reads: ReadQueue::new(id, config.seed, read_retry, 3 * config.election_ticks),
             lease: ReadLease::new(config.read_lease),
             applying: ApplyQueue::new(applied, config.apply_in_flight_bytes_max),
+            memory_share: usize::MAX,
             windows: AppendWindows::new(config.append_in_flight_bytes_max),
             compaction,
             timer: ElectionTimer::new(config.election_ticks, config.seed),
@@ -232,7 +235,7 @@ impl<W, R> Replica<W, R> {
         if self.is_of_other_group(sender) {
             return Err(InvalidMessage::OtherGroup { from: sender }.into());
         }
-        let backlog_max = 2 * self.config.apply_backlog_bytes_max;
+        let backlog_max = 2 * self.backlog_bytes_max();
         if !message.entries.is_empty() && self.applying.backlog_bytes() > backlog_max {
             return Err(StepError::ApplyBacklogFull(self.config.group));
         }
@@ -377,7 +380,17 @@ impl<W, R> Replica<W, R> {
         self.compaction.durable_applied(durable);
         let tail = self.raft.mut_store();
         tail.evict(REPLICATED_BYTES_MAX, index.min(self.compaction.floor()));
-        tail.evict(self.config.tail_bytes_max, index);
+        tail.evict(self.config.tail_bytes_max.min(self.memory_share), index);
+    }
+
+    /// `share_of` gets the bytes of the entries in memory. What it returns bounds those that are applied, and those that wait for
+    /// that or for the disk, until the next call.
+    pub fn hold_within(&mut self, share_of: impl FnOnce(usize) -> usize) {
+        self.memory_share = share_of(self.raft.store().bytes());
+    }
+
+    fn backlog_bytes_max(&self) -> usize {
+        self.config.apply_backlog_bytes_max.min(self.memory_share)
     }
 
     /// The last index passed to [`Self::on_applied`].
@@ -590,7 +603,7 @@ impl<W, R> Replica<W, R> {
         if raft.state != StateRole::Leader || is_leaving {
             return Some(Refusal::NotLeader);
         }
-        let full = self.applying.backlog_bytes() > self.config.apply_backlog_bytes_max;
+        let full = self.applying.backlog_bytes() > self.backlog_bytes_max();
         full.then_some(Refusal::ApplyBacklogFull)
     }
 

@@ -137,6 +137,7 @@ fn condition_to_proto(condition: &NodeCondition) -> proto::NodeCondition {
     proto::NodeCondition {
         disk: condition.disk as u32,
         is_cut_off: condition.is_cut_off,
+        has_bypasses: condition.has_bypasses,
         missing: condition.missing.iter().map(|node| node.get()).collect(),
         obstacles: condition.obstacles.iter().map(obstacle).collect(),
     }
@@ -150,6 +151,7 @@ fn condition_from_proto(raw: proto::NodeCondition) -> NodeCondition {
     NodeCondition {
         disk: disks.get(raw.disk as usize).copied().unwrap_or(DiskCondition::Slow),
         is_cut_off: raw.is_cut_off,
+        has_bypasses: raw.has_bypasses,
         missing: raw.missing.into_iter().map(NodeId::new).collect(),
         obstacles: raw.obstacles.into_iter().filter_map(obstacle).collect(),
     }
@@ -199,6 +201,7 @@ mod tests {
             condition: Some(NodeCondition {
                 disk: DiskCondition::Stalled,
                 is_cut_off: true,
+                has_bypasses: true,
                 missing: [NodeId::new(4)].into(),
                 obstacles: [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener]
                     .map(|obstacle| (format!("{obstacle:?}"), obstacle))

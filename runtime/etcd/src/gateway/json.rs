@@ -97,6 +97,15 @@ fn join_lines(value: &mut Value, kind: &Kind) {
     }
 }
 
+/// For tests/fuzz: the message that `text` is as a request to the path with this number, and that message as JSON again.
+#[cfg(feature = "fuzzing")]
+pub fn translate_request(path: usize, text: &[u8]) -> Option<(Bytes, Bytes)> {
+    use super::calls::{CALLS, method};
+    let kind = method(CALLS[path % CALLS.len()].0).expect("each path has a method").input();
+    let message = Bytes::from(prost::Message::encode_to_vec(&message_of(text, &kind).ok()?));
+    Some((message.clone(), text_of(message, &kind, ["", ""]).expect("it was just encoded")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,7 @@
 
 mod bodies;
 pub(super) mod calls;
-mod json;
+pub(super) mod json;
 mod json_answers;
 mod metadata;
 mod websocket;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use polyraft::Node;
+use polyraft_service::memory;
 use polyraft_service::process::request_threads::half_of_the_cores;
 
 use super::deletion_room::{self, Growth};
@@ -67,12 +68,13 @@ impl Commons {
         // Exported from the start: a panel without series looks broken.
         REQUEST_LIMITS.into_iter().for_each(|limit| refusals(limit).increment(0));
         let half = half_of_the_cores();
+        let memory = Arc::new(Memory::new(bounds.answer_bytes_max, memory::for_answers(&node)));
         Arc::new(Self {
             node,
             version: AtomicU32::new(0),
             bounds,
             tokens: TokenUses::new(bounds.token_lifetime),
-            memory: Arc::new(Memory::new(bounds.answer_bytes_max)),
+            memory,
             defragmentations: Shares::new(Limit::Disk, "defragmentations", (1, 1), 16),
             deletions: Shares::new(Limit::Disk, "large deletions", deletion_room::UNITS, 4_096),
             tight_deletions: Shares::new(Limit::Disk, "waiting deletions", (1, 32), 4_096),

@@ -35,6 +35,8 @@ const TEARS_MAX: u32 = 3;
 /// The memory for the answers of a node.
 pub(crate) struct Memory {
     answer_bytes_max: u64,
+    /// What has decided that, for messages.
+    setting: &'static str,
     /// In KiB.
     shares: Shares,
 }
@@ -44,11 +46,17 @@ fn kib(bytes: u64) -> u32 {
 }
 
 impl Memory {
-    /// A keyspace has room for one and a half of the largest answers, and the node for four.
-    pub fn new(answer_bytes_max: u64) -> Self {
-        let largest = kib(answer_bytes_max) as usize;
-        let units = (largest + largest / 2, 4 * largest);
+    /// A keyspace has room for one and a half of the largest answers, and the node for four, but for `all_bytes_max` at most.
+    pub fn new(answer_bytes_max: u64, all_bytes_max: u64) -> Self {
+        let setting = match answer_bytes_max <= all_bytes_max {
+            true => "server.answer_bytes_max",
+            false => "lowered to fit limits.memory_bytes",
+        };
+        let answer_bytes_max = answer_bytes_max.min(all_bytes_max);
+        let (largest, all) = (kib(answer_bytes_max) as usize, kib(all_bytes_max) as usize);
+        let units = (all.min(largest + largest / 2), all.min(4 * largest));
         Self {
+            setting,
             answer_bytes_max,
             shares: Shares::new(Limit::Memory, "large answers", units, 1 << 16),
         }
@@ -154,10 +162,10 @@ impl Room {
 
     /// Refuses an answer that is too large for any room.
     pub fn check(&self, bytes: u64) -> Result<(), Status> {
-        let max = self.bytes_max();
+        let (max, setting) = (self.bytes_max(), self.memory.setting);
         match bytes > max {
             true => Err(Limit::Answer.refuse(format!(
-                "polyraft: the answer has more than {max} bytes (server.answer_bytes_max); ask for fewer keys at once"
+                "polyraft: the answer has more than {max} bytes ({setting}); ask for fewer keys at once"
             ))),
             false => Ok(()),
         }
@@ -202,11 +210,11 @@ impl Room {
         self.check(bytes)?;
         self.shrink_to(0);
         let bytes = bytes.saturating_mul(GROWTH).min(self.memory.answer_bytes_max);
-        let wait_max = self.wait_max;
+        let (wait_max, setting) = (self.wait_max, self.memory.setting);
         let (wait, began) = (wait_max.saturating_sub(self.waited), Instant::now());
         let turn = self.memory.shares.turn_within(self.keyspace, (kib(bytes), wait), || {
             format!(
-                "polyraft: other large answers have held the memory for {wait_max:?} (server.answer_bytes_max)"
+                "polyraft: other large answers have held the memory for {wait_max:?} ({setting})"
             )
         });
         let turn = turn.await;
@@ -224,7 +232,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_keyspace_that_holds_its_share_holds_up_only_itself() {
-        let memory = Arc::new(Memory::new(16 * MIB));
+        let memory = Arc::new(Memory::new(16 * MIB, u64::MAX));
         let room = |keyspace| Room::new(memory.clone(), GroupId::new(keyspace));
         let (mut first, mut second) = (room(1), room(1));
         assert!(matches!(first.grow_to(16 * MIB + 1), Err(Stop::Failed(_))));
@@ -239,9 +247,18 @@ mod tests {
         assert_eq!(second.bytes(), 16 * MIB);
     }
 
+    #[test]
+    fn little_memory_lowers_the_largest_answer_and_all_of_them_together() {
+        let memory = Arc::new(Memory::new(256 * MIB, 16 * MIB));
+        let [mut first, mut second] = [1, 2].map(|id| Room::new(memory.clone(), GroupId::new(id)));
+        assert!(first.check(17 * MIB).unwrap_err().message().contains("limits.memory_bytes"));
+        first.grow_to(16 * MIB).unwrap();
+        assert!(matches!(second.grow_to(MIB), Err(Stop::NoRoom(_))));
+    }
+
     #[tokio::test(start_paused = true)]
     async fn the_waits_of_one_answer_add_up() {
-        let memory = Arc::new(Memory::new(16 * MIB));
+        let memory = Arc::new(Memory::new(16 * MIB, u64::MAX));
         let [mut first, mut second, mut waiting] =
             [(); 3].map(|()| Room::new(memory.clone(), GroupId::new(1)));
         first.grow_to(16 * MIB).unwrap();
@@ -260,7 +277,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_is_not_read_gives_its_room_to_one_that_waits() {
-        let (memory, bytes) = (Arc::new(Memory::new(4 << 20)), 4 << 20);
+        let (memory, bytes) = (Arc::new(Memory::new(4 << 20, u64::MAX)), 4 << 20);
         let [mut held, mut next] = [(); 2].map(|()| Room::new(memory.clone(), GroupId::new(1)));
         held.grow_to(bytes).unwrap();
         let mut pieces = in_pieces([vec![0; bytes as usize].into()], Arc::new(held)).0;

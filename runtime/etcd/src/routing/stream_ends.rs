@@ -13,7 +13,7 @@ use std::time::Duration;
 use polyraft::{GroupHandle, GroupId, Health, Node, ReadError};
 use polyraft_service::mutation::Mutation;
 use prost::Message;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -35,7 +35,7 @@ pub(super) struct StreamEnds(Mutex<HashMap<GroupId, Arc<Causes>>>);
 struct Causes {
     of_all: watch::Sender<Status>,
     /// For the streams that require a leader.
-    leaderless: watch::Sender<()>,
+    leaderless: Arc<Notify>,
 }
 
 impl StreamEnds {
@@ -48,19 +48,23 @@ impl StreamEnds {
         let mut all = self.all();
         let causes = all.entry(keyspace.group.id()).or_insert_with(|| {
             let of_all = watch::Sender::new(statuses::stopped());
-            let causes = Arc::new(Causes { of_all, leaderless: watch::Sender::new(()) });
+            let causes = Arc::new(Causes { of_all, leaderless: Arc::default() });
             let (node, group) = (keyspace.commons.node.clone(), keyspace.group.clone());
             tokio::spawn(self.clone().follow(node, group, causes.clone()));
             causes
         });
         let mut of_all = causes.of_all.subscribe();
-        let leaderless = keyspace.requires_leader.then(|| causes.leaderless.subscribe());
+        let leaderless =
+            keyspace.requires_leader.then(|| causes.leaderless.clone().notified_owned());
         async move {
             tokio::select! {
-                biased;
-                _ = of_all.changed() => {}
-                Some(()) = async { leaderless?.changed().await.ok() } => return statuses::no_leader(),
-            }
+                            biased;
+                            _ = of_all.changed() => {}
+                            Some(()) = async {
+            leaderless?.await;
+            Some(())
+            } => return statuses::no_leader(),
+                        }
             of_all.borrow().clone()
         }
     }
@@ -72,10 +76,10 @@ impl StreamEnds {
             sleep(POLL_INTERVAL).await;
             if let Some(cause) = cause_for_all(&node, &group).await {
                 causes.of_all.send_replace(cause);
-            } else if causes.leaderless.is_closed() || is_led(&group, timeout).await {
+            } else if Arc::strong_count(&causes.leaderless) == 1 || is_led(&group, timeout).await {
                 led = Instant::now();
             } else if led.elapsed() > timeout && !Mutation::StreamsOutliveLeader.is_on() {
-                causes.leaderless.send_replace(());
+                causes.leaderless.notify_waiters();
             }
         }
     }

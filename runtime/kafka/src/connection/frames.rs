@@ -10,6 +10,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
+use polyraft::Node;
+use polyraft_service::memory;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::coop::unconstrained;
@@ -39,6 +41,8 @@ const CONTENDED_SILENCE_MAX: Duration = Duration::from_millis(500);
 pub struct RequestMemory {
     medium: MemoryPart,
     large: MemoryPart,
+    /// Of one request.
+    bytes_max: usize,
 }
 
 #[derive(Clone)]
@@ -77,12 +81,13 @@ impl Frame {
 }
 
 impl RequestMemory {
-    pub fn new() -> Self {
-        let part = || MemoryPart {
-            bytes: Arc::new(Semaphore::new(MEMORY_PART_BYTES)),
+    pub fn new(node: &Node) -> Self {
+        let part = |bytes| MemoryPart {
+            bytes: Arc::new(Semaphore::new(bytes)),
             waiters: watch::Sender::new(()),
         };
-        Self { medium: part(), large: part() }
+        let [medium, large] = [32, 16].map(|parts| memory::part(node, parts, MEMORY_PART_BYTES));
+        Self { medium: part(medium), large: part(large), bytes_max: large.min(REQUEST_BYTES_MAX) }
     }
 
     /// `None` for a small request.
@@ -118,7 +123,7 @@ impl Frames {
     /// Reads the next request up to where it needs memory, so that one which is only announced takes none from others.
     pub async fn begin(&mut self, is_authenticated: bool) -> Result<Begun, End> {
         let (idle_max, bytes_max) = match is_authenticated {
-            true => (IDLE_MAX, REQUEST_BYTES_MAX),
+            true => (IDLE_MAX, self.memory.bytes_max),
             false => (SILENCE_MAX, SMALL_BYTES_MAX),
         };
         if !self.has_input().await {

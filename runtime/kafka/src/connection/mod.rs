@@ -106,9 +106,9 @@ impl Server {
             polyraft_service::process::request_threads::half_of_the_cores(),
         ));
         Arc::new(Self {
+            memory: RequestMemory::new(&logs.cluster.node),
             logs,
             coordinators,
-            memory: RequestMemory::new(),
             sign_ins,
             warned: Mutex::default(),
         })

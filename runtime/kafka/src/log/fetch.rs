@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{NodeId, ReadError, Topic};
+use polyraft::{Leadership, NodeId, ReadError, Topic};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
@@ -157,15 +157,17 @@ impl Logs {
         version: i16,
     ) -> Result<Replica, ErrorCode> {
         let replica = self.replica(topic, asked.partition, asked.current_leader_epoch)?;
-        let is_in_sync = || {
-            replica
-                .partition
-                .group
-                .leadership()
-                .is_some_and(|led| led.is_in_sync(self.cluster.node.id()))
+        let is_current = || {
+            let led = replica.partition.group.leadership();
+            led.is_some_and(|led| self.is_current(&led, self.cluster.node.id()))
         };
-        let serves = replica.is_leader || version >= 11 && is_in_sync();
+        let serves = replica.is_leader || version >= 11 && is_current();
         serves.then_some(replica).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    }
+
+    /// A replica that is in sync may still apply nothing.
+    fn is_current(&self, led: &Leadership, node: NodeId) -> bool {
+        led.is_in_sync(node) && self.cluster.node.fitness().keeps_up(node)
     }
 
     /// A replica in sync in the client's rack, if this one leads and is not there.
@@ -177,7 +179,7 @@ impl Logs {
         }
         let led = replica.partition.group.leadership()?;
         let mut in_sync =
-            led.replicas.iter().map(|it| it.node).filter(|node| led.is_in_sync(*node));
+            led.replicas.iter().map(|it| it.node).filter(|node| self.is_current(&led, *node));
         in_sync.find_map(in_rack).map(|broker| broker.id)
     }
 

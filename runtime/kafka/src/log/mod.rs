@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{GroupStatus, ProposeError, ReadError, Registry, Role, Topic};
+use polyraft_service::memory;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -51,8 +52,8 @@ struct Replica {
 
 impl Logs {
     pub fn new(cluster: Arc<Cluster>, tails: Arc<Tails>) -> Arc<Self> {
-        let fetch_memory = Arc::new(Semaphore::new(fetch::MEMORY_BYTES));
-        let produce_memory = Arc::new(Semaphore::new(produce::MEMORY_BYTES));
+        let [fetch_memory, produce_memory] = [fetch::MEMORY_BYTES, produce::MEMORY_BYTES]
+            .map(|bytes_max| Arc::new(Semaphore::new(memory::part(&cluster.node, 16, bytes_max))));
         Arc::new(Self { cluster, tails, inflation: Inflation::new(), fetch_memory, produce_memory })
     }
 

@@ -1,27 +1,32 @@
 //! Order: a connection appends nothing behind a batch that its client will send again.
 //!
 //! ```text
-//! batch refused ─→ its partition is closed on this connection ─┬ the client pauses to retry → open again
+//! batch refused ─→ its partition is closed on this connection ─┬ the client pauses, and sends a refused batch → open again
 //!                                                              └ it does not, or the batch timed out → the connection ends
 //! ```
 //!
-//! A client has later batches under way when it reads a refusal, and without idempotence nothing tells them from its retry. But
-//! clients wait before they retry. On a new connection they begin with their oldest batch.
+//! A client has later batches under way when it reads a refusal, and the network may hold those back for any time. Only a batch
+//! that comes a second time proves that the client has read the refusal. On a new connection clients begin with their oldest batch.
 //! Not here: batches that are submitted already. The runtime's [`Pipeline`] refuses those.
 
 use std::collections::HashMap;
+use std::hash::BuildHasher;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{Applied, GroupHandle, Pipeline, ProposeError, TopicId};
+use polyraft::{Applied, GroupHandle, GroupId, Pipeline, ProposeError};
 use tokio::time::Instant;
 
 use crate::protocol::ErrorCode;
 
-/// A batch that is sent this long after the last refusal is the retry. Clients wait 80 ms at least, unless told otherwise.
-pub const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
-/// How long a client may go on without that pause.
+/// A retry is sent this long after the last refusal at least. Clients wait 80 ms or more, unless told otherwise.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
+/// After this pause any batch opens the partition: its client has given the refused ones up.
+const GIVEN_UP_AFTER: Duration = Duration::from_secs(120);
+/// Refused batches of one partition that are known again. Clients begin with the oldest.
+const REFUSED_MAX: usize = 8;
+/// How long a client may go on without a retry.
 const CLOSED_MAX: Duration = Duration::from_secs(1);
 /// Partitions that are kept before the idle ones are forgotten.
 const KEPT_MIN: usize = 1_024;
@@ -29,7 +34,8 @@ const KEPT_MIN: usize = 1_024;
 /// The partitions that one connection writes to.
 #[derive(Default)]
 pub struct ProduceOrder {
-    partitions: HashMap<(TopicId, i32), Arc<Mutex<Partition>>>,
+    /// By the hash of the topic's name: a topic that is unknown for one batch may be known for the next.
+    partitions: HashMap<(u64, i32), Arc<Mutex<Partition>>>,
     /// How many were left when the idle ones were last forgotten.
     kept: usize,
     must_end: bool,
@@ -37,7 +43,7 @@ pub struct ProduceOrder {
 
 #[derive(Default)]
 struct Partition {
-    pipeline: Option<Pipeline>,
+    pipeline: Option<(GroupId, Pipeline)>,
     /// Batches that were read and are not answered.
     unanswered: usize,
     closed: Option<Closed>,
@@ -49,43 +55,59 @@ struct Closed {
     answered: Instant,
     /// After a timeout the client may have any number of batches in its buffers, so a pause proves nothing.
     is_final: bool,
+    /// The fingerprints of the first refused batches. Without any, a pause is enough.
+    refused: Vec<u32>,
 }
 
 /// One batch, from when it is read until it is answered.
-pub struct OpenBatch(Arc<Mutex<Partition>>);
+pub struct OpenBatch {
+    partition: Arc<Mutex<Partition>>,
+    fingerprint: Option<u32>,
+}
 
 fn lock(partition: &Mutex<Partition>) -> MutexGuard<'_, Partition> {
     partition.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Partition {
-    /// Whether nothing is left that a batch which was sent after this moment could overtake.
-    fn is_clear(&self, sent_after: Instant) -> bool {
-        let has_paused = |it: &Closed| !it.is_final && sent_after >= it.answered + RETRY_PAUSE_MIN;
+    /// Whether nothing is left that this batch, which was sent after that moment, could overtake.
+    fn is_clear(&self, sent_after: Instant, fingerprint: Option<u32>) -> bool {
+        let has_paused = |it: &Closed| {
+            let is_retry =
+                it.refused.is_empty() || fingerprint.is_some_and(|sent| it.refused.contains(&sent));
+            let pause = if is_retry { RETRY_PAUSE_MIN } else { GIVEN_UP_AFTER };
+            !it.is_final && sent_after >= it.answered + pause
+        };
         self.unanswered == 0 && self.closed.as_ref().is_none_or(has_paused)
     }
 }
 
 impl ProduceOrder {
     /// A batch was read. Its client has sent it after `sent_after`.
-    pub fn begin(&mut self, topic: TopicId, index: i32, sent_after: Instant) -> OpenBatch {
+    pub fn begin(
+        &mut self,
+        (topic, index): (&str, i32),
+        fingerprint: Option<u32>,
+        sent_after: Instant,
+    ) -> OpenBatch {
+        let topic = self.partitions.hasher().hash_one(topic);
         if self.partitions.len() >= KEPT_MIN.max(2 * self.kept) {
-            self.partitions.retain(|_, partition| !lock(partition).is_clear(sent_after));
+            self.partitions.retain(|_, partition| !lock(partition).is_clear(sent_after, None));
             self.kept = self.partitions.len();
         }
         let shared = self.partitions.entry((topic, index)).or_default().clone();
         let mut partition = lock(&shared);
-        if partition.is_clear(sent_after) {
+        if partition.is_clear(sent_after, fingerprint) {
             *partition = Partition::default();
         }
         partition.unanswered += 1;
         drop(partition);
-        OpenBatch(shared)
+        OpenBatch { partition: shared, fingerprint }
     }
 
     /// Whether a batch that nothing else refuses may be appended.
     pub fn admits(&mut self, batch: &OpenBatch) -> bool {
-        let partition = lock(&batch.0);
+        let partition = lock(&batch.partition);
         let Some(closed) = &partition.closed else { return true };
         self.must_end |= closed.is_final || closed.since.elapsed() >= CLOSED_MAX;
         false
@@ -104,29 +126,38 @@ impl OpenBatch {
         group: &GroupHandle,
         command: Bytes,
     ) -> impl Future<Output = Result<Applied, ProposeError>> + Send + use<> {
-        lock(&self.0).pipeline.get_or_insert_with(|| group.pipeline()).submit(group, command)
+        let pipeline = &mut lock(&self.partition).pipeline;
+        // The topic may have been created again.
+        pipeline.take_if(|(of, _)| *of != group.id());
+        pipeline.get_or_insert_with(|| (group.id(), group.pipeline())).1.submit(group, command)
     }
 
     /// The batch is answered with `code`. That closes the partition if the client will send it again.
     pub fn refuse(&self, code: ErrorCode) {
         let retried = [
             ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             ErrorCode::REQUEST_TIMED_OUT,
             ErrorCode::NOT_ENOUGH_REPLICAS,
             ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
             ErrorCode::KAFKA_STORAGE_ERROR,
         ];
         if retried.contains(&code) {
-            let (mut partition, now) = (lock(&self.0), Instant::now());
-            let closed = Closed { since: now, answered: now, is_final: false };
-            partition.closed.get_or_insert(closed).is_final |= code == ErrorCode::REQUEST_TIMED_OUT;
+            let (mut partition, now) = (lock(&self.partition), Instant::now());
+            let closed = Closed { since: now, answered: now, is_final: false, refused: Vec::new() };
+            let closed = partition.closed.get_or_insert(closed);
+            closed.is_final |= code == ErrorCode::REQUEST_TIMED_OUT;
+            // Any name may be unknown, and those must not be kept for long.
+            let is_kept = code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+            closed.refused.extend(self.fingerprint.filter(|_| is_kept));
+            closed.refused.truncate(REFUSED_MAX);
         }
     }
 }
 
 impl Drop for OpenBatch {
     fn drop(&mut self) {
-        let partition = &mut *lock(&self.0);
+        let partition = &mut *lock(&self.partition);
         partition.unanswered -= 1;
         if let Some(closed) = &mut partition.closed {
             closed.answered = Instant::now();
@@ -138,18 +169,18 @@ impl Drop for OpenBatch {
 mod tests {
     use super::*;
 
-    const TOPIC: TopicId = TopicId::new(1);
+    const TOPIC: &str = "t";
 
     /// Sends a batch to partition 0 that nothing else refuses.
     fn is_appended(order: &mut ProduceOrder, sent_after: Instant) -> bool {
-        let batch = order.begin(TOPIC, 0, sent_after);
+        let batch = order.begin((TOPIC, 0), None, sent_after);
         order.admits(&batch)
     }
 
     fn after_refusal(code: ErrorCode) -> (ProduceOrder, Instant) {
         let mut order = ProduceOrder::default();
         let before = Instant::now();
-        order.begin(TOPIC, 0, before).refuse(code);
+        order.begin((TOPIC, 0), None, before).refuse(code);
         (order, before)
     }
 
@@ -160,13 +191,27 @@ mod tests {
     #[test]
     fn only_a_batch_that_follows_a_pause_is_taken_for_the_retry() {
         let (mut order, before) = after_refusal(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-        let other = order.begin(TOPIC, 1, before);
+        let other = order.begin((TOPIC, 1), None, before);
         assert!(order.admits(&other), "another partition");
-        let unanswered = order.begin(TOPIC, 0, before);
+        let unanswered = order.begin((TOPIC, 0), None, before);
         assert!(!order.admits(&unanswered) && !is_appended(&mut order, paused()));
         drop(unanswered);
         assert!(!is_appended(&mut order, Instant::now()));
         assert!(is_appended(&mut order, paused()) && is_appended(&mut order, before));
+    }
+
+    #[test]
+    fn a_batch_that_the_network_has_held_back_is_not_taken_for_the_retry() {
+        let mut order = ProduceOrder::default();
+        let refused = order.begin((TOPIC, 0), Some(1), Instant::now());
+        refused.refuse(ErrorCode::KAFKA_STORAGE_ERROR);
+        drop(refused);
+        let mut is_appended = |fingerprint, pause| {
+            let batch = order.begin((TOPIC, 0), Some(fingerprint), Instant::now() + pause);
+            order.admits(&batch)
+        };
+        assert!(!is_appended(2, GIVEN_UP_AFTER / 2));
+        assert!(is_appended(1, RETRY_PAUSE_MIN) && is_appended(2, Duration::ZERO));
     }
 
     #[test]
@@ -178,9 +223,15 @@ mod tests {
     }
 
     #[test]
+    fn a_topic_that_has_become_known_takes_nothing_behind_its_refused_batch() {
+        let (mut order, before) = after_refusal(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        assert!(!is_appended(&mut order, before) && is_appended(&mut order, paused()));
+    }
+
+    #[test]
     fn idle_partitions_are_forgotten_and_closed_ones_are_not() {
         let (mut order, before) = after_refusal(ErrorCode::KAFKA_STORAGE_ERROR);
-        (1..100_000).for_each(|index| drop(order.begin(TOPIC, index, before)));
+        (1..100_000).for_each(|index| drop(order.begin((TOPIC, index), None, before)));
         assert!(order.partitions.len() <= KEPT_MIN && !is_appended(&mut order, before));
     }
 }

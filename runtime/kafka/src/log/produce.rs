@@ -43,8 +43,8 @@ const CONTENDED_WAIT_MAX: Duration = Duration::from_secs(2);
 
 type Appended = Result<PartitionProduceResponse, Invalid>;
 type Submitted = Result<JoinHandle<Result<Appended, ProposeError>>, Invalid>;
-/// A partition's index, its batch unless the partition is unknown, and what became of that.
-type Sent = (i32, Option<OpenBatch>, Submitted);
+/// A partition's index, its batch, and what became of that.
+type Sent = (i32, OpenBatch, Submitted);
 
 /// The connection that a request came from.
 pub struct Source<'a> {
@@ -94,16 +94,17 @@ impl Logs {
                 let is_compressed = BatchHeader::parse(&batch).is_some_and(|it| it.is_compressed());
                 checked_bytes +=
                     batch.len().max(if is_compressed { INFLATED_BYTES_GUESS } else { CHARGE_MIN });
-                partitions.push(match &target {
-                    Ok(target) => {
-                        let open = source.order.begin(target.topic.id(), index, source.sent_after);
-                        let submitted =
-                            self.submit(target, index, batch, (&mut source, &open)).await;
-                        let submitted = submitted.inspect_err(|refused| open.refuse(refused.code));
-                        (index, Some(open), submitted)
-                    }
-                    Err(refused) => (index, None, Err(refused.clone())),
-                });
+                let open = source.order.begin(
+                    (&name, index),
+                    records::fingerprint(&batch),
+                    source.sent_after,
+                );
+                let submitted = match &target {
+                    Ok(target) => self.submit(target, index, batch, (&mut source, &open)).await,
+                    Err(refused) => Err(refused.clone()),
+                };
+                let submitted = submitted.inspect_err(|refused| open.refuse(refused.code));
+                partitions.push((index, open, submitted));
                 if checked_bytes > CHECKED_AT_ONCE {
                     checked_bytes = 0;
                     tokio::task::yield_now().await;
@@ -343,7 +344,7 @@ async fn response(topics: Vec<(String, Vec<Sent>)>, version: i16) -> ProduceResp
         let mut partition_responses = Vec::with_capacity(partitions.len());
         for (index, open, submitted) in partitions {
             let failed = |code, message| {
-                open.iter().for_each(|open| open.refuse(code));
+                open.refuse(code);
                 Err(refusal(code, message))
             };
             let appended = match submitted {
@@ -355,7 +356,7 @@ async fn response(topics: Vec<(String, Vec<Sent>)>, version: i16) -> ProduceResp
                 Err(refused) => Err(refused),
             };
             // It counts as answered only with its whole request.
-            answered.extend(open);
+            answered.push(open);
             partition_responses.push(PartitionProduceResponse {
                 index,
                 ..appended.unwrap_or_else(|it| failure(it, version))

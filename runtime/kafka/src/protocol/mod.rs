@@ -12,7 +12,12 @@ mod api_key;
 #[macro_use]
 mod declaration;
 mod error_code;
+#[cfg(any(test, feature = "simulation"))]
+#[macro_use]
+mod every_request;
 mod frame;
+#[cfg(feature = "simulation")]
+pub mod fuzzing;
 mod messages;
 mod reader;
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! Not here: offsets, sequence numbers and storage (`partition`).
 //! Source: "Message Format" in Kafka's documentation; KIP-98.
 
+mod fingerprint;
 mod header;
 mod inflater;
 mod lookup;
@@ -19,6 +20,7 @@ pub mod testing;
 mod tests;
 mod validation;
 
+pub use fingerprint::fingerprint;
 pub use header::{BatchHeader, HEADER_BYTES};
 pub use lookup::first_at_or_after;
 pub use validation::{Invalid, Rules, check, with_append_time};

@@ -25,7 +25,7 @@ use crate::config::error::{ConfigError, ConfigErrors, Findings};
 use crate::config::limits::{LimitsConfig, StorageConfig, ThreadsConfig};
 use crate::config::placement::INTERVAL_MAX;
 use crate::config::profile::{Profile, TimingConfig};
-use crate::config::table::ConfigTable;
+use crate::config::table::{ByteSize, ConfigTable};
 use crate::config::{NodeConfig, NodeConfigBuilder, section, text_file, variables};
 
 const BATCHING: &str = "batching";
@@ -93,7 +93,7 @@ fn read(
 fn read_node(root: &Table, findings: &mut Findings) -> NodeConfigBuilder {
     let mut table = ConfigTable::root(root);
     let mut tls = table.table("tls", findings);
-    let limits = table.table("limits", findings);
+    let mut limits = table.table("limits", findings);
     let storage = table.table("storage", findings);
     let builder = NodeConfigBuilder {
         cluster: read_cluster(table.table("cluster", findings), findings),
@@ -107,6 +107,7 @@ fn read_node(root: &Table, findings: &mut Findings) -> NodeConfigBuilder {
         tls_reload_interval: tls.get("reload_interval", findings),
         batching: read_batching(table.table(BATCHING, findings), None, findings),
         compression: read_compression(table.table("compression", findings), findings),
+        memory_bytes: limits.get("memory_bytes", findings).map(|ByteSize(bytes)| bytes),
         limits: read_limits(limits, findings),
         storage: read_storage(storage, findings),
         threads: read_threads(table.table("threads", findings), findings),

@@ -35,7 +35,7 @@ pub(crate) fn print<T: Serialize>(
         ("cluster", cluster(config.cluster())),
         ("batching", batching(config.batching())),
         ("compression", compression(config.compression())),
-        ("limits", limits(config.limits())),
+        ("limits", limits(config.limits(), config.memory_bytes)),
         ("storage", storage(config.storage())),
         (
             "threads",
@@ -93,12 +93,13 @@ fn compression(compression: &CompressionConfig) -> Option<Value> {
     table([("codec", text(compression.codec)), ("bytes_min", bytes(compression.bytes_min))])
 }
 
-fn limits(limits: &LimitsConfig) -> Option<Value> {
+fn limits(limits: &LimitsConfig, memory_bytes: Option<u64>) -> Option<Value> {
     table([
         ("groups_max", number(limits.groups_max)),
         ("proposal_deadline", duration(limits.proposal_deadline)),
         ("catch_up_entries", number(limits.catch_up_entries)),
         ("catch_up_bytes", bytes(limits.catch_up_bytes)),
+        ("memory_bytes", memory_bytes.and_then(bytes)),
     ])
 }
 

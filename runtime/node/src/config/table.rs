@@ -168,7 +168,7 @@ macro_rules! from_value {
 }
 
 /// A size in bytes.
-struct ByteSize(u64);
+pub(super) struct ByteSize(pub u64);
 
 from_value!(String, "a string", |v| Some(text(v)?.into_owned()));
 from_value!(PathBuf, text::PATH, |v| parse_path(&text(v)?));

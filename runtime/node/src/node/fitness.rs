@@ -4,7 +4,7 @@ use std::sync::PoisonError;
 
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::fitness::{Impairment, Obstacle, Outage};
-use polyraft_core::ids::GroupId;
+use polyraft_core::ids::{GroupId, NodeId};
 
 use crate::node::Node;
 
@@ -36,6 +36,12 @@ impl Fitness<'_> {
     /// them elsewhere after [`Impairment::CutOff`] or [`Impairment::BrokenLink`]: this node may not know the leaders.
     pub fn impairments(self) -> Vec<Impairment> {
         self.parts.directory.fitness.impairments()
+    }
+
+    /// False while `node`, which may be this one, has replicas that apply nothing or fall behind although others go on. They may
+    /// still count as in sync. A service that lets followers answer clients should not send them there.
+    pub fn keeps_up(self, node: NodeId) -> bool {
+        self.parts.directory.fitness.conditions().keeps_up(node)
     }
 
     /// Tells all nodes that the partitions of topics of `kind` meet an obstacle here, or no longer. Leaders then move to voters

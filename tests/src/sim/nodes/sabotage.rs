@@ -126,6 +126,7 @@ impl Sabotage {
         Self::Code(Mutation::StuckReplicaKept),
         Self::Code(Mutation::BrokenLinksIgnored),
         Self::Code(Mutation::ObstaclesIgnored),
+        Self::Code(Mutation::BypassesUntold),
     ];
 
     const OF_ETCD: &[Self] = &[
@@ -136,6 +137,7 @@ impl Sabotage {
         Self::Service(ServiceMutation::ReadsAreLocal),
         Self::Code(Mutation::StuckReplicaKept),
         Self::Code(Mutation::BrokenLinksIgnored),
+        Self::Code(Mutation::BypassesUntold),
     ];
 
     const OF_DISASTERS: &[Self] = &[

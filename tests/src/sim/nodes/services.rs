@@ -11,6 +11,7 @@
 mod clients;
 mod etcd;
 mod kafka;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{GroupId, NodeId, Outage};
-use polyraft_actors::runtime::mailbox::ActorKind;
 
 use self::clients::{Clients, Phase};
 pub(super) use self::etcd::Etcd;
@@ -73,11 +73,6 @@ pub(super) trait Simulated {
     async fn check(&mut self);
 }
 
-/// Runs a task behind a node's gate, so that it ends with the node.
-fn spawn_on(node: &Arc<crate::harness::gate::Gate>, task: impl Future<Output = ()> + 'static) {
-    actix::spawn(node.guard(ActorKind::Supervisor, Box::pin(task)));
-}
-
 struct Play<S> {
     world: World,
     clients: Rc<Clients>,
@@ -89,6 +84,8 @@ pub(super) async fn play<S: Simulated>(run: Run) -> Report {
     let mut world = World::new(run);
     world.groups.clear();
     world.cluster.options.settings.balance.leader_delay = Duration::from_secs(3);
+    // So little that groups are often held to their shares.
+    world.cluster.options.settings.memory_bytes = world.dice.pick(&[usize::MAX, 32 << 10]);
     let nodes = world.dice.pick(&[3, 3, 3, 5]);
     let clients = Clients::new(run, nodes);
     let mut play = Play { service: S::new(clients.clone()), world, clients, groups: Vec::new() };

@@ -135,8 +135,8 @@ impl Client {
         self.send(&produce(acks, 0, batch)).await;
         let produced = self.produced().await;
         if produced.is_err() {
-            // As every client does before it retries.
-            tokio::time::sleep(2 * crate::log::order::RETRY_PAUSE_MIN).await;
+            // This connection would take nothing but the same batch again.
+            self.0 = TcpStream::connect(self.0.peer_addr().unwrap()).await.unwrap();
         }
         produced
     }

@@ -15,13 +15,14 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use polyraft::{GroupId, NodeId};
 use polyraft_etcd::auto_compaction::AutoCompaction;
 use polyraft_etcd::{Compactor, Keyspaces, Lessor, client_routes};
-use tokio::sync::watch;
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
+use super::Simulated;
 use super::clients::{Client, Clients, REQUEST_TIMEOUT};
-use super::{Simulated, spawn_on};
+use super::tasks::Tasks;
 use crate::harness::memory_node::{MemoryNode, ServiceMachines, spec};
 use crate::sim::nodes::world::{FIRST, World};
 
@@ -33,8 +34,8 @@ static METRICS: LazyLock<PrometheusHandle> =
 #[derive(Clone)]
 struct Port {
     routes: Routes,
-    /// Its sender ends with the node.
-    life: watch::Receiver<()>,
+    /// The node holds its only permit.
+    life: Arc<Semaphore>,
 }
 
 /// What the clients of one run share.
@@ -57,12 +58,12 @@ pub struct Etcd {
 impl Port {
     /// The result of `call`, unless the node ends first.
     async fn unless_ended<T>(
-        &mut self,
+        &self,
         call: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
         tokio::select! {
             biased;
-            _ = self.life.changed() => Err(Status::unavailable("the connection has ended")),
+            _ = self.life.acquire() => Err(Status::unavailable("the connection has ended")),
             result = call => result,
         }
     }
@@ -79,7 +80,7 @@ impl Shared {
         node: NodeId,
         call: impl AsyncFnOnce(Routes) -> Result<tonic::Response<T>, Status> + 'static,
     ) -> Result<T, Status> {
-        let (mut port, latency) = (self.port(node)?, self.clients.latency);
+        let (port, latency) = (self.port(node)?, self.clients.latency);
         let held_up = self.clients.hold_up();
         let delivered = async move {
             sleep(latency + held_up).await;
@@ -135,13 +136,12 @@ impl Simulated for Etcd {
     fn start(&mut self, node: &MemoryNode, _: bool) {
         let (shared, lessor, api) = (self.shared.clone(), self.lessor.clone(), node.api.clone());
         let started = node.start_ended();
-        spawn_on(&node.gate, async move {
+        Tasks::of(node).spawn(async move {
             started.await;
             let keyspaces = Keyspaces::new(api.clone(), BTreeMap::new());
             let keyspaces = keyspaces.only(spec(FIRST).name(), BTreeMap::new());
-            let (_alive, life) = watch::channel(());
-            let mut ended = life.clone();
-            let stopped = async move { drop(ended.changed().await) };
+            let life = Arc::new(Semaphore::new(1));
+            let (_alive, stopped) = (life.clone().try_acquire_owned(), std::future::pending());
             let routes = client_routes(keyspaces.clone(), None, METRICS.clone(), stopped);
             shared.ports.borrow_mut().insert(api.id(), Port { routes, life });
             let compactor = Compactor::new(AutoCompaction::Revisions(60), BTreeMap::new());

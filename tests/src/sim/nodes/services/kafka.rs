@@ -21,9 +21,9 @@ use tokio::time::{Instant, sleep};
 
 use self::link::Link;
 use self::records::Told;
+use super::Simulated;
 use super::clients::{Client, Clients, RETRY_PAUSE};
-use super::{Simulated, spawn_on};
-use crate::harness::gate::Gate;
+use super::tasks::Tasks;
 use crate::harness::memory_node::{MemoryNode, ServiceMachines};
 use crate::sim::nodes::world::World;
 
@@ -38,7 +38,7 @@ const USERS_AGE_MAX: Duration = Duration::from_secs(10);
 struct Shared {
     clients: Rc<Clients>,
     has_users: bool,
-    brokers: RefCell<BTreeMap<NodeId, (Broker, Arc<Gate>)>>,
+    brokers: RefCell<BTreeMap<NodeId, (Broker, Tasks)>>,
     told: RefCell<Told>,
 }
 
@@ -54,7 +54,7 @@ fn is_retried(code: i16) -> bool {
 }
 
 impl Shared {
-    fn broker(&self, node: NodeId) -> Option<(Broker, Arc<Gate>)> {
+    fn broker(&self, node: NodeId) -> Option<(Broker, Tasks)> {
         self.brokers.borrow().get(&node).cloned()
     }
 
@@ -88,16 +88,16 @@ impl Simulated for Kafka {
     }
 
     fn start(&mut self, node: &MemoryNode, has_listener: bool) {
-        let (shared, id, gate) = (self.shared.clone(), node.id, node.gate.clone());
+        let (shared, id, tasks) = (self.shared.clone(), node.id, Tasks::of(node));
         let (parts, started) = ((node.api.clone(), self.machines.clone()), node.start_ended());
         let mut settings = KafkaSettings::default();
         (settings.sasl, settings.group_initial_delay) = (shared.has_users, Duration::ZERO);
         shared.brokers.borrow_mut().remove(&id);
-        spawn_on(&node.gate, async move {
+        tasks.clone().spawn(async move {
             started.await;
             let address = has_listener.then(|| (format!("node-{id}"), 9092));
-            let broker = Broker::start(parts, settings, address, |task| spawn_on(&gate, task));
-            shared.brokers.borrow_mut().insert(id, (broker, gate));
+            let broker = Broker::start(parts, settings, address, |task| tasks.spawn(task));
+            shared.brokers.borrow_mut().insert(id, (broker, tasks));
         });
     }
 
@@ -134,7 +134,9 @@ impl Simulated for Kafka {
                 let until = Instant::now() + USERS_AGE_MAX;
                 while Instant::now() < until {
                     let mut link = Link::new(shared.clone(), REMOVED_USER, victim);
-                    assert!(link.metadata().await.is_none(), "n{victim} lets a removed user in");
+                    let told = link.metadata().await.map(|answer| answer.topics[0].error_code);
+                    let is_refused = |code| code == ResponseError::TopicAuthorizationFailed.code();
+                    assert!(told.is_none_or(is_refused), "n{victim} lets a removed user in");
                     shared.clients.note("removed user refused", String::new);
                     sleep(10 * RETRY_PAUSE).await;
                 }

@@ -44,7 +44,7 @@ async fn watch(
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut request = tonic::Request::new(tokio_stream::once(create));
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-    let mut port = shared.port(node)?;
+    let port = shared.port(node)?;
     let opened = shared.call(node, async |port| WatchClient::new(port).watch(request).await);
     let mut stream = opened.await?;
     while !shared.clients.is_ending() {

@@ -69,14 +69,11 @@ impl Consumer {
                     self.shared.told.borrow_mut().note(*position, *record);
                     *position += 1;
                 }
-                match found.is_empty() {
-                    true => self.heartbeat().await?,
-                    false => self.commit(*partition, *position).await?,
+                if !found.is_empty() {
+                    self.commit(*partition, *position).await?;
                 }
             }
-            if positions.is_empty() {
-                self.heartbeat().await?;
-            }
+            self.heartbeat().await?;
             self.shared.clients.pause_up_to(600).await;
         }
         None

@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Shared, TOPIC};
 use crate::sim::nodes::services::clients::{Clients, REQUEST_TIMEOUT};
-use crate::sim::nodes::services::spawn_on;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -50,11 +49,11 @@ impl Link {
     }
 
     fn connect(&self) -> Option<(UnboundedSender<Frame>, UnboundedReceiver<Frame>)> {
-        let (broker, gate) = self.shared.broker(self.node)?;
+        let (broker, tasks) = self.shared.broker(self.node)?;
         let (own, other) = tokio::io::duplex(BUFFER_BYTES);
         let user = self.shared.has_users.then(|| CertifiedUser::new(self.user.into()));
         let peer = SocketAddr::from(([127, 0, 0, 1], 1));
-        spawn_on(&gate, broker.serve(Connection::over(other, peer, user))?);
+        tasks.spawn(broker.serve(Connection::over(other, peer, user))?);
         let ((requests, sent), (answered, answers)) = (unbounded_channel(), unbounded_channel());
         let (reader, writer) = tokio::io::split(own);
         actix::spawn(deliver_requests(sent, writer));
