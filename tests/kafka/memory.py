@@ -2,7 +2,7 @@
 """Three nodes, each in a control group of 512 MiB, under producers at full speed and etcd's large reads at once.
 
 No node may be killed, and both kinds of clients must be served. The nodes take their memory from the control group.
-Needs root, and confluent-kafka of requirements.txt.
+Needs root.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
+from checks.rig import use_python_clients
 from cluster import HTTP, Cluster, Node, require
-from confluent_kafka import Producer
 from script import MIB, anonymous_bytes, flags, mebibytes, run, say
 
 LIMIT_BYTES = 512 * MIB
@@ -72,6 +72,8 @@ def read_all_keys(node: Node, until: float) -> int:
 
 def produce(cluster: Cluster, partitions: int, until: float) -> int:
     """Returns the bytes that were acknowledged."""
+    from confluent_kafka import Producer
+
     value, sent, failed = os.urandom(16 << 10), 0, list[object]()
     producer = Producer(
         {
@@ -95,6 +97,7 @@ def produce(cluster: Cluster, partitions: int, until: float) -> int:
 
 
 def check(options: argparse.Namespace, scratch: Path) -> None:
+    use_python_clients()
     partitions, seconds = (200, 15) if options.small else (1_000, 60)
     cluster = Cluster(options.binary, scratch, base_port=options.base_port)
     with control_groups(len(cluster.nodes)) as groups:

@@ -54,7 +54,10 @@ pub fn records(batch: &[u8]) {
         let Some(checked) = check_batch(batch.into(), append_time) else { continue };
         let (stored, largest, found) = &checked;
         assert!(found.is_some(), "no record has the largest timestamp, {largest}");
-        assert_eq!(check_batch(stored.clone(), append_time).as_ref(), Some(&checked));
+        // No producer may send a batch with an append time.
+        if append_time.is_none() {
+            assert_eq!(check_batch(stored.clone(), None).as_ref(), Some(&checked));
+        }
     }
 }
 

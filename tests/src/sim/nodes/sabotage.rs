@@ -3,7 +3,7 @@
 use polyraft_core::mutation::Mutation;
 use polyraft_service::mutation::Mutation as ServiceMutation;
 
-use super::{Run, Workload, topics};
+use super::{Run, Workload, services, topics};
 
 /// Seeds within which each variant must be caught.
 const SEEDS_MAX: u64 = 200;
@@ -228,10 +228,12 @@ impl Sabotage {
     /// No seed fails, or the first one fails for another reason or also without the variant.
     pub fn catch(self, workload: Workload) -> Result<(u64, String), String> {
         for run in (1..=SEEDS_MAX).map(|seed| Run::new(workload, seed)) {
-            let symptom = if workload == Workload::Topics {
-                topics::symptom(self, run.seed)
-            } else {
-                Some("")
+            let symptom = match workload {
+                Workload::Topics => topics::symptom(self, run.seed),
+                Workload::Kafka | Workload::Etcd => {
+                    services::can_show(self, run.seed).then_some("")
+                }
+                _ => Some(""),
             };
             let Some(symptom) = symptom else { continue };
             let Some(failure) = Run { sabotage: Some(self), ..run }.play().failure else {

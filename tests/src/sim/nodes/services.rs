@@ -19,13 +19,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use polyraft::{GroupId, NodeId, Outage};
+use polyraft_core::mutation::Mutation;
+use polyraft_service::mutation::Mutation as ServiceMutation;
 
 use self::clients::{Clients, Phase};
 pub(super) use self::etcd::Etcd;
 pub(super) use self::kafka::Kafka;
 use super::lasting::fault::{Fault, MONTH_MS};
 use super::world::{CALM, FIRST, World, first_nodes};
-use super::{Report, Run};
+use super::{Report, Run, Sabotage};
 use crate::harness::memory_node::{MemoryNode, NodeFile, NodeRemains, ServiceMachines};
 
 /// Election timeouts after which clients must go on. They include the clients' own timeouts and sessions.
@@ -34,6 +36,8 @@ const SETTLE_TIMEOUTS: u64 = 25;
 const WINDOW_MS: u64 = 3_000;
 const WINDOWS: usize = 3;
 const SHORT_FAULTS: usize = 6;
+/// A clock that differs by less than 5 s is stamped.
+const RIGHT_ENOUGH: Fault = Fault::WrongClock(4_000);
 
 const FAULTS: [Fault; 12] = [
     Fault::StuckApply,
@@ -73,6 +77,24 @@ pub(super) trait Simulated {
     async fn check(&mut self);
 }
 
+fn fault_of(seed: u64) -> Fault {
+    FAULTS[seed as usize % FAULTS.len()]
+}
+
+/// Whether the lasting fault of a seed can show a broken variant. Seeds take seconds, so the others are skipped.
+pub(super) fn can_show(sabotage: Sabotage, seed: u64) -> bool {
+    use ServiceMutation::*;
+    let needed = match sabotage {
+        Sabotage::Service(FullDisksIgnored) => Fault::NoSpaceOnMost,
+        Sabotage::Service(NoRedirect | UsersNeverAge | StreamsOutliveLeader) => Fault::CutOff,
+        Sabotage::Code(Mutation::StuckReplicaKept | Mutation::BypassesUntold) => Fault::StuckApply,
+        Sabotage::Code(Mutation::BrokenLinksIgnored) => Fault::BrokenLink,
+        Sabotage::Code(Mutation::ObstaclesIgnored) => Fault::NoListener,
+        _ => return true,
+    };
+    fault_of(seed) == needed
+}
+
 struct Play<S> {
     world: World,
     clients: Rc<Clients>,
@@ -100,7 +122,7 @@ pub(super) async fn play<S: Simulated>(run: Run) -> Report {
     play.clients.set_phase(Phase::Calm);
     play.await_progress().await;
 
-    play.lasting_fault(FAULTS[run.seed as usize % FAULTS.len()]).await;
+    play.lasting_fault(fault_of(run.seed)).await;
     play.await_progress().await;
 
     play.clients.set_phase(Phase::Ending);
@@ -134,7 +156,14 @@ impl<S: Simulated> Play<S> {
 
     async fn short_fault(&mut self) {
         let (victim, millis) = (self.victim(), self.world.dice.pick(&[300, 2_000, 6_000]));
-        let faults = [FAULTS[0], FAULTS[2], Fault::BrokenLink, Fault::CutOff, Fault::NoSpaceOnMost];
+        let faults = [
+            Fault::StuckApply,
+            Fault::StuckLogWriter,
+            Fault::BrokenLink,
+            Fault::CutOff,
+            Fault::NoSpaceOnMost,
+            RIGHT_ENOUGH,
+        ];
         match self.world.dice.below(8) {
             0 | 1 => {
                 let remains = self.world.crash(victim).await;
@@ -150,11 +179,7 @@ impl<S: Simulated> Play<S> {
                 }
             }
             _ => {
-                // Clocks that differ by less than 5 s count as right.
-                let fault = match self.world.dice.below(6) as usize {
-                    5 => Fault::WrongClock(4_000),
-                    at => faults[at],
-                };
+                let fault = self.world.dice.pick(&faults);
                 self.world.note("short fault", || format!("{fault:?} on {victim}"));
                 fault.set(&mut self.world, (victim, S::KIND), true).await;
                 self.world.pass(millis).await;

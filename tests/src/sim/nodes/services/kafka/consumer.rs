@@ -59,6 +59,9 @@ pub async fn run(shared: Rc<Shared>, client: Client) {
 impl Consumer {
     async fn one_generation(&mut self) -> Option<()> {
         let partitions = self.join().await?;
+        // As if a commit of the generation before had been held up until now.
+        let late = self.coordinator.call(8, &self.commit_of(self.generation - 1, (0, 0))).await?;
+        assert_ne!(late.topics[0].partitions[0].error_code, 0, "an earlier generation commits");
         let mut positions = self.committed(partitions).await?;
         while !self.shared.clients.is_ending() {
             for (partition, position) in &mut positions {
@@ -163,16 +166,20 @@ impl Consumer {
         self.heed(answer.error_code)
     }
 
-    async fn commit(&mut self, partition: i32, offset: i64) -> Option<()> {
+    fn commit_of(&self, generation: i32, (partition, offset): (i32, i64)) -> OffsetCommitRequest {
         let committed = OffsetCommitRequestPartition::default().with_partition_index(partition);
         let committed = OffsetCommitRequestTopic::default()
             .with_name(topic())
             .with_partitions(vec![committed.with_committed_offset(offset)]);
-        let request = OffsetCommitRequest::default()
+        OffsetCommitRequest::default()
             .with_group_id(GroupId(GROUP))
             .with_member_id(self.member_id.clone())
-            .with_generation_id_or_member_epoch(self.generation)
-            .with_topics(vec![committed]);
+            .with_generation_id_or_member_epoch(generation)
+            .with_topics(vec![committed])
+    }
+
+    async fn commit(&mut self, partition: i32, offset: i64) -> Option<()> {
+        let request = self.commit_of(self.generation, (partition, offset));
         let answer = self.coordinator.call(8, &request).await?;
         self.heed(answer.topics[0].partitions[0].error_code)?;
         let committed = &mut self.shared.told.borrow_mut().committed;

@@ -1,0 +1,90 @@
+#!/usr/bin/env python3
+"""Three nodes on small disks, of which first one and then two run short.
+
+Beside one short disk, etcd's puts go on through every node. Beside two they are refused through every node, and
+`cluster check` says so. A node starts again and again on a disk without a free byte. Needs root.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import urllib.error
+import urllib.request
+from functools import partial
+from pathlib import Path
+
+from cluster import HTTP, Cluster, Failure, Node, require, wait_for
+from disk import Disk, enter_own_mounts, on_disks
+from script import MIB, flags, run, say
+
+DISK_BYTES = 512 * MIB
+# A node is short of space below 64 MiB.
+LEFT_BYTES = 32 * MIB
+STARTS = 3
+
+
+def put(node: Node) -> str:
+    """The refusal; empty if there is none."""
+    body = json.dumps({"key": "YQ==", "value": "Yg=="}).encode()
+    try:
+        HTTP.open(urllib.request.Request(f"http://{node.etcd}/v3/kv/put", body), timeout=30).close()
+    except urllib.error.HTTPError as error:
+        return error.read().decode()
+    return ""
+
+
+def make_short(disk: Disk) -> None:
+    with (disk.mount / "foreign").open("wb") as foreign:
+        os.posix_fallocate(foreign.fileno(), 0, disk.free_bytes() - LEFT_BYTES)
+
+
+def reports_low_space(node: Node, wanted: bool) -> bool:
+    return node.metrics().total("polyraft_node_impaired", reason="low_space") == wanted
+
+
+def verdict(cluster: Cluster) -> str:
+    try:
+        return cluster.cli("cluster", "check")
+    except Failure as failure:
+        return str(failure)
+
+
+def check(options: argparse.Namespace, scratch: Path) -> None:
+    cluster = Cluster(options.binary, scratch, base_port=options.base_port, kafka=None)
+    with on_disks(cluster, DISK_BYTES) as disks:
+        cluster.wait_healthy()
+        for node in cluster.nodes:
+            make_short(disks[node.id])
+            wait_for(f"node {node.id} to be short of space", partial(reports_low_space, node, True))
+            wait_for("puts through all nodes", lambda: not any(map(put, cluster.nodes)), 30)
+            refusals = [put(each) for each in cluster.nodes * 20]
+            require(refusals.count("") >= 55, f"beside one short disk: {set(refusals)}")
+            (disks[node.id].mount / "foreign").unlink()
+            wait_for(f"node {node.id} to have space", partial(reports_low_space, node, False))
+        say("beside one short disk, puts go on through every node")
+
+        for node in cluster.nodes[:2]:
+            make_short(disks[node.id])
+        wait_for("refusals", lambda: all("database space exceeded" in put(each) for each in cluster.nodes), 30)
+        require("takes no writes" in verdict(cluster), f"cluster check says: {verdict(cluster)}")
+        (disks[2].mount / "foreign").unlink()
+        wait_for("puts through all nodes", lambda: not any(map(put, cluster.nodes)), 30)
+        say("beside two, they are refused through every node until one has space again")
+
+        full = cluster.node(1)
+        for _ in range(STARTS):
+            full.kill()
+            disks[1].fill()
+            full.start()
+            wait_for("a put through the full node", lambda: not put(full), 60)
+        (disks[1].mount / "foreign").unlink()
+        cluster.wait_healthy()
+        say(f"a node has started {STARTS} times on a full disk, and has served")
+
+
+if __name__ == "__main__":
+    arguments = flags(__doc__).parse_args()
+    enter_own_mounts()
+    run(arguments, check)
