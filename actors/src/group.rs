@@ -477,7 +477,8 @@ impl TakesTurns for Group {
             self.dirty = self.ports.desk.progress.set_awaited(is_awaited, applied);
             self.dirty |= self.transfer_if_drained(ctx);
         }
-        self.replica.hold_within(|bytes| self.ports.memory.hold(bytes));
+        let share = self.ports.memory.hold(self.replica.bytes_in_memory());
+        self.replica.hold_within(share, self.ports.memory.has_spare());
         // Any acknowledgement may release a held answer.
         Some(if self.leading.held.is_empty() {
             self.replica.wake_filter()

@@ -43,6 +43,12 @@ impl Charge {
             false => usize::MAX,
         }
     }
+
+    /// Whether more than half of the budget is free. Only then should a group keep what it can read again: it may fall idle,
+    /// and hold that for long.
+    pub fn has_spare(&self) -> bool {
+        self.budget.bytes.load(Relaxed) < self.bytes_max / 2
+    }
 }
 
 impl Default for Charge {
@@ -66,7 +72,8 @@ mod tests {
     fn groups_are_held_to_their_shares_only_beyond_the_budget() {
         let budget = Arc::<MemoryBudget>::default();
         let [mut busy, mut other] = [(); 2].map(|()| budget.charge(10 * STEP_BYTES));
-        assert_eq!(busy.hold(10 * STEP_BYTES), usize::MAX);
+        assert!(other.has_spare());
+        assert_eq!((busy.hold(10 * STEP_BYTES), other.has_spare()), (usize::MAX, false));
         assert_eq!([other.hold(STEP_BYTES), busy.hold(10 * STEP_BYTES)], [5 * STEP_BYTES; 2]);
         assert_eq!(busy.hold(9 * STEP_BYTES), usize::MAX);
         drop(busy);

@@ -17,7 +17,7 @@ use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, State
 use crate::file_store::{FileWrite, Folder};
 use crate::state::files::{failed, folder, read};
 use crate::state::state_store::TableStateStore;
-use crate::table::{TableStore, is_full};
+use crate::table::{TableStore, WriteSize};
 
 /// Blocks that one step reads and writes.
 const STEP_BLOCKS: u64 = 16;
@@ -46,12 +46,22 @@ impl UnmaskedFiles {
         self.lock().entry(group).or_default().insert(file, Progress::Before(None));
     }
 
-    /// A file that has waited goes on. So does one whose first checksum the repair has masked ahead of the others.
+    /// Whether a repair of this block must leave its checksums plain: the first one comes last.
+    pub fn keeps_plain(&self, group: GroupId, block: Block) -> bool {
+        block.number < FIRST_BLOCKS && self.progress(group, block.file).is_some()
+    }
+
+    /// A file that has waited goes on. So does one whose first checksum was damaged when it was opened.
     pub fn note_repair(&self, group: GroupId, block: Block) {
-        let progress = self.lock().get(&group).and_then(|files| files.get(&block.file).copied());
-        if progress == Some(Progress::Waiting) || block.number < FIRST_BLOCKS {
+        if self.progress(group, block.file) == Some(Progress::Waiting)
+            || block.number < FIRST_BLOCKS
+        {
             self.add(group, block.file);
         }
+    }
+
+    fn progress(&self, group: GroupId, file: u64) -> Option<Progress> {
+        self.lock().get(&group)?.get(&file).copied()
     }
 
     pub fn remove(&self, group: GroupId, is_removed: impl Fn(u64) -> bool) {
@@ -108,18 +118,22 @@ impl<T: TableStore> TableStateStore<T> {
     /// Masks some blocks of one file. Returns false if there is nothing to do yet. Not to be called during a flush.
     pub(super) fn mask_some(&self) -> Result<bool, StorageError> {
         let unmasked = &self.groups.unmasked;
-        let step = self.has_digests().then(|| unmasked.begin_step()).flatten();
+        // With copy-on-write, what is written again takes new space.
+        let size = WriteSize { bytes: STEP_BLOCKS * BLOCK_BYTES, operations: 1, makes_room: false };
+        let may_write = self.has_digests() && self.table.has_room_to_spare(size);
+        let step = may_write.then(|| unmasked.begin_step()).flatten();
         let Some((group, file, proven)) = step else { return Ok(false) };
         match self.mask_before(group, file, proven) {
             Ok(rest) => {
                 unmasked.end_step(group, file, rest.map(|end| Progress::Before(Some(end))));
             }
-            Err(error) if is_full(&error) => {
-                unmasked.end_step(group, file, Some(Progress::Before(proven)));
-                return Err(error);
-            }
             Err(error) if error.is_damage() => self.groups.note_damaged_file(group, file, error),
-            Err(error) => return Err(error),
+            // The step is tried again. A write that has failed has poisoned the store; a read may just lack a descriptor.
+            Err(error) => {
+                unmasked.end_step(group, file, Some(Progress::Before(proven)));
+                self.poisoning(|| Ok(())).map_err(|_| error)?;
+                return Ok(false);
+            }
         }
         Ok(true)
     }

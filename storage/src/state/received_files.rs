@@ -145,8 +145,10 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         let Some(bytes) = block.mended(group, end, &own, peer) else { return Ok(false) };
         let pieces = vec![bytes.into()];
         let write = FileWrite { folder: own_folder, file: block.file, offset: span.start, pieces };
+        let is_plain = self.groups.unmasked.keeps_plain(group, block);
+        let write = if is_plain { write } else { self.for_disk(write) };
         self.files
-            .overwrite(own_folder, block.file, span.start, &self.for_disk(write).pieces.concat())
+            .overwrite(own_folder, block.file, span.start, &write.pieces.concat())
             .map_err(|error| super::files::failed("repairing a state file", error))?;
         self.groups.unmasked.note_repair(group, block);
         Ok(true)

@@ -95,7 +95,7 @@ pub struct Replica<W, R> {
     reads: ReadQueue<R>,
     lease: ReadLease,
     applying: ApplyQueue,
-    /// Lowers the limits of entries in memory, while the node has too many.
+    /// Lowers a follower's limit of waiting entries, while the node has too many.
     memory_share: usize,
     windows: AppendWindows,
     compaction: Compaction,
@@ -235,7 +235,7 @@ impl<W, R> Replica<W, R> {
         if self.is_of_other_group(sender) {
             return Err(InvalidMessage::OtherGroup { from: sender }.into());
         }
-        let backlog_max = 2 * self.backlog_bytes_max();
+        let backlog_max = 2 * self.config.apply_backlog_bytes_max.min(self.memory_share);
         if !message.entries.is_empty() && self.applying.backlog_bytes() > backlog_max {
             return Err(StepError::ApplyBacklogFull(self.config.group));
         }
@@ -380,17 +380,22 @@ impl<W, R> Replica<W, R> {
         self.compaction.durable_applied(durable);
         let tail = self.raft.mut_store();
         tail.evict(REPLICATED_BYTES_MAX, index.min(self.compaction.floor()));
-        tail.evict(self.config.tail_bytes_max.min(self.memory_share), index);
+        tail.evict(self.config.tail_bytes_max, index);
     }
 
-    /// `share_of` gets the bytes of the entries in memory. What it returns bounds those that are applied, and those that wait for
-    /// that or for the disk, until the next call.
-    pub fn hold_within(&mut self, share_of: impl FnOnce(usize) -> usize) {
-        self.memory_share = share_of(self.raft.store().bytes());
+    /// Charged bytes of the entries in memory.
+    pub fn bytes_in_memory(&self) -> usize {
+        self.raft.store().bytes()
     }
 
-    fn backlog_bytes_max(&self) -> usize {
-        self.config.apply_backlog_bytes_max.min(self.memory_share)
+    /// Until the next call, a follower takes no entries while more than twice `share` bytes wait for its disk or its applier. A
+    /// leader's callers hold their commands anyway, and are not refused. Unless `keeps_applied`, applied entries leave the memory.
+    pub fn hold_within(&mut self, share: usize, keeps_applied: bool) {
+        self.memory_share = share;
+        if !keeps_applied {
+            let applied = self.applied();
+            self.raft.mut_store().evict(0, applied);
+        }
     }
 
     /// The last index passed to [`Self::on_applied`].
@@ -603,7 +608,7 @@ impl<W, R> Replica<W, R> {
         if raft.state != StateRole::Leader || is_leaving {
             return Some(Refusal::NotLeader);
         }
-        let full = self.applying.backlog_bytes() > self.backlog_bytes_max();
+        let full = self.applying.backlog_bytes() > self.config.apply_backlog_bytes_max;
         full.then_some(Refusal::ApplyBacklogFull)
     }
 

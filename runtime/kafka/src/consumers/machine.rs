@@ -11,6 +11,7 @@ use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
+use polyraft_service::mutation::Mutation;
 use prost::Message;
 
 use super::commands::{
@@ -83,8 +84,8 @@ fn commit(
 ) -> Result<Response, ApplyError> {
     let Head { incarnation, generation, has_members, .. } = head_or_new(state, group)?;
     // A higher generation is valid: one is stored only when its assignments are known.
-    let is_fenced =
-        if commit.generation < 0 { has_members } else { commit.generation < generation };
+    let is_old = if commit.generation < 0 { has_members } else { commit.generation < generation };
+    let is_fenced = is_old && !Mutation::GenerationIgnored.is_on();
     let mut answer = Committed { is_fenced, skipped: Vec::new() };
     if is_fenced {
         return Ok(Response::Rejected(answer.encode_to_vec().into()));

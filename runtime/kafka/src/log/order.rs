@@ -1,7 +1,7 @@
 //! Order: a connection appends nothing behind a batch that its client will send again.
 //!
 //! ```text
-//! batch refused ─→ its partition is closed on this connection ─┬ the client pauses, and sends a refused batch → open again
+//! batch refused ─→ its partition is closed on this connection ─┬ the client pauses, and sends that batch again → open again
 //!                                                              └ it does not, or the batch timed out → the connection ends
 //! ```
 //!
@@ -24,8 +24,6 @@ use crate::protocol::ErrorCode;
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// After this pause any batch opens the partition: its client has given the refused ones up.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(120);
-/// Refused batches of one partition that are known again. Clients begin with the oldest.
-const REFUSED_MAX: usize = 8;
 /// How long a client may go on without a retry.
 const CLOSED_MAX: Duration = Duration::from_secs(1);
 /// Partitions that are kept before the idle ones are forgotten.
@@ -38,6 +36,8 @@ pub struct ProduceOrder {
     partitions: HashMap<(u64, i32), Arc<Mutex<Partition>>>,
     /// How many were left when the idle ones were last forgotten.
     kept: usize,
+    /// How many batches were read.
+    read: u64,
     must_end: bool,
 }
 
@@ -55,13 +55,15 @@ struct Closed {
     answered: Instant,
     /// After a timeout the client may have any number of batches in its buffers, so a pause proves nothing.
     is_final: bool,
-    /// The fingerprints of the first refused batches. Without any, a pause is enough.
-    refused: Vec<u32>,
+    /// The number and the fingerprint of the first refused batch. Without a fingerprint, a pause is enough.
+    oldest: (u64, Option<u32>),
 }
 
 /// One batch, from when it is read until it is answered.
 pub struct OpenBatch {
     partition: Arc<Mutex<Partition>>,
+    /// Among the connection's batches.
+    number: u64,
     fingerprint: Option<u32>,
 }
 
@@ -73,8 +75,7 @@ impl Partition {
     /// Whether nothing is left that this batch, which was sent after that moment, could overtake.
     fn is_clear(&self, sent_after: Instant, fingerprint: Option<u32>) -> bool {
         let has_paused = |it: &Closed| {
-            let is_retry =
-                it.refused.is_empty() || fingerprint.is_some_and(|sent| it.refused.contains(&sent));
+            let is_retry = it.oldest.1.is_none_or(|oldest| fingerprint == Some(oldest));
             let pause = if is_retry { RETRY_PAUSE_MIN } else { GIVEN_UP_AFTER };
             !it.is_final && sent_after >= it.answered + pause
         };
@@ -102,7 +103,8 @@ impl ProduceOrder {
         }
         partition.unanswered += 1;
         drop(partition);
-        OpenBatch { partition: shared, fingerprint }
+        self.read += 1;
+        OpenBatch { partition: shared, number: self.read, fingerprint }
     }
 
     /// Whether a batch that nothing else refuses may be appended.
@@ -144,13 +146,14 @@ impl OpenBatch {
         ];
         if retried.contains(&code) {
             let (mut partition, now) = (lock(&self.partition), Instant::now());
-            let closed = Closed { since: now, answered: now, is_final: false, refused: Vec::new() };
-            let closed = partition.closed.get_or_insert(closed);
-            closed.is_final |= code == ErrorCode::REQUEST_TIMED_OUT;
             // Any name may be unknown, and those must not be kept for long.
             let is_kept = code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-            closed.refused.extend(self.fingerprint.filter(|_| is_kept));
-            closed.refused.truncate(REFUSED_MAX);
+            let own = (self.number, self.fingerprint.filter(|_| is_kept));
+            let closed = Closed { since: now, answered: now, is_final: false, oldest: own };
+            let closed = partition.closed.get_or_insert(closed);
+            closed.is_final |= code == ErrorCode::REQUEST_TIMED_OUT;
+            // An earlier batch may fail later.
+            closed.oldest = closed.oldest.min(own);
         }
     }
 }
@@ -203,9 +206,8 @@ mod tests {
     #[test]
     fn a_batch_that_the_network_has_held_back_is_not_taken_for_the_retry() {
         let mut order = ProduceOrder::default();
-        let refused = order.begin((TOPIC, 0), Some(1), Instant::now());
-        refused.refuse(ErrorCode::KAFKA_STORAGE_ERROR);
-        drop(refused);
+        let refused = [1, 2].map(|sent| order.begin((TOPIC, 0), Some(sent), Instant::now()));
+        refused.into_iter().rev().for_each(|it| it.refuse(ErrorCode::KAFKA_STORAGE_ERROR));
         let mut is_appended = |fingerprint, pause| {
             let batch = order.begin((TOPIC, 0), Some(fingerprint), Instant::now() + pause);
             order.admits(&batch)

@@ -15,7 +15,7 @@ impl NodeConfig {
     /// it was when the configuration was built. At least 256 MiB; `None` without either.
     ///
     /// The runtime gives an eighth to the log entries of all groups, and one to their write buffers. Beyond that, groups flush
-    /// earlier and take proposals more slowly. A service should size its own buffers by this value too.
+    /// earlier and take their leaders' entries more slowly. A service should size its own buffers by this value too.
     pub fn memory_bytes(&self) -> Option<u64> {
         self.memory_bytes.or(self.control_group_bytes.map(|bytes| bytes.max(BYTES_MIN)))
     }

@@ -116,10 +116,7 @@ impl Adapters {
         let quic = || QuicConfig::new(node, cluster.clone(), config.listen(), identity.clone());
         let seeker = quic();
         let quic = quic().data(data, incarnation, disk.register.clone());
-        let mut settings = assembly::settings(&config);
-        // Absent members must not fill the disks of the others. They return by a snapshot instead.
-        let share = &mut settings.log_share.bytes;
-        *share = disk_bytes.map_or(*share, |disk| (disk / 16).min(*share));
+        let mut settings = settings_for(&config, disk_bytes);
         (hooks.settings)(&mut settings);
         let opened = Opened { config: config.clone(), settings, disk, quic, machine };
         let ((ready, started), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
@@ -278,6 +275,14 @@ fn watch_space(
         kinds: kinds.clone(),
     };
     Ok((SpaceWatch::start(space).map_err(StartError::Thread)?, kinds))
+}
+
+/// Absent members must not fill the disks of the others. They return by a snapshot instead.
+fn settings_for(config: &NodeConfig, log_disk_bytes: Option<u64>) -> NodeSettings {
+    let mut settings = assembly::settings(config);
+    let share = &mut settings.log_share.bytes;
+    *share = log_disk_bytes.map_or(*share, |disk| (disk / 16).min(*share));
+    settings
 }
 
 /// Opens the data directory.

@@ -129,14 +129,18 @@ fn another_groups_file_is_reported_and_gets_no_mask() {
 
 #[test]
 fn a_file_with_a_bad_block_goes_on_after_its_repair() {
-    for number in [0, 1, 9, BLOCKS] {
-        let (_, store) = upgraded();
+    for (number, is_restarted) in [(0, false), (1, false), (9, false), (BLOCKS, false), (1, true)] {
+        let (disk, mut store) = upgraded();
         let (whole, block) = (stored(&store, OWN), Block::new(0, number));
         overwrite(&store, number * BLOCK_BYTES + 7, &[0xff]);
         finish(&store);
         assert_eq!(Block::of(&store.take_damage()[0].1), Some(block));
         let span = block.span(store.end(OWN, 0).unwrap().unwrap()).unwrap();
         assert!(store.mend(OWN, block, &whole[span.start as usize..span.end as usize]).unwrap());
+        if is_restarted {
+            store = start(&disk);
+            drop(store.open(OWN).unwrap());
+        }
         finish(&store);
         assert_eq!(store.groups_without_digest(), 0);
         assert_eq!(served(&store, GROUPS[1], &stored(&store, OWN)), 0);
