@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
@@ -28,9 +29,22 @@ def copy_data(source: Path, target: Path) -> None:
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("reserve", "stale-*"))
 
 
+def written_bytes(path: Path) -> bytes:
+    """Without its holes. A damaged free list can make LMDB write a page terabytes behind the others."""
+    parts, at = list[bytes](), 0
+    with path.open("rb", buffering=0) as file:
+        while True:
+            try:
+                start = file.seek(at, os.SEEK_DATA)
+            except OSError:
+                return b"".join(parts)
+            at = file.seek(start, os.SEEK_HOLE)
+            parts.append(os.pread(file.fileno(), at - start, start))
+
+
 def has_flushed(node: Node, values: Sequence[bytes]) -> bool:
     try:
-        state = (node.data_dir / "state" / "data.mdb").read_bytes()
+        state = written_bytes(node.data_dir / "state" / "data.mdb")
     except FileNotFoundError:
         return False
     return all(each in state for each in values)

@@ -147,6 +147,12 @@ impl GroupCell {
         is_pending && !self.is_sole_voter()
     }
 
+    /// The last known bad block behind this one in its file.
+    pub fn last_bad_behind(&self, block: Block) -> Option<Block> {
+        let later = Block::new(block.file, block.number + 1)..=*blocks_of(block.file).end();
+        self.blocks().blocks.range(later).next_back().map(|(block, _)| *block)
+    }
+
     /// No peer has repaired this block.
     pub(crate) fn note_unrepaired(&self, block: Block) {
         self.note_bad_block(block);

@@ -123,6 +123,8 @@ pub struct StateFlusher {
     is_full: Arc<AtomicBool>,
     panics: Arc<PanicLimit>,
     is_poisoned: bool,
+    /// As last reported.
+    groups_without_digest: usize,
     notified: bool,
     full: LogTally,
     turn: Turn,
@@ -152,6 +154,7 @@ impl StateFlusher {
             is_full: Arc::default(),
             panics: Arc::default(),
             is_poisoned: false,
+            groups_without_digest: 0,
             notified: false,
             full: LogTally::default(),
             turn: Turn::of(ActorKind::StateFlusher),
@@ -368,6 +371,11 @@ impl StateFlusher {
         }
     }
 
+    fn count_groups_without_digest(&mut self) {
+        self.groups_without_digest = self.store.groups_without_digest();
+        metrics::gauge!("polyraft_groups_without_digest").set(self.groups_without_digest as f64);
+    }
+
     /// Serves what waits at the queue's front, up to the next flush. Large states are deleted in pieces, with flushes in
     /// between.
     fn serve_opens(&mut self) {
@@ -381,6 +389,10 @@ impl StateFlusher {
                         .call("opening a state", Some(open.group), || self.store.open(open.group));
                     let _ =
                         opened.as_ref().inspect_err(|error| note_damage(StoreKind::State, error));
+                    // Zero must not be shown until the next count.
+                    if self.groups_without_digest == 0 {
+                        self.count_groups_without_digest();
+                    }
                     // An Err means that the supervisor has stopped waiting.
                     let _ = open.reply.send(opened);
                 }
@@ -576,9 +588,8 @@ impl Handler<BuildDigests> for StateFlusher {
     type Result = ();
 
     fn handle(&mut self, _: BuildDigests, ctx: &mut Self::Context) {
-        let groups = self.store.groups_without_digest();
-        metrics::gauge!("polyraft_groups_without_digest").set(groups as f64);
-        let has_built = groups > 0 && !self.is_poisoned && {
+        self.count_groups_without_digest();
+        let has_built = self.groups_without_digest > 0 && !self.is_poisoned && {
             let built = self.panics.call("building a digest", None, || self.store.build_digests());
             matches!(self.checked(built), Ok(true))
         };

@@ -1,31 +1,27 @@
 //! The log in use: after a crash, tells the log that a node was writing from a copy of it.
 //!
 //! A copy from a running node's last seconds passes the [pairing](super::pairing), and has the bytes that an earlier crash would
-//! have left. Only its files' creation times differ.
+//! have left. Only the creation time of its redo file differs, which has the last writes.
 //!
-//! Promise: no single fault of a file, and no copy of the whole directory, makes the true log look like a copy.
-//! Nothing is refused on a file system without creation times.
+//! Promise: a damaged record refuses nothing. Nor does a file system without creation times.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use crate::data_dir::identity::{IdentityError, LOG_FILE, REDO_FILE};
+use crate::data_dir::identity::{IdentityError, REDO_FILE};
 use crate::data_dir::pairing;
 
 const FILE: &str = "state/log-in-use";
 
-/// When this record and the log's two files were created, in nanoseconds.
-fn creation_times(dir: &Path) -> Option<[[u8; 8]; 3]> {
-    let created = |file| {
-        let time = dir.join(file).metadata().ok()?.created().ok()?;
-        Some((time.duration_since(UNIX_EPOCH).ok()?.as_nanos() as u64).to_le_bytes())
-    };
-    Some([created(FILE)?, created(LOG_FILE)?, created(REDO_FILE)?])
+/// When the redo file was created, in nanoseconds.
+fn created(dir: &Path) -> Option<u64> {
+    let time = dir.join(REDO_FILE).metadata().ok()?.created().ok()?;
+    Some(time.duration_since(UNIX_EPOCH).ok()?.as_nanos() as u64)
 }
 
-/// Records which files are the log, if it is paired. Call it when the stores are open, before the node acknowledges anything.
+/// Records which file is the redo log, if it is paired. Call it when the stores are open, before the node acknowledges anything.
 ///
 /// # Errors
 /// The disk's error.
@@ -35,7 +31,8 @@ pub fn begin(dir: &Path) -> io::Result<()> {
     }
     // In place, which needs no free space after a crash.
     let mut file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
-    file.write_all(creation_times(dir).unwrap_or_default().as_flattened())?;
+    let record = created(dir).map_or([0; 2], |time| [time, !time]);
+    file.write_all(record.map(u64::to_le_bytes).as_flattened())?;
     file.sync_all()?;
     File::open(dir.join("state"))?.sync_all()
 }
@@ -53,9 +50,10 @@ pub fn end(dir: &Path) -> io::Result<()> {
 
 /// The error for a log that has been replaced since a crash.
 pub(super) fn replacement(dir: &Path) -> Option<IdentityError> {
-    let ([record, data, redo], stored) = (creation_times(dir)?, fs::read(dir.join(FILE)).ok()?);
-    let ([own, old_data, old_redo], []) = stored.as_chunks() else { return None };
-    (*own == record && *old_data != data && *old_redo != redo)
+    let (found, record) = (created(dir)?, fs::read(dir.join(FILE)).ok()?);
+    let (&[time, inverted], []) = record.as_chunks() else { return None };
+    let [time, inverted] = [time, inverted].map(u64::from_le_bytes);
+    (time == !inverted && time != found)
         .then(|| IdentityError::CopiedLog { path: dir.join("log"), record: dir.join(FILE) })
 }
 
@@ -94,22 +92,21 @@ mod tests {
         let [node, disk, other] = dirs.each_ref().map(tempfile::TempDir::path);
         start(node, disk).unwrap();
         copy(disk, other, &LOG);
-        if creation_times(node).is_some() {
-            assert!(start(node, other).unwrap_err().contains("state/log-in-use"));
-        }
+        let is_refused = |disk| {
+            created(node).is_none() || start(node, disk).unwrap_err().contains("state/log-in-use")
+        };
+        assert!(is_refused(other));
         start(node, disk).unwrap();
 
-        // Each file alone may be replaced, and so may all of them.
-        for name in LOG {
-            copy(disk, disk, &[name]);
-            start(node, disk).unwrap();
-        }
-        copy(disk, other, &LOG);
+        // A copy of the state does not hide it, and one file is enough.
         copy(node, node, &[FILE]);
-        start(node, other).unwrap();
+        copy(disk, disk, &["redo"]);
+        assert!(is_refused(disk));
+        fs::write(node.join(FILE), [0; 16]).unwrap();
+        start(node, disk).unwrap();
+        copy(disk, other, &LOG);
 
         end(node).unwrap();
-        copy(other, disk, &LOG);
-        start(node, disk).unwrap();
+        start(node, other).unwrap();
     }
 }

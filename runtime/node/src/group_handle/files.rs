@@ -13,7 +13,7 @@ use polyraft_core::apply::files::{FileAnswer, FileQuery};
 use polyraft_core::error::ReadError;
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::limits::STATE_VALUE_BYTES_MAX;
-use polyraft_core::ports::files::{Block, DATA_BYTES, StateFiles};
+use polyraft_core::ports::files::{Block, DATA_BYTES, FileEnd, StateFiles};
 use polyraft_core::wire::ORDINAL_MAX;
 use polyraft_core::wire::message::Freshness;
 use prost::Message;
@@ -46,13 +46,13 @@ impl FileReader {
         tokio::task::spawn_blocking(read).await.ok()?
     }
 
-    /// Whether a block is sound in itself, and from before checksums named their group.
-    async fn is_unmasked(&self, group: GroupId, block: Block) -> Option<bool> {
+    /// The end of a block's file, if the block is sound in itself, and from before checksums named their group.
+    async fn end_if_unmasked(&self, group: GroupId, block: Block) -> Option<FileEnd> {
         let (store, turn) = (self.store.clone(), self.turns.clone().acquire_owned().await.ok()?);
         let read = move || {
             let (end, _turn) = (store.end(group, block.file).ok()??, turn);
             let stored = store.stored(group, block.file, block.span(end)?).ok()?;
-            Some(block.checked(group, end, stored.clone())? == stored)
+            (block.checked(group, end, stored.clone())? == stored).then_some(end)
         };
         tokio::task::spawn_blocking(read).await.ok()?
     }
@@ -126,11 +126,15 @@ impl GroupHandle {
         }))
     }
 
-    /// Only the later blocks of its file tie an unmasked block to this group. While those are bad, the file may be another group's.
+    /// Only its file's end ties an unmasked block to this group. While that is bad, or a repair works back from it, the file may
+    /// be another group's.
     async fn check_is_own(&self, files: &FileReader, block: Block) -> Result<(), ReadError> {
-        let group = self.id();
-        let is_in_doubt = self.group.cell().is_some_and(|cell| cell.is_repairing_behind(block));
-        if is_in_doubt && files.is_unmasked(group, block).await == Some(true) {
+        let (group, Some(cell)) = (self.id(), self.group.cell()) else { return Ok(()) };
+        if let Some(bad) = cell.last_bad_behind(block)
+            && let Some(end) = files.end_if_unmasked(group, block).await
+            && (cell.is_repairing_behind(block)
+                || bad.span(end).is_some_and(|it| it.end == end.stored))
+        {
             let what = format!("{block} cannot be trusted until the end of its file is repaired");
             return Err(ReadError::Damaged { group, what });
         }
