@@ -1,6 +1,6 @@
 //! The log in use: after a crash, tells the log that a node was writing from a copy of it.
 //!
-//! A copy from a running node's last seconds passes the [pairing](super::pairing), and has the bytes that an earlier crash would
+//! A copy from a running node's last seconds passes the [pairing], and has the bytes that an earlier crash would
 //! have left. Only the creation time of its redo file differs, which has the last writes.
 //!
 //! Promise: a damaged record refuses nothing. Nor does a file system without creation times.
