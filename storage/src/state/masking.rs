@@ -30,6 +30,8 @@ enum Progress {
     Before(Option<FileEnd>),
     /// A step is under way, or has met damage.
     Waiting,
+    /// Its first blocks were repaired. It is probably masked, and is read from its end to be sure.
+    Repaired,
 }
 
 /// The files of open groups that may have plain checksums.
@@ -48,16 +50,20 @@ impl UnmaskedFiles {
 
     /// Whether a repair of this block must leave its checksums plain: the first one comes last.
     pub fn keeps_plain(&self, group: GroupId, block: Block) -> bool {
-        block.number < FIRST_BLOCKS && self.progress(group, block.file).is_some()
+        block.number < FIRST_BLOCKS
+            && self.progress(group, block.file).is_some_and(|it| it != Progress::Repaired)
     }
 
     /// A file that has waited goes on. So does one whose first checksum was damaged when it was opened.
     pub fn note_repair(&self, group: GroupId, block: Block) {
-        if self.progress(group, block.file) == Some(Progress::Waiting)
-            || block.number < FIRST_BLOCKS
-        {
-            self.add(group, block.file);
-        }
+        let next = match (self.progress(group, block.file), block.number < FIRST_BLOCKS) {
+            (Some(Progress::Waiting), _) | (Some(Progress::Before(_)), true) => {
+                Progress::Before(None)
+            }
+            (None, true) => Progress::Repaired,
+            _ => return,
+        };
+        self.lock().entry(group).or_default().insert(block.file, next);
     }
 
     fn progress(&self, group: GroupId, file: u64) -> Option<Progress> {
@@ -82,10 +88,11 @@ impl UnmaskedFiles {
     fn begin_step(&self) -> Option<(GroupId, u64, Option<FileEnd>)> {
         self.lock().iter_mut().find_map(|(group, files)| {
             files.iter_mut().find_map(|(file, progress)| {
-                let Progress::Before(end) = std::mem::replace(progress, Progress::Waiting) else {
-                    return None;
-                };
-                Some((*group, *file, end))
+                match std::mem::replace(progress, Progress::Waiting) {
+                    Progress::Before(end) => Some((*group, *file, end)),
+                    Progress::Repaired => Some((*group, *file, None)),
+                    Progress::Waiting => None,
+                }
             })
         })
     }
