@@ -40,6 +40,7 @@ use polyraft_core::ports::{
 };
 use polyraft_core::wire::ORDINAL_MAX;
 
+use crate::data_dir::log_end::LogEnd;
 use crate::field_reader::Malformed;
 use crate::journal::index::{GroupIndex, JournalIndex, LogShape, Place, Span};
 use crate::journal::meta::decode_meta;
@@ -103,6 +104,8 @@ pub struct Journal<T> {
     pub(crate) collected_bytes: u64,
     /// Appended since dead records were last looked for.
     pub(crate) unchecked_bytes: u64,
+    /// For a log on a disk of its own.
+    pub(crate) end: Option<LogEnd>,
     summary: Summary,
     is_summary_stored: bool,
     buffer: RecordWriter,
@@ -180,13 +183,23 @@ impl<T: TableStore> Journal<T> {
             record_bytes,
             collected_bytes: 0,
             unchecked_bytes: 0,
+            end: None,
             summary,
             is_summary_stored: stored_summary.is_some(),
             buffer: RecordWriter::default(),
         })
     }
 
-    /// The table under the journal: to open it again after its owner died, or to ask for its size.
+    /// A function that opens this journal again after its owner has died. It fails as [`Journal::open`] does.
+    pub fn reopener(&self) -> impl Fn() -> Result<Self, StorageError> + use<T>
+    where
+        T: Clone,
+    {
+        let (table, options, end) = (self.table().clone(), self.options.clone(), self.end.clone());
+        move || Ok(Self { end: end.clone(), ..Self::open(table.clone(), options.clone())? })
+    }
+
+    /// The table under the journal.
     pub fn table(&self) -> &T {
         &self.shared.table
     }
@@ -256,6 +269,9 @@ impl<T: TableStore> Journal<T> {
         self.buffer = record;
         written?;
         failpoint::pass(Step::JournalAppended);
+        if let Some(end) = &self.end {
+            end.advance(sequence);
+        }
         let mut index = self.shared.index_mut();
         index.prefetch(blocks.iter().map(|block| block.group));
         blocks.iter().for_each(|block| index.apply(block, sequence));

@@ -36,10 +36,11 @@ use std::sync::Arc;
 
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::NodeId;
-use polyraft_core::ports::StorageError;
+use polyraft_core::ports::{LogStore, StorageError};
 
-use crate::data_dir::damage;
 use crate::data_dir::identity::{DataIdentity, IdentityError, REDO_FILE};
+use crate::data_dir::log_end::{self, LogEnd};
+use crate::data_dir::{damage, pairing};
 use crate::file_store::DiskFiles;
 use crate::journal::{JOURNAL, Journal, JournalOptions, LOG_TABLES, REDO};
 use crate::redo::memory_file::MemoryFile;
@@ -195,12 +196,10 @@ impl Storage<LogTable, LmdbTable> {
                 synced.map_err(|source| OpenError::Directory { path: path.into(), source })?;
             }
         }
-        if let Err(error) = data_dir::pairing::renew(dir) {
-            tracing::warn!(%error, "a copy of the log from before this start would not be refused");
-        }
-        let journal = log_table(&log_dir, log, options)
+        let mut journal = log_table(&log_dir, log, options)
             .and_then(|table| Journal::open(table, options.journal.clone()))
             .map_err(failed_in(&log_dir))?;
+        journal.end = pair(dir, journal.stats().sequence)?;
         let files = DiskFiles::open(&path).map_err(|source| {
             failed_in(&path)(StorageError::Io {
                 doing: "listing state files",
@@ -211,6 +210,16 @@ impl Storage<LogTable, LmdbTable> {
         state.remove_unused_files().map_err(failed_in(&path))?;
         Ok(Self { journal, state: Arc::new(state), identity })
     }
+}
+
+/// Ties the state to a log whose last record is `sequence`. A log that is refused changes nothing, so the true one still fits.
+fn pair(dir: &Path, sequence: u64) -> Result<Option<LogEnd>, IdentityError> {
+    log_end::check(dir, sequence)?;
+    let started = pairing::renew(dir).and_then(|()| LogEnd::start(dir, sequence));
+    Ok(started.unwrap_or_else(|error| {
+        tracing::warn!(%error, "a recent copy of the log would not be refused");
+        None
+    }))
 }
 
 /// Rebuilds a damaged free list, and refuses a store whose pages must not be served. Returns whether it has other damage.
@@ -322,7 +331,7 @@ mod tests {
         CompactionPoint, Configuration, EntryKind, HardState, LogEntry, Member,
     };
     use polyraft_core::ids::{GroupId, LogIndex, ReplicaId, Term};
-    use polyraft_core::ports::{GroupAppend, GroupIdentity, LogStore};
+    use polyraft_core::ports::{GroupAppend, GroupIdentity};
 
     use super::*;
 

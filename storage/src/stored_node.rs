@@ -29,7 +29,7 @@ use polyraft_core::proposals::batch::{self, Batch, BatchDecodeError};
 use crate::REDO_TABLES;
 use crate::data_dir::fence_file::FenceFile;
 use crate::data_dir::identity::{self, DirectoryLock, IdentityError};
-use crate::data_dir::{inspection, pairing, set_aside};
+use crate::data_dir::{inspection, log_end, pairing, set_aside};
 use crate::file_store::DiskFiles;
 use crate::journal::{Journal, JournalOptions, LOG_TABLES};
 use crate::redo::{BLOCK_BYTES, Block, BlockFile, Redo};
@@ -185,6 +185,10 @@ impl StoredNode {
             let redo = Redo::open(table, REDO_TABLES, log_dir.join("redo").as_path(), 0)?;
             Journal::open(redo, JournalOptions::default())
         })?;
+        if let Some(log) = &log {
+            let older = log_end::check(dir, log.stats().sequence).err();
+            damage.extend(older.map(|error| error.to_string()));
+        }
         let state = open_store(&state_dir, &STATE_TABLES, &mut damage, |table| {
             let files = DiskFiles::read_only(&state_dir.join(DIRECTORY));
             Ok(TableStateStore::with_files(table, Arc::new(files)))

@@ -41,6 +41,11 @@ fn blocks_of(file: u64) -> RangeInclusive<Block> {
     Block::new(file, 0)..=Block::new(file, u64::MAX)
 }
 
+/// The later blocks of the same file.
+fn behind(block: Block) -> RangeInclusive<Block> {
+    Block::new(block.file, block.number + 1)..=*blocks_of(block.file).end()
+}
+
 impl GroupCell {
     fn blocks(&self) -> MutexGuard<'_, BadBlocks> {
         self.bad_blocks.lock().unwrap_or_else(PoisonError::into_inner)
@@ -142,15 +147,14 @@ impl GroupCell {
 
     /// Whether peers may still repair a later block of the same file.
     pub fn is_repairing_behind(&self, block: Block) -> bool {
-        let later = Block::new(block.file, block.number + 1)..=*blocks_of(block.file).end();
-        let is_pending = self.blocks().blocks.range(later).any(|(_, failed)| failed.is_none());
+        let is_pending =
+            self.blocks().blocks.range(behind(block)).any(|(_, failed)| failed.is_none());
         is_pending && !self.is_sole_voter()
     }
 
     /// The last known bad block behind this one in its file.
     pub fn last_bad_behind(&self, block: Block) -> Option<Block> {
-        let later = Block::new(block.file, block.number + 1)..=*blocks_of(block.file).end();
-        self.blocks().blocks.range(later).next_back().map(|(block, _)| *block)
+        self.blocks().blocks.range(behind(block)).next_back().map(|(block, _)| *block)
     }
 
     /// No peer has repaired this block.

@@ -184,15 +184,17 @@ pub enum IdentityError {
         /// The log's folder.
         path: PathBuf,
     },
-    /// The node has not stopped cleanly, and its log on a disk of its own has been replaced by a copy.
+    /// The log is on a disk of its own, and lacks commits that the node has made.
     #[error(
-        "{} is a copy of the log, and the node did not stop cleanly. A copy that was taken while the node ran lacks acknowledged writes: use the original. If it was taken after the node had ended, delete {}",
+        "{} is an older copy, and lacks the last {commits} of this node's commits: is the right disk mounted? If that log is lost, start with an empty directory. A single node can instead give those writes up: delete {}",
         path.display(), record.display()
     )]
-    CopiedLog {
+    OlderLog {
         /// The log's folder.
         path: PathBuf,
-        /// The file that names the original.
+        /// How many commits it lacks at least.
+        commits: u64,
+        /// The file that records the log's end.
         record: PathBuf,
     },
 }

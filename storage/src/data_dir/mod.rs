@@ -8,7 +8,7 @@
 //! DIR/founding            before the first group       bootstrap_file
 //! DIR/cluster             where the nodes are          cluster_file
 //! DIR/*/pair              which log has which state    pairing
-//! DIR/state/log-in-use    which files are the log      log_in_use
+//! DIR/state/log-end       the log's last record        log_end
 //! DIR/reserve             space for a full disk        reserve
 //! DIR/copies/             the small files once more    small_file
 //! DIR/damaged, stopped    what the next start does     damage
@@ -23,7 +23,7 @@ pub mod damage;
 pub mod fence_file;
 pub mod identity;
 pub mod inspection;
-pub mod log_in_use;
+pub(crate) mod log_end;
 pub mod pairing;
 pub mod peer_register;
 pub mod reserve;

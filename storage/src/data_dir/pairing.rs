@@ -15,7 +15,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use crate::data_dir::identity::IdentityError;
-use crate::data_dir::{log_in_use, small_file};
+use crate::data_dir::small_file;
 use crate::platform;
 
 const LOG: [&str; 2] = ["log/pair", "log/pair-copy"];
@@ -31,7 +31,6 @@ pub(crate) fn mismatch(dir: &Path) -> Option<IdentityError> {
     let still_shown = numbers(dir, LOG).ok()?;
     (shown == still_shown && shown.is_disjoint(&accepted))
         .then(|| IdentityError::OtherLog { path: dir.join("log") })
-        .or_else(|| log_in_use::replacement(dir))
 }
 
 /// Whether the log is apart from the state, or has ever been.

@@ -22,6 +22,8 @@ struct Disk {
     contents: BTreeMap<u64, Vec<u8>>,
     made: u64,
     next_write: Option<(usize, ErrorKind)>,
+    /// With the system's error number.
+    unreadable: Option<(Folder, i32)>,
 }
 
 impl MemoryFiles {
@@ -30,15 +32,22 @@ impl MemoryFiles {
         self.lock().next_write = Some((bytes, error));
     }
 
-    /// Takes back a fault that has not happened.
+    /// Makes all reads in `folder` fail with the system's error `number`.
+    pub fn fail_reads(&self, folder: Folder, number: i32) {
+        self.lock().unreadable = Some((folder, number));
+    }
+
+    /// Takes back all faults.
     pub fn heal(&self) {
-        self.lock().next_write = None;
+        let mut disk = self.lock();
+        (disk.next_write, disk.unreadable) = (None, None);
     }
 
     /// A disk of its own with the same files and no fault.
     #[must_use]
     pub fn copy(&self) -> Self {
-        Self { disk: Arc::new(Mutex::new(Disk { next_write: None, ..self.lock().clone() })) }
+        let disk = Disk { next_write: None, unreadable: None, ..self.lock().clone() };
+        Self { disk: Arc::new(Mutex::new(disk)) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Disk> {
@@ -93,6 +102,9 @@ impl FileStore for MemoryFiles {
 
     fn read(&self, folder: Folder, file: u64, range: Range<u64>) -> io::Result<Vec<u8>> {
         let mut disk = self.lock();
+        if let Some((_, number)) = disk.unreadable.filter(|(of, _)| *of == folder) {
+            return Err(io::Error::from_raw_os_error(number));
+        }
         let bytes = disk.content((folder, file))?.get(range.start as usize..range.end as usize);
         Ok(bytes.ok_or(ErrorKind::UnexpectedEof)?.to_vec())
     }

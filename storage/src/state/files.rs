@@ -24,7 +24,7 @@ use rustix::io::Errno;
 use crate::file_store::{FileStore, FileWrite, Folder};
 use crate::state::applied_row::{self, AppliedRow, Side};
 use crate::state::state_store::TableStateStore;
-use crate::table::TableStore;
+use crate::table::{TableStore, is_full};
 
 /// The directory of all state files, within that of the state.
 pub(crate) const DIRECTORY: &str = "files";
@@ -80,6 +80,13 @@ pub(super) fn failed(doing: &'static str, error: io::Error) -> StorageError {
         }
         _ => StorageError::Io { doing, source: Box::new(error) },
     }
+}
+
+/// Whether space, descriptors or memory were lacking.
+pub(super) fn is_shortage(error: &StorageError) -> bool {
+    let StorageError::Io { source, .. } = error else { return is_full(error) };
+    let errno = source.downcast_ref().and_then(Errno::from_io_error);
+    matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
 }
 
 /// Stored bytes before a file's committed end. Those that the disk lacks are zeros, so their blocks are bad like any other.

@@ -8,14 +8,16 @@
 //! comes last, and so tells a start whether the file is done. A file with a bad block waits for its repair.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use polyraft_core::error::with_causes;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
 use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, StateFiles};
 
 use crate::file_store::{FileWrite, Folder};
-use crate::state::files::{failed, folder, read};
+use crate::state::files::{failed, folder, is_shortage, read};
 use crate::state::state_store::TableStateStore;
 use crate::table::{TableStore, WriteSize};
 
@@ -28,7 +30,7 @@ const FIRST_BLOCKS: u64 = 2;
 enum Progress {
     /// Everything behind this end is masked; `None` before the first step.
     Before(Option<FileEnd>),
-    /// A step is under way, or has met damage.
+    /// A step is under way, or has met damage or a lasting error.
     Waiting,
     /// Its first blocks were repaired. It is probably masked, and is read from its end to be sure.
     Repaired,
@@ -36,11 +38,15 @@ enum Progress {
 
 /// The files of open groups that may have plain checksums.
 #[derive(Debug, Default)]
-pub(super) struct UnmaskedFiles(Mutex<BTreeMap<GroupId, BTreeMap<u64, Progress>>>);
+pub(super) struct UnmaskedFiles {
+    files: Mutex<BTreeMap<GroupId, BTreeMap<u64, Progress>>>,
+    /// The last step has met a shortage, which was logged.
+    is_paused: AtomicBool,
+}
 
 impl UnmaskedFiles {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, BTreeMap<u64, Progress>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The file is masked from its end, whatever has been done.
@@ -112,11 +118,11 @@ impl UnmaskedFiles {
 }
 
 impl<T: TableStore> TableStateStore<T> {
-    /// Notes a file of a state that is opened, if its first checksum is plain.
+    /// Notes a file of a state that is opened, unless its first checksum is known to be masked.
     pub(super) fn note_if_unmasked(&self, folder: Folder, file: u64, end: FileEnd) {
         let is_plain = |first: Vec<u8>| FileEnd::empty(file).after(&first).is_some();
         if end.stored >= BLOCK_BYTES
-            && read(&*self.files, folder, file, 0..BLOCK_BYTES).is_ok_and(is_plain)
+            && read(&*self.files, folder, file, 0..BLOCK_BYTES).map_or(true, is_plain)
         {
             self.groups.unmasked.add(folder.group, file);
         }
@@ -135,13 +141,22 @@ impl<T: TableStore> TableStateStore<T> {
                 unmasked.end_step(group, file, rest.map(|end| Progress::Before(Some(end))));
             }
             Err(error) if error.is_damage() => self.groups.note_damaged_file(group, file, error),
-            // The step is tried again. A write that has failed has poisoned the store; a read may just lack a descriptor.
-            Err(error) => {
+            Err(error) if self.poisoning(|| Ok(())).is_err() => return Err(error),
+            // Any other file would fail too.
+            Err(error) if is_shortage(&error) => {
+                if !unmasked.is_paused.swap(true, Ordering::Relaxed) {
+                    let error = with_causes(&error);
+                    tracing::warn!(error, "old state files wait for their new checksums");
+                }
                 unmasked.end_step(group, file, Some(Progress::Before(proven)));
-                self.poisoning(|| Ok(())).map_err(|_| error)?;
                 return Ok(false);
             }
+            Err(error) => {
+                let error = with_causes(&error);
+                tracing::error!(%group, file, error, "an old state file keeps its checksums until the next start");
+            }
         }
+        unmasked.is_paused.store(false, Ordering::Relaxed);
         Ok(true)
     }
 

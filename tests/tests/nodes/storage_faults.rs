@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft::inspection::StoredNode;
 use polyraft::{
     GroupEvent, GroupId, Health, LimitsConfig, NodeId, ProposeError, StartError, StorageConfig,
 };
@@ -411,6 +412,50 @@ async fn another_nodes_data_is_refused() {
     cluster.group(3, 1).propose(command(2)).await.expect("its own data serves");
     let rows = cluster.group(2, 1).read(Bytes::new()).await.expect("a healthy group");
     assert_eq!(counts(&rows), [(1, 1), (2, 1)]);
+    cluster.stop_all().await;
+}
+
+/// Goal: a single node loses no write to a copy of its log. Method: the log's own disk is rolled back in place after a crash.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_running_nodes_log_is_refused_and_the_true_log_serves() {
+    let mut cluster = Cluster::prepare(Shape::new(1, 1), ledgers()).await;
+    let disks = [(); 3].map(|()| tempfile::tempdir().expect("room"));
+    let [disk, early, late] = disks.each_ref().map(tempfile::TempDir::path);
+    let copy = |from: &Path, to: &Path| {
+        for name in ["data.mdb", "redo"] {
+            std::fs::copy(from.join(name), to.join(name)).expect("room");
+        }
+    };
+    let (dir, record) = (cluster.data_dir(1), cluster.data_dir(1).join("state/log-end"));
+    std::fs::create_dir_all(&dir).expect("room");
+    std::os::unix::fs::symlink(disk, dir.join("log")).expect("room");
+    cluster.start_all().await;
+    cluster.wait_for_digests().await;
+    cluster.group(1, 1).propose(command(1)).await.expect("a healthy group");
+    copy(disk, early);
+    // The first change of the record may be for a commit that the copy has.
+    for number in 2..=3 {
+        let before = std::fs::read(&record).expect("the log is paired");
+        cluster.group(1, 1).propose(command(number)).await.expect("a healthy group");
+        wait_until("the record", DEADLINE, || std::fs::read(&record).is_ok_and(|it| it != before))
+            .await;
+    }
+    cluster.kill(1);
+    wait_until("its end", DEADLINE, || StoredNode::open(&dir).is_ok()).await;
+    copy(disk, late);
+    copy(early, disk);
+    let refused = cluster.try_start_node(1).await.err();
+    assert!(
+        matches!(
+            refused,
+            Some(StartError::Storage(OpenError::Identity(IdentityError::OlderLog { .. })))
+        ),
+        "{refused:?}"
+    );
+    copy(late, disk);
+    cluster.start_all().await;
+    let rows = cluster.group(1, 1).read(Bytes::new()).await.expect("a healthy group");
+    assert_eq!(counts(&rows), [(1, 1), (2, 1), (3, 1)]);
     cluster.stop_all().await;
 }
 

@@ -24,7 +24,6 @@ use polyraft_storage::data_dir::bootstrap_file::FileBootstrapStore;
 use polyraft_storage::data_dir::cluster_file::ClusterFile;
 use polyraft_storage::data_dir::fence_file::FenceFile;
 use polyraft_storage::data_dir::identity::{DataIdentity, has_digest_format};
-use polyraft_storage::data_dir::log_in_use;
 use polyraft_storage::data_dir::peer_register::FilePeerRegister;
 use polyraft_storage::journal::{Journal, JournalOptions};
 use polyraft_storage::state::state_store::TableStateStore;
@@ -288,11 +287,7 @@ fn settings_for(config: &NodeConfig, log_disk_bytes: Option<u64>) -> NodeSetting
 /// Opens the data directory.
 fn open_storage(config: &NodeConfig) -> Result<Storage<LogTable, LmdbTable>, StartError> {
     let (dir, name) = (config.data_dir(), config.cluster().name());
-    let storage = Storage::open(dir, &storage_options(config), name, config.node_id())?;
-    if let Err(error) = log_in_use::begin(dir) {
-        tracing::warn!(%error, "after a crash, a recent copy of the log would not be refused");
-    }
-    Ok(storage)
+    Ok(Storage::open(dir, &storage_options(config), name, config.node_id())?)
 }
 
 /// Reads the small files of a data directory, and records the present start.
@@ -327,7 +322,7 @@ fn disk_ports(
     Ok(DiskPorts {
         identity,
         groups,
-        open_log: open_log(journal, storage_options(config).journal, wrap_log),
+        open_log: open_log(journal, wrap_log),
         state,
         register,
         cluster: ClusterMemory::new(Arc::new(cluster), map).on_version(tell),
@@ -337,18 +332,14 @@ fn disk_ports(
 }
 
 /// The journal that is open already, once; afterwards a new one over the same environment.
-fn open_log(
-    journal: Journal<LogTable>,
-    options: JournalOptions,
-    wrap: Arc<WrapLog>,
-) -> Box<OpenLog> {
-    let table = journal.table().clone();
+fn open_log(journal: Journal<LogTable>, wrap: Arc<WrapLog>) -> Box<OpenLog> {
+    let reopen = journal.reopener();
     let first = Mutex::new(Some(journal));
     Box::new(move || {
         if let Some(journal) = first.lock().unwrap_or_else(PoisonError::into_inner).take() {
             return Ok(wrap(Box::new(journal)));
         }
-        Ok(wrap(Box::new(Journal::open(table.clone(), options.clone())?)))
+        Ok(wrap(Box::new(reopen()?)))
     })
 }
 

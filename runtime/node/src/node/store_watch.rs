@@ -27,7 +27,7 @@ use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
 use polyraft_core::status::GroupEvent;
 use polyraft_storage::data_dir::fence_file::FenceFile;
-use polyraft_storage::data_dir::{damage, identity, log_in_use, pairing};
+use polyraft_storage::data_dir::{damage, identity, pairing};
 use polyraft_storage::table::lmdb::LmdbTable;
 use polyraft_storage::table::open_files::OpenFiles;
 use tokio::sync::broadcast::error::TryRecvError;
@@ -340,10 +340,7 @@ impl Watcher {
         if !self.are_stores_in_use() {
             return;
         }
-        let dir = &self.watched.dir;
-        if let Err(error) = pairing::renew(dir).and_then(|()| log_in_use::end(dir)) {
-            tracing::warn!(%error, "the next start treats the log as after a crash");
-        }
+        self.renew_pairing();
         let is_suspect = self.is_check_due || self.watched.tables.iter().any(LmdbTable::is_suspect);
         if !is_suspect
             && self.watched.parts.store_damage().flaw().is_none()

@@ -13,6 +13,7 @@ use polyraft_core::ports::state_machine::{
     ApplyContext, ApplyError, Response, State, StateMachine,
 };
 use polyraft_core::proposals::batch::{self, Unit};
+use rustix::io::Errno;
 
 use super::*;
 use crate::state::applied_row::Side;
@@ -144,5 +145,24 @@ fn a_file_with_a_bad_block_goes_on_after_its_repair() {
         finish(&store);
         assert_eq!(store.groups_without_digest(), 0);
         assert_eq!(served(&store, GROUPS[1], &stored(&store, OWN)), 0);
+    }
+}
+
+#[test]
+fn an_unreadable_file_holds_up_no_other_and_only_a_shortage_is_retried() {
+    for (errno, waiting, left) in [(Errno::ACCESS, 1, 1), (Errno::MFILE, 2, 0)] {
+        let (disk, _) = upgraded();
+        disk.files().fail_reads(folder(OWN, Side::First), errno.raw_os_error());
+        let store = start(&disk);
+        GROUPS.iter().for_each(|group| drop(store.open(*group).unwrap()));
+        finish(&store);
+        assert_eq!(store.groups_without_digest(), waiting, "{errno}");
+        disk.files().heal();
+        finish(&store);
+        assert_eq!(
+            (store.groups_without_digest(), store.take_damage().len()),
+            (left, 0),
+            "{errno}"
+        );
     }
 }
