@@ -265,3 +265,30 @@ async fn a_foreign_file_from_before_the_masks_is_not_served_while_it_waits_for_i
     assert_eq!(read.await, Some(vec![1].into()));
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_replica_does_not_serve_a_foreign_file_from_before_the_masks() {
+    let shape = Shape::new(1, 2).settings(|it| it.hold_version = Some(WITH_DIGESTS - 1));
+    let mut cluster = start(shape).await;
+    for group in 1..=2 {
+        for file in 1..=2 {
+            propose(&cluster.group(1, group), APPEND, file, &[group as u8; 200_000]).await;
+        }
+        until_durable(&cluster.group(1, group)).await;
+    }
+    cluster.stop_all().await;
+    let foreign = cluster.data_dir(1).join("state/files/2-1/1");
+    fs::copy(foreign, paths(&cluster, 1, 1).remove(0)).unwrap();
+    // A bad block before the end costs only itself.
+    let other = fs::File::options().write(true).open(&paths(&cluster, 1, 2)[0]).unwrap();
+    other.write_all_at(b"rot", 70_000).unwrap();
+    cluster.start_all().await;
+    let group = cluster.group(1, 1);
+    wait_until(DEADLINE, "a report", || cluster.node(1).damage(group.id()).is_some()).await;
+    for (file, position) in [(1, 0), (1, 70_000), (2, 70_000)] {
+        let read = group.read_file(file, position, 1).await;
+        assert!(matches!(read, Err(ReadError::Damaged { .. })), "{file} {position}: {read:?}");
+    }
+    assert_eq!(group.read_file(2, 0, 1).await, Ok(Some(vec![1].into())));
+    cluster.stop_all().await;
+}

@@ -3,9 +3,12 @@
 //! Each command checks all files against the rows, so a replica that has lost, kept or mixed up bytes is faulted.
 
 use bytes::Bytes;
-use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
+use polyraft::{ApplyContext, ApplyError, GroupId, Response, State, StateMachine};
+use polyraft_core::ports::files::{BLOCK_BYTES, FileEnd};
+use polyraft_storage::file_store::FileStore;
 
 use crate::harness::ledger::Ledger;
+use crate::harness::memory_node::MemoryNode;
 
 /// The row with the number of records so far.
 const RECORDS: &[u8] = b"records";
@@ -34,6 +37,22 @@ fn checked(state: &dyn State) -> Result<u64, ApplyError> {
     match state.file_lengths()?.into_keys().eq(files.clone()) && files.into_iter().all(is_right) {
         true => Ok(records),
         false => Err(ApplyError::other(format!("the files do not have {records} records"))),
+    }
+}
+
+/// Fails if the first checksum of one of the group's files is plain. That one is masked last.
+pub(super) fn assert_masked(node: &MemoryNode, group: GroupId) {
+    let disk = node.remains.disks.state.files();
+    let state = node.parts.state.copies().files().expect("the store has files");
+    for folder in disk.folders().expect("it is in memory") {
+        for file in disk.list(folder).expect("it is in memory").into_keys() {
+            let end = state.end(group, file).expect("it is in memory");
+            if end.is_some_and(|end| end.stored >= BLOCK_BYTES) {
+                let first = state.stored(group, file, 0..BLOCK_BYTES).expect("it is in memory");
+                let is_plain = FileEnd::empty(file).after(&first).is_some();
+                assert!(!is_plain, "file {file} of n{} has no mask", node.id);
+            }
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! seed → a follower, or a leader with an uncommitted tail, is away until the logs are cut → transfer → trouble
 //! every few steps: each state has the acknowledged writes up to its applied entry, and none beyond its log
 //! after each round: every member catches up while the writes go on
+//! with files: each node gets cluster version 12 at a moment of its own, and in the end all files have their masks
 //! ```
 
 use std::time::Duration;
@@ -11,9 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use polyraft::{GroupStatus, NodeId, Role};
 use polyraft_actors::runtime::guard::KillMode;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use tokio::time::Instant;
 
-use super::files::FileLedger;
+use super::files::{FileLedger, assert_masked};
 use super::world::{FIRST, World, first_nodes};
 use super::{Report, Run, Sabotage, Workload, stores};
 use crate::harness::actor_kill::{KINDS, kill_of};
@@ -32,6 +34,8 @@ const STEP_MS: u64 = 100;
 /// Longest that a phase of a round may take.
 const PHASE_MAX: Duration = Duration::from_secs(30);
 const ROUNDS: u64 = 2;
+/// Enough to write all files once more.
+const UPGRADE_MS: u64 = 3_000;
 
 pub(super) async fn play(run: Run) -> Report {
     let mut this = Snapshots { world: World::new(run) };
@@ -53,6 +57,9 @@ pub(super) async fn play(run: Run) -> Report {
         this.round().await;
         this.world.set_cut([]);
         this.catch_up().await;
+    }
+    if run.workload == Workload::Files {
+        this.finish_upgrade().await;
     }
     this.world.check_reads(this.world.running()).await;
     this.world.end().await
@@ -110,9 +117,27 @@ impl Snapshots {
             }
             self.world.pass(STEP_MS).await;
             let node = self.world.any_running().id;
+            if self.world.run.workload == Workload::Files && self.world.dice.per_mille(20) {
+                self.upgrade(node);
+            }
             self.check(node).await;
         }
         is_done(self)
+    }
+
+    fn upgrade(&self, node: NodeId) {
+        self.world.node(node).remains.disks.state.set_cluster_version(WITH_DIGESTS);
+    }
+
+    async fn finish_upgrade(&mut self) {
+        first_nodes(NODES).for_each(|node| self.upgrade(node));
+        // Without writes, so that no old file is just deleted.
+        self.world.pass(UPGRADE_MS).await;
+        for node in first_nodes(NODES).map(|node| self.world.node(node)) {
+            assert_eq!(node.parts.state.groups_without_digest(), 0, "n{}", node.id);
+            assert_eq!(node.api.damage(FIRST), None, "a false alarm on n{}", node.id);
+            assert_masked(node, FIRST);
+        }
     }
 
     async fn check(&mut self, node: NodeId) {

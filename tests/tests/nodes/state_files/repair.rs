@@ -12,6 +12,7 @@ use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable};
 use polyraft_actors::control::scrub::verify_replica;
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES, mask};
+use polyraft_server::recorder::install_metrics;
 use polyraft_storage::file_store::{FileStore, Folder};
 use polyraft_storage::state::state_store::{APPLIED, STATE};
 use polyraft_storage::table::{TableStore, WriteSize};
@@ -374,6 +375,25 @@ fn a_replica_without_a_readable_index_still_gives_its_blocks_to_its_source() {
         wait_until("both repairs", 2 * DEADLINE, is_healthy).await;
         assert_eq!(stored(cluster.node(2)), whole);
         assert_eq!(verify(&cluster, 1).await, Ok(()));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_start_counts_an_old_state_as_soon_as_it_serves() {
+    if crate::own_process::passed_in_child() {
+        return;
+    }
+    simulate(async {
+        let metrics = install_metrics().expect("one recorder per process");
+        let mut cluster = start(1, Duration::ZERO).await;
+        let remains = cluster.stop_node(1).await;
+        let began = tokio::time::Instant::now();
+        cluster.restart(1, remains);
+        cluster.node(1).started().await;
+        cluster.node(1).read_stale(GROUP, Bytes::new(), DEADLINE).await.expect("all is sound");
+        assert!(began.elapsed() < Duration::from_secs(1), "the periodic count has come between");
+        assert!(metrics.render().contains("\npolyraft_groups_without_digest 1\n"));
         cluster.stop().await;
     });
 }
