@@ -196,10 +196,7 @@ impl Storage<LogTable, LmdbTable> {
                 synced.map_err(|source| OpenError::Directory { path: path.into(), source })?;
             }
         }
-        let mut journal = log_table(&log_dir, log, options)
-            .and_then(|table| Journal::open(table, options.journal.clone()))
-            .map_err(failed_in(&log_dir))?;
-        journal.end = pair(dir, journal.stats().sequence)?;
+        let journal = open_journal(dir, log, options)?;
         let files = DiskFiles::open(&path).map_err(|source| {
             failed_in(&path)(StorageError::Io {
                 doing: "listing state files",
@@ -212,14 +209,24 @@ impl Storage<LogTable, LmdbTable> {
     }
 }
 
-/// Ties the state to a log whose last record is `sequence`. A log that is refused changes nothing, so the true one still fits.
-fn pair(dir: &Path, sequence: u64) -> Result<Option<LogEnd>, IdentityError> {
+/// Opens the log, and ties the state to it. A log that is refused changes nothing, so the true one still fits.
+fn open_journal(
+    dir: &Path,
+    table: LmdbTable,
+    options: &StorageOptions,
+) -> Result<Journal<LogTable>, OpenError> {
+    let log_dir = dir.join("log");
+    let mut journal = Redo::load(table, REDO_TABLES, &*dir.join(REDO_FILE), options.redo_bytes)
+        .and_then(|redo| Journal::open(redo, options.journal.clone()))
+        .map_err(failed_in(&log_dir))?;
+    let sequence = journal.stats().sequence;
     log_end::check(dir, sequence)?;
-    let started = pairing::renew(dir).and_then(|()| LogEnd::start(dir, sequence));
-    Ok(started.unwrap_or_else(|error| {
-        tracing::warn!(%error, "a recent copy of the log would not be refused");
-        None
-    }))
+    journal.table().replay().map_err(failed_in(&log_dir))?;
+    match pairing::renew(dir).and_then(|()| LogEnd::start(dir, sequence)) {
+        Ok(end) => journal.end = end,
+        Err(error) => tracing::warn!(%error, "a recent copy of the log would not be refused"),
+    }
+    Ok(journal)
 }
 
 /// Rebuilds a damaged free list, and refuses a store whose pages must not be served. Returns whether it has other damage.
@@ -260,15 +267,6 @@ fn is_structural(dir: &Path, error: &OpenError) -> bool {
 
 fn failed_in(path: &Path) -> impl FnOnce(StorageError) -> OpenError {
     move |source| OpenError::Storage { path: path.into(), source }
-}
-
-fn log_table(
-    dir: &Path,
-    table: LmdbTable,
-    options: &StorageOptions,
-) -> Result<LogTable, StorageError> {
-    let file = dir.join("redo");
-    Redo::open(table, REDO_TABLES, file.as_path(), options.redo_bytes)
 }
 
 /// The disks of a node in memory: they survive the storage that is opened on them.

@@ -163,6 +163,17 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
         place: &F::Place,
         bytes: usize,
     ) -> Result<Self, StorageError> {
+        let redo = Self::load(table, tables, place, bytes)?;
+        redo.replay().map(|()| redo)
+    }
+
+    /// The first half of [`Self::open`]. The log can be read, and an existing one is not changed.
+    pub(crate) fn load(
+        table: T,
+        tables: RedoTables,
+        place: &F::Place,
+        bytes: usize,
+    ) -> Result<Self, StorageError> {
         let known = generation(&table.read()?, tables)?;
         let known_blocks = number(&table.read()?, tables, BLOCKS)?.unwrap_or(0);
         let damaged = |what: &str| log_damage("opening the redo log", format!("{place:?} {what}"));
@@ -192,9 +203,6 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
         if is_guarded {
             check_table(&table.read()?, tables, known)?;
         }
-        if !rows.is_empty() {
-            tracing::info!(rows = rows.len(), "replayed the redo log");
-        }
         // Until the table has the rows, nothing is written behind them.
         let at = file.blocks();
         let buffer = Vec::new();
@@ -210,15 +218,24 @@ impl<T: TableStore, F: BlockFile> Redo<T, F> {
         };
         let pending = RwLock::new(Arc::new(Pending { generation: known, rows }));
         let inner = Inner { table, tables, pending, writer: Mutex::new(writer) };
-        let redo = Self { inner: Arc::new(inner) };
-        let settled =
-            redo.inner.settle(&mut redo.inner.writer(), WriteSize::MAKES_ROOM, &mut |write| {
-                write.put(tables.generation, BLOCKS, &number_row(blocks))
-            });
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// The second half of [`Self::open`]. Afterwards no other file of the same generation can be replayed.
+    pub(crate) fn replay(&self) -> Result<(), StorageError> {
+        let (inner, rows) = (&self.inner, self.inner.pending().rows.len());
+        if rows > 0 {
+            tracing::info!(rows, "replayed the redo log");
+        }
+        let mut writer = inner.writer();
+        let blocks = number_row(writer.file.blocks() as u64);
+        let settled = inner.settle(&mut writer, WriteSize::MAKES_ROOM, &mut |write| {
+            write.put(inner.tables.generation, BLOCKS, &blocks)
+        });
         match settled {
             // A full disk can be read, and is emptied by its reader.
-            Err(error) if !is_full(&error) => Err(error),
-            _ => Ok(redo),
+            Err(error) if is_full(&error) => Ok(()),
+            settled => settled,
         }
     }
 

@@ -185,7 +185,12 @@ mod tests {
         for log in [disk, early, early] {
             assert!(start(node, log).unwrap_err().contains("lacks the last 1 "));
         }
-        assert_eq!(start(node, late).unwrap().journal.groups().len(), 2);
+        // One old file beside the true ones.
+        copy(late, disk);
+        fs::copy(early.join("redo"), disk.join("redo")).unwrap();
+        assert!(start(node, disk).unwrap_err().contains("lacks the last 1 "));
+        fs::copy(late.join("redo"), disk.join("redo")).unwrap();
+        assert_eq!(start(node, disk).unwrap().journal.groups().len(), 2);
     }
 
     #[test]

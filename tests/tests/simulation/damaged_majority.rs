@@ -451,3 +451,16 @@ fn the_growth_of_a_damaged_sole_replica_can_be_cancelled() {
         wait_until("the cancellation", DEADLINE, || members() == Some(1) && is_settled()).await;
     });
 }
+
+#[test]
+fn a_recovery_does_not_hide_the_damage_of_its_survivor() {
+    with_group(async |cluster, group| {
+        let _lost = [cluster.crash_node(2).await, cluster.crash_node(3).await];
+        sleep(Duration::from_secs(30)).await;
+        damage(cluster, group, &[1]).await;
+        let api = &cluster.node(1).api;
+        let plan = api.plan_recovery([2, 3].map(NodeId::new), []).await.expect("they are gone");
+        api.recover(&plan).await.expect("nothing has changed");
+        assert!(api.damage(group).is_some());
+    });
+}
