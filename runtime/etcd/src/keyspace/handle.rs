@@ -42,7 +42,7 @@ pub(crate) struct KeyspaceHandle {
 /// The sender of a request.
 #[derive(Clone, Default)]
 pub(crate) struct Caller {
-    /// The token itself, while it is checked or some node knows no proofs; otherwise empty.
+    /// The token itself, until it is checked or while some node knows no proofs; otherwise empty.
     pub token: String,
     /// Of the token. An empty one stands for a token that is invalid.
     pub proof: Option<TokenProof>,
@@ -55,21 +55,25 @@ pub(crate) struct Caller {
 impl KeyspaceHandle {
     /// Checks the caller's token, and puts its proof in its place. An invalid token is refused where a user is needed.
     pub async fn check_token(&mut self) -> Result<(), Status> {
-        let (id, mut proof) = (self.group.id(), proof_of(&self.caller.token));
-        if !proof.as_ref().is_some_and(|proof| self.commons.tokens.renew(id, proof)) {
-            match self.auth_status(Access::Identified, true).await {
-                Ok(AuthStatusResponse { enabled: true, .. }) => {
-                    proof.iter().for_each(|proof| self.commons.tokens.add(id, proof));
-                }
-                // This replica may be behind the entry that enables authentication.
-                Ok(_) => proof = proof.filter(|proof| self.commons.now_s() < proof.end),
-                Err(status) if status.code() == Code::Unauthenticated => {
-                    proof = Some(TokenProof::default());
-                }
-                Err(status) => return Err(status),
-            }
+        let (id, proof) = (self.group.id(), proof_of(&std::mem::take(&mut self.caller.token)));
+        let is_known = proof.as_ref().is_some_and(|proof| self.commons.tokens.renew(id, proof));
+        // The end is judged here: the replica that answers has only its own clock, which may be wrong.
+        let proof = proof.filter(|proof| is_known || self.commons.now_s() < proof.end);
+        self.caller.proof = Some(proof.clone().unwrap_or_default());
+        if is_known {
+            return Ok(());
         }
-        (self.caller.token, self.caller.proof) = (String::new(), proof);
+        match self.auth_status(Access::Identified, true).await {
+            Ok(AuthStatusResponse { enabled: true, .. }) => {
+                proof.iter().for_each(|proof| self.commons.tokens.add(id, proof));
+            }
+            // This replica may be behind the entry that enables authentication.
+            Ok(_) => self.caller.proof = proof,
+            Err(status) if status.code() == Code::Unauthenticated => {
+                self.caller.proof = Some(TokenProof::default());
+            }
+            Err(status) => return Err(status),
+        }
         Ok(())
     }
 
