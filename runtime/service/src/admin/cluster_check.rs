@@ -41,7 +41,8 @@ pub(crate) async fn check(
     let unregistered = health.registry.as_ref().and_then(|registry| registry.unregistered());
     let damaged = health.nodes.iter().filter(|(_, seen)| seen.bad_blocks > 0);
     let damaged: BTreeSet<u64> = damaged.map(|(id, _)| id.get()).collect();
-    let answer = match (verdict(&view, &without, change_refusal::listed(&risks)), unregistered) {
+    let risks = change_refusal::listed(&risks, |id| wording::label_in(&node.metadata(), id));
+    let answer = match (verdict(&view, &without, risks), unregistered) {
         ((StatusCode::OK, _), _) if is_bootstrapping => not_now(
             "the cluster has no registry yet, and cannot take a node back. It bootstraps one once all configured nodes run \
              and list the same nodes\n",

@@ -227,7 +227,7 @@ async fn move_keyspace(node: &Node, name: &str, nodes: &[u64], options: ChangeOp
     };
     let pins = node.metadata().spread(group).map_or("", |_| PINS);
     let accepted = checked(node, Change::MoveGroup { group, placement }, options).await;
-    let accepted = accepting(&decided(node, &about(name), accepted).await?) + pins;
+    let accepted = accepting(node, &decided(node, &about(name), accepted).await?) + pins;
     Ok(match options.dry_run {
         true => format!("keyspace {name:?} would move to {to}\n{accepted}"),
         false => format!("keyspace {name:?} moves\n{accepted}"),
@@ -260,7 +260,7 @@ async fn remove_node(node: &Node, id: NodeId, is_dead: bool, options: ChangeOpti
     let risks = decided(node, "", checked(node, removal.clone(), options).await).await?;
     let shrunk =
         before.map(|(registry, health)| shrunk(&registry, &health, removal, !risks.is_empty()));
-    let accepted = accepting(&risks) + &shrunk.unwrap_or_default();
+    let accepted = accepting(node, &risks) + &shrunk.unwrap_or_default();
     Ok(match (options.dry_run, is_dead) {
         (true, true) => {
             format!("node {id} would leave for good, and its data be given up\n{accepted}")
@@ -283,9 +283,9 @@ fn shrunk(before: &Registry, health: &ClusterHealth, removal: Change, is_forced:
                 return None;
             };
             let kept: Vec<_> = new.iter().map(|node| node.get()).collect();
-            let (name, on, had) = (&group.name, wording::nodes(&kept), old.len());
-            (new.len() < had)
-                .then(|| format!("keyspace {name:?}: {} of {had} replicas, on {on}", kept.len()))
+            let (label, on, had) =
+                (wording::label_in(before, *id)?, wording::nodes(&kept), old.len());
+            (new.len() < had).then(|| format!("{label}: {} of {had} replicas, on {on}", kept.len()))
         });
     match wording::lines(lines).as_str() {
         "" => String::new(),
@@ -341,10 +341,11 @@ async fn checked(
     Ok(accepted)
 }
 
-fn accepting(risks: &[Risk]) -> String {
+fn accepting(node: &Node, risks: &[Risk]) -> String {
+    let label_of = |id| wording::label_in(&node.metadata(), id);
     match risks {
         [] => String::new(),
-        _ => format!("accepted:\n{}", change_refusal::listed(risks)),
+        _ => format!("accepted:\n{}", change_refusal::listed(risks, label_of)),
     }
 }
 

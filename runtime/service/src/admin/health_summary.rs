@@ -3,10 +3,13 @@
 //! Not here: the survey itself ([`polyraft::Node::last_health`]), and what the page shows of one node
 //! ([`crate::admin::summary`]).
 
-use polyraft::{ClusterHealth, GroupHealth, GroupId, Node, NodeHealth, NodeId, REGISTRY_GROUP};
+use polyraft::{
+    ClusterHealth, GroupHealth, GroupId, Node, NodeHealth, NodeId, REGISTRY_GROUP, Registry,
+};
 use serde::Serialize;
 
 use crate::cluster::cluster_view::unknown_nodes;
+use crate::cluster::wording;
 
 /// Groups at risk that are named.
 const GROUPS_LISTED_MAX: usize = 5;
@@ -50,6 +53,7 @@ impl HealthSummary {
     pub fn of(node: &Node, health: &ClusterHealth) -> Self {
         let unknown = unknown_nodes(node, health);
         let row = |(id, seen)| NodeRow::of(id, seen, unknown.contains_key(id));
+        let group_row = |group| GroupRow::of(health.registry.as_deref(), group);
         let groups = || health.groups.values();
         let at_risk = health.groups.iter().filter(|(_, g)| !g.has_quorum || g.lacks_replicas());
         let mut at_risk: Vec<_> = at_risk.collect();
@@ -61,7 +65,7 @@ impl HealthSummary {
             nodes: health.nodes.iter().map(row).collect(),
             groups_without_quorum: groups().filter(|group| !group.has_quorum).count(),
             groups_lacking_replicas: groups().filter(|group| group.lacks_replicas()).count(),
-            groups_at_risk: at_risk.into_iter().take(GROUPS_LISTED_MAX).map(GroupRow::of).collect(),
+            groups_at_risk: at_risk.into_iter().take(GROUPS_LISTED_MAX).map(group_row).collect(),
         }
     }
 }
@@ -74,11 +78,12 @@ impl NodeRow {
 }
 
 impl GroupRow {
-    fn of((id, group): (&GroupId, &GroupHealth)) -> Self {
+    fn of(registry: Option<&Registry>, (id, group): (&GroupId, &GroupHealth)) -> Self {
         let name = if *id == REGISTRY_GROUP { "the registry" } else { &group.name };
+        let title = registry.and_then(|it| wording::partition_title(it, *id));
         Self {
             group: id.get().to_string(),
-            name: name.to_owned(),
+            name: title.unwrap_or_else(|| name.to_owned()),
             has_quorum: group.has_quorum,
             live: group.live.len(),
             asked: group.asked.len(),

@@ -24,6 +24,7 @@ use crate::admin::event_log::{Event, EventLog};
 use crate::admin::event_watch::unix_ms;
 use crate::admin::latency::{LatencyWindow, PipelineLatency};
 use crate::cluster::cluster_report::state_of;
+use crate::cluster::wording;
 
 /// Groups in a list of those that stand out.
 const GROUPS_LISTED_MAX: usize = 5;
@@ -164,7 +165,8 @@ pub struct CopyReport {
 
 fn snapshot_report(node: &Node, copy: &CopyStatus) -> CopyReport {
     let named = node.group_by_id(copy.group).map(|group| group.status().name.to_string());
-    let name = named.unwrap_or_else(|| copy.group.to_string());
+    let title = wording::partition_title(&node.metadata(), copy.group);
+    let name = title.or(named).unwrap_or_else(|| copy.group.to_string());
     CopyReport { name, from: copy.from.get(), bytes: copy.bytes }
 }
 

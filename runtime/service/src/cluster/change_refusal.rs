@@ -15,6 +15,7 @@ pub fn is_passing(error: &RegistryError) -> bool {
 
 /// The error in words, without a final line end.
 pub async fn explain(node: &Node, error: &RegistryError) -> String {
+    let known = node.metadata();
     let registry = match error {
         RegistryError::Refused(RegistryRefusal::NoNodes(_)) => node.registry().await.ok().flatten(),
         _ => None,
@@ -25,7 +26,7 @@ pub async fn explain(node: &Node, error: &RegistryError) -> String {
     {
         return text;
     }
-    let text = words(error, |group| Some(registry?.groups().get(&group)?.name.clone()));
+    let text = words(error, |group| wording::label_in(registry.as_ref().unwrap_or(&known), group));
     match unconnected(node)[..] {
         ref nodes @ [_, ..] if is_passing(error) => {
             format!("{text} (not connected to this node: {})", wording::nodes(nodes))
@@ -48,8 +49,8 @@ fn stranded(registry: &Registry, group: GroupId) -> Option<String> {
     let placement = &registry.groups().get(&group)?.placement;
     let Placement::Nodes(nodes) = placement else { return None };
     let leaving = nodes.first().filter(|_| nodes.len() == 1)?;
-    let alike = registry.groups().values().filter(|other| other.placement == *placement);
-    let names = wording::lines(alike.map(|group| format!("keyspace {:?}", group.name)));
+    let alike = registry.groups().iter().filter(|(_, other)| other.placement == *placement);
+    let names = wording::lines(alike.filter_map(|(id, _)| wording::label_in(registry, *id)));
     let others = registry.nodes().iter().filter(|(id, _)| *id != leaving);
     let draining = others.filter(|(_, other)| other.state == NodeState::Draining);
     let advice = match draining.map(|(id, _)| id.get()).collect::<Vec<_>>()[..] {
@@ -64,16 +65,16 @@ fn stranded(registry: &Registry, group: GroupId) -> Option<String> {
     ))
 }
 
-fn words(error: &RegistryError, name_of: impl FnOnce(GroupId) -> Option<String>) -> String {
+fn words(error: &RegistryError, label_of: impl Fn(GroupId) -> Option<String>) -> String {
     match error {
         RegistryError::AtRisk(risks) => {
-            format!("refused, and nothing has changed:\n{}", listed(risks).trim_end())
+            format!("refused, and nothing has changed:\n{}", listed(risks, label_of).trim_end())
         }
         RegistryError::Refused(RegistryRefusal::NoNodes(REGISTRY_GROUP)) => {
             "the registry would be on no node: the last member cannot leave".to_owned()
         }
-        RegistryError::Refused(RegistryRefusal::NoNodes(group)) => match name_of(*group) {
-            Some(name) => format!("keyspace {name:?} would be on no node: move or remove it first"),
+        RegistryError::Refused(RegistryRefusal::NoNodes(group)) => match label_of(*group) {
+            Some(label) => format!("{label} would be on no node: move or remove it first"),
             None => "none of the keyspace's nodes has joined: start one of them first".to_owned(),
         },
         RegistryError::Refused(RegistryRefusal::NameTaken(_)) => "it exists already".to_owned(),
@@ -92,13 +93,16 @@ fn words(error: &RegistryError, name_of: impl FnOnce(GroupId) -> Option<String>)
     }
 }
 
-/// A bounded list of risks, the worst first.
-pub(crate) fn listed(risks: &[Risk]) -> String {
+/// A bounded list of risks, the worst first. A group without a label is taken for a keyspace.
+pub(crate) fn listed(risks: &[Risk], label_of: impl Fn(GroupId) -> Option<String>) -> String {
     let mut risks: Vec<_> = risks.iter().collect();
     risks.sort_by_key(|risk| costs_only_replicas(risk));
     wording::lines(risks.into_iter().map(|risk| match risk {
         // The runtime knows no keyspaces, and begins with the bare name.
-        Risk::Group { group, .. } if *group != REGISTRY_GROUP => format!("keyspace {risk}"),
+        Risk::Group { group, name, .. } if *group != REGISTRY_GROUP => {
+            let label = label_of(*group).unwrap_or_else(|| wording::group(group.get(), name));
+            risk.to_string().replacen(&format!("{name:?}"), &label, 1)
+        }
         _ => risk.to_string(),
     }))
 }
@@ -131,7 +135,7 @@ mod tests {
         let told = |refusal: RegistryRefusal| {
             let error = refusal.into();
             assert!(!is_passing(&error));
-            words(&error, |group| (group == app).then(|| "app".to_owned()))
+            words(&error, |group| (group == app).then(|| wording::group(app.get(), "app")))
         };
         assert!(told(RegistryRefusal::NoNodes(REGISTRY_GROUP)).starts_with("the registry would"));
         assert!(told(RegistryRefusal::NoNodes(app)).starts_with("keyspace \"app\" would"));
@@ -157,6 +161,8 @@ mod tests {
         let error = RegistryError::AtRisk(risks);
         let text = words(&error, |_| None);
         assert!(text.contains("keyspace \"worst\"") && text.ends_with("and 991 more"), "{text}");
+        let text = words(&error, |_| Some(wording::label(1, "worst", Some("orders/0"))));
+        assert!(text.contains("  partition \"orders/0\" would lose its only copy"), "{text}");
         assert!(!is_passing(&error));
     }
 }

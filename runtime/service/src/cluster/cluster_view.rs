@@ -406,9 +406,7 @@ impl GroupView {
 
     /// How a message names the group `id`.
     pub fn label(&self, id: u64) -> String {
-        self.title
-            .as_ref()
-            .map_or_else(|| wording::group(id, &self.name), |title| format!("partition {title:?}"))
+        wording::label(id, &self.name, self.title.as_deref())
     }
 
     fn is_troubled(&self) -> bool {

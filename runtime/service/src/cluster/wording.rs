@@ -20,6 +20,17 @@ pub fn partition_title(registry: &Registry, group: GroupId) -> Option<String> {
     registry.partition_of(group).map(|_| registry.title(group))
 }
 
+/// As [`group`], but `partition "orders/0"` for a group with a [title](partition_title).
+pub fn label(id: u64, name: &str, title: Option<&str>) -> String {
+    title.map_or_else(|| group(id, name), |title| format!("partition {title:?}"))
+}
+
+/// The [`label`] of a group that the registry has.
+pub(crate) fn label_in(registry: &Registry, id: GroupId) -> Option<String> {
+    let name = &registry.groups().get(&id)?.name;
+    Some(label(id.get(), name, partition_title(registry, id).as_deref()))
+}
+
 /// The titles of the partitions among `groups`.
 pub fn partition_titles(
     registry: &Registry,

@@ -17,14 +17,12 @@ pub(crate) fn obstacle(view: &ClusterView, node: u64) -> Option<String> {
         .filter(|group| others(group, node).all(|other| view.is_draining(other)));
     let (sole, shared): (Vec<_>, Vec<_>) =
         stuck.partition(|group| others(group, node).next().is_none());
-    let names = |groups: &[&GroupView]| {
-        wording::lines(groups.iter().map(|group| format!("keyspace {:?}", group.name)))
-    };
+    let names = |groups: &[&GroupView]| wording::lines(groups.iter().copied().map(label));
     let mut why = Vec::new();
     if !sole.is_empty() {
         why.push(format!(
             "node {node} leads keyspaces that have no other replica:\n{}\
-             move them with `polyraft keyspace move`, or stop the node without a drain: they are unavailable then",
+             move them with `polyraft keyspace move` or `polyraft topic alter`, or stop the node without a drain: they are unavailable then",
             names(&sole)
         ));
     }
@@ -65,12 +63,17 @@ pub(crate) fn progress(view: &ClusterView, node: u64) -> Progress {
     let has_heir = |group: &GroupView| group.live.iter().any(|live| *live != node);
     let alone = led.into_iter().filter(|group| !has_heir(group));
     let (moving, stuck): (Vec<_>, Vec<_>) = alone.partition(|g| g.voters.iter().eq([&node]));
-    let names = |groups: &[&GroupView]| wording::keyspaces(groups.iter().map(|g| g.name.as_str()));
+    let names = |groups: &[&GroupView]| wording::list(groups.iter().copied().map(label), ", ");
     match (stuck.is_empty(), moving.is_empty()) {
         (false, _) => Blocked(format!("{text}; no other replica is live of {}", names(&stuck))),
         (true, false) => Working(format!("{text}; it waits for the move of {}", names(&moving))),
         (true, true) => Blocked(text),
     }
+}
+
+/// For a group other than the registry.
+fn label(group: &GroupView) -> String {
+    super::title(0, group)
 }
 
 /// The keyspaces that a node leads, or may lead.

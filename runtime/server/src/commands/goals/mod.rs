@@ -192,12 +192,12 @@ fn blockers<'a>(
     let mut blocked: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (id, group) in groups {
         if let Some(blocker) = blocker(health, group) {
-            blocked.entry(blocker).or_default().push((id, group.name.as_str()));
+            blocked.entry(blocker).or_default().push((id, group));
         }
     }
     let sentences = blocked.into_iter().map(|(blocker, groups)| {
         let (has, needs) = if groups.len() == 1 { ("has", "needs") } else { ("have", "need") };
-        let names = wording::list(groups.iter().map(|(id, name)| title(*id, name)), ", ");
+        let names = wording::list(groups.iter().map(|(id, group)| title(*id, group)), ", ");
         match blocker {
             Blocker::Lost(nodes) => {
                 format!("{names} {has} no quorum: {}", ways_out(&nodes, &groups))
@@ -214,22 +214,21 @@ fn blockers<'a>(
     Some(wording::list(sentences, "; ")).filter(|text| !text.is_empty())
 }
 
-fn title(id: u64, name: &str) -> String {
-    match PartitionName::parse(name) {
-        Some(_) => format!("partition {name:?}"),
-        None => wording::group(id, name),
-    }
+/// A node of an earlier release gives a partition no title.
+fn title(id: u64, group: &GroupView) -> String {
+    let untitled = PartitionName::parse(&group.name).map(|_| group.name.as_str());
+    wording::label(id, &group.name, group.title.as_deref().or(untitled))
 }
 
 /// What to do about `groups`, which have no quorum without the data of `nodes`. What loses least comes first.
-fn ways_out(nodes: &BTreeSet<u64>, groups: &[(u64, &str)]) -> String {
+fn ways_out(nodes: &BTreeSet<u64>, groups: &[(u64, &GroupView)]) -> String {
     let mut text = format!(
         "bring {} back with the old data. If that is gone, use `polyraft cluster recover`, which may lose \
          acknowledged writes (see deploy/RECOVERY.md)",
         wording::nodes(nodes)
     );
     let removable = groups.iter().filter(|(id, _)| *id != REGISTRY_GROUP.get());
-    let removals = removable.map(|(_, name)| match PartitionName::parse(name) {
+    let removals = removable.map(|(_, group)| match PartitionName::parse(&group.name) {
         Some(_) => "`polyraft topic delete` loses all data of a partition's whole topic",
         None => "`polyraft keyspace remove` loses all data of a keyspace",
     });
