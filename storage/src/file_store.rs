@@ -76,6 +76,10 @@ pub trait FileStore: fmt::Debug + Send + Sync {
     fn list(&self, folder: Folder) -> io::Result<BTreeMap<u64, u64>>;
     /// Gives files of `from` a second name in `to`, durably, in the place of what is there. Both names may show later writes.
     fn link(&self, from: Folder, to: Folder, files: &[u64]) -> io::Result<()>;
+    /// Durably takes a file out of its folder, and keeps it for an operator. Returns where.
+    fn set_aside(&self, _folder: Folder, _file: u64) -> io::Result<String> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Shortens a file. A crash may undo it.
     fn truncate(&self, folder: Folder, file: u64, bytes: u64) -> io::Result<()>;
     /// Deletes files, and their folder with the last one. An absent file is fine. A crash may undo it.

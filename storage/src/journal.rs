@@ -10,13 +10,15 @@
 //! Promise: a record is the unit of atomicity: truncation, append and compaction of all its groups
 //! become durable together (ST-11). The cost of an append does not depend on the log's length (ST-4).
 //! After a failed commit nothing is acknowledged again (ST-12); `Full` wrote nothing and may be retried.
-//! A damaged byte quarantines its own group, which is never truncated (ST-7). From cluster version 12 on, a journal that lacks a
+//! A damaged byte quarantines its own group, which is never truncated (ST-7), unless it is in the data of one entry.
+//! From cluster version 12 on, a journal that lacks a
 //! record or a meta row does not open: any group may have voted there.
-//! Not here: the record's bytes (`record`), what is where (`index`).
+//! Not here: the record's bytes (`record`), what is where (`index`), reads (`reading`).
 
 mod gc;
 mod index;
 mod meta;
+mod reading;
 pub(crate) mod record;
 mod record_writer;
 mod summary;
@@ -25,13 +27,13 @@ mod sweep;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Instant;
 
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
-use polyraft_core::entry::{CompactionPoint, LogEntry};
+use polyraft_core::entry::CompactionPoint;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::{
@@ -62,9 +64,6 @@ pub const META: TableId = TableId(2);
 pub(crate) const LOST_RECORD_KEY: &[u8] = b"lost";
 /// The redo log's own rows, and the journal's summary.
 pub const REDO: TableId = TableId(3);
-
-/// How often a read starts over because garbage collection moved what it was about to read.
-const READ_ATTEMPTS: usize = 16;
 
 /// How a journal is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,7 +103,7 @@ pub struct Journal<T> {
     pub(crate) collected_bytes: u64,
     /// Appended since dead records were last looked for.
     pub(crate) unchecked_bytes: u64,
-    /// For a log on a disk of its own.
+    /// Only that of a data directory has one.
     pub(crate) end: Option<LogEnd>,
     summary: Summary,
     is_summary_stored: bool,
@@ -169,6 +168,9 @@ impl<T: TableStore> Journal<T> {
         if index.is_loss_unrecorded && table.cluster_version() >= WITH_DIGESTS {
             return Err(log_damage(doing, "a record of unknown groups is missing or damaged"));
         }
+        // Only now: a later record may have replaced a damaged replica.
+        let damaged = index.groups.iter().filter_map(|(id, it)| Some((*id, it.damage.as_ref()?)));
+        damaged.for_each(|(group, reason)| log_quarantine(group, reason));
         let record_bytes = records.iter().map(|(_, bytes)| bytes).sum();
         Ok(Self {
             shared: Arc::new(Shared {
@@ -210,6 +212,14 @@ impl<T: TableStore> Journal<T> {
         let damaged =
             index.groups.iter().filter_map(|(id, group)| Some((id, group.damage.clone()?)));
         damaged.map(|(id, reason)| (*id, reason)).collect()
+    }
+
+    /// The last entry that a group's log has dropped; 0 if it has no log, and `None` if that is damaged.
+    pub(crate) fn compacted(&self, group: GroupId) -> Option<LogIndex> {
+        match healthy(&self.shared.index(), group) {
+            Ok(log) => Some(log.shape.compacted.index),
+            Err(error) => (!error.is_damage()).then_some(LogIndex::ZERO),
+        }
     }
 
     /// Bytes of the records in the journal.
@@ -380,64 +390,8 @@ impl<T: TableStore> LogStore for Journal<T> {
     }
 }
 
-impl<T: TableStore> LogReader for Shared<T> {
-    fn entries(
-        &self,
-        group: GroupId,
-        range: Range<LogIndex>,
-        bytes_max: usize,
-    ) -> Result<Vec<LogEntry>, StorageError> {
-        let mut missing = Malformed("entry is missing");
-        for _ in 0..READ_ATTEMPTS {
-            // The places are looked up before the snapshot is taken: what is gone by then was moved.
-            let (spans, shape) = spans_of(&self.index(), group, &range)?;
-            let mut out =
-                EntryCollector { group, shape, bytes_left: bytes_max, entries: Vec::new() };
-            let read = self.table.read()?;
-            match read_spans(&read, &spans, &mut out)? {
-                Ok(()) => return Ok(out.entries),
-                Err(rule) => missing = rule,
-            }
-            drop(read);
-            // What was moved is found once the index says where it is.
-            drop(self.moving());
-            let (spans_now, shape_now) = spans_of(&self.index(), group, &range)?;
-            if spans_now == spans && shape_now.runs == out.shape.runs {
-                break;
-            }
-        }
-        // A transaction that was said to fail may have moved what the index still points to.
-        if self.is_poisoned() {
-            return Err(StorageError::Poisoned);
-        }
-        Err(StorageError::Corrupt { group, what: missing.to_string() })
-    }
-}
-
-/// Entries read so far, up to a byte limit.
-struct EntryCollector {
-    group: GroupId,
-    shape: LogShape,
-    bytes_left: usize,
-    entries: Vec<LogEntry>,
-}
-
-impl EntryCollector {
-    /// Takes one more entry; `false` if it does not fit any more.
-    fn take(&mut self, raw: RawEntry<'_>) -> Result<bool, Malformed> {
-        let entry = raw.check()?;
-        // A stale cold row has a good checksum. Index and term identify an entry.
-        if self.shape.term_at(entry.index) != Some(entry.term) {
-            return Err(Malformed("entry of another term"));
-        }
-        let bytes = entry.charged_bytes();
-        if bytes > self.bytes_left && !self.entries.is_empty() {
-            return Ok(false);
-        }
-        self.bytes_left = self.bytes_left.saturating_sub(bytes);
-        self.entries.push(entry);
-        Ok(true)
-    }
+pub(crate) fn log_quarantine(group: GroupId, reason: &str) {
+    tracing::error!(group = group.get(), reason, "group quarantined: its log is damaged");
 }
 
 pub(crate) fn cold_key(group: GroupId, index: u64) -> [u8; 16] {
@@ -539,63 +493,6 @@ pub(crate) fn healthy(index: &JournalIndex, group: GroupId) -> Result<&GroupInde
 }
 
 /// The spans that hold the live part of `range`, cut to it, and the log's shape at the same moment.
-fn spans_of(
-    index: &JournalIndex,
-    group: GroupId,
-    range: &Range<LogIndex>,
-) -> Result<(Vec<Span>, LogShape), StorageError> {
-    let GroupIndex { shape, spans, .. } = healthy(index, group)?;
-    if range.start <= shape.compacted.index && !range.is_empty() {
-        let compacted = shape.compacted.index;
-        return Err(StorageError::Compacted { group, index: range.start, compacted });
-    }
-    let from = spans.partition_point(|span| span.range.end <= range.start);
-    let wanted = spans.range(from..).take_while(|span| span.range.start < range.end);
-    let cut = wanted.map(|span| Span {
-        range: span.range.start.max(range.start)..span.range.end.min(range.end),
-        place: span.place,
-    });
-    Ok((cut.collect(), shape.clone()))
-}
-
-/// Reads spans in order. The inner error is damage, or a record that was moved meanwhile.
-fn read_spans(
-    read: &impl TableRead,
-    spans: &[Span],
-    out: &mut EntryCollector,
-) -> Result<Result<(), Malformed>, StorageError> {
-    for span in spans {
-        match read_span(read, span, out)? {
-            Ok(true) => {}
-            Ok(false) => break,
-            Err(rule) => return Ok(Err(rule)),
-        }
-    }
-    Ok(Ok(()))
-}
-
-fn read_span(
-    read: &impl TableRead,
-    span: &Span,
-    out: &mut EntryCollector,
-) -> Result<Result<bool, Malformed>, StorageError> {
-    let mut outcome = Ok(true);
-    let mut next = span.range.start;
-    let group = out.group;
-    visit_span(read, group, span, &mut |raw| {
-        outcome = raw.and_then(|raw| {
-            let is_next = raw.index == next;
-            if is_next { out.take(raw) } else { Err(Malformed("entry is missing")) }
-        });
-        next = next.next();
-        outcome == Ok(true)
-    })?;
-    if outcome == Ok(true) && next != span.range.end {
-        outcome = Err(Malformed("entry is missing"));
-    }
-    Ok(outcome)
-}
-
 /// Visits the entries of one span as they are stored, until `visit` returns `false`.
 pub(crate) fn visit_span(
     read: &impl TableRead,

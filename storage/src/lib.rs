@@ -204,7 +204,7 @@ impl Storage<LogTable, LmdbTable> {
             })
         })?;
         let state = TableStateStore::with_files(state, Arc::new(files));
-        state.remove_unused_files().map_err(failed_in(&path))?;
+        state.remove_unused_files(|group| journal.compacted(group)).map_err(failed_in(&path))?;
         Ok(Self { journal, state: Arc::new(state), identity })
     }
 }
@@ -220,11 +220,21 @@ fn open_journal(
         .and_then(|redo| Journal::open(redo, options.journal.clone()))
         .map_err(failed_in(&log_dir))?;
     let sequence = journal.stats().sequence;
-    log_end::check(dir, sequence)?;
+    let is_accepted = pairing::is_any_log_accepted(dir);
+    if !is_accepted {
+        log_end::check(dir, sequence)?;
+    }
     journal.table().replay().map_err(failed_in(&log_dir))?;
-    match pairing::renew(dir).and_then(|()| LogEnd::start(dir, sequence)) {
-        Ok(end) => journal.end = end,
+    if let Err(error) = pairing::renew(dir) {
+        tracing::warn!(%error, "another node's log would not be refused");
+    }
+    match LogEnd::start(dir, sequence) {
+        Ok(end) => journal.end = Some(end),
         Err(error) => tracing::warn!(%error, "a recent copy of the log would not be refused"),
+    }
+    if is_accepted {
+        pairing::end_acceptance(dir)
+            .map_err(|source| IdentityError::Io { path: dir.into(), source })?;
     }
     Ok(journal)
 }
@@ -260,6 +270,7 @@ fn is_structural(dir: &Path, error: &OpenError) -> bool {
         OpenError::Identity(
             IdentityError::LogMissing { .. } | IdentityError::StateMissing { .. },
         ) => damage::are_stores_mounted(dir),
+        OpenError::Identity(IdentityError::OlderLog { .. }) => true,
         OpenError::Storage { source, .. } => is_log_damage(source),
         _ => false,
     }
@@ -318,7 +329,7 @@ impl Storage<MemoryTable, MemoryTable> {
     ) -> Result<Self, StorageError> {
         let journal = Journal::open(disks.log.clone(), options.clone())?;
         let state = TableStateStore::with_files(disks.state.clone(), Arc::new(disks.state.files()));
-        state.remove_unused_files()?;
+        state.remove_unused_files(|group| journal.compacted(group))?;
         Ok(Self { journal, state: Arc::new(state), identity })
     }
 }

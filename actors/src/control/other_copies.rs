@@ -1,4 +1,4 @@
-//! Other copies: the proof that the cluster does not need an earlier data directory of this node.
+//! Other copies: the proof that the cluster does not need a data directory of this node.
 //!
 //! ```text
 //! a confirmed registry has the present directory → two other voters of each group read all their data → they still serve
@@ -33,6 +33,29 @@ pub async fn verify(parts: &Arc<NodeParts>, earlier: &ClusterMap) -> Outcome<()>
     }
     // That may have taken hours.
     choose(parts, earlier).await.map(drop)
+}
+
+/// Verifies one other copy of each group that votes on this node. Its bad blocks are repaired on the way, also from this node.
+///
+/// # Errors
+/// Why this node's present directory may still be needed.
+///
+/// # Cancellation
+/// Dropping the future is safe.
+pub async fn verify_before_leaving(parts: &Arc<NodeParts>) -> Outcome<()> {
+    for (id, group) in survey(parts).await.groups {
+        let mut verified = match group.voters.contains(&parts.node) {
+            true => Err(Unavailable("it has no other live voter".into())),
+            false => Ok(()),
+        };
+        for node in group.live.iter().filter(|node| **node != parts.node) {
+            if verified.is_err() {
+                verified = verify_replica(parts, *node, id).await;
+            }
+        }
+        verified.map_err(|why| why.about(format!("group {id}")))?;
+    }
+    Ok(())
 }
 
 async fn choose(parts: &Arc<NodeParts>, earlier: &ClusterMap) -> Outcome<Vec<(GroupId, NodeId)>> {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::{LogStore, StorageError};
 
-/// From a start to the first pass. Less than a day, for nodes that are restarted daily.
-pub(super) const FIRST_PASS_DELAY: Duration = Duration::from_secs(60 * 60);
+/// From a start to the first pass, as for the scrub of the state.
+pub(super) const FIRST_PASS_DELAY: Duration = Duration::from_secs(5 * 60);
 const PASS_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 const STEP_PAUSE: Duration = Duration::from_millis(100);
 /// Commits wait while a step reads.

@@ -16,13 +16,14 @@ use actix::prelude::*;
 use polyraft_core::apply::executor::ApplyFault;
 use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::error::with_causes;
+use polyraft_core::ids::GroupId;
 use polyraft_core::ports::files::Block;
 use polyraft_core::status::GroupEvent;
 
 use crate::messages::group::ApplyFailed;
 use crate::messages::supervisor::{GroupFailed, GroupRefused, ReplicaStale, StorageFailed};
 use crate::node::node_parts::NodeParts;
-use crate::runtime::guard::Down;
+use crate::runtime::guard::{Down, Kill, KillMode};
 use crate::runtime::mailbox::deliver_fact;
 
 /// The actor. Runs with the supervisor.
@@ -97,7 +98,9 @@ impl Handler<GroupRefused> for FaultCollector {
 
     fn handle(&mut self, refused: GroupRefused, _: &mut Self::Context) {
         let GroupRefused { group, error } = refused;
-        self.parts.quarantine(group, with_causes(&error), error.is_damage());
+        if !(error.is_damage() && restarts_without_bad_entries(&self.parts, group)) {
+            self.parts.quarantine(group, with_causes(&error), error.is_damage());
+        }
     }
 }
 
@@ -106,8 +109,22 @@ impl Handler<GroupFailed> for FaultCollector {
 
     fn handle(&mut self, GroupFailed { group, error }: GroupFailed, _: &mut Self::Context) {
         let reason = format!("the log cannot be read: {}", with_causes(&error));
-        self.parts.quarantine(group, reason, error.is_damage());
+        if !(error.is_damage() && restarts_without_bad_entries(&self.parts, group)) {
+            self.parts.quarantine(group, reason, error.is_damage());
+        }
     }
+}
+
+/// Ends a group's actors if its state has all damaged entries of its log: their next incarnation compacts those.
+fn restarts_without_bad_entries(parts: &NodeParts, group: GroupId) -> bool {
+    let bad = parts.actors().and_then(|actors| actors.reader.last_bad_entry(group));
+    let addrs = parts.directory.group(group).and_then(|cell| cell.addrs());
+    let Some((_, addrs)) = bad.zip(addrs).filter(|(bad, addrs)| *bad <= addrs.desk.durable())
+    else {
+        return false;
+    };
+    deliver_fact(&addrs.group, Kill { mode: KillMode::Stop });
+    true
 }
 
 impl Handler<ReplicaStale> for FaultCollector {

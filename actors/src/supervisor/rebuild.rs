@@ -37,6 +37,7 @@ use crate::group::{Group, GroupPorts, GroupReplica};
 use crate::messages::disk::{CreateGroup, Flush, OpenState, RemoveState, Restore};
 use crate::messages::group::{BatcherMail, GroupMail};
 use crate::messages::snapshot::InstallSnapshot;
+use crate::messages::store_kind::{StoreKind, count_damage};
 use crate::messages::tick::RegisterGroup;
 use crate::node::node_parts::{FaultCollectorMailbox, NodeActors, NodeParts};
 use crate::proposals::proposal_trace::TraceOutlet;
@@ -133,6 +134,7 @@ pub(crate) async fn rebuild(
     }
     let (state, clean_up) = own_storage::import(&parts, &cell, group, state).await?;
     failpoint::hit(Step::GroupRestore).map_err(StorageError::from)?;
+    drop_bad_entries(&actors, group, state.durable_applied()).await?;
     let restored = restore(&actors, group, state.durable_applied()).await?;
     failpoint::pass(Step::GroupRestored);
     let mut replica = replica(&parts, group, restored, state.durable_applied())?;
@@ -211,6 +213,28 @@ async fn begin_log_at(
         compact: Some(CompactionPoint { index: cut.applied, term: cut.term }),
         ..GroupAppend::empty(group)
     };
+    deliver_fact(&actors.log_writer, CreateGroup { append, reply });
+    Ok(written.await.map_err(|_| RebuildError::Interrupted)??)
+}
+
+/// Compacts a log that has damaged entries, if the state has them all. A member that lacks them gets a snapshot.
+async fn drop_bad_entries(
+    actors: &NodeActors,
+    group: GroupId,
+    applied: LogIndex,
+) -> Result<(), RebuildError> {
+    let Some(index) = actors.reader.last_bad_entry(group).filter(|index| *index <= applied) else {
+        return Ok(());
+    };
+    let log = restore(actors, group, LogIndex::new(u64::MAX)).await?;
+    let Some(&(_, term)) = log.term_runs.iter().rfind(|(first, _)| *first <= index) else {
+        return Ok(());
+    };
+    tracing::error!(%group, %index, "an applied entry is damaged, and is compacted; check the disk");
+    count_damage(StoreKind::Log, 1);
+    let (reply, written) = oneshot::channel();
+    let append =
+        GroupAppend { compact: Some(CompactionPoint { index, term }), ..GroupAppend::empty(group) };
     deliver_fact(&actors.log_writer, CreateGroup { append, reply });
     Ok(written.await.map_err(|_| RebuildError::Interrupted)??)
 }

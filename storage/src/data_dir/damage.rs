@@ -161,6 +161,16 @@ mod tests {
     }
 
     #[test]
+    fn a_log_that_has_lost_a_commit_is_set_aside_only_in_a_cluster() {
+        for (nodes, started) in [(3, Some(1)), (1, None)] {
+            let dir = member_of(nodes);
+            let ahead = [1u64, !1].map(u64::to_le_bytes).concat();
+            fs::write(dir.path().join("state/log-end"), ahead).unwrap();
+            assert_eq!(start(dir.path()), started, "{nodes} nodes");
+        }
+    }
+
+    #[test]
     fn a_store_that_may_not_be_mounted_is_refused() {
         for store in ["log", "state"] {
             let dir = member_of(3);

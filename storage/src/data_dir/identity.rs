@@ -177,25 +177,23 @@ pub enum IdentityError {
     },
     /// The log is on a disk of its own, and is another node's or an older copy.
     #[error(
-        "{} is not the log that this node's state was last used with: is the right disk mounted? If that log is lost, start with an empty directory",
+        "{} is not the log that this node's state was last used with: is the right disk mounted? If that log is lost, see \"A wrong log\" in deploy/INCIDENTS.md",
         path.display()
     )]
     OtherLog {
         /// The log's folder.
         path: PathBuf,
     },
-    /// The log is on a disk of its own, and lacks commits that the node has made.
+    /// The log lacks commits that the node has made.
     #[error(
-        "{} is an older copy, and lacks the last {commits} of this node's commits: is the right disk mounted? If that log is lost, start with an empty directory. A single node can instead give those writes up: delete {}",
-        path.display(), record.display()
+        "{} is an older copy, and lacks the last {commits} of this node's commits: is the right disk mounted? If the true log is lost, see \"A wrong log\" in deploy/INCIDENTS.md",
+        path.display()
     )]
     OlderLog {
         /// The log's folder.
         path: PathBuf,
         /// How many commits it lacks at least.
         commits: u64,
-        /// The file that records the log's end.
-        record: PathBuf,
     },
 }
 

@@ -1,13 +1,15 @@
-//! The log's end: the state's disk records how far a log on a disk of its own has been written.
+//! The log's end: the state's disk records how far the log has been written.
 //!
 //! ```text
 //! a commit ─wakes→ a thread writes its sequence to state/log-end ─wakes→ another thread syncs that file
 //! ```
 //!
-//! A copy from a running node's last seconds passes the [pairing], and has the bytes that an earlier crash would have left.
+//! A recent copy of the log passes the [pairing], and has the bytes that an earlier crash would have left. So has a log whose disk
+//! has dropped its last writes.
 //!
 //! Promise: the record is never ahead of the log, so a damaged or stale one refuses nothing. No commit waits for the state's
-//! disk. The record lags by about `WRITE_PAUSE`, and after a power cut by `SYNC_PAUSE` and one sync more.
+//! disk. The record lags by about `WRITE_PAUSE`, and after a power cut by `SYNC_PAUSE` and one sync more. Beside a log on the
+//! same disk it is not synced: commits would wait behind that.
 
 use std::fs::{self, File};
 use std::io;
@@ -36,10 +38,10 @@ pub(crate) struct LogEnd {
 }
 
 impl LogEnd {
-    /// Begins with a log whose last record is `sequence`. `None` if the log is not paired.
-    pub fn start(dir: &Path, sequence: u64) -> io::Result<Option<Self>> {
-        if !pairing::is_paired(dir)? {
-            return Ok(None);
+    /// Begins with a log whose last record is `sequence`.
+    pub fn start(dir: &Path, sequence: u64) -> io::Result<Self> {
+        if sequence > 0 && !dir.join(FILE).exists() {
+            tracing::info!(file = FILE, "the log's end is recorded from now on");
         }
         // In place, which needs no free space after a crash.
         let file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
@@ -49,12 +51,13 @@ impl LogEnd {
         File::open(dir.join("state"))?.sync_all()?;
 
         let (sequence, synced) = (Arc::new(AtomicU64::new(sequence)), file.try_clone()?);
-        let syncer = spawn_paced("log-end-sync", SYNC_PAUSE, move || synced.sync_data())?;
+        let start_syncer = || spawn_paced("log-end-sync", SYNC_PAUSE, move || synced.sync_data());
+        let syncer = pairing::is_paired(dir)?.then(start_syncer).transpose()?;
         let newest = Arc::clone(&sequence);
         let writer = spawn_paced("log-end-write", WRITE_PAUSE, move || {
-            write(&file, newest.load(Ordering::Acquire)).map(|()| wake(&syncer))
+            write(&file, newest.load(Ordering::Acquire)).map(|()| syncer.iter().for_each(wake))
         })?;
-        Ok(Some(Self { sequence, writer }))
+        Ok(Self { sequence, writer })
     }
 
     /// Notes that the record `sequence` is durable. Never blocks.
@@ -67,11 +70,9 @@ impl LogEnd {
 /// Refuses a log whose last record, `sequence`, is older than one that this node has written.
 pub(crate) fn check(dir: &Path, sequence: u64) -> Result<(), IdentityError> {
     match read(dir) {
-        Some(written) if written > sequence => Err(IdentityError::OlderLog {
-            path: dir.join("log"),
-            commits: written - sequence,
-            record: dir.join(FILE),
-        }),
+        Some(written) if written > sequence => {
+            Err(IdentityError::OlderLog { path: dir.join("log"), commits: written - sequence })
+        }
         _ => Ok(()),
     }
 }
@@ -191,6 +192,28 @@ mod tests {
         assert!(start(node, disk).unwrap_err().contains("lacks the last 1 "));
         fs::copy(late.join("redo"), disk.join("redo")).unwrap();
         assert_eq!(start(node, disk).unwrap().journal.groups().len(), 2);
+    }
+
+    #[test]
+    fn a_copy_from_before_the_first_move_to_another_disk_starts_only_once_and_on_request() {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let [node, early, late] = dirs.each_ref().map(TempDir::path);
+        let mut storage =
+            Storage::open(node, &StorageOptions::tiny(), "blue", NodeId::new(1)).unwrap();
+        copy(&node.join("log"), early);
+        commit(node, &mut storage.journal, 1);
+        drop(storage);
+        copy(&node.join("log"), late);
+        fs::remove_dir_all(node.join("log")).unwrap();
+
+        for (log, refusal, groups) in [(early, "lacks the last 1 ", 0), (late, "is not the log", 1)]
+        {
+            assert!(start(node, log).unwrap_err().contains(refusal));
+            File::create(node.join("accept-log")).unwrap();
+            for _ in 0..2 {
+                assert_eq!(start(node, log).unwrap().journal.groups().len(), groups);
+            }
+        }
     }
 
     #[test]

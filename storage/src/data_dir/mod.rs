@@ -7,7 +7,7 @@
 //! DIR/peers/              which data peers showed      peer_register
 //! DIR/founding            before the first group       bootstrap_file
 //! DIR/cluster             where the nodes are          cluster_file
-//! DIR/*/pair              which log has which state    pairing
+//! DIR/*/pair, accept-log  which log has which state    pairing
 //! DIR/state/log-end       the log's last record        log_end
 //! DIR/reserve             space for a full disk        reserve
 //! DIR/copies/             the small files once more    small_file

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Promise: another node's log, or a copy from before the last renewal, is refused. A node renews at its start, while it
-//! runs, and at a clean stop. A renewal may be interrupted at any step. From cluster version 12 on each store has
-//! its file twice, since one lost or stale file would look like another log.
+//! runs, and at a clean stop. A renewal may be interrupted at any step. Each store has its file twice, since one
+//! lost or stale file would look like another log.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,22 +15,37 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use crate::data_dir::identity::IdentityError;
-use crate::data_dir::small_file;
 use crate::platform;
 
 const LOG: [&str; 2] = ["log/pair", "log/pair-copy"];
 const STATE: [&str; 2] = ["state/pair", "state/pair-copy"];
+/// An operator's file: the next start takes the log that it finds.
+const ACCEPT_FILE: &str = "accept-log";
 /// The numbers of an absent, short or zeroed file.
 const UNPAIRED: [u64; 2] = [0, 0];
 
-/// The error for a log that does not belong to the state. A file that cannot be read gives none.
+/// The error for a log that does not belong to the state. A store whose files cannot be read gives none.
 pub(crate) fn mismatch(dir: &Path) -> Option<IdentityError> {
     let shown = numbers(dir, LOG).ok()?;
     let accepted = numbers(dir, STATE).ok()?;
     // A running node may have renewed both between the two reads.
     let still_shown = numbers(dir, LOG).ok()?;
-    (shown == still_shown && shown.is_disjoint(&accepted))
+    (shown == still_shown && shown.is_disjoint(&accepted) && !is_any_log_accepted(dir))
         .then(|| IdentityError::OtherLog { path: dir.join("log") })
+}
+
+pub(crate) fn is_any_log_accepted(dir: &Path) -> bool {
+    dir.join(ACCEPT_FILE).exists()
+}
+
+/// Deletes the operator's file, once the state is tied to the present log.
+pub(crate) fn end_acceptance(dir: &Path) -> io::Result<()> {
+    tracing::warn!(
+        file = ACCEPT_FILE,
+        "the log is accepted without its checks, and the file is deleted"
+    );
+    fs::remove_file(dir.join(ACCEPT_FILE))?;
+    File::open(dir)?.sync_all()
 }
 
 /// Whether the log is apart from the state, or has ever been.
@@ -46,30 +61,37 @@ pub fn renew(dir: &Path) -> io::Result<()> {
     let shown = numbers(dir, LOG)?;
     let accepted = numbers(dir, STATE)?;
     let old = shown.intersection(&accepted).chain(&shown).copied().next().unwrap_or(0);
-    if old == 0 && !is_apart(dir)? {
+    if old == 0 && accepted.contains(&0) && !is_apart(dir)? {
         return Ok(());
     }
-    let kept = if small_file::has_copies(dir) { 2 } else { 1 };
-    let (log, state) = (&LOG[..kept], &STATE[..kept]);
-    for &file in log.iter().chain(state) {
-        if read(&dir.join(file))? != [old, old] {
+    for file in LOG.into_iter().chain(STATE) {
+        if read(&dir.join(file)).ok() != Some([old, old]) {
             tracing::info!(file, "a file is missing, damaged or out of date; it is written anew");
         }
     }
     let new = rand::random_range(1..=u64::MAX);
-    for (files, pair) in [(state, [old, new]), (log, [new, new]), (state, [new, new])] {
-        files.iter().try_for_each(|file| write(&dir.join(file), pair))?;
+    for (files, pair) in [(STATE, [old, new]), (LOG, [new, new]), (STATE, [new, new])] {
+        match files.map(|file| write(&dir.join(file), pair)) {
+            [Err(error), Err(_)] => return Err(error),
+            [Err(error), _] | [_, Err(error)] => {
+                tracing::warn!(?files, %error, "one of two files cannot be written");
+            }
+            _ => {}
+        }
     }
     Ok(())
 }
 
 /// The numbers in a store's files; only 0 if it was never paired. They are random, so a damaged one matches nothing.
 fn numbers(dir: &Path, files: [&str; 2]) -> io::Result<BTreeSet<u64>> {
-    let pairs = [read(&dir.join(files[0]))?, read(&dir.join(files[1]))?];
-    if pairs == [UNPAIRED; 2] {
-        return Ok(BTreeSet::from([0]));
+    let pairs = files.map(|file| read(&dir.join(file)));
+    let known = pairs.iter().flatten().filter(|pair| **pair != UNPAIRED);
+    match BTreeSet::from_iter(known.flatten().copied()) {
+        numbers if numbers.is_empty() => {
+            pairs.into_iter().try_for_each(|it| it.map(drop)).map(|()| [0].into())
+        }
+        numbers => Ok(numbers),
     }
-    Ok(pairs.into_iter().filter(|pair| *pair != UNPAIRED).flatten().collect())
 }
 
 /// A link, another file system, or a bind mount.
@@ -94,6 +116,7 @@ fn read(path: &Path) -> io::Result<[u64; 2]> {
 fn write(path: &Path, pair: [u64; 2]) -> io::Result<()> {
     let file = File::options().write(true).create(true).truncate(false).open(path)?;
     file.write_all_at(pair.map(u64::to_le_bytes).as_flattened(), 0)?;
+    file.set_len(size_of_val(&pair) as u64)?;
     file.sync_all()?;
     File::open(path.parent().unwrap_or(path))?.sync_all()
 }
@@ -130,7 +153,9 @@ mod tests {
         start(other, other_disk).unwrap();
 
         // A copy of a running node's log has the number from before the next renewal.
-        fs::copy(copy.join("pair"), disk.join("pair")).unwrap();
+        for file in ["pair", "pair-copy"] {
+            fs::copy(copy.join(file), disk.join(file)).unwrap();
+        }
         fs::remove_file(node.join("log")).and_then(|()| symlink(copy, node.join("log"))).unwrap();
         renew(node).unwrap();
         assert!(start(node, disk).unwrap_err().contains("/log is not the log"));
@@ -138,8 +163,10 @@ mod tests {
         // Interrupted after the first step, and after the second.
         for is_told in [false, true] {
             let [old, _] = read(&copy.join("pair")).unwrap();
-            write(&node.join(STATE[0]), [old, 7]).unwrap();
-            write(&copy.join("pair"), [if is_told { 7 } else { old }; 2]).unwrap();
+            for (state, log) in STATE.into_iter().zip(LOG) {
+                write(&node.join(state), [old, 7]).unwrap();
+                write(&node.join(log), [if is_told { 7 } else { old }; 2]).unwrap();
+            }
             start(node, copy).unwrap();
         }
     }
@@ -148,12 +175,11 @@ mod tests {
     fn one_damaged_file_neither_blocks_a_start_nor_admits_another_log() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let [node, disk, other] = dirs.each_ref().map(tempfile::TempDir::path);
-        small_file::keep_copies(node).unwrap();
         start(node, disk).unwrap();
         // A log that was never paired, like one that is left under a mount point.
         drop(Storage::open(other, &StorageOptions::tiny(), "blue", NodeId::new(1)).unwrap());
         for file in LOG.into_iter().chain(STATE) {
-            for fault in ["flipped", "zeroed", "short", "stale", "missing"] {
+            for fault in ["flipped", "zeroed", "short", "stale", "long", "missing", "unreadable"] {
                 let path = node.join(file);
                 let stale = read(&path).unwrap();
                 renew(node).unwrap();
@@ -163,10 +189,16 @@ mod tests {
                     "zeroed" => write(&path, UNPAIRED).unwrap(),
                     "short" => fs::write(&path, first.to_le_bytes()).unwrap(),
                     "stale" => write(&path, stale).unwrap(),
-                    _ => fs::remove_file(&path).unwrap(),
+                    "long" => fs::write(&path, [7; 4096]).unwrap(),
+                    "missing" => fs::remove_file(&path).unwrap(),
+                    _ => fs::remove_file(&path).and_then(|()| fs::create_dir(&path)).unwrap(),
                 }
                 assert!(start(node, &other.join("log")).unwrap_err().contains("is not the log"));
                 assert_eq!(start(node, disk), Ok(()), "{file} {fault}");
+                if fault == "unreadable" {
+                    fs::remove_dir(&path).and_then(|()| renew(node)).unwrap();
+                }
+                assert_ne!(read(&path).unwrap(), UNPAIRED, "{file} {fault} is not mended");
             }
         }
     }

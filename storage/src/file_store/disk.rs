@@ -249,6 +249,18 @@ impl FileStore for DiskFiles {
         sync_all(changed)
     }
 
+    fn set_aside(&self, folder: Folder, file: u64) -> io::Result<String> {
+        let name = |number| self.root.join(format!("unknown-{}-{file}-{number}", folder.group));
+        let target = (1..).map(name).find(|name| !name.exists()).expect("numbers do not end");
+        let path = self.path(folder, file);
+        if let Some(found) = unless_absent(path.symlink_metadata())? {
+            fs::rename(path, &target)?;
+            self.count(if found.nlink() == 1 { found.len() } else { 0 }, 0);
+            sync_all([self.folder(folder), self.root.clone()].into())?;
+        }
+        Ok(target.display().to_string())
+    }
+
     fn truncate(&self, folder: Folder, file: u64, bytes: u64) -> io::Result<()> {
         if !self.is_read_only {
             let file = File::options().write(true).open(self.path(folder, file))?;

@@ -135,6 +135,10 @@ impl FileStore for MemoryFiles {
         Ok(())
     }
 
+    fn set_aside(&self, folder: Folder, file: u64) -> io::Result<String> {
+        self.remove(folder, &[file]).map(|()| "nowhere: a disk in memory has no operator".into())
+    }
+
     fn truncate(&self, folder: Folder, file: u64, bytes: u64) -> io::Result<()> {
         self.lock().content((folder, file)).map(|content| content.truncate(bytes as usize))
     }

@@ -23,7 +23,8 @@ use crate::journal::meta::encode_meta;
 use crate::journal::record::decode_frames;
 use crate::journal::sweep::sweep;
 use crate::journal::{
-    COLD, JOURNAL, Journal, JournalOptions, LOST_RECORD_KEY, cold_key, cold_value, visit_span,
+    COLD, JOURNAL, Journal, JournalOptions, LOST_RECORD_KEY, cold_key, cold_value, log_quarantine,
+    visit_span,
 };
 use crate::table::{TableRead, TableStore, WriteSize};
 
@@ -108,6 +109,7 @@ fn collect_records<T: TableStore>(
     let piece = plan_piece(journal, count)?;
     let Some(&upto) = piece.records.last() else { return Ok(()) };
     for (group, reason) in &piece.damaged {
+        log_quarantine(*group, reason);
         journal.shared.index_mut().quarantine(*group, reason.clone());
     }
     let sequence = journal.next_sequence - 1;
@@ -199,7 +201,8 @@ fn copy_live(
         let mut damage = None;
         let mut copied = 0;
         visit_span(read, group, span, &mut |raw| {
-            match raw.and_then(|raw| raw.check().map(|_| raw)) {
+            // One with a wrong checksum is copied as it is. The read that meets it decides whether it is still needed.
+            match raw {
                 Ok(raw) => cold.push((cold_key(group, raw.index.get()), cold_value(raw))),
                 Err(rule) => damage = Some(rule.to_string()),
             }

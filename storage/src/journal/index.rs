@@ -130,6 +130,8 @@ pub(crate) struct GroupIndex {
     pub created_at: u64,
     /// The sequence up to which the group's row in the meta table knows everything.
     pub meta_sequence: u64,
+    /// Entries whose data is damaged, and nothing else. The log is sound again once they are compacted.
+    pub bad_entries: BTreeSet<LogIndex>,
     /// Why the group is quarantined.
     pub damage: Option<String>,
     /// Whether the row in the meta table says so: no record that it knows of ends the quarantine.
@@ -225,6 +227,15 @@ impl GroupIndex {
         }
     }
 
+    fn has_entry(&self, index: LogIndex) -> bool {
+        (self.shape.first()..=self.shape.last).contains(&index)
+    }
+
+    /// The last of the [`Self::bad_entries`] that is still in the log.
+    pub fn last_bad_entry(&self) -> Option<LogIndex> {
+        self.bad_entries.iter().copied().rfind(|index| self.has_entry(*index))
+    }
+
     fn apply(&mut self, block: &Block, sequence: u64) -> Result<(), &'static str> {
         if self.is_damaged_in_meta && sequence <= self.meta_sequence {
             return Ok(());
@@ -252,6 +263,13 @@ impl GroupIndex {
         }
         if let Some(run) = &block.entries {
             self.apply_entries(run, sequence)?;
+        }
+        if let Some((index, term)) = block.bad_entry.filter(|(index, _)| self.has_entry(*index)) {
+            // Its own term is not proven. But a term begins with an empty entry, so this one has that of the entry before.
+            if self.shape.term_at(index.prev()) != Some(term) {
+                return Err("block checksum");
+            }
+            self.bad_entries.insert(index);
         }
         block.compact.map_or(Ok(()), |compaction| self.apply_compaction(compaction, sequence))
     }
@@ -300,6 +318,9 @@ impl GroupIndex {
     }
 
     fn truncate_spans(&mut self, from: LogIndex) {
+        if !self.bad_entries.is_empty() {
+            self.bad_entries.retain(|index| *index < from);
+        }
         while self.spans.back().is_some_and(|span| span.range.start >= from) {
             self.spans.pop_back();
         }
@@ -344,7 +365,6 @@ impl JournalIndex {
 
     /// Takes a group out of service. The first reason is kept.
     pub fn quarantine(&mut self, group: GroupId, reason: String) {
-        tracing::error!(group = group.get(), reason, "group quarantined: its log is damaged");
         let index = self.groups.entry(group).or_default();
         index.spans.clear();
         index.damage.get_or_insert(reason);

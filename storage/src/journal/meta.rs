@@ -3,7 +3,7 @@
 //! Promise: loading the row and applying the remaining records gives the group as it was. The row may
 //! know more than the first of these records do; [`GroupIndex`] tells by `meta_sequence`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use polyraft_core::ids::{GroupId, LogIndex, Term};
@@ -103,6 +103,7 @@ pub(crate) fn decode_meta(group: GroupId, bytes: &[u8]) -> Result<GroupIndex, Ma
     };
     let damage = is_damaged.then_some(reason);
     Ok(GroupIndex {
+        bad_entries: BTreeSet::new(),
         identity,
         hard_state,
         configuration,
@@ -196,6 +197,6 @@ mod tests {
     fn created() -> Block {
         let create = Some(identity());
         let (hard_state, configuration, entries, compact) = (None, None, None, None);
-        Block { group: GROUP, create, hard_state, configuration, entries, compact }
+        Block { group: GROUP, create, hard_state, configuration, entries, compact, bad_entry: None }
     }
 }

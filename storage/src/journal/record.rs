@@ -29,6 +29,9 @@ const HEADER_BLOCK_BYTES: usize = 20;
 const FOOTER_BYTES: usize = 8;
 const ENTRY_HEADER_BYTES: usize = 17;
 
+/// An entry does not match its own checksum.
+pub(crate) const BAD_ENTRY: Malformed = Malformed("entry checksum");
+
 const HAS_CREATE: u8 = 1;
 const HAS_HARD_STATE: u8 = 1 << 1;
 const HAS_CONFIGURATION: u8 = 1 << 2;
@@ -46,6 +49,8 @@ pub(crate) struct Block {
     pub configuration: Option<Configuration>,
     pub entries: Option<EntryRun>,
     pub compact: Option<Compaction>,
+    /// An entry that does not match its checksum, with the term that it shows. All other bytes of the block are sound.
+    pub bad_entry: Option<(LogIndex, Term)>,
 }
 
 /// Contiguous entries within a record.
@@ -141,13 +146,43 @@ pub(crate) fn decode_frames(record: &[u8], sequence: u64) -> Result<Vec<BlockFra
 /// Checks and decodes one block.
 ///
 /// # Errors
-/// The block is damaged; others of the record are unaffected.
+/// The block is damaged beyond the data of one entry; others of the record are unaffected.
 pub(crate) fn decode_block(record: &[u8], frame: &BlockFrame) -> Result<Block, Malformed> {
     let range = frame.offset as usize..frame.offset as usize + frame.len as usize;
     let bytes = record.get(range).ok_or(Malformed("block beyond the record"))?;
-    if crc32c::crc32c(bytes) != frame.crc {
-        return Err(Malformed("block checksum"));
+    if crc32c::crc32c(bytes) == frame.crc {
+        return decode_fields(bytes, frame);
     }
+    let block = decode_fields(bytes, frame).ok().and_then(|block| {
+        let bad_entry = Some(only_bad_entry(record, frame, block.entries.as_ref()?)?);
+        Some(Block { bad_entry, ..block })
+    });
+    block.ok_or(Malformed("block checksum"))
+}
+
+/// The entry that explains a block's wrong checksum: with that entry's own checksum in the place of its data, the block's matches.
+/// That proves all bytes but those of the entry.
+fn only_bad_entry(record: &[u8], frame: &BlockFrame, run: &EntryRun) -> Option<(LogIndex, Term)> {
+    let count = run.range.end.distance_from(run.range.start) as usize;
+    let mut at = run.offset as usize;
+    let mut entries = entries_at(record, run.offset, frame.group, run.range.start).take(count);
+    let bad = entries.by_ref().map_while(Result::ok).find(|entry| {
+        at += entry.bytes.len();
+        entry.check().is_err()
+    })?;
+    let (head, data) = bad.bytes.split_at(ENTRY_HEADER_BYTES);
+    let mut fields = FieldReader::new(head);
+    let (stored_crc, _, term) = (fields.u32().ok()?, fields.u32(), fields.u64().ok()?);
+    let (start, end) = (frame.offset as usize, frame.offset as usize + frame.len as usize);
+    // As in `RecordWriter::end_entry`.
+    let before = crc32c::crc32c(&record[start..at - data.len()]);
+    let head_crc = entry_crc(frame.group, bad.index, &head[4..]);
+    let with_data = crc::combine(before ^ head_crc, stored_crc, data.len() as u64);
+    let is_explained = crc::append(with_data, &record[at..end]) == frame.crc;
+    (is_explained && !data.is_empty()).then_some((bad.index, Term::new(term)))
+}
+
+fn decode_fields(bytes: &[u8], frame: &BlockFrame) -> Result<Block, Malformed> {
     let mut reader = FieldReader::new(bytes);
     let flags = reader.u8()?;
     if flags & !KNOWN_FLAGS != 0 {
@@ -165,7 +200,8 @@ pub(crate) fn decode_block(record: &[u8], frame: &BlockFrame) -> Result<Block, M
         false => None,
     };
     reader.finish()?;
-    Ok(Block { group: frame.group, create, hard_state, configuration, entries, compact })
+    let (group, bad_entry) = (frame.group, None);
+    Ok(Block { group, create, hard_state, configuration, entries, compact, bad_entry })
 }
 
 /// The entries of one group that follow one another from `offset` in a record: `first` is the index
@@ -227,7 +263,7 @@ impl<'a> RawEntry<'a> {
         let mut reader = FieldReader::new(self.bytes);
         let crc = reader.u32()?;
         if crc != entry_crc(self.group, self.index, &self.bytes[4..]) {
-            return Err(Malformed("entry checksum"));
+            return Err(BAD_ENTRY);
         }
         reader.u32()?;
         let term = Term::new(reader.u64()?);
@@ -268,6 +304,7 @@ fn encode_block(record: &mut RecordWriter, append: &GroupAppend, resets: bool) -
         configuration: append.configuration.clone(),
         entries,
         compact: append.compact.map(|point| Compaction { point, resets }),
+        bad_entry: None,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Goal: whatever a journal was told, it says again: after garbage collection, after restarts, and
 //! with damaged bytes only what is certain. Method: a model of the log, memory disks, fault switches.
 
+mod bad_entries;
 mod dead_rows;
 mod hidden_rows;
 mod removal;

@@ -2,11 +2,10 @@
 //!
 //! ```text
 //! flush: pieces → files, synced ─→ the transaction with their new ends ─→ removed files are deleted
-//! open:  files are cut to their ends, their first and last blocks are checked, and those without a row are deleted
 //! ```
 //!
 //! Promise: the transaction is the only commit point. Every byte before a committed end is durable, and none behind it is read.
-//! Not here: the files of a snapshot (`received_files`).
+//! Not here: the files of a snapshot (`received_files`), and what a start finds (`found_files`).
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -16,7 +15,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::files::{
-    self, BLOCK_BYTES, DATA_BYTES, FileEnd, FileEnds, end_key, piece_key, piece_of,
+    self, BLOCK_BYTES, DATA_BYTES, FileEnds, end_key, piece_key, piece_of,
 };
 use polyraft_core::ports::{StateFlush, StorageError};
 use rustix::io::Errno;
@@ -133,7 +132,12 @@ impl<T: TableStore> TableStateStore<T> {
                 writes.append(&mut own);
             }
         }
-        writes.iter().try_for_each(|write| self.bridge_gap(write))?;
+        for write in &writes {
+            if write.offset > 0 && self.groups.is_unknown(write.folder.group, write.file) {
+                self.poisoning(|| self.set_aside(write.folder, write.file))?;
+            }
+            self.bridge_gap(write)?;
+        }
         self.write_durably(writes)
     }
 
@@ -216,45 +220,6 @@ impl<T: TableStore> TableStateStore<T> {
         }
     }
 
-    /// Brings a folder in line with the `ends` of the state that is opened.
-    pub(super) fn settle_files(&self, folder: Folder, ends: &FileEnds) -> Result<(), StorageError> {
-        let mut found = self.listed(folder)?;
-        // A snapshot writes behind the ends, under the files' second names.
-        let is_receiving = self.receiving().contains_key(&folder.group);
-        for (&file, end) in ends {
-            let bytes = found.remove(&file).unwrap_or(0);
-            if bytes < end.stored {
-                tracing::error!(group = %folder.group, file, bytes, "a state file is short or missing");
-            } else if bytes > end.stored && !is_receiving {
-                // If this fails, the bytes behind the end stay, and are never read.
-                drop(self.files.truncate(folder, file, end.stored));
-            }
-            self.check_outer_blocks(folder, file, *end);
-            self.note_if_unmasked(folder, file, *end);
-        }
-        self.unlink(folder, &Vec::from_iter(found.into_keys()));
-        Ok(())
-    }
-
-    /// Reports a file that does not end as its row says: it may be short, missing, or another file. Its repair works back from there.
-    /// An interrupted repair leaves a bad first block, or a hole. A hole alone proves nothing: file systems may store zeros so.
-    fn check_outer_blocks(&self, folder: Folder, file: u64, end: FileEnd) {
-        let group = folder.group;
-        let check = |position: u64| {
-            end.read((group, file), (position, 1), |range| read(&*self.files, folder, file, range))
-        };
-        let hole = self.files.first_hole(folder, file).filter(|hole| *hole < end.stored);
-        let in_hole = hole.map(|hole| hole / BLOCK_BYTES * DATA_BYTES);
-        let mut positions = [end.length().saturating_sub(1), 0].into_iter().chain(in_hole);
-        match positions.try_for_each(|position| check(position).map(drop)) {
-            Ok(()) => {}
-            Err(damage @ StorageError::BadBlock { .. }) => {
-                self.groups.note_damaged_file(group, file, damage)
-            }
-            Err(error) => tracing::warn!(%group, file, ?error, "a state file cannot be checked"),
-        }
-    }
-
     /// Deletes some files of a folder, but for those that are `kept`. Returns whether there were any.
     pub(super) fn remove_some(
         &self,
@@ -278,24 +243,7 @@ impl<T: TableStore> TableStateStore<T> {
         Ok(!some.is_empty())
     }
 
-    /// Deletes the folders of snapshots and of replaced states. For a start, before any group is opened.
-    ///
-    /// # Errors
-    /// The table or a folder cannot be read, or a file cannot be deleted.
-    pub(crate) fn remove_unused_files(&self) -> Result<(), StorageError> {
-        for found in self.files.folders().map_err(|error| failed("listing state files", error))? {
-            let row = applied_row::load(&self.table.read()?, found.group);
-            // A group without a commit applies its log again, if it still has one.
-            if matches!(row, Ok(AppliedRow::Applied { placement, index, .. })
-                if folder(found.group, placement.side) != found || index.get() == 0)
-            {
-                while self.remove_some(found, &FileEnds::new())? {}
-            }
-        }
-        Ok(())
-    }
-
-    fn listed(&self, folder: Folder) -> Result<BTreeMap<u64, u64>, StorageError> {
+    pub(super) fn listed(&self, folder: Folder) -> Result<BTreeMap<u64, u64>, StorageError> {
         self.files.list(folder).map_err(|error| failed("listing state files", error))
     }
 }

@@ -54,7 +54,7 @@ fn is_damage_and_keeps_the_files(table: TableId, hidden: &[u8]) {
 
     disk.write(WriteSize::default(), &mut |write| write.delete(table, hidden)).unwrap();
     let store = start();
-    store.remove_unused_files().unwrap();
+    store.remove_unused_files(|_| Some(LogIndex::ZERO)).unwrap();
     assert!(store.open(GROUP).is_err_and(|error| error.is_damage()));
     assert_eq!(store.file_bytes(), bytes);
 

@@ -72,6 +72,10 @@ impl UnmaskedFiles {
         self.lock().entry(group).or_default().insert(block.file, next);
     }
 
+    pub fn contains(&self, group: GroupId, file: u64) -> bool {
+        self.progress(group, file).is_some()
+    }
+
     fn progress(&self, group: GroupId, file: u64) -> Option<Progress> {
         self.lock().get(&group)?.get(&file).copied()
     }
@@ -118,14 +122,17 @@ impl UnmaskedFiles {
 }
 
 impl<T: TableStore> TableStateStore<T> {
-    /// Notes a file of a state that is opened, unless its first checksum is known to be masked.
-    pub(super) fn note_if_unmasked(&self, folder: Folder, file: u64, end: FileEnd) {
-        let is_plain = |first: Vec<u8>| FileEnd::empty(file).after(&first).is_some();
-        if end.stored >= BLOCK_BYTES
-            && read(&*self.files, folder, file, 0..BLOCK_BYTES).map_or(true, is_plain)
-        {
+    /// Notes a file of a state that is opened, unless its first checksum is known to be masked. Returns whether that is plain.
+    pub(super) fn note_if_unmasked(&self, folder: Folder, file: u64, end: FileEnd) -> bool {
+        if end.stored < BLOCK_BYTES {
+            return false;
+        }
+        let first = read(&*self.files, folder, file, 0..BLOCK_BYTES).ok();
+        let is_plain = first.map(|first| FileEnd::empty(file).after(&first).is_some());
+        if is_plain != Some(false) {
             self.groups.unmasked.add(folder.group, file);
         }
+        is_plain == Some(true)
     }
 
     /// Masks some blocks of one file. Returns false if there is nothing to do yet. Not to be called during a flush.

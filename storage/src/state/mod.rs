@@ -4,9 +4,12 @@ mod applied_row;
 mod buffered_state;
 mod digest;
 pub(crate) mod files;
+mod found_files;
 #[cfg(test)]
 mod hidden_row_tests;
 mod masking;
+#[cfg(test)]
+mod old_files;
 mod open_groups;
 mod parts;
 mod received_files;

@@ -44,6 +44,10 @@ struct Groups {
     unreported: BTreeMap<GroupId, StorageError>,
     /// The same for each of a group's files.
     unreported_files: BTreeMap<GroupId, BTreeMap<u64, StorageError>>,
+    /// Files that may be another group's.
+    unknown_files: BTreeSet<(GroupId, u64)>,
+    /// Those whose log did not continue their state at the start. One outlasts [`OpenGroups::close`].
+    with_kept_files: BTreeSet<GroupId>,
     /// All but the default. One outlasts [`OpenGroups::close`], until its rows are deleted.
     placements: BTreeMap<GroupId, Placement>,
 }
@@ -70,6 +74,7 @@ impl OpenGroups {
         groups.damaged.remove(&group);
         groups.unreported.remove(&group);
         groups.unreported_files.remove(&group);
+        groups.unknown_files.retain(|(of, _)| *of != group);
         self.unmasked.remove(group, |_| true);
     }
 
@@ -83,6 +88,25 @@ impl OpenGroups {
 
     pub fn note_damaged_file(&self, group: GroupId, file: u64, damage: StorageError) {
         self.lock().unreported_files.entry(group).or_default().insert(file, damage);
+    }
+
+    pub fn note_unknown(&self, group: GroupId, file: u64, is_unknown: bool) {
+        let files = &mut self.lock().unknown_files;
+        let _ = if is_unknown { files.insert((group, file)) } else { files.remove(&(group, file)) };
+    }
+
+    pub fn is_unknown(&self, group: GroupId, file: u64) -> bool {
+        self.lock().unknown_files.contains(&(group, file))
+    }
+
+    /// Until a state is replaced or deleted, its rows may be an older copy that does not know all of its files.
+    pub fn keep_files(&self, group: GroupId, keeps: bool) {
+        let groups = &mut self.lock().with_kept_files;
+        let _ = if keeps { groups.insert(group) } else { groups.remove(&group) };
+    }
+
+    pub fn keeps_files(&self, group: GroupId) -> bool {
+        self.lock().with_kept_files.contains(&group)
     }
 
     pub fn take_damage(&self) -> Vec<(GroupId, StorageError)> {
@@ -110,7 +134,7 @@ impl OpenGroups {
     pub fn with_leftovers(&self) -> BTreeSet<GroupId> {
         let groups = self.lock();
         let with = groups.placements.iter().filter(|(_, placement)| placement.has_leftovers);
-        with.map(|(group, _)| *group).collect()
+        with.map(|(group, _)| *group).filter(|it| !groups.with_kept_files.contains(it)).collect()
     }
 
     /// See [`OpenGroup::durable`]; 0 for a group that is not open.

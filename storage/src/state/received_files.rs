@@ -143,6 +143,18 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         let Some(span) = block.span(end) else { return Ok(false) };
         let own = read(&*self.files, own_folder, block.file, span.clone())?;
         let Some(bytes) = block.mended(group, end, &own, peer) else { return Ok(false) };
+        if self.groups.unmasked.contains(group, block.file)
+            && let Some(crc) = bytes.first_chunk::<4>()
+            && self.follows_other_file(own_folder, block, end, crc)?
+        {
+            // A repair that ends halfway would leave the other file's first blocks in service.
+            self.set_aside(own_folder, block.file)?;
+            let (file, last) = (block.file, (end.stored - 1) / files::BLOCK_BYTES);
+            let missing = StorageError::BadBlock { group, file, block: last };
+            self.groups.note_damaged_file(group, file, missing);
+        } else if block.number == 0 || own.first_chunk::<4>() == bytes.first_chunk() {
+            self.groups.note_unknown(group, block.file, false);
+        }
         let pieces = vec![bytes.into()];
         let write = FileWrite { folder: own_folder, file: block.file, offset: span.start, pieces };
         let is_plain = self.groups.unmasked.keeps_plain(group, block);
@@ -164,12 +176,15 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         let mut longer = self.ends_on(group, side).unwrap_or_default();
         let found = self.files.list(own).unwrap_or_default();
         longer.retain(|file, end| found.get(file) >= Some(&end.stored));
+        longer.retain(|file, _| !self.groups.is_unknown(group, *file));
         longer.retain(|file, end| received.get(file).is_none_or(|had| had.stored < end.stored));
         if !longer.is_empty() {
             received.retain(|file, _| !longer.contains_key(file));
-            // On a file system without second names they are sent from their starts.
-            if self.files.link(own, other, &Vec::from_iter(longer.keys().copied())).is_ok() {
-                received.append(&mut longer);
+            match self.files.link(own, other, &Vec::from_iter(longer.keys().copied())) {
+                Ok(()) => received.append(&mut longer),
+                Err(error) => {
+                    tracing::warn!(%group, %error, "without hard links, a snapshot sends whole files")
+                }
             }
             self.receiving().insert(group, received);
         }

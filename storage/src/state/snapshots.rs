@@ -171,6 +171,7 @@ impl<T: TableStore> StateSnapshots for TableStateStore<T> {
             applied_row::store(write, group, &row, has_digests)
         })?;
         self.groups.set_placement(group, placement);
+        self.groups.keep_files(group, false);
         self.receiving().remove(&group);
         Ok(())
     }

@@ -213,6 +213,7 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
     fn remove(&self, group: GroupId) -> Result<bool, StorageError> {
         let applied_key = group.get().to_be_bytes();
         self.groups.close(group);
+        self.groups.keep_files(group, false);
         let resetting = AppliedRow::Resetting.encode(group);
         if self.table.read()?.get(APPLIED, &applied_key)? != Some(&resetting[..]) {
             let mut size = WriteSize::default();

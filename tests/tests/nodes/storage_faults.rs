@@ -130,7 +130,15 @@ fn ledgers() -> Machines {
     std::sync::Arc::new(|_, _| Box::new(Ledger::default()))
 }
 
-/// Flips a bit in the middle of the last record of a stopped node's journal that holds `needle`.
+/// Where the block of a journal's record begins that holds `needle`. Damage there may have hit a vote.
+fn block_with(record: &[u8], needle: &[u8]) -> Option<usize> {
+    let at = record.windows(needle.len()).position(|window| window == needle)?;
+    let number =
+        |at: usize| u32::from_le_bytes(*record[at..].first_chunk().expect("a record")) as usize;
+    (0..number(16)).map(|block| number(24 + 20 * block + 8)).rfind(|start| *start < at)
+}
+
+/// Flips a bit in the last block of a stopped node's journal that holds `needle`.
 fn damage_journal(dir: &Path, needle: &[u8]) {
     let storage = Storage::open(dir, &StorageOptions::default(), "test", NodeId::new(3))
         .expect("the node has let go of it");
@@ -139,8 +147,7 @@ fn damage_journal(dir: &Path, needle: &[u8]) {
     let read = table.read().expect("a reader is free");
     let all = std::ops::Bound::Unbounded;
     read.scan(JOURNAL, all, all, true, &mut |key, value| {
-        let at = value.windows(needle.len()).position(|window| window == needle);
-        found = at.map(|at| (key.to_vec(), value.to_vec(), at));
+        found = block_with(value, needle).map(|at| (key.to_vec(), value.to_vec(), at));
         found.is_none()
     })
     .expect("the journal can be read");
@@ -255,11 +262,8 @@ impl Damage {
     fn does(self, disks: &MemoryDisks, needle: &[u8]) {
         let is_groups = |key: &[u8]| key.starts_with(&GROUP.get().to_be_bytes());
         let last = |key: &[u8], value: &[u8]| is_groups(key).then_some(value.len() - 1);
-        let is_needle = |window: &[u8]| window == needle;
         match self {
-            Self::Journal => flip(&disks.log, JOURNAL, |_, value| {
-                value.windows(needle.len()).position(is_needle)
-            }),
+            Self::Journal => flip(&disks.log, JOURNAL, |_, value| block_with(value, needle)),
             Self::Applied => flip(&disks.state, APPLIED, last),
             Self::State => flip(&disks.state, STATE, last),
         }

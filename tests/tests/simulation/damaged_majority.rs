@@ -464,3 +464,17 @@ fn a_recovery_does_not_hide_the_damage_of_its_survivor() {
         assert!(api.damage(group).is_some());
     });
 }
+
+#[test]
+fn a_node_may_leave_only_while_each_group_has_another_sound_copy() {
+    with_group(async |cluster, group| {
+        let parts = cluster.node(1).parts.clone();
+        for (damaged, may_leave) in [(2, true), (3, false)] {
+            // This keeps the damage there.
+            cluster.node(damaged).parts.store_damage().set_accepted(true);
+            overwrite_row(cluster, group, &[damaged]);
+            let verified = other_copies::verify_before_leaving(&parts).await;
+            assert_eq!(verified.is_ok(), may_leave, "{verified:?}");
+        }
+    });
+}

@@ -5,6 +5,7 @@
 mod callers;
 mod cluster_version;
 mod core_seeds;
+mod damaged_entries;
 mod damaged_majority;
 mod divergent_tails;
 mod fuzz_corpus;

@@ -145,6 +145,12 @@ async fn position(parts: &NodeParts, cell: &GroupCell, asks_machine: bool) -> Ou
         if let Ok(Ok(Ok(end))) = timeout(MACHINE_MAX, read).await {
             (position.last_term, position.last) = end;
         }
+        // Beside a damaged log, only the state shows what a recovery would lose.
+        let (state, group) = (parts.state.clone(), status.group);
+        let applied = blocking(parts, move || state.copies().applied_index(group));
+        if let Ok(Ok(Ok(applied))) = timeout(MACHINE_MAX, applied).await {
+            position.commit = position.commit.max(applied.get());
+        }
     }
     if let Some(addrs) = cell.addrs().filter(|_| asks_machine) {
         let asked =

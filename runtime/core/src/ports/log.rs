@@ -168,4 +168,10 @@ pub trait LogReader: Send + Sync {
         range: Range<LogIndex>,
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError>;
+
+    /// The last entry whose data is known to be damaged, if the rest of its record is sound. Nothing is forgotten then, and the log is
+    /// sound again once that entry is compacted. Does not read the disk.
+    fn last_bad_entry(&self, _group: GroupId) -> Option<LogIndex> {
+        None
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! a faulted replica, a failed read, a day ─→ check ─┬─ the log, or fatal ─→ the store fails ─────────────→ restart
-//!                                                   └─ otherwise, once the cluster can spare it ─→ mark ─→ restart
+//!                                                   └─ otherwise, once other copies are sound ───→ mark ─→ restart
 //! ```
 //!
 //! A new replica in a damaged tree does not mend the tree, so each fault of a replica leads to a check.
@@ -17,7 +17,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use polyraft_actors::control::survey::survey;
-use polyraft_actors::control::version_raise;
+use polyraft_actors::control::{other_copies, version_raise};
 use polyraft_actors::messages::store_kind::StoreKind;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
@@ -52,6 +52,8 @@ const RECHECKS: [Duration; 4] = [
 ];
 /// Before a failed step is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// The least time between two verifications of other copies.
+const VERIFY_PAUSE: Duration = Duration::from_secs(10);
 /// A damaged node surveys in one of this many rounds, at random, so that two rarely leave together.
 const SURVEY_ROUNDS: u32 = 3;
 /// A damaged node that can serve leaves only after its links have not changed for this long. During a rolling restart, a survey between
@@ -100,6 +102,7 @@ impl StoreWatch {
             links: (Vec::new(), Instant::now()),
             cut_offs: 0,
             pause_ends: Instant::now(),
+            verify_due: Instant::now(),
         };
         let thread = Builder::new().name("polyraft-stores".to_owned()).spawn(|| watcher.run())?;
         Ok(Self { stop, thread, stale })
@@ -133,6 +136,8 @@ struct Watcher {
     /// Checks in a row that were cut off.
     cut_offs: u32,
     pause_ends: Instant,
+    /// The earliest time to verify other copies.
+    verify_due: Instant,
 }
 
 impl Watcher {
@@ -279,17 +284,44 @@ impl Watcher {
         self.links.1.elapsed() >= STEADY_LINKS
     }
 
-    fn leave_if_spared(&self) {
-        let Watched { parts, dir, .. } = &self.watched;
+    fn leave_if_spared(&mut self) {
+        let parts = self.watched.parts.clone();
         let Some(flaw) = parts.store_damage().flaw() else { return };
-        let is_due = rand::random_ratio(1, SURVEY_ROUNDS) && damage::obstacle(dir).is_none();
-        if !is_due || !self.is_spared() {
+        let may_leave =
+            |this: &Self| damage::obstacle(&this.watched.dir).is_none() && this.is_spared();
+        let is_due = Instant::now() >= self.verify_due && rand::random_ratio(1, SURVEY_ROUNDS);
+        if !(is_due && may_leave(self) && self.verify_other_copies()) {
+            return;
+        }
+        // That may have taken hours.
+        if !(self.are_links_steady() && may_leave(self)) {
             return;
         }
         // It leaves first and then asks again. Of two nodes that do so at once, at least one sees that the other has
         // left, and restarts with its data.
         parts.storage_failed(flaw.clone());
         self.mark_if_spared(&flaw);
+    }
+
+    /// Whether each group here has a sound copy elsewhere. This node may have the only sound one of a block.
+    fn verify_other_copies(&mut self) -> bool {
+        let began = Instant::now();
+        let verified = block_on(async {
+            let interrupted = async {
+                while self.runs_after(Duration::ZERO) && self.are_stores_in_use() {
+                    tokio::time::sleep(ROUND / 10).await;
+                }
+            };
+            tokio::select! {
+                verified = other_copies::verify_before_leaving(&self.watched.parts) => Some(verified),
+                () = interrupted => None,
+            }
+        });
+        self.verify_due = Instant::now() + VERIFY_PAUSE.max(began.elapsed() * PAUSE_FACTOR);
+        if let Some(Some(Err(why))) = &verified {
+            tracing::error!(%why, "the damaged data directory stays in use: a group has no other sound copy");
+        }
+        matches!(verified, Some(Some(Ok(()))))
     }
 
     /// Has the next start set the directory aside. The store must have failed already.
@@ -304,13 +336,7 @@ impl Watcher {
     /// Whether every group that votes here has a live majority elsewhere, and can send a snapshot.
     fn is_spared(&self) -> bool {
         let parts = &self.watched.parts;
-        let health = match tokio::runtime::Builder::new_current_thread().enable_time().build() {
-            Ok(runtime) => runtime.block_on(survey(parts)),
-            Err(error) => {
-                tracing::warn!(%error, "the cluster is not surveyed");
-                return false;
-            }
-        };
+        let Some(health) = block_on(survey(parts)) else { return false };
         health.registry.is_some()
             && health.groups.iter().all(|(id, group)| {
                 // A damaged tree may keep a replaced replica from being deleted. That one gives its group nothing.
@@ -349,6 +375,12 @@ impl Watcher {
             tracing::warn!(%error, "the next start checks the whole state");
         }
     }
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> Option<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    let runtime = runtime.inspect_err(|error| tracing::warn!(%error, "the cluster is not asked"));
+    Some(runtime.ok()?.block_on(work))
 }
 
 /// The least pause after this many checks in a row were cut off. Each may have let the file grow, so it rises steeply.

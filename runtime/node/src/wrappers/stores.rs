@@ -167,6 +167,10 @@ impl LogReader for Hooked<Arc<dyn LogReader>> {
         self.hooks.before(Step::Read, &|| group)?;
         self.inner.entries(group, range, bytes_max)
     }
+
+    fn last_bad_entry(&self, group: GroupId) -> Option<LogIndex> {
+        self.inner.last_bad_entry(group)
+    }
 }
 
 impl StateStore for Hooked<Arc<dyn StateStore>> {
