@@ -22,6 +22,8 @@ from supervised import replicas, within
 FAILURES = ("silent", "spread", "backup", "loop", "operator", "left", "untested")
 OUTCOMES = (*FAILURES, "crash", "node", "healed", "harmless")
 ENDS_ALLOWED = 1
+# From a node's start to its first scrub.
+FIRST_SCRUB_S = 300
 # After this many ends, a trial no longer waits for the node.
 ENDS_MAX = 4
 # A little above the nodes' own.
@@ -199,6 +201,9 @@ class Trial:
             return not unserved and not left
 
         within(self.cluster.timeout_s, lambda: has_recovered() or self._is_hopeless(), poll_s=0.5)
+        if left and not unserved and not self._is_hopeless():
+            # No read needs the damaged place, so only the first scrub meets it.
+            within(FIRST_SCRUB_S + self.cluster.timeout_s, has_recovered, poll_s=5)
         self._note("operator", unserved)
         self._note("left", left)
 

@@ -24,7 +24,7 @@ pub(super) struct LogScrub {
 }
 
 impl LogScrub {
-    /// Reads on, or begins a pass. After an error the pass goes on with the next group.
+    /// Reads on, or begins a pass. After an error the pass goes on behind the bad entry, or else with the next group.
     pub fn step(&mut self, store: &dyn LogStore) -> Result<(), StorageError> {
         if self.left.is_empty() {
             self.left = store.groups().into_iter().map(|(group, _)| (group, None)).collect();
@@ -40,12 +40,17 @@ impl LogScrub {
         if start >= unread.end {
             return Ok(());
         }
-        let entries = store.reader().entries(group, start..unread.end, STEP_BYTES)?;
-        let rest = entries.last().map(|entry| entry.index.next()..unread.end);
+        let reader = store.reader();
+        let entries = reader.entries(group, start..unread.end, STEP_BYTES);
+        let last = match &entries {
+            Ok(entries) => entries.last().map(|entry| entry.index),
+            Err(_) => reader.last_bad_entry(group).filter(|bad| *bad >= start),
+        };
+        let rest = last.map(|last| last.next()..unread.end);
         if rest.as_ref().is_some_and(|rest| !rest.is_empty()) {
             self.left.push((group, rest));
         }
-        Ok(())
+        entries.map(drop)
     }
 
     /// Until the next step.

@@ -98,7 +98,7 @@ impl Handler<GroupRefused> for FaultCollector {
 
     fn handle(&mut self, refused: GroupRefused, _: &mut Self::Context) {
         let GroupRefused { group, error } = refused;
-        if !(error.is_damage() && restarts_without_bad_entries(&self.parts, group)) {
+        if !(error.is_damage() && outlives_bad_entries(&self.parts, group)) {
             self.parts.quarantine(group, with_causes(&error), error.is_damage());
         }
     }
@@ -109,22 +109,25 @@ impl Handler<GroupFailed> for FaultCollector {
 
     fn handle(&mut self, GroupFailed { group, error }: GroupFailed, _: &mut Self::Context) {
         let reason = format!("the log cannot be read: {}", with_causes(&error));
-        if !(error.is_damage() && restarts_without_bad_entries(&self.parts, group)) {
+        if !(error.is_damage() && outlives_bad_entries(&self.parts, group)) {
             self.parts.quarantine(group, reason, error.is_damage());
         }
     }
 }
 
-/// Ends a group's actors if its state has all damaged entries of its log: their next incarnation compacts those.
-fn restarts_without_bad_entries(parts: &NodeParts, group: GroupId) -> bool {
+/// Whether the group stays in service, because its state has all damaged entries of its log. If that is durable, its actors are
+/// ended: their next incarnation compacts those entries. If not, the next read that meets them comes here again.
+fn outlives_bad_entries(parts: &NodeParts, group: GroupId) -> bool {
     let bad = parts.actors().and_then(|actors| actors.reader.last_bad_entry(group));
-    let addrs = parts.directory.group(group).and_then(|cell| cell.addrs());
-    let Some((_, addrs)) = bad.zip(addrs).filter(|(bad, addrs)| *bad <= addrs.desk.durable())
+    let Some((bad, addrs)) = bad.zip(parts.directory.group(group).and_then(|cell| cell.addrs()))
     else {
         return false;
     };
-    deliver_fact(&addrs.group, Kill { mode: KillMode::Stop });
-    true
+    let is_applied = bad <= addrs.desk.progress.applied();
+    if is_applied && addrs.desk.request_durable(bad) {
+        deliver_fact(&addrs.group, Kill { mode: KillMode::Stop });
+    }
+    is_applied
 }
 
 impl Handler<ReplicaStale> for FaultCollector {

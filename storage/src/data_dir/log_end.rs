@@ -52,7 +52,7 @@ impl LogEnd {
 
         let (sequence, synced) = (Arc::new(AtomicU64::new(sequence)), file.try_clone()?);
         let start_syncer = || spawn_paced("log-end-sync", SYNC_PAUSE, move || synced.sync_data());
-        let syncer = pairing::is_paired(dir)?.then(start_syncer).transpose()?;
+        let syncer = pairing::is_apart(dir)?.then(start_syncer).transpose()?;
         let newest = Arc::clone(&sequence);
         let writer = spawn_paced("log-end-write", WRITE_PAUSE, move || {
             write(&file, newest.load(Ordering::Acquire)).map(|()| syncer.iter().for_each(wake))
@@ -127,12 +127,14 @@ mod tests {
     use std::os::unix::fs::symlink;
     use std::time::Instant;
 
+    use polyraft_core::cluster::peer_data::{DataMark, PeerRegister};
     use polyraft_core::entry::HardState;
     use polyraft_core::ids::{GroupId, NodeId, ReplicaId, Term};
     use polyraft_core::ports::{GroupAppend, GroupIdentity, LogStore};
     use tempfile::TempDir;
 
     use super::*;
+    use crate::data_dir::peer_register::FilePeerRegister;
     use crate::stored_node::StoredNode;
     use crate::table::lmdb::LmdbTable;
     use crate::{LogTable, Storage, StorageOptions};
@@ -214,6 +216,39 @@ mod tests {
                 assert_eq!(start(node, log).unwrap().journal.groups().len(), groups);
             }
         }
+    }
+
+    #[test]
+    fn the_earlier_log_is_refused_once_another_was_accepted_in_a_plain_folder() {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let [node, early, late] = dirs.each_ref().map(TempDir::path);
+        let (log, options) = (node.join("log"), StorageOptions::tiny());
+        let open = || Storage::open(node, &options, "blue", NodeId::new(1));
+        let mut storage = open().unwrap();
+        copy(&log, early);
+        commit(node, &mut storage.journal, 1);
+        drop(storage);
+        copy(&log, late);
+        copy(early, &log);
+        File::create(node.join("accept-log")).unwrap();
+        drop(open().unwrap());
+        fs::remove_dir_all(&log).and_then(|()| fs::create_dir(&log)).unwrap();
+        copy(late, &log);
+        assert!(open().unwrap_err().to_string().contains("is not the log"));
+    }
+
+    #[test]
+    fn a_node_with_peers_accepts_no_older_log() {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let [node, disk, early] = dirs.each_ref().map(TempDir::path);
+        let mut storage = start(node, disk).unwrap();
+        copy(disk, early);
+        commit(node, &mut storage.journal, 1);
+        drop(storage);
+        let mark = DataMark { data: 2, incarnation: 1, boot: 1 };
+        FilePeerRegister::new(node).admit(NodeId::new(2), &mark.into()).unwrap();
+        File::create(node.join("accept-log")).unwrap();
+        assert!(start(node, early).unwrap_err().contains("lacks the last 1 "));
     }
 
     #[test]

@@ -34,8 +34,19 @@ pub(crate) fn mismatch(dir: &Path) -> Option<IdentityError> {
         .then(|| IdentityError::OtherLog { path: dir.join("log") })
 }
 
+/// Whether an operator has asked for that, and no peer relies on what the true log has promised.
 pub(crate) fn is_any_log_accepted(dir: &Path) -> bool {
-    dir.join(ACCEPT_FILE).exists()
+    if !dir.join(ACCEPT_FILE).is_file() {
+        return false;
+    }
+    let has_peers = fs::read_dir(dir.join("peers")).is_ok_and(|mut peers| peers.next().is_some());
+    if has_peers {
+        tracing::error!(
+            file = ACCEPT_FILE,
+            "the file is ignored: this node has peers, and must not vote with another log"
+        );
+    }
+    !has_peers
 }
 
 /// Deletes the operator's file, once the state is tied to the present log.
@@ -48,12 +59,7 @@ pub(crate) fn end_acceptance(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Whether the log is apart from the state, or has ever been.
-pub(super) fn is_paired(dir: &Path) -> io::Result<bool> {
-    Ok(!numbers(dir, STATE)?.contains(&0))
-}
-
-/// Gives both stores a new number, if the log is apart or has ever been. The caller has both open.
+/// Gives both stores a new number, if the log is apart or was accepted, or has ever been. The caller has both open.
 ///
 /// # Errors
 /// The disk's error. The pair still fits.
@@ -61,7 +67,7 @@ pub fn renew(dir: &Path) -> io::Result<()> {
     let shown = numbers(dir, LOG)?;
     let accepted = numbers(dir, STATE)?;
     let old = shown.intersection(&accepted).chain(&shown).copied().next().unwrap_or(0);
-    if old == 0 && accepted.contains(&0) && !is_apart(dir)? {
+    if old == 0 && accepted.contains(&0) && !is_apart(dir)? && !dir.join(ACCEPT_FILE).exists() {
         return Ok(());
     }
     for file in LOG.into_iter().chain(STATE) {
@@ -95,7 +101,7 @@ fn numbers(dir: &Path, files: [&str; 2]) -> io::Result<BTreeSet<u64>> {
 }
 
 /// A link, another file system, or a bind mount.
-fn is_apart(dir: &Path) -> io::Result<bool> {
+pub(super) fn is_apart(dir: &Path) -> io::Result<bool> {
     let log = dir.join("log");
     let is_mount = platform::is_known_mount(&log);
     Ok(is_mount || log.is_symlink() || log.metadata()?.dev() != dir.metadata()?.dev())

@@ -83,11 +83,11 @@ fn two_nodes_with_damaged_entries_bring_a_third_up_to_date() {
 }
 
 #[test]
-fn the_scrub_compacts_a_sole_replicas_damaged_entry() {
+fn the_scrub_compacts_a_sole_replicas_damaged_entries() {
     simulate(async {
         let mut cluster = start(1).await;
         write(&cluster).await;
-        flip(cluster.node(1), NUMBERS[1], true);
+        NUMBERS[..2].iter().for_each(|number| flip(cluster.node(1), *number, true));
         let status = || cluster.node(1).status(GROUP).expect("it is stored");
         let damaged = status().last.prev();
         wait_until("the scrub", DEADLINE, || status().compacted == damaged).await;
