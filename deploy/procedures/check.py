@@ -49,6 +49,9 @@ ELSEWHERE = {
 PROSE = {
     "Backups, restores and imports",
     "After a restore",
+    "A damaged single replica",
+    "A dead node and a damaged replica",
+    "A wrong log",
     "Copies of data directories",
     "What is checked",
     "Values and variables",
