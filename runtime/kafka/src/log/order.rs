@@ -28,8 +28,6 @@ const GIVEN_UP_AFTER: Duration = Duration::from_secs(120);
 const CLOSED_MAX: Duration = Duration::from_secs(1);
 /// Partitions that are kept before the idle ones are forgotten.
 const KEPT_MIN: usize = 1_024;
-/// A connection with more closed partitions ends. Any name may be refused as unknown, so nothing else bounds them.
-const CLOSED_PARTITIONS_MAX: usize = 4_000;
 
 /// The partitions that one connection writes to.
 #[derive(Default)]
@@ -97,8 +95,6 @@ impl ProduceOrder {
         if self.partitions.len() >= KEPT_MIN.max(2 * self.kept) {
             self.partitions.retain(|_, partition| !lock(partition).is_clear(sent_after, None));
             self.kept = self.partitions.len();
-            let closed = self.partitions.values().filter(|it| lock(it).closed.is_some());
-            self.must_end |= closed.count() > CLOSED_PARTITIONS_MAX;
         }
         let shared = self.partitions.entry((topic, index)).or_default().clone();
         let mut partition = lock(&shared);
@@ -150,7 +146,9 @@ impl OpenBatch {
         ];
         if retried.contains(&code) {
             let (mut partition, now) = (lock(&self.partition), Instant::now());
-            let own = (self.number, self.fingerprint);
+            // Any name may be unknown, and those must not be kept for long.
+            let is_kept = code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+            let own = (self.number, self.fingerprint.filter(|_| is_kept));
             let closed = Closed { since: now, answered: now, is_final: false, oldest: own };
             let closed = partition.closed.get_or_insert(closed);
             closed.is_final |= code == ErrorCode::REQUEST_TIMED_OUT;
@@ -228,23 +226,8 @@ mod tests {
 
     #[test]
     fn a_topic_that_has_become_known_takes_nothing_behind_its_refused_batch() {
-        let mut order = ProduceOrder::default();
-        order.begin((TOPIC, 0), Some(1), paused()).refuse(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        for (fingerprint, is_admitted) in [(2, false), (1, true)] {
-            let batch = order.begin((TOPIC, 0), Some(fingerprint), paused());
-            assert_eq!(order.admits(&batch), is_admitted);
-        }
-    }
-
-    #[test]
-    fn a_connection_ends_before_it_keeps_many_unknown_partitions() {
-        let mut order = ProduceOrder::default();
-        let ended_at = (0..3 * CLOSED_PARTITIONS_MAX).find(|index| {
-            let batch = order.begin((TOPIC, *index as i32), Some(1), paused());
-            batch.refuse(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-            order.must_end()
-        });
-        assert!(ended_at > Some(CLOSED_PARTITIONS_MAX), "{ended_at:?}");
+        let (mut order, before) = after_refusal(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        assert!(!is_appended(&mut order, before) && is_appended(&mut order, paused()));
     }
 
     #[test]
