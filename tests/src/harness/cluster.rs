@@ -508,7 +508,17 @@ pub async fn transfer_leadership(replicas: &[GroupHandle]) -> NodeId {
     let sent = replicas[leader as usize - 1].transfer_leader(successor);
     assert!(sent, "an idle mailbox has room");
     let moved = || replicas.iter().all(|replica| replica.status().leader == Some(successor));
-    wait_until(DEADLINE, "the successor leads", moved).await;
+    // A transfer lapses after an election timeout, as on a busy machine, and another node may win instead.
+    let began = Instant::now();
+    let mut asked = began;
+    while !moved() {
+        assert!(began.elapsed() < DEADLINE, "not within {DEADLINE:?}: the successor leads");
+        if asked.elapsed() >= 2 * Shape::ELECTION_TIMEOUT {
+            replicas.iter().for_each(|replica| _ = replica.transfer_leader(successor));
+            asked = Instant::now();
+        }
+        tokio::time::sleep(POLL).await;
+    }
     successor
 }
 

@@ -164,7 +164,15 @@ fn damage_redo_log(dir: &Path, needle: &[u8]) {
     let path = dir.join("log").join("redo");
     let mut bytes = std::fs::read(&path).expect("a node has a redo log");
     let at = bytes.windows(needle.len()).rposition(|window| window == needle);
-    bytes[at.expect("a row holds what was proposed")] ^= 1;
+    // A record of one to three blocks begins with its version, and its first block follows its header.
+    let number = |at: usize| u32::from_le_bytes(*bytes[at..].first_chunk().expect("a frame"));
+    let is_record = |at: &usize| {
+        let blocks = number(at + 16);
+        number(*at) == 1 && (1..=3).contains(&blocks) && number(at + 32) == 24 + 20 * blocks
+    };
+    let start = (0..at.expect("a row holds what was proposed")).rfind(is_record).expect("a record");
+    let block = block_with(&bytes[start..], needle).expect("it was just found");
+    bytes[start + block] ^= 1;
     std::fs::write(&path, bytes).expect("room");
 }
 

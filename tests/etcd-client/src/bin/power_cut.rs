@@ -156,7 +156,7 @@ impl Rig {
         load.start(options.clients, self.cluster.endpoints());
         for _ in 0..options.verify_every.min(options.cycles - counts.cycles) {
             load.wait_for_progress().await?;
-            self.cut(options.whole).await?;
+            self.cut(options).await?;
             load.wait_for_progress().await?;
             counts.cycles += 1;
         }
@@ -168,9 +168,9 @@ impl Rig {
     }
 
     /// Cuts under the running processes: whatever they still acknowledge, they must hold.
-    async fn cut(&mut self, whole: bool) -> Result<(), Box<dyn Error>> {
+    async fn cut(&mut self, options: &Options) -> Result<(), Box<dyn Error>> {
         let one = self.dice.roll(3) as usize;
-        let victims: Vec<_> = (0..3).filter(|at| whole || *at == one).collect();
+        let victims: Vec<_> = (0..3).filter(|at| options.whole || *at == one).collect();
         for at in &victims {
             self.disks[*at].cut()?;
         }
@@ -179,6 +179,10 @@ impl Rig {
         }
         for at in &victims {
             self.disks[*at].restore()?;
+            if options.control.is_some() {
+                // The node would notice its loss and not start. The control is to show that the verification notices it.
+                let _ = std::fs::remove_file(self.cluster.data_dir(*at).join("state/log-end"));
+            }
             self.cluster.start(*at)?;
         }
         for at in &victims {
