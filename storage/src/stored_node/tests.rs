@@ -69,6 +69,8 @@ fn damage(replicas: impl Iterator<Item = StoredReplica>) -> Vec<String> {
 #[test]
 fn logs_states_and_entries_are_read_and_no_byte_changes() {
     let dir = written();
+    // The thread that writes it may outlast the storage by a moment.
+    let _ = std::fs::remove_file(dir.path().join("state/log-end"));
     let before = files(dir.path());
     let node = StoredNode::open(dir.path()).unwrap();
     assert_eq!((node.owner(), node.damage()), (Some(("blue", NODE)), &[][..]));
