@@ -10,6 +10,7 @@
 //! restart and absent in between. The lock is held for a copy, never while waiting.
 
 mod bad_blocks;
+pub(crate) mod bad_entries;
 pub mod bypass;
 pub mod callers;
 pub mod creation;
@@ -44,6 +45,7 @@ use crate::apply::machine_lease::MachineLease;
 use crate::apply::progress::ApplyProgress;
 use crate::apply::scheduler::{ApplyScheduler, ApplyStatus};
 use crate::directory::bad_blocks::BadBlocks;
+use crate::directory::bad_entries::BadEntries;
 use crate::directory::bypass::BypassSlot;
 use crate::directory::callers::Callers;
 use crate::directory::events::Events;
@@ -109,6 +111,8 @@ impl GroupAddrs {
     }
 }
 
+type StateCheck = tokio::sync::Mutex<Option<tokio::sync::oneshot::Receiver<Result<(), String>>>>;
+
 /// What concerns all groups of a node together.
 #[derive(Debug, Default)]
 struct News {
@@ -117,6 +121,8 @@ struct News {
     events: Events,
     /// Wakes the block repair.
     bad_block: Notify,
+    /// Wakes the entry repair.
+    bad_entry: Notify,
     /// Every group with known damage, and some whose damage is gone.
     damaged: std::sync::Mutex<BTreeSet<GroupId>>,
 }
@@ -135,6 +141,9 @@ pub struct GroupCell {
     /// The damage that a backup has met, until the next one has been sent to another replica.
     pub(crate) backup_damage: std::sync::Mutex<Option<String>>,
     bad_blocks: std::sync::Mutex<BadBlocks>,
+    bad_entries: std::sync::Mutex<BadEntries>,
+    /// The verdict of a running check of its state, while its log is damaged.
+    pub(crate) state_check: StateCheck,
     witness: std::sync::Mutex<WitnessSlot>,
     has_left: AtomicBool,
     is_retired: AtomicBool,
@@ -186,6 +195,8 @@ impl GroupCell {
             storage: StorageFacts::default(),
             backup_damage: Default::default(),
             bad_blocks: Default::default(),
+            bad_entries: Default::default(),
+            state_check: Default::default(),
             witness: Default::default(),
             has_left: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),

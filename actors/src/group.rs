@@ -553,7 +553,7 @@ impl Handler<Fetched> for Group {
             Err(StorageError::Compacted { .. }) => {}
             Err(error) => {
                 note_damage(StoreKind::Log, &error);
-                // The fault collector takes the group out of service.
+                // The fault collector has the group rebuilt, or takes it out of service.
                 deliver_fact(&self.ports.failed, GroupFailed { group: self.id, error });
             }
         }

@@ -442,7 +442,7 @@ impl Supervisor {
             return;
         }
         if cell.is_out() && !self.resume(group, cell) {
-            if self.parts.has_only_damage(group, cell) {
+            if self.parts.has_only_damage(group, cell) && !cell.is_stopped_by_entries() {
                 let start = || witness::start(self.parts.clone(), group, cell.clone());
                 self.witnesses.entry(group).or_insert_with(start);
             }
@@ -465,10 +465,10 @@ impl Supervisor {
         self.rebuild(group, cell.clone(), pause, actors.clone(), None, ctx);
     }
 
-    /// Takes a faulted replica back into service if its bad block is repaired, or its command is skipped or no longer held.
+    /// Takes a faulted replica back into service if its bad block or entries are repaired, or its command is skipped or no longer held.
     fn resume(&mut self, group: GroupId, cell: &GroupCell) -> bool {
         let is_faulted = cell.with_status(|status| matches!(status.health, Health::Faulted(_)));
-        let is_repaired = is_faulted && cell.take_repaired();
+        let is_repaired = is_faulted && (cell.take_repaired() || cell.take_entries_repaired());
         if is_repaired {
             self.parts.fencing.gate(group).forget_stop();
         }
@@ -505,7 +505,8 @@ impl Supervisor {
             && cell.repair_from().is_some()
             && self.parts.has_only_damage(group, &cell)
             && !self.parts.store_damage().is_accepted();
-        if is_late || cell.is_out() && !is_repair {
+        let is_salvage = jump.is_some() && self.parts.is_out_for_damage(group, &cell);
+        if is_late || cell.is_out() && !is_repair && !is_salvage {
             // The log or an earlier snapshot was faster, or there is no group to serve.
             let _ = done.send(false);
             return;

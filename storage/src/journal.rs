@@ -10,17 +10,19 @@
 //! Promise: a record is the unit of atomicity: truncation, append and compaction of all its groups
 //! become durable together (ST-11). The cost of an append does not depend on the log's length (ST-4).
 //! After a failed commit nothing is acknowledged again (ST-12); `Full` wrote nothing and may be retried.
-//! A damaged byte quarantines its own group, which is never truncated (ST-7), unless it is in the data of one entry.
-//! From cluster version 12 on, a journal that lacks a
-//! record or a meta row does not open: any group may have voted there.
+//! From cluster version 12 on, damage within a row costs only the entries there. Before that it quarantines its own group,
+//! which is never truncated (ST-7). A journal that lacks a record or a meta row does not open: any group may have voted there.
 //! Not here: the record's bytes (`record`), what is where (`index`), reads (`reading`).
 
+pub(crate) mod block;
+mod entry;
 mod gc;
 mod index;
 mod meta;
 mod reading;
-pub(crate) mod record;
+mod record;
 mod record_writer;
+mod spans;
 mod summary;
 mod sweep;
 #[cfg(test)]
@@ -43,10 +45,10 @@ use polyraft_core::ports::{
 use polyraft_core::wire::ORDINAL_MAX;
 
 use crate::data_dir::log_end::LogEnd;
-use crate::field_reader::Malformed;
-use crate::journal::index::{GroupIndex, JournalIndex, LogShape, Place, Span};
-use crate::journal::meta::decode_meta;
-use crate::journal::record::{RawEntry, decode_block, decode_frames, encode_record, entries_at};
+use crate::journal::block::Compaction;
+use crate::journal::index::{GroupIndex, JournalIndex, LogShape};
+use crate::journal::meta::{decode_meta, sound_copies};
+use crate::journal::record::{Header, Version, encode_record, has_both_headers};
 use crate::journal::record_writer::RecordWriter;
 use crate::journal::summary::{SUMMARY_KEY, Summary};
 use crate::redo::log_damage;
@@ -227,13 +229,18 @@ impl<T: TableStore> Journal<T> {
         self.record_bytes
     }
 
+    /// Whether all that must not be forgotten is written twice. Earlier releases cannot read that.
+    fn has_copies(&self) -> bool {
+        self.shared.table.cluster_version() >= WITH_DIGESTS
+    }
+
     /// Runs a write transaction, whose `body` keeps the summary up to date; any failure but `Full` poisons.
     fn write(
         &mut self,
         mut size: WriteSize,
         mut body: impl FnMut(&mut dyn TableWrite, &mut Summary) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        let stores = self.is_summary_stored || self.shared.table.cluster_version() >= WITH_DIGESTS;
+        let stores = self.is_summary_stored || self.has_copies();
         let mut summary = self.summary;
         size.add(SUMMARY_KEY, &summary.encode());
         let result = self.shared.table.write(size, &mut |write| {
@@ -262,7 +269,8 @@ impl<T: TableStore> Journal<T> {
     ) -> Result<CommitStats, StorageError> {
         let sequence = self.next_sequence;
         let mut record = std::mem::take(&mut self.buffer);
-        let blocks = encode_record(&mut record, sequence, plan);
+        let version = if self.has_copies() { Version::Two } else { Version::One };
+        let blocks = encode_record(&mut record, (version, sequence), plan);
         let key = sequence.to_be_bytes();
         let started = Instant::now();
         let table = &self.shared.table;
@@ -285,6 +293,9 @@ impl<T: TableStore> Journal<T> {
         let mut index = self.shared.index_mut();
         index.prefetch(blocks.iter().map(|block| block.group));
         blocks.iter().for_each(|block| index.apply(block, sequence));
+        if version == Version::One {
+            index.last_weak_record = sequence;
+        }
         drop(index);
         self.next_sequence += 1;
         self.records.push_back((sequence, bytes));
@@ -370,7 +381,7 @@ impl<T: TableStore> LogStore for Journal<T> {
         let has_more = gc::collect(self)?;
         // Records were collected before an upgrade, and the next piece may be far off.
         let lacks_summary = !self.is_summary_stored && self.summary.first_sequence > 1;
-        if lacks_summary && shared.table.cluster_version() >= WITH_DIGESTS {
+        if lacks_summary && self.has_copies() {
             self.write(WriteSize::MAKES_ROOM, |_, _| Ok(()))?;
         }
         Ok(has_more)
@@ -445,16 +456,18 @@ fn after_append(append: &GroupAppend, mut shape: LogShape) -> (LogShape, bool) {
     }
     let Some(point) = append.compact else { return (shape, false) };
     let resets = shape.resets_at(point);
-    shape.compact(crate::journal::record::Compaction { point, resets });
+    shape.compact(Compaction { point, resets });
     (shape, resets)
 }
 
-/// A replica is created once: again under the same id, it would forget its vote. It may be removed twice.
+/// A replica is created once: again under the same id, it would forget its vote. It may be removed twice, and a recovery
+/// creates a quarantined one again.
 fn check_create(index: &JournalIndex, group: GroupId, identity: &GroupIdentity) {
     if identity.name.is_empty() {
         return;
     }
-    let existing = index.groups.get(&group).and_then(|group| group.identity.as_ref());
+    let sound = index.groups.get(&group).filter(|group| group.damage.is_none());
+    let existing = sound.and_then(|group| group.identity.as_ref());
     let is_new = existing.is_none_or(|existing| existing.replica != identity.replica);
     assert!(is_new, "group {group}: replica {} was created before", identity.replica);
 }
@@ -492,55 +505,6 @@ pub(crate) fn healthy(index: &JournalIndex, group: GroupId) -> Result<&GroupInde
     }
 }
 
-/// The spans that hold the live part of `range`, cut to it, and the log's shape at the same moment.
-/// Visits the entries of one span as they are stored, until `visit` returns `false`.
-pub(crate) fn visit_span(
-    read: &impl TableRead,
-    group: GroupId,
-    span: &Span,
-    visit: &mut dyn FnMut(Result<RawEntry<'_>, Malformed>) -> bool,
-) -> Result<(), StorageError> {
-    let (start, end) = (span.range.start, span.range.end);
-    match span.place {
-        Place::Journal { sequence, offset, index_at } => {
-            let Some(record) = read.get(JOURNAL, &sequence.to_be_bytes())? else { return Ok(()) };
-            let skipped = start.distance_from(index_at) as usize;
-            let wanted = end.distance_from(start) as usize;
-            let entries = entries_at(record, offset, group, index_at);
-            for entry in entries.skip(skipped).take(wanted) {
-                if !visit(entry) {
-                    break;
-                }
-            }
-            Ok(())
-        }
-        Place::Cold => {
-            let (from, to) = (cold_key(group, start.get()), cold_key(group, end.get()));
-            let (from, to) = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
-            read.scan(COLD, from, to, false, &mut |key, value| visit(cold_entry(group, key, value)))
-        }
-    }
-}
-
-const COLD_VERSION: u8 = 1;
-
-/// A row of the cold table for an entry.
-pub(crate) fn cold_value(raw: RawEntry<'_>) -> Vec<u8> {
-    let mut value = Vec::with_capacity(1 + raw.bytes.len());
-    value.push(COLD_VERSION);
-    value.extend_from_slice(raw.bytes);
-    value
-}
-
-fn cold_entry<'a>(group: GroupId, key: &[u8], value: &'a [u8]) -> Result<RawEntry<'a>, Malformed> {
-    let index = key.get(8..).and_then(|index| index.try_into().ok()).map(u64::from_be_bytes);
-    let index = LogIndex::new(index.ok_or(Malformed("cold row key"))?);
-    match value.split_first() {
-        Some((&COLD_VERSION, entry)) => RawEntry::whole(entry, group, index),
-        _ => Err(Malformed("cold row version")),
-    }
-}
-
 /// Returns whether every row can be read: then they tell what garbage collection deleted.
 fn load_meta(
     read: &impl TableRead,
@@ -565,6 +529,12 @@ fn load_meta(
                     index.garbage.insert(group);
                 }
                 index.groups.insert(group, group_index);
+                if let [copy] = Vec::from_iter(sound_copies(group, value))[..] {
+                    index.single_meta.insert(group);
+                    if copy.len() < value.len() {
+                        tracing::error!(%group, "one copy of a meta row is damaged; check the disk");
+                    }
+                }
             }
             Err(rule) => {
                 index.quarantine(group, format!("meta row: {rule}"));
@@ -606,17 +576,26 @@ fn replay(
 }
 
 fn replay_record(index: &mut JournalIndex, sequence: u64, record: &[u8]) {
-    match decode_frames(record, sequence) {
-        Ok(frames) => {
-            for frame in &frames {
-                match decode_block(record, frame) {
-                    Ok(block) => index.apply(&block, sequence),
-                    Err(rule) => {
-                        index.quarantine(frame.group, format!("record {sequence}: {rule}"));
-                    }
-                }
-            }
+    let header = match Header::of(record, sequence) {
+        Ok(header) => header,
+        Err(rule) => return index.quarantine_all(&format!("record {sequence}: {rule}")),
+    };
+    let is_whole = has_both_headers(record);
+    if !is_whole {
+        tracing::error!(sequence, "one copy of a record's header is damaged; check the disk");
+    }
+    if !is_whole || header.version == Version::One {
+        index.last_weak_record = sequence;
+    }
+    for frame in header.frames {
+        let bad = frame.entries(record).filter_map(|(at, entry)| entry.is_none().then_some(at));
+        let (group, bad) = (frame.group, Vec::from_iter(bad));
+        match frame.block(record) {
+            Ok(block) => index.apply(&block, sequence),
+            Err(rule) => index.quarantine(group, format!("record {sequence}: {rule}")),
         }
-        Err(rule) => index.quarantine_all(&format!("record {sequence}: {rule}")),
+        if !bad.is_empty() {
+            index.note_bad_entries(group, bad);
+        }
     }
 }

@@ -452,6 +452,10 @@ impl<T: TableStore, F: BlockFile> TableStore for Redo<T, F> {
     }
 
     /// A guarded log knows that the cluster has had version 12, even before its owner has said so.
+    fn note_damage(&self) {
+        self.inner.table.note_damage();
+    }
+
     fn cluster_version(&self) -> u32 {
         let reached = if self.inner.writer().is_guarded { WITH_DIGESTS } else { 0 };
         self.inner.table.cluster_version().max(reached)

@@ -404,21 +404,11 @@ fn read_log(log: &dyn LogStore, group: GroupId) -> Result<StoredLog, StorageErro
 /// The bytes of all entries.
 fn verify_log(log: &dyn LogStore, group: GroupId, stored: &StoredLog) -> Result<u64, StorageError> {
     let (reader, mut next, mut bytes) = (log.reader(), stored.compacted.next(), 0);
-    let mut bytes_max = READ_BYTES;
     while next <= stored.last {
-        let at =
-            |what: String| StorageError::Corrupt { group, what: format!("entry {next}: {what}") };
-        // One by one, the damaged entry is found.
-        let end = if bytes_max == 0 { next } else { stored.last };
-        let entries = match reader.entries(group, next..end.next(), bytes_max) {
-            Err(StorageError::Corrupt { .. }) if bytes_max > 0 => {
-                bytes_max = 0;
-                continue;
-            }
-            Err(StorageError::Corrupt { what, .. }) => return Err(at(what)),
-            Ok(entries) if entries.is_empty() => return Err(at("it is missing".into())),
-            entries => entries?,
-        };
+        let entries = reader.entries(group, next..stored.last.next(), READ_BYTES)?;
+        if entries.is_empty() {
+            return Err(StorageError::BadEntry { group, index: next });
+        }
         for entry in entries {
             let what = |error| format!("entry {}: {error}", entry.index);
             batch_of(&entry).map_err(|error| StorageError::Corrupt { group, what: what(error) })?;

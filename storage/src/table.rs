@@ -172,6 +172,9 @@ pub trait TableStore: Clone + Send + Sync + 'static {
     /// From now on its free pages do not count as room: the state has files beside it, which cannot use them.
     fn note_files_beside(&self) {}
 
+    /// A row was found damaged or missing, so the pages around it may be damaged too.
+    fn note_damage(&self) {}
+
     /// Sets `key`, which is greater than every key that `table` ever had, to `value`, durably. The
     /// cheapest change there is.
     ///

@@ -24,6 +24,8 @@ pub(crate) struct ClusterHandle {
     /// Whether the replicas that the node had at its start, or replaces, have voted.
     pub has_arrived: AtomicBool,
     pub lost_data: LostData,
+    /// Since when the node has let connected peers tell the registry of their groups first.
+    pub waits_since: Mutex<Option<tokio::time::Instant>>,
     /// When a command was held last, since the node's start.
     pub held_at_seconds: AtomicU64,
     /// Groups that were bootstrapped here apart from the cluster's.

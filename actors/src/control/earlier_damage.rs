@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::ports::StorageError;
 use tokio::time::sleep;
 
 use crate::control::block_repair::reaches_most_members;
@@ -20,6 +21,7 @@ use crate::control::{own_stores, scrub};
 use crate::directory::GroupCell;
 use crate::messages::store_kind::{StoreKind, count_damage};
 use crate::node::node_parts::NodeParts;
+use crate::supervisor::fault_collector::rebuild_once_durable;
 
 /// Between two rounds, while replicas cannot be read yet.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -100,6 +102,10 @@ async fn read_log(parts: &NodeParts, group: GroupId) -> Outcome<()> {
                 Some(entry) => next = entry.index.next(),
                 None => return Ok(()),
             },
+            Err(StorageError::BadEntry { index, .. }) => {
+                rebuild_once_durable(parts, group, index, false);
+                return Err(Unavailable(format!("its entry {index} is damaged")));
+            }
             Err(error) if error.is_damage() => {
                 let reason = format!("the log cannot be read: {}", with_causes(&error));
                 parts.quarantine(group, reason, true);

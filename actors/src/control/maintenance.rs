@@ -1,4 +1,4 @@
-//! Maintenance: a node's answers to the calls of backups, restores, recoveries, comparisons, scrubs and block repairs.
+//! Maintenance: a node's answers to the calls of backups, restores, recoveries, comparisons, scrubs and repairs.
 //!
 //! ```text
 //! any node ─call═link═→ Reconciler ─answer→ positions, backup, restore, recovery, comparison
@@ -12,6 +12,7 @@ pub mod comparison;
 pub mod positions;
 mod recovery;
 mod restore;
+mod salvage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +33,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use recovery::follow_given_up;
+pub use salvage::verify_state;
 
-use crate::control::{block_repair, registry_client, scrub};
+use crate::control::{block_repair, entry_repair, registry_client, scrub};
 use crate::directory::{GroupAddrs, GroupCell};
 use crate::node::node_parts::NodeParts;
 
@@ -75,7 +77,9 @@ pub async fn call(parts: &Arc<NodeParts>, node: NodeId, call: Kind) -> Outcome<A
 
 pub(super) async fn call_peer(parts: &NodeParts, node: NodeId, call: Kind) -> Outcome<Answer> {
     let needed = match call {
-        Kind::Scrub(_) | Kind::ReadBlock(_) => WITH_DIGESTS,
+        Kind::Scrub(_) | Kind::ReadBlock(_) | Kind::ReadEntry(_) | Kind::CheckState(_) => {
+            WITH_DIGESTS
+        }
         _ => WITH_BACKUPS,
     };
     if lacks_version(parts, node, needed) {
@@ -130,6 +134,8 @@ async fn carry_out(parts: &Arc<NodeParts>, call: Kind) -> Outcome<Answer> {
             Kind::Recover(call) => recovery::recover(parts, call).await?,
             Kind::Scrub(call) => answer.scrubbed = Some(scrub::answer(parts, call).await?),
             Kind::ReadBlock(call) => answer.part = block_repair::answer(parts, call).await?,
+            Kind::ReadEntry(call) => answer.part = entry_repair::answer(parts, call).await?,
+            Kind::CheckState(call) => answer.scrubbed = Some(salvage::check(parts, call).await?),
         }
         Ok(())
     };

@@ -5,6 +5,7 @@ mod block_repair;
 mod caller_check;
 pub mod checked_change;
 mod earlier_damage;
+mod entry_repair;
 pub mod fixed_groups;
 mod holds;
 mod last_copy;

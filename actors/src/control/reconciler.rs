@@ -37,8 +37,8 @@ use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
-    balancing, block_repair, caller_check, earlier_damage, holds, last_copy, leader_calls,
-    readiness, registry_client, repair, scrub, step_aside, survey, version_raise,
+    balancing, block_repair, caller_check, earlier_damage, entry_repair, holds, last_copy,
+    leader_calls, readiness, registry_client, repair, scrub, step_aside, survey, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -504,6 +504,7 @@ impl Actor for Reconciler {
         ctx.spawn(comparison::run(self.parts.clone()).into_actor(self));
         ctx.spawn(repair::run(self.parts.clone()).into_actor(self));
         ctx.spawn(block_repair::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(entry_repair::run(self.parts.clone()).into_actor(self));
         ctx.spawn(earlier_damage::run(self.parts.clone()).into_actor(self));
         ctx.spawn(last_copy::run(self.parts.clone()).into_actor(self));
         ctx.spawn(scrub::run(self.parts.clone()).into_actor(self));

@@ -31,7 +31,7 @@ use crate::control::registry_client;
 use crate::node::node_parts::NodeParts;
 
 /// Before a node's first round: one that is often restarted must get to it.
-const FIRST_ROUND_AFTER: Duration = Duration::from_secs(5 * 60);
+pub(crate) const FIRST_ROUND_AFTER: Duration = Duration::from_secs(5 * 60);
 /// How long a step is repeated while its replica restarts.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// A step counts as at least this many bytes for the rate.

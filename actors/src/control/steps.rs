@@ -2,7 +2,7 @@
 //!
 //! Steps of one kind run together, so that many replicas share one sync.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use polyraft_core::cluster::reconciler::Step;
@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::control::maintenance::is_connected;
 use crate::control::registry_client::{self, serving_here};
 use crate::control::{repair, survey};
 use crate::messages::group::{ChangeMembers, ConfirmIndex, TransferLeader};
@@ -32,6 +33,8 @@ const ELECTING_MAX: usize = 384;
 const CREATING_MAX: Duration = Duration::from_secs(2);
 /// How long one pass waits for a deletion: a machine may take long to destroy its storage.
 const DELETING_MAX: Duration = Duration::from_secs(1);
+/// How long connected peers get to tell of a group first.
+const PEERS_MAX: Duration = Duration::from_secs(10);
 
 /// A group with a replica on each node of the configuration is meant for every node.
 pub fn placement(parts: &NodeParts, nodes: std::collections::BTreeSet<NodeId>) -> Placement {
@@ -135,7 +138,7 @@ fn registration(parts: &NodeParts, groups: &[GroupId]) -> Option<Command> {
     for group in groups {
         let status = parts.directory.group(*group)?.status();
         let members = status.configuration.members.clone();
-        if members.is_empty() && !status.health.is_out() {
+        if members.is_empty() && (!status.health.is_out() || waits_for_peers(parts, *group)) {
             return None;
         }
         let nodes = members.iter().map(|member| member.node).collect();
@@ -149,6 +152,21 @@ fn registration(parts: &NodeParts, groups: &[GroupId]) -> Option<Command> {
         stored.push(StoredGroup { group: *group, name, members, is_everywhere });
     }
     Some(Command::RegisterGroups { node: parts.node, groups: stored })
+}
+
+/// Whether a peer may still tell the registry of a group whose members cannot be read here. If it did so after this node, the
+/// registry would take this replica for lost, and never replace it. Peers that are connected and silent may be waiting too.
+fn waits_for_peers(parts: &NodeParts, group: GroupId) -> bool {
+    let Some(registry) = parts.registry_view().newest() else { return true };
+    let untold = registry.nodes().iter().filter(|(_, it)| it.is_member() && !it.has_registered);
+    let peers = Vec::from_iter(untold.map(|(node, _)| *node).filter(|node| *node != parts.node));
+    if peers.is_empty() || registry.groups().contains_key(&group) {
+        return false;
+    }
+    let mut since = parts.slots.cluster.waits_since.lock().unwrap_or_else(PoisonError::into_inner);
+    let are_connected = peers.iter().all(|peer| is_connected(parts, *peer));
+    *since = are_connected.then(|| since.unwrap_or_else(Instant::now));
+    since.is_none_or(|since| since.elapsed() < PEERS_MAX)
 }
 
 /// Whether the configuration that this node saw is still the group's latest: a leader that was deposed does not

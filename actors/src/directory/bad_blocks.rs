@@ -106,7 +106,7 @@ impl GroupCell {
         if is_repair {
             known.repairs += 1;
             known.stopped_by = None;
-            self.is_damaged.store(false, Ordering::Release);
+            self.note_log_repaired();
         }
         is_repair
     }
@@ -150,11 +150,6 @@ impl GroupCell {
         let is_pending =
             self.blocks().blocks.range(behind(block)).any(|(_, failed)| failed.is_none());
         is_pending && !self.is_sole_voter()
-    }
-
-    /// The last known bad block behind this one in its file.
-    pub fn last_bad_behind(&self, block: Block) -> Option<Block> {
-        self.blocks().blocks.range(behind(block)).next_back().map(|(block, _)| *block)
     }
 
     /// No peer has repaired this block.

@@ -9,8 +9,6 @@ use std::time::Duration;
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::{LogStore, StorageError};
 
-/// From a start to the first pass, as for the scrub of the state.
-pub(super) const FIRST_PASS_DELAY: Duration = Duration::from_secs(5 * 60);
 const PASS_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 const STEP_PAUSE: Duration = Duration::from_millis(100);
 /// Commits wait while a step reads.
@@ -40,11 +38,11 @@ impl LogScrub {
         if start >= unread.end {
             return Ok(());
         }
-        let reader = store.reader();
-        let entries = reader.entries(group, start..unread.end, STEP_BYTES);
+        let entries = store.reader().entries(group, start..unread.end, STEP_BYTES);
         let last = match &entries {
             Ok(entries) => entries.last().map(|entry| entry.index),
-            Err(_) => reader.last_bad_entry(group).filter(|bad| *bad >= start),
+            Err(StorageError::BadEntry { index, .. }) => Some(*index),
+            Err(_) => None,
         };
         let rest = last.map(|last| last.next()..unread.end);
         if rest.as_ref().is_some_and(|rest| !rest.is_empty()) {

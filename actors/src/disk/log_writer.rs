@@ -32,8 +32,9 @@ use polyraft_core::prefetch;
 use polyraft_core::time::Moment;
 use tokio::sync::oneshot;
 
+use crate::control::scrub::FIRST_ROUND_AFTER;
 use crate::disk::commit_metrics::CommitMetrics;
-use crate::disk::log_scrub::{FIRST_PASS_DELAY, LogScrub};
+use crate::disk::log_scrub::LogScrub;
 use crate::disk::log_writer_progress::LogWriterProgress;
 use crate::messages::disk::{Append, AppendPersisted, Appends, CreateGroup, Restore};
 use crate::messages::store_kind::{StoreKind, note_damage, record_failed};
@@ -343,7 +344,7 @@ impl LogWriter {
         }
     }
 
-    /// One step of the scrub, and the timer for the next. Damage quarantines its group, as after any read.
+    /// One step of the scrub, and the timer for the next. Damage has the same effect as at any read.
     fn scrub_one_step(&mut self, ctx: &mut Context<Self>) {
         if self.mode == Mode::Poisoned {
             return;
@@ -351,7 +352,9 @@ impl LogWriter {
         if let Err(error) = self.scrub.step(&*self.store) {
             tracing::error!(error = with_causes(&error), "the scrub cannot read a group's log");
             note_damage(StoreKind::Log, &error);
-            if let StorageError::Corrupt { group, .. } = error {
+            if let StorageError::Corrupt { group, .. } | StorageError::BadEntry { group, .. } =
+                error
+            {
                 deliver_fact(&self.ports.refused, GroupRefused { group, error });
             }
         }
@@ -452,7 +455,7 @@ impl Actor for LogWriter {
         metrics::gauge!("polyraft_journal_limit_bytes").set(stats.bytes_max as f64);
         self.metrics.stored(stats);
         self.metrics.queued(0);
-        ctx.run_later(FIRST_PASS_DELAY, Self::scrub_one_step);
+        ctx.run_later(FIRST_ROUND_AFTER, Self::scrub_one_step);
     }
 }
 

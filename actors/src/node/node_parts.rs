@@ -504,10 +504,15 @@ impl NodeParts {
 
     /// Whether a replica is out of service for damage alone, and a repair from a source with a digest can follow.
     pub(crate) fn has_only_damage(&self, group: GroupId, cell: &GroupCell) -> bool {
-        cell.is_damaged()
-            && cell.with_status(|status| matches!(status.health, Health::Faulted(_)))
+        self.is_out_for_damage(group, cell)
             && cell.supports_snapshots()
             && self.cluster_version() >= cluster_version::WITH_DIGESTS
+    }
+
+    /// Whether a replica is out of service for damage alone.
+    pub(crate) fn is_out_for_damage(&self, group: GroupId, cell: &GroupCell) -> bool {
+        cell.is_damaged()
+            && cell.with_status(|status| matches!(status.health, Health::Faulted(_)))
             && self.storage_failure().is_none()
             && self.fencing.of_node().is_none()
             && self.fencing.of_replica(group, cell.with_status(|status| status.replica)).is_none()

@@ -16,7 +16,8 @@ use actix::prelude::*;
 use polyraft_core::apply::executor::ApplyFault;
 use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::error::with_causes;
-use polyraft_core::ids::GroupId;
+use polyraft_core::ids::{GroupId, LogIndex};
+use polyraft_core::ports::StorageError;
 use polyraft_core::ports::files::Block;
 use polyraft_core::status::GroupEvent;
 
@@ -97,9 +98,14 @@ impl Handler<GroupRefused> for FaultCollector {
     type Result = ();
 
     fn handle(&mut self, refused: GroupRefused, _: &mut Self::Context) {
-        let GroupRefused { group, error } = refused;
-        if !(error.is_damage() && outlives_bad_entries(&self.parts, group)) {
-            self.parts.quarantine(group, with_causes(&error), error.is_damage());
+        match refused {
+            // The scrub has met it. One that is not applied yet is in memory, or the replica's own read will meet it.
+            GroupRefused { group, error: StorageError::BadEntry { index, .. } } => {
+                rebuild_once_durable(&self.parts, group, index, false);
+            }
+            GroupRefused { group, error } => {
+                self.parts.quarantine(group, with_causes(&error), error.is_damage());
+            }
         }
     }
 }
@@ -108,26 +114,28 @@ impl Handler<GroupFailed> for FaultCollector {
     type Result = ();
 
     fn handle(&mut self, GroupFailed { group, error }: GroupFailed, _: &mut Self::Context) {
-        let reason = format!("the log cannot be read: {}", with_causes(&error));
-        if !(error.is_damage() && outlives_bad_entries(&self.parts, group)) {
-            self.parts.quarantine(group, reason, error.is_damage());
+        if let StorageError::BadEntry { index, .. } = error {
+            return rebuild_once_durable(&self.parts, group, index, true);
         }
+        let reason = format!("the log cannot be read: {}", with_causes(&error));
+        self.parts.quarantine(group, reason, error.is_damage());
     }
 }
 
-/// Whether the group stays in service, because its state has all damaged entries of its log. If that is durable, its actors are
-/// ended: their next incarnation compacts those entries. If not, the next read that meets them comes here again.
-fn outlives_bad_entries(parts: &NodeParts, group: GroupId) -> bool {
-    let bad = parts.actors().and_then(|actors| actors.reader.last_bad_entry(group));
-    let Some((bad, addrs)) = bad.zip(parts.directory.group(group).and_then(|cell| cell.addrs()))
-    else {
-        return false;
-    };
+/// Ends the actors of a replica with a damaged entry: their next incarnation compacts or fetches it. If it is applied, they first
+/// make it durable, and the next read that meets it comes here again. If not, they end only if they cannot go on without it.
+pub(crate) fn rebuild_once_durable(
+    parts: &NodeParts,
+    group: GroupId,
+    bad: LogIndex,
+    is_needed: bool,
+) {
+    let Some(addrs) = parts.directory.group(group).and_then(|cell| cell.addrs()) else { return };
     let is_applied = bad <= addrs.desk.progress.applied();
-    if is_applied && addrs.desk.request_durable(bad) {
+    let is_due = if is_applied { addrs.desk.request_durable(bad) } else { is_needed };
+    if is_due {
         deliver_fact(&addrs.group, Kill { mode: KillMode::Stop });
     }
-    is_applied
 }
 
 impl Handler<ReplicaStale> for FaultCollector {

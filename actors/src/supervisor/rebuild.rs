@@ -8,19 +8,21 @@
 //! Promise: nothing of an earlier incarnation can change the state or the log after a new incarnation has read
 //! them: both reads queue behind whatever the earlier one left with the flusher and the log writer.
 
+pub(crate) mod bad_entries;
 mod own_storage;
+pub(crate) mod salvage;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft_core::apply::executor::Executor;
+use polyraft_core::apply::executor::{ApplyFault, Executor};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::cluster::registry::machine::RegistryMachine;
 use polyraft_core::entry::CompactionPoint;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use polyraft_core::mutation::Mutation;
-use polyraft_core::ports::state_machine::ApplyError;
+use polyraft_core::ports::state_machine::{ApplyError, StateMachine};
 use polyraft_core::ports::{
     Cut, GroupAppend, GroupIdentity, GroupState, Jump, RestoredLog, StateFlush, StorageError,
 };
@@ -37,7 +39,6 @@ use crate::group::{Group, GroupPorts, GroupReplica};
 use crate::messages::disk::{CreateGroup, Flush, OpenState, RemoveState, Restore};
 use crate::messages::group::{BatcherMail, GroupMail};
 use crate::messages::snapshot::InstallSnapshot;
-use crate::messages::store_kind::{StoreKind, count_damage};
 use crate::messages::tick::RegisterGroup;
 use crate::node::node_parts::{FaultCollectorMailbox, NodeActors, NodeParts};
 use crate::proposals::proposal_trace::TraceOutlet;
@@ -67,6 +68,9 @@ pub enum RebuildError {
     /// The machine's own storage could not be imported or destroyed.
     #[error("the machine's own storage cannot be imported or destroyed")]
     OwnStorage(#[source] ApplyError),
+    /// A recovery could not apply what is left of a damaged log.
+    #[error("the rest of its damaged log cannot be applied")]
+    Salvage(#[from] ApplyFault),
 }
 
 impl RebuildError {
@@ -75,7 +79,7 @@ impl RebuildError {
         match self {
             Self::Interrupted | Self::OwnStorage(_) => false,
             Self::Storage(error) => error.is_damage(),
-            Self::Inconsistent(_) => true,
+            Self::Inconsistent(_) | Self::Salvage(_) => true,
         }
     }
 }
@@ -105,13 +109,18 @@ pub(crate) async fn rebuild(
 ) -> Result<Option<LogIndex>, RebuildError> {
     cell.retire();
     until_unused(&cell).await;
-    let create = snapshot.as_ref().and_then(|snapshot| snapshot.create.clone());
+    let mut create = snapshot.as_ref().and_then(|snapshot| snapshot.create.clone());
     let mut installed = None;
     if let Some(Installation { copy, cut, jump, .. }) = snapshot
         && is_ahead(&cut, &cell)
-        && jump.as_ref().is_none_or(|jump| jump.from == cell.status().last)
+        && jump.as_ref().is_none_or(|jump| cell.is_damaged() || jump.from == cell.status().last)
     {
         installed = Some(cut.applied);
+        let salvaged = jump.as_ref().map(|jump| jump.from).filter(|_| cell.is_damaged());
+        if let Some(last) = salvaged {
+            salvage::apply_up_to(&parts, &actors, (group, &cell), last).await?;
+            create = identity_if_quarantined(&actors, group, &cell).await?;
+        }
         if Mutation::LogDroppedFirst.is_on() {
             begin_log_at(&actors, group, cut.clone(), create.clone()).await?;
         }
@@ -120,6 +129,8 @@ pub(crate) async fn rebuild(
         install(&actors, group, copy, cut, jump).await?;
         if has_new_rows && cell.note_repaired() {
             parts.fencing.gate(group).forget_stop();
+        } else if salvaged.is_some() {
+            cell.note_log_repaired();
         }
     }
     if cell.is_damaged() && !cell.is_out() {
@@ -134,10 +145,10 @@ pub(crate) async fn rebuild(
     }
     let (state, clean_up) = own_storage::import(&parts, &cell, group, state).await?;
     failpoint::hit(Step::GroupRestore).map_err(StorageError::from)?;
-    drop_bad_entries(&actors, group, state.durable_applied()).await?;
-    let restored = restore(&actors, group, state.durable_applied()).await?;
+    let applied = state.durable_applied();
+    let restored = bad_entries::restore_repaired(&parts, &actors, (group, &cell), applied).await?;
     failpoint::pass(Step::GroupRestored);
-    let mut replica = replica(&parts, group, restored, state.durable_applied())?;
+    let mut replica = replica(&parts, group, restored, applied)?;
     replica.track_in_sync(parts.settings.in_sync, parts.settings.tick);
     // A leader's lease may rest on the last answer of an earlier incarnation, or of a witness.
     let has_voted = cell.witness().sent_at.is_some();
@@ -180,10 +191,7 @@ pub(crate) async fn remove(
     deliver_fact(&actors.flusher, RemoveState { group, reply });
     removed.await.map_err(|_| RebuildError::Interrupted)??;
     own_storage::destroy(parts, cell, group).await?;
-    let (reply, written) = oneshot::channel();
-    let append = GroupAppend::removal(group, replica);
-    deliver_fact(&actors.log_writer, CreateGroup { append, reply });
-    Ok(written.await.map_err(|_| RebuildError::Interrupted)??)
+    append(actors, GroupAppend::removal(group, replica)).await
 }
 
 async fn install(
@@ -206,37 +214,46 @@ async fn begin_log_at(
     cut: Cut,
     create: Option<GroupIdentity>,
 ) -> Result<(), RebuildError> {
+    let compact = Some(CompactionPoint { index: cut.applied, term: cut.term });
+    let configuration = Some(cut.configuration);
+    append(actors, GroupAppend { create, configuration, compact, ..GroupAppend::empty(group) })
+        .await
+}
+
+/// A quarantined log takes appends only once it is created again.
+async fn identity_if_quarantined(
+    actors: &NodeActors,
+    group: GroupId,
+    cell: &GroupCell,
+) -> Result<Option<GroupIdentity>, RebuildError> {
+    match restore(actors, group, LogIndex::new(u64::MAX)).await {
+        Err(error) if error.is_damage() => {
+            let GroupStatus { name, replica, .. } = cell.status();
+            Ok(Some(GroupIdentity { name: name.to_string(), replica }))
+        }
+        restored => restored.map(|_| None),
+    }
+}
+
+async fn append(actors: &NodeActors, append: GroupAppend) -> Result<(), RebuildError> {
     let (reply, written) = oneshot::channel();
-    let append = GroupAppend {
-        create,
-        configuration: Some(cut.configuration),
-        compact: Some(CompactionPoint { index: cut.applied, term: cut.term }),
-        ..GroupAppend::empty(group)
-    };
     deliver_fact(&actors.log_writer, CreateGroup { append, reply });
     Ok(written.await.map_err(|_| RebuildError::Interrupted)??)
 }
 
-/// Compacts a log that has damaged entries, if the state has them all. A member that lacks them gets a snapshot.
-async fn drop_bad_entries(
-    actors: &NodeActors,
-    group: GroupId,
-    applied: LogIndex,
-) -> Result<(), RebuildError> {
-    let Some(index) = actors.reader.last_bad_entry(group).filter(|index| *index <= applied) else {
-        return Ok(());
+/// A new machine on a group's state, behind the group's gate. `wrap` may put the machine into another one.
+fn new_executor(
+    parts: &NodeParts,
+    (group, cell): (GroupId, &GroupCell),
+    state: Box<dyn GroupState>,
+    wrap: impl FnOnce(Box<dyn StateMachine>) -> Box<dyn StateMachine>,
+) -> Executor {
+    let mut machine = match group {
+        REGISTRY_GROUP => Box::new(RegistryMachine::default()),
+        _ => (parts.machine)(group, &cell.status().name),
     };
-    let log = restore(actors, group, LogIndex::new(u64::MAX)).await?;
-    let Some(&(_, term)) = log.term_runs.iter().rfind(|(first, _)| *first <= index) else {
-        return Ok(());
-    };
-    tracing::error!(%group, %index, "an applied entry is damaged, and is compacted; check the disk");
-    count_damage(StoreKind::Log, 1);
-    let (reply, written) = oneshot::channel();
-    let append =
-        GroupAppend { compact: Some(CompactionPoint { index, term }), ..GroupAppend::empty(group) };
-    deliver_fact(&actors.log_writer, CreateGroup { append, reply });
-    Ok(written.await.map_err(|_| RebuildError::Interrupted)??)
+    cell.storage.note(&mut *machine);
+    Executor::new(group, wrap(machine), state).behind_gate(parts.fencing.gate(group))
 }
 
 async fn open_state(
@@ -362,7 +379,7 @@ impl GroupStart {
             (restored.last, self.parts.fencing.of_replica(self.group, restored.replica));
         let (parts, group, guard) =
             (self.parts.clone(), self.group, self.guard(ActorKind::Applier));
-        let (name, lease) = (self.cell.status().name, addrs.machine.clone());
+        let lease = addrs.machine.clone();
         let ports = ApplierPorts {
             workers: parts.workers.clone(),
             clock: parts.clock.clone(),
@@ -374,13 +391,8 @@ impl GroupStart {
         };
         let scheduler = addrs.desk.clone();
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |ctx| {
-            let mut machine = match group {
-                REGISTRY_GROUP => Box::new(RegistryMachine::default()),
-                _ => (parts.machine)(group, &name),
-            };
-            ports.cell.storage.note(&mut *machine);
-            let executor = Executor::new(group, lease.lend(machine), state).behind_log(last, fence);
-            let executor = executor.behind_gate(parts.fencing.gate(group));
+            let executor = new_executor(&parts, (group, &ports.cell), state, |it| lease.lend(it));
+            let executor = executor.behind_log(last, fence);
             Applier::new(scheduler, executor, ports, guard, ctx)
         });
     }

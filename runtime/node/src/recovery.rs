@@ -65,7 +65,7 @@ pub enum Fate {
     Faulted(String),
 }
 
-/// The sound replica that has most of a group's log. Entries after `last` are lost, if there were any.
+/// The replica with a sound state that has most of a group's log. Entries after `last` are lost, if there were any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Survivor {
@@ -86,12 +86,15 @@ pub struct Survivor {
     /// The fault of each of those.
     #[serde(default)]
     pub faults: Vec<String>,
-    /// The last entry that any of those is known to have, if that is after `last`. The entries between are lost.
+    /// The last entry that any of those, or its own damaged log, is known to have, if that is after `last`. The entries between are lost.
     #[serde(default)]
     pub deleted_last: Option<u64>,
     /// Set if no replica is sound: the damage of this one. Reads that meet it keep failing.
     #[serde(default)]
     pub damage: Option<String>,
+    /// Set if its log is damaged: it goes on from its state, and from the entries before the damage.
+    #[serde(default)]
+    pub log_damage: Option<String>,
     /// Whether its node runs a release that cannot check it. Damage that it may have can spread to the new replicas.
     #[serde(default)]
     pub is_unverified: bool,

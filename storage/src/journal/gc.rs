@@ -9,23 +9,21 @@
 //! Promise: work is done in small pieces, each atomic, so that no commit waits long; a group that is
 //! quarantined stays so after its damaged record is gone. Once a record is lost, what shows it (the gap,
 //! the record of which nothing can be read) is about to go too: every group's meta row is then written, once.
-//! A removed replica is forgotten together with its last record.
+//! A removed replica is forgotten together with its last record. From cluster version 12 on, a record goes early if one
+//! more fault could make it forget something.
 //! Not here: when to collect, which the log writer does between commits; dead rows of the cold table (`sweep`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use polyraft_core::failpoint::{self, Step};
-use polyraft_core::ids::GroupId;
+use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::StorageError;
 
 use crate::journal::index::{JournalIndex, Place};
-use crate::journal::meta::encode_meta;
-use crate::journal::record::decode_frames;
-use crate::journal::sweep::sweep;
-use crate::journal::{
-    COLD, JOURNAL, Journal, JournalOptions, LOST_RECORD_KEY, cold_key, cold_value, log_quarantine,
-    visit_span,
-};
+use crate::journal::meta::{self, encode_meta};
+use crate::journal::record::Header;
+use crate::journal::spans::{cold_value, visit_span};
+use crate::journal::{COLD, JOURNAL, Journal, JournalOptions, LOST_RECORD_KEY, cold_key, sweep};
 use crate::table::{TableRead, TableStore, WriteSize};
 
 /// A piece of dead records may be this many steps long: nothing of them is copied.
@@ -43,9 +41,20 @@ pub(crate) fn collect<T: TableStore>(journal: &mut Journal<T>) -> Result<bool, S
     if journal.record_bytes > journal_bytes_max {
         collect_records(journal, step_records(journal))?;
     }
-    sweep(journal)?;
-    let has_garbage = !journal.shared.index().garbage.is_empty();
-    Ok(has_garbage || journal.record_bytes > journal.options.journal_bytes_max)
+    if weak_records(journal) > 0 {
+        collect_records(journal, weak_records(journal).min(step_records(journal)))?;
+    }
+    sweep::sweep(journal)?;
+    Ok(sweep::is_due(journal)
+        || journal.record_bytes > journal_bytes_max
+        || weak_records(journal) > 0)
+}
+
+/// How many records reach up to the last weak one. The newest record stays.
+fn weak_records<T: TableStore>(journal: &Journal<T>) -> usize {
+    let last = journal.shared.index().last_weak_record;
+    let count = journal.records.partition_point(|(sequence, _)| *sequence <= last);
+    if journal.has_copies() { count.min(journal.records.len().saturating_sub(1)) } else { 0 }
 }
 
 /// What one piece writes.
@@ -62,8 +71,8 @@ struct Piece {
     forgotten: BTreeSet<GroupId>,
     /// Whether a record was lost of which not even the groups are known, and nothing says so yet.
     lost_record: bool,
-    /// Groups whose entries turned out to be damaged.
-    damaged: BTreeMap<GroupId, String>,
+    /// Live entries that cannot be read, and get no cold row.
+    bad_entries: Vec<(GroupId, LogIndex)>,
 }
 
 /// How many of the oldest records one step takes.
@@ -86,10 +95,13 @@ fn dead_records<T: TableStore>(journal: &Journal<T>) -> Result<usize, StorageErr
     let (mut bytes, mut live_bytes, mut dead) = (0, 0, 0);
     for (count, &(sequence, record_bytes)) in (1..).zip(journal.records.iter().take(rows_max)) {
         let record = read.get(JOURNAL, &sequence.to_be_bytes())?.unwrap_or_default();
-        let Ok(frames) = decode_frames(record, sequence) else { break };
+        let Ok(Header { frames, .. }) = Header::of(record, sequence) else { break };
         let is_live = |group| index.groups.get(group).is_some_and(|it| it.needs_record(sequence));
-        live_bytes +=
-            frames.iter().filter(|it| is_live(&it.group)).map(|it| u64::from(it.len)).sum::<u64>();
+        live_bytes += frames
+            .iter()
+            .filter(|it| is_live(&it.group))
+            .map(|it| it.place.len() as u64)
+            .sum::<u64>();
         bytes += record_bytes;
         if live_bytes > gc_step_bytes || bytes > DEAD_STEPS * gc_step_bytes {
             break;
@@ -108,12 +120,13 @@ fn collect_records<T: TableStore>(
 ) -> Result<(), StorageError> {
     let piece = plan_piece(journal, count)?;
     let Some(&upto) = piece.records.last() else { return Ok(()) };
-    for (group, reason) in &piece.damaged {
-        log_quarantine(*group, reason);
-        journal.shared.index_mut().quarantine(*group, reason.clone());
+    if let Some((group, index)) = piece.bad_entries.first() {
+        let count = piece.bad_entries.len();
+        tracing::error!(%group, %index, count, "entries of the log are damaged; check the disk");
+        journal.shared.table.note_damage();
     }
-    let sequence = journal.next_sequence - 1;
-    let rows = meta_rows(&journal.shared.index(), &piece.groups, upto, sequence);
+    let (sequence, is_twice) = (journal.next_sequence - 1, journal.has_copies());
+    let rows = meta_rows(&journal.shared.index(), &piece.groups, (upto, sequence), is_twice);
     let operations = piece.records.len() as u64;
     let mut size = WriteSize { operations, ..WriteSize::MAKES_ROOM };
     size.add(LOST_RECORD_KEY, &[]);
@@ -144,13 +157,15 @@ fn collect_records<T: TableStore>(
     for group in &piece.forgotten {
         index.groups.remove(group);
         index.garbage.remove(group);
+        index.single_meta.remove(group);
     }
     for group in &piece.groups {
-        if let Some(group) = index.groups.get_mut(group) {
-            group.moved_to_cold(upto);
-            group.meta_sequence = sequence;
+        if let Some(log) = index.groups.get_mut(group) {
+            log.moved_to_cold(upto);
+            index.note_meta(*group, sequence, is_twice);
         }
     }
+    piece.bad_entries.iter().for_each(|(group, bad)| index.note_bad_entries(*group, [*bad]));
     Ok(())
 }
 
@@ -164,8 +179,8 @@ fn plan_piece<T: TableStore>(journal: &Journal<T>, count: usize) -> Result<Piece
     }
     for &(sequence, bytes) in journal.records.iter().take(count) {
         let record = read.get(JOURNAL, &sequence.to_be_bytes())?.unwrap_or_default();
-        match decode_frames(record, sequence) {
-            Ok(frames) => piece.groups.extend(frames.iter().map(|frame| frame.group)),
+        match Header::of(record, sequence) {
+            Ok(header) => piece.groups.extend(header.frames.iter().map(|frame| frame.group)),
             Err(_) => piece.groups.extend(index.groups.keys()),
         }
         piece.records.push(sequence);
@@ -180,58 +195,46 @@ fn plan_piece<T: TableStore>(journal: &Journal<T>, count: usize) -> Result<Piece
         piece.forgotten = forgotten;
     }
     for group in piece.groups.clone() {
-        if let Some(rule) = copy_live(&read, &index, group, upto, &mut piece.cold)? {
-            piece.damaged.insert(group, rule);
-        }
+        copy_live(&read, &index, group, upto, &mut piece)?;
     }
     Ok(piece)
 }
 
-/// Copies a group's live entries of the records up to `upto`; returns the damage met, if any.
+/// Copies a group's live entries of the records up to `upto`.
 fn copy_live(
     read: &impl TableRead,
     index: &JournalIndex,
     group: GroupId,
     upto: u64,
-    cold: &mut Vec<([u8; 16], Vec<u8>)>,
-) -> Result<Option<String>, StorageError> {
-    let Some(group_index) = index.groups.get(&group) else { return Ok(None) };
-    let kept = cold.len();
+    piece: &mut Piece,
+) -> Result<(), StorageError> {
+    let Some(group_index) = index.groups.get(&group) else { return Ok(()) };
+    let between = |from: u64, to: LogIndex| (from..to.get()).map(|at| (group, LogIndex::new(at)));
     for span in group_index.journal_prefix(upto).filter(|span| span.place != Place::Cold) {
-        let mut damage = None;
-        let mut copied = 0;
-        visit_span(read, group, span, &mut |raw| {
-            // One with a wrong checksum is copied as it is. The read that meets it decides whether it is still needed.
-            match raw {
-                Ok(raw) => cold.push((cold_key(group, raw.index.get()), cold_value(raw))),
-                Err(rule) => damage = Some(rule.to_string()),
-            }
-            copied += 1;
-            damage.is_none()
+        let mut next = span.range.start.get();
+        visit_span(read, group, span, &mut |entry| {
+            piece.bad_entries.extend(between(next, entry.index));
+            piece.cold.push((cold_key(group, entry.index.get()), cold_value(entry)));
+            next = entry.index.get() + 1;
+            true
         })?;
-        if damage.is_none() && copied != span.range.end.distance_from(span.range.start) {
-            damage = Some("entry is missing".into());
-        }
-        if damage.is_some() {
-            cold.truncate(kept);
-            return Ok(damage);
-        }
+        piece.bad_entries.extend(between(next, span.range.end));
     }
-    Ok(None)
+    Ok(())
 }
 
 /// The meta rows of `groups` once the records up to `upto` are gone.
 fn meta_rows(
     index: &JournalIndex,
     groups: &BTreeSet<GroupId>,
-    upto: u64,
-    sequence: u64,
+    (upto, sequence): (u64, u64),
+    is_twice: bool,
 ) -> Vec<([u8; 8], Vec<u8>)> {
     let known = groups.iter().filter_map(|group| Some((*group, index.groups.get(group)?)));
     let rows = known.map(|(group, group_index)| {
         let (live, rows) = group_index.cold_after(upto);
         let row = encode_meta(group, group_index, sequence, live.end, &rows);
-        (group.get().to_be_bytes(), row)
+        (group.get().to_be_bytes(), meta::stored(row, is_twice))
     });
     rows.collect()
 }

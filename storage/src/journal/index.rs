@@ -18,7 +18,7 @@ use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::GroupIdentity;
 use polyraft_core::prefetch;
 
-use crate::journal::record::{Block, Compaction, EntryRun};
+use crate::journal::block::{Block, Compaction, EntryRun};
 
 /// The extent and terms of one group's log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -130,7 +130,7 @@ pub(crate) struct GroupIndex {
     pub created_at: u64,
     /// The sequence up to which the group's row in the meta table knows everything.
     pub meta_sequence: u64,
-    /// Entries whose data is damaged, and nothing else. The log is sound again once they are compacted.
+    /// Entries that are known to be unreadable. The log is sound again once they are compacted or written anew.
     pub bad_entries: BTreeSet<LogIndex>,
     /// Why the group is quarantined.
     pub damage: Option<String>,
@@ -227,13 +227,9 @@ impl GroupIndex {
         }
     }
 
-    fn has_entry(&self, index: LogIndex) -> bool {
-        (self.shape.first()..=self.shape.last).contains(&index)
-    }
-
-    /// The last of the [`Self::bad_entries`] that is still in the log.
-    pub fn last_bad_entry(&self) -> Option<LogIndex> {
-        self.bad_entries.iter().copied().rfind(|index| self.has_entry(*index))
+    /// The first of the [`Self::bad_entries`] that is still in the log.
+    pub fn first_bad_entry(&self) -> Option<LogIndex> {
+        self.bad_entries.range(self.shape.first()..).next().copied()
     }
 
     fn apply(&mut self, block: &Block, sequence: u64) -> Result<(), &'static str> {
@@ -263,13 +259,6 @@ impl GroupIndex {
         }
         if let Some(run) = &block.entries {
             self.apply_entries(run, sequence)?;
-        }
-        if let Some((index, term)) = block.bad_entry.filter(|(index, _)| self.has_entry(*index)) {
-            // Its own term is not proven. But a term begins with an empty entry, so this one has that of the entry before.
-            if self.shape.term_at(index.prev()) != Some(term) {
-                return Err("block checksum");
-            }
-            self.bad_entries.insert(index);
         }
         block.compact.map_or(Ok(()), |compaction| self.apply_compaction(compaction, sequence))
     }
@@ -306,8 +295,12 @@ impl GroupIndex {
         self.shape.compact(compaction);
         if compaction.resets {
             self.spans.clear();
+            self.bad_entries.clear();
         }
         let first = self.shape.first();
+        if !self.bad_entries.is_empty() {
+            self.bad_entries.retain(|index| *index >= first);
+        }
         while self.spans.front().is_some_and(|span| span.range.end <= first) {
             self.spans.pop_front();
         }
@@ -336,6 +329,10 @@ pub(crate) struct JournalIndex {
     pub groups: BTreeMap<GroupId, GroupIndex>,
     /// Groups whose cold table may hold dead rows.
     pub garbage: BTreeSet<GroupId>,
+    /// Groups whose meta row has only one sound copy.
+    pub single_meta: BTreeSet<GroupId>,
+    /// The last record that has version 1, or only one sound header.
+    pub last_weak_record: u64,
     /// Whether a record was met of which not even the groups are known.
     pub lost_record: bool,
     /// Whether the meta table does not say so yet.
@@ -361,6 +358,23 @@ impl JournalIndex {
         } else if group.cold_garbage().is_some() {
             self.garbage.insert(block.group);
         }
+    }
+
+    /// Notes unreadable entries of a group, as far as its log has them.
+    pub fn note_bad_entries(&mut self, group: GroupId, bad: impl IntoIterator<Item = LogIndex>) {
+        if let Some(log) = self.groups.get_mut(&group) {
+            let live = log.shape.first()..=log.shape.last;
+            log.bad_entries.extend(bad.into_iter().filter(|index| live.contains(index)));
+        }
+    }
+
+    /// Notes that a group's meta row is written as of the record `sequence`.
+    pub fn note_meta(&mut self, group: GroupId, sequence: u64, is_twice: bool) {
+        if let Some(log) = self.groups.get_mut(&group) {
+            log.meta_sequence = sequence;
+        }
+        let _ =
+            if is_twice { self.single_meta.remove(&group) } else { self.single_meta.insert(group) };
     }
 
     /// Takes a group out of service. The first reason is kept.

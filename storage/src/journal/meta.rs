@@ -2,6 +2,7 @@
 //!
 //! Promise: loading the row and applying the remaining records gives the group as it was. The row may
 //! know more than the first of these records do; [`GroupIndex`] tells by `meta_sequence`.
+//! From cluster version 12 on, the value has the row twice.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -9,11 +10,11 @@ use std::ops::Range;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 
 use crate::field_reader::{FieldReader, Malformed, len_u32};
-use crate::journal::index::{GroupIndex, LogShape, Place, Span};
-use crate::journal::record::{
+use crate::journal::block::{
     decode_configuration, decode_hard_state, decode_identity, decode_point, encode_configuration,
     encode_hard_state, encode_identity, encode_point,
 };
+use crate::journal::index::{GroupIndex, LogShape, Place, Span};
 
 const VERSION: u8 = 1;
 
@@ -53,16 +54,26 @@ pub(crate) fn encode_meta(
     out
 }
 
-/// Decodes a group's row.
+/// The value for a row.
+pub(crate) fn stored(row: Vec<u8>, is_twice: bool) -> Vec<u8> {
+    if is_twice { row.repeat(2) } else { row }
+}
+
+/// The copies of a group's row in its value that match their checksums.
+pub(crate) fn sound_copies(group: GroupId, value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let (first, second) = value.split_at(value.len() / 2);
+    let is_sound = move |row: &&[u8]| row.get(1..5) == Some(&meta_crc(group, row).to_le_bytes());
+    [first, second, value].into_iter().filter(|row| !row.is_empty()).filter(is_sound)
+}
+
+/// Decodes a group's value.
 ///
 /// # Errors
-/// The row is damaged: the group must be quarantined.
-pub(crate) fn decode_meta(group: GroupId, bytes: &[u8]) -> Result<GroupIndex, Malformed> {
-    let mut reader = FieldReader::new(bytes);
-    let version = reader.u8()?;
-    if reader.u32()? != meta_crc(group, bytes) {
-        return Err(Malformed("meta row checksum"));
-    }
+/// Each copy is damaged: the group must be quarantined.
+pub(crate) fn decode_meta(group: GroupId, value: &[u8]) -> Result<GroupIndex, Malformed> {
+    let row = sound_copies(group, value).next().ok_or(Malformed("meta row checksum"))?;
+    let mut reader = FieldReader::new(row);
+    let (version, _crc) = (reader.u8()?, reader.u32()?);
     if version != VERSION {
         return Err(Malformed("meta row version"));
     }
@@ -139,8 +150,8 @@ mod tests {
     use polyraft_core::ports::GroupIdentity;
 
     use super::*;
+    use crate::journal::block::Block;
     use crate::journal::index::JournalIndex;
-    use crate::journal::record::Block;
 
     const GROUP: GroupId = GroupId::new(1);
 
@@ -197,6 +208,6 @@ mod tests {
     fn created() -> Block {
         let create = Some(identity());
         let (hard_state, configuration, entries, compact) = (None, None, None, None);
-        Block { group: GROUP, create, hard_state, configuration, entries, compact, bad_entry: None }
+        Block { group: GROUP, create, hard_state, configuration, entries, compact }
     }
 }

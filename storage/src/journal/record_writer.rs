@@ -1,4 +1,4 @@
-//! Record writer: the bytes of one record. Large entries are shared with the log in memory, and read once for two checksums.
+//! Record writer: the bytes of one record. Large entries are shared with the log in memory, and read only once.
 
 use bytes::Bytes;
 use polyraft_core::crc;
@@ -13,8 +13,8 @@ pub(crate) struct RecordWriter {
     /// Each with the place in `own` before which it stands.
     shared: Vec<(usize, Bytes)>,
     shared_bytes: usize,
-    /// The current block's checksum, and up to where in `own` it reaches.
-    summed: (u32, usize),
+    /// In version 1: the current block's checksum, and up to where in `own` it reaches.
+    summed: Option<(u32, usize)>,
 }
 
 impl RecordWriter {
@@ -22,6 +22,7 @@ impl RecordWriter {
         self.own.clear();
         self.shared.clear();
         self.shared_bytes = 0;
+        self.summed = None;
     }
 
     /// Bytes so far.
@@ -29,15 +30,15 @@ impl RecordWriter {
         self.own.len() + self.shared_bytes
     }
 
-    /// Returns the block's offset.
+    /// Begins a block with a checksum, and returns its offset.
     pub fn begin_block(&mut self) -> usize {
-        self.summed = (0, self.own.len());
+        self.summed = Some((0, self.own.len()));
         self.len()
     }
 
     /// The checksum of the current block so far.
     pub fn block_crc(&self) -> u32 {
-        crc::append(self.summed.0, &self.own[self.summed.1..])
+        self.summed.map_or(0, |(crc, from)| crc::append(crc, &self.own[from..]))
     }
 
     /// Adds the data of the entry that begins at `start` in `own`, and sets its checksum there, which goes on from `head_crc`.
@@ -47,9 +48,11 @@ impl RecordWriter {
         if data.len() < SHARED_BYTES_MIN {
             return self.own.extend_from_slice(data);
         }
-        // Both checksums end with the data. Combining with the entry's head once more takes that out.
-        let block_crc = crc::combine(self.block_crc() ^ head_crc, entry_crc, data.len() as u64);
-        self.summed = (block_crc, self.own.len());
+        if self.summed.is_some() {
+            // Both checksums end with the data. Combining with the entry's head once more takes that out.
+            let block_crc = crc::combine(self.block_crc() ^ head_crc, entry_crc, data.len() as u64);
+            self.summed = Some((block_crc, self.own.len()));
+        }
         self.shared.push((self.own.len(), data.clone()));
         self.shared_bytes += data.len();
     }

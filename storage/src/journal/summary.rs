@@ -5,10 +5,11 @@
 //! Promise: once it is stored, a start notices a hidden, stale or key-flipped meta row, and hidden first records.
 //! Not here: the journal's end (`redo`).
 
+use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
 use polyraft_core::split_mix;
 
-use crate::journal::META;
+use crate::journal::{META, meta};
 use crate::table::TableWrite;
 
 /// Its key in the table `redo`.
@@ -50,7 +51,9 @@ impl Summary {
 }
 
 /// The row's stored checksum stands for its value, so that a damaged value harms only its own group.
-fn hash(key: &[u8], row: &[u8]) -> u64 {
+fn hash(key: &[u8], value: &[u8]) -> u64 {
+    let group = key.try_into().ok().map(u64::from_be_bytes).map(GroupId::new);
+    let row = group.and_then(|group| meta::sound_copies(group, value).next()).unwrap_or(value);
     let checksum = row.get(1..).and_then(|rest| rest.first_chunk::<4>());
     let checksum = checksum.map_or(0, |bytes| u32::from_le_bytes(*bytes));
     split_mix::mix((u64::from(crc32c::crc32c(key)) << 32) | u64::from(checksum))

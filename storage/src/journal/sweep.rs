@@ -1,4 +1,5 @@
-//! Sweep: deletes the rows of the cold table that compaction or truncation has left dead.
+//! Sweep: deletes the rows of the cold table that compaction or truncation has left dead. It also writes meta rows anew
+//! that have only one sound copy.
 //!
 //! Promise: one sweep deletes as many bytes as one piece of garbage collection can add, however many groups they belong to.
 //! So dead rows do not pile up under constant load.
@@ -10,7 +11,7 @@ use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
 
-use crate::journal::meta::encode_meta;
+use crate::journal::meta::{self, encode_meta};
 use crate::journal::{COLD, Journal, cold_key};
 use crate::table::{TableRead, TableStore, WriteSize};
 
@@ -32,13 +33,19 @@ struct Swept {
     meta_row: Vec<u8>,
 }
 
+/// Whether a sweep has anything to do.
+pub(super) fn is_due<T: TableStore>(journal: &Journal<T>) -> bool {
+    let (has_copies, index) = (journal.has_copies(), journal.shared.index());
+    !index.garbage.is_empty() || has_copies && !index.single_meta.is_empty()
+}
+
 /// Deletes some dead rows, if there are any, in one transaction.
 pub(super) fn sweep<T: TableStore>(journal: &mut Journal<T>) -> Result<(), StorageError> {
-    if journal.shared.index().garbage.is_empty() {
+    if !is_due(journal) {
         return Ok(());
     }
-    let sequence = journal.next_sequence - 1;
-    let Sweep { keys, groups, .. } = plan(journal, sequence)?;
+    let (sequence, is_twice) = (journal.next_sequence - 1, journal.has_copies());
+    let Sweep { keys, groups, .. } = plan(journal, sequence, is_twice)?;
     if !groups.is_empty() {
         let mut size = WriteSize { operations: keys.len() as u64, ..WriteSize::MAKES_ROOM };
         groups.iter().for_each(|swept| size.add(&[], &swept.meta_row));
@@ -54,26 +61,41 @@ pub(super) fn sweep<T: TableStore>(journal: &mut Journal<T>) -> Result<(), Stora
     let index = &mut *journal.shared.index_mut();
     for Swept { group, cold_rows, .. } in groups {
         if let Some(stored) = index.groups.get_mut(&group) {
-            (stored.cold_rows, stored.meta_sequence) = (cold_rows, sequence);
+            stored.cold_rows = cold_rows;
         }
+        index.note_meta(group, sequence, is_twice);
     }
     let groups = &index.groups;
     index.garbage.retain(|id| groups.get(id).is_some_and(|group| group.cold_garbage().is_some()));
+    index.single_meta.retain(|id| groups.get(id).is_some_and(|group| group.damage.is_none()));
     Ok(())
 }
 
-fn plan<T: TableStore>(journal: &Journal<T>, sequence: u64) -> Result<Sweep, StorageError> {
+fn plan<T: TableStore>(
+    journal: &Journal<T>,
+    sequence: u64,
+    is_twice: bool,
+) -> Result<Sweep, StorageError> {
     let (mut sweep, bytes_max) = (Sweep::default(), journal.options.gc_step_bytes);
     let read = journal.shared.table.read()?;
     let index = journal.shared.index();
-    for &group in &index.garbage {
-        let Some(known) = index.groups.get(&group) else { continue };
-        let Some(dead) = known.cold_garbage() else { continue };
-        let from_above = dead.start > known.cold_rows.start;
-        let gone = sweep.take_rows(&read, group, dead, from_above, bytes_max)?;
-        let cold_rows = known.cold_rows_without(&gone);
+    let single = index.single_meta.difference(&index.garbage).filter(|_| is_twice);
+    for &group in index.garbage.iter().chain(single) {
+        let Some(known) = index.groups.get(&group).filter(|it| it.damage.is_none()) else {
+            continue;
+        };
+        let cold_rows = match known.cold_garbage() {
+            Some(dead) => {
+                let from_above = dead.start > known.cold_rows.start;
+                known
+                    .cold_rows_without(&sweep.take_rows(&read, group, dead, from_above, bytes_max)?)
+            }
+            None if is_twice && index.single_meta.contains(&group) => known.cold_rows.clone(),
+            None => continue,
+        };
         // The meta row alone knows of the rows: it must not speak of entries still in the journal.
         let meta_row = encode_meta(group, known, sequence, known.cold_live().end, &cold_rows);
+        let meta_row = meta::stored(meta_row, is_twice);
         sweep.bytes += meta_row.len() as u64;
         sweep.groups.push(Swept { group, cold_rows, meta_row });
         if sweep.bytes >= bytes_max {

@@ -9,6 +9,7 @@ mod removal;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::entry::{
     CompactionPoint, Configuration, EntryKind, HardState, LogEntry, Member,
 };
@@ -16,7 +17,7 @@ use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::ports::{GroupAppend, GroupIdentity, LogStore, StorageError};
 use proptest::prelude::*;
 
-use crate::journal::record::encode_record;
+use crate::journal::record::{Version, encode_record};
 use crate::journal::record_writer::RecordWriter;
 use crate::journal::{COLD, JOURNAL, Journal, JournalOptions, LOG_TABLES, META};
 use crate::table::lmdb::{LmdbOptions, LmdbTable};
@@ -245,11 +246,15 @@ fn to_append(model: &ModelGroup, raw: u64, change: &Change, nonce: u64) -> Group
     out
 }
 
-fn run_history<T: TableStore>(table: &T, steps: &[Step]) {
+/// `upgrade` raises the cluster version on the way.
+fn run_history<T: TableStore>(table: &T, steps: &[Step], upgrade: impl Fn()) {
     let mut journal = open(table);
     let mut model = Model::new();
     let mut nonce = 1_000;
-    for step in steps {
+    for (number, step) in steps.iter().enumerate() {
+        if number == steps.len() / 3 {
+            upgrade();
+        }
         match step {
             Step::Commit(changes) => {
                 let mut appends = Vec::new();
@@ -288,7 +293,8 @@ proptest! {
 
     #[test]
     fn random_histories_read_back_as_the_model_says(steps in steps()) {
-        run_history(&disk(), &steps);
+        let disk = disk();
+        run_history(&disk, &steps, || disk.set_cluster_version(WITH_DIGESTS));
     }
 }
 
@@ -299,7 +305,7 @@ proptest! {
     fn random_histories_read_back_on_lmdb(steps in steps()) {
         let dir = tempfile::tempdir().unwrap();
         let table = LmdbTable::open(dir.path(), &LOG_TABLES, &LmdbOptions::tiny(), None).unwrap();
-        run_history(&table, &steps);
+        run_history(&table, &steps, || table.set_cluster_version(WITH_DIGESTS));
     }
 }
 
@@ -506,7 +512,7 @@ fn damaged_groups<T: TableStore>(journal: &Journal<T>, groups: u64, intact: &Mod
                 assert_eq!(restored.configuration, expected.configuration);
                 assert_eq!(Some(restored.identity), expected.identity);
             }
-            Err(StorageError::Corrupt { .. }) => damaged.push(raw),
+            Err(error) if error.is_damage() => damaged.push(raw),
             Err(error) => panic!("group {raw}: {error}"),
         }
     }
@@ -677,7 +683,7 @@ fn numbers_that_no_writer_makes_are_damage() {
 
         let (table, mut record) = (disk(), RecordWriter::default());
         let compacted = GroupAppend { compact: compact(1, number, 1).compact, ..create(1) };
-        encode_record(&mut record, 1, &[(&compacted, true)]);
+        encode_record(&mut record, (Version::One, 1), &[(&compacted, true)]);
         let (key, size) = (1_u64.to_be_bytes(), WriteSize::default());
         table.write(size, &mut |write| write.put_parts(JOURNAL, &key, &record.parts())).unwrap();
         let restored = open(&table).restore(group(1), LogIndex::ZERO);

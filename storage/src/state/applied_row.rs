@@ -9,7 +9,7 @@ use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::ports::StorageError;
 
 use crate::field_reader::{FieldReader, Malformed};
-use crate::journal::record::{decode_configuration, encode_configuration};
+use crate::journal::block::{decode_configuration, encode_configuration};
 use crate::state::digest::{self, Rows};
 use crate::state::parts;
 use crate::state::state_store::{

@@ -61,13 +61,22 @@ pub fn upgraded() -> (MemoryTable, Store) {
     (disk, store)
 }
 
-/// Opens a group, and applies and flushes the entry `index`.
-pub fn append(store: &Store, group: GroupId, index: u64) {
+pub fn executor(store: &Store, group: GroupId) -> Executor {
     let mut executor = Executor::new(group, Box::new(Filler), store.open(group).unwrap());
     executor.open().unwrap();
+    executor
+}
+
+pub fn apply(executor: &mut Executor, group: GroupId, index: u64) {
     let (index, term) = (LogIndex::new(index), Term::new(1));
     let data = batch::encode(1, [Unit::single(vec![group.get() as u8].into())].iter());
     executor.apply(&LogEntry { index, term, kind: EntryKind::Normal, data }).unwrap();
+}
+
+/// Opens a group, and applies and flushes the entry `index`.
+pub fn append(store: &Store, group: GroupId, index: u64) {
+    let mut executor = executor(store, group);
+    apply(&mut executor, group, index);
     store.flush(&[executor.state().freeze().unwrap()]).unwrap();
 }
 

@@ -448,6 +448,10 @@ impl TableStore for LmdbTable {
         self.inner.cluster_version.load(Relaxed)
     }
 
+    fn note_damage(&self) {
+        self.suspect();
+    }
+
     fn note_files_beside(&self) {
         self.inner.has_files_beside.store(true, Relaxed);
     }

@@ -1,83 +1,195 @@
-//! Goal: a damaged entry that the state has stops no group, on however many nodes, and a recovery names what damaged logs had.
-//! Method: scripted runs in virtual time. A bit of a journal's record is flipped.
+//! Goal: damaged entries stop no group while each has a good copy, and a recovery keeps all that can be read.
+//! Method: scripted runs in virtual time, without a registry unless a recovery makes one. Bits of a journal's records are flipped.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use polyraft::recovery::Fate;
-use polyraft::{GroupId, Health};
+use bytes::Bytes;
+use polyraft::recovery::{Fate, Survivor};
+use polyraft::{ApplyContext, ApplyError, GroupId, Health, Response, State, StateMachine};
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
+use polyraft_core::maintenance::PART_BYTES_MAX;
+use polyraft_storage::MemoryDisks;
 use polyraft_storage::journal::JOURNAL;
+use polyraft_storage::state::state_store::STATE;
 use polyraft_storage::table::{TableRead, TableStore};
-use polyraft_tests::harness::ledger::{command, counts};
+use polyraft_tests::harness::ledger::{Ledger, command, counts};
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryNode, MemoryOptions, Threads, settings, simulate, wait_until,
+    MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 const GROUP: GroupId = GroupId::new(1);
 const DEADLINE: Duration = Duration::from_secs(600);
 const FLUSHED: Duration = Duration::from_secs(6);
+/// Entries reach all logs within this time. The next flush comes four seconds after [`start`].
+const COPIED: Duration = Duration::from_millis(100);
 const NUMBERS: [u64; 3] = [0x5EED_F00D_CAFE_0001, 0x5EED_F00D_CAFE_0002, 0x5EED_F00D_CAFE_0003];
 
-async fn start(nodes: u64) -> MemoryCluster {
+/// A ledger that ignores what follows a command's number.
+struct PaddedLedger(Ledger);
+
+impl StateMachine for PaddedLedger {
+    fn apply(
+        &mut self,
+        state: &mut dyn State,
+        at: &ApplyContext,
+        command: &[u8],
+    ) -> Result<Response, ApplyError> {
+        self.0.apply(state, at, &command[..8])
+    }
+
+    fn query(&self, state: &dyn State, query: &[u8]) -> Result<Bytes, ApplyError> {
+        self.0.query(state, query)
+    }
+}
+
+async fn start(nodes: u64, version: u32) -> MemoryCluster {
     let mut options = MemoryOptions::new(Threads::One, nodes);
     options.settings = settings(Duration::from_millis(100), 2, 10);
-    let cluster = MemoryCluster::start(nodes, options);
+    options.machine = Arc::new(|_, _| Box::new(PaddedLedger(Ledger::default())));
+    let (cluster, began) = (MemoryCluster::start(nodes, options), Instant::now());
+    cluster.nodes.iter().for_each(|node| node.remains.disks.log.set_cluster_version(version));
     cluster.create_group(GROUP).await;
     cluster.leader(GROUP, DEADLINE).await;
+    sleep_until(began + FLUSHED).await;
     cluster
 }
 
-async fn write(cluster: &MemoryCluster) {
-    for number in NUMBERS {
-        cluster.node(1).propose(GROUP, command(number), DEADLINE).await.expect("it has a quorum");
+/// The last command needs several calls to be fetched.
+async fn write(cluster: &MemoryCluster, numbers: &[u64]) {
+    let leader = cluster.node(cluster.leader(GROUP, DEADLINE).await);
+    for &number in numbers {
+        let mut padded = command(number).to_vec();
+        padded.resize(if number == NUMBERS[2] { 2 * PART_BYTES_MAX } else { 8 }, 0);
+        leader.propose(GROUP, Bytes::from(padded), DEADLINE).await.expect("it has a quorum");
+        sleep(COPIED).await;
     }
-    sleep(FLUSHED).await;
 }
 
-/// Flips a bit of a number's command, or else of the flags of its record's first block.
-fn flip(node: &MemoryNode, number: u64, is_in_command: bool) {
-    let disk = &node.remains.disks.log;
-    let read = disk.read().expect("it is in memory");
-    let found = disk.rows(JOURNAL).into_iter().find_map(|(key, _)| {
+/// Flips a bit of a number's command.
+fn flip(disks: &MemoryDisks, number: u64) {
+    let read = disks.log.read().expect("it is in memory");
+    let found = disks.log.rows(JOURNAL).into_iter().find_map(|(key, _)| {
         let record = read.get(JOURNAL, &key).ok()??;
-        let at = record.windows(8).position(|window| window == command(number))?;
-        let block = usize::from(record[32]);
-        Some((key, if is_in_command { at } else { block }))
+        Some((key, record.windows(8).position(|window| window == command(number))?))
     });
     let (key, at) = found.expect("the log has the command");
-    assert!(disk.flip_bit(JOURNAL, &key, at * 8));
+    assert!(disks.log.flip_bit(JOURNAL, &key, at * 8));
 }
 
-async fn restart(cluster: &mut MemoryCluster, id: u64) {
-    let remains = cluster.crash_node(id).await;
-    cluster.restart(id, remains);
+/// These nodes crash together, and each starts with its number's entry damaged.
+async fn damage(cluster: &mut MemoryCluster, faults: &[(u64, u64)]) {
+    let mut crashed = Vec::new();
+    for &(id, number) in faults {
+        crashed.push((id, number, cluster.crash_node(id).await));
+    }
+    for (id, number, remains) in crashed {
+        flip(&remains.disks, number);
+        cluster.restart(id, remains);
+    }
 }
 
-async fn all_serve(cluster: &MemoryCluster) {
-    cluster.leader(GROUP, DEADLINE).await;
+async fn until_faulted(cluster: &MemoryCluster, id: u64) {
+    let health = || cluster.node(id).status(GROUP).map(|it| it.health);
+    wait_until("the fault", DEADLINE, || matches!(health(), Some(Health::Faulted(_)))).await;
+}
+
+async fn all_serve(cluster: &MemoryCluster, numbers: &[u64]) {
+    let leader = cluster.node(cluster.leader(GROUP, DEADLINE).await);
+    leader.read(GROUP, Default::default(), DEADLINE).await.expect("it serves");
+    let applied = leader.status(GROUP).map(|it| it.applied);
     for node in &cluster.nodes {
+        let status = || node.status(GROUP).filter(|it| it.health == Health::Healthy);
+        wait_until("the repair", DEADLINE, || status().map(|it| it.applied) >= applied).await;
         let rows = node.read(GROUP, Default::default(), DEADLINE).await.expect("it serves");
-        assert_eq!(counts(&rows), NUMBERS.map(|number| (number, 1)));
+        assert_eq!(counts(&rows), Vec::from_iter(numbers.iter().map(|number| (*number, 1))));
         assert_eq!(node.api.damage(GROUP), None);
     }
 }
 
+async fn recover(cluster: &MemoryCluster) -> Survivor {
+    sleep(FLUSHED).await;
+    let api = &cluster.node(1).api;
+    let plan = api.plan_recovery([], ["id:1".to_owned()]).await.expect("it has no quorum");
+    api.recover(&plan).await.expect("nothing has changed");
+    let Fate::Recovered(survivor) = &plan.groups[0].fate else { panic!("{plan:?}") };
+    survivor.clone()
+}
+
 #[test]
 fn two_nodes_with_damaged_entries_bring_a_third_up_to_date() {
+    for pause in [FLUSHED, Duration::ZERO] {
+        simulate(async {
+            let mut cluster = start(3, WITH_DIGESTS).await;
+            let behind = cluster.crash_node(3).await;
+            write(&cluster, &NUMBERS).await;
+            sleep(pause).await;
+            damage(&mut cluster, &[(1, NUMBERS[1]), (2, NUMBERS[2])]).await;
+            cluster.restart(3, behind);
+            all_serve(&cluster, &NUMBERS).await;
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn three_logs_repair_each_other_and_stay_repaired() {
     simulate(async {
-        let mut cluster = start(3).await;
-        let behind = cluster.crash_node(3).await;
-        write(&cluster).await;
-        for id in [1, 2] {
-            flip(cluster.node(id), NUMBERS[id as usize], true);
-            restart(&mut cluster, id).await;
+        let mut cluster = start(3, WITH_DIGESTS).await;
+        write(&cluster, &NUMBERS).await;
+        damage(&mut cluster, &[(1, NUMBERS[0]), (2, NUMBERS[1]), (3, NUMBERS[2])]).await;
+        for id in 1..=3 {
+            until_faulted(&cluster, id).await;
         }
-        cluster.restart(3, behind);
-        // A read fails while a snapshot takes the place of the state.
-        let has_snapshot =
-            || cluster.node(3).status(GROUP).is_some_and(|it| it.compacted.get() > 0);
-        wait_until("its snapshot", DEADLINE, has_snapshot).await;
-        all_serve(&cluster).await;
+        all_serve(&cluster, &NUMBERS).await;
+        let remains = cluster.crash_node(3).await;
+        cluster.crash_node(2).await;
+        cluster.crash_node(1).await;
+        cluster.restart(3, remains);
+        sleep(FLUSHED).await;
+        assert_eq!(cluster.node(3).status(GROUP).map(|it| it.health), Some(Health::Healthy));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_snapshot_takes_the_place_of_an_entry_that_the_only_peer_has_compacted() {
+    simulate(async {
+        let mut cluster = start(2, WITH_DIGESTS).await;
+        write(&cluster, &NUMBERS).await;
+        let unflushed = cluster.crash_node(1).await;
+        sleep(FLUSHED).await;
+        damage(&mut cluster, &[(2, NUMBERS[0])]).await;
+        flip(&unflushed.disks, NUMBERS[1]);
+        cluster.restart(1, unflushed);
+        until_faulted(&cluster, 1).await;
+        all_serve(&cluster, &NUMBERS).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn an_entry_of_another_term_repairs_nothing() {
+    simulate(async {
+        let mut cluster = start(3, WITH_DIGESTS).await;
+        let old = cluster.leader(GROUP, DEADLINE).await;
+        let mut others = Vec::new();
+        for id in (1..=3).filter(|id| *id != old) {
+            others.push((id, cluster.crash_node(id).await));
+        }
+        let lone = cluster.node(old).propose(GROUP, command(NUMBERS[0]), COPIED).await;
+        lone.expect_err("it has no quorum");
+        let remains = cluster.crash_node(old).await;
+        others.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
+        write(&cluster, &NUMBERS[1..2]).await;
+        flip(&remains.disks, NUMBERS[0]);
+        cluster.restart(old, remains);
+        cluster.node(old).parts.store_damage().set_accepted(true);
+        sleep(FLUSHED).await;
+        assert!(cluster.node(old).api.damage(GROUP).is_some());
+        cluster.node(old).parts.store_damage().set_accepted(false);
+        all_serve(&cluster, &NUMBERS[1..2]).await;
         cluster.stop().await;
     });
 }
@@ -85,38 +197,58 @@ fn two_nodes_with_damaged_entries_bring_a_third_up_to_date() {
 #[test]
 fn the_scrub_compacts_a_sole_replicas_damaged_entries() {
     simulate(async {
-        let mut cluster = start(1).await;
-        write(&cluster).await;
-        NUMBERS[..2].iter().for_each(|number| flip(cluster.node(1), *number, true));
+        let mut cluster = start(1, WITH_DIGESTS).await;
+        write(&cluster, &NUMBERS).await;
+        NUMBERS[..2].iter().for_each(|number| flip(&cluster.node(1).remains.disks, *number));
         let status = || cluster.node(1).status(GROUP).expect("it is stored");
-        let damaged = status().last.prev();
-        wait_until("the scrub", DEADLINE, || status().compacted == damaged).await;
-        all_serve(&cluster).await;
-        restart(&mut cluster, 1).await;
-        all_serve(&cluster).await;
+        let last = status().last;
+        wait_until("the scrub", DEADLINE, || status().compacted == last).await;
+        all_serve(&cluster, &NUMBERS).await;
+        let remains = cluster.crash_node(1).await;
+        cluster.restart(1, remains);
+        all_serve(&cluster, &NUMBERS).await;
         cluster.stop().await;
     });
 }
 
 #[test]
-fn a_recovery_names_the_entries_that_only_replicas_with_damaged_logs_had() {
+fn a_sole_replica_is_recovered_up_to_its_damaged_entry() {
     simulate(async {
-        let mut cluster = start(3).await;
-        let behind = cluster.crash_node(3).await;
-        write(&cluster).await;
-        let applied = cluster.node(1).status(GROUP).map(|it| it.applied.get());
-        for id in [1, 2] {
-            flip(cluster.node(id), NUMBERS[0], false);
-            restart(&mut cluster, id).await;
-        }
-        cluster.restart(3, behind);
-        sleep(FLUSHED).await;
-        let health = cluster.node(1).status(GROUP).map(|it| it.health);
-        assert!(matches!(health, Some(Health::Faulted(_))), "{health:?}");
-        let plan = cluster.node(3).api.plan_recovery([], ["id:1".to_owned()]).await;
-        let plan = plan.expect("two replicas are damaged");
-        let Fate::Recovered(survivor) = &plan.groups[0].fate else { panic!("{plan:?}") };
-        assert_eq!((survivor.node, survivor.deleted_last), (3, applied));
+        let mut cluster = start(1, WITH_DIGESTS).await;
+        write(&cluster, &NUMBERS).await;
+        let last = cluster.node(1).status(GROUP).expect("it is stored").last.get();
+        damage(&mut cluster, &[(1, NUMBERS[1])]).await;
+        let survivor = recover(&cluster).await;
+        assert_eq!((survivor.last, survivor.deleted_last), (last - 2, Some(last)));
+        all_serve(&cluster, &NUMBERS[..1]).await;
+        let remains = cluster.crash_node(1).await;
+        cluster.restart(1, remains);
+        write(&cluster, &NUMBERS[2..]).await;
+        all_serve(&cluster, &[NUMBERS[0], NUMBERS[2]]).await;
         cluster.stop().await;
     });
+}
+
+/// Method: records of version 1, in which any damage quarantines the log. The third node lags.
+#[test]
+fn a_recovery_goes_on_from_the_best_sound_state_beside_a_quarantined_log() {
+    for damaged_states in [0, 1] {
+        simulate(async {
+            let mut cluster = start(3, 0).await;
+            let behind = cluster.crash_node(3).await;
+            write(&cluster, &NUMBERS).await;
+            sleep(FLUSHED).await;
+            if damaged_states > 0 {
+                let disk = &cluster.node(1).remains.disks.state;
+                assert!(disk.flip_bit(STATE, &disk.rows(STATE).pop().expect("it has rows").0, 0));
+            }
+            damage(&mut cluster, &[(1, NUMBERS[0]), (2, NUMBERS[1])]).await;
+            cluster.restart(3, behind);
+            let survivor = recover(&cluster).await;
+            assert_eq!((survivor.node, survivor.deleted_last), (1 + damaged_states, None));
+            assert!(survivor.log_damage.is_some());
+            all_serve(&cluster, &NUMBERS).await;
+            cluster.stop().await;
+        });
+    }
 }

@@ -157,8 +157,14 @@ fn damage_deletes_nothing_that_may_be_needed() {
         "healed after a cut",
         "healed in place",
         "one of two healed",
+        "entry flipped",
+        "entry zeroed",
+        "header zeroed",
+        "all logs healed",
+        "two logs healed",
+        "recovered from a damaged log",
     ];
-    assert_holds(Workload::Damage, 52, &needed);
+    assert_holds(Workload::Damage, 64, &needed);
 }
 
 #[test]

@@ -8,14 +8,16 @@ use polyraft_core::cluster::registry::ReplicaState;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::maintenance::MaintenanceError;
 use polyraft_core::maintenance::proto::call::Kind;
-use polyraft_core::maintenance::proto::{Answer, Directory, Member, Position, Survey, Surveyed};
+use polyraft_core::maintenance::proto::{
+    Answer, Directory, Member, Position, Survey, Surveyed, Version,
+};
 use polyraft_core::maintenance::survivors::Survivors;
 use polyraft_core::status::Health;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Outcome, Unavailable, blocking, call, is_connected, until, with_executor};
+use super::{Outcome, Unavailable, blocking, call, is_connected, salvage, until, with_executor};
 use crate::directory::GroupCell;
 use crate::messages::disk::Restore;
 use crate::node::node_parts::NodeParts;
@@ -152,7 +154,11 @@ async fn position(parts: &NodeParts, cell: &GroupCell, asks_machine: bool) -> Ou
             position.commit = position.commit.max(applied.get());
         }
     }
-    if let Some(addrs) = cell.addrs().filter(|_| asks_machine) {
+    if let Ok(Some((index, term))) =
+        timeout(MACHINE_MAX, salvage::reach(parts, status.group, cell)).await
+    {
+        position.version = Some(Version { index: index.get(), term: term.get(), time_ms: 0 });
+    } else if let Some(addrs) = cell.addrs().filter(|_| asks_machine) {
         let asked =
             with_executor(&addrs, |executor| (Some(executor.version()), executor.is_empty()));
         let answer = timeout(MACHINE_MAX, asked).await.ok().and_then(Result::ok);

@@ -4,6 +4,8 @@
 //! the replica applies all of its log ─durable→ between two incarnations: the jump, in one transaction ─→ it leads
 //! ```
 //!
+//! A replica with a damaged log has no incarnation before the jump, and applies what it can read (`salvage`).
+//!
 //! Promise: after a crash the replica is either as it was, with more applied, or recovered.
 
 use std::collections::BTreeSet;
@@ -11,12 +13,14 @@ use std::sync::Arc;
 
 use polyraft_core::cluster::registry::Registry;
 use polyraft_core::entry::Member;
-use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId, Term};
 use polyraft_core::maintenance::proto::{GiveUp, Recover};
 use polyraft_core::ports::Jump;
 use tokio::sync::oneshot;
 
-use super::{Outcome, Refused, Unavailable, blocking, is_connected, restarted, running, until};
+use super::{
+    Outcome, Refused, Unavailable, blocking, is_connected, restarted, running, salvage, until,
+};
 use crate::messages::group::CommitAll;
 use crate::messages::supervisor::InstallGroup;
 use crate::node::node_parts::NodeParts;
@@ -51,11 +55,22 @@ async fn record(parts: &NodeParts, directories: BTreeSet<(NodeId, u64)>) -> Outc
 }
 
 pub(super) async fn recover(parts: &Arc<NodeParts>, call: Recover) -> Outcome<()> {
-    let ((cell, addrs), group) = (running(parts, call.group)?, GroupId::new(call.group));
-    let before = cell.status();
-    if before.replica.get() != call.replica {
+    let group = GroupId::new(call.group);
+    let cell = parts.directory.group(group).filter(|cell| cell.is_stored());
+    let cell = cell.ok_or_else(|| Unavailable("it has no replica".into()))?;
+    if cell.status().replica.get() != call.replica {
         return Err(Refused("it has another replica by now".into()));
     }
+    match salvage::reach(parts, group, &cell).await {
+        Some(end) if end.0.get() == call.last => jump(parts, call, end).await,
+        Some(_) => Err(Refused("its damaged log has changed: make a new plan".into())),
+        None => recover_running(parts, call).await,
+    }
+}
+
+async fn recover_running(parts: &Arc<NodeParts>, call: Recover) -> Outcome<()> {
+    let ((cell, addrs), group) = (running(parts, call.group)?, GroupId::new(call.group));
+    let before = cell.status();
     if before.configuration.voters == [before.replica]
         && before.configuration.voters_outgoing.is_empty()
     {
@@ -68,15 +83,20 @@ pub(super) async fn recover(parts: &Arc<NodeParts>, call: Recover) -> Outcome<()
         return Err(Unavailable("its replica is busy".into()));
     }
     until(|| addrs.desk.request_durable(before.last) || addrs.desk.has_ended()).await;
-    let (status, (done, installed)) = (running(parts, call.group)?.0.status(), oneshot::channel());
-    let voter = Member { replica: status.replica, node: parts.node };
-    let jump = Jump::new((before.last, status.term), voter, parts.time_ms(), call.command);
+    let term = running(parts, call.group)?.0.status().term;
+    jump(parts, call, (before.last, term)).await
+}
+
+async fn jump(parts: &NodeParts, call: Recover, (last, term): (LogIndex, Term)) -> Outcome<()> {
+    let (group, (done, installed)) = (GroupId::new(call.group), oneshot::channel());
+    let voter = Member { replica: ReplicaId::new(call.replica), node: parts.node };
+    let jump = Jump::new((last, term), voter, parts.time_ms(), call.command);
     let (cut, jump) = (jump.cut.clone(), Some(Box::new(jump)));
     let install = InstallGroup { group, copy: 0, cut, create: None, jump, done };
     deliver_fact(&parts.supervisor().ok_or_else(restarted)?, install);
     if installed.await != Ok(true) {
         return Err(restarted());
     }
-    tracing::warn!(%group, last = %before.last, "a group is recovered: this replica is its only voter");
+    tracing::warn!(%group, %last, "a group is recovered: this replica is its only voter");
     Ok(())
 }

@@ -39,9 +39,11 @@ impl Repair {
         let from = self.verified_source(&log).await?;
         // That may have taken hours.
         let (log, has_index) = self.read_own().await?;
-        self.check_reaches(from, log.compacted.index).await?;
+        let missing = self.cell.missing_entries().and_then(|mut it| it.terms.pop_last());
+        let needed = missing.map_or(log.compacted.index, |(index, _)| index);
+        self.check_reaches(from, needed).await?;
         self.check_due()?;
-        if !self.may_repair_in_place() || !self.cell.await_repair(log.compacted.index) {
+        if !self.may_repair_in_place() || !self.cell.await_repair(needed) {
             return Ok(());
         }
         let fetched = async {
@@ -76,13 +78,15 @@ impl Repair {
         }
     }
 
-    /// Fails unless the source's state reaches the start of this replica's log.
-    async fn check_reaches(&self, source: NodeId, compacted: LogIndex) -> Outcome<()> {
+    /// Fails unless the source's state reaches the part of this replica's log that can be read.
+    async fn check_reaches(&self, source: NodeId, needed: LogIndex) -> Outcome<()> {
         let _turn = self.limits.calls.acquire().await;
         let (replicas, _) = positions::of_group(&self.parts, self.group, false).await;
         match replicas.0.get(&source) {
-            Some(position) if position.applied >= compacted.get() => Ok(()),
-            Some(_) => Err(Refused(format!("node {source} lacks entries that are compacted here"))),
+            Some(position) if position.applied >= needed.get() => Ok(()),
+            Some(_) => Err(Refused(format!(
+                "node {source} lacks entries that are compacted or damaged here"
+            ))),
             None => Err(Unavailable(format!("node {source} does not answer"))),
         }
     }

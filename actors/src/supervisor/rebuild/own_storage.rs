@@ -89,7 +89,7 @@ fn may_have_storage(parts: &NodeParts, cell: &GroupCell, group: GroupId) -> bool
     group != REGISTRY_GROUP && !name.is_empty() && !is_reused
 }
 
-async fn on_worker<T: Send + 'static>(
+pub(super) async fn on_worker<T: Send + 'static>(
     parts: &Arc<NodeParts>,
     cell: &Arc<GroupCell>,
     job: impl FnOnce(&NodeParts, &GroupCell) -> Result<T, RebuildError> + Send + 'static,

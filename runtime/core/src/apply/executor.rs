@@ -24,7 +24,7 @@ pub use maintenance::Job;
 pub use scrub::ScrubStep;
 
 use crate::apply::feed::{Cursor, Feed};
-use crate::apply::files::{FileAnswer, FileQuery};
+use crate::apply::files::{self, FileAnswer, FileQuery};
 use crate::apply::gate::{ApplyGate, GateCursor, GateFault};
 use crate::apply::machine_state::MachineState;
 use crate::apply::sessions::{Outcome, Sessions};
@@ -35,9 +35,7 @@ use crate::failpoint::{self, Step};
 use crate::ids::{GroupId, LogIndex};
 use crate::limits::{STATE_KEY_BYTES_MAX, STATE_KEY_RESERVED};
 use crate::ports::own_storage::OwnStorage;
-use crate::ports::state_machine::{
-    ApplyContext, ApplyError, Response, State, StateError, StateMachine,
-};
+use crate::ports::state_machine::{ApplyContext, ApplyError, Response, StateError, StateMachine};
 use crate::ports::{GroupState, StateFlush, StorageError};
 use crate::prefetch;
 use crate::proposals::batch::{BatchDecodeError, CheckedBatch};
@@ -373,8 +371,9 @@ impl Executor {
     /// It is no cursor, or the state cannot be read.
     pub fn read_feed(&self, cursor: &[u8]) -> Result<Bytes, QueryError> {
         if let Ok(FileQuery { file: Some(file), position, bytes_max }) = FileQuery::decode(cursor) {
-            let data =
-                self.state.read_file(file, position, bytes_max.try_into().unwrap_or(usize::MAX));
+            let bytes_max = bytes_max.try_into().unwrap_or(usize::MAX);
+            let data = files::read_own(&*self.state.state, (self.group, file), position, bytes_max);
+            let data = self.state.noted(data);
             let answer = data.map(|data| FileAnswer { data }.encode_to_vec().into());
             return self.answered(answer.map_err(ApplyError::from));
         }

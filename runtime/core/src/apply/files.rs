@@ -185,6 +185,27 @@ pub fn read(
     end(state, group, file)?.map(read).transpose()
 }
 
+/// As [`read`], for a client: see [`FileEnd::read_own`].
+pub(crate) fn read_own(
+    state: &dyn GroupState,
+    (group, file): (GroupId, u64),
+    position: u64,
+    bytes_max: usize,
+) -> Result<Option<Bytes>, StateError> {
+    let Some(end) = end(state, group, file)? else { return Ok(None) };
+    let on_disk = || {
+        let (first, last, mut buffered_from) =
+            (piece_key(file, 0), piece_key(file, end.stored), None);
+        state.scan(Included(&first), Excluded(&last), false, &mut |key, _| {
+            buffered_from = piece_of(key).map(|(_, offset)| offset);
+            false
+        })?;
+        Ok(buffered_from.unwrap_or(end.stored))
+    };
+    let asked = (position, bytes_max.min(STATE_VALUE_BYTES_MAX));
+    end.read_own((group, file), asked, |range| stored(state, file, range), on_disk).map(Some)
+}
+
 /// The buffers have the end of a file, without a gap. What lies before their first piece is on the disk.
 fn stored(state: &dyn GroupState, file: u64, range: Range<u64>) -> Result<Vec<u8>, StateError> {
     let (mut pieces, mut buffered_from) = (Vec::new(), range.end);

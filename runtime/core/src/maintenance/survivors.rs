@@ -50,12 +50,23 @@ impl Survivors {
             && self.voter_sets().all(is_most)
     }
 
-    /// The replica in service whose log has every committed entry of the others. Of equal ones, that on the lowest node.
+    /// The replica that [reaches](Position::reach) furthest. Of equal ones, one in service, and then that on the lowest node.
     pub fn most_advanced(&self) -> Option<(NodeId, &Position)> {
-        self.serving().max_by_key(|(node, it)| match Mutation::FirstSurvivorChosen.is_on() {
-            true => (0, 0, u64::MAX - node.get()),
-            false => (it.last_term, it.last, u64::MAX - node.get()),
+        let able = self.0.iter().filter(|(_, it)| it.reach().is_some());
+        able.map(|(node, it)| (*node, it)).max_by_key(|(node, it)| {
+            let reach = it.reach().filter(|_| !Mutation::FirstSurvivorChosen.is_on());
+            (reach, it.fault.is_none(), u64::MAX - node.get())
         })
+    }
+}
+
+impl Position {
+    /// The term and index of the last entry that a recovery from this replica keeps; `None` if it cannot go on from it.
+    pub fn reach(&self) -> Option<(u64, u64)> {
+        match self.fault {
+            None => Some((self.last_term, self.last)),
+            Some(_) => self.version.as_ref().map(|it| (it.term, it.index)),
+        }
     }
 }
 

@@ -245,21 +245,55 @@ impl FileEnd {
     /// That of `read`, or [`StorageError::BadBlock`].
     pub fn read<E: From<StorageError>>(
         self,
+        file: (GroupId, u64),
+        asked: (u64, usize),
+        read: impl FnOnce(Range<u64>) -> Result<Vec<u8>, E>,
+    ) -> Result<Bytes, E> {
+        self.read_blocks(file, asked, read).map(|(data, _)| data)
+    }
+
+    /// As [`Self::read`], but never another group's data. A block without a [`mask`] is sound in any group's file, so the last
+    /// block on the disk is checked too then. `on_disk` gives the number of stored bytes there.
+    ///
+    /// # Errors
+    /// As there, and that of `on_disk`.
+    pub fn read_own<E: From<StorageError>>(
+        self,
+        file: (GroupId, u64),
+        asked: (u64, usize),
+        read: impl Fn(Range<u64>) -> Result<Vec<u8>, E>,
+        on_disk: impl FnOnce() -> Result<u64, E>,
+    ) -> Result<Bytes, E> {
+        let (data, plain_end) = self.read_blocks(file, asked, &read)?;
+        if let Some(plain_end) = plain_end {
+            let on_disk = on_disk()?;
+            if plain_end < on_disk {
+                self.read_blocks(file, ((on_disk - 1) / BLOCK_BYTES * DATA_BYTES, 1), read)?;
+            }
+        }
+        Ok(data)
+    }
+
+    /// Also returns where the last block that it has read ends, unless a mask or the row proves that one.
+    fn read_blocks<E: From<StorageError>>(
+        self,
         (group, file): (GroupId, u64),
         (position, bytes_max): (u64, usize),
         read: impl FnOnce(Range<u64>) -> Result<Vec<u8>, E>,
-    ) -> Result<Bytes, E> {
+    ) -> Result<(Bytes, Option<u64>), E> {
         let until = self.length().min(position.saturating_add(bytes_max as u64));
         if position >= until {
-            return Ok(Bytes::new());
+            return Ok((Bytes::new(), None));
         }
         let from = position / DATA_BYTES * BLOCK_BYTES;
         let before = from.min(CRC_BYTES) as usize;
         let mut bytes =
             read(from - before as u64..self.stored.min(until.div_ceil(DATA_BYTES) * BLOCK_BYTES))?;
-        Block::new(file, position / DATA_BYTES)
+        let last_crc = bytes.last_chunk::<4>().copied();
+        let reached = Block::new(file, position / DATA_BYTES)
             .check(group, self, &mut bytes)
             .map_err(|block| StorageError::BadBlock { group, file, block })?;
+        let is_plain = reached != self && last_crc == Some(reached.crc.to_le_bytes());
         // The first block's data stays where it is, and the others' moves up to it.
         for block in 1..(bytes.len() - before).div_ceil(BLOCK_BYTES as usize) {
             let at = before + block * BLOCK_BYTES as usize;
@@ -270,11 +304,11 @@ impl FileEnd {
         let data = &bytes[at..at + (until - position) as usize];
         // A short answer must not keep a whole block in memory.
         let range = at..at + data.len();
-        Ok(if 2 * data.len() < bytes.len() {
-            Bytes::copy_from_slice(data)
-        } else {
-            Bytes::from(bytes).slice(range)
-        })
+        let data = match 2 * data.len() < bytes.len() {
+            true => Bytes::copy_from_slice(data),
+            false => Bytes::from(bytes).slice(range),
+        };
+        Ok((data, is_plain.then_some(reached.stored)))
     }
 }
 

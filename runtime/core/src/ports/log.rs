@@ -161,7 +161,8 @@ pub trait LogReader: Send + Sync {
     /// exceeded but never before the first entry.
     ///
     /// # Errors
-    /// [`StorageError::Compacted`] if the start is gone, [`StorageError::Corrupt`] on a bad checksum.
+    /// [`StorageError::Compacted`] if the start is gone, [`StorageError::BadEntry`] for the first entry that is damaged, and
+    /// [`StorageError::Corrupt`] for other damage.
     fn entries(
         &self,
         group: GroupId,
@@ -169,9 +170,8 @@ pub trait LogReader: Send + Sync {
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError>;
 
-    /// The last entry whose data is known to be damaged, if the rest of its record is sound. Nothing is forgotten then, and the log is
-    /// sound again once that entry is compacted. Does not read the disk.
-    fn last_bad_entry(&self, _group: GroupId) -> Option<LogIndex> {
+    /// The first entry that is known to be damaged. Does not read the disk.
+    fn first_bad_entry(&self, _group: GroupId) -> Option<LogIndex> {
         None
     }
 }

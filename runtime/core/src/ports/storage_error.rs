@@ -40,6 +40,14 @@ pub enum StorageError {
         /// Which 64 KiB of the stored file, from 0.
         block: u64,
     },
+    /// An entry of a log cannot be read. Its term is known, so the node can fetch it from a peer.
+    #[error("group {group}: corrupt entry {index}")]
+    BadEntry {
+        /// The group whose log is damaged.
+        group: GroupId,
+        /// The entry.
+        index: LogIndex,
+    },
     /// The map or the disk is full. Nothing was written; it may be retried after space is freed.
     #[error("storage is full: {what}")]
     Full {
@@ -63,6 +71,6 @@ pub enum StorageError {
 impl StorageError {
     /// Whether bytes on disk are not what was written.
     pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Corrupt { .. } | Self::BadBlock { .. })
+        matches!(self, Self::Corrupt { .. } | Self::BadBlock { .. } | Self::BadEntry { .. })
     }
 }

@@ -13,7 +13,7 @@ use polyraft_core::apply::files::{FileAnswer, FileQuery};
 use polyraft_core::error::ReadError;
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::limits::STATE_VALUE_BYTES_MAX;
-use polyraft_core::ports::files::{Block, DATA_BYTES, FileEnd, StateFiles};
+use polyraft_core::ports::files::{Block, DATA_BYTES, StateFiles};
 use polyraft_core::wire::ORDINAL_MAX;
 use polyraft_core::wire::message::Freshness;
 use prost::Message;
@@ -41,18 +41,19 @@ impl FileReader {
         let (store, turn) = (self.store.clone(), self.turns.clone().acquire_owned().await.ok()?);
         let read = move || {
             let (end, _turn) = (store.end(group, file).ok()??, turn);
-            end.read((group, file), asked, |range| store.stored(group, file, range)).ok()
+            let stored = |range| store.stored(group, file, range);
+            end.read_own((group, file), asked, stored, || Ok(end.stored)).ok()
         };
         tokio::task::spawn_blocking(read).await.ok()?
     }
 
-    /// The end of a block's file, if the block is sound in itself, and from before checksums named their group.
-    async fn end_if_unmasked(&self, group: GroupId, block: Block) -> Option<FileEnd> {
+    /// Whether a block is sound in itself, and from before checksums named their group.
+    async fn is_unmasked(&self, group: GroupId, block: Block) -> Option<bool> {
         let (store, turn) = (self.store.clone(), self.turns.clone().acquire_owned().await.ok()?);
         let read = move || {
             let (end, _turn) = (store.end(group, block.file).ok()??, turn);
             let stored = store.stored(group, block.file, block.span(end)?).ok()?;
-            (block.checked(group, end, stored.clone())? == stored).then_some(end)
+            Some(block.checked(group, end, stored.clone())? == stored)
         };
         tokio::task::spawn_blocking(read).await.ok()?
     }
@@ -126,15 +127,11 @@ impl GroupHandle {
         }))
     }
 
-    /// Only its file's end ties an unmasked block to this group. While that is bad, or a repair works back from it, the file may
+    /// Only its file's end ties an unmasked block to this group. While a repair works back from there, the rest of the file may
     /// be another group's.
     async fn check_is_own(&self, files: &FileReader, block: Block) -> Result<(), ReadError> {
         let (group, Some(cell)) = (self.id(), self.group.cell()) else { return Ok(()) };
-        if let Some(bad) = cell.last_bad_behind(block)
-            && let Some(end) = files.end_if_unmasked(group, block).await
-            && (cell.is_repairing_behind(block)
-                || bad.span(end).is_some_and(|it| it.end == end.stored))
-        {
+        if cell.is_repairing_behind(block) && files.is_unmasked(group, block).await == Some(true) {
             let what = format!("{block} cannot be trusted until the end of its file is repaired");
             return Err(ReadError::Damaged { group, what });
         }

@@ -28,6 +28,13 @@ pub(super) struct Candidate {
     pub group: GroupId,
     pub node: NodeId,
     pub replica: u64,
+    pub has_damaged_log: bool,
+}
+
+impl Candidate {
+    pub fn new(group: GroupId, (node, position): (NodeId, &Position)) -> Self {
+        Self { group, node, replica: position.replica, has_damaged_log: position.fault.is_some() }
+    }
 }
 
 pub(super) struct Facts {
@@ -165,8 +172,7 @@ impl Facts {
         let affected = BTreeSet::from_iter(self.affected(only)?);
         let mut candidates = Vec::new();
         for (&group, replicas) in &self.groups {
-            let candidate =
-                |(node, it): (NodeId, &Position)| Candidate { group, node, replica: it.replica };
+            let candidate = |replica| Candidate::new(group, replica);
             if affected.contains(&group) {
                 candidates.extend(replicas.most_advanced().map(candidate));
             } else if !self.is_planned && only.iter().any(|asked| self.is_called(group, asked)) {
@@ -212,9 +218,11 @@ fn fate(
     details: &BTreeMap<(u64, NodeId), Position>,
 ) -> Outcome<Fate> {
     let detail = |node: NodeId| details.get(&(group.get(), node));
-    let faulted = || replicas.0.iter().filter_map(|(id, it)| Some((*id, it.fault.as_ref()?)));
+    let best = replicas.most_advanced();
+    let others = || replicas.0.iter().filter(|(id, _)| best.is_none_or(|(node, _)| node != **id));
+    let faulted = || others().filter_map(|(id, it)| Some((*id, it.fault.as_ref()?)));
     let faults = Vec::from_iter(faulted().map(|(id, why)| format!("node {id}: {why}")));
-    let Some((node, best)) = replicas.most_advanced() else {
+    let Some((node, best)) = best else {
         if group == REGISTRY_GROUP {
             let advice = "no sound replica of the registry is left: back up the survivors, and restore that into a new cluster";
             return Err(Refused([vec![advice.to_owned()], faults].concat().join("; ")));
@@ -223,16 +231,19 @@ fn fate(
     };
     let written_ms = detail(node).and_then(|it| it.version.as_ref()).map(|it| it.time_ms);
     let ends = faulted().filter_map(|(id, _)| detail(id)).map(|it| it.last.max(it.commit));
+    let (last_term, last) = best.reach().unwrap_or_default();
+    let own = detail(node).filter(|_| best.fault.is_some());
     Ok(Fate::Recovered(Survivor {
         node: node.get(),
         replica: best.replica,
-        last: best.last,
-        last_term: best.last_term,
-        commit: best.commit.min(best.last),
+        last,
+        last_term,
+        commit: own.unwrap_or(best).commit.min(last),
         written_ms: written_ms.filter(|ms| *ms > 0),
         deleted_on: faulted().map(|(id, _)| id.get()).collect(),
         faults,
-        deleted_last: ends.max().filter(|last| *last > best.last),
+        deleted_last: ends.chain(own.map(|it| it.last)).max().filter(|end| *end > last),
+        log_damage: best.fault.clone(),
         damage: None,
         is_unverified: false,
     }))

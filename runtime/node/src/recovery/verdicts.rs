@@ -12,11 +12,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyraft_actors::control::maintenance::{
-    Outcome, Refused, Unavailable, lacks_version, retried,
+    Outcome, Refused, Unavailable, lacks_version, retried, verify_state,
 };
 use polyraft_actors::control::scrub::verify_replica;
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::maintenance::proto::Position;
 use polyraft_core::maintenance::survivors::Survivors;
 
 use super::facts::{Candidate, Facts};
@@ -88,14 +89,20 @@ impl Verdicts {
 
     /// In a group without a quorum, counts damaged replicas as faulted, unless that would leave none.
     fn pass_over(&self, group: GroupId, replicas: &mut Survivors) {
-        let damage = |node, replica| match self.0.get(&Candidate { group, node, replica }) {
+        let damage = |node, it: &Position| match self.0.get(&Candidate::new(group, (node, it))) {
             Some(Verdict::Damaged(why)) => Some(why.clone()),
             _ => None,
         };
-        let has_other = replicas.serving().any(|(node, it)| damage(node, it.replica).is_none());
-        if has_other && !replicas.is_quorum(|_| true) {
-            for (node, position) in replicas.0.iter_mut().filter(|(_, it)| it.fault.is_none()) {
-                position.fault = damage(*node, position.replica);
+        let is_sound =
+            |(node, it): (&NodeId, &Position)| it.reach().is_some() && damage(*node, it).is_none();
+        let passes_running = replicas.0.iter().any(is_sound) && !replicas.is_quorum(|_| true);
+        for (node, position) in &mut replicas.0 {
+            match (damage(*node, position), &position.fault) {
+                (Some(why), Some(fault)) => {
+                    (position.fault, position.version) = (Some(format!("{fault}; {why}")), None);
+                }
+                (Some(why), None) if passes_running => position.fault = Some(why),
+                _ => {}
             }
         }
     }
@@ -115,11 +122,20 @@ impl Verdicts {
 
 fn candidate(group: u64, survivor: &Survivor) -> Candidate {
     let (group, node) = (GroupId::new(group), NodeId::new(survivor.node));
-    Candidate { group, node, replica: survivor.replica }
+    Candidate {
+        group,
+        node,
+        replica: survivor.replica,
+        has_damaged_log: survivor.log_damage.is_some(),
+    }
 }
 
 async fn verify(node: Node, candidate: Candidate, title: String) -> Outcome<(Candidate, Verdict)> {
-    match verify_replica(node.parts(), candidate.node, candidate.group).await {
+    let verified = match candidate.has_damaged_log {
+        true => verify_state(node.parts(), candidate.node, candidate.group).await,
+        false => verify_replica(node.parts(), candidate.node, candidate.group).await,
+    };
+    match verified {
         Ok(()) => Ok((candidate, Verdict::Sound)),
         Err(Refused(why)) => {
             // The plan names the node itself.
@@ -140,15 +156,13 @@ async fn verify(node: Node, candidate: Candidate, title: String) -> Outcome<(Can
 
 #[cfg(test)]
 mod tests {
-    use polyraft_core::maintenance::proto::Position;
-
     use super::*;
 
     #[test]
     fn a_replica_with_a_bad_block_is_the_last_resort() {
         let group = GroupId::new(1);
         let chosen = |damaged: &[u64]| {
-            let on = |node: u64| Candidate { group, node: NodeId::new(node), replica: 0 };
+            let on = |node: u64| Candidate::new(group, (NodeId::new(node), &Position::default()));
             let verdicts =
                 damaged.iter().map(|node| (on(*node), Verdict::Damaged("bad block".to_owned())));
             let position = |last| (NodeId::new(last), Position { last, ..Position::default() });

@@ -76,10 +76,13 @@ fn every_fault_of_a_row_is_reported_or_does_no_harm() {
 }
 
 #[test]
-fn a_damaged_value_of_a_meta_row_stays_its_groups() {
+fn damage_to_both_copies_of_a_meta_row_stays_its_groups() {
     let (images, model) = history(WITH_DIGESTS);
     let disks = images.last().unwrap();
-    assert!(disks.log.flip_bit(META, &1_u64.to_be_bytes(), 100));
+    let key = 1_u64.to_be_bytes();
+    for bit in [100, row(disks, META, &key).unwrap().len() * 8 - 1] {
+        assert!(disks.log.flip_bit(META, &key, bit));
+    }
     assert_eq!(damaged_groups(&start(disks).unwrap(), 2, &model), [1]);
 }
 

@@ -1,6 +1,7 @@
 //! Goal: a start destroys no file that the log cannot bring back, and no write makes another group's file pass for this one's.
 //! Method: the files of `old_files` are exchanged, or meet older rows.
 
+use polyraft_core::apply::executor::QueryError;
 use polyraft_core::ports::StateStore;
 use polyraft_core::ports::files::StateFiles;
 
@@ -8,7 +9,7 @@ use super::*;
 use crate::file_store::FileStore;
 use crate::state::applied_row::Side;
 use crate::state::old_files::{
-    BLOCKS, GROUPS, OWN, append, overwrite, served, start, stored, upgraded,
+    BLOCKS, GROUPS, OWN, append, apply, executor, overwrite, served, start, stored, upgraded,
 };
 use crate::table::memory::MemoryTable;
 
@@ -82,5 +83,23 @@ fn one_repaired_block_takes_another_groups_old_file_out_of_service_and_keeps_an_
         assert_eq!(served(&store, OWN, &stored(&store, OWN)), left);
         append(&store, OWN, 2);
         assert_eq!(served(&store, OWN, &stored(&store, OWN)), left);
+    }
+}
+
+#[test]
+fn a_client_gets_nothing_of_an_old_file_that_is_exchanged_under_a_running_node() {
+    // A `FileQuery` for the first byte of file 0.
+    let query = [0x18, 0, 0x28, 1];
+    for (masks, appends) in [(false, false), (false, true), (true, false)] {
+        let (_, store) = upgraded();
+        let (foreign, mut executor) = (stored(&store, GROUPS[1]), executor(&store, OWN));
+        while masks && store.build_digests().unwrap() {}
+        if appends {
+            apply(&mut executor, OWN, 2);
+        }
+        executor.read_feed(&query).unwrap();
+        overwrite(&store, 0, &foreign);
+        let read = executor.read_feed(&query);
+        assert!(matches!(read, Err(QueryError::Damaged(_))), "{masks} {appends}: {read:?}");
     }
 }

@@ -8,9 +8,11 @@
 //!       the follower's replica is replaced only if the leader's is sound
 //!   any row and the log's end are damaged (`disks`), on one, two or all nodes (`rows`)
 //!   the same meets a backup, a node's removal, a node that is away, or a group of two voters (`operations`)
+//!   entries are damaged on two or all nodes, beside the same or a recovery (`entries`)
 //! ```
 
 mod disks;
+mod entries;
 mod machine;
 mod operations;
 mod rows;
@@ -33,7 +35,7 @@ use super::world::{CALM, DEADLINE, FIRST, World};
 use super::{Report, Run};
 
 /// Successive seeds play different scenarios. This many make a round.
-const ROUND_SEEDS: u64 = 13;
+const ROUND_SEEDS: u64 = 16;
 /// Between two looks at the nodes.
 const POLL_MS: u64 = 50;
 /// How long a repair that must not happen is waited for: an election, and its next attempts.
@@ -56,7 +58,7 @@ pub(super) async fn play(run: Run) -> Report {
     options.machine = Arc::new(|_, _| Box::new(machine::CountingLedger));
     // The registry and the repair must also hold without a digest, which would find their damage first.
     options.settings.hold_version = (scenario <= 2).then_some(WITH_REGISTRY_SUM);
-    options.redo_bytes = (scenario >= 4).then_some(REDO_BYTES);
+    options.redo_bytes = (4..=12).contains(&scenario).then_some(REDO_BYTES);
     world.start_first(3, &[FIRST]);
     until(&mut world, "the start", is_ready).await;
     let added = add_group(&mut world).await;
@@ -73,7 +75,10 @@ pub(super) async fn play(run: Run) -> Report {
         9 => Box::pin(operations::back_up(&mut world, group)).await,
         10 => Box::pin(operations::remove_node(&mut world, group)).await,
         11 => operations::with_node_away(&mut world, group, is_even_round).await,
-        _ => Box::pin(operations::with_two_voters(&mut world, added)).await,
+        12 => Box::pin(operations::with_two_voters(&mut world, added)).await,
+        13 => Box::pin(entries::on_all_nodes(&mut world, group)).await,
+        14 => Box::pin(entries::with_node_away(&mut world, group)).await,
+        _ => Box::pin(entries::without_good_copy(&mut world, group)).await,
     }
     world.end().await
 }

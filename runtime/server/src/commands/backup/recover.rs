@@ -163,8 +163,14 @@ fn warnings(survivor: &Survivor) -> Vec<String> {
         let nodes = wording::nodes(&survivor.deleted_on);
         all.push(format!("the faulted replicas on {nodes} are DELETED"));
     }
+    if let Some(why) = &survivor.log_damage {
+        all.push(format!(
+            "the survivor's LOG IS DAMAGED, and ends at entry {}: {why}",
+            survivor.last
+        ));
+    }
     if let Some(last) = survivor.deleted_last {
-        all.push(format!("their entries after {}, up to {last}, are LOST", survivor.last));
+        all.push(format!("the entries after {}, up to {last}, are LOST", survivor.last));
     }
     if let Some(why) = &survivor.damage {
         all.push(format!("NO SOUND REPLICA is left; on the survivor, {why}"));

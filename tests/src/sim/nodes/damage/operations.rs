@@ -19,7 +19,7 @@ use crate::sim::nodes::backup::{Saved, download, upload};
 use crate::sim::nodes::world::{CALM, DEADLINE, World};
 
 /// Repeats an operator's call until it succeeds.
-async fn insist<T, E: Display, F: Future<Output = Result<T, E>>>(
+pub(super) async fn insist<T, E: Display, F: Future<Output = Result<T, E>>>(
     world: &World,
     call: impl Fn() -> F,
 ) -> T {
@@ -34,7 +34,7 @@ async fn insist<T, E: Display, F: Future<Output = Result<T, E>>>(
 }
 
 /// A backup that a quorum has confirmed. `node` reads its own replica if it can.
-async fn save(world: &World, node: NodeId, group: GroupId) -> Saved {
+pub(super) async fn save(world: &World, node: NodeId, group: GroupId) -> Saved {
     let node = world.node(node);
     let attempt = move || async move {
         let saved = download(node.api.clone(), group, world.groups[&group].name.clone()).await;
@@ -50,7 +50,7 @@ async fn save(world: &World, node: NodeId, group: GroupId) -> Saved {
 }
 
 /// Replaces all replicas of a group by a backup, and checks them.
-async fn restore(world: &mut World, group: GroupId, saved: &Saved) {
+pub(super) async fn restore(world: &mut World, group: GroupId, saved: &Saved) {
     let sound = all_but(world, &places_of(world, group));
     let api = world.any_running().api.clone();
     // It ends only after all earlier replicas are deleted.
@@ -88,12 +88,18 @@ pub(super) async fn restore_stopped_group(world: &mut World, group: GroupId) {
 /// A new node takes the place of any other. The damaged replica may be the one that leaves, or that sends the snapshot.
 pub(super) async fn remove_node(world: &mut World, group: GroupId) {
     let places = [(world.any_running().id, group)];
+    let mut sound = all_but(world, &places);
+    damage_any_rows(world, &places).await;
+    let leaving = replace_node(world, &places).await;
+    sound.retain(|(node, _), _| *node != leaving);
+    check_healed(world, &sound).await;
+    world.note("node removed", || leaving.to_string());
+}
+
+/// Adds a node and removes any other, which is returned. Meanwhile clients use the `damaged` replicas.
+pub(super) async fn replace_node(world: &mut World, damaged: &[Place]) -> NodeId {
     let mut staying = world.running();
     let leaving = staying.remove(world.dice.below(staying.len() as u64) as usize);
-    let mut sound = all_but(world, &places);
-    sound.retain(|(node, _), _| *node != leaving);
-    damage_any_rows(world, &places).await;
-
     let new = NodeId::new(4);
     let asked = world.dice.pick(&staying);
     let api = world.node(asked).api.clone();
@@ -101,15 +107,14 @@ pub(super) async fn remove_node(world: &mut World, group: GroupId) {
     world.files.insert(new, NodeFile::new([new, asked], &[]));
     world.start(new, NodeRemains::default());
     insist(world, || api.remove_node(leaving, false)).await;
-    use_and_scrub(world, &places).await;
+    use_and_scrub(world, damaged).await;
     until(world, "the removal", |world| {
         let registry = world.node(asked).parts.registry_view().confirmed();
         registry.is_some_and(|it| it.nodes()[&leaving].state == NodeState::Removed)
     })
     .await;
     world.crash(leaving).await;
-    check_healed(world, &sound).await;
-    world.note("node removed", || leaving.to_string());
+    leaving
 }
 
 /// One node is down or cut off, and misses writes. Then another one is damaged. The third serves with its vote.

@@ -73,8 +73,8 @@ pub(super) async fn check_other_groups(world: &mut World, group: GroupId) {
     world.groups.insert(group, written);
 }
 
-/// Every node says that the group is damaged, and none answers a read or acknowledges a write.
-async fn check_stopped(world: &mut World, group: GroupId) {
+/// No node answers a read or acknowledges a write, and those of the `damaged` replicas say why.
+pub(super) async fn check_stopped(world: &mut World, group: GroupId, damaged: &[Place]) {
     let acknowledged = world.groups[&group].indexes.len();
     world.pass(WITNESS_MS).await;
     world.running().into_iter().for_each(|node| world.write(node, group));
@@ -84,7 +84,8 @@ async fn check_stopped(world: &mut World, group: GroupId) {
     for node in world.running() {
         assert!(world.check_read(node, group).await.is_err(), "n{node} answers");
         let api = &world.node(node).api;
-        let says_so = api.damage(group).is_some() && !api.unready().is_empty();
+        let is_named = api.damage(group).is_some() == damaged.contains(&(node, group));
+        let says_so = is_named && !api.unready().is_empty();
         assert!(says_so, "n{node} does not say why it has stopped:\n{}", world.describe());
     }
     check_other_groups(world, group).await;
@@ -133,7 +134,7 @@ pub(super) async fn on_all_nodes(world: &mut World, group: GroupId) {
         |world: &World| world.cluster.nodes.iter().all(|it| it.api.damage(group).is_some());
     until(world, "the repair", |world| is_whole(world) || is_lost(world)).await;
     if is_lost(world) {
-        check_stopped(world, group).await;
+        check_stopped(world, group, &places).await;
         assert_eq!(all_replicas(world), before, "deleted without a sound source");
     } else {
         check_healed(world, &sound).await;
@@ -153,7 +154,7 @@ pub(super) async fn without_good_copy(world: &mut World, group: GroupId) {
         assert!(saved.is_err(), "the damage has reached a backup");
     }
     use_and_scrub(world, &places).await;
-    check_stopped(world, group).await;
+    check_stopped(world, group, &places).await;
     assert_eq!(all_replicas(world), before, "deleted without a sound source");
     for (place, left) in places.into_iter().zip(left) {
         let now = numbers(world, place);

@@ -1,0 +1,130 @@
+//! Bad entries: a rebuild takes damaged entries out of the log.
+//!
+//! ```text
+//! the state has them ─→ compacted        peers have sent them ─→ the log is written anew from the first one
+//! otherwise ─→ the replica stays out of service, and they are fetched (`control::entry_repair`)
+//! ```
+//!
+//! Promise: the log keeps the index and term of every entry behind its state, so no vote or acknowledgement becomes untrue.
+
+use std::ops::Range;
+
+use polyraft_core::entry::{CompactionPoint, LogEntry};
+use polyraft_core::ids::{GroupId, LogIndex, Term};
+use polyraft_core::ports::{GroupAppend, LogReader, RestoredLog, StorageError};
+
+use super::{RebuildError, append, restore};
+use crate::control::maintenance::blocking;
+use crate::directory::GroupCell;
+use crate::directory::bad_entries::MissingEntries;
+use crate::messages::store_kind::{StoreKind, count_damage};
+use crate::node::node_parts::{NodeActors, NodeParts};
+
+/// Restores a log behind a state that has `applied` durable.
+pub(super) async fn restore_repaired(
+    parts: &NodeParts,
+    actors: &NodeActors,
+    (group, cell): (GroupId, &GroupCell),
+    applied: LogIndex,
+) -> Result<RestoredLog, RebuildError> {
+    if let Some(bad) = actors.reader.first_bad_entry(group).filter(|bad| *bad <= applied) {
+        compact(actors, group, bad, applied).await?;
+    }
+    let restored = match restore(actors, group, applied).await {
+        Err(RebuildError::Storage(StorageError::BadEntry { index, .. })) => {
+            rewrite(parts, actors, (group, cell), index).await?;
+            restore(actors, group, applied).await
+        }
+        restored => restored,
+    };
+    cell.forget_bad_entries();
+    restored
+}
+
+/// The term of an entry that a log has, or of the last one that it has compacted.
+pub(crate) fn term_at(log: &RestoredLog, index: LogIndex) -> Term {
+    let run = log.term_runs.iter().rfind(|(first, _)| *first <= index);
+    run.map_or(log.compacted.term, |(_, term)| *term)
+}
+
+/// All applied entries go: more of them may be damaged. A member that lacks them gets a snapshot.
+async fn compact(
+    actors: &NodeActors,
+    group: GroupId,
+    bad: LogIndex,
+    applied: LogIndex,
+) -> Result<(), RebuildError> {
+    let log = restore(actors, group, LogIndex::new(u64::MAX)).await?;
+    if applied > log.last {
+        // The log has lost its end, which must stay visible.
+        return Ok(());
+    }
+    tracing::error!(%group, index = %bad, "an applied entry is damaged, and is compacted; check the disk");
+    count_damage(StoreKind::Log, 1);
+    let compact = Some(CompactionPoint { index: applied, term: term_at(&log, applied) });
+    append(actors, GroupAppend { compact, ..GroupAppend::empty(group) }).await
+}
+
+/// Writes the entries from `first` on again, in one commit. Fails if some of them are still to be fetched.
+async fn rewrite(
+    parts: &NodeParts,
+    actors: &NodeActors,
+    (group, cell): (GroupId, &GroupCell),
+    first: LogIndex,
+) -> Result<(), RebuildError> {
+    let log = restore(actors, group, LogIndex::new(u64::MAX)).await?;
+    let (reader, range) = (actors.reader.clone(), first..log.last.next());
+    let read = blocking(parts, move || read_around(&*reader, group, range)).await;
+    let (entries, bad) = read.map_err(|_| RebuildError::Interrupted)??;
+    let Some(entries) = completed(entries, &bad, cell) else {
+        let terms = bad.iter().map(|index| (*index, term_at(&log, *index))).collect();
+        cell.note_stopped_by_entries(MissingEntries { terms, members: log.configuration.members });
+        return Err(StorageError::BadEntry { group, index: first }.into());
+    };
+    append(actors, GroupAppend { entries, ..GroupAppend::empty(group) }).await?;
+    tracing::warn!(%group, %first, count = bad.len(), "damaged entries are repaired; check the disk");
+    Ok(())
+}
+
+/// `entries` with the peers' copies of the `bad` ones between them, if all of those have come. The log has not changed since
+/// they were asked for: its replica has not run.
+pub(super) fn completed(
+    mut entries: Vec<LogEntry>,
+    bad: &[LogIndex],
+    cell: &GroupCell,
+) -> Option<Vec<LogEntry>> {
+    for index in bad {
+        entries.push(cell.fetched_entry(*index)?);
+    }
+    entries.sort_unstable_by_key(|entry| entry.index);
+    Some(entries)
+}
+
+/// The entries of `range` that can be read, and the indexes of the others.
+pub(super) fn read_around(
+    reader: &dyn LogReader,
+    group: GroupId,
+    mut range: Range<LogIndex>,
+) -> Result<(Vec<LogEntry>, Vec<LogIndex>), StorageError> {
+    let (mut entries, mut bad) = (Vec::new(), Vec::new());
+    let mut end = range.end;
+    while !range.is_empty() {
+        match reader.entries(group, range.start..end, usize::MAX) {
+            Ok(read) => {
+                entries.extend(read);
+                range.start = end;
+            }
+            Err(StorageError::BadEntry { index, .. }) if index == range.start => {
+                bad.push(index);
+                range.start = index.next();
+            }
+            Err(StorageError::BadEntry { index, .. }) => {
+                end = index;
+                continue;
+            }
+            Err(error) => return Err(error),
+        }
+        end = range.end;
+    }
+    Ok((entries, bad))
+}
