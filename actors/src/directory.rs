@@ -111,7 +111,12 @@ impl GroupAddrs {
     }
 }
 
-type StateCheck = tokio::sync::Mutex<Option<tokio::sync::oneshot::Receiver<Result<(), String>>>>;
+/// Between two checks whether a group's earlier actors are gone.
+const GONE_POLL: std::time::Duration = std::time::Duration::from_millis(1);
+
+type StateCheck = tokio::sync::Mutex<Option<tokio::sync::oneshot::Receiver<StateVerdict>>>;
+/// A state's damage, if any; or why its machine cannot open it.
+pub(crate) type StateVerdict = Result<Option<String>, String>;
 
 /// What concerns all groups of a node together.
 #[derive(Debug, Default)]
@@ -330,6 +335,13 @@ impl GroupCell {
         let mut retired = self.retired.write().unwrap_or_else(PoisonError::into_inner);
         retired.retain(|addrs| addrs.is_any_alive());
         retired.is_empty()
+    }
+
+    /// Waits for earlier actors, machines and jobs to end, including those of an earlier supervisor.
+    pub(crate) async fn until_unused(&self) {
+        while !self.are_retired_gone() || self.storage.has_job() {
+            tokio::time::sleep(GONE_POLL).await;
+        }
     }
 
     /// Whether the group was taken out of service here, for good.

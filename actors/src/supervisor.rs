@@ -452,7 +452,9 @@ impl Supervisor {
             return;
         }
         let row = self.rows.entry(group).or_default();
-        let excused = self.excused.remove(&group);
+        // Each rebuild for damaged entries removes them, or takes the replica out of service.
+        let excused =
+            self.excused.remove(&group) || actors.reader.bad_entries().contains_key(&group);
         let deaths = if excused { row.deaths } else { row.add(now, cell.status().applied) };
         if deaths > DEATHS_IN_A_ROW_MAX {
             let reason = format!("its actors died {deaths} times in a row");
@@ -505,7 +507,8 @@ impl Supervisor {
             && cell.repair_from().is_some()
             && self.parts.has_only_damage(group, &cell)
             && !self.parts.store_damage().is_accepted();
-        let is_salvage = jump.is_some() && self.parts.is_out_for_damage(group, &cell);
+        let is_salvage = jump.as_ref().is_some_and(|jump| cell.awaits_salvage(jump.from))
+            && self.parts.is_out_for_damage(group, &cell);
         if is_late || cell.is_out() && !is_repair && !is_salvage {
             // The log or an earlier snapshot was faster, or there is no group to serve.
             let _ = done.send(false);

@@ -21,7 +21,6 @@ use crate::control::{own_stores, scrub};
 use crate::directory::GroupCell;
 use crate::messages::store_kind::{StoreKind, count_damage};
 use crate::node::node_parts::NodeParts;
-use crate::supervisor::fault_collector::rebuild_once_durable;
 
 /// Between two rounds, while replicas cannot be read yet.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -103,7 +102,6 @@ async fn read_log(parts: &NodeParts, group: GroupId) -> Outcome<()> {
                 None => return Ok(()),
             },
             Err(StorageError::BadEntry { index, .. }) => {
-                rebuild_once_durable(parts, group, index, false);
                 return Err(Unavailable(format!("its entry {index} is damaged")));
             }
             Err(error) if error.is_damage() => {

@@ -6,6 +6,8 @@
 //!
 //! Promise: it needs no leader, and neither replica has to be in service. Only an entry of the same index and term is taken,
 //! which Raft makes the same entry. What no member has is asked for again, since one may return.
+//! An entry is dropped only if a later leader lacked it, and this replica has not acknowledged it to any leader since. Then no
+//! commit has counted this copy, and none will.
 //! Not here: a snapshot in the place of entries that all members have compacted (`repair`).
 
 use std::collections::BTreeMap;
@@ -27,6 +29,7 @@ use crate::directory::GroupCell;
 use crate::directory::bad_entries::MissingEntries;
 use crate::messages::supervisor::Supervise;
 use crate::node::node_parts::NodeParts;
+use crate::runtime::guard::{Kill, KillMode};
 use crate::runtime::mailbox::deliver_fact;
 
 /// Before entries are asked for again. It doubles up to [`PAUSE_MAX`].
@@ -34,6 +37,23 @@ const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 /// Longest wait for one answer.
 const PEER_MAX: Duration = Duration::from_secs(3);
+// The first byte of an answer.
+const NORMAL: u8 = 0;
+const CONF_CHANGE: u8 = 1;
+const LACKING: u8 = 2;
+
+/// Ends the actors of each replica whose durable state has a damaged entry: their rebuild compacts it.
+pub(super) fn compact_applied(parts: &NodeParts) {
+    let Some(actors) = parts.actors() else { return };
+    for (group, bad) in actors.reader.bad_entries() {
+        if let Some(addrs) = parts.directory.group(group).and_then(|cell| cell.addrs())
+            && let Some(bad) = bad.into_iter().rfind(|bad| *bad <= addrs.desk.progress.applied())
+            && addrs.desk.request_durable(bad)
+        {
+            deliver_fact(&addrs.group, Kill { mode: KillMode::Stop });
+        }
+    }
+}
 
 /// Never ends.
 pub(super) async fn run(parts: Arc<NodeParts>) {
@@ -73,17 +93,18 @@ pub(super) async fn run(parts: Arc<NodeParts>) {
 async fn fetch_all(
     parts: &NodeParts,
     (group, cell): (GroupId, &GroupCell),
-    MissingEntries { mut terms, mut members }: MissingEntries,
+    mut missing: MissingEntries,
 ) -> Outcome<()> {
     if parts.apart().contains(&group) {
         return Err(Refused("the cluster has another group of its id".into()));
     }
-    members.retain(|member| member.node != parts.node);
+    missing.members.retain(|member| member.node != parts.node);
     let mut outcome = Ok(());
     for take in [BTreeMap::pop_last, BTreeMap::pop_first] {
-        while let Some(place) = take(&mut terms) {
-            match fetch_from_any(parts, group, &mut members, place).await {
-                Ok(entry) => cell.note_fetched(entry),
+        while let Some(place) = take(&mut missing.terms) {
+            match fetch_from_any(parts, group, &mut missing, place).await {
+                Ok(Some(entry)) => cell.note_fetched(entry),
+                Ok(None) => cell.note_superseded(place),
                 Err(why) => {
                     outcome = Err(why);
                     break;
@@ -94,22 +115,37 @@ async fn fetch_all(
     outcome
 }
 
-/// A member that fails goes to the end of `members`, so that a silent one does not delay each entry.
+/// `None` if the entry may be dropped. A member that fails goes to the end, so that a silent one does not delay each entry.
 async fn fetch_from_any(
     parts: &NodeParts,
     group: GroupId,
-    members: &mut [Member],
+    missing: &mut MissingEntries,
     (index, term): (LogIndex, Term),
-) -> Outcome<LogEntry> {
+) -> Outcome<Option<LogEntry>> {
     let mut report = format!("entry {index} of term {term}");
-    for _ in 0..members.len() {
-        match fetch(parts, group, members[0], (index, term)).await {
-            Ok(entry) => return Ok(entry),
-            Err(why) => report = format!("{report}; from node {}: {why}", members[0].node),
-        }
-        members.rotate_left(1);
+    for _ in 0..missing.members.len() {
+        let member = missing.members[0];
+        let why = match fetch(parts, group, member, (index, term)).await {
+            Ok(Found::Entry(entry)) => return Ok(Some(entry)),
+            Ok(Found::Lacking { last_term }) if missing.is_superseded(index, last_term) => {
+                return Ok(None);
+            }
+            Ok(Found::Lacking { .. }) => Unavailable("its log lacks it".into()),
+            Err(why) => why,
+        };
+        report = format!("{report}; from node {}: {why}", member.node);
+        missing.members.rotate_left(1);
     }
     Err(Unavailable(report))
+}
+
+/// What a member's log has.
+enum Found {
+    Entry(LogEntry),
+    /// It has not compacted the entry either.
+    Lacking {
+        last_term: Term,
+    },
 }
 
 async fn fetch(
@@ -117,7 +153,7 @@ async fn fetch(
     group: GroupId,
     member: Member,
     (index, term): (LogIndex, Term),
-) -> Outcome<LogEntry> {
+) -> Outcome<Found> {
     let mut data = Vec::new();
     loop {
         let call = Kind::ReadEntry(ReadEntry {
@@ -129,32 +165,45 @@ async fn fetch(
         });
         let answer = timeout(PEER_MAX, call_peer(parts, member.node, call)).await;
         let answer = answer.map_err(|_| Unavailable("it does not answer".into()))??.part;
-        let (kind, part) = match &answer[..] {
-            [0, part @ ..] => (EntryKind::Normal, part),
-            [1, part @ ..] => (EntryKind::ConfChange, part),
+        let (kind, part) = match (&answer[..], answer.last_chunk()) {
+            ([NORMAL, part @ ..], _) => (EntryKind::Normal, part),
+            ([CONF_CHANGE, part @ ..], _) => (EntryKind::ConfChange, part),
+            ([LACKING, ..], Some(term)) => {
+                return Ok(Found::Lacking { last_term: Term::new(u64::from_le_bytes(*term)) });
+            }
             _ => return Err(Refused("it answers something else".into())),
         };
         data.extend_from_slice(part);
         if part.len() < PART_BYTES_MAX {
-            return Ok(LogEntry { index, term, kind, data: data.into() });
+            return Ok(Found::Entry(LogEntry { index, term, kind, data: data.into() }));
         }
     }
 }
 
-/// This node's answer to a peer: the entry's kind, and a part of its data.
+/// This node's answer to a peer.
 pub(super) async fn answer(parts: &NodeParts, call: ReadEntry) -> Outcome<Bytes> {
     let (group, index) = (GroupId::new(call.group), LogIndex::new(call.index));
-    let is_asked = |cell: &Arc<GroupCell>| cell.with_status(|it| it.replica.get() == call.replica);
-    if parts.directory.group(group).filter(is_asked).is_none() || parts.apart().contains(&group) {
-        return Err(Refused("it has no such replica".into()));
+    // Reading a log's shape makes the log writer take the group's appends again, so no earlier actors may be left.
+    if !parts.directory.group(group).is_some_and(|cell| cell.are_retired_gone()) {
+        return Err(Unavailable("its replica is missing, or being restarted".into()));
     }
-    let (reader, end) = (own_stores::actors(parts)?.reader, call.index.saturating_add(1));
-    let read = blocking(parts, move || reader.entries(group, index..LogIndex::new(end), 0)).await?;
-    let is_same = |it: &LogEntry| it.term.get() == call.term;
-    let entry = read.map_err(|error| Refused(with_causes(&error)))?.pop().filter(is_same);
-    let entry = entry.ok_or_else(|| Refused("its log lacks it".into()))?;
+    let log = own_stores::log_of(parts, group).await?;
+    if log.identity.replica.get() != call.replica || parts.apart().contains(&group) {
+        return Err(Refused("it has another replica".into()));
+    }
+    let is_same = |term: Term| term.get() == call.term;
+    if index > log.last || index > log.compacted.index && !is_same(log.term_at(index)) {
+        let last_term = log.term_at(log.last).get().to_le_bytes();
+        return Ok([&[LACKING], &last_term[..]].concat().into());
+    }
+    let reader = own_stores::actors(parts)?.reader;
+    let read = blocking(parts, move || reader.entries(group, index..index.next(), 0)).await?;
+    let entry = read.map_err(|error| Refused(with_causes(&error)))?.pop();
+    let entry = entry
+        .filter(|it| is_same(it.term))
+        .ok_or_else(|| Unavailable("its log has changed".into()))?;
     let rest = usize::try_from(call.offset).ok().and_then(|at| entry.data.get(at..));
     let rest = rest.ok_or_else(|| Refused(format!("the entry has no byte {}", call.offset)))?;
-    let kind = u8::from(entry.kind == EntryKind::ConfChange);
+    let kind = if entry.kind == EntryKind::ConfChange { CONF_CHANGE } else { NORMAL };
     Ok([&[kind], &rest[..rest.len().min(PART_BYTES_MAX)]].concat().into())
 }

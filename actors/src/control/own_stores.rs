@@ -2,11 +2,11 @@
 
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, LogIndex};
-use polyraft_core::ports::{RestoredLog, StorageError};
+use polyraft_core::ports::{GroupState, RestoredLog, StorageError};
 use tokio::sync::oneshot;
 
 use crate::control::maintenance::{Outcome, Refused, Unavailable};
-use crate::messages::disk::{RemoveState, Restore};
+use crate::messages::disk::{OpenState, RemoveState, Restore};
 use crate::node::node_parts::{NodeActors, NodeParts};
 use crate::runtime::mailbox::deliver_fact;
 
@@ -16,6 +16,13 @@ pub(super) async fn log_of(parts: &NodeParts, group: GroupId) -> Outcome<Restore
     let applied = LogIndex::new(u64::MAX);
     deliver_fact(&actors(parts)?.log_writer, Restore { group, applied, reply });
     answer(restored).await
+}
+
+/// Opens a group's state. Its actors must be gone.
+pub(super) async fn open_state(parts: &NodeParts, group: GroupId) -> Outcome<Box<dyn GroupState>> {
+    let (reply, opened) = oneshot::channel();
+    deliver_fact(&actors(parts)?.flusher, OpenState { group, reply });
+    answer(opened).await
 }
 
 /// Deletes a group's state. Its actors must be gone.

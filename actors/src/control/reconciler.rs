@@ -93,6 +93,7 @@ impl Reconciler {
     fn reconcile(&mut self, ctx: &mut Context<Self>) {
         self.heed_callers();
         self.parts.heed_store_damage();
+        entry_repair::compact_applied(&self.parts);
         earlier_damage::end_tolerance(&self.parts);
         self.parts.list_damage();
         self.parts.save_fences();

@@ -28,10 +28,9 @@ use crate::control::maintenance::{
     self, Outcome, Refused, Unavailable, retried, running, with_executor,
 };
 use crate::control::registry_client;
+use crate::disk::log_scrub::FIRST_ROUND_AFTER;
 use crate::node::node_parts::NodeParts;
 
-/// Before a node's first round: one that is often restarted must get to it.
-pub(crate) const FIRST_ROUND_AFTER: Duration = Duration::from_secs(5 * 60);
 /// How long a step is repeated while its replica restarts.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// A step counts as at least this many bytes for the rate.

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use polyraft_core::cluster::reconciler::Step;
-use polyraft_core::cluster::registry::{Accepted, Command, Placement, StoredGroup};
+use polyraft_core::cluster::registry::{Accepted, Command, Placement, Registry, StoredGroup};
 use polyraft_core::entry::Member;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId, ReplicaId};
 use polyraft_core::ports::GroupIdentity;
@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::control::maintenance::is_connected;
 use crate::control::registry_client::{self, serving_here};
 use crate::control::{repair, survey};
+use crate::directory::GroupCell;
 use crate::messages::group::{ChangeMembers, ConfirmIndex, TransferLeader};
 use crate::messages::snapshot::FetchSnapshot;
 use crate::messages::supervisor::RemoveGroup;
@@ -136,11 +137,8 @@ async fn tell_all(parts: &Arc<NodeParts>, mut commands: Vec<Command>) {
 fn registration(parts: &NodeParts, groups: &[GroupId]) -> Option<Command> {
     let mut stored = Vec::new();
     for group in groups {
-        let status = parts.directory.group(*group)?.status();
-        let members = status.configuration.members.clone();
-        if members.is_empty() && (!status.health.is_out() || waits_for_peers(parts, *group)) {
-            return None;
-        }
+        let cell = parts.directory.group(*group)?;
+        let (status, members) = (cell.status(), members_to_tell(parts, *group, &cell)?);
         let nodes = members.iter().map(|member| member.node).collect();
         let is_everywhere =
             parts.everywhere.contains(group) || placement(parts, nodes) == Placement::Everywhere;
@@ -154,13 +152,24 @@ fn registration(parts: &NodeParts, groups: &[GroupId]) -> Option<Command> {
     Some(Command::RegisterGroups { node: parts.node, groups: stored })
 }
 
-/// Whether a peer may still tell the registry of a group whose members cannot be read here. If it did so after this node, the
-/// registry would take this replica for lost, and never replace it. Peers that are connected and silent may be waiting too.
-fn waits_for_peers(parts: &NodeParts, group: GroupId) -> bool {
-    let Some(registry) = parts.registry_view().newest() else { return true };
+/// A replica's members, as far as it can read them; `None` if it is too early to tell.
+fn members_to_tell(parts: &NodeParts, group: GroupId, cell: &GroupCell) -> Option<Vec<Member>> {
+    let (status, registry) = (cell.status(), parts.registry_view().newest()?);
+    let in_log = cell.missing_entries().map(|missing| missing.members);
+    let members = in_log.unwrap_or_else(|| status.configuration.members.clone());
+    if !members.is_empty() || status.health.is_out() && registry.groups().contains_key(&group) {
+        return Some(members);
+    }
+    let alone = Member { replica: status.replica, node: parts.node };
+    (status.health.is_out() && !waits_for_peers(parts, &registry)).then(|| vec![alone])
+}
+
+/// Whether a peer may still tell the registry of a group whose members cannot be read here. Peers that are connected and silent
+/// may be waiting too. While one is away, the registry changes no group anyway.
+fn waits_for_peers(parts: &NodeParts, registry: &Registry) -> bool {
     let untold = registry.nodes().iter().filter(|(_, it)| it.is_member() && !it.has_registered);
     let peers = Vec::from_iter(untold.map(|(node, _)| *node).filter(|node| *node != parts.node));
-    if peers.is_empty() || registry.groups().contains_key(&group) {
+    if peers.is_empty() {
         return false;
     }
     let mut since = parts.slots.cluster.waits_since.lock().unwrap_or_else(PoisonError::into_inner);

@@ -15,6 +15,17 @@ pub(crate) struct MissingEntries {
     pub terms: BTreeMap<LogIndex, Term>,
     /// Who may have them.
     pub members: Vec<Member>,
+    /// The entries up to here stay, whatever a member says.
+    pub kept: LogIndex,
+    /// The first term that is later than the log's last one, and not before the replica's own.
+    pub later_term: Term,
+}
+
+impl MissingEntries {
+    /// Whether an entry may be dropped that a log with this last term lacks.
+    pub fn is_superseded(&self, index: LogIndex, last_term: Term) -> bool {
+        index > self.kept && last_term >= self.later_term
+    }
 }
 
 /// Those of one replica.
@@ -24,6 +35,10 @@ pub(super) struct BadEntries {
     missing: Option<MissingEntries>,
     /// In memory only, until the next rebuild writes them to the log.
     fetched: BTreeMap<LogIndex, LogEntry>,
+    /// The next rebuild drops the entries from here on.
+    superseded: Option<LogIndex>,
+    /// Set by a recovery: the entry from which the replica is to go on without the rest of its log.
+    salvaged: Option<LogIndex>,
 }
 
 impl GroupCell {
@@ -34,7 +49,7 @@ impl GroupCell {
     /// Has entries fetched that are about to take the replica out of service. One that is out for another reason must stay so.
     pub(crate) fn note_stopped_by_entries(&self, missing: MissingEntries) {
         if !self.is_out() {
-            *self.entries() = BadEntries { missing: Some(missing), fetched: BTreeMap::new() };
+            *self.entries() = BadEntries { missing: Some(missing), ..BadEntries::default() };
             self.news.bad_entry.notify_one();
         }
     }
@@ -51,12 +66,41 @@ impl GroupCell {
 
     /// Keeps a peer's copy, if the entry is missing.
     pub(crate) fn note_fetched(&self, entry: LogEntry) {
-        let BadEntries { missing: Some(missing), fetched } = &mut *self.entries() else { return };
+        let BadEntries { missing: Some(missing), fetched, .. } = &mut *self.entries() else {
+            return;
+        };
         if missing.terms.get(&entry.index) == Some(&entry.term) {
             missing.terms.remove(&entry.index);
             fetched.insert(entry.index, entry);
             self.news.changed();
         }
+    }
+
+    /// Gives up an entry and all behind it, if it is missing.
+    pub(crate) fn note_superseded(&self, (index, term): (LogIndex, Term)) {
+        let BadEntries { missing: Some(missing), superseded, .. } = &mut *self.entries() else {
+            return;
+        };
+        if missing.terms.get(&index) == Some(&term) {
+            missing.terms.retain(|at, _| *at < index);
+            *superseded = Some(index);
+            self.news.changed();
+        }
+    }
+
+    /// The first entry that was [given up](Self::note_superseded).
+    pub(crate) fn superseded(&self) -> Option<LogIndex> {
+        self.entries().superseded
+    }
+
+    /// Lets a recovery's jump from this entry take the replica back into service.
+    pub(crate) fn await_salvage(&self, last: LogIndex) {
+        self.entries().salvaged = Some(last);
+    }
+
+    /// Whether that was asked for.
+    pub(crate) fn awaits_salvage(&self, last: LogIndex) -> bool {
+        self.is_damaged() && self.entries().salvaged == Some(last)
     }
 
     /// Whether all entries that have stopped the replica are fetched. If so, it no longer counts as damaged.

@@ -9,6 +9,8 @@ use std::time::Duration;
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::{LogStore, StorageError};
 
+/// Before a node's first round, here and in the scrub of the state: one that is often restarted must get to it.
+pub(crate) const FIRST_ROUND_AFTER: Duration = Duration::from_secs(5 * 60);
 const PASS_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 const STEP_PAUSE: Duration = Duration::from_millis(100);
 /// Commits wait while a step reads.

@@ -32,9 +32,8 @@ use polyraft_core::prefetch;
 use polyraft_core::time::Moment;
 use tokio::sync::oneshot;
 
-use crate::control::scrub::FIRST_ROUND_AFTER;
 use crate::disk::commit_metrics::CommitMetrics;
-use crate::disk::log_scrub::LogScrub;
+use crate::disk::log_scrub::{FIRST_ROUND_AFTER, LogScrub};
 use crate::disk::log_writer_progress::LogWriterProgress;
 use crate::messages::disk::{Append, AppendPersisted, Appends, CreateGroup, Restore};
 use crate::messages::store_kind::{StoreKind, note_damage, record_failed};
@@ -344,7 +343,7 @@ impl LogWriter {
         }
     }
 
-    /// One step of the scrub, and the timer for the next. Damage has the same effect as at any read.
+    /// One step of the scrub, and the timer for the next. The log itself notes a bad entry; other damage quarantines its group.
     fn scrub_one_step(&mut self, ctx: &mut Context<Self>) {
         if self.mode == Mode::Poisoned {
             return;
@@ -352,9 +351,7 @@ impl LogWriter {
         if let Err(error) = self.scrub.step(&*self.store) {
             tracing::error!(error = with_causes(&error), "the scrub cannot read a group's log");
             note_damage(StoreKind::Log, &error);
-            if let StorageError::Corrupt { group, .. } | StorageError::BadEntry { group, .. } =
-                error
-            {
+            if let StorageError::Corrupt { group, .. } = error {
                 deliver_fact(&self.ports.refused, GroupRefused { group, error });
             }
         }

@@ -3,7 +3,7 @@
 mod commit_metrics;
 pub(crate) mod handle;
 pub mod lent_log;
-mod log_scrub;
+pub(crate) mod log_scrub;
 pub mod log_writer;
 pub mod log_writer_progress;
 mod panic_limit;

@@ -6,17 +6,19 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use actix::Addr;
+use polyraft_core::apply::executor::Executor;
 use polyraft_core::cluster::balancer::BalanceConfig;
 use polyraft_core::cluster::cluster_version;
 use polyraft_core::cluster::leadership::InSyncConfig;
 use polyraft_core::cluster::peer_data::{PeerRegister, Replacement};
-use polyraft_core::cluster::registry::NodeProfile;
+use polyraft_core::cluster::registry::machine::RegistryMachine;
+use polyraft_core::cluster::registry::{NodeProfile, REGISTRY_GROUP};
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::maintenance::comparison::CompareConfig;
 use polyraft_core::ports::state_machine::StateMachine;
 use polyraft_core::ports::{
-    Contact, LogReader, LogStore, PeerAddress, StateStore, StorageError, Transport,
+    Contact, GroupState, LogReader, LogStore, PeerAddress, StateStore, StorageError, Transport,
 };
 use polyraft_core::proposals::batch_config::BatchConfig;
 use polyraft_core::proposals::compression::CompressionConfig;
@@ -516,6 +518,21 @@ impl NodeParts {
             && self.storage_failure().is_none()
             && self.fencing.of_node().is_none()
             && self.fencing.of_replica(group, cell.with_status(|status| status.replica)).is_none()
+    }
+
+    /// A new machine on a group's state, behind the group's gate. `wrap` may put the machine into another one.
+    pub(crate) fn new_executor(
+        &self,
+        (group, cell): (GroupId, &GroupCell),
+        state: Box<dyn GroupState>,
+        wrap: impl FnOnce(Box<dyn StateMachine>) -> Box<dyn StateMachine>,
+    ) -> Executor {
+        let mut machine = match group {
+            REGISTRY_GROUP => Box::new(RegistryMachine::default()),
+            _ => (self.machine)(group, &cell.status().name),
+        };
+        cell.storage.note(&mut *machine);
+        Executor::new(group, wrap(machine), state).behind_gate(self.fencing.gate(group))
     }
 
     /// The known damage to the stores as a whole.

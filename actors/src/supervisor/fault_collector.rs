@@ -16,7 +16,6 @@ use actix::prelude::*;
 use polyraft_core::apply::executor::ApplyFault;
 use polyraft_core::cluster::fence::ReplicaFence;
 use polyraft_core::error::with_causes;
-use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::StorageError;
 use polyraft_core::ports::files::Block;
 use polyraft_core::status::GroupEvent;
@@ -98,15 +97,8 @@ impl Handler<GroupRefused> for FaultCollector {
     type Result = ();
 
     fn handle(&mut self, refused: GroupRefused, _: &mut Self::Context) {
-        match refused {
-            // The scrub has met it. One that is not applied yet is in memory, or the replica's own read will meet it.
-            GroupRefused { group, error: StorageError::BadEntry { index, .. } } => {
-                rebuild_once_durable(&self.parts, group, index, false);
-            }
-            GroupRefused { group, error } => {
-                self.parts.quarantine(group, with_causes(&error), error.is_damage());
-            }
-        }
+        let GroupRefused { group, error } = refused;
+        self.parts.quarantine(group, with_causes(&error), error.is_damage());
     }
 }
 
@@ -115,26 +107,15 @@ impl Handler<GroupFailed> for FaultCollector {
 
     fn handle(&mut self, GroupFailed { group, error }: GroupFailed, _: &mut Self::Context) {
         if let StorageError::BadEntry { index, .. } = error {
-            return rebuild_once_durable(&self.parts, group, index, true);
+            // One that is applied is compacted once it is durable (`control::entry_repair`). Any other is fetched by the rebuild.
+            let addrs = self.parts.directory.group(group).and_then(|cell| cell.addrs());
+            if let Some(addrs) = addrs.filter(|addrs| index > addrs.desk.progress.applied()) {
+                deliver_fact(&addrs.group, Kill { mode: KillMode::Stop });
+            }
+            return;
         }
         let reason = format!("the log cannot be read: {}", with_causes(&error));
         self.parts.quarantine(group, reason, error.is_damage());
-    }
-}
-
-/// Ends the actors of a replica with a damaged entry: their next incarnation compacts or fetches it. If it is applied, they first
-/// make it durable, and the next read that meets it comes here again. If not, they end only if they cannot go on without it.
-pub(crate) fn rebuild_once_durable(
-    parts: &NodeParts,
-    group: GroupId,
-    bad: LogIndex,
-    is_needed: bool,
-) {
-    let Some(addrs) = parts.directory.group(group).and_then(|cell| cell.addrs()) else { return };
-    let is_applied = bad <= addrs.desk.progress.applied();
-    let is_due = if is_applied { addrs.desk.request_durable(bad) } else { is_needed };
-    if is_due {
-        deliver_fact(&addrs.group, Kill { mode: KillMode::Stop });
     }
 }
 

@@ -8,21 +8,18 @@
 //! Promise: nothing of an earlier incarnation can change the state or the log after a new incarnation has read
 //! them: both reads queue behind whatever the earlier one left with the flusher and the log writer.
 
-pub(crate) mod bad_entries;
+mod bad_entries;
 mod own_storage;
-pub(crate) mod salvage;
+mod salvage;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use polyraft_core::apply::executor::{ApplyFault, Executor};
-use polyraft_core::cluster::registry::REGISTRY_GROUP;
-use polyraft_core::cluster::registry::machine::RegistryMachine;
+use polyraft_core::apply::executor::ApplyFault;
 use polyraft_core::entry::CompactionPoint;
 use polyraft_core::failpoint::{self, Step};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use polyraft_core::mutation::Mutation;
-use polyraft_core::ports::state_machine::{ApplyError, StateMachine};
+use polyraft_core::ports::state_machine::ApplyError;
 use polyraft_core::ports::{
     Cut, GroupAppend, GroupIdentity, GroupState, Jump, RestoredLog, StateFlush, StorageError,
 };
@@ -48,9 +45,6 @@ use crate::runtime::inbox::OwnInbox;
 use crate::runtime::mailbox::{ActorKind, deliver_fact};
 use crate::runtime::next_tick::NextTick;
 use crate::runtime::spawner::{Place, Prepared, prepare};
-
-/// How often a rebuild checks whether the earlier incarnation's actors are gone.
-const GONE_POLL: Duration = Duration::from_millis(1);
 
 /// Why a group has no new incarnation.
 #[derive(Debug, thiserror::Error)]
@@ -108,31 +102,11 @@ pub(crate) async fn rebuild(
     snapshot: Option<Installation>,
 ) -> Result<Option<LogIndex>, RebuildError> {
     cell.retire();
-    until_unused(&cell).await;
-    let mut create = snapshot.as_ref().and_then(|snapshot| snapshot.create.clone());
-    let mut installed = None;
-    if let Some(Installation { copy, cut, jump, .. }) = snapshot
-        && is_ahead(&cut, &cell)
-        && jump.as_ref().is_none_or(|jump| cell.is_damaged() || jump.from == cell.status().last)
-    {
-        installed = Some(cut.applied);
-        let salvaged = jump.as_ref().map(|jump| jump.from).filter(|_| cell.is_damaged());
-        if let Some(last) = salvaged {
-            salvage::apply_up_to(&parts, &actors, (group, &cell), last).await?;
-            create = identity_if_quarantined(&actors, group, &cell).await?;
-        }
-        if Mutation::LogDroppedFirst.is_on() {
-            begin_log_at(&actors, group, cut.clone(), create.clone()).await?;
-        }
-        // A recovery's jump keeps the rows.
-        let has_new_rows = jump.is_none();
-        install(&actors, group, copy, cut, jump).await?;
-        if has_new_rows && cell.note_repaired() {
-            parts.fencing.gate(group).forget_stop();
-        } else if salvaged.is_some() {
-            cell.note_log_repaired();
-        }
-    }
+    cell.until_unused().await;
+    let (installed, create) = match snapshot {
+        Some(snapshot) => install_if_ahead(&parts, &actors, (group, &cell), snapshot).await?,
+        None => (None, None),
+    };
     if cell.is_damaged() && !cell.is_out() {
         return Err(RebuildError::Inconsistent("its repair was interrupted".into()));
     }
@@ -164,13 +138,6 @@ pub(crate) async fn rebuild(
     Ok(installed)
 }
 
-/// Waits for earlier actors, machines and jobs to end, including those of an earlier supervisor.
-async fn until_unused(cell: &GroupCell) {
-    while !cell.are_retired_gone() || cell.storage.has_job() {
-        tokio::time::sleep(GONE_POLL).await;
-    }
-}
-
 /// Whether a snapshot has entries that the replica has not committed. One that repairs its state need only reach its log.
 pub(crate) fn is_ahead(cut: &Cut, cell: &GroupCell) -> bool {
     let first_useful = cell.repair_from().unwrap_or(cell.status().commit.next());
@@ -186,12 +153,47 @@ pub(crate) async fn remove(
     group: GroupId,
     replica: ReplicaId,
 ) -> Result<(), RebuildError> {
-    until_unused(cell).await;
+    cell.until_unused().await;
     let (reply, removed) = oneshot::channel();
     deliver_fact(&actors.flusher, RemoveState { group, reply });
     removed.await.map_err(|_| RebuildError::Interrupted)??;
     own_storage::destroy(parts, cell, group).await?;
     append(actors, GroupAppend::removal(group, replica)).await
+}
+
+/// Returns the last entry of what was installed, and the replica to create, if any.
+async fn install_if_ahead(
+    parts: &Arc<NodeParts>,
+    actors: &NodeActors,
+    (group, cell): (GroupId, &Arc<GroupCell>),
+    Installation { copy, cut, mut create, jump }: Installation,
+) -> Result<(Option<LogIndex>, Option<GroupIdentity>), RebuildError> {
+    let from = jump.as_ref().map(|jump| jump.from);
+    let salvaged = from.filter(|last| cell.awaits_salvage(*last));
+    if !is_ahead(&cut, cell)
+        || salvaged.is_none() && from.is_some_and(|it| it != cell.status().last)
+    {
+        return Ok((None, create));
+    }
+    if let Some(last) = salvaged {
+        salvage::apply_up_to(parts, actors, (group, cell), last).await?;
+        create = identity_if_quarantined(actors, group, cell).await?;
+    }
+    if Mutation::LogDroppedFirst.is_on() {
+        begin_log_at(actors, group, cut.clone(), create.clone()).await?;
+    }
+    let installed = cut.applied;
+    install(actors, group, copy, cut, jump).await?;
+    // A recovery's jump keeps the rows.
+    if from.is_none() && cell.note_repaired() {
+        parts.fencing.gate(group).forget_stop();
+        cell.forget_bad_entries();
+    } else if salvaged.is_some() {
+        // A snapshot that is on its way would be of the group as it was.
+        cell.end_wait_for_repair();
+        cell.note_log_repaired();
+    }
+    Ok((Some(installed), create))
 }
 
 async fn install(
@@ -239,21 +241,6 @@ async fn append(actors: &NodeActors, append: GroupAppend) -> Result<(), RebuildE
     let (reply, written) = oneshot::channel();
     deliver_fact(&actors.log_writer, CreateGroup { append, reply });
     Ok(written.await.map_err(|_| RebuildError::Interrupted)??)
-}
-
-/// A new machine on a group's state, behind the group's gate. `wrap` may put the machine into another one.
-fn new_executor(
-    parts: &NodeParts,
-    (group, cell): (GroupId, &GroupCell),
-    state: Box<dyn GroupState>,
-    wrap: impl FnOnce(Box<dyn StateMachine>) -> Box<dyn StateMachine>,
-) -> Executor {
-    let mut machine = match group {
-        REGISTRY_GROUP => Box::new(RegistryMachine::default()),
-        _ => (parts.machine)(group, &cell.status().name),
-    };
-    cell.storage.note(&mut *machine);
-    Executor::new(group, wrap(machine), state).behind_gate(parts.fencing.gate(group))
 }
 
 async fn open_state(
@@ -391,7 +378,7 @@ impl GroupStart {
         };
         let scheduler = addrs.desk.clone();
         prepared.start(&*self.parts.spawner, Place::Shard(group), move |ctx| {
-            let executor = new_executor(&parts, (group, &ports.cell), state, |it| lease.lend(it));
+            let executor = parts.new_executor((group, &ports.cell), state, |it| lease.lend(it));
             let executor = executor.behind_log(last, fence);
             Applier::new(scheduler, executor, ports, guard, ctx)
         });

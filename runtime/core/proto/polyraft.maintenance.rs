@@ -279,7 +279,8 @@ pub struct ReadBlock {
     pub end: u64,
 }
 /// Asks for an entry of a log. The answer is one byte, 1 for a change of members and otherwise 0, and then 256 KiB of its data
-/// from `offset` on, or the rest. A replica that is out of service answers too.
+/// from `offset` on, or the rest. A log that neither has nor has compacted the entry answers 2, and its last term in 8 bytes,
+/// little-endian. A replica that is out of service answers too.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadEntry {
     #[prost(uint64, tag = "1")]

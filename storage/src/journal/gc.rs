@@ -9,8 +9,8 @@
 //! Promise: work is done in small pieces, each atomic, so that no commit waits long; a group that is
 //! quarantined stays so after its damaged record is gone. Once a record is lost, what shows it (the gap,
 //! the record of which nothing can be read) is about to go too: every group's meta row is then written, once.
-//! A removed replica is forgotten together with its last record. From cluster version 12 on, a record goes early if one
-//! more fault could make it forget something.
+//! A removed replica is forgotten together with its last record. A record goes early if a start could find it
+//! damaged, or one more fault could make it forget something.
 //! Not here: when to collect, which the log writer does between commits; dead rows of the cold table (`sweep`).
 
 use std::collections::BTreeSet;
@@ -50,11 +50,16 @@ pub(crate) fn collect<T: TableStore>(journal: &mut Journal<T>) -> Result<bool, S
         || weak_records(journal) > 0)
 }
 
-/// How many records reach up to the last weak one. The newest record stays.
+/// How many records reach up to the last one that is damaged, or weaker than the cluster version allows. The newest record stays.
+/// None goes while a damaged entry is live: the fault may be in memory, and the disk may have the only copy.
 fn weak_records<T: TableStore>(journal: &Journal<T>) -> usize {
-    let last = journal.shared.index().last_weak_record;
+    let (has_copies, index) = (journal.has_copies(), journal.shared.index());
+    if index.bad_entries().next().is_some() {
+        return 0;
+    }
+    let last = index.last_damaged_record.max(if has_copies { index.last_weak_record } else { 0 });
     let count = journal.records.partition_point(|(sequence, _)| *sequence <= last);
-    if journal.has_copies() { count.min(journal.records.len().saturating_sub(1)) } else { 0 }
+    count.min(journal.records.len().saturating_sub(1))
 }
 
 /// What one piece writes.

@@ -227,11 +227,6 @@ impl GroupIndex {
         }
     }
 
-    /// The first of the [`Self::bad_entries`] that is still in the log.
-    pub fn first_bad_entry(&self) -> Option<LogIndex> {
-        self.bad_entries.range(self.shape.first()..).next().copied()
-    }
-
     fn apply(&mut self, block: &Block, sequence: u64) -> Result<(), &'static str> {
         if self.is_damaged_in_meta && sequence <= self.meta_sequence {
             return Ok(());
@@ -333,6 +328,10 @@ pub(crate) struct JournalIndex {
     pub single_meta: BTreeSet<GroupId>,
     /// The last record that has version 1, or only one sound header.
     pub last_weak_record: u64,
+    /// The last record in which a read has met damage. The next start may find more there than the entry.
+    pub last_damaged_record: u64,
+    /// Groups that have had [bad entries](GroupIndex::bad_entries) since the start.
+    pub with_bad_entries: BTreeSet<GroupId>,
     /// Whether a record was met of which not even the groups are known.
     pub lost_record: bool,
     /// Whether the meta table does not say so yet.
@@ -365,7 +364,16 @@ impl JournalIndex {
         if let Some(log) = self.groups.get_mut(&group) {
             let live = log.shape.first()..=log.shape.last;
             log.bad_entries.extend(bad.into_iter().filter(|index| live.contains(index)));
+            self.with_bad_entries.insert(group);
         }
+    }
+
+    /// The live entries that are known to be unreadable, of each group in service that has any.
+    pub fn bad_entries(&self) -> impl Iterator<Item = (GroupId, &BTreeSet<LogIndex>)> {
+        self.with_bad_entries.iter().filter_map(|group| {
+            let log = self.groups.get(group).filter(|log| log.damage.is_none())?;
+            (!log.bad_entries.is_empty()).then_some((*group, &log.bad_entries))
+        })
     }
 
     /// Notes that a group's meta row is written as of the record `sequence`.

@@ -2,6 +2,7 @@
 //!
 //! Promise: every entry is checked, by its checksum, index and term.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use polyraft_core::entry::LogEntry;
@@ -9,7 +10,7 @@ use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::{LogReader, StorageError};
 
 use crate::journal::entry::StoredEntry;
-use crate::journal::index::{GroupIndex, JournalIndex, LogShape, Span};
+use crate::journal::index::{GroupIndex, JournalIndex, LogShape, Place, Span};
 use crate::journal::spans::visit_span;
 use crate::journal::{Shared, healthy};
 use crate::table::{TableRead, TableStore};
@@ -41,6 +42,10 @@ impl<T: TableStore> LogReader for Shared<T> {
             let (spans_now, shape_now) = spans_of(&index, group, &range)?;
             if spans_now == spans && shape_now.runs == shape.runs {
                 index.note_bad_entries(group, [out.next]);
+                let span = spans.iter().find(|span| span.range.contains(&out.next));
+                if let Some(Place::Journal { sequence, .. }) = span.map(|span| span.place) {
+                    index.last_damaged_record = index.last_damaged_record.max(sequence);
+                }
                 self.table.note_damage();
                 return Err(StorageError::BadEntry { group, index: out.next });
             }
@@ -48,8 +53,11 @@ impl<T: TableStore> LogReader for Shared<T> {
         Err(StorageError::Corrupt { group, what: "entry is missing".into() })
     }
 
-    fn first_bad_entry(&self, group: GroupId) -> Option<LogIndex> {
-        healthy(&self.index(), group).ok()?.first_bad_entry()
+    fn bad_entries(&self) -> BTreeMap<GroupId, Vec<LogIndex>> {
+        self.index()
+            .bad_entries()
+            .map(|(group, bad)| (group, bad.iter().copied().collect()))
+            .collect()
     }
 }
 

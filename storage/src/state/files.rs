@@ -133,7 +133,7 @@ impl<T: TableStore> TableStateStore<T> {
             }
         }
         for write in &writes {
-            if write.offset > 0 && self.groups.is_unknown(write.folder.group, write.file) {
+            if write.offset > 0 && self.may_be_foreign(write.folder, write.file) {
                 self.poisoning(|| self.set_aside(write.folder, write.file))?;
             }
             self.bridge_gap(write)?;

@@ -10,7 +10,7 @@
 
 use polyraft_core::ids::{GroupId, LogIndex};
 use polyraft_core::ports::StorageError;
-use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, FileEnds};
+use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, FileEnds, StateFiles};
 
 use crate::file_store::Folder;
 use crate::state::applied_row::{self, AppliedRow};
@@ -80,6 +80,18 @@ impl<T: TableStore> TableStateStore<T> {
             self.unlink(folder, &Vec::from_iter(found.into_keys()));
         }
         Ok(())
+    }
+
+    /// Whether an append would make blocks pass for this group's that may be another's. A file can be exchanged at any time.
+    pub(super) fn may_be_foreign(&self, folder: Folder, file: u64) -> bool {
+        // A row that cannot be read is the flush's to report.
+        let is_cut_off = |end: FileEnd| {
+            end.stored > BLOCK_BYTES
+                && !self.check_block(folder, file, end, end.length() - 1)
+                && self.is_plain(folder, file) == Some(true)
+        };
+        self.groups.is_unknown(folder.group, file)
+            || self.end(folder.group, file).is_ok_and(|end| end.is_some_and(is_cut_off))
     }
 
     /// Reports the block at `position` if it is bad. Returns false only then.

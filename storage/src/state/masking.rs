@@ -127,12 +127,17 @@ impl<T: TableStore> TableStateStore<T> {
         if end.stored < BLOCK_BYTES {
             return false;
         }
-        let first = read(&*self.files, folder, file, 0..BLOCK_BYTES).ok();
-        let is_plain = first.map(|first| FileEnd::empty(file).after(&first).is_some());
+        let is_plain = self.is_plain(folder, file);
         if is_plain != Some(false) {
             self.groups.unmasked.add(folder.group, file);
         }
         is_plain == Some(true)
+    }
+
+    /// Whether a file's first block is sound without a mask; `None` if it cannot be read.
+    pub(super) fn is_plain(&self, folder: Folder, file: u64) -> Option<bool> {
+        let first = read(&*self.files, folder, file, 0..BLOCK_BYTES).ok()?;
+        Some(FileEnd::empty(file).after(&first).is_some())
     }
 
     /// Masks some blocks of one file. Returns false if there is nothing to do yet. Not to be called during a flush.

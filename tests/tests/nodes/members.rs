@@ -282,7 +282,11 @@ fn a_replica_without_a_readable_identity_is_replaced() {
         }
         let damaged = cluster.node(3).status(GROUP).expect("it votes").replica;
         let remains = cluster.stop_node(3).await;
-        assert!(remains.disks.log.flip_bit(META, &GROUP.get().to_be_bytes(), 100));
+        let (key, bytes) = remains.disks.log.rows(META).swap_remove(0);
+        // The value has the row twice.
+        assert!(
+            [100, bytes * 8 - 1].iter().all(|bit| remains.disks.log.flip_bit(META, &key, *bit))
+        );
         let journal = Journal::open(remains.disks.log.clone(), JournalOptions::tiny());
         let groups = journal.expect("one row is damaged, not the journal").groups();
         assert!(groups.contains(&(GROUP, GroupIdentity::unreadable())), "{groups:?}");

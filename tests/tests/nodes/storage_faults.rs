@@ -177,11 +177,18 @@ fn damage_redo_log(dir: &Path, needle: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_in_the_journal_faults_one_group_on_one_node() {
+async fn a_flipped_bit_in_the_journal_costs_no_replica() {
     let mut cluster = Cluster::prepare(Shape::new(3, 3), ledgers()).await;
     cluster.start_all().await;
     cluster.wait_for_digests().await;
-    a_flipped_bit_faults_one_group_on_one_node(cluster, damage_journal).await;
+    restart_damaged(&mut cluster, damage_journal).await;
+    let damaged = cluster.group(3, 2);
+    let commit = cluster.leading(2).await.status().commit;
+    wait_until("the repair", DEADLINE, || damaged.status().applied >= commit).await;
+    let rows = damaged.read_stale(Bytes::new()).await.expect("it serves");
+    assert_eq!(counts(&rows), Vec::from_iter((0..10).chain([MARK]).map(|number| (number, 1))));
+    assert_eq!(cluster.node(3).damage(GroupId::new(2)), None);
+    cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,13 +200,10 @@ async fn a_flipped_bit_in_the_redo_log_faults_one_group_on_one_node() {
     a_flipped_bit_faults_one_group_on_one_node(cluster, damage_redo_log).await;
 }
 
-/// Goal: ST-7. Method: stop a node, flip one bit in its log where one group's last command is, start
-/// it. That group is faulted there, with the reason; the others, and the other nodes, serve.
-async fn a_flipped_bit_faults_one_group_on_one_node(
-    mut cluster: Cluster,
-    damage: fn(&Path, &[u8]),
-) {
-    const MARK: u64 = 0x5EED_F00D_CAFE_D00D;
+const MARK: u64 = 0x5EED_F00D_CAFE_D00D;
+
+/// Stops node 3, flips one bit in its log where the last command of group 2 is, and starts it.
+async fn restart_damaged(cluster: &mut Cluster, damage: fn(&Path, &[u8])) {
     for group in 1..=3 {
         for number in 0..10 {
             cluster.group(1, group).propose(command(number)).await.expect("a healthy group");
@@ -218,7 +222,14 @@ async fn a_flipped_bit_faults_one_group_on_one_node(
     cluster.stop(3).await;
     damage(&cluster.data_dir(3), &command(MARK));
     cluster.start_node(3).await;
+}
 
+/// Goal: ST-7. The damaged group is faulted on that node, with the reason; the others, and the other nodes, serve.
+async fn a_flipped_bit_faults_one_group_on_one_node(
+    mut cluster: Cluster,
+    damage: fn(&Path, &[u8]),
+) {
+    restart_damaged(&mut cluster, damage).await;
     let damaged = cluster.group(3, 2);
     wait_until("the damaged group to be faulted", DEADLINE, || {
         matches!(damaged.status().health, Health::Faulted(_))

@@ -15,7 +15,7 @@ use polyraft_storage::state::state_store::STATE;
 use polyraft_storage::table::{TableRead, TableStore};
 use polyraft_tests::harness::ledger::{Ledger, command, counts};
 use polyraft_tests::harness::memory_node::{
-    MemoryCluster, MemoryOptions, Threads, settings, simulate, wait_until,
+    MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
 };
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -44,12 +44,17 @@ impl StateMachine for PaddedLedger {
     }
 }
 
+/// Without a registry, a node in memory forgets this at its restart.
+fn set_version(cluster: &MemoryCluster, version: u32) {
+    cluster.nodes.iter().for_each(|node| node.remains.disks.log.set_cluster_version(version));
+}
+
 async fn start(nodes: u64, version: u32) -> MemoryCluster {
     let mut options = MemoryOptions::new(Threads::One, nodes);
     options.settings = settings(Duration::from_millis(100), 2, 10);
     options.machine = Arc::new(|_, _| Box::new(PaddedLedger(Ledger::default())));
     let (cluster, began) = (MemoryCluster::start(nodes, options), Instant::now());
-    cluster.nodes.iter().for_each(|node| node.remains.disks.log.set_cluster_version(version));
+    set_version(&cluster, version);
     cluster.create_group(GROUP).await;
     cluster.leader(GROUP, DEADLINE).await;
     sleep_until(began + FLUSHED).await;
@@ -76,6 +81,17 @@ fn flip(disks: &MemoryDisks, number: u64) {
     });
     let (key, at) = found.expect("the log has the command");
     assert!(disks.log.flip_bit(JOURNAL, &key, at * 8));
+}
+
+/// Flips a bit of the entry with which the last term begins: that of the last record whose body has 17 bytes.
+fn flip_empty_entry(disks: &MemoryDisks) {
+    let read = disks.log.read().expect("it is in memory");
+    let found = disks.log.rows(JOURNAL).into_iter().rev().find_map(|(key, _)| {
+        let record = read.get(JOURNAL, &key).ok()??;
+        (record[20..24] == [17, 0, 0, 0]).then_some((key, usize::from(record[24])))
+    });
+    let (key, header_bytes) = found.expect("a leader was elected");
+    assert!(disks.log.flip_bit(JOURNAL, &key, header_bytes * 8));
 }
 
 /// These nodes crash together, and each starts with its number's entry damaged.
@@ -160,7 +176,7 @@ fn a_snapshot_takes_the_place_of_an_entry_that_the_only_peer_has_compacted() {
         write(&cluster, &NUMBERS).await;
         let unflushed = cluster.crash_node(1).await;
         sleep(FLUSHED).await;
-        damage(&mut cluster, &[(2, NUMBERS[0])]).await;
+        damage(&mut cluster, &[(2, NUMBERS[2])]).await;
         flip(&unflushed.disks, NUMBERS[1]);
         cluster.restart(1, unflushed);
         until_faulted(&cluster, 1).await;
@@ -169,27 +185,52 @@ fn a_snapshot_takes_the_place_of_an_entry_that_the_only_peer_has_compacted() {
     });
 }
 
+/// A leader appends the first number alone, and crashes. Then the others commit the last one. Returns that leader and its disks.
+async fn diverge(cluster: &mut MemoryCluster) -> (u64, NodeRemains) {
+    let old = cluster.leader(GROUP, DEADLINE).await;
+    let mut others = Vec::new();
+    for id in (1..=3).filter(|id| *id != old) {
+        others.push((id, cluster.crash_node(id).await));
+    }
+    let lone = cluster.node(old).propose(GROUP, command(NUMBERS[0]), COPIED).await;
+    lone.expect_err("it has no quorum");
+    let remains = cluster.crash_node(old).await;
+    others.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
+    set_version(cluster, WITH_DIGESTS);
+    write(cluster, &NUMBERS[2..]).await;
+    (old, remains)
+}
+
 #[test]
-fn an_entry_of_another_term_repairs_nothing() {
+fn an_entry_of_an_earlier_term_neither_repairs_nor_supersedes() {
     simulate(async {
         let mut cluster = start(3, WITH_DIGESTS).await;
-        let old = cluster.leader(GROUP, DEADLINE).await;
-        let mut others = Vec::new();
-        for id in (1..=3).filter(|id| *id != old) {
-            others.push((id, cluster.crash_node(id).await));
-        }
-        let lone = cluster.node(old).propose(GROUP, command(NUMBERS[0]), COPIED).await;
-        lone.expect_err("it has no quorum");
-        let remains = cluster.crash_node(old).await;
-        others.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
-        write(&cluster, &NUMBERS[1..2]).await;
-        flip(&remains.disks, NUMBERS[0]);
-        cluster.restart(old, remains);
-        cluster.node(old).parts.store_damage().set_accepted(true);
+        let (old, stale) = diverge(&mut cluster).await;
+        let [damaged, away] = [0, 1].map(|at| cluster.nodes[at].id.get());
+        // The follower has not stored yet that the entry is committed.
+        let leader = cluster.leader(GROUP, DEADLINE).await;
+        let (damaged, away) = if leader == away { (damaged, away) } else { (away, damaged) };
+        let sound = cluster.crash_node(away).await;
+        flip_empty_entry(&cluster.node(damaged).remains.disks);
+        damage(&mut cluster, &[(damaged, NUMBERS[2])]).await;
+        cluster.restart(old, stale);
         sleep(FLUSHED).await;
-        assert!(cluster.node(old).api.damage(GROUP).is_some());
-        cluster.node(old).parts.store_damage().set_accepted(false);
-        all_serve(&cluster, &NUMBERS[1..2]).await;
+        assert!(cluster.node(damaged).api.damage(GROUP).is_some());
+        cluster.restart(away, sound);
+        all_serve(&cluster, &NUMBERS[2..]).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_damaged_entry_that_a_later_leader_lacked_is_dropped() {
+    simulate(async {
+        let mut cluster = start(3, WITH_DIGESTS).await;
+        let (old, stale) = diverge(&mut cluster).await;
+        cluster.crash_node(cluster.nodes[0].id.get()).await;
+        flip(&stale.disks, NUMBERS[0]);
+        cluster.restart(old, stale);
+        all_serve(&cluster, &NUMBERS[2..]).await;
         cluster.stop().await;
     });
 }
@@ -201,8 +242,8 @@ fn the_scrub_compacts_a_sole_replicas_damaged_entries() {
         write(&cluster, &NUMBERS).await;
         NUMBERS[..2].iter().for_each(|number| flip(&cluster.node(1).remains.disks, *number));
         let status = || cluster.node(1).status(GROUP).expect("it is stored");
-        let last = status().last;
-        wait_until("the scrub", DEADLINE, || status().compacted == last).await;
+        let damaged = status().last.prev();
+        wait_until("the scrub", DEADLINE, || status().compacted == damaged).await;
         all_serve(&cluster, &NUMBERS).await;
         let remains = cluster.crash_node(1).await;
         cluster.restart(1, remains);
@@ -225,6 +266,27 @@ fn a_sole_replica_is_recovered_up_to_its_damaged_entry() {
         cluster.restart(1, remains);
         write(&cluster, &NUMBERS[2..]).await;
         all_serve(&cluster, &[NUMBERS[0], NUMBERS[2]]).await;
+        let registry = cluster.node(1).parts.registry_view().newest().expect("it was founded");
+        assert!(registry.groups().contains_key(&GROUP) && cluster.node(1).parts.apart().is_empty());
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_damaged_state_beside_a_damaged_log_is_the_last_resort() {
+    simulate(async {
+        let mut cluster = start(1, WITH_DIGESTS).await;
+        write(&cluster, &NUMBERS[..2]).await;
+        sleep(FLUSHED).await;
+        write(&cluster, &NUMBERS[2..]).await;
+        let disk = &cluster.node(1).remains.disks.state;
+        assert!(disk.flip_bit(STATE, &disk.rows(STATE).pop().expect("it has rows").0, 0));
+        damage(&mut cluster, &[(1, NUMBERS[2])]).await;
+        assert!(recover(&cluster).await.damage.is_some());
+        cluster.leader(GROUP, DEADLINE).await;
+        assert!(cluster.node(1).api.damage(GROUP).is_some());
+        let sound = cluster.node(1).read(GROUP, command(NUMBERS[0]), DEADLINE).await;
+        assert_eq!(sound, Ok(command(1)));
         cluster.stop().await;
     });
 }

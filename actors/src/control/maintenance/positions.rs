@@ -173,7 +173,9 @@ async fn log_end(parts: &NodeParts, group: GroupId) -> Outcome<Result<(u64, u64)
     let (reply, restored) = oneshot::channel();
     let restore = Restore { group, applied: LogIndex::new(u64::MAX), reply };
     deliver_fact(&parts.actors().ok_or_else(gone)?.log_writer, restore);
-    Ok(restored.await.map_err(|_| gone())?.map_err(|error| error.to_string()).map(|log| {
-        (log.term_runs.last().map_or(log.compacted.term, |(_, term)| *term).get(), log.last.get())
-    }))
+    Ok(restored
+        .await
+        .map_err(|_| gone())?
+        .map_err(|error| error.to_string())
+        .map(|log| (log.term_at(log.last).get(), log.last.get())))
 }

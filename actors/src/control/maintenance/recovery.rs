@@ -62,7 +62,10 @@ pub(super) async fn recover(parts: &Arc<NodeParts>, call: Recover) -> Outcome<()
         return Err(Refused("it has another replica by now".into()));
     }
     match salvage::reach(parts, group, &cell).await {
-        Some(end) if end.0.get() == call.last => jump(parts, call, end).await,
+        Some(end) if end.0.get() == call.last => {
+            cell.await_salvage(end.0);
+            jump(parts, call, end).await
+        }
         Some(_) => Err(Refused("its damaged log has changed: make a new plan".into())),
         None => recover_running(parts, call).await,
     }

@@ -5,7 +5,7 @@
 //! otherwise ─→ the replica stays out of service, and they are fetched (`control::entry_repair`)
 //! ```
 //!
-//! Promise: the log keeps the index and term of every entry behind its state, so no vote or acknowledgement becomes untrue.
+//! Promise: the log keeps the index and term of every entry that a commit may count on, so no vote or acknowledgement becomes untrue.
 
 use std::ops::Range;
 
@@ -20,6 +20,9 @@ use crate::directory::bad_entries::MissingEntries;
 use crate::messages::store_kind::{StoreKind, count_damage};
 use crate::node::node_parts::{NodeActors, NodeParts};
 
+/// Of the entries that are written anew. A replica with more gets a snapshot.
+const REWRITE_BYTES_MAX: usize = 1 << 30;
+
 /// Restores a log behind a state that has `applied` durable.
 pub(super) async fn restore_repaired(
     parts: &NodeParts,
@@ -27,41 +30,26 @@ pub(super) async fn restore_repaired(
     (group, cell): (GroupId, &GroupCell),
     applied: LogIndex,
 ) -> Result<RestoredLog, RebuildError> {
-    if let Some(bad) = actors.reader.first_bad_entry(group).filter(|bad| *bad <= applied) {
-        compact(actors, group, bad, applied).await?;
+    let bad = actors.reader.bad_entries().remove(&group).unwrap_or_default();
+    if let Some(bad) = bad.into_iter().rfind(|bad| *bad <= applied) {
+        compact(actors, group, bad).await?;
     }
     let restored = match restore(actors, group, applied).await {
         Err(RebuildError::Storage(StorageError::BadEntry { index, .. })) => {
-            rewrite(parts, actors, (group, cell), index).await?;
+            rewrite(parts, actors, (group, cell), (applied, index)).await?;
             restore(actors, group, applied).await
         }
         restored => restored,
     };
-    cell.forget_bad_entries();
-    restored
+    restored.inspect(|_| cell.forget_bad_entries())
 }
 
-/// The term of an entry that a log has, or of the last one that it has compacted.
-pub(crate) fn term_at(log: &RestoredLog, index: LogIndex) -> Term {
-    let run = log.term_runs.iter().rfind(|(first, _)| *first <= index);
-    run.map_or(log.compacted.term, |(_, term)| *term)
-}
-
-/// All applied entries go: more of them may be damaged. A member that lacks them gets a snapshot.
-async fn compact(
-    actors: &NodeActors,
-    group: GroupId,
-    bad: LogIndex,
-    applied: LogIndex,
-) -> Result<(), RebuildError> {
+/// Later entries stay: the state is not verified, and a member may need them. One that lacks earlier ones gets a snapshot.
+async fn compact(actors: &NodeActors, group: GroupId, bad: LogIndex) -> Result<(), RebuildError> {
     let log = restore(actors, group, LogIndex::new(u64::MAX)).await?;
-    if applied > log.last {
-        // The log has lost its end, which must stay visible.
-        return Ok(());
-    }
     tracing::error!(%group, index = %bad, "an applied entry is damaged, and is compacted; check the disk");
     count_damage(StoreKind::Log, 1);
-    let compact = Some(CompactionPoint { index: applied, term: term_at(&log, applied) });
+    let compact = Some(CompactionPoint { index: bad, term: log.term_at(bad) });
     append(actors, GroupAppend { compact, ..GroupAppend::empty(group) }).await
 }
 
@@ -70,17 +58,28 @@ async fn rewrite(
     parts: &NodeParts,
     actors: &NodeActors,
     (group, cell): (GroupId, &GroupCell),
-    first: LogIndex,
+    (applied, first): (LogIndex, LogIndex),
 ) -> Result<(), RebuildError> {
     let log = restore(actors, group, LogIndex::new(u64::MAX)).await?;
-    let (reader, range) = (actors.reader.clone(), first..log.last.next());
+    // An append replaces all behind its first entry, so it needs one to drop the others.
+    let end = cell.superseded().unwrap_or(log.last.next());
+    let (reader, range) = (actors.reader.clone(), first.min(end.prev())..end);
     let read = blocking(parts, move || read_around(&*reader, group, range)).await;
     let (entries, bad) = read.map_err(|_| RebuildError::Interrupted)??;
     let Some(entries) = completed(entries, &bad, cell) else {
-        let terms = bad.iter().map(|index| (*index, term_at(&log, *index))).collect();
-        cell.note_stopped_by_entries(MissingEntries { terms, members: log.configuration.members });
+        cell.note_stopped_by_entries(MissingEntries {
+            terms: bad.iter().map(|index| (*index, log.term_at(*index))).collect(),
+            kept: applied.max(log.hard_state.commit).max(log.compacted.index.next()),
+            later_term: log.hard_state.term.max(Term::new(log.term_at(log.last).get() + 1)),
+            members: log.configuration.members,
+        });
         return Err(StorageError::BadEntry { group, index: first }.into());
     };
+    if entries.iter().map(LogEntry::charged_bytes).sum::<usize>() > REWRITE_BYTES_MAX {
+        let what =
+            format!("entry {first} is damaged, and more than {REWRITE_BYTES_MAX} bytes follow");
+        return Err(RebuildError::Inconsistent(what));
+    }
     append(actors, GroupAppend { entries, ..GroupAppend::empty(group) }).await?;
     tracing::warn!(%group, %first, count = bad.len(), "damaged entries are repaired; check the disk");
     Ok(())

@@ -15,7 +15,7 @@ use polyraft_core::ports::state_machine::{ApplyError, StateError};
 use polyraft_core::ports::{GroupState, StateFlush};
 use tokio::sync::oneshot;
 
-use super::{RebuildError, until_unused};
+use super::RebuildError;
 use crate::directory::GroupCell;
 use crate::node::node_parts::NodeParts;
 
@@ -50,7 +50,7 @@ pub(super) async fn destroy(
     group: GroupId,
 ) -> Result<(), RebuildError> {
     // An earlier attempt may still run.
-    until_unused(cell).await;
+    cell.until_unused().await;
     if !may_have_storage(parts, cell, group) {
         return Ok(());
     }

@@ -1,5 +1,6 @@
 //! The log's ports: one writer for all groups of a node, and readers on any thread.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,6 +156,14 @@ pub trait LogStore: Send {
     }
 }
 
+impl RestoredLog {
+    /// The term of an entry up to [`Self::last`]. For one that is compacted, that of the last such entry.
+    pub fn term_at(&self, index: LogIndex) -> Term {
+        let run = self.term_runs.iter().rfind(|(first, _)| *first <= index);
+        run.map_or(self.compacted.term, |(_, term)| *term)
+    }
+}
+
 /// Reads durable entries from any thread.
 pub trait LogReader: Send + Sync {
     /// Durable entries of `range`, from its start, stopping before `bytes_max` charged bytes are
@@ -170,8 +179,8 @@ pub trait LogReader: Send + Sync {
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, StorageError>;
 
-    /// The first entry that is known to be damaged. Does not read the disk.
-    fn first_bad_entry(&self, _group: GroupId) -> Option<LogIndex> {
-        None
+    /// The entries that are known to be damaged, ascending, of each group that has any. Does not read the disk.
+    fn bad_entries(&self) -> BTreeMap<GroupId, Vec<LogIndex>> {
+        BTreeMap::new()
     }
 }

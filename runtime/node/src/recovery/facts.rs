@@ -113,7 +113,8 @@ impl Facts {
     }
 
     fn is_called(&self, group: GroupId, asked: &str) -> bool {
-        is_named(asked, (group.get(), &self.name(group), &self.title(group)))
+        group == REGISTRY_GROUP && asked == "(registry)"
+            || is_named(asked, (group.get(), &self.name(group), &self.title(group)))
     }
 
     /// The nodes that have, or may have, a replica of the group.
@@ -130,7 +131,13 @@ impl Facts {
         if let Some(unknown) =
             only.iter().find(|asked| !self.groups.keys().any(|it| self.is_called(*it, asked)))
         {
-            return Err(Refused(format!("the cluster has no group or topic {unknown:?}")));
+            let advice = match self.groups.get(&REGISTRY_GROUP) {
+                Some(registry) if !registry.is_quorum(|_| true) => {
+                    "; without the registry it may not know the name, so recover \"(registry)\" first"
+                }
+                _ => "",
+            };
+            return Err(Refused(format!("the cluster has no group or topic {unknown:?}{advice}")));
         }
         let names = self.groups.keys().map(|it| (it.get(), self.name(*it), self.title(*it)));
         let names = Vec::from_iter(names);

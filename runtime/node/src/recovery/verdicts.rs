@@ -39,6 +39,8 @@ pub(super) struct Verdicts(BTreeMap<Candidate, Verdict>);
 enum Verdict {
     Sound,
     Damaged(String),
+    /// Its log is damaged, and its machine cannot open its state.
+    Unusable(String),
     /// Its node's release has no scrub. It is ranked like a sound one.
     Unverified,
 }
@@ -89,21 +91,21 @@ impl Verdicts {
 
     /// In a group without a quorum, counts damaged replicas as faulted, unless that would leave none.
     fn pass_over(&self, group: GroupId, replicas: &mut Survivors) {
-        let damage = |node, it: &Position| match self.0.get(&Candidate::new(group, (node, it))) {
-            Some(Verdict::Damaged(why)) => Some(why.clone()),
-            _ => None,
+        let verdict = |node, it: &Position| self.0.get(&Candidate::new(group, (node, it)));
+        let is_sound = |(node, it): (&NodeId, &Position)| {
+            let is_flawed =
+                matches!(verdict(*node, it), Some(Verdict::Damaged(_) | Verdict::Unusable(_)));
+            it.reach().is_some() && !is_flawed
         };
-        let is_sound =
-            |(node, it): (&NodeId, &Position)| it.reach().is_some() && damage(*node, it).is_none();
-        let passes_running = replicas.0.iter().any(is_sound) && !replicas.is_quorum(|_| true);
+        let has_other = replicas.0.iter().any(is_sound) && !replicas.is_quorum(|_| true);
         for (node, position) in &mut replicas.0 {
-            match (damage(*node, position), &position.fault) {
-                (Some(why), Some(fault)) => {
-                    (position.fault, position.version) = (Some(format!("{fault}; {why}")), None);
-                }
-                (Some(why), None) if passes_running => position.fault = Some(why),
-                _ => {}
-            }
+            let why = match verdict(*node, position) {
+                Some(Verdict::Damaged(why)) if has_other => why,
+                Some(Verdict::Unusable(why)) => why,
+                _ => continue,
+            };
+            let faults = Vec::from_iter(position.fault.iter().chain([why]).map(String::as_str));
+            (position.fault, position.version) = (Some(faults.join("; ")), None);
         }
     }
 
@@ -113,7 +115,7 @@ impl Verdicts {
                 match self.0.get(&candidate(group.group, survivor)) {
                     Some(Verdict::Damaged(why)) => survivor.damage = Some(why.clone()),
                     Some(Verdict::Unverified) => survivor.is_unverified = true,
-                    Some(Verdict::Sound) | None => {}
+                    Some(Verdict::Sound | Verdict::Unusable(_)) | None => {}
                 }
             }
         }
@@ -131,16 +133,18 @@ fn candidate(group: u64, survivor: &Survivor) -> Candidate {
 }
 
 async fn verify(node: Node, candidate: Candidate, title: String) -> Outcome<(Candidate, Verdict)> {
-    let verified = match candidate.has_damaged_log {
-        true => verify_state(node.parts(), candidate.node, candidate.group).await,
-        false => verify_replica(node.parts(), candidate.node, candidate.group).await,
+    let Candidate { group, node: id, has_damaged_log, .. } = candidate;
+    let verified = match has_damaged_log {
+        true => verify_state(node.parts(), id, group).await,
+        false => verify_replica(node.parts(), id, group).await.map(|()| None),
     };
     match verified {
-        Ok(()) => Ok((candidate, Verdict::Sound)),
+        Ok(damage) => Ok((candidate, damage.map_or(Verdict::Sound, Verdict::Damaged))),
         Err(Refused(why)) => {
             // The plan names the node itself.
-            let damage = why.trim_start_matches(&format!("node {}: ", candidate.node));
-            Ok((candidate, Verdict::Damaged(damage.to_owned())))
+            let why = why.trim_start_matches(&format!("node {id}: ")).to_owned();
+            let verdict = if has_damaged_log { Verdict::Unusable } else { Verdict::Damaged };
+            Ok((candidate, verdict(why)))
         }
         Err(_) if lacks_version(node.parts(), candidate.node, WITH_DIGESTS) => {
             tracing::warn!(

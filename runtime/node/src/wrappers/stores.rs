@@ -168,8 +168,8 @@ impl LogReader for Hooked<Arc<dyn LogReader>> {
         self.inner.entries(group, range, bytes_max)
     }
 
-    fn first_bad_entry(&self, group: GroupId) -> Option<LogIndex> {
-        self.inner.first_bad_entry(group)
+    fn bad_entries(&self) -> std::collections::BTreeMap<GroupId, Vec<LogIndex>> {
+        self.inner.bad_entries()
     }
 }
 

@@ -59,7 +59,8 @@ fn a_bit_of_a_record_costs_one_entry_at_most() {
         let (disk, running) = written(WITH_DIGESTS);
         disk.flip_bit(JOURNAL, &KEY, bit);
         let started = open(&disk);
-        let first_bad = started.reader().first_bad_entry(group(1));
+        let first_bad =
+            started.reader().bad_entries().remove(&group(1)).and_then(|mut all| all.pop());
         let (log, bad) = found(&started);
         assert_eq!(
             (&log, first_bad.map(LogIndex::get)),
@@ -91,15 +92,23 @@ fn zeros_cost_only_the_entries_under_them_also_in_the_cold_table() {
 
 #[test]
 fn a_bad_entry_ends_with_its_compaction_or_its_replacement() {
-    for mend in [compact(1, 4, 3), append(1, 4..=LAST, 3), compact(1, 5, 9)] {
-        let (disk, mut journal) = written(WITH_DIGESTS);
+    let mends = [compact(1, 4, 3), append(1, 4..=LAST, 3), compact(1, 5, 9)];
+    let in_old_record = (WITH_DIGESTS - 1, compact(1, 4, 3));
+    for (version, mend) in mends.map(|it| (WITH_DIGESTS, it)).into_iter().chain([in_old_record]) {
+        let (disk, mut journal) = written(version);
         let (record, data) = (row(&disk, JOURNAL, &KEY), entry(4, 3).data);
         let at = record.windows(data.len()).position(|window| window == data).unwrap();
         disk.flip_bit(JOURNAL, &KEY, at * 8);
         assert_eq!(found(&journal).1, [4]);
+        journal.commit(&[create(2)]).unwrap();
+        collect_all(&mut journal);
+        assert_eq!(disk.rows(JOURNAL).len(), 3, "a restart may find the entry sound");
         journal.commit(&[mend]).unwrap();
+        if version < WITH_DIGESTS {
+            collect_all(&mut journal);
+        }
         for journal in [journal, open(&disk)] {
-            assert_eq!(journal.reader().first_bad_entry(group(1)), None);
+            assert_eq!(journal.reader().bad_entries(), BTreeMap::new());
             journal.restore(group(1), LogIndex::ZERO).unwrap();
         }
     }

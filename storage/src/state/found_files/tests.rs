@@ -90,7 +90,7 @@ fn one_repaired_block_takes_another_groups_old_file_out_of_service_and_keeps_an_
 fn a_client_gets_nothing_of_an_old_file_that_is_exchanged_under_a_running_node() {
     // A `FileQuery` for the first byte of file 0.
     let query = [0x18, 0, 0x28, 1];
-    for (masks, appends) in [(false, false), (false, true), (true, false)] {
+    for (masks, appends) in [(false, false), (false, true), (true, false), (true, true)] {
         let (_, store) = upgraded();
         let (foreign, mut executor) = (stored(&store, GROUPS[1]), executor(&store, OWN));
         while masks && store.build_digests().unwrap() {}
@@ -101,5 +101,10 @@ fn a_client_gets_nothing_of_an_old_file_that_is_exchanged_under_a_running_node()
         overwrite(&store, 0, &foreign);
         let read = executor.read_feed(&query);
         assert!(matches!(read, Err(QueryError::Damaged(_))), "{masks} {appends}: {read:?}");
+        if appends {
+            store.flush(&[executor.freeze().unwrap()]).unwrap();
+            executor.flushed();
+            executor.read_feed(&query).unwrap_err();
+        }
     }
 }

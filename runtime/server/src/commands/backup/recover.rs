@@ -132,11 +132,16 @@ fn described(plan: &RecoveryPlan) -> String {
                 for warning in warnings(it) {
                     let _ = writeln!(notes, "{title}: {warning}");
                 }
+                if is_registry && it.log_damage.is_some() {
+                    let _ = writeln!(notes, "{title}: a topic or keyspace is LOST if it was created later, or if no log has it");
+                }
                 let what =
                     if is_registry { "changes of nodes, keyspaces and topics" } else { "writes" };
-                let missing = it
-                    .written_ms
-                    .map_or(format!("any {what}"), |ms| format!("{what} from {} on", time(ms)));
+                let missing = match (it.written_ms, &it.log_damage) {
+                    (_, Some(_)) => format!("{what} after that entry"),
+                    (Some(ms), None) => format!("{what} from {} on", time(ms)),
+                    (None, None) => format!("any {what}"),
+                };
                 [
                     title,
                     it.node.to_string(),
@@ -165,7 +170,7 @@ fn warnings(survivor: &Survivor) -> Vec<String> {
     }
     if let Some(why) = &survivor.log_damage {
         all.push(format!(
-            "the survivor's LOG IS DAMAGED, and ends at entry {}: {why}",
+            "the survivor's LOG IS DAMAGED, and all after entry {} is LOST: {why}",
             survivor.last
         ));
     }
