@@ -183,10 +183,6 @@ async fn fetch(
 /// This node's answer to a peer.
 pub(super) async fn answer(parts: &NodeParts, call: ReadEntry) -> Outcome<Bytes> {
     let (group, index) = (GroupId::new(call.group), LogIndex::new(call.index));
-    // Reading a log's shape makes the log writer take the group's appends again, so no earlier actors may be left.
-    if !parts.directory.group(group).is_some_and(|cell| cell.are_retired_gone()) {
-        return Err(Unavailable("its replica is missing, or being restarted".into()));
-    }
     let log = own_stores::log_of(parts, group).await?;
     if log.identity.replica.get() != call.replica || parts.apart().contains(&group) {
         return Err(Refused("it has another replica".into()));

@@ -307,7 +307,10 @@ impl LogWriter {
             let Some(Queued::Restore(restore)) = self.queue.pop_front() else {
                 unreachable!("the front was a restore a moment ago");
             };
-            self.refused.remove(&restore.group);
+            // One that wants no entries at all starts no replica.
+            if restore.applied.get() != u64::MAX {
+                self.refused.remove(&restore.group);
+            }
             let restored = self.store.restore(restore.group, restore.applied);
             let _ = restored.as_ref().inspect_err(|error| note_damage(StoreKind::Log, error));
             // An Err means that the supervisor has stopped waiting.

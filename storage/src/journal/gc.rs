@@ -51,7 +51,7 @@ pub(crate) fn collect<T: TableStore>(journal: &mut Journal<T>) -> Result<bool, S
 }
 
 /// How many records reach up to the last one that is damaged, or weaker than the cluster version allows. The newest record stays.
-/// None goes while a damaged entry is live: the fault may be in memory, and the disk may have the only copy.
+/// They wait until no damaged entry is live.
 fn weak_records<T: TableStore>(journal: &Journal<T>) -> usize {
     let (has_copies, index) = (journal.has_copies(), journal.shared.index());
     if index.bad_entries().next().is_some() {
@@ -118,7 +118,8 @@ fn dead_records<T: TableStore>(journal: &Journal<T>) -> Result<usize, StorageErr
     Ok(dead)
 }
 
-/// Deletes the `count` oldest records.
+/// Deletes the `count` oldest records. If they have a damaged live entry, they stay until the journal needs the space: the fault
+/// may be in memory, and the disk may have the only copy.
 fn collect_records<T: TableStore>(
     journal: &mut Journal<T>,
     count: usize,
@@ -126,9 +127,15 @@ fn collect_records<T: TableStore>(
     let piece = plan_piece(journal, count)?;
     let Some(&upto) = piece.records.last() else { return Ok(()) };
     if let Some((group, index)) = piece.bad_entries.first() {
-        let count = piece.bad_entries.len();
-        tracing::error!(%group, %index, count, "entries of the log are damaged; check the disk");
         journal.shared.table.note_damage();
+        for (group, bad) in &piece.bad_entries {
+            journal.shared.index_mut().note_bad_entries(*group, [*bad]);
+        }
+        if journal.record_bytes <= journal.options.journal_bytes_max {
+            return Ok(());
+        }
+        let count = piece.bad_entries.len();
+        tracing::error!(%group, %index, count, "the full journal drops the bytes of damaged entries");
     }
     let (sequence, is_twice) = (journal.next_sequence - 1, journal.has_copies());
     let rows = meta_rows(&journal.shared.index(), &piece.groups, (upto, sequence), is_twice);
@@ -170,7 +177,6 @@ fn collect_records<T: TableStore>(
             index.note_meta(*group, sequence, is_twice);
         }
     }
-    piece.bad_entries.iter().for_each(|(group, bad)| index.note_bad_entries(*group, [*bad]));
     Ok(())
 }
 

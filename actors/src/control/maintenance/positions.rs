@@ -139,7 +139,7 @@ async fn position(parts: &NodeParts, cell: &GroupCell, asks_machine: bool) -> Ou
             Err(why) => position.fault = Some(why),
         }
     } else if asks_machine && parts.storage_failure().is_none() {
-        // Its log may be sound. Reading it makes the log writer take the group's appends again, so its actors must be gone.
+        // Its log may be sound, and grows no more once its actors are gone.
         let read = async {
             until(|| cell.are_retired_gone()).await;
             log_end(parts, status.group).await

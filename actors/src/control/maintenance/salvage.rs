@@ -133,7 +133,6 @@ pub(super) async fn reach(
     group: GroupId,
     cell: &GroupCell,
 ) -> Option<(LogIndex, Term)> {
-    // Reading the log makes the log writer take the group's appends again, so its actors must be gone.
     let is_known = cell.with_status(|status| status.replica.get() != 0);
     if !(is_known && parts.is_out_for_damage(group, cell) && cell.are_retired_gone()) {
         return None;

@@ -155,3 +155,21 @@ fn an_old_journal_is_written_anew_once_the_cluster_allows_it() {
         assert_eq!(found(&open(&disk)), whole);
     }
 }
+
+#[test]
+fn a_fault_that_passes_costs_nothing_while_the_journal_has_space() {
+    let (disk, _) = written(WITH_DIGESTS - 1);
+    let options = JournalOptions { journal_bytes_max: 1 << 20, ..JournalOptions::tiny() };
+    let mut journal = Journal::open(disk.clone(), options).unwrap();
+    let (record, data) = (row(&disk, JOURNAL, &KEY), entry(4, 3).data);
+    let bit = 8 * record.windows(data.len()).position(|window| window == data).unwrap();
+    disk.flip_bit(JOURNAL, &KEY, bit);
+    disk.set_cluster_version(WITH_DIGESTS);
+    for other in 2..200 {
+        journal.commit(&[create(other)]).unwrap();
+        collect_all(&mut journal);
+    }
+    assert_eq!(journal.reader().bad_entries()[&group(1)][0], index(4));
+    disk.flip_bit(JOURNAL, &KEY, bit);
+    assert_eq!(found(&open(&disk)).1, []);
+}
