@@ -452,9 +452,7 @@ impl Supervisor {
             return;
         }
         let row = self.rows.entry(group).or_default();
-        // Each rebuild for damaged entries removes them, or takes the replica out of service.
-        let excused =
-            self.excused.remove(&group) || actors.reader.bad_entries().contains_key(&group);
+        let excused = self.excused.remove(&group) || cell.compactable().is_some();
         let deaths = if excused { row.deaths } else { row.add(now, cell.status().applied) };
         if deaths > DEATHS_IN_A_ROW_MAX {
             let reason = format!("its actors died {deaths} times in a row");

@@ -36,6 +36,8 @@ pub(crate) struct ClusterHandle {
     /// Notified when one of them begins to wait.
     pub shrink_waits: tokio::sync::Notify,
     pub store_damage: StoreDamage,
+    /// Notified while the log knows of damaged entries.
+    pub bad_entries: tokio::sync::Notify,
     /// When the last complete round of the scrub ended.
     pub scrubbed: Mutex<Option<Moment>>,
     /// Held during a change of topics or layouts.

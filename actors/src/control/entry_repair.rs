@@ -29,7 +29,6 @@ use crate::directory::GroupCell;
 use crate::directory::bad_entries::MissingEntries;
 use crate::messages::supervisor::Supervise;
 use crate::node::node_parts::NodeParts;
-use crate::runtime::guard::{Kill, KillMode};
 use crate::runtime::mailbox::deliver_fact;
 
 /// Before entries are asked for again. It doubles up to [`PAUSE_MAX`].
@@ -41,19 +40,6 @@ const PEER_MAX: Duration = Duration::from_secs(3);
 const NORMAL: u8 = 0;
 const CONF_CHANGE: u8 = 1;
 const LACKING: u8 = 2;
-
-/// Ends the actors of each replica whose durable state has a damaged entry: their rebuild compacts it.
-pub(super) fn compact_applied(parts: &NodeParts) {
-    let Some(actors) = parts.actors() else { return };
-    for (group, bad) in actors.reader.bad_entries() {
-        if let Some(addrs) = parts.directory.group(group).and_then(|cell| cell.addrs())
-            && let Some(bad) = bad.into_iter().rfind(|bad| *bad <= addrs.desk.progress.applied())
-            && addrs.desk.request_durable(bad)
-        {
-            deliver_fact(&addrs.group, Kill { mode: KillMode::Stop });
-        }
-    }
-}
 
 /// Never ends.
 pub(super) async fn run(parts: Arc<NodeParts>) {

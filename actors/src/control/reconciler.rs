@@ -37,8 +37,9 @@ use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
-    balancing, block_repair, caller_check, earlier_damage, entry_repair, holds, last_copy,
-    leader_calls, readiness, registry_client, repair, scrub, step_aside, survey, version_raise,
+    applied_entries, balancing, block_repair, caller_check, earlier_damage, entry_repair, holds,
+    last_copy, leader_calls, readiness, registry_client, repair, scrub, step_aside, survey,
+    version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -93,7 +94,7 @@ impl Reconciler {
     fn reconcile(&mut self, ctx: &mut Context<Self>) {
         self.heed_callers();
         self.parts.heed_store_damage();
-        entry_repair::compact_applied(&self.parts);
+        applied_entries::wake(&self.parts);
         earlier_damage::end_tolerance(&self.parts);
         self.parts.list_damage();
         self.parts.save_fences();
@@ -505,6 +506,7 @@ impl Actor for Reconciler {
         ctx.spawn(comparison::run(self.parts.clone()).into_actor(self));
         ctx.spawn(repair::run(self.parts.clone()).into_actor(self));
         ctx.spawn(block_repair::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(applied_entries::run(self.parts.clone()).into_actor(self));
         ctx.spawn(entry_repair::run(self.parts.clone()).into_actor(self));
         ctx.spawn(earlier_damage::run(self.parts.clone()).into_actor(self));
         ctx.spawn(last_copy::run(self.parts.clone()).into_actor(self));

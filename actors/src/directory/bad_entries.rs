@@ -39,6 +39,8 @@ pub(super) struct BadEntries {
     superseded: Option<LogIndex>,
     /// Set by a recovery: the entry from which the replica is to go on without the rest of its log.
     salvaged: Option<LogIndex>,
+    /// A damaged entry that the verified state has.
+    compactable: Option<LogIndex>,
 }
 
 impl GroupCell {
@@ -91,6 +93,16 @@ impl GroupCell {
     /// The first entry that was [given up](Self::note_superseded).
     pub(crate) fn superseded(&self) -> Option<LogIndex> {
         self.entries().superseded
+    }
+
+    /// Lets the next rebuild compact the log up to this damaged entry.
+    pub(crate) fn allow_compaction(&self, bad: LogIndex) {
+        self.entries().compactable = Some(bad);
+    }
+
+    /// What was [allowed](Self::allow_compaction).
+    pub(crate) fn compactable(&self) -> Option<LogIndex> {
+        self.entries().compactable
     }
 
     /// Lets a recovery's jump from this entry take the replica back into service.

@@ -107,7 +107,7 @@ impl Handler<GroupFailed> for FaultCollector {
 
     fn handle(&mut self, GroupFailed { group, error }: GroupFailed, _: &mut Self::Context) {
         if let StorageError::BadEntry { index, .. } = error {
-            // One that is applied is compacted once it is durable (`control::entry_repair`). Any other is fetched by the rebuild.
+            // One that is applied is compacted later (`control::applied_entries`). Any other is fetched by the rebuild.
             let addrs = self.parts.directory.group(group).and_then(|cell| cell.addrs());
             if let Some(addrs) = addrs.filter(|addrs| index > addrs.desk.progress.applied()) {
                 deliver_fact(&addrs.group, Kill { mode: KillMode::Stop });

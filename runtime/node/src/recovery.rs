@@ -38,6 +38,10 @@ pub struct RecoveryPlan {
     pub only: Vec<String>,
     /// Those without a quorum, ascending by id. The registry is the last, if it is one of them.
     pub groups: Vec<GroupRecovery>,
+    /// The titles of groups that were not named, and have no quorum without the dead nodes either. They lose their replicas there too,
+    /// and stay down until they are recovered.
+    #[serde(default)]
+    pub left_out: Vec<String>,
 }
 
 /// What a recovery does with one group.

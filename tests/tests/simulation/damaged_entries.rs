@@ -177,9 +177,32 @@ fn a_snapshot_takes_the_place_of_an_entry_that_the_only_peer_has_compacted() {
         let unflushed = cluster.crash_node(1).await;
         sleep(FLUSHED).await;
         damage(&mut cluster, &[(2, NUMBERS[2])]).await;
+        let compacted = || cluster.node(2).status(GROUP).is_some_and(|it| it.compacted.get() > 0);
+        wait_until("the compaction", DEADLINE, compacted).await;
         flip(&unflushed.disks, NUMBERS[1]);
         cluster.restart(1, unflushed);
         until_faulted(&cluster, 1).await;
+        all_serve(&cluster, &NUMBERS).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_damaged_state_keeps_the_entries_that_a_peer_needs() {
+    simulate(async {
+        let mut cluster = start(2, WITH_DIGESTS).await;
+        write(&cluster, &NUMBERS).await;
+        let unflushed = cluster.crash_node(1).await;
+        sleep(FLUSHED).await;
+        let disk = &cluster.node(2).remains.disks.state;
+        assert!(disk.flip_bit(STATE, &disk.rows(STATE).pop().expect("it has rows").0, 0));
+        damage(&mut cluster, &[(2, NUMBERS[2])]).await;
+        sleep(FLUSHED).await;
+        flip(&unflushed.disks, NUMBERS[1]);
+        cluster.restart(1, unflushed);
+        let is_sound = || cluster.nodes.iter().all(|node| node.api.damage(GROUP).is_none());
+        until_faulted(&cluster, 1).await;
+        wait_until("both repairs", DEADLINE, is_sound).await;
         all_serve(&cluster, &NUMBERS).await;
         cluster.stop().await;
     });

@@ -1,7 +1,7 @@
 //! Bad entries: a rebuild takes damaged entries out of the log.
 //!
 //! ```text
-//! the state has them ─→ compacted        peers have sent them ─→ the log is written anew from the first one
+//! a verified state has them ─→ compacted        peers have sent them ─→ the log is written anew from the first one
 //! otherwise ─→ the replica stays out of service, and they are fetched (`control::entry_repair`)
 //! ```
 //!
@@ -30,8 +30,7 @@ pub(super) async fn restore_repaired(
     (group, cell): (GroupId, &GroupCell),
     applied: LogIndex,
 ) -> Result<RestoredLog, RebuildError> {
-    let bad = actors.reader.bad_entries().remove(&group).unwrap_or_default();
-    if let Some(bad) = bad.into_iter().rfind(|bad| *bad <= applied) {
+    if let Some(bad) = cell.compactable().filter(|bad| *bad <= applied) {
         compact(actors, group, bad).await?;
     }
     let restored = match restore(actors, group, applied).await {
@@ -44,7 +43,7 @@ pub(super) async fn restore_repaired(
     restored.inspect(|_| cell.forget_bad_entries())
 }
 
-/// Later entries stay: the state is not verified, and a member may need them. One that lacks earlier ones gets a snapshot.
+/// A member that lacks these entries gets a snapshot.
 async fn compact(actors: &NodeActors, group: GroupId, bad: LogIndex) -> Result<(), RebuildError> {
     let log = restore(actors, group, LogIndex::new(u64::MAX)).await?;
     tracing::error!(%group, index = %bad, "an applied entry is damaged, and is compacted; check the disk");

@@ -126,6 +126,10 @@ impl Facts {
             .collect()
     }
 
+    fn has_dead_replica(&self, group: GroupId) -> bool {
+        self.nodes_of(group).iter().any(|node| self.dead.contains_key(&node.get()))
+    }
+
     /// The groups without a quorum that the recovery is about.
     fn affected(&self, only: &[String]) -> Outcome<Vec<GroupId>> {
         if let Some(unknown) =
@@ -155,7 +159,7 @@ impl Facts {
             {
                 true
             }
-            [] => self.nodes_of(*group).iter().any(|node| self.dead.contains_key(&node.get())),
+            [] => self.has_dead_replica(*group),
             only => only.iter().any(|asked| self.is_called(*group, asked)),
         };
         let affected: Vec<_> =
@@ -204,6 +208,13 @@ impl Facts {
             let positions = answer.into_iter().flat_map(|it| it.positions);
             details.extend(positions.map(|it| ((it.group, id), it)));
         }
+        let is_left_out = |(group, replicas): &(&GroupId, &Survivors)| {
+            affected.binary_search(group).is_err()
+                && !replicas.is_quorum(|_| true)
+                && self.has_dead_replica(**group)
+        };
+        let left_out =
+            self.groups.iter().filter(is_left_out).map(|(it, _)| self.title(*it)).collect();
         let mut groups = Vec::new();
         for group in affected {
             let fate = fate(group, &self.groups[&group], &details)?;
@@ -214,6 +225,7 @@ impl Facts {
             dead: self.dead.clone(),
             only: only.to_vec(),
             groups,
+            left_out,
         })
     }
 }

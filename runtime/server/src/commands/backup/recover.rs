@@ -154,6 +154,11 @@ fn described(plan: &RecoveryPlan) -> String {
             _ => none("EVERYTHING: no replica is left, and it is removed".into()),
         });
     }
+    for title in &plan.left_out {
+        let what =
+            "it is not named, and stays down, but its data on the dead nodes is GIVEN UP too";
+        let _ = writeln!(notes, "{}: {what}", title.escape_debug());
+    }
     let dead = match Vec::from_iter(plan.dead.keys().copied()) {
         dead if dead.is_empty() => String::new(),
         dead => format!(" without the data of {}", wording::nodes(&dead)),
