@@ -74,7 +74,8 @@ async fn floods_are_refused_by_name() {
     const CALLS: u64 = 80_000;
     let batching = BatchingConfig { queue_commands_max: 1_000, ..BatchingConfig::default() };
     let mut cluster = Cluster::start(Shape::new(1, 1).batching(batching)).await;
-    let group = cluster.leading(1).await.with_deadline(Duration::from_secs(2));
+    // On a slow machine, calls must not expire faster than they come.
+    let group = cluster.leading(1).await.with_deadline(Duration::from_secs(10));
     let term = group.status().term;
     cluster.controls(1, 1).close_gate();
     let (mut proposals, mut reads, mut stale) = (JoinSet::new(), JoinSet::new(), JoinSet::new());

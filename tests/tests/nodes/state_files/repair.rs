@@ -294,6 +294,13 @@ fn a_sole_replica_appends_to_a_short_or_missing_file_and_fails_only_reads_of_the
         simulate(async {
             let cluster = start(1, Duration::ZERO).await;
             let node = cluster.node(1);
+            // Without masks, only its end shows whose a file is.
+            node.api.found_registry().await.expect("it is alone");
+            let is_masked = || {
+                node.api.cluster_version() == NEWEST
+                    && node.parts.state.groups_without_digest() == 0
+            };
+            wait_until("the masks", DEADLINE, is_masked).await;
             let files = node.remains.disks.state.files();
             let lost = if is_missing {
                 files.remove(FOLDER, &[2])
