@@ -2,7 +2,7 @@
 
 use std::collections::btree_map;
 use std::iter::Peekable;
-use std::ops::{Bound, Range};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,6 +36,8 @@ pub(super) struct BufferedState<T> {
     frozen: Option<StateFlush>,
     /// The applied index as of the last freeze.
     frozen_applied: LogIndex,
+    /// The buffers have the rest of an interrupted flush, so the base may have newer rows than they.
+    has_parts: bool,
     unflushed: Unflushed,
 }
 
@@ -65,6 +67,7 @@ impl<T: TableStore> BufferedState<T> {
             active,
             frozen: None,
             frozen_applied: index,
+            has_parts,
             unflushed: Unflushed::of(store.unflushed.clone()),
         })
     }
@@ -188,6 +191,32 @@ impl<T: TableStore> State for BufferedState<T> {
             Ok(visit(key, bytes))
         })
     }
+
+    fn newest_version(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes),
+    ) -> Result<(), StateError> {
+        let mut buffers = [Some(self.active.writes()), self.frozen.as_ref().map(|it| &*it.writes)]
+            .into_iter()
+            .flatten();
+        let buffered = buffers.find_map(|writes| {
+            let first = writes.range::<[u8], _>((from, Bound::Unbounded)).next();
+            first
+                .filter(|(key, _)| RangeBounds::<[u8]>::contains(&(Bound::Unbounded, to), &key[..]))
+        });
+        match buffered {
+            Some((key, Some(value))) if !self.has_parts => {
+                visit(key, value);
+                Ok(())
+            }
+            _ => self.scan(from, to, false, &mut |key, value| {
+                visit(key, value);
+                false
+            }),
+        }
+    }
 }
 
 impl<T: TableStore> GroupState for BufferedState<T> {
@@ -247,6 +276,7 @@ impl<T: TableStore> GroupState for BufferedState<T> {
     fn flushed(&mut self) {
         if let Some(frozen) = self.frozen.take() {
             self.open.set_durable(frozen.applied);
+            self.has_parts = false;
             self.unflushed.flushed();
             write_buffer::free(frozen.writes);
         }

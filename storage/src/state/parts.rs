@@ -330,6 +330,22 @@ mod tests {
         }
     }
 
+    /// All rows are versions of one item. The first ones reach the base first.
+    #[test]
+    fn the_rest_of_a_flush_does_not_pass_for_the_newest_version() {
+        for steps in 3..6 {
+            let state = crashed_after(steps).open(GROUP).unwrap();
+            let (mut first, mut newest, all) = (Vec::new(), Vec::new(), Bound::Unbounded);
+            let mut take = |key: &[u8], _: &Bytes| {
+                first = key.to_vec();
+                false
+            };
+            state.scan(all, all, false, &mut take).unwrap();
+            state.newest_version(all, all, &mut |key, _| newest = key.to_vec()).unwrap();
+            assert_eq!(newest, first, "after {steps} steps");
+        }
+    }
+
     #[test]
     fn the_next_flush_after_a_crash_brings_the_parts_that_were_left() {
         let store = crashed_after(4);

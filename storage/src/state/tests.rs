@@ -440,3 +440,26 @@ proptest! {
         run_steps(&table, &steps);
     }
 }
+
+#[test]
+fn the_newest_version_is_found_in_each_layer_and_behind_deletions() {
+    let store = TableStateStore::new(disk());
+    let mut state = store.open(group(1)).unwrap();
+    let newest = |state: &dyn GroupState, from: &str| {
+        let (from, to) = (Bound::Included(from.as_bytes()), Bound::Excluded(&b"l"[..]));
+        let mut found = None;
+        state.newest_version(from, to, &mut |_, value| found = Some(value.clone())).unwrap();
+        found
+    };
+    apply(&mut *state, 1, &[("k3", Some("stored"))]);
+    store.flush(&[state.freeze().unwrap()]).unwrap();
+    state.flushed();
+    apply(&mut *state, 2, &[("k2", Some("frozen"))]);
+    state.freeze().unwrap();
+    apply(&mut *state, 3, &[("k1", Some("active")), ("l", Some("of another item"))]);
+    let expected = [Some("active"), Some("frozen"), Some("stored"), None];
+    let found = ["k1", "k2", "k3", "k4"].map(|from| newest(&*state, from));
+    assert_eq!(found, expected.map(|it| it.map(Bytes::from)));
+    apply(&mut *state, 4, &[("k1", None), ("k2", None)]);
+    assert_eq!(newest(&*state, "k"), Some("stored".into()));
+}

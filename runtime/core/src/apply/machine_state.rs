@@ -154,6 +154,30 @@ impl State for MachineState {
         self.noted(self.state.scan_keys(from, to, reverse, visit))
     }
 
+    fn newest_version(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes),
+    ) -> Result<(), StateError> {
+        let mut is_hidden = false;
+        self.noted(self.state.newest_version(
+            from,
+            to,
+            &mut |key, value| match is_reserved(key) {
+                true => is_hidden = true,
+                false => visit(key, value),
+            },
+        ))?;
+        if !is_hidden {
+            return Ok(());
+        }
+        self.scan(from, to, false, &mut |key, value| {
+            visit(key, value);
+            false
+        })
+    }
+
     fn emit(&mut self, change: Bytes) -> Result<(), StateError> {
         if change.len() > STATE_VALUE_BYTES_MAX {
             return Err(StateError::ValueSize { bytes: change.len() });

@@ -253,6 +253,25 @@ pub trait State {
         self.scan(from, to, reverse, &mut |key, value| visit(key, value.len()))
     }
 
+    /// Visits the first row within the bounds, if there is one. It is for a range that holds the versions of one item, newest first:
+    /// **each row there must sort before all that were put earlier, and must be put only once.** Rows may be deleted in any order.
+    /// A version that was written recently is then found without a read of the disk. For any other range the result is unspecified, and
+    /// may differ between replicas.
+    ///
+    /// # Errors
+    /// The durable base cannot be read.
+    fn newest_version(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes),
+    ) -> Result<(), StateError> {
+        self.scan(from, to, false, &mut |key, value| {
+            visit(key, value);
+            false
+        })
+    }
+
     /// Adds a change to the group's feed, which any node can follow by `GroupHandle::feed`. It is rolled back with a
     /// rejected command. Machines with their own storage may emit too. The default, for states without a feed, drops it.
     ///

@@ -191,13 +191,22 @@ impl Reader<'_> {
         let (prefix, _) = rows::split_version_row(&from);
         let mut visited = Ok(false);
         self.budget.visit_row();
-        self.scan((&from, &rows::after_key(prefix)), values, &mut |row, bytes, value| {
+        let mut found = |row: &[u8], bytes: usize, value: Option<&Bytes>| {
             let Revision { main: mod_revision, sub } = rows::split_version_row(row).1;
             if bytes > 0 {
                 visited = visit(Live { prefix, mod_revision, sub, bytes, row: value });
             }
             false
-        })?;
+        };
+        let to = rows::after_key(prefix);
+        match values {
+            Values::Read => self.state.newest_version(
+                Bound::Included(&from),
+                Bound::Excluded(&to),
+                &mut |row, value| _ = found(row, value.len(), Some(value)),
+            )?,
+            Values::Skipped => self.scan((&from, &to), values, &mut found)?,
+        }
         Ok(visited.map(drop)?)
     }
 

@@ -258,6 +258,15 @@ impl State for TrackedState<'_> {
         self.state.scan_keys(from, to, reverse, visit)
     }
 
+    fn newest_version(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes),
+    ) -> Result<(), StateError> {
+        self.state.newest_version(from, to, visit)
+    }
+
     fn append_to_file(&mut self, file: u64, parts: &[&[u8]]) -> Result<u64, StateError> {
         let position = self.state.append_to_file(file, parts)?;
         self.files.entry(file).or_default().get_or_insert_default().extend(parts.concat());

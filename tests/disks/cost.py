@@ -1,0 +1,67 @@
+#!/usr/bin/env python3
+"""What the protection against disk faults costs: `polyraft bench --against` an earlier release, on four loads.
+
+A benchmark: it fails only if a step does. etcd's calls go to two clusters of three processes, in turn.
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parent.parent / "kafka"))
+
+from cluster import Cluster, Node, wait_for
+
+IN_PROCESS = {
+    "rows": "--machine rows --groups 16 --in-flight 1024",
+    "one-caller": "--machine rows --scenario one-in-flight",
+}
+OF_ETCD = {"puts": "--in-flight 256", "gets": "--in-flight 256 --reads 100"}
+
+
+def bench(options: argparse.Namespace, arguments: str) -> None:
+    common = f"bench --seconds {options.seconds} --rounds {options.rounds}"
+    subprocess.run([options.binary, *common.split(), *arguments.split()], check=True)
+
+
+def is_protected(node: Node) -> bool:
+    metrics = node.metrics()
+    return metrics.total("polyraft_cluster_version") >= 12 and not metrics.total("polyraft_groups_without_digest")
+
+
+def bench_etcd(options: argparse.Namespace, arguments: str) -> None:
+    with (
+        tempfile.TemporaryDirectory(prefix="polyraft-cost-") as scratch,
+        Cluster(options.binary, Path(scratch, "new"), kafka=None) as new,
+        Cluster(options.old, Path(scratch, "old"), kafka=None) as old,
+    ):
+        new.wait_healthy()
+        old.wait_healthy()
+        wait_for("the digests", lambda: all(map(is_protected, new.nodes)))
+        endpoints = " ".join(f"--endpoint http://{node.etcd}" for node in new.nodes)
+        others = ",".join(f"http://{node.etcd}" for node in old.nodes)
+        bench(options, f"{arguments} {endpoints} --against {others}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--binary", type=Path, required=True, help="a release build")
+    parser.add_argument("--old", type=Path, required=True, help="a release build of the earlier release")
+    parser.add_argument("--rounds", type=int, default=15, help="runs of each side")
+    parser.add_argument("--seconds", type=int, default=2, help="of each run")
+    parser.add_argument("--only", action="append", choices=[*IN_PROCESS, *OF_ETCD], help="may be repeated")
+    options = parser.parse_args()
+    for load in options.only or [*IN_PROCESS, *OF_ETCD]:
+        print(load, flush=True)
+        if load in OF_ETCD:
+            bench_etcd(options, OF_ETCD[load])
+        else:
+            bench(options, f"{IN_PROCESS[load]} --against {options.old}")
+
+
+if __name__ == "__main__":
+    main()
