@@ -17,7 +17,7 @@ use polyraft_tests::harness::ledger::{Ledger, command, counts};
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, NodeRemains, Threads, settings, simulate, wait_until,
 };
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const GROUP: GroupId = GroupId::new(1);
 const DEADLINE: Duration = Duration::from_secs(600);
@@ -81,17 +81,6 @@ fn flip(disks: &MemoryDisks, number: u64) {
     });
     let (key, at) = found.expect("the log has the command");
     assert!(disks.log.flip_bit(JOURNAL, &key, at * 8));
-}
-
-/// Flips a bit of the entry with which the last term begins: that of the last record whose body has 17 bytes.
-fn flip_empty_entry(disks: &MemoryDisks) {
-    let read = disks.log.read().expect("it is in memory");
-    let found = disks.log.rows(JOURNAL).into_iter().rev().find_map(|(key, _)| {
-        let record = read.get(JOURNAL, &key).ok()??;
-        (record[20..24] == [17, 0, 0, 0]).then_some((key, usize::from(record[24])))
-    });
-    let (key, header_bytes) = found.expect("a leader was elected");
-    assert!(disks.log.flip_bit(JOURNAL, &key, header_bytes * 8));
 }
 
 /// These nodes crash together, and each starts with its number's entry damaged.
@@ -208,19 +197,28 @@ fn a_damaged_state_keeps_the_entries_that_a_peer_needs() {
     });
 }
 
-/// A leader appends the first number alone, and crashes. Then the others commit the last one. Returns that leader and its disks.
+/// A leader appends two numbers alone, and crashes. Then the others commit the last number, at the second one's index. Returns that
+/// leader and its disks.
 async fn diverge(cluster: &mut MemoryCluster) -> (u64, NodeRemains) {
     let old = cluster.leader(GROUP, DEADLINE).await;
     let mut others = Vec::new();
     for id in (1..=3).filter(|id| *id != old) {
         others.push((id, cluster.crash_node(id).await));
     }
-    let lone = cluster.node(old).propose(GROUP, command(NUMBERS[0]), COPIED).await;
-    lone.expect_err("it has no quorum");
+    for number in &NUMBERS[..2] {
+        // Only a full batch does not wait for the one before it.
+        let mut padded = command(*number).to_vec();
+        padded.resize(1 << 20, 0);
+        let lone = cluster.node(old).propose(GROUP, Bytes::from(padded), DEADLINE);
+        timeout(COPIED, lone).await.expect_err("it has no quorum");
+    }
+    let last = |cluster: &MemoryCluster, id| cluster.node(id).status(GROUP).map(|it| it.last);
+    let lone_last = last(cluster, old);
     let remains = cluster.crash_node(old).await;
     others.into_iter().for_each(|(id, remains)| cluster.restart(id, remains));
     set_version(cluster, WITH_DIGESTS);
     write(cluster, &NUMBERS[2..]).await;
+    assert_eq!(last(cluster, cluster.nodes[0].id.get()), lone_last);
     (old, remains)
 }
 
@@ -234,7 +232,6 @@ fn an_entry_of_an_earlier_term_neither_repairs_nor_supersedes() {
         let leader = cluster.leader(GROUP, DEADLINE).await;
         let (damaged, away) = if leader == away { (damaged, away) } else { (away, damaged) };
         let sound = cluster.crash_node(away).await;
-        flip_empty_entry(&cluster.node(damaged).remains.disks);
         damage(&mut cluster, &[(damaged, NUMBERS[2])]).await;
         cluster.restart(old, stale);
         sleep(FLUSHED).await;
