@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use polyraft_core::cluster::registry::{GroupRecord, Registry, ReplicaState};
+use polyraft_core::cluster::registry::{GroupRecord, REGISTRY_GROUP, Registry, ReplicaState};
 use polyraft_core::cluster::topic::{PartitionName, TopicId};
 use polyraft_core::ids::{GroupId, Incarnation, LogIndex, NodeId, Term};
 use polyraft_core::ports::StorageError;
@@ -505,6 +505,8 @@ pub struct Directory {
     pub(crate) exporting: Exporting,
     /// A copy of `NodeParts::is_removed`, for every call.
     pub(crate) is_removed: AtomicBool,
+    /// See [`crate::control::lone_start`].
+    pub(crate) has_met_no_majority: AtomicBool,
     groups: RwLock<Groups>,
     news: Arc<News>,
     links: RwLock<BTreeMap<NodeId, Address<dyn LinkMailbox>>>,
@@ -513,6 +515,14 @@ pub struct Directory {
 }
 
 impl Directory {
+    /// Whether a group's only voter is here, and [waits for its peers](crate::control::lone_start). A recovery needs the registry.
+    pub(crate) fn awaits_peers(&self, group: GroupId) -> bool {
+        let is_alone = |it: &GroupStatus| it.configuration.voters == [it.replica];
+        self.has_met_no_majority.load(Ordering::Relaxed)
+            && group != REGISTRY_GROUP
+            && self.group(group).is_some_and(|cell| cell.with_status(is_alone))
+    }
+
     /// An empty one. See [`RouteTable::new`].
     pub fn new(first_call: u64) -> Self {
         Self { elsewhere: RouteTable::new(first_call), ..Self::default() }

@@ -11,6 +11,7 @@ pub mod fixed_groups;
 mod holds;
 mod last_copy;
 pub mod leader_calls;
+pub mod lone_start;
 pub mod machine_calls;
 pub mod maintenance;
 pub mod metadata_calls;

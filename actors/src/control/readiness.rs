@@ -18,7 +18,7 @@ use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::ports::Contact;
 use polyraft_core::status::{GroupStatus, Health};
 
-use crate::control::registry_client;
+use crate::control::{lone_start, registry_client};
 use crate::directory::Directory;
 use crate::directory::bypass::Bypass;
 use crate::disk::log_writer_progress::STALL_MAX;
@@ -45,10 +45,11 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     let mut reasons: Vec<_> = waits.map(|why| format!("no group is bootstrapped: {why}")).collect();
     if reasons.is_empty() {
         let arrival = arrive(parts);
-        let is_new_ignored = arrival.is_empty() && parts.cluster.map().has_registry();
+        let has_registry = parts.cluster.map().has_registry();
         let (groups, registry) =
             (parts.directory.groups().into_iter(), parts.registry_view().newest());
         for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
+            let is_new_ignored = arrival.is_empty() && (has_registry || id == REGISTRY_GROUP);
             let stuck = cell.bypass.get().filter(|it| *it == Bypass::Stuck);
             let trouble = cell.with_status(|status| {
                 let trouble = trouble(status, is_new_ignored).or(stuck.map(|it| it.to_string()));
@@ -61,6 +62,7 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
         }
         reasons.extend(refusal(parts).filter(|_| !reasons.is_empty() || !arrival.is_empty()));
         reasons.extend(arrival);
+        reasons.extend(lone_start::is_waiting(parts).then(|| lone_start::REASON.to_owned()));
     }
     let stores = [
         ("log", parts.log_progress.is_full()),

@@ -24,7 +24,7 @@ use polyraft_core::time::Moment;
 use tokio::time::sleep;
 
 use crate::control::stuck_replicas::StuckReplicas;
-use crate::control::survey;
+use crate::control::{lone_start, survey};
 use crate::directory::GroupCell;
 use crate::directory::bypass::Bypass;
 use crate::messages::disk::Ping;
@@ -62,6 +62,7 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
     loop {
         sleep(parts.election_timeout() / ROUNDS).await;
         if !parts.is_stopping() {
+            lone_start::review(&parts);
             step_aside.round(&parts).await;
             parts.directory.fitness.note_bypasses(!step_aside.bypassed.is_empty());
             report(&parts, &mut reported, &mut gauges);

@@ -25,7 +25,7 @@ use polyraft_core::status::{GroupEvent, GroupStatus, Health, Role};
 use polyraft_core::wire::message::{Body, Envelope, Freshness, Query};
 use tokio::sync::{broadcast, oneshot};
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::attempts::{Attempts, GivenUp};
 use crate::directory::leaders::Leaders;
@@ -243,7 +243,22 @@ impl GroupRouter {
         deadline: Duration,
     ) -> Result<Bytes, ReadError> {
         let wait = Wait::new(deadline);
-        let mut attempts = Attempts::default();
+        while freshness.at_least().is_none() && self.directory.awaits_peers(self.id) {
+            if wait.left().is_zero() {
+                return Err(ReadError::TimedOut { group: self.id, deadline });
+            }
+            Box::pin(sleep(ASK_PAUSE)).await;
+        }
+        self.read_until(query, freshness, wait).await
+    }
+
+    async fn read_until(
+        &self,
+        query: Bytes,
+        freshness: Freshness,
+        wait: Wait,
+    ) -> Result<Bytes, ReadError> {
+        let (deadline, mut attempts) = (wait.deadline, Attempts::default());
         loop {
             let server = self.server(wait.until).await;
             match self.leading(server.map_err(|h| self.read_error(h, deadline))?, freshness) {
@@ -290,7 +305,7 @@ impl GroupRouter {
     /// Whether a leader serves the group, with a quorum behind it.
     pub(crate) async fn is_served(&self, deadline: Duration) -> bool {
         // The machine is asked after that was confirmed, whatever it makes of the question.
-        let answer = self.read(Bytes::new(), Freshness::Latest, deadline).await;
+        let answer = self.read_until(Bytes::new(), Freshness::Latest, Wait::new(deadline)).await;
         matches!(answer, Ok(_) | Err(ReadError::Query { .. }))
     }
 

@@ -22,6 +22,8 @@ pub struct LogWriterProgress {
     commit_since: AtomicU64,
     /// The same of a full disk; 0 while there is room.
     full_since: AtomicU64,
+    /// The same of the first probe of the disk since one has succeeded.
+    probed_since: AtomicU64,
     poisoned: AtomicBool,
 }
 
@@ -48,6 +50,7 @@ impl LogWriterProgress {
 
     pub(crate) fn commit_is_durable(&self, sequence: u64) {
         self.sequence.store(sequence, Relaxed);
+        self.probe_succeeded();
         self.durable_commits.fetch_add(1, Relaxed);
     }
 
@@ -64,7 +67,19 @@ impl LogWriterProgress {
 
     /// How long the disk has been stalled at `now`, with something to write. A full disk counts as stalled.
     pub fn stalled_for(&self, now: Moment) -> Duration {
-        self.in_commit_for(now).max(since(&self.full_since, now)).unwrap_or_default()
+        // Nobody waits for a probe, so a slow one is no reason to wake groups or to move leaders.
+        let probe = since(&self.probed_since, now).filter(|lasted| *lasted >= STALL_MAX);
+        self.in_commit_for(now).max(since(&self.full_since, now)).max(probe).unwrap_or_default()
+    }
+
+    /// A write to the log's disk begins that only tests it. It lasts until it, a later one or a commit succeeds.
+    pub fn probe_started(&self, now: Moment) {
+        let _ = self.probed_since.compare_exchange(0, mark(now), Relaxed, Relaxed);
+    }
+
+    /// The disk has taken a write.
+    pub fn probe_succeeded(&self) {
+        self.probed_since.store(0, Relaxed);
     }
 
     /// Whether the disk is full, or has stalled for [`STALL_MAX`].
@@ -150,5 +165,16 @@ mod tests {
         progress.commit_started(at(1_200), 1);
         progress.found_full(at(1_200));
         assert_eq!(progress.stalled_for(at(1_300)), ms(300), "another attempt is no progress");
+    }
+
+    #[test]
+    fn probes_that_do_not_succeed_block_the_log_until_a_write_does() {
+        let (progress, at) =
+            (LogWriterProgress::default(), |s| Moment::new(Duration::from_secs(s)));
+        [0, 4].into_iter().for_each(|second| progress.probe_started(at(second)));
+        assert_eq!(progress.stalled_for(at(4)), Duration::ZERO);
+        assert!(progress.is_blocked(at(5)));
+        progress.commit_is_durable(1);
+        assert!(!progress.is_blocked(at(6)));
     }
 }

@@ -1,19 +1,24 @@
 //! Fitness: what this node enters in its [table](crate::directory::fitness), and what follows from that for time and groups.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use polyraft_core::cluster::fitness::{DiskCondition, Outage};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
-use polyraft_core::ids::GroupId;
+use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::time::Moment;
 
-use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
+
+/// A disk counts as stalled after this long, so that its leaderships have moved within 5 s.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 impl NodeParts {
     /// Before each round of heartbeats.
     pub(super) fn review_fitness(&self, now: Moment) {
         let stall = self.log_progress.stalled_for(now).max(self.slots.disk.state_stall.lasts(now));
         let disk = match stall {
-            _ if stall >= STALL_MAX.max(2 * self.election_timeout()) => DiskCondition::Stalled,
+            _ if stall >= STALLED_AFTER.max(2 * self.election_timeout()) => DiskCondition::Stalled,
             _ if stall >= self.election_timeout() => DiskCondition::Slow,
             _ => DiskCondition::Sound,
         };
@@ -29,12 +34,21 @@ impl NodeParts {
 
     /// Why a group's clients cannot write; `None` if they can.
     pub fn outage(&self, group: GroupId) -> Option<Outage> {
+        self.outage_without(group, &BTreeSet::new())
+    }
+
+    /// The same if the replicas on the nodes `stopped` were out of sync.
+    pub fn outage_without(&self, group: GroupId, stopped: &BTreeSet<NodeId>) -> Option<Outage> {
         let registry = self.registry_view().newest();
         let topic = registry.as_ref().and_then(|it| it.partition_of(group)).map(|(topic, _)| topic);
         let (kind, minimum) = topic.map_or(("", 0), |topic| (topic.kind(), topic.min_in_sync()));
-        let led = self.directory.leaders.of(group);
-        let outage =
-            self.directory.fitness.conditions().outage(led.as_deref(), kind, minimum.into());
+        // Its callers find no leader until then.
+        let led = self.directory.leaders.of(group).filter(|_| !self.directory.awaits_peers(group));
+        let outage = self.directory.fitness.conditions().outage_without(
+            led.as_deref(),
+            (kind, minimum.into()),
+            stopped,
+        );
         // The registry takes changes on a short disk: they may free space.
         outage.filter(|it| group != REGISTRY_GROUP || !matches!(it, Outage::NoSpace { .. }))
     }

@@ -194,6 +194,13 @@ pub(crate) enum NoAnswer {
     TimedOut,
 }
 
+impl Answer {
+    /// Goes on waiting after [`NoAnswer::TimedOut`].
+    pub fn extend(&mut self, until: Instant) {
+        (self.until, self.timer) = (until, None);
+    }
+}
+
 impl Future for Answer {
     type Output = Result<Result<AppliedUnit, ProposeError>, NoAnswer>;
 

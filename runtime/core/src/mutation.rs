@@ -111,6 +111,8 @@ pub enum Mutation {
     StuckReplicaKept,
     /// A leader stays although another voter reaches more nodes.
     BrokenLinksIgnored,
+    /// A call goes on waiting for a former leader that applies nothing.
+    StuckCallsWait,
     /// A leader stays on a node that its clients cannot reach.
     ObstaclesIgnored,
     /// Leadership returns to a preferred leader that would give it up again.

@@ -14,6 +14,7 @@ mod first_steps;
 pub(crate) mod fitness;
 mod health;
 mod joining;
+mod log_probe;
 mod machines;
 mod membership;
 mod placement;

@@ -1,4 +1,4 @@
-//! Space: whether the node's disk runs short, and how the state gives free space back.
+//! Space: whether the node's disk runs short, and how the stores give free space back.
 
 use std::path::Path;
 use std::thread::{Builder, JoinHandle};
@@ -11,6 +11,10 @@ use polyraft_storage::table::lmdb::LmdbTable;
 
 /// Between two defragmentations that nobody has asked for. Space that is used again by then stays.
 const AUTOMATIC_AFTER: Duration = Duration::from_secs(60);
+/// That time doubles after each failure in a row, this often at most.
+const DOUBLINGS_MAX: u32 = 6;
+/// Under load, the log's file needs about three times the journal's limit. Only entries for absent members make it this large.
+const LOG_FILE_JOURNALS: u64 = 4;
 
 /// The log needs less room than the state: it cannot use the state's free pages, and should not keep those from being used.
 pub(crate) fn is_short(store: StoreKind, table: &LmdbTable) -> bool {
@@ -27,40 +31,63 @@ pub(crate) fn disk_bytes(path: &Path) -> Option<u64> {
     Some(disk.f_blocks.saturating_mul(disk.f_frsize)).filter(|bytes| *bytes > 0)
 }
 
-/// Blocks until the file is defragmented.
-pub(crate) fn defragment(state: &LmdbTable) -> Result<(), StorageError> {
-    let before = state.file_bytes()?;
-    state.defragment()?;
-    let bytes = state.file_bytes()?;
+/// Blocks until the file is defragmented, or `bytes_max` of rows were copied.
+pub(crate) fn defragment(
+    store: StoreKind,
+    table: &LmdbTable,
+    bytes_max: u64,
+) -> Result<(), StorageError> {
+    let before = table.file_bytes()?;
+    match store {
+        StoreKind::Log => table.defragment_if_sound(bytes_max)?,
+        StoreKind::State => table.defragment_within(bytes_max)?,
+    }
+    let bytes = table.file_bytes()?;
     if bytes < before {
-        tracing::info!(before, bytes, "the state's file was defragmented");
+        tracing::info!(file = %table.path().display(), before, bytes, "a store's file was defragmented");
     }
     Ok(())
 }
 
-/// Defragments the state when that is due.
+/// Whether the log should give its free pages back. It keeps those that a load would soon need again, unless the disk is short.
+pub(crate) fn is_log_oversized(log: &LmdbTable, journal_bytes_max: u64, is_short: bool) -> bool {
+    let usual = journal_bytes_max.saturating_mul(LOG_FILE_JOURNALS);
+    (is_short || log.file_bytes().is_ok_and(|bytes| bytes > usual)) && log.is_fragmented()
+}
+
+/// Defragments one store when that is due.
 #[derive(Default)]
 pub(crate) struct Defragmenter {
     fragmented_since: Option<Instant>,
-    /// Ends by itself when the store is closed.
-    thread: Option<JoinHandle<()>>,
+    /// Ends by itself when the store is closed, and tells whether it has succeeded.
+    thread: Option<JoinHandle<bool>>,
+    failures: u32,
 }
 
 impl Defragmenter {
     /// May block for a moment.
-    pub fn poll(&mut self, state: &LmdbTable) {
-        let is_running = self.thread.as_ref().is_some_and(|thread| !thread.is_finished());
+    pub fn poll(
+        &mut self,
+        store: StoreKind,
+        table: &LmdbTable,
+        is_fragmented: impl FnOnce() -> bool,
+    ) {
+        if let Some(ended) = self.thread.take_if(|thread| thread.is_finished()) {
+            self.failures = if ended.join().unwrap_or(false) { 0 } else { self.failures + 1 };
+        }
         let since = self.fragmented_since.unwrap_or_else(Instant::now);
-        self.fragmented_since = (!is_running && state.is_fragmented()).then_some(since);
-        if self.fragmented_since.take_if(|since| since.elapsed() >= AUTOMATIC_AFTER).is_some() {
-            let state = state.clone();
+        self.fragmented_since = (self.thread.is_none() && is_fragmented()).then_some(since);
+        let pause = AUTOMATIC_AFTER * (1 << self.failures.min(DOUBLINGS_MAX));
+        if self.fragmented_since.take_if(|since| since.elapsed() >= pause).is_some() {
+            let table = table.clone();
             let work = move || {
-                if let Err(error) = defragment(&state) {
-                    tracing::warn!(
-                        error = with_causes(&error),
-                        "the state's file keeps its free space"
-                    );
+                // Half of the file is free. A copy that takes all of its size does not catch up with the writes.
+                let done = table.file_bytes().and_then(|bytes| defragment(store, &table, bytes));
+                if let Err(error) = &done {
+                    let (file, error) = (table.path().display(), with_causes(error));
+                    tracing::warn!(%file, error, "a store's file keeps its free space");
                 }
+                done.is_ok()
             };
             self.thread = Builder::new().name("polyraft-defrag".to_owned()).spawn(work).ok();
         }

@@ -8,6 +8,7 @@
 //! DIR/founding            before the first group       bootstrap_file
 //! DIR/cluster             where the nodes are          cluster_file
 //! DIR/*/pair, accept-log  which log has which state    pairing
+//! DIR/serve-alone         to serve without a peer      serve_alone
 //! DIR/state/log-end       the log's last record        log_end
 //! DIR/reserve             space for a full disk        reserve
 //! DIR/copies/             the small files once more    small_file
@@ -27,6 +28,7 @@ pub(crate) mod log_end;
 pub mod pairing;
 pub mod peer_register;
 pub mod reserve;
+pub mod serve_alone;
 pub(crate) mod set_aside;
 pub(crate) mod small_file;
 pub mod stale_folder;

@@ -287,7 +287,7 @@ impl LmdbTable {
     }
 
     /// The file of the data.
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.inner.path
     }
 

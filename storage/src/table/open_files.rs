@@ -17,8 +17,8 @@ const FILES: [&str; 3] = ["log/data.mdb", "log/redo", "state/data.mdb"];
 #[derive(Debug, Clone)]
 pub struct OpenFiles {
     known: Vec<(PathBuf, (u64, u64), u64)>,
-    /// A store that replaces its file itself.
-    store: Option<LmdbTable>,
+    /// Those that replace their files themselves.
+    stores: Vec<LmdbTable>,
 }
 
 impl OpenFiles {
@@ -31,14 +31,15 @@ impl OpenFiles {
             let bytes_min = if path.ends_with("redo") { file.len() } else { 0 };
             Some((path, (file.dev(), file.ino()), bytes_min))
         };
-        Self { known: FILES.into_iter().filter_map(known).collect(), store: None }
+        Self { known: FILES.into_iter().filter_map(known).collect(), stores: Vec::new() }
     }
 
     /// The same, where `store` may be defragmented: its file is then the one that it has open.
     #[must_use]
     pub fn following(mut self, store: &LmdbTable) -> Self {
         self.known.retain(|(path, ..)| path != store.path());
-        Self { store: Some(store.clone()), ..self }
+        self.stores.push(store.clone());
+        self
     }
 
     /// A path that leads to another file now, to none, or to a redo file that was cut short. May block.
@@ -48,10 +49,8 @@ impl OpenFiles {
                 Ok(file) => (file.dev(), file.ino()) != *known || file.len() < *bytes_min,
                 Err(error) => error.kind() == ErrorKind::NotFound,
             };
-        let known = self.known.iter().find(is_replaced).map(|(path, ..)| path.as_path());
-        known.or_else(|| {
-            self.store.as_ref().filter(|store| store.is_replaced()).map(LmdbTable::path)
-        })
+        let store = self.stores.iter().find(|store| store.is_replaced()).map(LmdbTable::path);
+        store.or_else(|| self.known.iter().find(is_replaced).map(|(path, ..)| path.as_path()))
     }
 }
 
@@ -76,6 +75,7 @@ mod tests {
             let dir = root.path().join("data");
             let open = Storage::open(&dir, &StorageOptions::tiny(), "a", NodeId::new(1)).unwrap();
             let files = OpenFiles::of(&dir).following(open.state.table());
+            let files = files.following(open.journal.table().table());
             assert_eq!(files.replaced(), None);
             slip(&dir, &dir.join(name));
             assert!(files.replaced().is_some(), "{name}");

@@ -5,8 +5,8 @@ use std::fs;
 use std::sync::Arc;
 
 use polyraft::{
-    Change, ClusterConfig, GroupId, GroupSpec, Health, Node, NodeConfig, NodeId, RegistryError,
-    RegistryRefusal, Risk,
+    Change, ClusterConfig, GroupId, GroupSpec, Health, Node, NodeConfig, NodeId, REGISTRY_GROUP,
+    RegistryError, RegistryRefusal, Risk,
 };
 use polyraft_actors::link::link_events::LinkEvents;
 use polyraft_core::cluster::bootstrap::LISTEN;
@@ -220,7 +220,43 @@ async fn a_node_that_could_serve_a_group_alone_waits_for_its_cluster_at_the_star
     let began = std::time::Instant::now();
     cluster.start_node(3).await;
     assert!(began.elapsed() >= LISTEN, "the cluster may have removed it");
-    insist(&cluster.node(3).group("s").expect("it is stored"), add("alone")).await;
+    let group = cluster.node(3).group("s").expect("it is stored");
+    let brief = group.with_deadline(LISTEN / 4);
+    assert!(brief.propose(add("early")).await.is_err_and(|error| !error.may_have_committed()));
+    assert!(brief.read(count_of("early")).await.is_err());
+    assert!(cluster.node(3).unready().iter().any(|why| why.contains("`serve-alone`")));
+    assert!(cluster.node(3).fitness().outage(group.id()).is_some());
+    let word = cluster.data_dir(3).join("serve-alone");
+    fs::write(&word, "").expect("the folder is there");
+    insist(&group, add("alone")).await;
+    assert!(!word.exists(), "it counts once");
+
+    cluster.stop_all().await;
+    cluster.start_node(3).await;
+    cluster.start_node(1).await;
+    insist(&cluster.node(3).group("s").expect("it is stored"), add("with a peer")).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_minority_of_the_nodes_does_not_let_a_group_be_served_alone() {
+    let mut cluster = Cluster::start(Shape::new(4, 1)).await;
+    cluster.node(1).add_group("s", [NodeId::new(4)]).await.expect("a new name");
+    let is_whole = || async {
+        let health = cluster.node(4).health().await;
+        let is_there = cluster.node(4).group("s").is_some_and(|it| it.is_here());
+        (is_there && health.groups.get(&REGISTRY_GROUP)?.live.len() == 4).then_some(())
+    };
+    wait_for(DEADLINE, "a registry on all nodes", is_whole).await;
+    cluster.stop_all().await;
+    cluster.start_node(3).await;
+    cluster.start_node(4).await;
+    let is_linked = || cluster.node(4).links().iter().any(|link| link.connected);
+    wait_until(DEADLINE, "a link", is_linked).await;
+    let group = cluster.node(4).group("s").expect("it is stored");
+    assert!(group.with_deadline(LISTEN).propose(add("early")).await.is_err());
+    cluster.start_node(2).await;
+    insist(&group, add("with most nodes")).await;
     cluster.stop_all().await;
 }
 

@@ -9,6 +9,7 @@
 //! Promise: a unit without a stamp is sent to a second node only if the first has not proposed it. Once an attempt may have
 //! been applied, no error says otherwise.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,22 +18,23 @@ use polyraft_core::cluster::cluster_version::{WITH_SESSIONS, WITH_TOPICS};
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::LogIndex;
 use polyraft_core::limits::SESSION_NAME_BYTES_MAX;
+use polyraft_core::mutation::Mutation;
 use polyraft_core::proposals::batch::Unit;
 use polyraft_core::proposals::priority::Priority;
 use polyraft_core::proposals::propose_batcher::{
     STAMPED_UNIT_BYTES_MAX, encoded_bytes_within_limits,
 };
 use polyraft_core::proposals::stamp::{Client, Stamp};
-use polyraft_core::status::Health;
+use polyraft_core::status::{Health, Role};
 use polyraft_core::trace::TraceContext;
 use polyraft_core::wire::message::{AppliedUnit, Body, Forward};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::attempts::{Attempts, GivenUp};
 use super::{ASK_PAUSE, Found, GroupRouter, Server, Wait};
-use crate::directory::GroupAddrs;
 use crate::directory::route_table::{Call, RemoteGroup};
 use crate::directory::session::Ticket;
+use crate::directory::{GroupAddrs, GroupCell};
 use crate::messages::group::Propose;
 use crate::proposals::pipeline::Position;
 use crate::proposals::proposal::{UnitReply, refusal};
@@ -49,6 +51,8 @@ const ANSWER_GRACE: Duration = Duration::from_millis(50);
 const VERSION_WAIT: Duration = Duration::from_secs(2);
 /// Longest pause between two attempts.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// How often a call to this node's replica checks whether that can still answer. Most end before the first time.
+const REPLICA_POLL: Duration = Duration::from_secs(1);
 /// How often a call to another node checks whether that was replaced as the leader.
 const LEADER_POLL: Duration = Duration::from_millis(100);
 
@@ -91,6 +95,9 @@ impl GroupRouter {
     /// What a proposal asks for now, or its error if this node never learns more.
     fn full_condition(&self, deadline: Duration) -> Result<Condition, ProposeError> {
         let (group, condition) = (self.id, self.condition);
+        if self.directory.awaits_peers(group) {
+            return Err(ProposeError::Expired { group, deadline });
+        }
         let version = self.directory.beats.cluster_version();
         if self.needs_stamp() && version < WITH_SESSIONS {
             return Err(ProposeError::OlderCluster { group, version });
@@ -360,9 +367,10 @@ impl GroupRouter {
         addrs: &GroupAddrs,
         Proposal { unit, deadline, trace, priority, condition, stamp, position }: Proposal,
         wait: Wait,
-    ) -> impl Future<Output = Result<AppliedUnit, ProposeError>> + use<> {
+    ) -> impl Future<Output = Result<AppliedUnit, ProposeError>> + use<'_> {
         let group = self.id;
-        let (reply, answer) = reply_slots::slot(wait.until + ANSWER_GRACE);
+        let first_wait = wait.until - wait.deadline.saturating_sub(REPLICA_POLL);
+        let (reply, mut answer) = reply_slots::slot(first_wait + ANSWER_GRACE);
         let propose = Propose {
             unit,
             deadline,
@@ -376,7 +384,6 @@ impl GroupRouter {
             },
         };
         let offered = offer(&*addrs.batcher_inbox, ActorKind::Batcher, propose);
-        let deadline = wait.deadline;
         async move {
             match offered {
                 Offer::Queued => {}
@@ -385,11 +392,30 @@ impl GroupRouter {
                 }
                 Offer::Closed => return Err(ProposeError::Stopped { group }),
             }
-            answer.await.map_err(|why| match why {
-                // The actor that held the waiter died: nobody knows.
-                NoAnswer::Dropped => ProposeError::Unknown { group },
-                NoAnswer::TimedOut => ProposeError::TimedOut { group, deadline },
-            })?
+            loop {
+                match (&mut answer).await {
+                    Ok(outcome) => return outcome,
+                    // The actor that held the waiter died: nobody knows.
+                    Err(NoAnswer::Dropped) => return Err(ProposeError::Unknown { group }),
+                    Err(NoAnswer::TimedOut) => answer.extend(self.next_wait(wait)?),
+                }
+            }
+        }
+    }
+
+    /// Until when a call waits again. A former leader keeps the calls whose entries are committed until it has applied them, and a
+    /// bypassed replica may never do so.
+    fn next_wait(&self, wait: Wait) -> Result<Instant, ProposeError> {
+        let (group, now, end) = (self.id, Instant::now(), wait.until + ANSWER_GRACE);
+        let is_stuck = |cell: Arc<GroupCell>| {
+            cell.is_bypassed() && cell.with_status(|it| it.role != Role::Leader)
+        };
+        if now >= end {
+            Err(ProposeError::TimedOut { group, deadline: wait.deadline })
+        } else if self.cell().is_some_and(is_stuck) && !Mutation::StuckCallsWait.is_on() {
+            Err(ProposeError::Unknown { group })
+        } else {
+            Ok(end.min(now + REPLICA_POLL))
         }
     }
 

@@ -169,6 +169,11 @@ impl NodeCondition {
         self.has(kind, Obstacle::LowSpace) || self.has(kind, Obstacle::NoSpace)
     }
 
+    /// Whether any kind of group lacks space on its disks.
+    pub fn lacks_any_space(&self) -> bool {
+        self.obstacles.iter().any(|(_, it)| matches!(it, Obstacle::LowSpace | Obstacle::NoSpace))
+    }
+
     /// Less is better.
     fn links(&self) -> (bool, usize) {
         (self.is_cut_off, self.missing.len())
@@ -339,12 +344,22 @@ impl Conditions {
         kind: &str,
         min_in_sync: usize,
     ) -> Option<Outage> {
+        self.outage_without(led, (kind, min_in_sync), &BTreeSet::new())
+    }
+
+    /// The same if the replicas on the nodes `stopped` were out of sync. The leader stays as it is.
+    pub fn outage_without(
+        &self,
+        led: Option<&Leadership>,
+        (kind, min_in_sync): (&str, usize),
+        stopped: &BTreeSet<NodeId>,
+    ) -> Option<Outage> {
         let Some(led) = led else { return Some(Outage::NoLeader) };
         let (leader, needed) = (led.leader, needed(led, min_in_sync));
         if self.of(leader).is_some_and(|it| it.has(kind, Obstacle::NoListener)) {
             return Some(Outage::NoListener { leader });
         }
-        let voters = || led.replicas.iter().filter(|it| it.is_voter);
+        let voters = || led.replicas.iter().filter(|it| it.is_voter && !stopped.contains(&it.node));
         let lacks_space = |node: &NodeId| self.of(*node).is_some_and(|it| it.lacks_space(kind));
         let nodes: BTreeSet<NodeId> = voters().map(|it| it.node).filter(lacks_space).collect();
         // A write waits for a joining voter.

@@ -1,13 +1,16 @@
 //! DescribeConfigs: the settings of topics, and the facts about a broker that tools ask for.
 //!
-//! Promise: the answer shows every change that was acknowledged before, if the registry has a quorum.
+//! Promise: the answer shows every change that was acknowledged before, if the registry has a quorum. Otherwise a topic's
+//! settings are [`SETTINGS_AGE_MAX`] old at most.
 //! Not here: the table of settings (`topic_settings`).
+
+use std::time::Duration;
 
 use polyraft::{Registry, Spread, TopicConfig};
 use tokio::task::coop::consume_budget;
 
 use super::failure::{self, Failure};
-use super::{names, registry_calls};
+use super::names;
 use crate::cluster::{Broker, Cluster};
 use crate::protocol::ErrorCode;
 use crate::protocol::describe_configs::{
@@ -22,6 +25,9 @@ use crate::topic_settings::{Rule, SETTINGS, Setting, quoted};
 pub const TOPIC: i8 = 2;
 /// That for brokers. The empty name stands for the defaults of all.
 pub const BROKER: i8 = 4;
+
+/// Without a quorum, this node answers from its own copy for this long.
+const SETTINGS_AGE_MAX: Duration = Duration::from_secs(10);
 
 // Where a value comes from.
 const FROM_TOPIC: i8 = 1;
@@ -68,20 +74,22 @@ pub async fn describe_configs(
     _version: i16,
     mut request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let confirmed = registry_calls::confirmed(cluster).await;
+    let confirmed = cluster.confirmed_registry().await;
     let is_confirmed = confirmed.is_some();
+    let is_recent = cluster.node.fitness().metadata_age().is_some_and(|age| age < SETTINGS_AGE_MAX);
     let (registry, mut results) =
         (confirmed.unwrap_or_else(|| cluster.node.metadata()), Vec::new());
     let key = |it: &DescribeConfigsResource| (it.resource_type, it.resource_name.clone());
     for (asked, _) in names::distinct(std::mem::take(&mut request.resources), key).await {
         consume_budget().await;
-        let outcome = match entries(cluster, caller, &registry, &asked) {
-            Err(failure)
-                if failure.code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION && !is_confirmed =>
-            {
-                Err(Failure::new(ErrorCode::REQUEST_TIMED_OUT, "the registry does not answer"))
-            }
-            outcome => outcome,
+        let outcome = entries(cluster, caller, &registry, &asked);
+        let is_doubtful = match &outcome {
+            Ok(_) => asked.resource_type == TOPIC && !is_recent,
+            Err(failure) => failure.code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        };
+        let outcome = match is_doubtful && !is_confirmed {
+            true => Err(Failure::new(ErrorCode::REQUEST_TIMED_OUT, "the registry does not answer")),
+            false => outcome,
         };
         let keys = asked.configuration_keys.unwrap_or_default();
         let configs = (outcome.iter().flatten())

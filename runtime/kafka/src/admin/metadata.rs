@@ -12,7 +12,7 @@ use tokio::task::coop::consume_budget;
 use super::brokers::{self, OPERATIONS_OMITTED};
 use super::create_topics;
 use super::names::{self, Partition};
-use super::registry_calls::{self, RegistryCalls};
+use super::registry_calls::RegistryCalls;
 use super::replicas::{Replicas, broker_id};
 use crate::cluster::{Broker, Cluster};
 use crate::protocol::ErrorCode;
@@ -75,7 +75,7 @@ pub async fn metadata(
 type Found = (Arc<Registry>, Vec<MetadataResponseTopic>);
 
 async fn all_topics(cluster: &Cluster, caller: &Caller) -> Found {
-    let confirmed = registry_calls::confirmed(cluster).await;
+    let confirmed = cluster.confirmed_registry().await;
     let (registry, mut answers) =
         (confirmed.unwrap_or_else(|| cluster.node.metadata()), Vec::new());
     for topic in names::topics(&registry) {
@@ -100,7 +100,7 @@ async fn named_topics(
     if !answers.iter().any(is_unknown) {
         return (lookup.registry, answers);
     }
-    let Some(confirmed) = registry_calls::confirmed(cluster).await else {
+    let Some(confirmed) = cluster.confirmed_registry().await else {
         let unknown = answers.iter_mut().filter(|answer| is_unknown(answer));
         unknown.for_each(|answer| answer.error_code = ErrorCode::LEADER_NOT_AVAILABLE);
         return (lookup.registry, answers);

@@ -21,8 +21,6 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 /// Partitions without a leader after this long lack a majority, and the client gains nothing by waiting.
 const LEADERS_WAIT_MAX: Duration = Duration::from_secs(10);
 const LEADERS_POLL: Duration = Duration::from_millis(10);
-/// How long a reader waits for a quorum before it uses this node's copy.
-const CONFIRM_MAX: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: usize = 8;
 
 /// What becomes of a topic.
@@ -119,9 +117,4 @@ impl<'a> RegistryCalls<'a> {
         let group = self.cluster.node.partition(topic, index);
         group.is_some_and(|group| self.cluster.leader(&group).is_none())
     }
-}
-
-/// The registry as a quorum confirms it, if that takes only a moment.
-pub async fn confirmed(cluster: &Cluster) -> Option<Arc<Registry>> {
-    timeout_at(Instant::now() + CONFIRM_MAX, cluster.node.read_metadata()).await.ok()?.ok()
 }

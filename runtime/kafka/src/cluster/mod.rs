@@ -19,9 +19,12 @@ mod users;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{GroupHandle, Impairment, Node, NodeId, Response, Role, Term, with_causes};
+use polyraft::{
+    GroupHandle, Impairment, Node, NodeId, Registry, Response, Role, Term, with_causes,
+};
 use tokio::sync::{Mutex, watch};
 
 pub use self::machine::ClusterMachine;
@@ -38,6 +41,8 @@ pub const GROUPS_KIND: &str = "kafka-groups";
 pub const CLUSTER_KIND: &str = "kafka-cluster";
 /// The cluster version from which every node has this service.
 pub const CLUSTER_VERSION: u32 = 10;
+/// How long a request waits for a quorum before it uses this node's copy of the registry.
+const CONFIRM_MAX: Duration = Duration::from_millis(500);
 
 /// A node that listens for Kafka's clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,6 +138,11 @@ impl Cluster {
             }
         }
         nodes.into_iter().filter_map(|node| self.broker(node)).collect()
+    }
+
+    /// The registry as a quorum confirms it, if that takes only a moment.
+    pub async fn confirmed_registry(&self) -> Option<Arc<Registry>> {
+        tokio::time::timeout(CONFIRM_MAX, self.node.read_metadata()).await.ok()?.ok()
     }
 
     /// Whether another node may know of leaders that this one does not.

@@ -57,6 +57,15 @@ impl TestCluster {
         }
         Self { local, brokers, _tasks: tasks }
     }
+
+    /// Stops all nodes but the first, once the registry needs them.
+    pub async fn lose_quorum(&self) {
+        let registry = || self.brokers[0].node.leadership(polyraft::REGISTRY_GROUP);
+        until(async || registry().filter(|led| led.in_sync().count() == self.brokers.len())).await;
+        for other in &self.brokers[1..] {
+            other.node.stop().await;
+        }
+    }
 }
 
 fn kind(group: &GroupSpec) -> &str {

@@ -28,6 +28,8 @@ const GIVEN_UP_AFTER: Duration = Duration::from_secs(120);
 const CLOSED_MAX: Duration = Duration::from_secs(1);
 /// Partitions that are kept before the idle ones are forgotten.
 const KEPT_MIN: usize = 1_024;
+/// A connection with more closed partitions ends. Without a registry any name may be refused, so nothing else bounds them.
+const CLOSED_PARTITIONS_MAX: usize = 4_000;
 
 /// The partitions that one connection writes to.
 #[derive(Default)]
@@ -95,6 +97,8 @@ impl ProduceOrder {
         if self.partitions.len() >= KEPT_MIN.max(2 * self.kept) {
             self.partitions.retain(|_, partition| !lock(partition).is_clear(sent_after, None));
             self.kept = self.partitions.len();
+            let closed = self.partitions.values().filter(|it| lock(it).closed.is_some());
+            self.must_end |= closed.count() > CLOSED_PARTITIONS_MAX;
         }
         let shared = self.partitions.entry((topic, index)).or_default().clone();
         let mut partition = lock(&shared);
@@ -146,7 +150,7 @@ impl OpenBatch {
         ];
         if retried.contains(&code) {
             let (mut partition, now) = (lock(&self.partition), Instant::now());
-            // Any name may be unknown, and those must not be kept for long.
+            // A quorum has confirmed that the partition does not exist. If one of that name comes, it is another log.
             let is_kept = code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
             let own = (self.number, self.fingerprint.filter(|_| is_kept));
             let closed = Closed { since: now, answered: now, is_final: false, oldest: own };
@@ -228,6 +232,17 @@ mod tests {
     fn a_topic_that_has_become_known_takes_nothing_behind_its_refused_batch() {
         let (mut order, before) = after_refusal(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         assert!(!is_appended(&mut order, before) && is_appended(&mut order, paused()));
+    }
+
+    #[test]
+    fn a_connection_ends_before_it_keeps_many_closed_partitions() {
+        let mut order = ProduceOrder::default();
+        let ended_at = (0..3 * CLOSED_PARTITIONS_MAX).find(|index| {
+            let batch = order.begin((TOPIC, *index as i32), Some(1), paused());
+            batch.refuse(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            order.must_end()
+        });
+        assert!(ended_at > Some(CLOSED_PARTITIONS_MAX), "{ended_at:?}");
     }
 
     #[test]

@@ -8,10 +8,11 @@
 //! connection is not read. It waits only briefly with memory that other requests need.
 //! Not here: what follows a refusal (`order`).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use polyraft::{Ack, Applied, GroupHandle, Outage, ProposeError, Topic};
+use polyraft::{Ack, Applied, GroupHandle, Outage, ProposeError, Registry, Topic};
 use polyraft_service::mutation::Mutation;
 use prost::Message;
 use tokio::task::JoinHandle;
@@ -79,7 +80,7 @@ impl Logs {
         request: ProduceRequest,
         mut source: Source<'_>,
     ) -> impl Future<Output = ProduceResponse> + Send + use<> {
-        let registry = self.cluster.node.metadata();
+        let (registry, is_current) = self.registry_for(caller, &request).await;
         let refused = refusal_of(&request, version);
         let terms = (request.acks, deadline(request.timeout_ms), Instant::now());
         let mut checked_bytes = 0;
@@ -103,7 +104,15 @@ impl Logs {
                     Ok(target) => self.submit(target, index, batch, (&mut source, &open)).await,
                     Err(refused) => Err(refused.clone()),
                 };
-                let submitted = submitted.inspect_err(|refused| open.refuse(refused.code));
+                let submitted = submitted
+                    .map_err(|refused| match refused.code {
+                        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION if !is_current => refusal(
+                            ErrorCode::NOT_LEADER_OR_FOLLOWER,
+                            "the registry does not answer",
+                        ),
+                        _ => refused,
+                    })
+                    .inspect_err(|refused| open.refuse(refused.code));
                 partitions.push((index, open, submitted));
                 if checked_bytes > CHECKED_AT_ONCE {
                     checked_bytes = 0;
@@ -113,6 +122,24 @@ impl Logs {
             topics.push((name, partitions));
         }
         response(topics, version)
+    }
+
+    /// This node's copy may be behind the client's, so a quorum confirms that a partition is unknown. Returns false if none has.
+    async fn registry_for(
+        &self,
+        caller: &Caller,
+        request: &ProduceRequest,
+    ) -> (Arc<Registry>, bool) {
+        let copy = self.cluster.node.metadata();
+        let is_known = |data: &TopicProduceData| {
+            let count = copy.topic(&data.name).map_or(0, Topic::partitions);
+            data.partition_data.iter().all(|it| i64::from(it.index) < i64::from(count))
+                || !caller.may(Right::Write, Resource::Topic(&data.name))
+        };
+        if request.topic_data.iter().all(is_known) {
+            return (copy, true);
+        }
+        Box::pin(self.cluster.confirmed_registry()).await.map_or((copy, false), |it| (it, true))
     }
 
     async fn submit(

@@ -34,7 +34,7 @@ use crate::config::NodeConfig;
 use crate::metrics::groups::GroupGauges;
 use crate::metrics::process::ProcessMetrics;
 use crate::metrics::replication::datacenter;
-use crate::space::Defragmenter;
+use crate::space::{Defragmenter, is_log_oversized};
 
 /// Between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -115,7 +115,8 @@ struct Sampler {
     diverged: GaugeShare,
     /// Of each kind of [`TURNING`].
     high_water: [VecDeque<u64>; TURNING.len()],
-    defragmenter: Defragmenter,
+    /// Of the log and of the state.
+    defragmenters: [Defragmenter; 2],
 }
 
 impl Sampler {
@@ -136,7 +137,7 @@ impl Sampler {
             fenced: GaugeShare::new(metrics::gauge!("polyraft_node_fenced")),
             diverged: GaugeShare::new(metrics::gauge!("polyraft_replicas_diverged")),
             high_water: Default::default(),
-            defragmenter: Defragmenter::default(),
+            defragmenters: Default::default(),
         };
         sampler.record_settings();
         sampler
@@ -196,11 +197,15 @@ impl Sampler {
         for (metrics, table) in self.stores.iter_mut().zip(&self.observed.tables) {
             metrics.sample(table, &self.observed.config);
         }
-        let [_, state] = &self.observed.tables;
+        let [log, state] = &self.observed.tables;
         if let Some((used, total)) = disk_usage(self.observed.config.data_dir(), state) {
             parts.note_disk(used, total);
         }
-        self.defragmenter.poll(state);
+        let [of_log, of_state] = &mut self.defragmenters;
+        let journal_bytes_max = self.observed.config.storage().journal_bytes_max;
+        let is_short = parts.directory.fitness.conditions().own().lacks_any_space();
+        of_log.poll(StoreKind::Log, log, || is_log_oversized(log, journal_bytes_max, is_short));
+        of_state.poll(StoreKind::State, state, || state.is_fragmented());
         if let Some(file) = self.observed.files.replaced() {
             let file = file.display();
             parts.storage_failed(format!(

@@ -39,6 +39,7 @@ use crate::config::NodeConfig;
 use crate::group_handle::files::FileReader;
 use crate::metrics::observer::{Observed, Observer};
 use crate::metrics::surveyor::{LastHealth, Surveyor};
+use crate::node::log_probe::LogProbe;
 use crate::node::space_watch::{MarginKinds, Space, SpaceWatch};
 use crate::node::store_watch::{StoreWatch, Watched};
 use crate::node_error::StartError;
@@ -77,6 +78,7 @@ struct Running {
     surveyor: Surveyor,
     stores: StoreWatch,
     space: SpaceWatch,
+    probe: LogProbe,
     lasting: watch::Sender<()>,
 }
 
@@ -107,9 +109,9 @@ impl Adapters {
         let (node, name) = (config.node_id(), config.cluster().name());
         let cluster = ClusterName::new(name)?;
         let storage = open_storage(&config)?;
-        let files = OpenFiles::of(config.data_dir()).following(storage.state.table());
         failpoint::pass(Step::StoresOpen);
         let tables = [storage.journal.table().table().clone(), storage.state.table().clone()];
+        let files = tables.iter().fold(OpenFiles::of(config.data_dir()), OpenFiles::following);
         let (state, disk) = (storage.state.clone(), disk_ports(&config, storage, hooks.log)?);
         let DataIdentity { data, incarnation, .. } = disk.identity;
         let quic = || QuicConfig::new(node, cluster.clone(), config.listen(), identity.clone());
@@ -125,7 +127,7 @@ impl Adapters {
             Ok(started) => started,
             Err(error) => {
                 // Its thread holds the data directory until it ends.
-                drop((tables, state));
+                drop((tables, files, state));
                 let _ = tokio::task::spawn_blocking(move || thread.join()).await;
                 return Err(error);
             }
@@ -143,10 +145,11 @@ impl Adapters {
         };
         let (stores, restart) = watch_stores(&observed)?;
         let (space, margin_kinds) = watch_space(&observed, &state)?;
+        let probe = LogProbe::start(&parts, &tables[0]).map_err(StartError::Thread)?;
         let observer = Observer::start(observed).map_err(StartError::Thread)?;
         let surveyor = Surveyor::start(parts, surveyed.clone()).map_err(StartError::Thread)?;
         let (lasting, ended) = watch::channel(());
-        let running = Running { stop, thread, observer, surveyor, stores, space, lasting };
+        let running = Running { stop, thread, observer, surveyor, stores, space, probe, lasting };
         let files = Arc::new(FileReader::new(state.clone()));
         let adapters = Self {
             transport,
@@ -167,7 +170,8 @@ impl Adapters {
     /// Joins every thread, and releases the data directory and the socket. Every call waits for that, and none can cancel it.
     pub async fn stop(&self) {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(Running { stop, thread, observer, surveyor, stores, space, lasting }) = running
+        if let Some(Running { stop, thread, observer, surveyor, stores, space, probe, lasting }) =
+            running
         {
             let _ = stop.send(());
             let (tables, transport) = (self.tables.clone(), self.transport.clone());
@@ -175,6 +179,7 @@ impl Adapters {
                 surveyor.join();
                 observer.join();
                 space.join();
+                probe.join();
                 if thread.join().is_err() {
                     tracing::error!("the node's thread panicked");
                 }

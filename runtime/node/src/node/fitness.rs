@@ -1,6 +1,8 @@
 //! Fitness: how well this node can serve, and whether each group's clients can write.
 
+use std::collections::BTreeSet;
 use std::sync::PoisonError;
+use std::time::Duration;
 
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::fitness::{Impairment, Obstacle, Outage};
@@ -67,6 +69,17 @@ impl Fitness<'_> {
     /// this node does not know has [`Outage::NoLeader`].
     pub fn outage(self, group: GroupId) -> Option<Outage> {
         self.parts.outage(group)
+    }
+
+    /// The same if the replicas on the nodes `stopped` were out of sync. It assumes that the leader stays.
+    pub fn outage_without(self, group: GroupId, stopped: &BTreeSet<NodeId>) -> Option<Outage> {
+        self.parts.outage_without(group, stopped)
+    }
+
+    /// The time since a quorum last confirmed [`Node::metadata`]; usually less than a second. `None` if none has since the start.
+    /// A service should not present older settings or members as current.
+    pub fn metadata_age(self) -> Option<Duration> {
+        self.parts.registry_view().age()
     }
 
     /// The wall time in milliseconds since the Unix epoch: this node's, or that of most nodes if it differs by more than 5 s.

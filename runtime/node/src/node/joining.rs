@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use polyraft_actors::control::registry_client;
+use polyraft_actors::control::{lone_start, registry_client};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::bootstrap::LISTEN;
 use polyraft_core::status::GroupStatus;
@@ -68,7 +68,7 @@ pub(crate) async fn look_for_cluster(node: &Node) -> Result<(), StartError> {
 }
 
 /// Returns once a node that could serve a group alone has heard from its cluster, which may have removed it or know a later
-/// state of its data. After [`LISTEN`] it serves all the same: the others may be down.
+/// state of its data. After [`LISTEN`] the node starts all the same, and [those groups wait](lone_start).
 pub(crate) async fn wait_for_cluster(parts: &NodeParts) {
     let has_heard = || {
         let is_out = parts.is_removed() || parts.fencing.of_node().is_some();
@@ -81,9 +81,11 @@ pub(crate) async fn wait_for_cluster(parts: &NodeParts) {
     let until = Instant::now() + LISTEN;
     while parts.cluster.map().nodes.len() > 1
         && !has_heard()
-        && Instant::now() < until
         && parts.directory.groups().iter().any(|(_, cell)| may_serve_alone(&cell.status()))
     {
+        if Instant::now() >= until {
+            return lone_start::begin(parts);
+        }
         sleep(CALLED_POLL).await;
     }
 }

@@ -97,7 +97,9 @@ impl Node {
     /// ```
     pub async fn defragment(&self) -> Result<(), StorageError> {
         let Some([_, state]) = self.tables().cloned() else { return Ok(()) };
-        let done = tokio::task::spawn_blocking(move || defragment(&state)).await;
+        let done =
+            tokio::task::spawn_blocking(move || defragment(StoreKind::State, &state, u64::MAX))
+                .await;
         done.unwrap_or_else(|error| {
             Err(StorageError::Io { doing: "defragmenting", source: error.into() })
         })

@@ -17,7 +17,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use polyraft_actors::control::survey::survey;
-use polyraft_actors::control::{other_copies, version_raise};
+use polyraft_actors::control::{lone_start, other_copies, version_raise};
 use polyraft_actors::messages::store_kind::StoreKind;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
@@ -27,7 +27,7 @@ use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
 use polyraft_core::status::GroupEvent;
 use polyraft_storage::data_dir::fence_file::FenceFile;
-use polyraft_storage::data_dir::{damage, identity, pairing};
+use polyraft_storage::data_dir::{damage, identity, pairing, serve_alone};
 use polyraft_storage::table::lmdb::LmdbTable;
 use polyraft_storage::table::open_files::OpenFiles;
 use tokio::sync::broadcast::error::TryRecvError;
@@ -76,6 +76,18 @@ pub(super) struct Watched {
 impl Watched {
     fn note_acceptance(&self) {
         self.parts.store_damage().set_accepted(damage::is_accepted(&self.dir));
+    }
+
+    /// A file that nothing waits for is deleted too: it must not let a later start, on other data, serve alone.
+    fn follow_serve_alone(&self) {
+        let is_waiting = lone_start::is_waiting(&self.parts);
+        let is_decided = is_waiting || self.parts.registry_view().confirmed().is_some();
+        if is_decided && serve_alone::take(&self.dir).unwrap_or(false) && is_waiting {
+            tracing::warn!(
+                "this node serves without having met most nodes, as the file `serve-alone` asks"
+            );
+            lone_start::end(&self.parts);
+        }
     }
 }
 
@@ -146,6 +158,7 @@ impl Watcher {
         while self.runs_after(ROUND) {
             rounds += 1;
             self.watched.note_acceptance();
+            self.watched.follow_serve_alone();
             if self.are_stores_in_use() {
                 self.raise_format_if_due();
                 if rounds.is_multiple_of(PAIRING_ROUNDS) {

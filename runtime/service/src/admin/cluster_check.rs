@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use polyraft::{Node, NodeId, Risk};
+use polyraft::{GroupId, Node, NodeId, Outage, Risk};
 
 use crate::admin::cluster_routes::Answer;
 use crate::cluster::change_refusal;
@@ -31,7 +31,8 @@ pub(crate) async fn check(
     // Before the survey: a registry that appears meanwhile is not in it.
     let is_bootstrapping = is_bootstrapping(&node);
     let health = node.health().await;
-    let mut risks = health.risks_without(&without.iter().copied().map(NodeId::new).collect());
+    let stopped = without.iter().copied().map(NodeId::new).collect();
+    let mut risks = health.risks_without(&stopped);
     for risk in &mut risks {
         if let (Risk::Group { group, name, .. }, Some(registry)) = (risk, &health.registry) {
             *name = wording::partition_title(registry, *group).unwrap_or_else(|| name.clone());
@@ -42,6 +43,7 @@ pub(crate) async fn check(
     let damaged = health.nodes.iter().filter(|(_, seen)| seen.bad_blocks > 0);
     let damaged: BTreeSet<u64> = damaged.map(|(id, _)| id.get()).collect();
     let risks = change_refusal::listed(&risks, |id| wording::label_in(&node.metadata(), id));
+    let risks = risks + &lack_of_space(&node, health.groups.keys().copied(), &stopped);
     let answer = match (verdict(&view, &without, risks), unregistered) {
         ((StatusCode::OK, _), _) if is_bootstrapping => not_now(
             "the cluster has no registry yet, and cannot take a node back. It bootstraps one once all configured nodes run \
@@ -53,6 +55,28 @@ pub(crate) async fn check(
         (verdict, _) => verdict,
     };
     if without.is_empty() { with_damage(answer, &damaged) } else { answer }
+}
+
+/// A line if groups that take writes now would refuse them without the nodes `stopped`, since others have full disks.
+fn lack_of_space(
+    node: &Node,
+    groups: impl Iterator<Item = GroupId>,
+    stopped: &BTreeSet<NodeId>,
+) -> String {
+    let (fitness, mut count, mut full) = (node.fitness(), 0, BTreeSet::new());
+    for group in groups.filter(|group| !stopped.is_empty() && fitness.outage(*group).is_none()) {
+        if let Some(Outage::NoSpace { nodes, .. }) = fitness.outage_without(group, stopped) {
+            count += 1;
+            full.extend(nodes.into_iter().map(NodeId::get));
+        }
+    }
+    match count {
+        0 => String::new(),
+        _ => format!(
+            "  groups would refuse writes, with full disks on {}: {count}\n",
+            wording::nodes(&full)
+        ),
+    }
 }
 
 /// Adds the nodes with known damage to whatever else is wrong.

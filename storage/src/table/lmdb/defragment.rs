@@ -50,6 +50,8 @@ pub(super) struct Rewrite {
     table: usize,
     /// Its last key that was copied.
     after: Option<Vec<u8>>,
+    /// Bytes of rows that it may still copy.
+    bytes_left: u64,
     switch_tries: u32,
 }
 
@@ -64,7 +66,14 @@ impl Rewrite {
         let folder = Folder(store.join(format!("{FOLDER_PREFIX}{:x}", rand::random::<u64>())));
         fs::create_dir(&folder.0).map_err(|e| failed_io("making a folder for the new file", e))?;
         let new = LmdbTable::open(&folder.0, names, options, lock)?;
-        Ok(Self { new, _folder: folder, table: 0, after: None, switch_tries: 0 })
+        Ok(Self {
+            new,
+            _folder: folder,
+            table: 0,
+            after: None,
+            bytes_left: u64::MAX,
+            switch_tries: 0,
+        })
     }
 
     /// Returns false, and copies nothing, if the piece's keys are out of order.
@@ -81,6 +90,8 @@ impl Rewrite {
             return Ok(false);
         }
         let is_end = size.bytes < PIECE_BYTES;
+        let outrun = || failed_io("copying rows that are added faster", Errno::BUSY.into());
+        self.bytes_left = self.bytes_left.checked_sub(size.bytes).ok_or_else(outrun)?;
         // Rows that are appended copy no pages.
         let size = WriteSize { bytes: size.bytes + size.operations * 16, operations: 1, ..size };
         self.new.write(size, &mut |write| {
@@ -146,9 +157,49 @@ impl LmdbTable {
     /// [`StorageError::Full`] if the disk has no room for a copy of the pages in use. [`StorageError::Io`] if the store was
     /// closed, or the copy has failed. The old file stays in use then. Damage also makes the store [suspect](Self::is_suspect).
     pub fn defragment(&self) -> Result<(), StorageError> {
+        self.defragment_within(u64::MAX)
+    }
+
+    /// The same, but it copies `bytes_max` of rows at most.
+    ///
+    /// # Errors
+    /// As for [`Self::defragment`], and [`StorageError::Io`] beyond that limit.
+    pub fn defragment_within(&self, bytes_max: u64) -> Result<(), StorageError> {
+        self.rewrite(bytes_max, &|| Ok(()))
+    }
+
+    /// The same for a log. A flaw in its pages may be the only sign that it has forgotten something, and a copy would not have that.
+    /// So they are [checked](Self::check_pages) before the copy begins, and before it replaces them.
+    ///
+    /// # Errors
+    /// As for [`Self::defragment_within`], and [`StorageError::Io`] if a check does not pass.
+    pub fn defragment_if_sound(&self, bytes_max: u64) -> Result<(), StorageError> {
+        self.rewrite(bytes_max, &|| {
+            // A check would clear the sign that the store's owner has yet to see.
+            if !self.is_suspect() && self.check_pages(&|| false)?.is_none() {
+                return Ok(());
+            }
+            self.suspect();
+            Err(damaged(self.path(), "its pages do not pass their check"))
+        })
+    }
+
+    fn rewrite(
+        &self,
+        bytes_max: u64,
+        check: &dyn Fn() -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
         let _alone = self.inner.defragmenting.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut goes_on = self.begin_rewrite()?;
+        check()?;
+        let (mut goes_on, mut is_checked) = (self.begin_rewrite()?, false);
+        if let Some(Ok(rewrite)) = &mut self.writing().rewrite {
+            rewrite.bytes_left = bytes_max;
+        }
         while goes_on {
+            if !is_checked && self.is_all_copied() {
+                check().inspect_err(|_| self.writing().rewrite = None)?;
+                is_checked = true;
+            }
             let began = Instant::now();
             goes_on = self.rewrite_some()?;
             #[expect(
@@ -159,6 +210,10 @@ impl LmdbTable {
         }
         self.check_space();
         Ok(())
+    }
+
+    fn is_all_copied(&self) -> bool {
+        matches!(&self.writing().rewrite, Some(Ok(it)) if it.table == self.inner.names.len())
     }
 
     fn folder(&self) -> &Path {

@@ -215,6 +215,17 @@ fn a_defragmentation_returns_free_pages_and_keeps_what_is_written_meanwhile() {
 }
 
 #[test]
+fn a_defragmentation_ends_at_its_limit_and_leaves_the_old_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = with_free_pages(dir.path());
+    let before = store.file_bytes().unwrap();
+    assert!(store.defragment_within(1 << 20).is_err() && !store.is_suspect());
+    assert_eq!((keys(&store).len(), fs::read_dir(dir.path()).unwrap().count()), (60, 1));
+    store.defragment_if_sound(before).unwrap();
+    assert!(store.file_bytes().unwrap() < before / 2);
+}
+
+#[test]
 fn a_defragmentation_that_was_cut_off_leaves_nothing() {
     let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let store = with_free_pages(dir.path());

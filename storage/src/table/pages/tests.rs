@@ -142,6 +142,9 @@ fn a_leaf_that_hides_a_row_is_no_fatal_damage_and_takes_writes() {
     let found = check_closed(dir.path(), &NAMES).unwrap().unwrap();
     assert!(!found.is_fatal && found.what.contains("hidden"), "{found}");
     assert_eq!(rows(dir.path()), 399);
+    let store = open(dir.path());
+    assert!(store.defragment_if_sound(u64::MAX).is_err() && store.is_suspect());
+    drop(store);
     for (value, left) in [(Some(&[7; 300][..]), 400), (None, 0), (Some(b"value"), 400)] {
         write_all(value);
         assert_eq!(rows(dir.path()), left);

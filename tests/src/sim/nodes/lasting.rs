@@ -21,7 +21,7 @@ use self::fault::{Fault, MONTH_MS};
 use super::world::{CALM, FIRST, World};
 use super::{Report, Run};
 
-/// Election timeouts after which clients must go on. A stalled disk counts after five.
+/// Election timeouts after which clients must go on. A stalled disk counts after three.
 const SETTLE_TIMEOUTS: u64 = 9;
 /// Rounds of calls that are judged, one second apart. Preferred leaders are due several times meanwhile.
 const JUDGED_ROUNDS: u64 = 12;
@@ -61,11 +61,18 @@ pub(super) async fn play(run: Run) -> Report {
     lasting.world.note("lasting fault", || format!("{fault:?} on {victim}, of {nodes}"));
     let terms = lasting.terms();
     lasting.set_fault(true).await;
+    let number = lasting.world.next_number();
+    let patient =
+        lasting.world.node(victim).group(partition).with_deadline(Duration::from_secs(60));
+    let patient = tokio::spawn(patient.submit_here(command(number)));
     for _ in 0..2 * SETTLE_TIMEOUTS {
         lasting.world.write_everywhere();
         lasting.run_pipeline().await;
         lasting.world.pass(500).await;
     }
+    assert!(patient.is_finished() || fault == Fault::SlowEverywhere, "a call waits for {victim}");
+    let outcome = patient.await.expect("it does not panic");
+    lasting.world.groups.get_mut(&partition).expect("it was added").outcomes.note(number, &outcome);
     lasting.world.finish_writes().await;
     match fault {
         Fault::SlowEverywhere => assert_eq!(lasting.terms(), terms, "an election among equals"),

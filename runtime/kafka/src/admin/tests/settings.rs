@@ -184,3 +184,23 @@ async fn descriptions_have_sources_and_brokers_are_read_only() {
         assert_eq!(alter(broker, &reader, changing(BROKER, "1", &[change])).await, denied);
     }
 }
+
+#[tokio::test]
+async fn settings_that_no_quorum_has_confirmed_for_long_are_refused() {
+    let cluster = start(3).await;
+    let broker = &cluster.brokers[0];
+    create(broker, topic("t", 1, 3)).await;
+    let code = async || {
+        let resource = DescribeConfigsResource {
+            resource_type: TOPIC,
+            resource_name: "t".into(),
+            configuration_keys: None,
+        };
+        let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+        describe_configs(broker, &caller(), 4, request).await.results[0].error_code
+    };
+    assert_eq!(code().await, NONE);
+    cluster.lose_quorum().await;
+    until(async || (code().await == ErrorCode::REQUEST_TIMED_OUT).then_some(())).await;
+    assert!(broker.node.fitness().metadata_age().is_some_and(|age| age.as_secs() >= 10));
+}

@@ -98,3 +98,17 @@ async fn batches_that_wait_for_room_give_their_memory_to_other_partitions() {
     };
     assert_eq!(timeout(Duration::from_secs(20), answered).await.unwrap(), Ok(0));
 }
+
+#[tokio::test]
+async fn only_a_quorum_makes_a_partition_unknown() {
+    let brokers = Brokers::start(3, false, |it| it).await;
+    let mut client = brokers.connect(1).await;
+    let mut answer = async || {
+        client.send(&produce(1, 1, record(b"x"))).await;
+        client.produced().await.unwrap_err()
+    };
+    until(async || (answer().await == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).then_some(())).await;
+    brokers.cluster.lose_quorum().await;
+    // The leader's lease lasts a moment longer.
+    until(async || (answer().await == ErrorCode::NOT_LEADER_OR_FOLLOWER).then_some(())).await;
+}
