@@ -38,7 +38,8 @@ lint_scripts() {
     local bin="$TOOL_CACHE/linters/bin"
     files '*.py' | xargs "$bin/ruff" check --no-cache --config .ci/ruff.toml
     files '*.py' ':!tests' | xargs "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy"
-    MYPYPATH=tests/kafka "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy" tests/disks tests/kafka/space.py
+    MYPYPATH=tests/kafka "$bin/mypy" --strict --cache-dir "$CARGO_TARGET_DIR/ci/mypy" tests/disks \
+        tests/kafka/{space,lasting,throttled}.py
     git grep --untracked -lE '^#(!.*[/ ](ba)?sh$| shellcheck shell=)' -- ':!*.md' ':!*.rs' ':!*.py' |
         xargs "$bin/shellcheck" --external-sources --source-path=SCRIPTDIR
 }

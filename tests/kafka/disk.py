@@ -76,6 +76,15 @@ class Disk:
                         raise
                     piece //= 2
 
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Every write waits until the `with` block is left."""
+        subprocess.run(["fsfreeze", "--freeze", self.mount], check=True)
+        try:
+            yield
+        finally:
+            subprocess.run(["fsfreeze", "--unfreeze", self.mount], check=True)
+
     def free_bytes(self) -> int:
         status = os.statvfs(self.mount)
         return status.f_bavail * status.f_frsize

@@ -11,45 +11,19 @@ import argparse
 import base64
 import json
 import os
-import sys
 import time
 import urllib.request
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 
 from checks.rig import use_python_clients
 from cluster import HTTP, Cluster, Node, require
+from limits import limited
 from script import MIB, anonymous_bytes, flags, mebibytes, run, say
 
 LIMIT_BYTES = 512 * MIB
-CGROUPS = Path("/sys/fs/cgroup")
 KEYS, VALUE_BYTES = 256, 64 << 10
 PRODUCERS, READERS_PER_NODE = 2, 3
-
-
-@contextmanager
-def control_groups(count: int) -> Iterator[list[Path]]:
-    """Below this process's own group in version 1, and beside it in version 2. Exits with 77 if there are none to be had."""
-    own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
-    if "memory" in own:
-        parent, limit = CGROUPS / "memory" / own["memory"].lstrip("/"), "memory.limit_in_bytes"
-    else:
-        parent, limit = CGROUPS / Path(own[""].lstrip("/")).parent, "memory.max"
-    groups = [parent / f"polyraft-memory-{os.getpid()}-{at}" for at in range(count)]
-    try:
-        try:
-            for group in groups:
-                group.mkdir()
-                (group / limit).write_text(str(LIMIT_BYTES))
-        except OSError as error:
-            say(f"!!! {sys.argv[0]} checks NOTHING on this machine. It cannot limit memory: {error}")
-            sys.exit(77)
-        yield groups
-    finally:
-        for group in filter(Path.exists, groups):
-            group.rmdir()
 
 
 def etcd(node: Node, path: str, **fields: bytes) -> int:
@@ -100,9 +74,7 @@ def check(options: argparse.Namespace, scratch: Path) -> None:
     use_python_clients()
     partitions, seconds = (200, 15) if options.small else (1_000, 60)
     cluster = Cluster(options.binary, scratch, base_port=options.base_port)
-    with control_groups(len(cluster.nodes)) as groups:
-        for node, group in zip(cluster.nodes, groups, strict=True):
-            node.command = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(group / "cgroup.procs"), *node.command]
+    with limited(cluster, "memory", {"memory.limit_in_bytes": LIMIT_BYTES}, {"memory.max": LIMIT_BYTES}):
         with cluster, ThreadPoolExecutor(32) as pool:
             cluster.cli("topic", "create", "t", "--kind", "kafka", "--partitions", partitions)
             cluster.wait_healthy()

@@ -2,7 +2,8 @@
 """Three nodes on small disks, of which first one and then two run short.
 
 Beside one short disk, etcd's puts go on through every node. Beside two they are refused through every node, and
-`cluster check` says so. A node starts again and again on a disk without a free byte. Needs root.
+`cluster check` says so. A node starts again and again on a disk without a free byte. An idle node whose disk hangs
+does not count towards a quorum. Needs root.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import time
 import urllib.error
 import urllib.request
 from functools import partial
@@ -23,6 +25,7 @@ DISK_BYTES = 512 * MIB
 # A node is short of space below 64 MiB.
 LEFT_BYTES = 32 * MIB
 STARTS = 3
+IDLE_S = 8
 
 
 def put(node: Node) -> str:
@@ -44,23 +47,53 @@ def reports_low_space(node: Node, wanted: bool) -> bool:
     return node.metrics().total("polyraft_node_impaired", reason="low_space") == wanted
 
 
-def verdict(cluster: Cluster) -> str:
+def verdict(cluster: Cluster, *arguments: object) -> str:
     try:
-        return cluster.cli("cluster", "check")
+        return cluster.cli("cluster", "check", *arguments)
     except Failure as failure:
         return str(failure)
+
+
+def is_needed_for_space(cluster: Cluster, node_id: int) -> bool:
+    return "would refuse writes, with full disks" in verdict(cluster, "--without", node_id)
+
+
+def wait_idle(node: Node) -> None:
+    """A write that follows the start would meet a stall by itself."""
+
+    def is_idle() -> bool:
+        before = node.metrics()
+        time.sleep(IDLE_S)
+        return not node.metrics().since(before).total("polyraft_log_commit_duration_seconds_count")
+
+    wait_for(f"node {node.id} to be idle", is_idle, 120)
+
+
+def check_idle_stall(cluster: Cluster, disk_of_third: Disk) -> None:
+    def may_stop_second() -> bool:
+        return verdict(cluster, "--without", 2).startswith("safe")
+
+    wait_for("the second node to be spare", may_stop_second)
+    wait_idle(cluster.node(3))
+    with disk_of_third.frozen():
+        took = wait_for("the stall to count", lambda: not may_stop_second(), 40, poll_s=0.5)
+    wait_for("the stall to end", may_stop_second)
+    say(f"an idle node whose disk hangs has counted for {took:.0f} s")
 
 
 def check(options: argparse.Namespace, scratch: Path) -> None:
     cluster = Cluster(options.binary, scratch, base_port=options.base_port, kafka=None)
     with on_disks(cluster, DISK_BYTES) as disks:
         cluster.wait_healthy()
+        check_idle_stall(cluster, disks[3])
         for node in cluster.nodes:
             make_short(disks[node.id])
             wait_for(f"node {node.id} to be short of space", partial(reports_low_space, node, True))
             wait_for("puts through all nodes", lambda: not any(map(put, cluster.nodes)), 30)
             refusals = [put(each) for each in cluster.nodes * 20]
             require(refusals.count("") >= 55, f"beside one short disk: {set(refusals)}")
+            other = node.id % len(cluster.nodes) + 1
+            wait_for("a refusal to stop another node", partial(is_needed_for_space, cluster, other))
             (disks[node.id].mount / "foreign").unlink()
             wait_for(f"node {node.id} to have space", partial(reports_low_space, node, False))
         say("beside one short disk, puts go on through every node")

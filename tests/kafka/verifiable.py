@@ -1,6 +1,6 @@
 """Kafka's VerifiableProducer and VerifiableConsumer as processes, whose output becomes a `History`.
 
-The clients keep their defaults, but for retries and for timeouts that let them notice a fault soon.
+The clients keep their defaults, but for retries and, if they are impatient, for timeouts that let them notice a fault soon.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tools import java_tool
 GROUP = "verifiers"
 # A producer with the prefix N sends "N.0", "N.1" and so on.
 VALUES_PER_PRODUCER = 10**9
-COMMON = {
+IMPATIENT = {
     "request.timeout.ms": 2000,
     "retry.backoff.max.ms": 200,
     "reconnect.backoff.max.ms": 200,
@@ -36,7 +36,7 @@ class Tool:
         self.assignment = Assignment(0)
         self.errors = folder / f"{name}.errors.log"
         properties, events = folder / f"{name}.properties", folder / f"{name}.log"
-        properties.write_text("".join(f"{key}={value}\n" for key, value in {**COMMON, **settings}.items()))
+        properties.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
         command = java_tool(main_class, [*arguments.split(), "--command-config", str(properties)])
         with events.open("wb") as output, self.errors.open("wb") as errors:
             self.process = subprocess.Popen(command, stdout=output, stderr=errors)
@@ -58,8 +58,9 @@ class Tool:
 class Workload:
     """Producers and one group on a topic. Leaving the `with` block kills them."""
 
-    def __init__(self, folder: Path, bootstrap: str, topic: str, partitions: int) -> None:
+    def __init__(self, folder: Path, bootstrap: str, topic: str, partitions: int, is_impatient: bool = True) -> None:
         self.folder, self.partitions = folder, partitions
+        self.common = IMPATIENT if is_impatient else {}
         self.target = f"--bootstrap-server {bootstrap} --topic {topic}"
         self.history = History()
         self.tools: list[Tool] = []
@@ -138,6 +139,7 @@ class Workload:
         return wait_for("progress", reached, timeout_s)
 
     def _start(self, role: str, main_class: str, arguments: str, settings: dict[str, Any]) -> Tool:
+        settings = {**self.common, **settings}
         tool = Tool(self.folder, f"{role}-{len(self.tools)}", main_class, f"{self.target} {arguments}", settings)
         self.tools.append(tool)
         return tool

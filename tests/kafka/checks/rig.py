@@ -180,7 +180,8 @@ def contains(text: str, *parts: str) -> None:
 
 def eventually(check: Callable[[], T], *also_retried: type[Exception]) -> T:
     """Repeats a check until it raises no Failure: as in Kafka, a broker may learn of a change a little later."""
-    deadline, retried = time.monotonic() + WAIT_S, (Failure, *also_retried)
+    deadline = time.monotonic() + WAIT_S
+    retried: tuple[type[Exception], ...] = (Failure, *also_retried)
     while True:
         try:
             return check()
