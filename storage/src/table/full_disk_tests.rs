@@ -115,6 +115,8 @@ fn fill_and_recover(disk: &SmallDisk, path: &Path) {
     let refused = put(&store, written);
     assert!(matches!(refused, Err(StorageError::Full { .. })), "{refused:?}");
     assert_eq!(keys(&store), (0..written).collect::<Vec<_>>());
+    // A child process of another test may hold it open, and a removal alone would then free nothing.
+    File::create(&ballast).unwrap();
     std::fs::remove_file(&ballast).unwrap();
     (written..written + 8).for_each(|key| put(&store, key).unwrap());
     drop(store);
