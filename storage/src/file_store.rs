@@ -80,6 +80,20 @@ pub trait FileStore: fmt::Debug + Send + Sync {
     fn set_aside(&self, _folder: Folder, _file: u64) -> io::Result<String> {
         Err(io::ErrorKind::Unsupported.into())
     }
+    /// Bytes of the file that an operator has accepted as this one of `group`, with zeros for those that it lacks. `None` if there
+    /// is no such file.
+    fn read_accepted(
+        &self,
+        _group: GroupId,
+        _file: u64,
+        _range: Range<u64>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
+    /// Durably sets that file aside again, so that it counts once. Returns where.
+    fn end_acceptance(&self, _group: GroupId, _file: u64) -> io::Result<String> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Shortens a file. A crash may undo it.
     fn truncate(&self, folder: Folder, file: u64, bytes: u64) -> io::Result<()>;
     /// Deletes files, and their folder with the last one. An absent file is fine. A crash may undo it.

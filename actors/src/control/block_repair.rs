@@ -9,7 +9,7 @@
 //! A short or missing file is a run of bad blocks, of which the store reports the last.
 //! Beside the repair, new damage has the ends of all other files checked, and a leader with lasting damage makes way for a peer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +73,7 @@ async fn mend_all(parts: &NodeParts, new_damage: &Notify, any_damage: &Notify) {
                 new_damage.notify_one();
             }
             let repair = BlockRepair { parts, group, cell: &cell };
-            if let Err(why) = repair.mend_noted().await {
+            if let Err(why) = repair.mend_or_accept().await {
                 let since = failed_before.get(&group).copied().unwrap_or_else(Instant::now);
                 if since.elapsed() >= LASTING {
                     tracing::error!(%group, %why, "reads of a damaged state file keep failing");
@@ -182,6 +182,35 @@ impl BlockRepair<'_> {
         self.mend_from_any(&mut self.peers(), block, span).await?;
         tracing::warn!(group = %self.group, %block, "a state file is repaired");
         self.cell.forget_bad_block(block, true);
+        Ok(())
+    }
+
+    /// What no peer repairs may be in a file that an operator has accepted.
+    async fn mend_or_accept(&self) -> Outcome<()> {
+        let Err(why) = self.mend_noted().await else { return Ok(()) };
+        let group = self.group;
+        let noted = self.cell.bad_blocks();
+        let mut has_accepted = false;
+        for file in BTreeSet::from_iter(noted.iter().map(|block| block.file)) {
+            if with_files(self.parts, move |files| files.take_accepted(group, file)).await? {
+                has_accepted = true;
+                self.review(file).await?;
+            }
+        }
+        if has_accepted { self.mend_noted().await } else { Err(why) }
+    }
+
+    /// Notes which blocks of a file are still bad. One noted block may have stood for all of them.
+    async fn review(&self, file: u64) -> Outcome<()> {
+        let group = self.group;
+        let end = with_files(self.parts, move |files| files.end(group, file)).await?;
+        for number in (0..end.map_or(0, |end| end.stored.div_ceil(BLOCK_BYTES))).rev() {
+            let block = Block::new(file, number);
+            match self.span_if_bad(block).await? {
+                Some(_) => self.cell.note_bad_block(block),
+                None => self.cell.forget_bad_block(block, true),
+            }
+        }
         Ok(())
     }
 

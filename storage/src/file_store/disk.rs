@@ -65,6 +65,15 @@ impl DiskFiles {
         self.folder(folder).join(file.to_string())
     }
 
+    fn accepted_path(&self, group: GroupId, file: u64) -> PathBuf {
+        self.root.join(format!("accept-{group}-{file}"))
+    }
+
+    fn free_path_aside(&self, group: GroupId, file: u64) -> PathBuf {
+        let name = |number| self.root.join(format!("unknown-{group}-{file}-{number}"));
+        (1..).map(name).find(|name| !name.exists()).expect("numbers do not end")
+    }
+
     fn count(&self, before: u64, after: u64) {
         self.bytes.fetch_add(after.wrapping_sub(before) as i64, Relaxed);
     }
@@ -250,14 +259,34 @@ impl FileStore for DiskFiles {
     }
 
     fn set_aside(&self, folder: Folder, file: u64) -> io::Result<String> {
-        let name = |number| self.root.join(format!("unknown-{}-{file}-{number}", folder.group));
-        let target = (1..).map(name).find(|name| !name.exists()).expect("numbers do not end");
+        let target = self.free_path_aside(folder.group, file);
         let path = self.path(folder, file);
         if let Some(found) = unless_absent(path.symlink_metadata())? {
             fs::rename(path, &target)?;
             self.count(if found.nlink() == 1 { found.len() } else { 0 }, 0);
             sync_all([self.folder(folder), self.root.clone()].into())?;
         }
+        Ok(target.display().to_string())
+    }
+
+    fn read_accepted(
+        &self,
+        group: GroupId,
+        file: u64,
+        range: Range<u64>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        let opened = unless_absent(File::open(self.accepted_path(group, file)))?;
+        let Some(accepted) = opened else { return Ok(None) };
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        let present = accepted.metadata()?.len().min(range.end).saturating_sub(range.start);
+        accepted.read_exact_at(&mut bytes[..present as usize], range.start)?;
+        Ok(Some(bytes))
+    }
+
+    fn end_acceptance(&self, group: GroupId, file: u64) -> io::Result<String> {
+        let target = self.free_path_aside(group, file);
+        fs::rename(self.accepted_path(group, file), &target)?;
+        sync_all([self.root.clone()].into())?;
         Ok(target.display().to_string())
     }
 
@@ -301,6 +330,17 @@ mod tests {
         files.overwrite(folder, 7, 0, b"a").unwrap();
         assert_eq!(files.read(folder, 7, 0..3).unwrap(), b"a\0c");
         assert_eq!((files.length(folder, 7).unwrap(), files.bytes()), (3, 3));
+    }
+
+    #[test]
+    fn an_accepted_file_is_read_beyond_its_end_and_is_kept_afterwards() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = DiskFiles::open(dir.path()).unwrap();
+        let read = |range| files.read_accepted(GroupId::new(1), 7, range).unwrap();
+        fs::write(dir.path().join("accept-1-7"), "abc").unwrap();
+        assert_eq!([read(1..4).unwrap(), read(5..8).unwrap()], [b"bc\0", b"\0\0\0"]);
+        let kept = files.end_acceptance(GroupId::new(1), 7).unwrap();
+        assert_eq!((read(0..1), fs::read(kept).unwrap()), (None, b"abc".to_vec()));
     }
 
     #[test]

@@ -7,7 +7,12 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use polyraft_core::ids::GroupId;
+
 use super::{FileStore, FileWrite, Folder};
+
+/// Where files are set aside.
+const ASIDE: &str = "nowhere: the disk is in memory";
 
 /// A disk in memory, with a fault switch.
 #[derive(Debug, Clone, Default)]
@@ -21,6 +26,7 @@ struct Disk {
     names: BTreeMap<(Folder, u64), u64>,
     contents: BTreeMap<u64, Vec<u8>>,
     made: u64,
+    accepted: BTreeMap<(GroupId, u64), Vec<u8>>,
     next_write: Option<(usize, ErrorKind)>,
     /// With the system's error number.
     unreadable: Option<(Folder, i32)>,
@@ -35,6 +41,11 @@ impl MemoryFiles {
     /// Makes all reads in `folder` fail with the system's error `number`.
     pub fn fail_reads(&self, folder: Folder, number: i32) {
         self.lock().unreadable = Some((folder, number));
+    }
+
+    /// Plays an operator who accepts `bytes` as this file of `group`.
+    pub fn accept(&self, group: GroupId, file: u64, bytes: Vec<u8>) {
+        self.lock().accepted.insert((group, file), bytes);
     }
 
     /// Takes back all faults.
@@ -136,7 +147,23 @@ impl FileStore for MemoryFiles {
     }
 
     fn set_aside(&self, folder: Folder, file: u64) -> io::Result<String> {
-        self.remove(folder, &[file]).map(|()| "nowhere: a disk in memory has no operator".into())
+        self.remove(folder, &[file]).map(|()| ASIDE.into())
+    }
+
+    fn read_accepted(
+        &self,
+        group: GroupId,
+        file: u64,
+        range: Range<u64>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        let read =
+            |bytes: &Vec<u8>| range.map(|at| *bytes.get(at as usize).unwrap_or(&0)).collect();
+        Ok(self.lock().accepted.get(&(group, file)).map(read))
+    }
+
+    fn end_acceptance(&self, group: GroupId, file: u64) -> io::Result<String> {
+        self.lock().accepted.remove(&(group, file));
+        Ok(ASIDE.into())
     }
 
     fn truncate(&self, folder: Folder, file: u64, bytes: u64) -> io::Result<()> {

@@ -18,6 +18,9 @@ use crate::state::files::{failed, folder, read};
 use crate::state::state_store::TableStateStore;
 use crate::table::TableStore;
 
+const WAY_OUT: &str =
+    "it is not served until a peer repairs it or an operator accepts it (deploy/INCIDENTS.md)";
+
 impl<T: TableStore> TableStateStore<T> {
     /// Deletes the folders of snapshots and of replaced states. For a start, before any group is opened. `compacted` gives
     /// the last entry that a group's log has dropped, or `None` if that log is damaged.
@@ -73,6 +76,7 @@ impl<T: TableStore> TableStateStore<T> {
                     drop(self.files.truncate(folder, file, end.stored));
                 }
             } else if is_plain || is_longer && self.read_block(folder, file, end, 0).is_err() {
+                tracing::error!(%group, file, "a state file may be another group's: {WAY_OUT}");
                 self.groups.note_unknown(group, file, true);
             }
         }
@@ -141,7 +145,7 @@ impl<T: TableStore> TableStateStore<T> {
         let moved = self.files.set_aside(folder, file);
         let name = moved.map_err(|error| failed("setting a state file aside", error))?;
         let group = folder.group;
-        tracing::error!(%group, file, name, "a state file may be another group's, and is set aside");
+        tracing::error!(%group, file, name, "a state file may be another group's, and is set aside: {WAY_OUT}");
         self.groups.note_unknown(group, file, false);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The state of every group's state machine.
 
+mod accepted_files;
 mod applied_row;
 mod buffered_state;
 mod digest;

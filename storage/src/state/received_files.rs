@@ -166,6 +166,10 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         Ok(true)
     }
 
+    fn take_accepted(&self, group: GroupId, file: u64) -> Result<bool, StorageError> {
+        self.accept_file(group, file)
+    }
+
     fn prepare(&self, group: GroupId) -> Result<bool, StorageError> {
         let (side, mut received) = (self.placement(group)?.side, self.received(group));
         let (own, other) = (folder(group, side), folder(group, side.other()));

@@ -342,6 +342,15 @@ pub trait StateFiles: Sync {
         Ok(false)
     }
 
+    /// Takes the sound blocks of the file that an operator has accepted as this one. Returns false if there is none, or if it
+    /// contradicts the group's own. Flushes may go on meanwhile.
+    ///
+    /// # Errors
+    /// As for [`Self::mend`], or the cluster version is below 12.
+    fn take_accepted(&self, _group: GroupId, _file: u64) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+
     /// Does a piece of making room for a snapshot, in the place of [`StateSnapshots::clear`](super::StateSnapshots::clear). The
     /// snapshot begins with the group's own files, and with what has come of an earlier one. Returns whether there is more to do.
     ///

@@ -326,6 +326,32 @@ fn a_sole_replica_appends_to_a_short_or_missing_file_and_fails_only_reads_of_the
 }
 
 #[test]
+fn a_sole_replica_serves_a_short_old_file_again_once_it_is_accepted() {
+    simulate(async {
+        let cluster = start(1, Duration::ZERO).await;
+        let node = cluster.node(1);
+        let files = node.remains.disks.state.files();
+        files.truncate(FOLDER, 2, 70_000).expect("it is in memory");
+        let rest = files.read(FOLDER, 2, 0..70_000).expect("it is in memory");
+        let append = command(APPEND, 2, &data(3, 100_000));
+        let index = node.propose(GROUP, append, DEADLINE).await.expect("it goes on").index;
+        let group = node.group(GROUP);
+        wait_until("a flush", DEADLINE, || group.durable() >= Some(index)).await;
+        node.api.found_registry().await.expect("it is alone");
+        assert!(group.read_file(2, 0, 1).await.is_err(), "nothing shows whose it is");
+
+        files.accept(GROUP, 2, rest);
+        let is_taken = || files.read_accepted(GROUP, 2, 0..0).is_ok_and(|it| it.is_none());
+        wait_until("the acceptance", DEADLINE, is_taken).await;
+        assert_eq!(group.read_file(2, 0, 9).await, Ok(Some(data(2, 9).into())));
+        assert!(matches!(group.read_file(2, DATA_BYTES, 1).await, Err(ReadError::Damaged { .. })));
+        assert!(group.read_file(2, 7 * DATA_BYTES, FILE_BYTES).await.is_ok());
+        assert!(node.api.file_damage(GROUP, 2).is_some());
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn a_preferred_leader_gets_no_leadership_while_it_has_a_bad_block() {
     simulate(async {
         let cluster = start(3, Duration::ZERO).await;
