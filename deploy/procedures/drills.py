@@ -95,6 +95,8 @@ def replace_disk(operator: Operator, node: int) -> None:
 
 def join_first_node(operator: Operator, node: int) -> None:
     check = "polyraft node --config /etc/polyraft/node.toml --check 2>&1 | grep 'bootstraps a new cluster'"
+    assert operator.ask(node, check) is None
+    operator.ask(node, "sed -i /^explicit_bootstrap/d /etc/polyraft/node.toml")
     assert (operator.ask(node, check) is not None) == (node == 1)
     operator.run("Grow", 2, node=node)
     assert operator.ask(node, check) is None

@@ -49,7 +49,7 @@ pub fn may_store(parts: &NodeParts, version: u32) -> bool {
         return map.version >= version;
     }
     let peers = parts.peers();
-    let knows_peers = has_groups && (parts.would_bootstrap || !peers.is_empty());
+    let knows_peers = has_groups && (parts.is_listed_alone || !peers.is_empty());
     // Before the holds, as in `to_at_least`.
     let upgraded = survey::upgraded(parts);
     knows_peers

@@ -174,6 +174,8 @@ pub struct NodeParts {
     /// The nodes of the configuration, this one included. The cluster may have others by now.
     pub listed: Vec<PeerAddress>,
     /// Whether the configuration names no other node, not even to join.
+    pub is_listed_alone: bool,
+    /// Whether it would then bootstrap a cluster on an empty disk, without an operator.
     pub would_bootstrap: bool,
     /// The groups that the configuration wants on all of these, be they there or not.
     pub everywhere: BTreeSet<GroupId>,

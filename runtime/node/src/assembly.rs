@@ -143,6 +143,7 @@ impl Assembly {
             data: disk.identity.data,
             incarnation: disk.identity.incarnation,
             listed: config.cluster().nodes().to_vec(),
+            is_listed_alone: config.cluster().is_alone(),
             would_bootstrap: config.would_bootstrap(),
             everywhere: groups_everywhere(config.cluster()),
             settings,

@@ -199,8 +199,9 @@ impl NodeConfig {
 
     /// Whether the configuration names no other node: it lists only this one, and has no `join`. With an empty data
     /// directory such a node bootstraps a new cluster, unless members of an existing one call it within two seconds.
+    /// False with [`ClusterConfig::explicit_bootstrap`].
     pub fn would_bootstrap(&self) -> bool {
-        self.cluster.nodes().len() == 1 && self.cluster.join().is_empty()
+        self.cluster.is_alone() && !self.cluster.explicit_bootstrap()
     }
 
     /// This node; one of the cluster's.

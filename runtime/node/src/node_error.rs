@@ -119,6 +119,19 @@ pub enum StartError {
         #[source]
         source: Option<std::io::Error>,
     },
+    /// The node is new, no member has called it for a minute, and no operator has allowed it to bootstrap a cluster.
+    #[error(
+        "this node has no data, and no member has connected (cluster.explicit_bootstrap): set cluster.join if its cluster exists, or else create the file `serve-alone` in {}",
+        dir.display()
+    )]
+    #[non_exhaustive]
+    NoBootstrap {
+        /// Its data directory.
+        dir: std::path::PathBuf,
+        /// Why that file cannot be deleted, if it is there.
+        #[source]
+        source: Option<std::io::Error>,
+    },
     /// A thread cannot be started.
     #[error("a thread cannot be started")]
     Thread(#[source] std::io::Error),

@@ -5,8 +5,8 @@ use std::fs;
 use std::sync::Arc;
 
 use polyraft::{
-    Change, ClusterConfig, GroupId, GroupSpec, Health, Node, NodeConfig, NodeId, REGISTRY_GROUP,
-    RegistryError, RegistryRefusal, Risk,
+    Change, ClusterConfig, ClusterConfigBuilder, GroupId, GroupSpec, Health, Node, NodeConfig,
+    NodeId, REGISTRY_GROUP, RegistryError, RegistryRefusal, Risk,
 };
 use polyraft_actors::link::link_events::LinkEvents;
 use polyraft_core::cluster::bootstrap::LISTEN;
@@ -132,8 +132,13 @@ async fn start_with(cluster: &Cluster, node: u64, listed: &[u64], groups: &[Grou
     for other in listed {
         file = file.node(NodeId::new(*other), cluster.address(*other).to_string());
     }
+    start_from(cluster, node, groups.iter().cloned().fold(file, |file, group| file.group(group)))
+        .await
+}
+
+async fn start_from(cluster: &Cluster, node: u64, file: ClusterConfigBuilder) -> Node {
     let config = NodeConfig::builder()
-        .cluster(groups.iter().cloned().fold(file, |file, group| file.group(group)))
+        .cluster(file)
         .node_id(NodeId::new(node))
         .data_dir(cluster.data_dir(node))
         .listen(cluster.address(node))
@@ -186,6 +191,39 @@ async fn a_blank_node_that_has_bootstrapped_beside_its_cluster_stops_serving() {
     let again = start_with(&cluster, 1, &[1], &first_group()).await;
     assert!(again.fenced().is_some(), "a restart changes nothing");
     for node in others.into_iter().chain([again]) {
+        node.stop().await;
+    }
+}
+
+/// Node 1, whose file lists nobody else, and sets `explicit_bootstrap`.
+async fn start_explicit(cluster: &Cluster) -> Node {
+    let [group] = first_group();
+    let file = ClusterConfig::builder("test").profile(polyraft::Profile::Dev).group(group);
+    let file = file.node(NodeId::new(1), cluster.address(1).to_string());
+    start_from(cluster, 1, file.explicit_bootstrap(true)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_blank_node_with_an_explicit_bootstrap_waits_for_its_cluster() {
+    let cluster = Cluster::prepare(Shape::new(3, 1), ledgers()).await;
+    let word = cluster.data_dir(1).join("serve-alone");
+    fs::create_dir_all(cluster.data_dir(1)).and_then(|()| fs::write(&word, "")).expect("space");
+    for _ in 0..2 {
+        let first = start_explicit(&cluster).await;
+        wait_until(DEADLINE, "the newest formats", || first.has_digests()).await;
+        assert!(!word.exists());
+        first.stop().await;
+    }
+    for other in grow_and_wipe_the_first(&cluster).await {
+        other.stop().await;
+    }
+    let mut starting = Box::pin(start_explicit(&cluster));
+    assert!(tokio::time::timeout(2 * LISTEN, &mut starting).await.is_err(), "it has bootstrapped");
+    let others =
+        [start_with(&cluster, 2, &[1, 2], &[]).await, start_with(&cluster, 3, &[1, 3], &[]).await];
+    let first = starting.await;
+    assert!(has(&first, "early").await && first.fenced().is_none());
+    for node in others.into_iter().chain([first]) {
         node.stop().await;
     }
 }

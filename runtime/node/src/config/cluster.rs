@@ -25,6 +25,7 @@ pub struct ClusterConfig {
     join: Vec<String>,
     profile: Profile,
     timing: TimingConfig,
+    explicit_bootstrap: bool,
     read_leases: bool,
     hold_version: Option<u32>,
     groups: Vec<GroupSpec>,
@@ -53,6 +54,17 @@ impl ClusterConfig {
     /// Where a new node looks for members, if it lists none.
     pub fn join(&self) -> &[String] {
         &self.join
+    }
+
+    /// Whether a new node that knows of no other one bootstraps a cluster only if its data directory has the file `serve-alone`,
+    /// which it deletes. So the first node of a cluster that has grown begins no second one on an empty disk. Default: no.
+    pub fn explicit_bootstrap(&self) -> bool {
+        self.explicit_bootstrap
+    }
+
+    /// Whether it lists a single node, and no member to join.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.nodes.len() == 1 && self.join.is_empty()
     }
 
     /// The address of `node`, if it is in the cluster.
@@ -164,6 +176,7 @@ pub struct ClusterConfigBuilder {
     pub(crate) join: Vec<String>,
     pub(crate) profile: Profile,
     pub(crate) timing: Option<TimingConfig>,
+    pub(crate) explicit_bootstrap: bool,
     pub(crate) read_leases: Option<bool>,
     pub(crate) hold_version: Option<u32>,
     pub(crate) groups: Vec<GroupSpec>,
@@ -194,6 +207,13 @@ impl ClusterConfigBuilder {
     #[must_use]
     pub fn join(mut self, address: impl Into<String>) -> Self {
         self.join.push(address.into());
+        self
+    }
+
+    /// Says whether a single node needs an operator to bootstrap; see [`ClusterConfig::explicit_bootstrap`].
+    #[must_use]
+    pub fn explicit_bootstrap(mut self, is_explicit: bool) -> Self {
+        self.explicit_bootstrap = is_explicit;
         self
     }
 
@@ -345,6 +365,7 @@ impl ClusterConfigBuilder {
             name: self.name.expect("check() reports a missing name"),
             nodes: self.nodes,
             join: self.join,
+            explicit_bootstrap: self.explicit_bootstrap,
             profile: self.profile,
             read_leases: self.read_leases.unwrap_or(true),
             hold_version: self.hold_version,

@@ -129,6 +129,7 @@ fn read_cluster(mut table: ConfigTable<'_>, findings: &mut Findings) -> ClusterC
         name: table.get("name", findings),
         join: table.get("join", findings).unwrap_or_default(),
         profile: table.get("profile", findings).unwrap_or_default(),
+        explicit_bootstrap: table.get("explicit_bootstrap", findings).unwrap_or_default(),
         hold_version: table.get("hold_version", findings),
         read_leases: table.get("read_leases", findings),
         ..ClusterConfigBuilder::default()

@@ -165,6 +165,7 @@ fn cluster(cluster: &ClusterConfig) -> Option<Value> {
     table([
         ("name", text(cluster.name())),
         ("profile", text(cluster.profile())),
+        ("explicit_bootstrap", Some(cluster.explicit_bootstrap().into())),
         ("read_leases", Some(cluster.read_leases().into())),
         ("hold_version", cluster.hold_version().map(Value::from)),
         ("nodes", Some(Value::Array(nodes.collect()))),

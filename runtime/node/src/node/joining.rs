@@ -5,12 +5,14 @@
 //! members that dial this node ───────────────┴→ the bootstrapper: it joins them, and bootstraps nothing
 //! ```
 
+use std::path::Path;
 use std::time::Duration;
 
 use polyraft_actors::control::{lone_start, registry_client};
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::bootstrap::LISTEN;
 use polyraft_core::status::GroupStatus;
+use polyraft_storage::data_dir::serve_alone;
 use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
@@ -38,8 +40,13 @@ pub(crate) async fn look_for_cluster(node: &Node) -> Result<(), StartError> {
             && !registry_client::knows_cluster(parts)
             && adapters.and_then(|it| it.transport.stray_timeout()).is_some_and(is_soon)
     };
-    while config.would_bootstrap() && (bootstrapper.is_listening(parts.clock.now()) || may_call()) {
+    while parts.is_listed_alone && (bootstrapper.is_listening(parts.clock.now()) || may_call()) {
         sleep(CALLED_POLL).await;
+    }
+    // A member that calls may have taken it in already.
+    let is_called = || !bootstrapper.members().is_empty() || parts.cluster.map().has_registry();
+    if parts.is_listed_alone && config.cluster().explicit_bootstrap() {
+        return wait_for_operator(config.data_dir(), is_called).await;
     }
     let addresses = config.cluster().join();
     let Some(adapters) = adapters.filter(|_| !addresses.is_empty()) else { return Ok(()) };
@@ -56,8 +63,7 @@ pub(crate) async fn look_for_cluster(node: &Node) -> Result<(), StartError> {
                 Err(error) => failure = Some(error),
             }
         }
-        // A member that calls may have taken it in already.
-        if is_found || !bootstrapper.members().is_empty() || parts.cluster.map().has_registry() {
+        if is_found || is_called() {
             return Ok(());
         }
         if Instant::now() >= until {
@@ -65,6 +71,23 @@ pub(crate) async fn look_for_cluster(node: &Node) -> Result<(), StartError> {
         }
         sleep(PAUSE).await;
     }
+}
+
+/// Returns once an operator allows a bootstrap, or a member has called.
+async fn wait_for_operator(dir: &Path, is_called: impl Fn() -> bool) -> Result<(), StartError> {
+    let refusal = |source| StartError::NoBootstrap { dir: dir.into(), source };
+    let until = Instant::now() + SEARCH_MAX;
+    let mut is_logged = false;
+    while !is_called() && !serve_alone::take(dir).map_err(|error| refusal(Some(error)))? {
+        if Instant::now() >= until {
+            return Err(refusal(None));
+        }
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!("{}", refusal(None));
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(())
 }
 
 /// Returns once a node that could serve a group alone has heard from its cluster, which may have removed it or know a later
