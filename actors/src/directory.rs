@@ -123,6 +123,8 @@ pub(crate) type StateVerdict = Result<Option<String>, String>;
 struct News {
     /// Counts what has changed in any of them.
     changes: AtomicU64,
+    /// Whether a query has begun to wait for a slice since the last look.
+    has_waiting_query: AtomicBool,
     events: Events,
     /// Wakes the block repair.
     bad_block: Notify,
@@ -157,6 +159,8 @@ pub struct GroupCell {
     pub bypass: BypassSlot,
     /// The group's time, as this replica has applied it.
     time_ms: AtomicU64,
+    /// See [`ApplyStatus::publish_awaited_slice`].
+    pub(crate) awaited_slice: AtomicU64,
     addrs: RwLock<Option<Arc<GroupAddrs>>>,
     /// Actors of earlier incarnations that were asked to stop.
     retired: RwLock<Vec<Arc<GroupAddrs>>>,
@@ -208,6 +212,7 @@ impl GroupCell {
             is_damaged: AtomicBool::new(false),
             bypass: BypassSlot::default(),
             time_ms: AtomicU64::new(0),
+            awaited_slice: AtomicU64::new(0),
             addrs: RwLock::new(None),
             retired: RwLock::default(),
             incarnations: AtomicU64::new(0),
@@ -471,6 +476,13 @@ impl ApplyStatus for GroupCell {
         self.time_ms.store(time_ms, Ordering::Relaxed);
     }
 
+    fn publish_awaited_slice(&self, slice: u64) {
+        self.awaited_slice.store(slice, Ordering::Relaxed);
+        if slice != 0 {
+            self.news.has_waiting_query.store(true, Ordering::Release);
+        }
+    }
+
     fn stays_despite(&self, damage: &StorageError) -> bool {
         self.tolerates(damage)
     }
@@ -531,6 +543,11 @@ impl Directory {
     /// Grows whenever a group on this node has published something else, has come or has gone.
     pub fn changes(&self) -> u64 {
         self.news.changes.load(Ordering::Acquire)
+    }
+
+    /// Whether a query has begun to wait for a busy machine since the last call.
+    pub(crate) fn take_waiting_query(&self) -> bool {
+        self.news.has_waiting_query.swap(false, Ordering::Acquire)
     }
 
     /// Follows the events of all groups on this node, from now on.

@@ -66,6 +66,9 @@ pub trait ApplyStatus: Send + Sync + 'static {
     /// Publishes the time of the last applied batch. By default nobody learns it.
     fn publish_time(&self, _time_ms: u64) {}
 
+    /// Publishes the number of the slice for whose end a query waits; 0 once none does. By default nobody learns it.
+    fn publish_awaited_slice(&self, _slice: u64) {}
+
     /// Publishes damage that a query has met, and returns whether the replica stays in service. By default it does not.
     fn stays_despite(&self, _damage: &StorageError) -> bool {
         false
@@ -108,6 +111,9 @@ struct Work<C> {
     /// Whether a worker has a job of this scheduler, or is about to get one.
     is_called: bool,
     is_paused: bool,
+    /// How many slices a query has waited for, and whether one still waits for the last.
+    awaited_slices: u64,
+    is_slice_awaited: bool,
     opened: bool,
     backlog: Backlog,
     held: HeldAnswers,
@@ -148,6 +154,8 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
             executor: ExecutorSlot::Away,
             is_called: false,
             is_paused: false,
+            awaited_slices: 0,
+            is_slice_awaited: false,
             opened: false,
             backlog: Backlog::new(group, applied),
             held: HeldAnswers::default(),
@@ -247,6 +255,7 @@ impl<C: ApplyStatus> ApplyScheduler<C> {
         let mut work = self.work();
         let executor = std::mem::replace(&mut work.executor, ExecutorSlot::Closed);
         work.jobs.clear();
+        work.set_slice_awaited(false);
         let left = (work.backlog.clear(), take(&mut work.held), executor, work.apply_ports.take());
         drop(work);
         drop(left);
@@ -386,11 +395,26 @@ impl<C: ApplyStatus> Work<C> {
     /// Who is to get a job now, if there is a slice and nobody was called for it.
     fn calls_worker(&mut self, progress: &ApplyProgress) -> Option<&Arc<dyn Workers>> {
         progress.set_wants_flush(self.durable < self.applied || self.backlog.queries_len() > 0);
+        let is_busy = self.is_called || self.is_paused;
+        // It stays so when that query's caller gives up: the next one would wait too.
+        self.set_slice_awaited(
+            is_busy && (self.is_slice_awaited || self.backlog.has_query_within(self.applied)),
+        );
         if self.is_called || !self.has_slice() {
             return None;
         }
         self.is_called = true;
         self.apply_ports.as_ref().map(|apply_ports| &apply_ports.workers)
+    }
+
+    /// Without entries, only waiting queries show that a machine hangs.
+    fn set_slice_awaited(&mut self, is_awaited: bool) {
+        if std::mem::replace(&mut self.is_slice_awaited, is_awaited) != is_awaited
+            && let Some(ports) = &self.apply_ports
+        {
+            self.awaited_slices += u64::from(is_awaited);
+            ports.cell.publish_awaited_slice(if is_awaited { self.awaited_slices } else { 0 });
+        }
     }
 
     fn has_slice(&self) -> bool {

@@ -114,6 +114,7 @@ impl StepAside {
         let (directory, now) = (&parts.directory, parts.clock.now());
         let may_be_outdone = directory.fitness.conditions().may_be_outdone();
         let has_changed = std::mem::replace(&mut self.changes, directory.changes()) != self.changes;
+        let has_changed = directory.take_waiting_query() || has_changed;
         if !has_changed && !may_be_outdone && self.stuck.is_idle() && self.bypassed.is_empty() {
             return;
         }

@@ -5,11 +5,14 @@
 //!                                                                                                            └→ stuck
 //! ```
 //!
+//! Without entries, the same holds for a replica whose queries wait for a slice that does not end, while another one answers.
+//!
 //! Promise: a command that is slow on every replica makes none stuck, unless one takes twice as long as another.
 //! Not here: what follows from it ([`super::step_aside`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
@@ -32,24 +35,50 @@ const DOUBLINGS_MAX: u32 = 4;
 /// Election timeouts without a stuck replica after which the wait is short again.
 const CALM_TIMEOUTS: u32 = 60;
 
-/// The replicas of one node that have entries to apply.
+/// The replicas of one node that have entries to apply, or queries that wait.
 #[derive(Default)]
 pub(super) struct StuckReplicas {
     waiting: BTreeMap<GroupId, Waiting>,
-    /// Each ends with its group, the entry, and the node if that has applied it.
-    probes: JoinSet<(GroupId, LogIndex, Option<NodeId>)>,
+    /// Each ends with its group, the task, and the node if that does better.
+    probes: JoinSet<(GroupId, Task, Option<NodeId>)>,
     doublings: u32,
     /// When a replica was stuck last, and when the wait doubled last.
     stuck_at: Moment,
     doubled_at: Moment,
 }
 
-struct Waiting {
+/// What a replica is busy with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Task {
     applied: LogIndex,
+    /// The slice for which queries wait; 0 for the entry after `applied`.
+    slice: u64,
+}
+
+impl Task {
+    /// `known` stays the task for as long as it has not ended, whatever has come behind it.
+    fn of(cell: &GroupCell, known: Option<Self>) -> Option<Self> {
+        let (applied, commit) = cell
+            .with_status(|it| (it.health == Health::Healthy).then_some((it.applied, it.commit)))?;
+        let slice = cell.awaited_slice.load(Relaxed);
+        let has_queries = slice != 0 && !Mutation::WaitingQueriesIgnored.is_on();
+        let of_queries = has_queries.then_some(Self { applied, slice });
+        let of_entries = (commit > applied).then_some(Self { applied, slice: 0 });
+        of_queries.filter(|task| known == Some(*task)).or(of_entries).or(of_queries)
+    }
+
+    /// The entry that a replica has applied if it does better.
+    fn index(self) -> LogIndex {
+        if self.slice == 0 { self.applied.next() } else { self.applied }
+    }
+}
+
+struct Waiting {
+    task: Task,
     /// When that was first seen.
     since: Moment,
     probes: usize,
-    /// The nodes that have applied the next entry, each with how long after `since` that was known.
+    /// The nodes that do better, each with how long after `since` that was known.
     ahead: BTreeMap<NodeId, Duration>,
 }
 
@@ -67,9 +96,9 @@ impl StuckReplicas {
 
     /// Takes in the answers, and forgets the groups that have left the node.
     pub fn begin_round(&mut self, parts: &NodeParts, now: Moment) {
-        while let Some(Ok((group, index, node))) = self.probes.try_join_next() {
+        while let Some(Ok((group, task, node))) = self.probes.try_join_next() {
             let waiting = self.waiting.get_mut(&group);
-            if let Some(waiting) = waiting.filter(|it| it.applied.next() == index) {
+            if let Some(waiting) = waiting.filter(|it| it.task == task) {
                 waiting.probes = waiting.probes.saturating_sub(1);
                 waiting.ahead.extend(node.map(|node| (node, now.since(waiting.since))));
             }
@@ -87,10 +116,10 @@ impl StuckReplicas {
         (group, cell): (GroupId, &Arc<GroupCell>),
         now: Moment,
     ) -> Vec<NodeId> {
-        let (applied, has_work) = cell
-            .with_status(|it| (it.applied, it.health == Health::Healthy && it.commit > it.applied));
+        let known = self.waiting.get(&group).map(|waiting| waiting.task);
+        let task = Task::of(cell, known);
         let wait = parts.election_timeout() * (1 << self.doublings);
-        if self.waiting.get(&group).is_some_and(|it| it.applied != applied || !has_work)
+        if task != known
             && let Some(ended) = self.waiting.remove(&group)
             && ended.is_outdone(now)
             && now.since(ended.since) < 4 * wait
@@ -98,10 +127,11 @@ impl StuckReplicas {
         {
             (self.doublings, self.doubled_at) = (DOUBLINGS_MAX.min(self.doublings + 1), now);
         }
-        if !has_work || cell.has_left() || Mutation::StuckReplicaKept.is_on() {
+        let Some(task) = task.filter(|_| !cell.has_left() && !Mutation::StuckReplicaKept.is_on())
+        else {
             return Vec::new();
-        }
-        let new = || Waiting { applied, since: now, probes: 0, ahead: BTreeMap::new() };
+        };
+        let new = || Waiting { task, since: now, probes: 0, ahead: BTreeMap::new() };
         let waiting = self.waiting.entry(group).or_insert_with(new);
         if waiting.is_outdone(now) {
             self.stuck_at = now;
@@ -112,12 +142,12 @@ impl StuckReplicas {
         if is_due && self.probes.len() < PROBES_MAX && parts.cluster_version() >= WITH_SESSIONS {
             let members = cell.with_status(|status| status.configuration.members.clone());
             for node in members.into_iter().map(|it| it.node).filter(|node| *node != parts.node) {
-                let (directory, index) = (parts.directory.clone(), applied.next());
+                let directory = parts.directory.clone();
                 let router = GroupRouter::here(group, cell.clone(), directory, parts.clock.clone());
                 waiting.probes += 1;
                 self.probes.spawn(async move {
-                    let has_applied = router.await_applied_on(node, index, PROBE_WAIT).await;
-                    (group, index, has_applied.then_some(node))
+                    let has_applied = router.await_applied_on(node, task.index(), PROBE_WAIT).await;
+                    (group, task, has_applied.then_some(node))
                 });
             }
         }

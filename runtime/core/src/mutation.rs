@@ -109,6 +109,8 @@ pub enum Mutation {
     SourceUnverified,
     /// A replica that applies nothing goes on leading and serving.
     StuckReplicaKept,
+    /// A replica counts as stuck only while it has entries to apply.
+    WaitingQueriesIgnored,
     /// A leader stays although another voter reaches more nodes.
     BrokenLinksIgnored,
     /// A call goes on waiting for a former leader that applies nothing.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use polyraft::testing::harness::ledger::command;
-use polyraft::{GroupId, Impairment, NodeId, Outage, ProposeError, Term, TopicSpec};
+use polyraft::{Bytes, GroupId, Impairment, NodeId, Outage, ProposeError, Term, TopicSpec};
 use polyraft_actors::runtime::clock::Clock;
 
 use self::fault::{Fault, MONTH_MS};
@@ -61,6 +61,9 @@ pub(super) async fn play(run: Run) -> Report {
     lasting.world.note("lasting fault", || format!("{fault:?} on {victim}, of {nodes}"));
     let terms = lasting.terms();
     lasting.set_fault(true).await;
+    if fault == Fault::StuckApply {
+        lasting.judge_readers().await;
+    }
     let number = lasting.world.next_number();
     let patient =
         lasting.world.node(victim).group(partition).with_deadline(Duration::from_secs(60));
@@ -145,6 +148,14 @@ impl Lasting {
             let written = self.world.groups.get_mut(&self.partition).expect("it was added");
             written.outcomes.note(number, &outcome);
         }
+    }
+
+    /// Readers go on in a group to which nobody writes.
+    async fn judge_readers(&mut self) {
+        let group = self.world.node(self.victim).group(FIRST);
+        let group = group.with_deadline(Duration::from_secs(SETTLE_TIMEOUTS));
+        let reads = tokio::join!(group.read(Bytes::new()), group.read_stale(Bytes::new()));
+        assert!(matches!(reads, (Ok(_), Ok(_))), "reads wait for {}: {reads:?}", self.victim);
     }
 
     async fn judge(&mut self) {

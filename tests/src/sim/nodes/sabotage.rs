@@ -111,6 +111,7 @@ impl Sabotage {
         Self::Code(Mutation::ObstaclesIgnored),
         Self::Code(Mutation::UnfitLeaderPreferred),
         Self::Code(Mutation::StuckCallsWait),
+        Self::Code(Mutation::WaitingQueriesIgnored),
         Self::Code(Mutation::OwnClockStamped),
         Self::Code(Mutation::GroupTimeStops),
         Self::Code(Mutation::PipelineGapIgnored),
