@@ -64,6 +64,11 @@ class Disk:
         require(not witness.exists() or witness.read_bytes() != UNSYNCED, "the power cut lost no unsynced data")
         witness.unlink(missing_ok=True)
 
+    def leave(self, free_bytes: int) -> None:
+        """Takes all other space, with a file that is not the node's."""
+        with (self.mount / "foreign").open("wb") as foreign:
+            os.posix_fallocate(foreign.fileno(), 0, self.free_bytes() - free_bytes)
+
     def fill(self) -> None:
         """Takes every byte that is left at once, with a file that is not the node's."""
         piece = max(1, self.free_bytes())

@@ -7,6 +7,9 @@
 retention.ms (`-time`) or DeleteRecords (`-delete`) makes room, and producers go on. No node restarts.
 
 `foreign-*`: the same, but another program's file takes the disks' last byte, and stays.
+
+`one-*`: records fill only one replica's disk, and producers go on. The partition is whole again after DeleteRecords
+(`-delete`), or once the balancer has moved that replica to a fourth node (`-move`).
 """
 
 from __future__ import annotations
@@ -23,12 +26,12 @@ from disk import Disk, enter_own_mounts, on_disks
 from raw_client import EARLIEST, NONE, NOT_LEADER_OR_FOLLOWER, REQUEST_TIMED_OUT, STORAGE_ERROR, Client, batch, whole_batches
 from script import MIB, mebibytes, say
 
-CASES = ["size", "full-time", "full-delete", "foreign-time", "foreign-delete"]
+CASES = ["size", "full-time", "full-delete", "foreign-time", "foreign-delete", "one-delete", "one-move"]
 TOPIC = "retained"
 RECORDS_PER_BATCH = 16
 # The time that a file may outlive its limit: until the next sweep, and the flush after that.
 DELAY_MAX_S = 15
-DISK_BYTES = {"size": 1200 * MIB, "full": 320 * MIB, "foreign": 512 * MIB}
+DISK_BYTES = {"size": 1200 * MIB, "full": 320 * MIB, "foreign": 512 * MIB, "one": 2048 * MIB}
 
 
 class Writer:
@@ -90,10 +93,14 @@ class Writer:
 def check(options: argparse.Namespace, folder: Path) -> None:
     for case in options.only or CASES:
         say(f"{case}:")
-        cluster = Cluster(options.binary, folder / case, base_port=options.base_port)
+        nodes = 4 if case == "one-move" else 3
+        tables = {"balance": {"check_disk": case == "one-move"}}
+        cluster = Cluster(options.binary, folder / case, nodes, base_port=options.base_port, tables=tables)
         with on_disks(cluster, DISK_BYTES[case.split("-")[0]]) as disks:
             if case == "size":
                 keep_size(cluster, options.small)
+            elif case.startswith("one"):
+                fill_one(cluster, disks, case)
             else:
                 fill_and_recover(cluster, list(disks.values()), case, options.retention_seconds)
             for node in cluster.nodes:
@@ -149,6 +156,27 @@ def fill_and_recover(cluster: Cluster, disks: list[Disk], case: str, retention_s
         require(error == NONE, f"DeleteRecords gives error {error}")
     recover(cluster, writer)
     say(f"  free: {mebibytes(disk.free_bytes() for disk in disks)}; errors by code: {dict(writer.errors)}")
+
+
+def fill_one(cluster: Cluster, disks: dict[int, Disk], case: str) -> None:
+    writer = Writer(cluster, {"segment.bytes": 8 * MIB, "retention.ms": -1})
+    full = next(node for node in cluster.nodes if node.kafka == writer.client.leaders(TOPIC)[0])
+    cluster.cli("balance", "--pause")
+    disks[full.id].leave(300 * MIB)
+    while writer.written_bytes < 400 * MIB:
+        wait_for("a write beside one full disk", lambda: writer.write() == NONE, 30, 0.2)
+    behind = script.disk_bytes(full.records_dir)
+    require(behind < 300 * MIB and not writer.errors[STORAGE_ERROR], f"{behind} bytes; errors: {dict(writer.errors)}")
+    say(f"  node {full.id} has fallen behind at {mebibytes([behind])} of {mebibytes([writer.written_bytes])}")
+    began = time.monotonic()
+    if case == "one-move":
+        cluster.cli("balance", "--resume")
+    else:
+        error = writer.client.delete_records(TOPIC, 0, writer.acknowledged[-1])
+        require(error == NONE, f"DeleteRecords gives error {error}")
+    wait_for("the full node to delete its files", lambda: script.disk_bytes(full.records_dir) <= 24 * MIB, 180, 0.5)
+    cluster.wait_healthy()
+    say(f"  the partition is whole after {time.monotonic() - began:.0f} s, with {len(writer.read_back())} records")
 
 
 def consume(writer: Writer) -> range:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import time
 import urllib.error
 import urllib.request
@@ -36,11 +35,6 @@ def put(node: Node) -> str:
     except urllib.error.HTTPError as error:
         return error.read().decode()
     return ""
-
-
-def make_short(disk: Disk) -> None:
-    with (disk.mount / "foreign").open("wb") as foreign:
-        os.posix_fallocate(foreign.fileno(), 0, disk.free_bytes() - LEFT_BYTES)
 
 
 def reports_low_space(node: Node, wanted: bool) -> bool:
@@ -87,7 +81,7 @@ def check(options: argparse.Namespace, scratch: Path) -> None:
         cluster.wait_healthy()
         check_idle_stall(cluster, disks[3])
         for node in cluster.nodes:
-            make_short(disks[node.id])
+            disks[node.id].leave(LEFT_BYTES)
             wait_for(f"node {node.id} to be short of space", partial(reports_low_space, node, True))
             wait_for("puts through all nodes", lambda: not any(map(put, cluster.nodes)), 30)
             refusals = [put(each) for each in cluster.nodes * 20]
@@ -99,7 +93,7 @@ def check(options: argparse.Namespace, scratch: Path) -> None:
         say("beside one short disk, puts go on through every node")
 
         for node in cluster.nodes[:2]:
-            make_short(disks[node.id])
+            disks[node.id].leave(LEFT_BYTES)
         wait_for("refusals", lambda: all("database space exceeded" in put(each) for each in cluster.nodes), 30)
         require("takes no writes" in verdict(cluster), f"cluster check says: {verdict(cluster)}")
         (disks[2].mount / "foreign").unlink()

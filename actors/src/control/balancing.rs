@@ -179,7 +179,8 @@ async fn plan_on_worker(
     planned.await.ok()
 }
 
-async fn usages(parts: &Arc<NodeParts>) -> BTreeMap<NodeId, Usage> {
+/// Of the nodes that answer.
+pub(super) async fn usages(parts: &Arc<NodeParts>) -> BTreeMap<NodeId, Usage> {
     let mut asked = JoinSet::new();
     for peer in parts.directory.leaders.live() {
         let parts = parts.clone();

@@ -8,6 +8,7 @@ pub mod checked_change;
 mod earlier_damage;
 mod entry_repair;
 pub mod fixed_groups;
+mod full_replicas;
 mod holds;
 mod last_copy;
 pub mod leader_calls;

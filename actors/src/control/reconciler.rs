@@ -37,9 +37,9 @@ use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
-    applied_entries, balancing, block_repair, caller_check, earlier_damage, entry_repair, holds,
-    last_copy, leader_calls, readiness, registry_client, repair, scrub, step_aside, survey,
-    version_raise,
+    applied_entries, balancing, block_repair, caller_check, earlier_damage, entry_repair,
+    full_replicas, holds, last_copy, leader_calls, readiness, registry_client, repair, scrub,
+    step_aside, survey, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -510,6 +510,7 @@ impl Actor for Reconciler {
         ctx.spawn(entry_repair::run(self.parts.clone()).into_actor(self));
         ctx.spawn(earlier_damage::run(self.parts.clone()).into_actor(self));
         ctx.spawn(last_copy::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(full_replicas::run(self.parts.clone()).into_actor(self));
         ctx.spawn(scrub::run(self.parts.clone()).into_actor(self));
         ctx.spawn(step_aside::run(self.parts.clone()).into_actor(self));
         ctx.spawn(step_aside::watch_state_disk(self.parts.clone()).into_actor(self));

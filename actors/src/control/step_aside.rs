@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use polyraft_core::cluster::fitness::Impairment;
 use polyraft_core::cluster::leadership::Leadership;
-use polyraft_core::cluster::registry::NodeState;
+use polyraft_core::cluster::registry::{NodeState, REGISTRY_GROUP};
 use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId};
 use polyraft_core::time::Moment;
@@ -190,10 +190,13 @@ impl StepAside {
 
 /// Why the node's disk keeps a replica from serving.
 fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Option<Bypass> {
-    let (name, configuration) = cell.with_status(|it| (it.name.clone(), it.configuration.clone()));
+    let (group, name, configuration) =
+        cell.with_status(|it| (it.group, it.name.clone(), it.configuration.clone()));
     let topic = PartitionName::parse(&name).map(|partition| partition.topic);
     let min_in_sync = topic.and_then(|it| parts.directory.policies.min_in_sync(it)).unwrap_or(0);
     let conditions = parts.directory.fitness.conditions();
+    // The registry's entries are small, and may free space.
+    let led = led.filter(|_| group != REGISTRY_GROUP);
     if led.is_some_and(|led| conditions.should_fall_behind(led, kind_of(&name), min_in_sync.into()))
     {
         return Some(Bypass::NoSpace);

@@ -4,7 +4,7 @@
 //! Not here: any decision ([`polyraft_core::cluster::fitness`], [`polyraft_core::cluster::clocks`]), and acting on it
 //! (`control::step_aside`).
 
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::cluster::clocks::{self, Clocks};
@@ -23,15 +23,16 @@ pub struct FitnessTable {
     /// The result of the clocks' last review, for each batch.
     trusted_offset: AtomicI64,
     stuck_replicas: AtomicUsize,
+    missing_bytes: AtomicU64,
     /// Told again and again while any node bypasses a replica.
     bypasses: Notify,
 }
 
 impl Default for FitnessTable {
     fn default() -> Self {
-        let (conditions, clocks, stuck_replicas, bypasses) = Default::default();
+        let (conditions, clocks, stuck_replicas, missing_bytes, bypasses) = Default::default();
         let trusted_offset = AtomicI64::new(UNKNOWN);
-        Self { conditions, clocks, trusted_offset, stuck_replicas, bypasses }
+        Self { conditions, clocks, trusted_offset, stuck_replicas, missing_bytes, bypasses }
     }
 }
 
@@ -60,6 +61,15 @@ impl FitnessTable {
         let stuck = self.stuck_replicas.load(Relaxed);
         impairments.extend((stuck > 0).then(|| Impairment::stuck_replicas(stuck)));
         impairments
+    }
+
+    /// Says how many more bytes the disk must have free, for replicas that have fallen behind to take entries again.
+    pub fn set_missing_bytes(&self, bytes: u64) {
+        self.missing_bytes.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn missing_bytes(&self) -> u64 {
+        self.missing_bytes.load(Relaxed)
     }
 
     pub(crate) fn set_stuck_replicas(&self, count: usize) {

@@ -2,6 +2,7 @@
 //! Method: a model with faults at every step, and real nodes in this process. The simulator's workload `files` has whole nodes
 //! under faults, and `polyraft-storage` cuts the power of a real file system.
 
+mod full_disk;
 mod model;
 mod repair;
 mod segments;

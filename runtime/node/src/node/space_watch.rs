@@ -100,8 +100,10 @@ impl Watcher {
             self.keep_reserve(free, margin, !kinds.is_empty());
         }
         if let Some((free, margin)) = self.measure("state") {
-            let unflushed = self.space.state.unflushed_bytes() as u64;
-            self.level = level(free.saturating_sub(unflushed), margin, self.level);
+            let free = free.saturating_sub(self.space.state.unflushed_bytes() as u64);
+            self.level = level(free, margin, self.level);
+            // Well above the critical level, since catching up takes space too.
+            self.space.parts.directory.fitness.set_missing_bytes((margin / 2).saturating_sub(free));
         }
         let Space { parts, log, state, .. } = &self.space;
         let is_short = is_short(StoreKind::Log, log) || is_short(StoreKind::State, state.table());
