@@ -4,7 +4,7 @@
 //! Not here: any decision ([`polyraft_core::cluster::fitness`], [`polyraft_core::cluster::clocks`]), and acting on it
 //! (`control::step_aside`).
 
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::cluster::clocks::{self, Clocks};
@@ -24,15 +24,26 @@ pub struct FitnessTable {
     trusted_offset: AtomicI64,
     stuck_replicas: AtomicUsize,
     missing_bytes: AtomicU64,
+    /// From the last review of the conditions, for each call.
+    pub(crate) misses_peers: AtomicBool,
     /// Told again and again while any node bypasses a replica.
     bypasses: Notify,
 }
 
 impl Default for FitnessTable {
     fn default() -> Self {
-        let (conditions, clocks, stuck_replicas, missing_bytes, bypasses) = Default::default();
+        let (conditions, clocks, stuck_replicas, missing_bytes, misses_peers, bypasses) =
+            Default::default();
         let trusted_offset = AtomicI64::new(UNKNOWN);
-        Self { conditions, clocks, trusted_offset, stuck_replicas, missing_bytes, bypasses }
+        Self {
+            conditions,
+            clocks,
+            trusted_offset,
+            stuck_replicas,
+            missing_bytes,
+            misses_peers,
+            bypasses,
+        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! Fitness: what this node enters in its [table](crate::directory::fitness), and what follows from that for time and groups.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::cluster::fitness::{DiskCondition, Outage};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::{GroupId, NodeId};
@@ -24,12 +26,30 @@ impl NodeParts {
         };
         let (fitness, peers) = (&self.directory.fitness, self.peers());
         fitness.conditions().review(now, &peers, disk);
+        fitness.misses_peers.store(!fitness.conditions().own().missing.is_empty(), Relaxed);
         fitness.review_clocks(self.clock.wall_ms(), now);
     }
 
     /// The wall time that this node stamps, in milliseconds since the Unix epoch: that of most nodes, if its own clock is wrong.
     pub fn time_ms(&self) -> u64 {
         self.directory.fitness.time_ms(self.clock.wall_ms(), self.clock.now())
+    }
+
+    /// Whether this node reaches neither the group's leader nor a majority of its voters, which could go on without it.
+    pub fn is_cut_off_from(&self, group: GroupId) -> bool {
+        let directory = &self.directory;
+        // Nodes of early releases send no heartbeats, and report no leaders.
+        if !directory.fitness.misses_peers.load(Relaxed) || self.cluster_version() < WITH_SESSIONS {
+            return false;
+        }
+        let own = directory.group(group).map(|cell| cell.status());
+        let Some(status) = own.or_else(|| Some(directory.elsewhere.group(group)?.status())) else {
+            return false;
+        };
+        let members = &status.configuration;
+        let voters = Vec::from_iter(members.voters.iter().filter_map(|it| members.node_of(*it)));
+        let leader = directory.leaders.of(group).map(|led| led.leader);
+        directory.fitness.conditions().is_cut_off_from(leader, &voters)
     }
 
     /// Why a group's clients cannot write; `None` if they can.

@@ -21,13 +21,16 @@ pub const LEADER_CHANGED: &str = "etcdserver: leader changed";
 pub const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 /// Nothing was done: the node stops.
 pub const STOPPED: &str = "etcdserver: server stopped";
+/// Nothing was done: the node is cut off from the keyspace. etcd's Go client repeats a write after these words, at its next endpoint.
+pub const NO_CONNECTION: &str = "there is no connection available";
 
 /// Whether `status`, the answer to a write, promises that it was not and will not be done. What a
 /// client's own end makes up, such as a lost connection, promises nothing.
 pub fn was_not_done(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable => {
-            let promises = [NO_LEADER, LEADER_CHANGED, TIMED_OUT, UNHEALTHY, STOPPED];
+            let promises =
+                [NO_LEADER, LEADER_CHANGED, TIMED_OUT, UNHEALTHY, STOPPED, NO_CONNECTION];
             promises.contains(&status.message())
         }
         Code::ResourceExhausted => status.message() == TOO_MANY_REQUESTS,

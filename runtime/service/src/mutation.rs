@@ -11,7 +11,7 @@ pub enum Mutation {
     FullDisksIgnored,
     /// Kafka: a batch is appended behind one that was refused.
     RefusedBatchOvertaken,
-    /// Kafka: a node that knows no leader keeps its clients.
+    /// A node that knows no leader keeps its clients.
     NoRedirect,
     /// Kafka: a node's copy of the users counts however old it is.
     UsersNeverAge,
@@ -25,7 +25,7 @@ pub enum Mutation {
     LeaseTermIgnored,
     /// etcd: a watcher that is one revision behind does not catch up.
     WatchSkipsRevision,
-    /// etcd: streams that require a leader go on without one.
+    /// etcd: streams go on without a leader.
     StreamsOutliveLeader,
     /// etcd: a linearizable read is answered by the local replica.
     ReadsAreLocal,

@@ -21,6 +21,8 @@ use crate::time::Moment;
 /// Election timeouts for which a peer's disks must have been sound to be better than stalled ones. One look proves nothing:
 /// an equally slow disk is sound at the start of each write.
 const SOUND_TIMEOUTS: u32 = 10;
+/// Election timeouts after a start for which a peer that was never heard may still be connecting.
+const CONNECT_TIMEOUTS: u32 = 10;
 
 /// How a node's disks do, whichever is worse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -273,6 +275,18 @@ impl Conditions {
             && peer
                 .slow_at
                 .is_none_or(|at| self.now.since(at) >= SOUND_TIMEOUTS * self.election_timeout)
+    }
+
+    /// Whether this node reaches neither a group's `leader`, if it knows one, nor a majority of its `voters`, which could go on
+    /// without it.
+    pub fn is_cut_off_from(&self, leader: Option<NodeId>, voters: &[NodeId]) -> bool {
+        let is_starting = self.now.since_start() < CONNECT_TIMEOUTS * self.election_timeout;
+        let is_lost = |node: &NodeId| {
+            let peer = self.peers.get(node);
+            peer.is_some_and(|peer| !peer.is_heard && (peer.echoed.is_some() || !is_starting))
+        };
+        leader.is_none_or(|leader| is_lost(&leader))
+            && 2 * voters.iter().filter(|node| is_lost(node)).count() > voters.len()
     }
 
     /// False if [`Self::does_better`] holds for no peer and kind.

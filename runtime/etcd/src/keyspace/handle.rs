@@ -2,6 +2,7 @@
 //!
 //! Not here: commands ([`super::writes`]).
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -84,9 +85,9 @@ impl KeyspaceHandle {
         }
     }
 
-    /// Whether this node's replica knows no leader. Without a replica here, only a request can tell.
+    /// Whether this node's replica knows no leader, or the node reaches none.
     pub fn is_leaderless(&self) -> bool {
-        self.group.is_here() && self.group.status().leader.is_none()
+        self.group.is_here() && self.group.status().leader.is_none() || self.is_cut_off()
     }
 
     pub fn group(&self) -> &GroupHandle {
@@ -147,10 +148,18 @@ impl KeyspaceHandle {
         let (kind, access) = (Some(query), access.into());
         let query = Query { kind, token, proof, certified_user, slice, access }.encode_to_vec();
         async move {
+            let read = pin!(async {
+                match source {
+                    Source::Latest if !Mutation::ReadsAreLocal.is_on() => {
+                        self.group.read(query).await
+                    }
+                    Source::Latest | Source::Local => self.group.read_stale(query).await,
+                    Source::Leader => self.group.read_of_leader(query).await,
+                }
+            });
             let reply = match source {
-                Source::Latest if !Mutation::ReadsAreLocal.is_on() => self.group.read(query).await,
-                Source::Latest | Source::Local => self.group.read_stale(query).await,
-                Source::Leader => self.group.read_of_leader(query).await,
+                Source::Local if self.group.is_here() => read.await,
+                _ => self.unless_cut_off(read, statuses::no_connection).await?,
             };
             accepted(decoded(reply.map_err(|error| self.status_of(&error))?)?)
         }

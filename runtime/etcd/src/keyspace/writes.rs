@@ -1,5 +1,7 @@
 //! Writes: proposes a keyspace's commands, once there is memory and room on the disk for them.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 use prost::Message;
 use tonic::{Code, Status};
@@ -188,7 +190,8 @@ impl KeyspaceHandle {
     /// Proposes a command, once the disk has room for the bytes that it adds.
     async fn applied(&self, command: Vec<u8>, added: Option<u64>) -> Result<(Bytes, u64), Status> {
         let _proposed = self.admit(added).await?;
-        let applied = self.group.propose(command).await;
+        let proposal = pin!(async { self.group.propose(command).await });
+        let applied = self.unless_cut_off(proposal, statuses::outcome_unknown).await?;
         let applied = applied.map_err(|error| statuses::of_propose(&error))?;
         Ok((applied.response.body().clone(), applied.term.get()))
     }

@@ -3,7 +3,8 @@
 use axum::http::StatusCode;
 use polyraft::{ProposeError, ReadError};
 use polyraft_api::etcd_words::{
-    LEADER_CHANGED, NO_LEADER, OUTCOME_UNKNOWN, STOPPED, TIMED_OUT, TOO_MANY_REQUESTS, UNHEALTHY,
+    LEADER_CHANGED, NO_CONNECTION, NO_LEADER, OUTCOME_UNKNOWN, STOPPED, TIMED_OUT,
+    TOO_MANY_REQUESTS, UNHEALTHY,
 };
 use tonic::{Code, Status};
 
@@ -18,6 +19,15 @@ pub(crate) fn too_large() -> Status {
 
 pub(crate) fn no_leader() -> Status {
     Status::unavailable(NO_LEADER)
+}
+
+/// Nothing was done, and another node may do better.
+pub(crate) fn no_connection() -> Status {
+    Status::unavailable(NO_CONNECTION)
+}
+
+pub(crate) fn outcome_unknown() -> Status {
+    Status::unavailable(OUTCOME_UNKNOWN)
 }
 
 pub(crate) fn stopped() -> Status {
@@ -100,7 +110,7 @@ pub(crate) fn of_propose(error: &ProposeError) -> Status {
         ProposeError::AnswerLost { .. } => Status::unknown(
             "polyraft: the request was applied, but its large answer was lost with the leader; do not repeat it",
         ),
-        _ if error.may_have_committed() => Status::unavailable(OUTCOME_UNKNOWN),
+        _ if error.may_have_committed() => outcome_unknown(),
         ProposeError::NotLeader { leader: None, .. } => no_leader(),
         ProposeError::NotLeader { .. } | ProposeError::Superseded { .. } => {
             Status::unavailable(LEADER_CHANGED)

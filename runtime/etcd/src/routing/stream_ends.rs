@@ -4,7 +4,8 @@
 //! one task for each keyspace with streams ─polls→ removed? faulted? without a leader? ─→ its streams end, and say why
 //! ```
 //!
-//! A lost leader ends only the streams of clients that require one, as in etcd.
+//! A lost leader ends only the streams of clients that require one, as in etcd. A node that is cut off ends all of them: the
+//! keyspace may go on without it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -56,15 +57,18 @@ impl StreamEnds {
         let mut of_all = causes.of_all.subscribe();
         let leaderless =
             keyspace.requires_leader.then(|| causes.leaderless.clone().notified_owned());
+        let leaderless = async {
+            match leaderless {
+                Some(notified) => notified.await,
+                None => std::future::pending().await,
+            }
+        };
         async move {
             tokio::select! {
-                            biased;
-                            _ = of_all.changed() => {}
-                            Some(()) = async {
-            leaderless?.await;
-            Some(())
-            } => return statuses::no_leader(),
-                        }
+                biased;
+                () = leaderless => return statuses::no_leader(),
+                _ = of_all.changed() => {}
+            }
             of_all.borrow().clone()
         }
     }
@@ -72,8 +76,18 @@ impl StreamEnds {
     async fn follow(self: Arc<Self>, node: Node, group: GroupHandle, causes: Arc<Causes>) {
         let election_timeout = node.config().cluster().effective_timing().election_timeout;
         let (timeout, mut led) = (LEADERLESS_ELECTIONS * election_timeout, Instant::now());
+        let mut reached = Instant::now();
         while self.is_needed(group.id(), &causes) {
             sleep(POLL_INTERVAL).await;
+            if !node.fitness().is_cut_off_from(group.id()) {
+                reached = Instant::now();
+            } else if reached.elapsed() > election_timeout
+                && !Mutation::StreamsOutliveLeader.is_on()
+            {
+                causes.leaderless.notify_waiters();
+                causes.of_all.send_replace(statuses::no_connection());
+                continue;
+            }
             if let Some(cause) = cause_for_all(&node, &group).await {
                 causes.of_all.send_replace(cause);
             } else if Arc::strong_count(&causes.leaderless) == 1 || is_led(&group, timeout).await {

@@ -49,6 +49,14 @@ pub async fn describe_cluster(
         };
     }
     learn_addresses(cluster).await;
+    // Metadata still names the brokers, since clients need them to find a better one.
+    if !cluster.has_recent_registry() && cluster.confirmed_registry().await.is_none() {
+        return DescribeClusterResponse {
+            error_code: ErrorCode::REQUEST_TIMED_OUT,
+            error_message: Some("the registry does not answer".into()),
+            ..Default::default()
+        };
+    }
     let brokers = cluster.brokers();
     let describe =
         |Broker { id, host, port, rack }| DescribeClusterBroker { broker_id: id, host, port, rack };

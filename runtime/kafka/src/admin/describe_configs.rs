@@ -1,10 +1,8 @@
 //! DescribeConfigs: the settings of topics, and the facts about a broker that tools ask for.
 //!
 //! Promise: the answer shows every change that was acknowledged before, if the registry has a quorum. Otherwise a topic's
-//! settings are [`SETTINGS_AGE_MAX`] old at most.
+//! settings are [recent](Cluster::has_recent_registry).
 //! Not here: the table of settings (`topic_settings`).
-
-use std::time::Duration;
 
 use polyraft::{Registry, Spread, TopicConfig};
 use tokio::task::coop::consume_budget;
@@ -25,9 +23,6 @@ use crate::topic_settings::{Rule, SETTINGS, Setting, quoted};
 pub const TOPIC: i8 = 2;
 /// That for brokers. The empty name stands for the defaults of all.
 pub const BROKER: i8 = 4;
-
-/// Without a quorum, this node answers from its own copy for this long.
-const SETTINGS_AGE_MAX: Duration = Duration::from_secs(10);
 
 // Where a value comes from.
 const FROM_TOPIC: i8 = 1;
@@ -76,7 +71,7 @@ pub async fn describe_configs(
 ) -> DescribeConfigsResponse {
     let confirmed = cluster.confirmed_registry().await;
     let is_confirmed = confirmed.is_some();
-    let is_recent = cluster.node.fitness().metadata_age().is_some_and(|age| age < SETTINGS_AGE_MAX);
+    let is_recent = cluster.has_recent_registry();
     let (registry, mut results) =
         (confirmed.unwrap_or_else(|| cluster.node.metadata()), Vec::new());
     let key = |it: &DescribeConfigsResource| (it.resource_type, it.resource_name.clone());

@@ -43,6 +43,8 @@ pub const CLUSTER_KIND: &str = "kafka-cluster";
 pub const CLUSTER_VERSION: u32 = 10;
 /// How long a request waits for a quorum before it uses this node's copy of the registry.
 const CONFIRM_MAX: Duration = Duration::from_millis(500);
+/// For how long settings and members are described from that copy.
+const REGISTRY_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A node that listens for Kafka's clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -143,6 +145,11 @@ impl Cluster {
     /// The registry as a quorum confirms it, if that takes only a moment.
     pub async fn confirmed_registry(&self) -> Option<Arc<Registry>> {
         tokio::time::timeout(CONFIRM_MAX, self.node.read_metadata()).await.ok()?.ok()
+    }
+
+    /// Whether a quorum has confirmed this node's copy of the registry within the last 10 s.
+    pub fn has_recent_registry(&self) -> bool {
+        self.node.fitness().metadata_age().is_some_and(|age| age < REGISTRY_AGE_MAX)
     }
 
     /// Whether another node may know of leaders that this one does not.

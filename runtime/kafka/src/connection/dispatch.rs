@@ -307,6 +307,7 @@ fn handle(
     handlers! {
         lookups {
             Metadata => admin::metadata, logs.cluster;
+            DescribeCluster => admin::describe_cluster, logs.cluster;
             FindCoordinator => Groups::find_coordinator, coordinators;
             InitProducerId => Logs::init_producer_id, logs;
         }
@@ -324,7 +325,6 @@ fn handle(
         DescribeGroups => Groups::describe_groups, coordinators;
         DeleteGroups => Groups::delete_groups, coordinators;
         OffsetDelete => Groups::offset_delete, coordinators;
-        DescribeCluster => admin::describe_cluster, logs.cluster;
         CreateTopics => admin::create_topics, logs.cluster;
         DeleteTopics => admin::delete_topics, logs.cluster;
         CreatePartitions => admin::create_partitions, logs.cluster;

@@ -12,6 +12,7 @@ use super::End;
 use crate::cluster::Cluster;
 use crate::metrics::CloseReason;
 use crate::protocol::ErrorCode;
+use crate::protocol::describe_cluster::DescribeClusterResponse;
 use crate::protocol::find_coordinator::FindCoordinatorResponse;
 use crate::protocol::init_producer_id::InitProducerIdResponse;
 use crate::protocol::metadata::MetadataResponse;
@@ -40,6 +41,12 @@ impl Lookup for MetadataResponse {
 
     fn leads_to(&self, broker: i32) -> bool {
         self.topics.iter().flat_map(|topic| &topic.partitions).any(|it| it.leader_id == broker)
+    }
+}
+
+impl Lookup for DescribeClusterResponse {
+    fn is_incomplete(&self) -> bool {
+        self.error_code == ErrorCode::REQUEST_TIMED_OUT
     }
 }
 

@@ -40,6 +40,14 @@ impl Fitness<'_> {
         self.parts.directory.fitness.impairments()
     }
 
+    /// Whether this node has reached neither the group's leader nor a majority of its voters for 1.5 election timeouts. Calls
+    /// would wait here in vain, and the group may go on elsewhere, so a service should send its clients to another node.
+    ///
+    /// False for an unknown group, and for one that has no quorum without the nodes in reach. It is cheap enough for each request.
+    pub fn is_cut_off_from(self, group: GroupId) -> bool {
+        self.parts.is_cut_off_from(group)
+    }
+
     /// False while `node`, which may be this one, has replicas that apply nothing or fall behind although others go on. They may
     /// still count as in sync. A service that lets followers answer clients should not send them there.
     pub fn keeps_up(self, node: NodeId) -> bool {

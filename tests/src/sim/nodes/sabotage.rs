@@ -136,6 +136,7 @@ impl Sabotage {
         Self::Service(ServiceMutation::LeaseTermIgnored),
         Self::Service(ServiceMutation::WatchSkipsRevision),
         Self::Service(ServiceMutation::StreamsOutliveLeader),
+        Self::Service(ServiceMutation::NoRedirect),
         Self::Service(ServiceMutation::ReadsAreLocal),
         Self::Code(Mutation::StuckReplicaKept),
         Self::Code(Mutation::BrokenLinksIgnored),

@@ -103,6 +103,23 @@ fn nobody_yields_for_a_node_that_is_dead_or_reaches_few() {
 }
 
 #[test]
+fn a_node_is_cut_off_from_a_group_that_could_go_on_without_it() {
+    let mut nodes = Nodes::new(5);
+    nodes.lost = vec![(1, 3), (1, 4), (5, 1)];
+    nodes.pass(2_000);
+    for (leader, voters, is_cut_off) in [
+        (None, &[1, 3, 5][..], true),
+        (Some(3), &[1, 3, 4], true),
+        (Some(2), &[2, 3, 4], false),
+        (None, &[1, 2, 3], false),
+        (None, &[1, 3], false),
+    ] {
+        let voters = Vec::from_iter(voters.iter().copied().map(id));
+        assert_eq!(nodes.at(1).is_cut_off_from(leader.map(id), &voters), is_cut_off, "{voters:?}");
+    }
+}
+
+#[test]
 fn a_stalled_disk_yields_only_to_a_sound_one() {
     use DiskCondition::*;
     let mut nodes = Nodes::new(3);

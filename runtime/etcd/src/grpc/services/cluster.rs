@@ -1,9 +1,13 @@
 //! `etcdserverpb.Cluster`: who serves a keyspace.
 
-use polyraft::LogIndex;
+use std::time::Duration;
+
+use polyraft::{Configuration, LogIndex};
 use tonic::{Request, Response, Status};
 
 use super::members::{self as changes, client_of, members, noted};
+use crate::keyspace::handle::KeyspaceHandle;
+use crate::limits::statuses;
 use crate::messages::etcdserverpb::cluster_server::Cluster;
 use crate::messages::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -11,6 +15,9 @@ use crate::messages::etcdserverpb::{
     MemberUpdateRequest, MemberUpdateResponse,
 };
 use crate::routing::keyspaces::Keyspaces;
+
+/// A node that is cut off lists the members that it knows for this long.
+const MEMBERS_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The Cluster service: a member is a node with a replica of the keyspace.
 pub(crate) struct ClusterService(pub Keyspaces);
@@ -30,7 +37,11 @@ impl Cluster for ClusterService {
             true => 0,
             false => keyspace.require_identity(!is_linearizable).await?.revision,
         };
-        let members = members(&self.0, &keyspace.group().status().configuration);
+        let configuration = keyspace.group().status().configuration;
+        if may_be_outdated(&keyspace, &configuration) {
+            return Err(statuses::no_connection());
+        }
+        let members = members(&self.0, &configuration);
         Ok(Response::new(MemberListResponse { header: keyspace.header_at(revision), members }))
     }
 
@@ -65,4 +76,16 @@ impl Cluster for ClusterService {
         let client = client_of(&self.0, &request);
         noted(&self.0, "MemberPromote", client, changes::promote(&self.0, request).await).await
     }
+}
+
+/// Whether this node may have missed a change of members. Clients would take its list for their endpoints.
+fn may_be_outdated(keyspace: &KeyspaceHandle, known: &Configuration) -> bool {
+    let node = &keyspace.commons.node;
+    if keyspace.is_cut_off() {
+        return node.fitness().metadata_age().is_none_or(|age| age >= MEMBERS_AGE_MAX);
+    }
+    // A replica that is stuck applies no change, but its node still follows the registry.
+    let known = known.members.iter().map(|member| member.node).collect();
+    !node.fitness().keeps_up(node.id())
+        && node.metadata().assignment(keyspace.group.id()).is_some_and(|it| it.nodes() != known)
 }

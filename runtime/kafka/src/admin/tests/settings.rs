@@ -186,7 +186,7 @@ async fn descriptions_have_sources_and_brokers_are_read_only() {
 }
 
 #[tokio::test]
-async fn settings_that_no_quorum_has_confirmed_for_long_are_refused() {
+async fn settings_and_members_that_no_quorum_has_confirmed_for_long_are_refused() {
     let cluster = start(3).await;
     let broker = &cluster.brokers[0];
     create(broker, topic("t", 1, 3)).await;
@@ -203,4 +203,6 @@ async fn settings_that_no_quorum_has_confirmed_for_long_are_refused() {
     cluster.lose_quorum().await;
     until(async || (code().await == ErrorCode::REQUEST_TIMED_OUT).then_some(())).await;
     assert!(broker.node.fitness().metadata_age().is_some_and(|age| age.as_secs() >= 10));
+    let members = describe_cluster(broker, &caller(), 0, Default::default()).await;
+    assert_eq!(members.error_code, ErrorCode::REQUEST_TIMED_OUT);
 }

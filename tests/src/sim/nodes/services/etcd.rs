@@ -4,6 +4,7 @@
 
 mod counter;
 mod lock;
+mod rotator;
 mod watcher;
 
 use std::cell::{Cell, RefCell};
@@ -161,6 +162,8 @@ impl Simulated for Etcd {
             let locker = client("locker", Some(node), false);
             clients.spawn(locker, lock::run(shared.clone(), locker, node));
         }
+        let rotator = Client { role: "rotator", number: 1, home: None, writes: true };
+        clients.spawn(rotator, rotator::run(shared.clone(), rotator));
         vec![FIRST]
     }
 

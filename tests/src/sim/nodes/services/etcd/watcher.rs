@@ -1,4 +1,4 @@
-//! A client that watches all keys, requires a leader, and goes on at the next node when its stream ends.
+//! A client that watches all keys, and goes on at the next node when its stream ends. Every other one requires a leader.
 //!
 //! Checked: it gets every revision once and in order, but for those that were compacted, and the counter's values are those
 //! that were acknowledged.
@@ -43,7 +43,9 @@ async fn watch(
         WatchCreateRequest { range_end: key.clone(), key, start_revision, ..Default::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut request = tonic::Request::new(tokio_stream::once(create));
-    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    if client.number % 2 == 1 {
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    }
     let port = shared.port(node)?;
     let opened = shared.call(node, async |port| WatchClient::new(port).watch(request).await);
     let mut stream = opened.await?;

@@ -1,0 +1,52 @@
+//! Redirect: a node that is cut off from a keyspace sends its clients to other nodes.
+//!
+//! etcd's clients take their endpoints in turn, and would spend a call's whole timeout at this one.
+//!
+//! Promise: only a call that has done nothing gets the refusal that clients repeat.
+//! Not here: streams (`routing::stream_ends`).
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use polyraft_service::mutation::Mutation;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::handle::KeyspaceHandle;
+use crate::limits::statuses;
+
+/// Before a refusal. A client without another endpoint then takes longer than its timeout to use up its retries.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
+/// Between two checks while a call waits. It ends once two in a row find the node cut off.
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+
+impl KeyspaceHandle {
+    pub fn is_cut_off(&self) -> bool {
+        self.commons.node.fitness().is_cut_off_from(self.group.id())
+            && !Mutation::NoRedirect.is_on()
+    }
+
+    /// Runs a `call` that needs the leader, and that has not begun. If the node is cut off meanwhile, the error is `abandoned`.
+    pub(super) async fn unless_cut_off<T>(
+        &self,
+        mut call: Pin<&mut impl Future<Output = T>>,
+        abandoned: fn() -> Status,
+    ) -> Result<T, Status> {
+        if self.is_cut_off() {
+            sleep(REFUSAL_PAUSE).await;
+            if self.is_cut_off() {
+                return Err(statuses::no_connection());
+            }
+        }
+        let mut was_cut_off = false;
+        loop {
+            if let Ok(answer) = timeout(POLL_INTERVAL, &mut call).await {
+                return Ok(answer);
+            }
+            let is_cut_off = self.is_cut_off();
+            if std::mem::replace(&mut was_cut_off, is_cut_off) && is_cut_off {
+                return Err(abandoned());
+            }
+        }
+    }
+}
