@@ -28,7 +28,7 @@ const GIVEN_UP_AFTER: Duration = Duration::from_secs(120);
 const CLOSED_MAX: Duration = Duration::from_secs(1);
 /// Partitions that are kept before the idle ones are forgotten.
 const KEPT_MIN: usize = 1_024;
-/// A connection with more closed partitions ends. Without a registry any name may be refused, so nothing else bounds them.
+/// A connection with more closed partitions ends. Any name may be refused as unknown, so nothing else bounds them.
 const CLOSED_PARTITIONS_MAX: usize = 4_000;
 
 /// The partitions that one connection writes to.
@@ -150,9 +150,7 @@ impl OpenBatch {
         ];
         if retried.contains(&code) {
             let (mut partition, now) = (lock(&self.partition), Instant::now());
-            // A quorum has confirmed that the partition does not exist. If one of that name comes, it is another log.
-            let is_kept = code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-            let own = (self.number, self.fingerprint.filter(|_| is_kept));
+            let own = (self.number, self.fingerprint);
             let closed = Closed { since: now, answered: now, is_final: false, oldest: own };
             let closed = partition.closed.get_or_insert(closed);
             closed.is_final |= code == ErrorCode::REQUEST_TIMED_OUT;
@@ -230,8 +228,12 @@ mod tests {
 
     #[test]
     fn a_topic_that_has_become_known_takes_nothing_behind_its_refused_batch() {
-        let (mut order, before) = after_refusal(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        assert!(!is_appended(&mut order, before) && is_appended(&mut order, paused()));
+        let mut order = ProduceOrder::default();
+        order.begin((TOPIC, 0), Some(1), paused()).refuse(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        for (fingerprint, is_admitted) in [(2, false), (1, true)] {
+            let batch = order.begin((TOPIC, 0), Some(fingerprint), paused());
+            assert_eq!(order.admits(&batch), is_admitted);
+        }
     }
 
     #[test]

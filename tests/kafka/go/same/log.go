@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -57,6 +58,9 @@ func (e *episode) sendBatches(places []place, batches []*batch) bool {
 			count := int64(batches[result.Partition-places[0].partition].NumRecords)
 			t.ends[result.Partition] = max(t.ends[result.Partition], result.BaseOffset+count)
 			t.hasClockTimes = t.hasClockTimes || result.LogAppendTime >= 0
+		} else if result.ErrorCode == kerr.UnknownTopicOrPartition.Code {
+			// This client gives the batch up. Unlike Kafka, polyraft would await its retry on this connection.
+			e.sides[1].close()
 		}
 	}
 	return e.end(places[0]) > before
