@@ -3,42 +3,116 @@
 
 Java's producer and consumer, librdkafka and etcd's Go client work with their default timeouts. Each fault hits a node that
 leads all of their groups, and then one that leads none. Leadership must move within 5 s, and no client may pause for longer
-than Kafka's request timeout of 30 s. In the end nothing is lost, doubled or reordered.
+than its request timeout: 30 s for Kafka's, and 5 s for etcd's. In the end nothing is lost, doubled or reordered. Needs root.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from checks.rig import use_python_clients
 from cluster import Cluster, Node, require, wait_for
+from disk import Disk, enter_own_mounts, on_disks
 from faults import conclude
 from raw_client import Client
-from script import flags, run, say
+from script import MIB, flags, run, say
 from tools import need
 from verifiable import Workload
 from writers import Etcdctl, Librdkafka, Writer, member_and_leader
 
 JAVA, LIBRDKAFKA = "verified", "numbered"
 PARTITIONS = 6
-MOVE_S, PAUSE_S = 5, 30
+MOVE_S = 5
+PAUSE_S = {"Java": 30, "librdkafka": 30, "etcd": 5}
 # Every fault has counted by then.
 LASTS_S = 12
 VICTIM, BEHIND_LINK, THIRD = 1, 2, 3
-FAULTS: dict[str, list[dict[str, object]]] = {
-    "state-hangs": [{"kind": "disk", "store": "state", "stall": True}],
-    "log-hangs": [{"kind": "disk", "store": "log", "stall": True}],
-    "disk-full": [{"kind": "disk", "store": "both", "full": True}],
-    "cut-off": [{"kind": "link", "peer": peer, "direction": "both", "cut": True} for peer in (BEHIND_LINK, THIRD)],
-    "link-broken": [{"kind": "link", "peer": BEHIND_LINK, "direction": "both", "cut": True}],
-    "clock-ahead": [{"kind": "clock", "step": "+720h"}],
+DISK_BYTES = 1024 * MIB
+# Too little for records and for puts.
+LEFT_BYTES = 32 * MIB
+# Lasts for as long as its `with` block, and then proves that it had an effect.
+Fault = Callable[[Node, Disk], AbstractContextManager[None]]
+
+
+def injected(*parts: Mapping[str, object]) -> Fault:
+    @contextmanager
+    def fault(node: Node, _: Disk) -> Iterator[None]:
+        for part in parts:
+            node.inject(**part)
+        yield
+        require(node.heal() > 0, f"{parts[0]} had no effect")
+
+    return fault
+
+
+def cut(*peers: int, direction: str = "both") -> Fault:
+    return injected(*({"kind": "link", "peer": peer, "direction": direction, "cut": True} for peer in peers))
+
+
+def require_impaired(node: Node, reason: str) -> None:
+    require(node.metrics().total("polyraft_node_impaired", reason=reason), f"node {node.id} does not report {reason}")
+
+
+@contextmanager
+def apply_hangs(node: Node, _: Disk) -> Iterator[None]:
+    for group in json.loads(node.http("GET", "/status"))["groups"]:
+        node.inject(kind="stall_actor", actor="applier", group=group["group"], **{"for": "10m"})
+    yield
+    require_impaired(node, "stuck_replicas")
+    node.heal()
+
+
+@contextmanager
+def frozen(node: Node, disk: Disk) -> Iterator[None]:
+    with disk.frozen():
+        yield
+        require_impaired(node, "disk_stalled")
+
+
+@contextmanager
+def short_of_space(node: Node, disk: Disk) -> Iterator[None]:
+    disk.leave(LEFT_BYTES)
+    yield
+    require_impaired(node, "low_space")
+    (disk.mount / "foreign").unlink()
+
+
+@contextmanager
+def without_listener(node: Node, _: Disk) -> Iterator[None]:
+    """A crash leaves its leaderships with it, if it is back soon enough."""
+    whole = node.config_file.read_text()
+    node.config_file.write_text(whole.replace(f'[server.kafka]\nlisten = "{node.kafka}"\n', ""))
+    node.kill()
+    node.start()
+    yield
+    require_impaired(node, "no_listener")
+    node.config_file.write_text(whole)
+    node.restart()
+
+
+FAULTS: dict[str, Fault] = {
+    "apply-hangs": apply_hangs,
+    "state-hangs": injected({"kind": "disk", "store": "state", "stall": True}),
+    "log-hangs": injected({"kind": "disk", "store": "log", "stall": True}),
+    "disk-frozen": frozen,
+    "disk-full": injected({"kind": "disk", "store": "both", "full": True}),
+    "disk-short": short_of_space,
+    "cut-off": cut(BEHIND_LINK, THIRD),
+    "sends-nothing": cut(BEHIND_LINK, THIRD, direction="out"),
+    "link-broken": cut(BEHIND_LINK),
+    "no-listener": without_listener,
+    "clock-ahead": injected({"kind": "clock", "step": "+720h"}),
 }
 # Such a node stamps the time of the others.
 KEEPS_LEADING = {"clock-ahead"}
+# The port of etcd stays open.
+KEEPS_KEYSPACE = {"no-listener"}
 
 
 def lead(cluster: Cluster, node: int) -> None:
@@ -59,16 +133,14 @@ def wait_moved(victim: Node, member: int, observer: Node) -> float:
     return wait_for("other leaders", has_moved)
 
 
-def trial(cluster: Cluster, java: Workload, writers: Mapping[str, Writer], fault: str, role: str) -> list[str]:
+def trial(cluster: Cluster, disk: Disk, java: Workload, writers: Mapping[str, Writer], fault: str, role: str) -> list[str]:
     """Prints one row, and returns the limits that it has passed."""
     victim = cluster.node(VICTIM)
     lead(cluster, VICTIM if role == "leader" else BEHIND_LINK)
     java.wait_progress()
-    member, _ = member_and_leader(victim)
+    member = 0 if fault in KEEPS_KEYSPACE else member_and_leader(victim)[0]
     began = time.monotonic()
-    for part in FAULTS[fault]:
-        victim.inject(**part)
-    with ThreadPoolExecutor(1) as pool:
+    with FAULTS[fault](victim, disk), ThreadPoolExecutor(1) as pool:
         must_move = role == "leader" and fault not in KEEPS_LEADING
         moving = pool.submit(wait_moved, victim, member, cluster.node(THIRD)) if must_move else None
         pauses = {"Java": 0.0}
@@ -78,10 +150,9 @@ def trial(cluster: Cluster, java: Workload, writers: Mapping[str, Writer], fault
             writer.wait_progress()
             pauses[name] = writer.longest_pause(began)
         moved = moving.result() if moving else 0.0
-    require(victim.heal() > 0, f"{fault} had no effect")
     cells = [fault, role, f"{moved:.1f}" if moving else "", *(f"{pause:.1f}" for pause in pauses.values())]
     say(f"| {' | '.join(cells)} |")
-    late = [f"{name} paused for {pause:.1f} s" for name, pause in pauses.items() if pause > PAUSE_S]
+    late = [f"{name} paused for {pause:.1f} s" for name, pause in pauses.items() if pause > PAUSE_S[name]]
     late += [f"leadership moved after {moved:.1f} s"] if moved > MOVE_S else []
     return [f"{fault} on a {role}: {what}" for what in late]
 
@@ -90,7 +161,8 @@ def check(options: argparse.Namespace, folder: Path) -> None:
     need("etcdctl")
     use_python_clients()
     tables = {"balance": {"leader_delay": "1h"}}
-    with Cluster(options.binary, folder, base_port=options.base_port, chaos=True, tables=tables) as cluster:
+    cluster = Cluster(options.binary, folder, base_port=options.base_port, chaos=True, tables=tables)
+    with on_disks(cluster, DISK_BYTES) as disks:
         for topic in (JAVA, LIBRDKAFKA):
             Client(cluster.bootstrap).create_topic(topic, PARTITIONS)
         with (
@@ -104,7 +176,7 @@ def check(options: argparse.Namespace, folder: Path) -> None:
             writers = {"librdkafka": librdkafka, "etcd": etcdctl}
             say(f"| fault | on a | leaders moved, s | longest pause of Java, s | {' | '.join(writers)} |")
             plan = [(fault, role) for fault in options.only or FAULTS for role in ("leader", "follower")]
-            late = [what for fault, role in plan for what in trial(cluster, java, writers, fault, role)]
+            late = [what for fault, role in plan for what in trial(cluster, disks[VICTIM], java, writers, fault, role)]
             conclude(cluster, java)
             say(f"librdkafka's {librdkafka.finish()} records and {etcdctl.finish()} puts are stored once, in order")
             require(not late, "\n".join(late))
@@ -113,4 +185,6 @@ def check(options: argparse.Namespace, folder: Path) -> None:
 if __name__ == "__main__":
     parser = flags(__doc__)
     parser.add_argument("--only", action="append", choices=FAULTS, help="only this fault; may be repeated")
-    run(parser.parse_args(), check)
+    arguments = parser.parse_args()
+    enter_own_mounts()
+    run(arguments, check)

@@ -170,7 +170,7 @@ def fill_one(cluster: Cluster, disks: dict[int, Disk], case: str) -> None:
     say(f"  node {full.id} has fallen behind at {mebibytes([behind])} of {mebibytes([writer.written_bytes])}")
     began = time.monotonic()
     if case == "one-move":
-        cluster.cli("balance", "--resume")
+        cluster.cli("balance", "--apply")
     else:
         error = writer.client.delete_records(TOPIC, 0, writer.acknowledged[-1])
         require(error == NONE, f"DeleteRecords gives error {error}")
