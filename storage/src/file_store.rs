@@ -90,8 +90,12 @@ pub trait FileStore: fmt::Debug + Send + Sync {
     ) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
     }
-    /// Durably sets that file aside again, so that it counts once. Returns where.
-    fn end_acceptance(&self, _group: GroupId, _file: u64) -> io::Result<String> {
+    /// Whether a file of this group and id is still [set aside](Self::set_aside).
+    fn has_aside(&self, _group: GroupId, _file: u64) -> io::Result<bool> {
+        Ok(false)
+    }
+    /// Durably gives the accepted file a name that tells its outcome, so that it counts once. Returns that.
+    fn end_acceptance(&self, _group: GroupId, _file: u64, _is_taken: bool) -> io::Result<String> {
         Err(io::ErrorKind::Unsupported.into())
     }
     /// Shortens a file. A crash may undo it.

@@ -69,8 +69,8 @@ impl DiskFiles {
         self.root.join(format!("accept-{group}-{file}"))
     }
 
-    fn free_path_aside(&self, group: GroupId, file: u64) -> PathBuf {
-        let name = |number| self.root.join(format!("unknown-{group}-{file}-{number}"));
+    fn free_path_aside(&self, prefix: &str, group: GroupId, file: u64) -> PathBuf {
+        let name = |number| self.root.join(format!("{prefix}-{group}-{file}-{number}"));
         (1..).map(name).find(|name| !name.exists()).expect("numbers do not end")
     }
 
@@ -259,7 +259,7 @@ impl FileStore for DiskFiles {
     }
 
     fn set_aside(&self, folder: Folder, file: u64) -> io::Result<String> {
-        let target = self.free_path_aside(folder.group, file);
+        let target = self.free_path_aside("unknown", folder.group, file);
         let path = self.path(folder, file);
         if let Some(found) = unless_absent(path.symlink_metadata())? {
             fs::rename(path, &target)?;
@@ -283,8 +283,16 @@ impl FileStore for DiskFiles {
         Ok(Some(bytes))
     }
 
-    fn end_acceptance(&self, group: GroupId, file: u64) -> io::Result<String> {
-        let target = self.free_path_aside(group, file);
+    fn has_aside(&self, group: GroupId, file: u64) -> io::Result<bool> {
+        let prefix = format!("unknown-{group}-{file}-");
+        Ok(entries(&self.root)?
+            .iter()
+            .any(|it| it.file_name().to_string_lossy().starts_with(&prefix)))
+    }
+
+    fn end_acceptance(&self, group: GroupId, file: u64, is_taken: bool) -> io::Result<String> {
+        let target =
+            self.free_path_aside(if is_taken { "accepted" } else { "refused" }, group, file);
         fs::rename(self.accepted_path(group, file), &target)?;
         sync_all([self.root.clone()].into())?;
         Ok(target.display().to_string())
@@ -339,7 +347,12 @@ mod tests {
         let read = |range| files.read_accepted(GroupId::new(1), 7, range).unwrap();
         fs::write(dir.path().join("accept-1-7"), "abc").unwrap();
         assert_eq!([read(1..4).unwrap(), read(5..8).unwrap()], [b"bc\0", b"\0\0\0"]);
-        let kept = files.end_acceptance(GroupId::new(1), 7).unwrap();
+        let kept = files.end_acceptance(GroupId::new(1), 7, false).unwrap();
+        fs::write(dir.path().join("unknown-1-70-1"), "").unwrap();
+        assert_eq!(
+            [7, 70].map(|file| files.has_aside(GroupId::new(1), file).unwrap()),
+            [false, true]
+        );
         assert_eq!((read(0..1), fs::read(kept).unwrap()), (None, b"abc".to_vec()));
     }
 

@@ -161,7 +161,7 @@ impl FileStore for MemoryFiles {
         Ok(self.lock().accepted.get(&(group, file)).map(read))
     }
 
-    fn end_acceptance(&self, group: GroupId, file: u64) -> io::Result<String> {
+    fn end_acceptance(&self, group: GroupId, file: u64, _: bool) -> io::Result<String> {
         self.lock().accepted.remove(&(group, file));
         Ok(ASIDE.into())
     }

@@ -61,7 +61,7 @@ impl<T: TableStore> TableStateStore<T> {
             }
             self.groups.unmasked.remove(group, |unmasked| unmasked == file);
         }
-        let kept = self.files.end_acceptance(group, file);
+        let kept = self.files.end_acceptance(group, file, refusal.is_none());
         let kept = kept.map_err(|error| failed("renaming an accepted state file", error))?;
         match &refusal {
             Some(why) => tracing::error!(%group, file, kept, why, "a state file is not accepted"),
@@ -78,6 +78,14 @@ impl<T: TableStore> TableStateStore<T> {
         file: u64,
         end: FileEnd,
     ) -> Result<Option<String>, StorageError> {
+        // The group's file has no sound block then, and would contradict no wrong choice.
+        let has_aside = self.files.has_aside(own.group, file);
+        if has_aside.map_err(|error| failed("listing state files", error))? {
+            let name = format!("unknown-{}-{file}-*", own.group);
+            return Ok(Some(format!(
+                "the group had {name}: rename that one, or move it away first"
+            )));
+        }
         let mut before = Spans::default();
         let mut has_sound_block = false;
         for block in blocks(file, end) {

@@ -49,9 +49,9 @@ pub(super) fn writes_of<'p>(
     writes
 }
 
-/// The same write with its group's [mask](files::mask) on each checksum. The data is not copied.
+/// The same write with its file's [mask](files::mask) on each checksum. The data is not copied.
 fn masked(write: FileWrite) -> FileWrite {
-    let mask = files::mask(write.folder.group).to_le_bytes();
+    let mask = files::mask(write.folder.group, write.file).to_le_bytes();
     let mut offset = write.offset;
     let mut pieces = Vec::with_capacity(write.pieces.len());
     for mut rest in write.pieces {

@@ -18,6 +18,8 @@ use crate::state::files::{failed, folder, read};
 use crate::state::state_store::TableStateStore;
 use crate::table::TableStore;
 
+/// Blocks at the start of a file among which a sound one is looked for.
+const START_BLOCKS: u64 = 16;
 const WAY_OUT: &str =
     "it is not served until a peer repairs it or an operator accepts it (deploy/INCIDENTS.md)";
 
@@ -60,7 +62,7 @@ impl<T: TableStore> TableStateStore<T> {
             if bytes < end.stored {
                 tracing::error!(%group, file, bytes, "a state file is short or missing");
             }
-            let is_plain = self.note_if_unmasked(folder, file, end);
+            self.note_if_unmasked(folder, file, end);
             let (last, is_longer) = (end.length().saturating_sub(1), bytes > end.stored);
             // A repair works back from the end. An interrupted one leaves a bad first block, or a hole.
             if self.check_block(folder, file, end, last) {
@@ -75,7 +77,9 @@ impl<T: TableStore> TableStateStore<T> {
                     // If this fails, the bytes behind the end stay, and are never read.
                     drop(self.files.truncate(folder, file, end.stored));
                 }
-            } else if is_plain || is_longer && self.read_block(folder, file, end, 0).is_err() {
+            } else if self.has_plain_start(folder, file, end)
+                || is_longer && self.read_block(folder, file, end, 0).is_err()
+            {
                 tracing::error!(%group, file, "a state file may be another group's: {WAY_OUT}");
                 self.groups.note_unknown(group, file, true);
             }
@@ -92,10 +96,21 @@ impl<T: TableStore> TableStateStore<T> {
         let is_cut_off = |end: FileEnd| {
             end.stored > BLOCK_BYTES
                 && !self.check_block(folder, file, end, end.length() - 1)
-                && self.is_plain(folder, file) == Some(true)
+                && self.has_plain_start(folder, file, end)
         };
         self.groups.is_unknown(folder.group, file)
             || self.end(folder.group, file).is_ok_and(|end| end.is_some_and(is_cut_off))
+    }
+
+    /// Whether the first sound block has no mask. The very first one is bad in a file of another id, and the others are not.
+    fn has_plain_start(&self, folder: Folder, file: u64, end: FileEnd) -> bool {
+        let is_plain = |number| {
+            let block = Block::new(file, number);
+            let stored = read(&*self.files, folder, file, block.span(end)?).ok()?;
+            let plain = block.checked(folder.group, end, stored.clone())?;
+            Some(plain.last_chunk::<4>() == stored.last_chunk())
+        };
+        (0..START_BLOCKS.min(end.stored / BLOCK_BYTES)).find_map(is_plain) == Some(true)
     }
 
     /// Reports the block at `position` if it is bad. Returns false only then.

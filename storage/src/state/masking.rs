@@ -122,22 +122,15 @@ impl UnmaskedFiles {
 }
 
 impl<T: TableStore> TableStateStore<T> {
-    /// Notes a file of a state that is opened, unless its first checksum is known to be masked. Returns whether that is plain.
-    pub(super) fn note_if_unmasked(&self, folder: Folder, file: u64, end: FileEnd) -> bool {
+    /// Notes a file of a state that is opened, unless its first checksum is known to be masked.
+    pub(super) fn note_if_unmasked(&self, folder: Folder, file: u64, end: FileEnd) {
         if end.stored < BLOCK_BYTES {
-            return false;
+            return;
         }
-        let is_plain = self.is_plain(folder, file);
-        if is_plain != Some(false) {
+        let first = read(&*self.files, folder, file, 0..BLOCK_BYTES).ok();
+        if first.is_none_or(|first| FileEnd::empty(file).after(&first).is_some()) {
             self.groups.unmasked.add(folder.group, file);
         }
-        is_plain == Some(true)
-    }
-
-    /// Whether a file's first block is sound without a mask; `None` if it cannot be read.
-    pub(super) fn is_plain(&self, folder: Folder, file: u64) -> Option<bool> {
-        let first = read(&*self.files, folder, file, 0..BLOCK_BYTES).ok()?;
-        Some(FileEnd::empty(file).after(&first).is_some())
     }
 
     /// Masks some blocks of one file. Returns false if there is nothing to do yet. Not to be called during a flush.

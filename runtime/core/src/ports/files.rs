@@ -63,10 +63,10 @@ pub fn damage(group: GroupId, file: u64, what: impl std::fmt::Display) -> Storag
     StorageError::Corrupt { group, what: format!("state file {file}: {what}") }
 }
 
-/// A store may XOR the checksums on its disk with this value, so that no other group accepts their blocks. Checks take a checksum with
+/// A store may XOR the checksums on its disk with this value, so that no other group or file accepts their blocks. Checks take a checksum with
 /// or without it. Rows and pieces never have it: a backup may be restored as another group.
-pub fn mask(group: GroupId) -> u32 {
-    crc::append(0, &group.get().to_be_bytes())
+pub fn mask(group: GroupId, file: u64) -> u32 {
+    crc::append(0, [group.get(), file].map(u64::to_be_bytes).as_flattened())
 }
 
 /// One block of a group's files.
@@ -131,15 +131,16 @@ impl Block {
 
     /// [`FileEnd::towards`], for stored bytes from the start of its span on.
     fn check(self, group: GroupId, end: FileEnd, bytes: &mut [u8]) -> Result<FileEnd, u64> {
+        let mask = mask(group, self.file);
         if self.number == 0 {
-            return FileEnd::empty(self.file).towards(group, end, bytes);
+            return FileEnd::empty(self.file).towards(mask, end, bytes);
         }
         let (before, rest) = bytes.split_first_chunk_mut::<4>().ok_or(self.number)?;
         let found = u32::from_le_bytes(*before);
         // A wrong guess costs the checksum of one block. The first is right for the write buffer, which most reads ask for.
-        for crc in [found, found ^ mask(group)] {
+        for crc in [found, found ^ mask] {
             let start = FileEnd { stored: self.number * BLOCK_BYTES, crc };
-            let reached = start.towards(group, end, rest);
+            let reached = start.towards(mask, end, rest);
             if reached != Err(self.number) {
                 *before = crc.to_le_bytes();
                 return reached;
@@ -217,19 +218,14 @@ impl FileEnd {
 
     /// As [`Self::after`], for bytes from the disk of a file that has this `end`. It takes the [`mask`] off them. The error is the
     /// number of the first bad block.
-    pub(crate) fn towards(
-        mut self,
-        group: GroupId,
-        end: Self,
-        stored: &mut [u8],
-    ) -> Result<Self, u64> {
+    pub(crate) fn towards(mut self, mask: u32, end: Self, stored: &mut [u8]) -> Result<Self, u64> {
         let mut at = 0;
         loop {
             let block = self.stored / BLOCK_BYTES;
             let (data, Some(crc)) = self.fill(&mut &stored[at..]) else { break };
             at += data.len();
             let found = stored[at..].first_chunk_mut::<4>().ok_or(block)?;
-            if *found != crc && u32::from_le_bytes(*found) != self.crc ^ mask(group) {
+            if *found != crc && u32::from_le_bytes(*found) != self.crc ^ mask {
                 return Err(block);
             }
             *found = crc;
@@ -408,6 +404,22 @@ mod tests {
             let error = read(end, &bytes, (at / BLOCK_BYTES * DATA_BYTES, 1)).expect_err("damage");
             assert_eq!(Block::of(&error), Some(Block::new(FILE.1, at / BLOCK_BYTES)), "at {at}");
         }
+    }
+
+    #[test]
+    fn a_masked_block_is_sound_only_in_its_own_file() {
+        let (end, mut bytes) = stored(&vec![1; 3 * DATA_BYTES as usize]);
+        for block in bytes.chunks_mut(BLOCK_BYTES as usize) {
+            let crc = block.last_chunk_mut::<4>().expect("it is whole");
+            *crc = (u32::from_le_bytes(*crc) ^ mask(FILE.0, FILE.1)).to_le_bytes();
+        }
+        let span = &bytes[DATA_BYTES as usize..2 * BLOCK_BYTES as usize];
+        let is_sound =
+            |(group, file)| Block::new(file, 1).checked(group, end, span.to_vec()).is_some();
+        assert_eq!(
+            [FILE, (FILE.0, 8), (GroupId::new(2), FILE.1)].map(is_sound),
+            [true, false, false]
+        );
     }
 
     /// Mends what it can, from the last block to the first.

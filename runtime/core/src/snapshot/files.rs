@@ -158,7 +158,7 @@ impl FileSender {
             from.stored..end.stored.min((from.stored + *bytes_left).next_multiple_of(BLOCK_BYTES));
         let mut piece =
             if range.is_empty() { Vec::new() } else { store.stored(group, file, range.clone())? };
-        let reached = match from.towards(group, end, &mut piece) {
+        let reached = match from.towards(files::mask(group, file), end, &mut piece) {
             Ok(reached) => reached,
             Err(_) if is_unchecked => return Ok(false),
             Err(block) => return Err(StorageError::BadBlock { group, file, block }),

@@ -68,6 +68,17 @@ fn an_append_leaves_no_block_of_another_groups_old_file_in_service() {
 }
 
 #[test]
+fn a_bad_first_block_does_not_let_another_groups_old_file_pass() {
+    let (_, store) = upgraded();
+    let mut executor = executor(&store, OWN);
+    overwrite(&store, 0, &stored(&store, GROUPS[1]));
+    overwrite(&store, 0, b"rot");
+    apply(&mut executor, OWN, 2);
+    store.flush(&[executor.freeze().unwrap()]).unwrap();
+    assert_eq!(served(&store, OWN, &stored(&store, OWN)), 0);
+}
+
+#[test]
 fn one_repaired_block_takes_another_groups_old_file_out_of_service_and_keeps_an_own_one() {
     for (is_foreign, left) in [(true, 1), (false, BLOCKS + 1)] {
         let (disk, store) = upgraded();

@@ -82,7 +82,7 @@ fn stored(node: &MemoryNode) -> Vec<u8> {
     for end in (BLOCK_BYTES..=length).step_by(BLOCK_BYTES as usize) {
         let crc = bytes[..end as usize].last_chunk_mut::<4>().expect("a block is longer");
         let found = u32::from_le_bytes(*crc);
-        *crc = found.min(found ^ mask(GROUP)).to_le_bytes();
+        *crc = found.min(found ^ mask(GROUP, 1)).to_le_bytes();
     }
     bytes
 }
