@@ -46,7 +46,7 @@ use crate::apply::progress::ApplyProgress;
 use crate::apply::scheduler::{ApplyScheduler, ApplyStatus};
 use crate::directory::bad_blocks::BadBlocks;
 use crate::directory::bad_entries::BadEntries;
-use crate::directory::bypass::BypassSlot;
+use crate::directory::bypass::{Bypass, BypassSlot};
 use crate::directory::callers::Callers;
 use crate::directory::events::Events;
 use crate::directory::fitness::FitnessTable;
@@ -307,7 +307,9 @@ impl GroupCell {
 
     /// Whether another node's replica should serve this node's callers. All calls end at the leader, so that never is.
     pub fn is_bypassed(&self) -> bool {
-        self.bypass.get().is_some() && self.with_status(|status| status.role != Role::Leader)
+        // A silent replica may not have noticed that another one leads.
+        let follows = || self.with_status(|status| status.role != Role::Leader);
+        self.bypass.get().is_some_and(|cause| cause == Bypass::Silent || follows())
     }
 
     /// The group's time, as this replica has applied it.

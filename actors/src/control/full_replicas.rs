@@ -4,7 +4,8 @@
 //! ask the leaders for their sizes ─all of it would fit→ the leader reads all of its state ─ReplaceReplica→ a new, smaller replica
 //! ```
 //!
-//! Such a replica never applies the deletions that would free its disk.
+//! Such a replica never applies the deletions that would free its disk. Those whose groups have grown beyond the disk are marked,
+//! and stay behind even if their groups need them.
 //!
 //! Promise: a replica goes only while a majority is in sync without it, and after its leader's copy is verified.
 //! Not here: moving replicas to other nodes ([`super::balancing`]).
@@ -58,12 +59,18 @@ pub(super) async fn run(parts: Arc<NodeParts>) {
 /// Replaces as few replicas as give the node space again. Returns false if one of them had to stay.
 async fn round(parts: &Arc<NodeParts>) -> bool {
     let mut behind = measure(parts).await;
-    let mut missing = i128::from(parts.directory.fitness.missing_bytes().max(FREED_BYTES_MIN));
+    behind.sort_by_key(|replica| Reverse(replica.excess));
+    let space = *parts.directory.fitness.space();
+    let mut spare = i128::from(space.spare_bytes.unwrap_or(u64::MAX));
+    for replica in &behind {
+        spare += replica.excess.min(0);
+        replica.cell.bypass.set_too_far_behind(spare < 0);
+    }
+    let mut missing = i128::from(space.missing_bytes.max(FREED_BYTES_MIN));
     // Otherwise a new replica would fall behind too, and before it has a vote.
     if behind.iter().map(|replica| replica.excess).sum::<i128>() < missing {
         return true;
     }
-    behind.sort_by_key(|replica| Reverse(replica.excess));
     let mut is_complete = true;
     for replica in behind {
         if missing <= 0 || replica.excess <= 0 {

@@ -20,7 +20,6 @@ use polyraft_core::status::{GroupStatus, Health};
 
 use crate::control::{lone_start, registry_client};
 use crate::directory::Directory;
-use crate::directory::bypass::Bypass;
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
 
@@ -50,7 +49,7 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
             (parts.directory.groups().into_iter(), parts.registry_view().newest());
         for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
             let is_new_ignored = arrival.is_empty() && (has_registry || id == REGISTRY_GROUP);
-            let stuck = cell.bypass.get().filter(|it| *it == Bypass::Stuck);
+            let stuck = cell.bypass.get().filter(|it| it.is_stuck());
             let trouble = cell.with_status(|status| {
                 let trouble = trouble(status, is_new_ignored).or(stuck.map(|it| it.to_string()));
                 trouble.map(|why| format!("{}: {why}", title_of(status, registry.as_deref())))

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use polyraft_core::cluster::fitness::Impairment;
+use polyraft_core::cluster::fitness::{Impairment, Obstacle};
 use polyraft_core::cluster::leadership::Leadership;
 use polyraft_core::cluster::registry::{NodeState, REGISTRY_GROUP};
 use polyraft_core::cluster::topic::PartitionName;
@@ -42,7 +42,7 @@ const RETRY_TIMEOUTS: u32 = 4;
 #[derive(Default)]
 struct StepAside {
     stuck: StuckReplicas,
-    /// How often the node's groups had changed before the last scan.
+    /// How often the node's groups and the leaders' reports had changed before the last scan.
     changes: u64,
     /// The bypassed replicas. Once the cause has ended, each with the entry that it must apply before it serves again.
     bypassed: BTreeMap<GroupId, Option<LogIndex>>,
@@ -113,7 +113,8 @@ impl StepAside {
     async fn round(&mut self, parts: &NodeParts) {
         let (directory, now) = (&parts.directory, parts.clock.now());
         let may_be_outdone = directory.fitness.conditions().may_be_outdone();
-        let has_changed = std::mem::replace(&mut self.changes, directory.changes()) != self.changes;
+        let changes = directory.changes() + directory.leaders.changes();
+        let has_changed = std::mem::replace(&mut self.changes, changes) != changes;
         let has_changed = directory.take_waiting_query() || has_changed;
         if !has_changed && !may_be_outdone && self.stuck.is_idle() && self.bypassed.is_empty() {
             return;
@@ -125,17 +126,14 @@ impl StepAside {
         let (mut stuck, mut transfers, mut retiring) = (0, Vec::new(), None);
         for (group, cell) in directory.groups() {
             let ahead = self.stuck.check(parts, (group, &cell), now);
-            if ahead.is_empty() && !may_be_outdone && !self.bypassed.contains_key(&group) {
+            let led = directory.leaders.of(group);
+            let is_silent = self.stuck.is_silent(parts, (group, &cell), led.as_deref(), now);
+            let own = is_silent.then_some(Bypass::Silent).or(ahead.first().map(|_| Bypass::Stuck));
+            if own.is_none() && !may_be_outdone && !self.bypassed.contains_key(&group) {
                 continue;
             }
-            let led = directory.leaders.of(group);
-            let cause = bypass(parts, &cell, led.as_deref());
-            self.set_bypass(
-                parts,
-                (group, &cell),
-                cause.or((!ahead.is_empty()).then_some(Bypass::Stuck)),
-            );
-            stuck += usize::from(cell.bypass.get() == Some(Bypass::Stuck));
+            self.set_bypass(parts, (group, &cell), bypass(parts, &cell, led.as_deref()).or(own));
+            stuck += usize::from(cell.bypass.get().is_some_and(Bypass::is_stuck));
             if let Some(led) = led.filter(|led| led.leader == parts.node)
                 && transfers.len() < TRANSFERS_MAX
                 && !self.transfers.contains_key(&group)
@@ -153,6 +151,8 @@ impl StepAside {
             }
         }
         directory.fitness.set_stuck_replicas(stuck);
+        let hung = self.stuck.hung(parts, now);
+        directory.fitness.conditions().set_hung(hung.into_iter());
         for (group, to) in
             survey::to_fit_targets(parts, transfers, survey::Transfer::Preferred).await
         {
@@ -181,8 +181,8 @@ impl StepAside {
             self.bypassed.remove(&group);
             cell.bypass.note_seen(seen);
             cell.bypass.set(None);
-        } else if cell.bypass.get() == Some(Bypass::NoSpace) {
-            // It must take entries to catch up.
+        } else if matches!(cell.bypass.get(), Some(Bypass::NoSpace | Bypass::Silent)) {
+            // It must take entries to catch up, and may lead again.
             cell.bypass.set(Some(Bypass::Stuck));
         }
     }
@@ -195,6 +195,10 @@ fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Opti
     let topic = PartitionName::parse(&name).map(|partition| partition.topic);
     let min_in_sync = topic.and_then(|it| parts.directory.policies.min_in_sync(it)).unwrap_or(0);
     let conditions = parts.directory.fitness.conditions();
+    let is_full = conditions.own().has(kind_of(&name), Obstacle::NoSpace);
+    if is_full && cell.bypass.is_too_far_behind() && cell.is_bypassed() {
+        return Some(Bypass::NoSpace);
+    }
     // The registry's entries are small, and may free space.
     let led = led.filter(|_| group != REGISTRY_GROUP);
     if led.is_some_and(|led| conditions.should_fall_behind(led, kind_of(&name), min_in_sync.into()))
@@ -214,6 +218,13 @@ fn successors(
 ) -> Vec<NodeId> {
     let name = cell.with_status(|status| status.name.clone());
     let (kind, conditions) = (kind_of(&name), parts.directory.fitness.conditions());
+    // A vote needs the log. Without a majority that can store one, nobody would lead, and nobody serve reads.
+    let voters = || led.replicas.iter().filter(|it| it.is_voter).map(|it| it.node);
+    let can_vote = voters().filter(|node| *node != parts.node && conditions.could_lead(*node, ""));
+    let is_stalled = parts.log_progress.stalled_for(parts.clock.now()) >= parts.election_timeout();
+    if is_stalled && 2 * can_vote.count() <= voters().count() {
+        return Vec::new();
+    }
     let is_better = |node: &NodeId| match ahead.is_empty() {
         true => conditions.does_better(*node, kind),
         false => ahead.contains(node) && conditions.could_lead(*node, kind),

@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
+use polyraft_core::cluster::leadership::Leadership;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId};
 use polyraft_core::mutation::Mutation;
 use polyraft_core::status::Health;
@@ -34,6 +35,10 @@ const PROBE_WAIT: Duration = Duration::from_secs(10);
 const DOUBLINGS_MAX: u32 = 4;
 /// Election timeouts without a stuck replica after which the wait is short again.
 const CALM_TIMEOUTS: u32 = 60;
+/// Election timeouts after which a machine's task is an outage.
+const HUNG_TIMEOUTS: u32 = 5;
+/// Election timeouts for which a leader must have reported a replica as unreachable.
+const SILENT_TIMEOUTS: u32 = 2;
 
 /// The replicas of one node that have entries to apply, or queries that wait.
 #[derive(Default)]
@@ -41,6 +46,8 @@ pub(super) struct StuckReplicas {
     waiting: BTreeMap<GroupId, Waiting>,
     /// Each ends with its group, the task, and the node if that does better.
     probes: JoinSet<(GroupId, Task, Option<NodeId>)>,
+    /// Since when their leaders report these as unreachable.
+    silent: BTreeMap<GroupId, Moment>,
     doublings: u32,
     /// When a replica was stuck last, and when the wait doubled last.
     stuck_at: Moment,
@@ -91,7 +98,7 @@ impl Waiting {
 impl StuckReplicas {
     /// Whether no replica is watched.
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.probes.is_empty()
+        self.waiting.is_empty() && self.probes.is_empty() && self.silent.is_empty()
     }
 
     /// Takes in the answers, and forgets the groups that have left the node.
@@ -104,9 +111,44 @@ impl StuckReplicas {
             }
         }
         self.waiting.retain(|group, _| parts.directory.group(*group).is_some());
+        self.silent.retain(|group, _| parts.directory.group(*group).is_some());
         if now.since(self.stuck_at) > CALM_TIMEOUTS * parts.election_timeout() {
             self.doublings = 0;
         }
+    }
+
+    /// The groups led here whose machines have been at one task for long, whatever other replicas do.
+    pub fn hung(&self, parts: &NodeParts, now: Moment) -> Vec<GroupId> {
+        let wait = HUNG_TIMEOUTS * parts.election_timeout();
+        let hung = self.waiting.iter().filter(|(_, waiting)| now.since(waiting.since) >= wait);
+        let is_led = |group: &GroupId| {
+            parts.directory.leaders.of(*group).is_some_and(|led| led.leader == parts.node)
+        };
+        hung.map(|(group, _)| *group).filter(is_led).collect()
+    }
+
+    /// Whether a replica that seems healthy has not answered its leader for a while. It learns of no commit, and so has no task.
+    pub fn is_silent(
+        &mut self,
+        parts: &NodeParts,
+        (group, cell): (GroupId, &GroupCell),
+        led: Option<&Leadership>,
+        now: Moment,
+    ) -> bool {
+        let is_silent = led.is_some_and(|led| {
+            led.is_unreachable(parts.node)
+                && parts.directory.fitness.conditions().reaches(led.leader)
+                && !cell.has_left()
+                && cell.with_status(|it| it.health == Health::Healthy && it.term <= led.term && it.configuration.is_voter(it.replica))
+                // Nor is it a new replica beside a lost one.
+                && led.replicas.iter().filter(|it| it.node == parts.node).count() == 1
+        });
+        if !is_silent {
+            self.silent.remove(&group);
+            return false;
+        }
+        now.since(*self.silent.entry(group).or_insert(now))
+            >= SILENT_TIMEOUTS * parts.election_timeout()
     }
 
     /// Looks at one replica. Returns the nodes that do better, if it is stuck.
@@ -122,7 +164,8 @@ impl StuckReplicas {
         if task != known
             && let Some(ended) = self.waiting.remove(&group)
             && ended.is_outdone(now)
-            && now.since(ended.since) < 4 * wait
+            // The others have not had its query, which may be as slow there.
+            && (now.since(ended.since) < 4 * wait || ended.task.slice != 0)
             && ended.since >= self.doubled_at
         {
             (self.doublings, self.doubled_at) = (DOUBLINGS_MAX.min(self.doublings + 1), now);

@@ -1,7 +1,7 @@
 //! Bypass: whether a replica that runs is left out when this node serves its callers.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use polyraft_core::ids::LogIndex;
@@ -18,6 +18,8 @@ pub enum Bypass {
     DiskStalled,
     /// It takes no entries, to save its disk.
     NoSpace,
+    /// It does not answer its leader, although their nodes reach each other.
+    Silent,
 }
 
 /// The bypass of one replica, if any.
@@ -25,6 +27,7 @@ pub enum Bypass {
 pub struct BypassSlot {
     cause: AtomicU8,
     seen: AtomicU64,
+    lacks_too_much: AtomicBool,
     /// To the other members, in a cluster without a registry. They never change there.
     route: OnceLock<Arc<RemoteGroup>>,
 }
@@ -33,7 +36,7 @@ impl BypassSlot {
     /// `None` while the replica serves.
     pub fn get(&self) -> Option<Bypass> {
         let raw = self.cause.load(Relaxed);
-        [Bypass::Stuck, Bypass::DiskStalled, Bypass::NoSpace]
+        [Bypass::Stuck, Bypass::DiskStalled, Bypass::NoSpace, Bypass::Silent]
             .into_iter()
             .find(|it| *it as u8 == raw)
     }
@@ -47,7 +50,17 @@ impl BypassSlot {
         self.seen.fetch_max(index.get(), Relaxed);
     }
 
+    /// Whether it takes no entries, and those that it lacks would fill the disk.
+    pub(crate) fn is_too_far_behind(&self) -> bool {
+        self.get() == Some(Bypass::NoSpace) && self.lacks_too_much.load(Relaxed)
+    }
+
+    pub(crate) fn set_too_far_behind(&self, is_so: bool) {
+        self.lacks_too_much.store(is_so, Relaxed);
+    }
+
     pub(crate) fn set(&self, bypass: Option<Bypass>) {
+        self.lacks_too_much.fetch_and(bypass == Some(Bypass::NoSpace), Relaxed);
         self.cause.store(bypass.map_or(0, |it| it as u8), Relaxed);
     }
 }
@@ -62,10 +75,18 @@ impl Directory {
     }
 }
 
+impl Bypass {
+    /// Whether the replica itself is the cause, and not its node's disk.
+    pub(crate) fn is_stuck(self) -> bool {
+        matches!(self, Self::Stuck | Self::Silent)
+    }
+}
+
 impl fmt::Display for Bypass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Stuck => "it applies nothing, although another replica does",
+            Self::Silent => "it does not answer its leader",
             Self::DiskStalled => "its disk is stalled or full",
             Self::NoSpace => "it takes no entries, as its disk is nearly full",
         })

@@ -4,7 +4,8 @@
 //! Not here: any decision ([`polyraft_core::cluster::fitness`], [`polyraft_core::cluster::clocks`]), and acting on it
 //! (`control::step_aside`).
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::cluster::clocks::{self, Clocks};
@@ -17,32 +18,46 @@ use tokio::sync::Notify;
 const UNKNOWN: i64 = i64::MIN;
 
 /// One node's table.
+#[derive(Default)]
 pub struct FitnessTable {
     conditions: Mutex<Conditions>,
     clocks: Mutex<Clocks>,
     /// The result of the clocks' last review, for each batch.
-    trusted_offset: AtomicI64,
+    trusted_offset: Offset,
+    earliest_offset: Offset,
+    /// Whether that review has had most nodes in reach.
+    pub(crate) has_compared_clocks: AtomicBool,
     stuck_replicas: AtomicUsize,
-    missing_bytes: AtomicU64,
+    space: Mutex<SpaceLeft>,
     /// From the last review of the conditions, for each call.
     pub(crate) misses_peers: AtomicBool,
-    /// Told again and again while any node bypasses a replica.
+    /// Told again and again while any node bypasses a replica, or misses a peer.
     bypasses: Notify,
 }
 
-impl Default for FitnessTable {
+/// What a nearly full disk has for the replicas that have fallen behind.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SpaceLeft {
+    /// How many more bytes must be free for all of them to take entries again.
+    pub missing_bytes: u64,
+    /// By how many bytes they may grow together, if their groups need them. `None` if that is unknown.
+    pub spare_bytes: Option<u64>,
+}
+
+/// A wall time less the monotonic one, in milliseconds.
+struct Offset(AtomicI64);
+
+impl Default for Offset {
     fn default() -> Self {
-        let (conditions, clocks, stuck_replicas, missing_bytes, misses_peers, bypasses) =
-            Default::default();
-        let trusted_offset = AtomicI64::new(UNKNOWN);
-        Self {
-            conditions,
-            clocks,
-            trusted_offset,
-            stuck_replicas,
-            missing_bytes,
-            misses_peers,
-            bypasses,
+        Self(AtomicI64::new(UNKNOWN))
+    }
+}
+
+impl Offset {
+    fn time_ms(&self, wall_ms: u64, now: Moment) -> u64 {
+        match self.0.load(Relaxed) {
+            UNKNOWN => wall_ms,
+            offset => clocks::stamp_ms(offset, wall_ms, now),
         }
     }
 }
@@ -59,10 +74,12 @@ impl FitnessTable {
 
     /// The time to stamp at `now`: `wall_ms`, unless this node's clock is wrong.
     pub fn time_ms(&self, wall_ms: u64, now: Moment) -> u64 {
-        match self.trusted_offset.load(Relaxed) {
-            UNKNOWN => wall_ms,
-            trusted => clocks::stamp_ms(trusted, wall_ms, now),
-        }
+        self.trusted_offset.time_ms(wall_ms, now)
+    }
+
+    /// The same, or a peer's earlier time while no majority has decided between the two.
+    pub fn earliest_time_ms(&self, wall_ms: u64, now: Moment) -> u64 {
+        self.earliest_offset.time_ms(wall_ms, now)
     }
 
     /// Why this node serves worse than it should.
@@ -74,13 +91,9 @@ impl FitnessTable {
         impairments
     }
 
-    /// Says how many more bytes the disk must have free, for replicas that have fallen behind to take entries again.
-    pub fn set_missing_bytes(&self, bytes: u64) {
-        self.missing_bytes.store(bytes, Relaxed);
-    }
-
-    pub(crate) fn missing_bytes(&self) -> u64 {
-        self.missing_bytes.load(Relaxed)
+    /// As the node has measured it last.
+    pub fn space(&self) -> MutexGuard<'_, SpaceLeft> {
+        self.space.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_stuck_replicas(&self, count: usize) {
@@ -90,12 +103,15 @@ impl FitnessTable {
     /// Call it in each round, whether or not anything has changed.
     pub(crate) fn note_bypasses(&self, has_own: bool) {
         self.conditions().set_bypasses(has_own);
-        if !self.conditions().all_keep_up() {
+        let conditions = self.conditions();
+        let may_be_behind = !conditions.all_keep_up() || conditions.has_missing_links();
+        drop(conditions);
+        if may_be_behind {
             self.bypasses.notify_waiters();
         }
     }
 
-    /// Returns once a replica is bypassed on some node, and `concerns` holds.
+    /// Returns once a replica may be left behind on some node, and `concerns` holds.
     pub(crate) async fn until_bypass(&self, concerns: impl Fn() -> bool) {
         loop {
             self.bypasses.notified().await;
@@ -106,7 +122,12 @@ impl FitnessTable {
     }
 
     pub(crate) fn review_clocks(&self, wall_ms: u64, now: Moment) {
-        self.trusted_offset.store(self.clocks().review(wall_ms, now), Relaxed);
+        let reaches_most = !self.conditions().own().is_cut_off;
+        let mut clocks = self.clocks();
+        let trusted = clocks.review(wall_ms, now);
+        self.trusted_offset.0.store(trusted, Relaxed);
+        self.earliest_offset.0.store(clocks.earliest(trusted), Relaxed);
+        self.has_compared_clocks.store(reaches_most, Release);
     }
 
     /// A heartbeat has arrived, which echoes the one that this process sent at `echoed`.

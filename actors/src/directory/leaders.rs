@@ -57,6 +57,11 @@ impl Leaders {
         self.state().reports.of(group).cloned()
     }
 
+    /// How often a report has changed.
+    pub(crate) fn changes(&self) -> u64 {
+        *self.changes.borrow()
+    }
+
     /// Whether a leader reports that most voters are in sync, not counting those on `node`.
     pub(crate) fn has_quorum_without(&self, group: GroupId, node: NodeId) -> bool {
         self.of(group).is_some_and(|led| {

@@ -420,8 +420,10 @@ impl GroupRouter {
         let (group, deadline) = (self.id, wait.deadline);
         let until = if is_awaited { wait.until } else { Instant::now() + wait.left() / 2 };
         let at = call.at;
-        let is_bypassed =
-            || !self.keeps_up(at) && self.leaders().of(group).is_some_and(|led| led.leader != at);
+        let is_bypassed = || {
+            let led = self.leaders().of(group).filter(|led| led.leader != at);
+            led.is_some_and(|led| !self.keeps_up(at) || led.is_unreachable(at))
+        };
         let answer = match self.unless_bypassed(gather(&mut call, remote), until, is_bypassed).await
         {
             Ok(Some(Some(answer))) => answer,

@@ -365,7 +365,8 @@ impl Batcher {
         if self.ports.directory.beats.cluster_version() >= WITH_LONG_KEYS {
             self.batcher.allow_long_keys();
         }
-        let wall_ms = self.ports.directory.fitness.time_ms(self.ports.clock.wall_ms(), now);
+        let wall_ms =
+            self.ports.directory.fitness.earliest_time_ms(self.ports.clock.wall_ms(), now);
         let time_ms = self.time.next(wall_ms, self.ports.cell.time_ms(), now);
         while let Some(cut) =
             self.batcher.poll_stamped(now, time_ms, |waiter| waiter.stamp.as_ref())

@@ -1,7 +1,7 @@
 //! Fitness: what this node enters in its [table](crate::directory::fitness), and what follows from that for time and groups.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
 
 use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
@@ -35,6 +35,13 @@ impl NodeParts {
         self.directory.fitness.time_ms(self.clock.wall_ms(), self.clock.now())
     }
 
+    /// A time that has passed even if one clock is wrong; `None` while this node reaches no majority.
+    pub fn expiry_time_ms(&self) -> Option<u64> {
+        let fitness = &self.directory.fitness;
+        let time_ms = || fitness.earliest_time_ms(self.clock.wall_ms(), self.clock.now());
+        fitness.has_compared_clocks.load(Acquire).then(time_ms)
+    }
+
     /// Whether this node reaches neither the group's leader nor a majority of its voters, which could go on without it.
     pub fn is_cut_off_from(&self, group: GroupId) -> bool {
         let directory = &self.directory;
@@ -64,12 +71,11 @@ impl NodeParts {
         let (kind, minimum) = topic.map_or(("", 0), |topic| (topic.kind(), topic.min_in_sync()));
         // Its callers find no leader until then.
         let led = self.directory.leaders.of(group).filter(|_| !self.directory.awaits_peers(group));
-        let outage = self.directory.fitness.conditions().outage_without(
-            led.as_deref(),
-            (kind, minimum.into()),
-            stopped,
-        );
+        let conditions = self.directory.fitness.conditions();
+        let outage = conditions.outage_without(led.as_deref(), (kind, minimum.into()), stopped);
         // The registry takes changes on a short disk: they may free space.
-        outage.filter(|it| group != REGISTRY_GROUP || !matches!(it, Outage::NoSpace { .. }))
+        outage
+            .filter(|it| group != REGISTRY_GROUP || !matches!(it, Outage::NoSpace { .. }))
+            .or_else(|| conditions.outage_of_machine(group, led?.leader))
     }
 }

@@ -248,6 +248,8 @@ pub struct NodeCondition {
     pub obstacles: ::prost::alloc::vec::Vec<Obstacle>,
     #[prost(bool, tag = "5")]
     pub has_bypasses: bool,
+    #[prost(uint64, repeated, tag = "6")]
+    pub hung: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Obstacle {

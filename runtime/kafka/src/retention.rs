@@ -111,5 +111,5 @@ impl Retention {
 }
 
 fn trim_of(cluster: &Cluster, registry: &Registry, tail: &Tail) -> Option<Trim> {
-    Some(Trim::of(&TopicSettings::of(registry.topic_by_id(tail.topic)?), cluster.now_ms()))
+    Some(Trim::of(&TopicSettings::of(registry.topic_by_id(tail.topic)?), cluster.expiry_ms()))
 }

@@ -33,6 +33,8 @@ pub struct Clocks {
     /// Since when the own clock differs from that, and nobody can tell which is right.
     stepped_since: Option<Moment>,
     error_ms: Option<i64>,
+    /// Whether most clocks have ever agreed. Until then `trusted` is only the clock with which this node has started.
+    has_had_majority: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -91,6 +93,7 @@ impl Clocks {
         let of_peers =
             || self.samples.values().map(|it| it.offset).find(|it| is_most(agreeing(*it)));
         let of_most = if is_confirmed { Some(own) } else { of_peers() };
+        self.has_had_majority |= of_most.is_some();
         let has_stepped = own.abs_diff(before) > TOLERANCE_MS as u64;
         let is_undecided = of_most.is_none() && has_stepped && agreeing(before) == 0;
         self.stepped_since = is_undecided.then(|| self.stepped_since.unwrap_or(now));
@@ -101,6 +104,14 @@ impl Clocks {
         let compared = Some(trusted).filter(|it| *it != own).or(other.map(|it| it.offset));
         self.error_ms = compared.map(|it| own.saturating_sub(it));
         *self.trusted.insert(trusted)
+    }
+
+    /// The earliest offset that may be the true one, where `trusted` is what the last review has returned. What expires by it
+    /// expires late at worst.
+    pub fn earliest(&self, trusted: i64) -> i64 {
+        let rivals =
+            self.samples.values().filter(|it| !self.has_had_majority && !it.agrees_with(trusted));
+        rivals.map(|it| it.offset).fold(trusted, i64::min)
     }
 
     /// How far the own clock is ahead, if it is wrong or unconfirmed.
@@ -134,6 +145,18 @@ mod tests {
         assert_eq!(first(-DAY, &[0, 0, 0, DAY]), (0, Some(-DAY)));
         assert_eq!(first(40, &[0, DAY]), (40, None));
         assert_eq!(first(0, &[DAY]), (0, Some(-DAY)), "one of the two is wrong");
+    }
+
+    #[test]
+    fn the_earlier_of_two_clocks_counts_until_most_have_agreed() {
+        let earliest = |clocks: &mut Clocks, own, peers: &[i64]| {
+            review(clocks, 1, own, peers);
+            clocks.earliest(clocks.trusted.expect("it was reviewed")) - START_MS as i64
+        };
+        assert_eq!(earliest(&mut Clocks::default(), DAY, &[0]), 0);
+        assert_eq!(earliest(&mut Clocks::default(), 0, &[DAY]), 0);
+        let mut clocks = Clocks::default();
+        assert_eq!([0, -DAY].map(|peer| earliest(&mut clocks, 0, &[peer])), [0, 0]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::cluster::leadership::{Leadership, SyncState};
-use crate::ids::NodeId;
+use crate::ids::{GroupId, NodeId};
 use crate::mutation::Mutation;
 use crate::time::Moment;
 
@@ -23,6 +23,9 @@ use crate::time::Moment;
 const SOUND_TIMEOUTS: u32 = 10;
 /// Election timeouts after a start for which a peer that was never heard may still be connecting.
 const CONNECT_TIMEOUTS: u32 = 10;
+
+/// Groups that a heartbeat names as hung.
+pub const HUNG_GROUPS_MAX: usize = 64;
 
 /// How a node's disks do, whichever is worse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -61,6 +64,8 @@ pub struct NodeCondition {
     pub obstacles: BTreeSet<(String, Obstacle)>,
     /// Whether it bypasses some of its replicas. They may count as in sync, and still apply nothing.
     pub has_bypasses: bool,
+    /// Up to [`HUNG_GROUPS_MAX`] groups that it leads, whose machines have hung for several election timeouts.
+    pub hung: BTreeSet<GroupId>,
 }
 
 /// Why a node serves worse than it should.
@@ -117,6 +122,12 @@ pub enum Outage {
         /// Its node.
         leader: NodeId,
     },
+    /// The leader's state machine hangs, and no other replica has taken over.
+    #[non_exhaustive]
+    NotApplying {
+        /// Its node.
+        leader: NodeId,
+    },
     /// Fewer voters are in sync than a write needs: a majority, and the topic's minimum.
     #[non_exhaustive]
     TooFewInSync {
@@ -163,7 +174,8 @@ struct Peer {
 }
 
 impl NodeCondition {
-    fn has(&self, kind: &str, obstacle: Obstacle) -> bool {
+    /// Whether the groups of `kind` meet this obstacle there.
+    pub fn has(&self, kind: &str, obstacle: Obstacle) -> bool {
         self.obstacles.iter().any(|(of, known)| of == kind && *known == obstacle)
     }
 
@@ -203,6 +215,41 @@ impl Conditions {
     /// For this node's next heartbeats.
     pub fn set_bypasses(&mut self, has_bypasses: bool) {
         self.own.has_bypasses = has_bypasses;
+    }
+
+    /// For the same.
+    pub fn set_hung(&mut self, groups: impl Iterator<Item = GroupId>) {
+        self.own.hung = groups.take(HUNG_GROUPS_MAX).collect();
+    }
+
+    /// The outage of a group whose `leader` says that its machine hangs.
+    pub fn outage_of_machine(&self, group: GroupId, leader: NodeId) -> Option<Outage> {
+        self.of(leader)?.hung.contains(&group).then_some(Outage::NotApplying { leader })
+    }
+
+    /// Whether heartbeats with a condition go both ways between this node and `peer`.
+    pub fn reaches(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).and_then(Peer::condition).is_some()
+    }
+
+    /// Whether any node says that it misses another.
+    pub fn has_missing_links(&self) -> bool {
+        self.peers
+            .values()
+            .filter_map(Peer::condition)
+            .chain([&self.own])
+            .any(|it| !it.missing.is_empty())
+    }
+
+    /// Whether two nodes run, and one says that it misses the other.
+    fn is_broken(&self, one: NodeId, other: NodeId) -> bool {
+        let runs = |node| {
+            self.of(node).is_some()
+                || self.peers.get(&node).is_some_and(|it| it.broken_since.is_some())
+        };
+        let misses =
+            |from, to| runs(to) && self.of(from).is_some_and(|it| it.missing.contains(&to));
+        misses(one, other) || misses(other, one)
     }
 
     /// False if `node` says that it bypasses some of its replicas.
@@ -385,7 +432,13 @@ impl Conditions {
         if self.of(leader).is_some_and(|it| it.disk == DiskCondition::Stalled) {
             return Some(Outage::DiskStalled { leader });
         }
-        let voters = counted().count();
+        let left = Vec::from_iter(counted().map(|it| it.node));
+        let reach = |node: &NodeId| left.iter().filter(|it| !self.is_broken(*node, **it)).count();
+        let voters = left.len();
+        if stopped.contains(&leader) && voters >= needed && left.iter().all(|it| reach(it) < needed)
+        {
+            return Some(Outage::NoLeader);
+        }
         (voters < needed).then_some(Outage::TooFewInSync { voters, needed })
     }
 
@@ -501,6 +554,7 @@ impl fmt::Display for Outage {
             Self::DiskStalled { leader } => {
                 write!(f, "the disk of its leader, node {leader}, is stalled or full")
             }
+            Self::NotApplying { leader } => write!(f, "its leader, node {leader}, applies nothing"),
             Self::TooFewInSync { voters, needed } => {
                 write!(f, "a write needs {needed} voters in sync, and it has {voters}")
             }

@@ -92,6 +92,11 @@ impl Leadership {
         self.replicas.iter().any(|it| it.node == node && it.state == SyncState::InSync)
     }
 
+    /// Whether the voter or learner on `node` does not answer the leader.
+    pub fn is_unreachable(&self, node: NodeId) -> bool {
+        self.replicas.iter().any(|it| it.node == node && it.state == SyncState::Unreachable)
+    }
+
     /// Whether a voter is not in sync.
     pub fn is_under_replicated(&self) -> bool {
         self.replicas.iter().any(|it| it.is_voter && it.state != SyncState::InSync)

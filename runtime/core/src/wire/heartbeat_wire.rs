@@ -14,7 +14,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::cluster::cluster_version::WITH_REGISTRY;
-use crate::cluster::fitness::{DiskCondition, NodeCondition, Obstacle};
+use crate::cluster::fitness::{DiskCondition, HUNG_GROUPS_MAX, NodeCondition, Obstacle};
 use crate::cluster::leader_reports::ReportStatus;
 use crate::cluster::node_support::{Epoch, NodeHeartbeat};
 use crate::ids::{GroupId, NodeId, Term};
@@ -138,6 +138,7 @@ fn condition_to_proto(condition: &NodeCondition) -> proto::NodeCondition {
         disk: condition.disk as u32,
         is_cut_off: condition.is_cut_off,
         has_bypasses: condition.has_bypasses,
+        hung: condition.hung.iter().map(|group| group.get()).collect(),
         missing: condition.missing.iter().map(|node| node.get()).collect(),
         obstacles: condition.obstacles.iter().map(obstacle).collect(),
     }
@@ -152,6 +153,7 @@ fn condition_from_proto(raw: proto::NodeCondition) -> NodeCondition {
         disk: disks.get(raw.disk as usize).copied().unwrap_or(DiskCondition::Slow),
         is_cut_off: raw.is_cut_off,
         has_bypasses: raw.has_bypasses,
+        hung: raw.hung.into_iter().take(HUNG_GROUPS_MAX).map(GroupId::new).collect(),
         missing: raw.missing.into_iter().map(NodeId::new).collect(),
         obstacles: raw.obstacles.into_iter().filter_map(obstacle).collect(),
     }
@@ -202,6 +204,7 @@ mod tests {
                 disk: DiskCondition::Stalled,
                 is_cut_off: true,
                 has_bypasses: true,
+                hung: [GroupId::new(7)].into(),
                 missing: [NodeId::new(4)].into(),
                 obstacles: [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener]
                     .map(|obstacle| (format!("{obstacle:?}"), obstacle))

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use polyraft::{GroupHandle, ReadError};
+use polyraft::{GroupHandle, Outage, ReadError};
 use polyraft_service::access::AccessRole;
 use polyraft_service::mutation::Mutation;
 use prost::Message;
@@ -259,7 +259,10 @@ impl KeyspaceHandle {
 
     /// Whether a keyspace with this extent takes no puts on this node.
     pub fn is_full(&self, extent: &Position) -> bool {
-        self.quota > 0 && extent.bytes >= self.quota || extent.space.is_some_and(|it| it.is_short)
+        let outage = self.commons.node.fitness().outage(self.group.id());
+        self.quota > 0 && extent.bytes >= self.quota
+            || matches!(outage, Some(Outage::NoSpace { .. }))
+            || extent.space.is_some_and(|it| it.is_short)
     }
 
     /// Completes the header of an answer to a read.

@@ -13,7 +13,7 @@ pub(crate) mod deletions;
 pub(crate) mod handle;
 mod page_counts;
 pub(crate) mod reads;
-mod redirect;
+pub(crate) mod redirect;
 pub(crate) mod runs;
 pub(crate) mod spaces;
 pub(crate) mod validate;

@@ -16,7 +16,7 @@ use super::handle::KeyspaceHandle;
 use crate::limits::statuses;
 
 /// Before a refusal. A client without another endpoint then takes longer than its timeout to use up its retries.
-const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 /// Between two checks while a call waits. It ends once two in a row find the node cut off.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 

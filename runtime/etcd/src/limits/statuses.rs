@@ -26,6 +26,11 @@ pub(crate) fn no_connection() -> Status {
     Status::unavailable(NO_CONNECTION)
 }
 
+/// The error of a call that has already changed something. Clients must not repeat it unasked.
+pub(crate) fn after_effect(status: Status) -> Status {
+    if status.message() == NO_CONNECTION { outcome_unknown() } else { status }
+}
+
 pub(crate) fn outcome_unknown() -> Status {
     Status::unavailable(OUTCOME_UNKNOWN)
 }

@@ -84,7 +84,6 @@ impl StreamEnds {
             } else if reached.elapsed() > election_timeout
                 && !Mutation::StreamsOutliveLeader.is_on()
             {
-                causes.leaderless.notify_waiters();
                 causes.of_all.send_replace(statuses::no_connection());
                 continue;
             }

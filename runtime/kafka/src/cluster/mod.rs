@@ -160,9 +160,14 @@ impl Cluster {
             .any(|it| matches!(it, Impairment::CutOff | Impairment::BrokenLink { .. }))
     }
 
-    /// The time for records and retention, in milliseconds since the Unix epoch.
+    /// The time for records, in milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> u64 {
         self.node.fitness().time_ms()
+    }
+
+    /// The time by which records and offsets expire; 0 while this node's clock cannot be checked.
+    pub fn expiry_ms(&self) -> u64 {
+        self.node.fitness().expiry_time_ms().unwrap_or(0)
     }
 
     fn members(&self) -> BTreeSet<NodeId> {

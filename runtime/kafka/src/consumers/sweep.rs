@@ -35,7 +35,7 @@ pub async fn run(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Fai
 
 /// One pass over all offsets and groups. What a full queue refuses is left to the next.
 pub async fn sweep(coordinator: &Coordinator, cluster: &Cluster) -> Result<(), Failure> {
-    let now_ms = cluster.now_ms();
+    let now_ms = cluster.expiry_ms();
     // Topics come back one by one, and consumers later still.
     let is_just_restored = has_just_jumped(coordinator.term, now_ms);
     let (mut with_offsets, mut after) = (BTreeSet::new(), None);
@@ -93,7 +93,7 @@ pub(super) async fn remove_of_deleted_topics(
     let Ok(current) = cluster.node.read_metadata().await else { return };
     // A recovered registry may lack topics that nobody has deleted, and that a restore brings back.
     let led = cluster.node.leadership(REGISTRY_GROUP);
-    if led.is_none_or(|led| has_just_jumped(led.term, cluster.now_ms())) {
+    if led.is_none_or(|led| has_just_jumped(led.term, cluster.expiry_ms())) {
         return;
     }
     let mut by_group = BTreeMap::<_, Partitions>::new();

@@ -79,7 +79,8 @@ impl Fitness<'_> {
         self.parts.outage(group)
     }
 
-    /// The same if the replicas on the nodes `stopped` were out of sync. It assumes that the leader stays.
+    /// The same if the replicas on the nodes `stopped` were out of sync. It assumes that the leader stays, but is
+    /// [`Outage::NoLeader`] if broken links would keep the other voters from electing one.
     pub fn outage_without(self, group: GroupId, stopped: &BTreeSet<NodeId>) -> Option<Outage> {
         self.parts.outage_without(group, stopped)
     }
@@ -91,8 +92,14 @@ impl Fitness<'_> {
     }
 
     /// The wall time in milliseconds since the Unix epoch: this node's, or that of most nodes if it differs by more than 5 s.
-    /// Use it for whatever deletes by age. A step that no other node can confirm counts after ten minutes.
+    /// A step that no other node can confirm counts after ten minutes.
     pub fn time_ms(self) -> u64 {
         self.parts.time_ms()
+    }
+
+    /// The time for whatever deletes by age: [`Self::time_ms`], or a peer's earlier one while no majority has decided between them.
+    /// `None` while this node reaches no majority of the nodes: it may have started with a wrong clock.
+    pub fn expiry_time_ms(self) -> Option<u64> {
+        self.parts.expiry_time_ms()
     }
 }

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use polyraft_actors::directory::fitness::SpaceLeft;
 use polyraft_actors::messages::store_kind::StoreKind;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::fitness::Obstacle;
@@ -102,8 +103,12 @@ impl Watcher {
         if let Some((free, margin)) = self.measure("state") {
             let free = free.saturating_sub(self.space.state.unflushed_bytes() as u64);
             self.level = level(free, margin, self.level);
-            // Well above the critical level, since catching up takes space too.
-            self.space.parts.directory.fitness.set_missing_bytes((margin / 2).saturating_sub(free));
+            *self.space.parts.directory.fitness.space() = SpaceLeft {
+                // Well above the critical level, since catching up takes space too.
+                missing_bytes: (margin / 2).saturating_sub(free),
+                // Log and state each store them, and deletions need the rest.
+                spare_bytes: Some(free / 4),
+            };
         }
         let Space { parts, log, state, .. } = &self.space;
         let is_short = is_short(StoreKind::Log, log) || is_short(StoreKind::State, state.table());

@@ -81,7 +81,11 @@ impl Watched {
     /// A file that nothing waits for is deleted too: it must not let a later start, on other data, serve alone.
     fn follow_serve_alone(&self) {
         let is_waiting = lone_start::is_waiting(&self.parts);
-        let is_decided = is_waiting || self.parts.registry_view().confirmed().is_some();
+        let is_decided = is_waiting
+            || self.parts.registry_view().confirmed().is_some()
+            || self.parts.register.has_groups()
+                && self.parts.is_listed_alone
+                && !self.parts.cluster.map().has_registry();
         if is_decided && serve_alone::take(&self.dir).unwrap_or(false) && is_waiting {
             tracing::warn!(
                 "this node serves without having met most nodes, as the file `serve-alone` asks"

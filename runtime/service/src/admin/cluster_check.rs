@@ -43,7 +43,7 @@ pub(crate) async fn check(
     let damaged = health.nodes.iter().filter(|(_, seen)| seen.bad_blocks > 0);
     let damaged: BTreeSet<u64> = damaged.map(|(id, _)| id.get()).collect();
     let risks = change_refusal::listed(&risks, |id| wording::label_in(&node.metadata(), id));
-    let risks = risks + &lack_of_space(&node, health.groups.keys().copied(), &stopped);
+    let risks = risks + &outages_without(&node, health.groups.keys().copied(), &stopped);
     let answer = match (verdict(&view, &without, risks), unregistered) {
         ((StatusCode::OK, _), _) if is_bootstrapping => not_now(
             "the cluster has no registry yet, and cannot take a node back. It bootstraps one once all configured nodes run \
@@ -57,26 +57,31 @@ pub(crate) async fn check(
     if without.is_empty() { with_damage(answer, &damaged) } else { answer }
 }
 
-/// A line if groups that take writes now would refuse them without the nodes `stopped`, since others have full disks.
-fn lack_of_space(
+/// Lines if groups that take writes now would not without the nodes `stopped`, since others have full disks or broken links.
+fn outages_without(
     node: &Node,
     groups: impl Iterator<Item = GroupId>,
     stopped: &BTreeSet<NodeId>,
 ) -> String {
-    let (fitness, mut count, mut full) = (node.fitness(), 0, BTreeSet::new());
+    let fitness = node.fitness();
+    let mut full = BTreeSet::new();
+    let (mut without_space, mut without_leader) = (0, 0);
     for group in groups.filter(|group| !stopped.is_empty() && fitness.outage(*group).is_none()) {
-        if let Some(Outage::NoSpace { nodes, .. }) = fitness.outage_without(group, stopped) {
-            count += 1;
-            full.extend(nodes.into_iter().map(NodeId::get));
+        match fitness.outage_without(group, stopped) {
+            Some(Outage::NoSpace { nodes, .. }) => {
+                without_space += 1;
+                full.extend(nodes.into_iter().map(NodeId::get));
+            }
+            Some(Outage::NoLeader) => without_leader += 1,
+            _ => {}
         }
     }
-    match count {
-        0 => String::new(),
-        _ => format!(
-            "  groups would refuse writes, with full disks on {}: {count}\n",
-            wording::nodes(&full)
-        ),
-    }
+    let lines = [
+        (format!("refuse writes, with full disks on {}", wording::nodes(&full)), without_space),
+        ("stop, as links between their other nodes are broken".to_owned(), without_leader),
+    ];
+    let lines = lines.into_iter().filter(|(_, count)| *count > 0);
+    lines.map(|(what, count)| format!("  groups would {what}: {count}\n")).collect()
 }
 
 /// Adds the nodes with known damage to whatever else is wrong.

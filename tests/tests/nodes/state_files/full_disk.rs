@@ -70,7 +70,7 @@ async fn with_full_follower() -> (MemoryCluster, u64) {
 
     let id = leader.id.get() % 3 + 1;
     let full = cluster.node(id);
-    full.parts.directory.fitness.set_missing_bytes(2 * LARGE_BYTES);
+    full.parts.directory.fitness.space().missing_bytes = 2 * LARGE_BYTES;
     full.api.fitness().set_obstacle("", Obstacle::NoSpace, true);
     wait_until("the bypass", DEADLINE, || full.cell(GROUP).is_bypassed()).await;
     leader.propose(GROUP, command(REMOVE, 2, &[]), DEADLINE).await.expect("a majority has space");
@@ -84,7 +84,7 @@ fn a_full_replica_is_replaced_once_its_group_fits() {
     simulate(async {
         let (cluster, id) = with_full_follower().await;
         let full = cluster.node(id);
-        full.parts.directory.fitness.set_missing_bytes(LARGE_BYTES);
+        full.parts.directory.fitness.space().missing_bytes = LARGE_BYTES;
         wait_until("free space", DEADLINE, || !has_large_file(full)).await;
         full.api.fitness().set_obstacle("", Obstacle::NoSpace, false);
         let is_whole = || full.api.leadership(GROUP).is_some_and(|led| led.in_sync().count() == 3);
@@ -103,10 +103,30 @@ fn a_full_replica_is_not_deleted_with_the_only_sound_copy_of_a_block() {
             let files = other.remains.disks.state.files();
             files.overwrite(FOLDER, 1, 0, b"rot").expect("it is in memory");
         }
-        full.parts.directory.fitness.set_missing_bytes(LARGE_BYTES);
+        full.parts.directory.fitness.space().missing_bytes = LARGE_BYTES;
         wait_until("free space", DEADLINE, || !has_large_file(full)).await;
         let led = cluster.node(cluster.leader(GROUP, DEADLINE).await).group(GROUP);
         assert_eq!(led.read_file(1, 0, 999).await, Ok(Some(data(1, 100).into())));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_full_replica_that_is_needed_catches_up_only_if_that_fits() {
+    simulate(async {
+        let (cluster, id) = with_full_follower().await;
+        let full = cluster.node(id);
+        let leader = cluster.node(cluster.leader(GROUP, DEADLINE).await);
+        full.parts.directory.fitness.space().spare_bytes = Some(1_000);
+        let append = command(APPEND, 3, &data(3, LARGE_BYTES as usize + 2_000));
+        let index = leader.propose(GROUP, append, DEADLINE).await.expect("two have space").index;
+        sleep(DEADLINE).await;
+        leader.api.fitness().set_obstacle("", Obstacle::LowSpace, true);
+        sleep(DEADLINE).await;
+        let has_caught_up = || full.cell(GROUP).status().applied >= index;
+        assert!(!has_caught_up());
+        full.parts.directory.fitness.space().spare_bytes = Some(2_000);
+        wait_until("the entries", DEADLINE, has_caught_up).await;
         cluster.stop().await;
     });
 }

@@ -120,6 +120,18 @@ fn a_node_is_cut_off_from_a_group_that_could_go_on_without_it() {
 }
 
 #[test]
+fn the_ends_of_a_broken_link_need_the_node_between_them() {
+    let mut nodes = Nodes::new(3);
+    nodes.lost = vec![(1, 2)];
+    nodes.pass(3_000);
+    let led = led_by(3, [SyncState::InSync; 3]);
+    for table in &nodes.tables {
+        let without = |node| table.outage_without(Some(&led), (KIND, 0), &[id(node)].into());
+        assert_eq!([1, 2, 3].map(without), [None, None, Some(Outage::NoLeader)]);
+    }
+}
+
+#[test]
 fn a_stalled_disk_yields_only_to_a_sound_one() {
     use DiskCondition::*;
     let mut nodes = Nodes::new(3);

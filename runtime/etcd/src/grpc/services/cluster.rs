@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::members::{self as changes, client_of, members, noted};
 use crate::keyspace::handle::KeyspaceHandle;
+use crate::keyspace::redirect::REFUSAL_PAUSE;
 use crate::limits::statuses;
 use crate::messages::etcdserverpb::cluster_server::Cluster;
 use crate::messages::etcdserverpb::{
@@ -39,6 +40,7 @@ impl Cluster for ClusterService {
         };
         let configuration = keyspace.group().status().configuration;
         if may_be_outdated(&keyspace, &configuration) {
+            tokio::time::sleep(REFUSAL_PAUSE).await;
             return Err(statuses::no_connection());
         }
         let members = members(&self.0, &configuration);

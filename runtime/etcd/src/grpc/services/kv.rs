@@ -7,6 +7,7 @@ use crate::background::compactor::pause_after_sweep;
 use crate::keyspace::handle::{KeyspaceHandle, Source, mismatched};
 use crate::keyspace::{reads, validate};
 use crate::limits::room::{Room, in_room};
+use crate::limits::statuses;
 use crate::messages::etcdserverpb::kv_server::Kv;
 use crate::messages::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -86,7 +87,7 @@ impl Kv for KvService {
         match keyspace.propose(CommandKind::Compact(request)).await? {
             (AnswerKind::Compact(mut response), term) => {
                 if request.physical {
-                    sweep_all(&keyspace).await?;
+                    sweep_all(&keyspace).await.map_err(statuses::after_effect)?;
                 }
                 response.header = keyspace.header_in(response.header, term);
                 Ok(Response::new(response))

@@ -13,6 +13,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use crate::keyspace::handle::{KeyspaceHandle, Source, mismatched};
 use crate::keyspace::{deletions, reads};
 use crate::limits::room::in_room;
+use crate::limits::statuses;
 use crate::messages::etcdserverpb::lease_server::Lease;
 use crate::messages::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -64,9 +65,12 @@ impl Lease for LeaseService {
                 Ok(_) => return Err(mismatched()),
                 // The leader has deleted the rest.
                 Err(status) if has_begun && status.code() == Code::NotFound => {
-                    let header = keyspace.header(Some(keyspace.position(false).await?));
+                    let position =
+                        keyspace.position(false).await.map_err(statuses::after_effect)?;
+                    let header = keyspace.header(Some(position));
                     return Ok(Response::new(LeaseRevokeResponse { header }));
                 }
+                Err(status) if has_begun => return Err(statuses::after_effect(status)),
                 Err(status) => return Err(status),
             }
             has_begun = true;

@@ -24,7 +24,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::auth::ADMIN_USER;
 use crate::keyspace::handle::KeyspaceHandle;
-use crate::limits::statuses::http_status;
+use crate::limits::statuses::{after_effect, http_status};
 use crate::messages::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
@@ -226,7 +226,7 @@ async fn after(
     keyspaces: &Keyspaces,
     keyspace: &KeyspaceHandle,
 ) -> Result<(Option<ResponseHeader>, Vec<Member>), Status> {
-    let header = keyspace.header(Some(keyspace.position(true).await?));
+    let header = keyspace.header(Some(keyspace.position(true).await.map_err(after_effect)?));
     Ok((header, members(keyspaces, &keyspace.group().status().configuration)))
 }
 

@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 use super::kv::txn;
 use super::lease::{grant, keep_alive};
 use crate::keyspace::handle::KeyspaceHandle;
+use crate::limits::statuses;
 use crate::messages::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::messages::etcdserverpb::request_op::Request as Op;
@@ -41,7 +42,7 @@ const LEASE_SECONDS: i64 = 60;
 const QUEUE_MAX: usize = 4;
 
 /// Attempts to give up a place, and the time between two of them. After the last one the place ends with its lease.
-const GIVE_UP_TRIES: usize = 30;
+const GIVE_UP_TRIES: usize = 300;
 const GIVE_UP_AGAIN: Duration = Duration::from_secs(1);
 
 /// A place in a queue. Given up when this is dropped, unless it is kept.
@@ -162,12 +163,13 @@ pub(super) async fn take_turn(
     let mut place = queued.map_err(|_| Status::internal("polyraft: no answer"))??;
     let header = tokio::select! {
         biased;
-        header = wait_for_turn(keyspaces, keyspace, name, &mut place) => header?,
+        header = wait_for_turn(keyspaces, keyspace, name, &mut place) => header,
         // The client does not know this lease yet.
-        Err(status) = keep_renewing(keyspace, lease), if is_own => return Err(status),
-        status = keyspaces.stream_end(keyspace) => return Err(status),
+        Err(status) = keep_renewing(keyspace, lease), if is_own => Err(status),
+        status = keyspaces.stream_end(keyspace) => Err(status),
     };
-    Ok((place, header))
+    // A repeated call without a lease would queue behind itself.
+    Ok((place, header.map_err(statuses::after_effect)?))
 }
 
 /// Returns only if the lease has ended.

@@ -421,5 +421,5 @@ async fn a_stream_that_requires_a_leader_ends_on_a_node_without_a_replica_too() 
         WatchClient::new(node.channel().await).watch(request).await.unwrap().into_inner();
     other.instance.stop().await;
     let ended = timeout(DEADLINE, responses.message()).await.expect("it ends").unwrap_err();
-    assert_eq!(ended.message(), "etcdserver: no leader");
+    assert_eq!(ended.message(), "there is no connection available");
 }
