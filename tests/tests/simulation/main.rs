@@ -9,6 +9,7 @@ mod damaged_entries;
 mod damaged_majority;
 mod divergent_tails;
 mod fuzz_corpus;
+mod half_working;
 #[path = "../../../runtime/node/examples/job_queue.rs"]
 #[allow(dead_code, reason = "only its test runs here")]
 mod job_queue;

@@ -1,0 +1,93 @@
+//! Goal: clients go on beside a half-working replica, or the verdict says why not.
+//! Method: four nodes in memory with virtual time; the fourth has no replica of the group.
+
+use std::time::Duration;
+
+use polyraft::testing::harness::ledger::command;
+use polyraft::{Bytes, GroupHandle, GroupId, Impairment, NodeId, Outage};
+use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
+};
+use tokio::time::{sleep, timeout};
+
+const NAME: &str = "three";
+const DEADLINE: Duration = Duration::from_secs(90);
+/// Every fault has counted by then.
+const SETTLED: Duration = Duration::from_secs(9);
+
+/// Node 1 leads the group.
+async fn start() -> (MemoryCluster, GroupId) {
+    let cluster = MemoryCluster::start(4, MemoryOptions::new(Threads::One, 1));
+    cluster.create_group(GroupId::new(1)).await;
+    let api = &cluster.node(1).api;
+    let group = api.add_group(NAME, [1, 2, 3].map(NodeId::new)).await.expect("all nodes run");
+    let knows_it = |node: &MemoryNode| {
+        node.api.cluster_version() == NEWEST
+            && node.api.open_changes() == 0
+            && node.api.group(NAME).is_some()
+            && node.api.leadership(group).is_some_and(|led| !led.is_under_replicated())
+    };
+    wait_until("the group", DEADLINE, || cluster.nodes.iter().all(knows_it)).await;
+    api.move_leader(group, NodeId::new(1)).await.expect("it is in sync");
+    handle(&cluster, 4).propose(command(1)).await.expect("all nodes run");
+    sleep(SETTLED).await;
+    (cluster, group)
+}
+
+fn handle(cluster: &MemoryCluster, node: u64) -> GroupHandle {
+    cluster.node(node).api.group(NAME).expect("it is known").with_deadline(SETTLED)
+}
+
+#[test]
+fn a_follower_whose_actor_hangs_is_bypassed() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let victim = cluster.node(2);
+        victim.gate.shut(ActorKind::Group, true);
+        handle(&cluster, 1).propose(command(2)).await.expect("a majority is sound");
+        handle(&cluster, 2).read(Bytes::new()).await.expect("another replica answers");
+        handle(&cluster, 2).propose(command(3)).await.expect("another replica takes it");
+        let impairments = victim.api.fitness().impairments();
+        assert!(matches!(impairments[..], [Impairment::StuckReplicas { .. }]), "{impairments:?}");
+        victim.gate.shut(ActorKind::Group, false);
+        wait_until("its return", DEADLINE, || !victim.cell(group).is_bypassed()).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_long_poll_leaves_a_replica_that_has_lost_its_group() {
+    simulate(async {
+        let (cluster, _) = start().await;
+        let far = handle(&cluster, 4).with_deadline(DEADLINE);
+        let poll = timeout(2 * SETTLED, far.applied_after(far.status().applied));
+        let cut = async {
+            sleep(Duration::from_secs(1)).await;
+            for other in [2, 3].map(NodeId::new) {
+                cluster.network.disconnect(NodeId::new(1), other);
+            }
+            handle(&cluster, 2).propose(command(2)).await.expect("a majority is connected");
+        };
+        assert_eq!(tokio::join!(poll, cut).0, Ok(Ok(true)));
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn machines_that_hang_on_all_replicas_are_an_outage() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        for hangs in [true, false] {
+            (1..=3).for_each(|node| cluster.node(node).gate.shut(ActorKind::Applier, hangs));
+            let outcome = handle(&cluster, 4).propose(command(2 + u64::from(hangs))).await;
+            assert_eq!(outcome.is_err(), hangs);
+            sleep(SETTLED).await;
+            for outage in cluster.nodes.iter().map(|node| node.api.fitness().outage(group)) {
+                assert_eq!(matches!(outage, Some(Outage::NotApplying { .. })), hangs, "{outage:?}");
+            }
+        }
+        cluster.stop().await;
+    });
+}
