@@ -180,6 +180,9 @@ impl StuckReplicas {
             self.stuck_at = now;
             return waiting.ahead.keys().copied().collect();
         }
+        // Machines often hang together, and clients write to some of them only once others have been bypassed.
+        let has_company = self.stuck_at > Moment::START && now.since(self.stuck_at) < wait;
+        let wait = if has_company && self.doublings == 0 { wait / 8 } else { wait };
         let is_due =
             waiting.probes == 0 && waiting.ahead.is_empty() && now.since(waiting.since) >= wait;
         if is_due && self.probes.len() < PROBES_MAX && parts.cluster_version() >= WITH_SESSIONS {
