@@ -421,5 +421,7 @@ async fn a_stream_that_requires_a_leader_ends_on_a_node_without_a_replica_too() 
         WatchClient::new(node.channel().await).watch(request).await.unwrap().into_inner();
     other.instance.stop().await;
     let ended = timeout(DEADLINE, responses.message()).await.expect("it ends").unwrap_err();
-    assert_eq!(ended.message(), "there is no connection available");
+    // The node counts as cut off only if it has exchanged heartbeats before.
+    let causes = ["etcdserver: no leader", "there is no connection available"];
+    assert!(causes.contains(&ended.message()), "{ended}");
 }
