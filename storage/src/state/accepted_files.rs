@@ -6,11 +6,11 @@
 //!
 //! Before cluster version 12 only a file's last block ties it to its group. Without that block and without a peer, nothing does.
 //!
-//! Promise: no sound block changes its data, and no bad one is taken. An interrupted acceptance is repeated.
+//! Promise: no data is overwritten but zeros, and no bad block is taken. An interrupted acceptance is repeated.
 
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
-use polyraft_core::ports::files::{self, BLOCK_BYTES, Block, FileEnd, StateFiles};
+use polyraft_core::ports::files::{self, BLOCK_BYTES, Block, DATA_BYTES, FileEnd, StateFiles};
 
 use crate::file_store::{FileWrite, Folder};
 use crate::state::files::{failed, folder, read};
@@ -38,6 +38,13 @@ impl Spans {
         (self.own.is_none() || self.accepted.is_none() || self.own == self.accepted)
             && joins(&before.own, &self.accepted)
             && joins(&before.accepted, &self.own)
+    }
+
+    /// Whether the accepted block would replace other data. That is bad here, but may be another group's only copy.
+    fn overwrites_data(&self, block: Block) -> bool {
+        let crc_bytes = (block.number * BLOCK_BYTES - self.offset) as usize;
+        let pairs = self.stored.iter().zip(self.accepted.iter().flatten());
+        pairs.skip(crc_bytes).take(DATA_BYTES as usize).any(|(old, new)| *old != 0 && old != new)
     }
 }
 
@@ -91,8 +98,10 @@ impl<T: TableStore> TableStateStore<T> {
         for block in blocks(file, end) {
             let spans = self.spans(own, block, end)?.unwrap_or_default();
             has_sound_block |= spans.accepted.is_some();
-            if !spans.agree(&before) {
-                return Ok(Some(format!("it differs from the group's sound data at {block}")));
+            if !spans.agree(&before) || spans.overwrites_data(block) {
+                return Ok(Some(format!(
+                    "it differs from the file in the group's folder at {block}"
+                )));
             }
             before = spans;
         }
@@ -141,7 +150,6 @@ fn blocks(file: u64, end: FileEnd) -> impl Iterator<Item = Block> {
 #[cfg(test)]
 mod tests {
     use polyraft_core::ports::StateStore;
-    use polyraft_core::ports::files::DATA_BYTES;
 
     use super::*;
     use crate::state::old_files::{
@@ -181,6 +189,17 @@ mod tests {
             append(&store, OWN, 2 + u64::from(is_set_aside));
             assert_eq!(refused(&store), [5, BLOCKS]);
         }
+    }
+
+    #[test]
+    fn the_true_file_does_not_overwrite_another_groups_in_its_place() {
+        let (disk, store) = upgraded();
+        while store.build_digests().unwrap() {}
+        let foreign = stored(&store, GROUPS[1]);
+        disk.files().accept(OWN, 0, stored(&store, OWN));
+        overwrite(&store, 0, &foreign);
+        assert!(!store.take_accepted(OWN, 0).unwrap());
+        assert!(stored(&store, OWN) == foreign);
     }
 
     #[test]
