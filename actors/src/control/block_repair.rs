@@ -185,7 +185,7 @@ impl BlockRepair<'_> {
         Ok(())
     }
 
-    /// What no peer repairs may be in a file that an operator has accepted.
+    /// Repairs the noted blocks from peers, or else from a file that an operator has accepted.
     async fn mend_or_accept(&self) -> Outcome<()> {
         let Err(why) = self.mend_noted().await else { return Ok(()) };
         let group = self.group;

@@ -54,7 +54,7 @@ pub(super) struct StuckReplicas {
     doubled_at: Moment,
 }
 
-/// What a replica is busy with.
+/// The entry or the slice that a replica has yet to finish.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Task {
     applied: LogIndex,

@@ -35,7 +35,7 @@ pub struct FitnessTable {
     bypasses: Notify,
 }
 
-/// What a nearly full disk has for the replicas that have fallen behind.
+/// The space that a nearly full disk has for replicas that have fallen behind.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SpaceLeft {
     /// How many more bytes must be free for all of them to take entries again.
