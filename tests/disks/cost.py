@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""What the protection against disk faults costs: `polyraft bench --against` an earlier release, on four loads.
+"""What the protection against disk faults costs: `polyraft bench --against` an earlier release, on five loads.
 
 A benchmark: it fails only if a step does. etcd's calls go to two clusters of three processes, in turn.
 """
@@ -20,7 +20,11 @@ IN_PROCESS = {
     "rows": "--machine rows --groups 16 --in-flight 1024",
     "one-caller": "--machine rows --scenario one-in-flight",
 }
-OF_ETCD = {"puts": "--in-flight 256", "gets": "--in-flight 256 --reads 100"}
+OF_ETCD = {
+    "puts": "--in-flight 256",
+    "cold-puts": "--in-flight 256 --keys 1000",
+    "gets": "--in-flight 256 --reads 100",
+}
 
 
 def bench(options: argparse.Namespace, arguments: str) -> None:

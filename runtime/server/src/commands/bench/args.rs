@@ -20,7 +20,7 @@ pub struct BenchArgs {
     #[arg(long, requires = "target", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub(super) in_flight: Option<u64>,
     /// Instead of three nodes in this process: the URL of a server of etcd's API that runs already, etcd's or polyraft's; may
-    /// be repeated. Each caller puts a key of its own, which is deleted unless the run is interrupted.
+    /// be repeated. Each caller puts keys of its own, which are deleted unless the run is interrupted.
     #[arg(long = "endpoint", value_name = "URL", requires = "in_flight")]
     pub(super) endpoints: Vec<String>,
     /// Additional callers, which propose at low priority. The other callers then have high priority.
@@ -36,6 +36,9 @@ pub struct BenchArgs {
     /// Percentage of calls that are linearizable reads.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=100))]
     pub(super) reads: u64,
+    /// With --endpoint: keys of each caller, which it takes in a scattered order.
+    #[arg(long, default_value_t = 1, requires = "endpoints", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(super) keys: u64,
     /// Confirm every read with a quorum, as `read_leases = false` does.
     #[arg(long)]
     pub(super) without_read_leases: bool,

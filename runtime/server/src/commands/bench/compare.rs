@@ -116,6 +116,7 @@ fn arguments(args: &BenchArgs, scenario: &Scenario, bytes: u64) -> Vec<OsString>
     number("--seconds", args.seconds, 0);
     number("--command-bytes", bytes, 128);
     number("--reads", args.reads, 0);
+    number("--keys", args.keys, 1);
     number("--bulk", args.bulk, 0);
     number("--client-threads", args.client_threads, 1);
     let ClusterArgs { nodes, cores, delay_ms, machine } = args.cluster;

@@ -21,6 +21,8 @@ use super::servers::{CALL_MAX, KEY_PREFIX};
 
 /// A caller's pause after a refused call, lest it spins.
 const REFUSED_PAUSE: Duration = Duration::from_millis(1);
+/// From a caller's key to its next. It is a prime above `--keys`, so that each key has its turn.
+const KEY_STEP: u64 = 2_654_435_761;
 
 /// What the callers of one run share.
 pub(super) struct Load {
@@ -28,6 +30,8 @@ pub(super) struct Load {
     commands_per_call: usize,
     /// Percentage of calls that are reads.
     reads: u64,
+    /// Of each caller of a server.
+    keys: u64,
 }
 
 /// Whom a caller calls.
@@ -58,11 +62,12 @@ pub(super) enum CallError {
 
 impl Load {
     /// A load of commands of `command_bytes` bytes, and `reads` percent of reads.
-    pub fn new(scenario: &Scenario, command_bytes: usize, reads: u64) -> Arc<Self> {
+    pub fn new(scenario: &Scenario, command_bytes: usize, reads: u64, keys: u64) -> Arc<Self> {
         Arc::new(Self {
             command: vec![0x5a; command_bytes].into(),
             commands_per_call: scenario.commands_per_call,
             reads,
+            keys,
         })
     }
 
@@ -88,7 +93,7 @@ impl Load {
         mut callee: Callee,
         number: u64,
     ) -> impl Future<Output = Option<CallError>> {
-        let key = Bytes::from(format!("{KEY_PREFIX}{number}"));
+        let mut key = 0;
         async move {
             let (mut last_error, mut reads) = (None, 0);
             while caller.next().await {
@@ -100,7 +105,11 @@ impl Load {
                     }
                     Callee::Group(group) => self.propose(group).await.map_err(CallError::from),
                     // Boxed: it would make every caller's task several times as large.
-                    Callee::Server(server) => Box::pin(self.ask(server, &key, is_read)).await,
+                    Callee::Server(server) => {
+                        key = (key + KEY_STEP) % self.keys;
+                        let name = format!("{KEY_PREFIX}{number}/{key}");
+                        Box::pin(self.ask(server, name.into(), is_read)).await
+                    }
                 };
                 reads %= 100;
                 caller.record(outcome.is_ok());
@@ -124,10 +133,9 @@ impl Load {
     async fn ask(
         &self,
         server: &mut KeyspaceEndpoint,
-        key: &Bytes,
+        key: Bytes,
         is_read: bool,
     ) -> Result<(), CallError> {
-        let key = key.clone();
         if is_read {
             let range = RangeRequest { key, ..RangeRequest::default() };
             server.range(range, CALL_MAX).await?;

@@ -135,8 +135,8 @@ async fn run_one(
     let sync_before = sync_median(dir.path()).map_err(io(dir.path()))?;
     let target = Target::start(args, scenario, dir.path()).await?;
     let bytes = usize::try_from(bytes).expect("the argument's range fits");
-    let load = Load::new(scenario, bytes, args.reads);
-    let bulk = Load::new(scenario, bytes, 0);
+    let load = Load::new(scenario, bytes, args.reads, args.keys);
+    let bulk = Load::new(scenario, bytes, 0, 1);
     let priority = if args.bulk > 0 { Priority::High } else { Priority::Normal };
     let mut load = load.start(callers, &target.callees(priority), scenario.in_flight);
     let mut bulk = bulk.start(callers, &target.callees(Priority::Low), args.bulk);
@@ -269,6 +269,7 @@ mod tests {
             seconds: 1,
             command_bytes: vec![128],
             reads: 50,
+            keys: 1,
             without_read_leases: false,
             cluster: ClusterArgs {
                 nodes: 3,

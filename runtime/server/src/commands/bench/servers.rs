@@ -1,6 +1,6 @@
 //! Servers that run already, as the target of a benchmark: etcd's, or polyraft's.
 //!
-//! Each caller puts and reads a key of its own. The keys are deleted afterwards; their history stays until it is compacted.
+//! Each caller puts and reads keys of its own. The keys are deleted afterwards; their history stays until it is compacted.
 
 use std::time::Duration;
 
