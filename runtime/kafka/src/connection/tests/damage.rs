@@ -3,13 +3,19 @@
 use std::os::unix::fs::FileExt;
 
 use super::*;
+use crate::partition::{Partition, Query};
 
 /// Five batches of 40 kB on each node. The last block, which only the last batch reaches, is bad everywhere.
 async fn with_bad_last_block(nodes: u64) -> (Brokers, Client) {
+    with_damage(nodes, &vec![vec![1; 40_000]; 5], 199_000).await
+}
+
+/// A batch for each of the `values`.
+async fn with_damage(nodes: u64, values: &[Vec<u8>], position: u64) -> (Brokers, Client) {
     let brokers = Brokers::start(nodes, false, |it| it).await;
     let mut client = brokers.lead(1, 0).await;
-    for _ in 0..5 {
-        client.produce(-1, record(&[1; 40_000])).await.unwrap();
+    for value in values {
+        client.produce(-1, record(value)).await.unwrap();
     }
     let last = brokers.partition(1, 0).await.status().last;
     for node in 1..=nodes {
@@ -18,7 +24,7 @@ async fn with_bad_last_block(nodes: u64) -> (Brokers, Client) {
         let name = format!("state/files/{}-1/0", group.id().get());
         let path = brokers.broker(node).node.config().data_dir().join(name);
         let file = std::fs::File::options().write(true).open(path).unwrap();
-        file.write_all_at(b"rot", 199_000).unwrap();
+        file.write_all_at(b"rot", position).unwrap();
     }
     (brokers, client)
 }
@@ -46,4 +52,27 @@ async fn consumers_retry_until_the_peers_have_failed_to_repair() {
         client.fetch(4, 1 << 20).await.err().filter(|it| *it == ErrorCode::CORRUPT_MESSAGE)
     })
     .await;
+}
+
+/// Batches 16 to 21 touch the fourth block. The index has every sixth batch, so 22 and 23 are found from within that block.
+#[tokio::test]
+async fn the_index_leads_to_every_batch_that_a_bad_block_has_spared() {
+    // Each record ends in what looks like the next batch.
+    let value = |offset: i64| {
+        [&[1; 12_000][..], &(offset + 1).to_be_bytes(), &record(b"false")[8..]].concat()
+    };
+    let values = Vec::from_iter((0..30).map(value));
+    let (brokers, _) = with_damage(1, &values, 200_000).await;
+    let partition = Partition::new(brokers.partition(1, 0).await);
+    let first_batch = async |offset| {
+        let query = Query { offset: Some(offset), ..Query::default() };
+        let place = partition.ask(query).await.unwrap().place.unwrap();
+        partition.read(place, offset, 1, true).await.ok()
+    };
+    until(async || first_batch(17).await.is_none().then_some(())).await;
+    for offset in 0..30 {
+        let expected = (!(16..=21).contains(&offset)).then(|| record(&value(offset)));
+        let found = first_batch(offset).await;
+        assert_eq!(found.map(|it| it.len()), expected.map(|it| it.len()), "{offset}");
+    }
 }
