@@ -21,7 +21,7 @@ use polyraft_core::maintenance::PART_BYTES_MAX;
 use polyraft_core::maintenance::proto::ReadBlock;
 use polyraft_core::maintenance::proto::call::Kind;
 use polyraft_core::ports::StorageError;
-use polyraft_core::ports::files::{BLOCK_BYTES, Block, StateFiles};
+use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, StateFiles};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -266,14 +266,17 @@ impl BlockRepair<'_> {
         Err(why)
     }
 
-    /// The number of the last of the bad blocks that follow `block` without a gap, and lie before `limit`.
+    /// The number of the last of the bad blocks that follow `block`, and lie before `limit`. Only another file's blocks, which
+    /// are sound in themselves, may lie between them.
     async fn end_of_run(&self, mut block: Block, limit: Option<Block>) -> u64 {
         loop {
-            let next = Block::new(block.file, block.number + 1);
-            if Some(next) == limit || !matches!(self.span_if_bad(next).await, Ok(Some(_))) {
-                return block.number;
+            let (file, next) = ((self.group, block.file), (block.number + 1) * DATA_BYTES);
+            let read = with_files(self.parts, move |files| Ok(files.read_own(file, (next, 1))));
+            let bad = read.await.ok().and_then(Result::err).and_then(|error| Block::of(&error));
+            match bad.filter(|bad| limit.is_none_or(|limit| *bad < limit)) {
+                Some(bad) => block = bad,
+                None => return block.number,
             }
-            block = next;
         }
     }
 

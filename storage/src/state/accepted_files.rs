@@ -153,18 +153,8 @@ mod tests {
 
     use super::*;
     use crate::state::old_files::{
-        BLOCKS, GROUPS, OWN, Store, append, overwrite, start, stored, upgraded,
+        BLOCKS, GROUPS, OWN, append, overwrite, refused, start, stored, upgraded,
     };
-
-    /// The blocks that a client cannot read.
-    fn refused(store: &Store) -> Vec<u64> {
-        let end = store.end(OWN, 0).unwrap().unwrap();
-        let is_refused = |number: &u64| {
-            let stored = |range| store.stored(OWN, 0, range);
-            end.read_own((OWN, 0), (number * DATA_BYTES, 1), stored, || Ok(end.stored)).is_err()
-        };
-        blocks(0, end).map(|block| block.number).filter(is_refused).collect()
-    }
 
     #[test]
     fn an_accepted_file_fails_only_reads_of_its_bad_blocks() {

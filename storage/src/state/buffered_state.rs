@@ -15,11 +15,11 @@ use crate::field_reader::Malformed;
 use crate::file_store::{FileStore, Folder};
 use crate::state::applied_row::{self, AppliedRow};
 use crate::state::digest::{Rows, StoredRow};
-use crate::state::open_groups::OpenGroup;
+use crate::state::open_groups::{OpenGroup, OpenGroups};
 use crate::state::state_store::TableStateStore;
 use crate::state::unflushed::Unflushed;
 use crate::state::write_buffer::{self, WriteBuffer};
-use crate::state::{files, parts};
+use crate::state::{files, masked_row, parts};
 use crate::table::{TableStore, is_empty_range};
 
 /// One group's state: two buffers over the durable base.
@@ -28,6 +28,7 @@ pub(super) struct BufferedState<T> {
     table: T,
     rows: Rows,
     open: Arc<OpenGroup>,
+    groups: Arc<OpenGroups>,
     files: (Arc<dyn FileStore>, Folder),
     cut: Option<Cut>,
     group: GroupId,
@@ -60,6 +61,7 @@ impl<T: TableStore> BufferedState<T> {
             table: store.table.clone(),
             rows,
             open: store.groups.open(group, index, is_listed),
+            groups: store.groups.clone(),
             files: (store.files.clone(), files::folder(group, placement.side)),
             cut: installed.map(|configuration| Cut { applied: index, term, configuration }),
             group,
@@ -238,6 +240,10 @@ impl<T: TableStore> GroupState for BufferedState<T> {
 
     fn stored_file(&self, file: u64, range: Range<u64>) -> Result<Vec<u8>, StorageError> {
         files::read(&*self.files.0, self.files.1, file, range)
+    }
+
+    fn report_plain(&self, file: u64) -> Result<bool, StorageError> {
+        masked_row::report_plain(&self.table.read()?, &self.groups.unmasked, (self.group, file))
     }
 
     fn set_applied(&mut self, index: LogIndex, term: Term) {

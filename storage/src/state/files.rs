@@ -137,6 +137,12 @@ impl<T: TableStore> TableStateStore<T> {
                 self.poisoning(|| self.set_aside(write.folder, write.file))?;
             }
             self.bridge_gap(write)?;
+            let bytes = || write.pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+            let has_first_checksum =
+                write.offset < BLOCK_BYTES && write.offset + bytes() >= BLOCK_BYTES;
+            if has_first_checksum {
+                self.expect_masked_row(write.folder.group)?;
+            }
         }
         self.write_durably(writes)
     }

@@ -57,12 +57,12 @@ impl<T: TableStore> TableStateStore<T> {
         let is_kept = self.groups.keeps_files(group);
         // A snapshot writes behind the ends, under the files' second names.
         let may_cut = !is_kept && !self.receiving().contains_key(&group);
+        self.note_unmasked(folder, ends)?;
         for (&file, &end) in ends {
             let bytes = found.remove(&file).unwrap_or(0);
             if bytes < end.stored {
                 tracing::error!(%group, file, bytes, "a state file is short or missing");
             }
-            self.note_if_unmasked(folder, file, end);
             let (last, is_longer) = (end.length().saturating_sub(1), bytes > end.stored);
             // A repair works back from the end. An interrupted one leaves a bad first block, or a hole.
             if self.check_block(folder, file, end, last) {

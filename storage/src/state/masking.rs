@@ -7,14 +7,14 @@
 //! Promise: only blocks that the row proves are masked, so another group's file never gets this group's mask. The first checksum
 //! comes last, and so tells a start whether the file is done. A file with a bad block waits for its repair.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
-use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, StateFiles};
+use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, FileEnds, StateFiles};
 
 use crate::file_store::{FileWrite, Folder};
 use crate::state::files::{failed, folder, is_shortage, read};
@@ -90,9 +90,13 @@ impl UnmaskedFiles {
         }
     }
 
-    /// How many groups have such files, but for those that are `counted` already.
-    pub fn count_beside(&self, counted: &BTreeSet<GroupId>) -> usize {
-        self.lock().keys().filter(|group| !counted.contains(group)).count()
+    pub fn has_any(&self, group: GroupId) -> bool {
+        self.lock().contains_key(&group)
+    }
+
+    /// How many groups have such files, but for those that are counted already.
+    pub fn count_beside(&self, is_counted: impl Fn(GroupId) -> bool) -> usize {
+        self.lock().keys().filter(|group| !is_counted(**group)).count()
     }
 
     fn begin_step(&self) -> Option<(GroupId, u64, Option<FileEnd>)> {
@@ -122,15 +126,26 @@ impl UnmaskedFiles {
 }
 
 impl<T: TableStore> TableStateStore<T> {
-    /// Notes a file of a state that is opened, unless its first checksum is known to be masked.
-    pub(super) fn note_if_unmasked(&self, folder: Folder, file: u64, end: FileEnd) {
-        if end.stored < BLOCK_BYTES {
-            return;
+    /// Notes the files of a state that is opened, but for those whose first checksum is known to be masked.
+    pub(super) fn note_unmasked(
+        &self,
+        folder: Folder,
+        ends: &FileEnds,
+    ) -> Result<(), StorageError> {
+        let group = folder.group;
+        let mut with_checksums =
+            ends.iter().filter(|(_, end)| end.stored >= BLOCK_BYTES).peekable();
+        let were_masked = with_checksums.peek().is_none() || self.expect_masked_row(group)?;
+        for (&file, &end) in with_checksums {
+            let first = read(&*self.files, folder, file, 0..BLOCK_BYTES).ok();
+            let is_plain = first.and_then(|found| {
+                Block::new(file, 0).checked(group, end, found.clone()).map(|plain| plain == found)
+            });
+            if is_plain.unwrap_or(!were_masked) {
+                self.groups.unmasked.add(group, file);
+            }
         }
-        let first = read(&*self.files, folder, file, 0..BLOCK_BYTES).ok();
-        if first.is_none_or(|first| FileEnd::empty(file).after(&first).is_some()) {
-            self.groups.unmasked.add(folder.group, file);
-        }
+        Ok(())
     }
 
     /// Masks some blocks of one file. Returns false if there is nothing to do yet. Not to be called during a flush.

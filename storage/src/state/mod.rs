@@ -8,6 +8,7 @@ pub(crate) mod files;
 mod found_files;
 #[cfg(test)]
 mod hidden_row_tests;
+mod masked_row;
 mod masking;
 #[cfg(test)]
 mod old_files;

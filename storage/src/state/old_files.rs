@@ -7,7 +7,7 @@ use polyraft_core::apply::executor::Executor;
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::entry::{EntryKind, LogEntry};
 use polyraft_core::ids::{GroupId, LogIndex, Term};
-use polyraft_core::ports::files::{DATA_BYTES, StateFiles};
+use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES, StateFiles};
 use polyraft_core::ports::state_machine::{
     ApplyContext, ApplyError, Response, State, StateMachine,
 };
@@ -98,4 +98,10 @@ pub fn served(store: &Store, group: GroupId, bytes: &[u8]) -> u64 {
             .is_ok()
     };
     (0..=BLOCKS).filter(is_served).count() as u64
+}
+
+/// The blocks that a client cannot read.
+pub fn refused(store: &Store) -> Vec<u64> {
+    let blocks = 0..store.end(OWN, 0).unwrap().unwrap().stored.div_ceil(BLOCK_BYTES);
+    blocks.filter(|number| store.read_own((OWN, 0), (number * DATA_BYTES, 1)).is_err()).collect()
 }

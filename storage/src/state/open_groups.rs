@@ -38,6 +38,8 @@ struct Groups {
     all: BTreeMap<GroupId, Arc<OpenGroup>>,
     /// Those whose digest does not list every row yet.
     unlisted: BTreeSet<GroupId>,
+    /// Those with files, and without a [masked row](super::masked_row).
+    without_masked_row: BTreeSet<GroupId>,
     /// Those in which a write has met damage.
     damaged: BTreeSet<GroupId>,
     /// Their damage, until it is taken.
@@ -71,6 +73,7 @@ impl OpenGroups {
         let mut groups = self.lock();
         groups.all.remove(&group);
         groups.unlisted.remove(&group);
+        groups.without_masked_row.remove(&group);
         groups.damaged.remove(&group);
         groups.unreported.remove(&group);
         groups.unreported_files.remove(&group);
@@ -142,10 +145,23 @@ impl OpenGroups {
         self.lock().all.get(&group).map_or(LogIndex::ZERO, |open| open.durable())
     }
 
-    /// Those with rows that no digest lists, or with files without a mask.
+    /// Those with rows that no digest lists, or with files that are not known to have masks.
     pub fn unprotected_count(&self) -> usize {
-        let unlisted = &self.lock().unlisted;
-        unlisted.len() + self.unmasked.count_beside(unlisted)
+        let Groups { unlisted, without_masked_row, .. } = &*self.lock();
+        let is_counted = |group| unlisted.contains(&group) || without_masked_row.contains(&group);
+        unlisted.union(without_masked_row).count() + self.unmasked.count_beside(is_counted)
+    }
+
+    pub fn note_masked_row(&self, group: GroupId, exists: bool) {
+        let groups = &mut self.lock().without_masked_row;
+        let _ = if exists { groups.remove(&group) } else { groups.insert(group) };
+    }
+
+    /// Some of the groups that lack only that row.
+    pub fn due_masked_rows(&self, count_max: usize) -> Vec<GroupId> {
+        let groups = self.lock();
+        let lacking = groups.without_masked_row.iter().copied();
+        lacking.filter(|group| !self.unmasked.has_any(*group)).take(count_max).collect()
     }
 
     /// Some of the groups whose digests can be built further.

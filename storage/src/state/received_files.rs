@@ -19,6 +19,7 @@ use crate::file_store::FileWrite;
 use crate::state::applied_row::Side;
 use crate::state::digest::Rows;
 use crate::state::files::{folder, read, writes_of};
+use crate::state::masked_row;
 use crate::state::snapshots::own_rows;
 use crate::state::state_store::TableStateStore;
 use crate::table::{TableRead, TableStore};
@@ -136,6 +137,10 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         read(&*self.files, folder(group, side), file, range)
     }
 
+    fn report_plain(&self, group: GroupId, file: u64) -> Result<bool, StorageError> {
+        masked_row::report_plain(&self.table.read()?, &self.groups.unmasked, (group, file))
+    }
+
     fn mend(&self, group: GroupId, block: files::Block, peer: &[u8]) -> Result<bool, StorageError> {
         // Looked up once: if a snapshot is installed meanwhile, the write still goes to the folder that was read.
         let own_folder = folder(group, self.placement(group)?.side);
@@ -144,6 +149,7 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         let own = read(&*self.files, own_folder, block.file, span.clone())?;
         let Some(bytes) = block.mended(group, end, &own, peer) else { return Ok(false) };
         if self.groups.unmasked.contains(group, block.file)
+            && !masked_row::exists(&self.table.read()?, group)?
             && let Some(crc) = bytes.first_chunk::<4>()
             && self.follows_other_file(own_folder, block, end, crc)?
         {

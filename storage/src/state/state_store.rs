@@ -35,15 +35,15 @@ use crate::state::applied_row::{self, AppliedRow, Placement, Side};
 use crate::state::buffered_state::BufferedState;
 use crate::state::digest::{self, Rows};
 use crate::state::open_groups::OpenGroups;
-use crate::state::parts;
+use crate::state::{masked_row, parts};
 use crate::table::{TableId, TableRead, TableStore, TableWrite, WriteSize};
 
 /// Tables of the state's store, in the order of these ids.
 pub const STATE_TABLES: [&str; 3] = ["state", "applied", "state-2"];
 /// group (u64 big-endian), key → checksum, value. Under the group alone, a copy of its row of [`APPLIED`].
 pub const STATE: TableId = TableId(0);
-/// group (u64 big-endian) → applied index and term, and which table has the group's state. Under longer keys, the parts of a large flush
-/// and the digest.
+/// group (u64 big-endian) → applied index and term, and which table has the group's state. Under longer keys, the parts of a large flush,
+/// the digest, and whether its files have masks.
 pub const APPLIED: TableId = TableId(1);
 /// As [`STATE`]: a group's state moves between the two when a snapshot is installed.
 pub const STATE_2: TableId = TableId(2);
@@ -238,15 +238,16 @@ impl<T: TableStore> StateStore for TableStateStore<T> {
             }
         }
         self.groups.set_placement(group, Placement::default());
-        let last = WriteSize { operations: APPLIED_ROWS, ..WriteSize::MAKES_ROOM };
+        let last = WriteSize { operations: APPLIED_ROWS + 1, ..WriteSize::MAKES_ROOM };
         self.write(last, &mut |write| {
+            masked_row::delete(write, group)?;
             [STATE, APPLIED].into_iter().try_for_each(|table| write.delete(table, &applied_key))
         })?;
         Ok(false)
     }
 
     fn build_digests(&self) -> Result<bool, StorageError> {
-        Ok(self.build_some()? || self.mask_some()?)
+        Ok(self.build_some()? || self.write_masked_rows()? || self.mask_some()?)
     }
 
     fn groups_without_digest(&self) -> usize {

@@ -372,7 +372,8 @@ impl Executor {
     pub fn read_feed(&self, cursor: &[u8]) -> Result<Bytes, QueryError> {
         if let Ok(FileQuery { file: Some(file), position, bytes_max }) = FileQuery::decode(cursor) {
             let bytes_max = bytes_max.try_into().unwrap_or(usize::MAX);
-            let data = files::read_own(&*self.state.state, (self.group, file), position, bytes_max);
+            let (file, asked) = ((self.group, file), (position, bytes_max));
+            let data = files::read_for(files::Reader::Client, &*self.state.state, file, asked);
             let data = self.state.noted(data);
             let answer = data.map(|data| FileAnswer { data }.encode_to_vec().into());
             return self.answered(answer.map_err(ApplyError::from));

@@ -12,7 +12,7 @@ use prost::Message;
 use crate::apply::rows::{self, Kind};
 use crate::ids::GroupId;
 use crate::limits::{SHARED_BYTES_MIN, STATE_FILES_MAX, STATE_VALUE_BYTES_MAX};
-use crate::ports::files::{FileEnd, FileEnds, end_key, file_of, piece_key, piece_of};
+use crate::ports::files::{FileEnd, FileEnds, Proof, end_key, file_of, piece_key, piece_of};
 use crate::ports::state_machine::StateError;
 use crate::ports::{GroupState, StorageError};
 
@@ -176,34 +176,41 @@ pub(super) fn remove(state: &mut dyn GroupState, file: u64) -> Result<(), StateE
 /// As there.
 pub fn read(
     state: &dyn GroupState,
-    (group, file): (GroupId, u64),
+    file: (GroupId, u64),
     position: u64,
     bytes_max: usize,
 ) -> Result<Option<Bytes>, StateError> {
-    let asked = (position, bytes_max.min(STATE_VALUE_BYTES_MAX));
-    let read = |end: FileEnd| end.read((group, file), asked, |range| stored(state, file, range));
-    end(state, group, file)?.map(read).transpose()
+    read_for(Reader::Machine, state, file, (position, bytes_max))
 }
 
-/// As [`read`], for a client: see [`FileEnd::read_own`].
-pub(crate) fn read_own(
+/// Who reads a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reader {
+    /// Also gets the blocks of an old file whose end is bad: an error would stop its replica.
+    Machine,
+    Client,
+}
+
+pub(crate) fn read_for(
+    reader: Reader,
     state: &dyn GroupState,
     (group, file): (GroupId, u64),
-    position: u64,
-    bytes_max: usize,
+    (position, bytes_max): (u64, usize),
 ) -> Result<Option<Bytes>, StateError> {
     let Some(end) = end(state, group, file)? else { return Ok(None) };
-    let on_disk = || {
-        let (first, last, mut buffered_from) =
-            (piece_key(file, 0), piece_key(file, end.stored), None);
+    let proof = |plain_end| {
+        let (first, last) = (piece_key(file, 0), piece_key(file, end.stored));
+        let mut on_disk = end.stored;
         state.scan(Included(&first), Excluded(&last), false, &mut |key, _| {
-            buffered_from = piece_of(key).map(|(_, offset)| offset);
+            on_disk = piece_of(key).map_or(on_disk, |(_, offset)| offset);
             false
         })?;
-        Ok(buffered_from.unwrap_or(end.stored))
+        // The buffers have only plain checksums.
+        let is_masked = plain_end <= on_disk && state.report_plain(file)?;
+        Ok((is_masked || reader == Reader::Client).then_some(Proof { on_disk, is_masked }))
     };
     let asked = (position, bytes_max.min(STATE_VALUE_BYTES_MAX));
-    end.read_own((group, file), asked, |range| stored(state, file, range), on_disk).map(Some)
+    end.read_own((group, file), asked, |range| stored(state, file, range), proof).map(Some)
 }
 
 /// The buffers have the end of a file, without a gap. What lies before their first piece is on the disk.

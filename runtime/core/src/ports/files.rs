@@ -156,6 +156,16 @@ impl std::fmt::Display for Block {
     }
 }
 
+/// What ties a block without a [`mask`] to its file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Proof {
+    /// The stored bytes on the disk. The last block of them must be sound.
+    pub on_disk: u64,
+    /// Whether the file should have no such block. Then all behind it must be sound, up to a masked one or the row. In an
+    /// old file that would read the whole rest, and one bad block would cost all before it.
+    pub is_masked: bool,
+}
+
 /// How far a file reaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileEnd {
@@ -248,23 +258,29 @@ impl FileEnd {
         self.read_blocks(file, asked, read).map(|(data, _)| data)
     }
 
-    /// As [`Self::read`], but never another group's data. A block without a [`mask`] is sound in any group's file, so the last
-    /// block on the disk is checked too then. `on_disk` gives the number of stored bytes there.
-    ///
-    /// # Errors
-    /// As there, and that of `on_disk`.
-    pub fn read_own<E: From<StorageError>>(
+    /// As [`Self::read`], but not another group's data. A block without a [`mask`] is sound in any group's file. If the read ends
+    /// in one, `proof` gets the stored bytes up to its end, and says what else to check; `None` for nothing.
+    pub(crate) fn read_own<E: From<StorageError>>(
         self,
-        file: (GroupId, u64),
+        (group, file): (GroupId, u64),
         asked: (u64, usize),
         read: impl Fn(Range<u64>) -> Result<Vec<u8>, E>,
-        on_disk: impl FnOnce() -> Result<u64, E>,
+        proof: impl FnOnce(u64) -> Result<Option<Proof>, E>,
     ) -> Result<Bytes, E> {
-        let (data, plain_end) = self.read_blocks(file, asked, &read)?;
-        if let Some(plain_end) = plain_end {
-            let on_disk = on_disk()?;
-            if plain_end < on_disk {
-                self.read_blocks(file, ((on_disk - 1) / BLOCK_BYTES * DATA_BYTES, 1), read)?;
+        let (data, plain) = self.read_blocks((group, file), asked, &read)?;
+        let Some(mut plain) = plain else { return Ok(data) };
+        let Some(Proof { on_disk, is_masked }) = proof(plain.stored)? else { return Ok(data) };
+        if plain.stored < on_disk {
+            self.read_blocks((group, file), ((on_disk - 1) / BLOCK_BYTES * DATA_BYTES, 1), &read)?;
+        }
+        while is_masked && plain.stored <= on_disk && plain != self {
+            let mut next = read(plain.stored..self.stored.min(plain.stored + BLOCK_BYTES))?;
+            let found = next.last_chunk::<4>().copied();
+            plain = plain
+                .towards(mask(group, file), self, &mut next)
+                .map_err(|block| StorageError::BadBlock { group, file, block })?;
+            if found != Some(plain.crc.to_le_bytes()) {
+                break;
             }
         }
         Ok(data)
@@ -276,7 +292,7 @@ impl FileEnd {
         (group, file): (GroupId, u64),
         (position, bytes_max): (u64, usize),
         read: impl FnOnce(Range<u64>) -> Result<Vec<u8>, E>,
-    ) -> Result<(Bytes, Option<u64>), E> {
+    ) -> Result<(Bytes, Option<Self>), E> {
         let until = self.length().min(position.saturating_add(bytes_max as u64));
         if position >= until {
             return Ok((Bytes::new(), None));
@@ -304,7 +320,7 @@ impl FileEnd {
             true => Bytes::copy_from_slice(data),
             false => Bytes::from(bytes).slice(range),
         };
-        Ok((data, is_plain.then_some(reached.stored)))
+        Ok((data, is_plain.then_some(reached)))
     }
 }
 
@@ -328,6 +344,32 @@ pub trait StateFiles: Sync {
     /// As for [`Self::ends`].
     fn stored(&self, group: GroupId, file: u64, range: Range<u64>)
     -> Result<Vec<u8>, StorageError>;
+
+    /// A read has met a checksum without a [`mask`] on the disk. Returns whether all of the group's files have had masks; the
+    /// store then masks this one again.
+    ///
+    /// # Errors
+    /// As for [`Self::ends`].
+    fn report_plain(&self, _group: GroupId, _file: u64) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+
+    /// Up to a number of durable bytes from a position on, checked to be this file's. `None` if there is no such file.
+    ///
+    /// # Errors
+    /// As for [`Self::ends`], or [`StorageError::BadBlock`], which may name a later block.
+    fn read_own(
+        &self,
+        (group, file): (GroupId, u64),
+        asked: (u64, usize),
+    ) -> Result<Option<Bytes>, StorageError> {
+        let Some(end) = self.end(group, file)? else { return Ok(None) };
+        let proof = |_| {
+            let is_masked = self.report_plain(group, file)?;
+            Ok(Some(Proof { on_disk: end.stored, is_masked }))
+        };
+        end.read_own((group, file), asked, |range| self.stored(group, file, range), proof).map(Some)
+    }
 
     /// Writes a block in place, durably, if it can be [mended](Block::mended) with a peer's bytes of its span. Returns whether it
     /// could. Flushes may go on meanwhile, and the group need not be open.

@@ -187,6 +187,14 @@ pub trait GroupState: State + Send {
         Err(StorageError::Io { doing: "reading a state file", source })
     }
 
+    /// See [`StateFiles::report_plain`](super::files::StateFiles::report_plain).
+    ///
+    /// # Errors
+    /// As there.
+    fn report_plain(&self, _file: u64) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+
     /// Records that everything up to `index` is applied, in the active buffer.
     fn set_applied(&mut self, index: LogIndex, term: Term);
 

@@ -37,12 +37,11 @@ impl FileReader {
     }
 
     /// `None` after any failure: the query that follows meets it too, if it is one, and has the damage repaired.
-    async fn read(&self, (group, file): (GroupId, u64), asked: (u64, usize)) -> Option<Bytes> {
+    async fn read(&self, file: (GroupId, u64), asked: (u64, usize)) -> Option<Bytes> {
         let (store, turn) = (self.store.clone(), self.turns.clone().acquire_owned().await.ok()?);
         let read = move || {
-            let (end, _turn) = (store.end(group, file).ok()??, turn);
-            let stored = |range| store.stored(group, file, range);
-            end.read_own((group, file), asked, stored, || Ok(end.stored)).ok()
+            let _turn = turn;
+            store.read_own(file, asked).ok()?
         };
         tokio::task::spawn_blocking(read).await.ok()?
     }

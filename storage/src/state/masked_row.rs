@@ -1,0 +1,129 @@
+//! Masked row: a group's durable word that all of its state files have [masks](super::masking).
+//!
+//! The files cannot tell: another file's old blocks before masked ones look like an old file that has been appended to.
+//!
+//! Promise: the row only makes reads stricter, and they still serve every block that the file's end proves. One that is lost is
+//! written again after the next start.
+
+use polyraft_core::ids::GroupId;
+use polyraft_core::ports::StorageError;
+
+use crate::state::masking::UnmaskedFiles;
+use crate::state::state_store::{APPLIED, FullKey, TableStateStore, put_value};
+use crate::table::{TableRead, TableStore, TableWrite, WriteSize};
+
+/// Follows the group, behind the digest's keys.
+const TAG: [u8; 2] = [0xff, 3];
+/// Rows of one transaction.
+const ROWS_MAX: usize = 256;
+
+pub(super) fn exists(read: &dyn TableRead, group: GroupId) -> Result<bool, StorageError> {
+    Ok(read.get(APPLIED, FullKey::new(group, &TAG).as_slice())?.is_some())
+}
+
+pub(super) fn delete(write: &mut dyn TableWrite, group: GroupId) -> Result<(), StorageError> {
+    write.delete(APPLIED, FullKey::new(group, &TAG).as_slice())
+}
+
+/// See [`StateFiles::report_plain`](polyraft_core::ports::files::StateFiles::report_plain).
+pub(super) fn report_plain(
+    read: &dyn TableRead,
+    unmasked: &UnmaskedFiles,
+    (group, file): (GroupId, u64),
+) -> Result<bool, StorageError> {
+    let is_masked = exists(read, group)?;
+    if is_masked && !unmasked.contains(group, file) {
+        unmasked.add(group, file);
+    }
+    Ok(is_masked)
+}
+
+impl<T: TableStore> TableStateStore<T> {
+    /// Has the row of a group with files written, once it is due. Returns whether it exists.
+    pub(super) fn expect_masked_row(&self, group: GroupId) -> Result<bool, StorageError> {
+        let exists = exists(&self.table.read()?, group)?;
+        if !exists {
+            self.groups.note_masked_row(group, false);
+        }
+        Ok(exists)
+    }
+
+    /// Writes some rows that are due. Returns whether there were any.
+    pub(super) fn write_masked_rows(&self) -> Result<bool, StorageError> {
+        let due = self.groups.due_masked_rows(ROWS_MAX);
+        let size = WriteSize { operations: due.len() as u64, ..WriteSize::default() };
+        if due.is_empty() || !self.has_digests() || !self.table.has_room_to_spare(size) {
+            return Ok(false);
+        }
+        self.write(size, &mut |write| {
+            let mut keys = due.iter().map(|group| FullKey::new(*group, &TAG));
+            keys.try_for_each(|key| put_value(write, APPLIED, &key, Some(&[])).map(drop))
+        })?;
+        due.into_iter().for_each(|group| self.groups.note_masked_row(group, true));
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use polyraft_core::ports::StateStore;
+    use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES};
+
+    use crate::state::old_files::{
+        GROUPS, OWN, Store, append, overwrite, refused, start, stored, upgraded,
+    };
+
+    fn finish(store: &Store) {
+        while store.build_digests().unwrap() {}
+    }
+
+    fn copy_blocks(store: &Store, from: &[u8], blocks: std::ops::Range<u64>) {
+        let [start, end] = [blocks.start, blocks.end].map(|number| (number * BLOCK_BYTES) as usize);
+        overwrite(store, start as u64, &from[start..end]);
+    }
+
+    #[test]
+    fn another_files_old_blocks_in_a_masked_file_are_refused() {
+        for (blocks, is_new) in [(0..1, false), (0..20, false), (5..9, false), (0..1, true)] {
+            let (disk, mut store) = upgraded();
+            let foreign = stored(&store, GROUPS[1]);
+            if is_new {
+                store.reset(OWN).unwrap();
+                append(&store, OWN, 1);
+            }
+            finish(&store);
+            copy_blocks(&store, &foreign, blocks.clone());
+            for _ in 0..2 {
+                assert_eq!(refused(&store), Vec::from_iter(blocks.start..=blocks.end));
+                store = start(&disk);
+                let (state, position) = (store.open(OWN).unwrap(), (blocks.end - 1) * DATA_BYTES);
+                polyraft_core::apply::files::read(&*state, (OWN, 0), position, 1).unwrap_err();
+                finish(&store);
+            }
+        }
+    }
+
+    #[test]
+    fn its_own_old_blocks_are_served_and_masked_again() {
+        let (_, store) = upgraded();
+        let old = stored(&store, OWN);
+        finish(&store);
+        let masked = stored(&store, OWN);
+        copy_blocks(&store, &old, 5..9);
+        assert_eq!(refused(&store), [0; 0]);
+        finish(&store);
+        assert!(stored(&store, OWN) == masked && store.take_damage().is_empty());
+    }
+
+    #[test]
+    fn an_old_file_with_bad_blocks_loses_only_those() {
+        let (disk, store) = upgraded();
+        for bad in [0, 9] {
+            overwrite(&store, bad * BLOCK_BYTES, b"rot");
+        }
+        let store = start(&disk);
+        drop(store.open(OWN).unwrap());
+        finish(&store);
+        assert_eq!((refused(&store), store.groups_without_digest()), (vec![0, 9], 1));
+    }
+}
