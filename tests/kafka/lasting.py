@@ -51,8 +51,8 @@ def injected(*parts: Mapping[str, object]) -> Fault:
     return fault
 
 
-def cut(*peers: int, direction: str = "both") -> Fault:
-    return injected(*({"kind": "link", "peer": peer, "direction": direction, "cut": True} for peer in peers))
+def cut(*peers: int, **only: str) -> Fault:
+    return injected(*({"kind": "link", "peer": peer, "direction": "both", "cut": True, **only} for peer in peers))
 
 
 def require_impaired(node: Node, reason: str) -> None:
@@ -106,6 +106,8 @@ FAULTS: dict[str, Fault] = {
     "cut-off": cut(BEHIND_LINK, THIRD),
     "sends-nothing": cut(BEHIND_LINK, THIRD, direction="out"),
     "link-broken": cut(BEHIND_LINK),
+    "entries-lost": cut(BEHIND_LINK, THIRD, lane="append"),
+    "calls-lost": cut(BEHIND_LINK, THIRD, lane="request"),
     "no-listener": without_listener,
     "clock-ahead": injected({"kind": "clock", "step": "+720h"}),
 }

@@ -71,7 +71,12 @@ async fn prefer_leaders(parts: &NodeParts, registry: &Registry) {
     let transfers = leaders.take_steady(steady, TRANSFERS_MAX, |group, led| {
         let kind = registry.partition_of(group).map_or("", |(topic, _)| topic.kind());
         let would_stay = |node: &NodeId| {
-            parts.directory.fitness.conditions().would_keep_leading(*node, kind, steady.1)
+            let voters = Vec::from_iter(led.voters());
+            parts.directory.fitness.conditions().would_keep_leading(
+                *node,
+                (kind, &voters),
+                steady.1,
+            )
         };
         balancer::better_leader(registry, group, led).filter(would_stay)
     });

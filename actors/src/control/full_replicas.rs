@@ -28,6 +28,8 @@ use crate::node::node_parts::NodeParts;
 
 /// Between two rounds. The replicas of one are deleted before the next.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// Between two looks for replicas that were never measured.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Less is not worth a snapshot.
 const FREED_BYTES_MIN: u64 = 1 << 20;
 /// The pause after a round with a failure is this many times as long as the round: it may have read whole replicas.
@@ -44,13 +46,33 @@ struct Behind {
 
 /// Never ends.
 pub(super) async fn run(parts: Arc<NodeParts>) {
+    tokio::join!(keep_marks(&parts), keep_replacing(&parts));
+}
+
+/// Marks the replicas that lack too much. One that was never measured waits for that, so it is due at once.
+async fn keep_marks(parts: &Arc<NodeParts>) {
+    let mut due = Instant::now();
     loop {
-        sleep(INTERVAL).await;
-        if !parts.directory.fitness.conditions().own().lacks_any_space() {
+        sleep(POLL_INTERVAL).await;
+        let cells = cells_behind(parts);
+        if Instant::now() < due && cells.iter().all(|(_, cell)| cell.bypass.is_measured()) {
             continue;
         }
+        let behind = measure(parts, cells).await;
+        let mut spare = i128::from(parts.directory.fitness.space().spare_bytes.unwrap_or(u64::MAX));
+        for replica in behind {
+            spare += replica.excess.min(0);
+            replica.cell.bypass.set_too_far_behind(spare < 0);
+        }
+        due = Instant::now() + INTERVAL;
+    }
+}
+
+async fn keep_replacing(parts: &Arc<NodeParts>) {
+    loop {
+        sleep(INTERVAL).await;
         let began = Instant::now();
-        if !round(&parts).await {
+        if !round(parts).await {
             sleep(PAUSE_FACTOR * began.elapsed()).await;
         }
     }
@@ -58,14 +80,8 @@ pub(super) async fn run(parts: Arc<NodeParts>) {
 
 /// Replaces as few replicas as give the node space again. Returns false if one of them had to stay.
 async fn round(parts: &Arc<NodeParts>) -> bool {
-    let mut behind = measure(parts).await;
-    behind.sort_by_key(|replica| Reverse(replica.excess));
+    let behind = measure(parts, cells_behind(parts)).await;
     let space = *parts.directory.fitness.space();
-    let mut spare = i128::from(space.spare_bytes.unwrap_or(u64::MAX));
-    for replica in &behind {
-        spare += replica.excess.min(0);
-        replica.cell.bypass.set_too_far_behind(spare < 0);
-    }
     let mut missing = i128::from(space.missing_bytes.max(FREED_BYTES_MIN));
     // Otherwise a new replica would fall behind too, and before it has a vote.
     if behind.iter().map(|replica| replica.excess).sum::<i128>() < missing {
@@ -95,21 +111,32 @@ fn is_behind(cell: &GroupCell) -> bool {
     cell.bypass.get() == Some(Bypass::NoSpace) && !cell.has_left() && !cell.is_out()
 }
 
-/// Those with snapshots and known sizes.
-async fn measure(parts: &Arc<NodeParts>) -> Vec<Behind> {
-    let mut groups = parts.directory.groups();
-    groups.retain(|(_, cell)| is_behind(cell));
+fn cells_behind(parts: &NodeParts) -> Vec<(GroupId, Arc<GroupCell>)> {
+    if !parts.directory.fitness.conditions().own().lacks_any_space() {
+        return Vec::new();
+    }
+    parts.directory.groups().into_iter().filter(|(_, cell)| is_behind(cell)).collect()
+}
+
+/// Those with snapshots and known sizes, the greatest excess first. Others whose leaders answer are marked as fitting.
+async fn measure(parts: &Arc<NodeParts>, groups: Vec<(GroupId, Arc<GroupCell>)>) -> Vec<Behind> {
     if groups.is_empty() {
         return Vec::new();
     }
     let usages = balancing::usages(parts).await;
     let measured = |(group, cell): (GroupId, Arc<GroupCell>)| {
         let leader = parts.directory.leaders.of(group)?.leader;
-        let led = usages.get(&leader)?.led.get(&group).filter(|led| !led.is_fixed)?;
-        let excess = i128::from(cell.state_bytes()?) - i128::from(led.bytes?);
-        Some(Behind { group, cell, leader, excess })
+        let led = usages.get(&leader)?.led.get(&group)?;
+        let Some((own, leaders)) = cell.state_bytes().zip(led.bytes).filter(|_| !led.is_fixed)
+        else {
+            cell.bypass.set_too_far_behind(false);
+            return None;
+        };
+        Some(Behind { group, cell, leader, excess: i128::from(own) - i128::from(leaders) })
     };
-    groups.into_iter().filter_map(measured).collect()
+    let mut behind = Vec::from_iter(groups.into_iter().filter_map(measured));
+    behind.sort_by_key(|replica| Reverse(replica.excess));
+    behind
 }
 
 async fn replace(parts: &Arc<NodeParts>, behind: &Behind) -> Outcome<()> {

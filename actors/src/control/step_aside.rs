@@ -3,6 +3,7 @@
 //! ```text
 //! stuck replica, stalled disk, nearly full disk ─→ bypass: callers go to other nodes
 //! those, a broken link, no listener ─────────────→ a voter that does better gets the leadership
+//! slow links ────────────────────────────────────→ a leader steps down, and a follower is bypassed
 //! ```
 //!
 //! It runs beside the reconciler's passes, and ends with that actor. It needs neither the registry nor a disk.
@@ -16,10 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use polyraft_core::cluster::fitness::{Impairment, Obstacle};
-use polyraft_core::cluster::leadership::Leadership;
+use polyraft_core::cluster::leadership::{Leadership, SyncState};
 use polyraft_core::cluster::registry::{NodeState, REGISTRY_GROUP};
 use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId};
+use polyraft_core::ports::Lane;
 use polyraft_core::time::Moment;
 use tokio::time::sleep;
 
@@ -28,7 +30,7 @@ use crate::control::{lone_start, survey};
 use crate::directory::GroupCell;
 use crate::directory::bypass::Bypass;
 use crate::messages::disk::Ping;
-use crate::messages::group::TransferLeader;
+use crate::messages::group::{StepDown, TransferLeader};
 use crate::node::node_parts::NodeParts;
 use crate::runtime::gauge_share::GaugeShare;
 
@@ -38,6 +40,8 @@ const ROUNDS: u32 = 4;
 const TRANSFERS_MAX: usize = 512;
 /// Election timeouts between two transfers of one group. One that fails refuses proposals for one of them.
 const RETRY_TIMEOUTS: u32 = 4;
+/// The same between two times that its leader here steps down. That stops it for about four of them, if no other one wins.
+const STEP_DOWN_TIMEOUTS: u32 = 20;
 
 #[derive(Default)]
 struct StepAside {
@@ -48,6 +52,7 @@ struct StepAside {
     bypassed: BTreeMap<GroupId, Option<LogIndex>>,
     /// When a transfer of each group was begun last.
     transfers: BTreeMap<GroupId, Moment>,
+    stepped_down: BTreeMap<GroupId, Moment>,
 }
 
 /// Never ends.
@@ -123,6 +128,8 @@ impl StepAside {
         self.bypassed.retain(|group, _| directory.group(*group).is_some());
         let retry = RETRY_TIMEOUTS * parts.election_timeout();
         self.transfers.retain(|_, at| now.since(*at) < retry);
+        self.stepped_down
+            .retain(|_, at| now.since(*at) < STEP_DOWN_TIMEOUTS * parts.election_timeout());
         let (mut stuck, mut transfers, mut retiring) = (0, Vec::new(), None);
         for (group, cell) in directory.groups() {
             let ahead = self.stuck.check(parts, (group, &cell), now);
@@ -134,10 +141,12 @@ impl StepAside {
             }
             self.set_bypass(parts, (group, &cell), bypass(parts, &cell, led.as_deref()).or(own));
             stuck += usize::from(cell.bypass.get().is_some_and(Bypass::is_stuck));
-            if let Some(led) = led.filter(|led| led.leader == parts.node)
-                && transfers.len() < TRANSFERS_MAX
-                && !self.transfers.contains_key(&group)
-            {
+            let Some(led) = led.filter(|led| led.leader == parts.node) else { continue };
+            if should_step_down(parts, &cell, &led) && !self.stepped_down.contains_key(&group) {
+                self.stepped_down.insert(group, now);
+                tracing::debug!(%group, "a leader with slow links steps down");
+                directory.tell(group, StepDown);
+            } else if transfers.len() < TRANSFERS_MAX && !self.transfers.contains_key(&group) {
                 let retiring = retiring.get_or_insert_with(|| retiring_nodes(parts));
                 let mut targets = successors(parts, &cell, &led, &ahead);
                 targets.retain(|node| !retiring.contains(node));
@@ -188,7 +197,7 @@ impl StepAside {
     }
 }
 
-/// Why the node's disk keeps a replica from serving.
+/// Why the node's disk or a link keeps a replica from serving.
 fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Option<Bypass> {
     let (group, name, configuration) =
         cell.with_status(|it| (it.group, it.name.clone(), it.configuration.clone()));
@@ -199,6 +208,21 @@ fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Opti
     if is_full && cell.bypass.is_too_far_behind() && cell.is_bypassed() {
         return Some(Bypass::NoSpace);
     }
+    // After a start, what it lacks must be measured first.
+    let is_behind = |led: &Leadership| {
+        let own = led.replicas.iter().find(|it| it.node == parts.node);
+        own.is_some_and(|it| matches!(it.state, SyncState::Unreachable | SyncState::CatchingUp))
+    };
+    if is_full
+        && group != REGISTRY_GROUP
+        && !cell.bypass.is_measured()
+        && led.is_some_and(is_behind)
+    {
+        return Some(Bypass::NoSpace);
+    }
+    let is_left_behind = led.is_some_and(|led| {
+        conditions.is_left_behind(led.leader, &Vec::from_iter(led.voters()), Lane::Append)
+    });
     // The registry's entries are small, and may free space.
     let led = led.filter(|_| group != REGISTRY_GROUP);
     if led.is_some_and(|led| conditions.should_fall_behind(led, kind_of(&name), min_in_sync.into()))
@@ -206,7 +230,13 @@ fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Opti
         return Some(Bypass::NoSpace);
     }
     let members = configuration.members.iter().map(|member| member.node);
-    conditions.is_stalled_beside(members).then_some(Bypass::DiskStalled)
+    let stalled = conditions.is_stalled_beside(members).then_some(Bypass::DiskStalled);
+    stalled.or(is_left_behind.then_some(Bypass::SlowLink))
+}
+
+fn should_step_down(parts: &NodeParts, cell: &GroupCell, led: &Leadership) -> bool {
+    let name = cell.with_status(|status| status.name.clone());
+    parts.directory.fitness.conditions().should_step_down(led, kind_of(&name))
 }
 
 /// The voters in sync that would lead better. `ahead` are those that have applied what this stuck replica has not.
@@ -219,14 +249,15 @@ fn successors(
     let name = cell.with_status(|status| status.name.clone());
     let (kind, conditions) = (kind_of(&name), parts.directory.fitness.conditions());
     // A vote needs the log. Without a majority that can store one, nobody would lead, and nobody serve reads.
-    let voters = || led.replicas.iter().filter(|it| it.is_voter).map(|it| it.node);
-    let can_vote = voters().filter(|node| *node != parts.node && conditions.could_lead(*node, ""));
+    let voters = Vec::from_iter(led.voters());
+    let can_vote =
+        led.voters().filter(|node| *node != parts.node && conditions.could_lead(*node, ""));
     let is_stalled = parts.log_progress.stalled_for(parts.clock.now()) >= parts.election_timeout();
-    if is_stalled && 2 * can_vote.count() <= voters().count() {
+    if is_stalled && 2 * can_vote.count() <= voters.len() {
         return Vec::new();
     }
     let is_better = |node: &NodeId| match ahead.is_empty() {
-        true => conditions.does_better(*node, kind),
+        true => conditions.does_better(*node, kind, &voters),
         false => ahead.contains(node) && conditions.could_lead(*node, kind),
     };
     led.in_sync().filter(|node| *node != parts.node).filter(is_better).collect()

@@ -20,6 +20,8 @@ pub enum Bypass {
     NoSpace,
     /// It does not answer its leader, although their nodes reach each other.
     Silent,
+    /// Entries hardly pass between it and its leader.
+    SlowLink,
 }
 
 /// The bypass of one replica, if any.
@@ -28,6 +30,7 @@ pub struct BypassSlot {
     cause: AtomicU8,
     seen: AtomicU64,
     lacks_too_much: AtomicBool,
+    is_measured: AtomicBool,
     /// To the other members, in a cluster without a registry. They never change there.
     route: OnceLock<Arc<RemoteGroup>>,
 }
@@ -36,7 +39,7 @@ impl BypassSlot {
     /// `None` while the replica serves.
     pub fn get(&self) -> Option<Bypass> {
         let raw = self.cause.load(Relaxed);
-        [Bypass::Stuck, Bypass::DiskStalled, Bypass::NoSpace, Bypass::Silent]
+        [Bypass::Stuck, Bypass::DiskStalled, Bypass::NoSpace, Bypass::Silent, Bypass::SlowLink]
             .into_iter()
             .find(|it| *it as u8 == raw)
     }
@@ -57,6 +60,12 @@ impl BypassSlot {
 
     pub(crate) fn set_too_far_behind(&self, is_so: bool) {
         self.lacks_too_much.store(is_so, Relaxed);
+        self.is_measured.store(true, Relaxed);
+    }
+
+    /// Whether that was set since the node has started.
+    pub(crate) fn is_measured(&self) -> bool {
+        self.is_measured.load(Relaxed)
     }
 
     pub(crate) fn set(&self, bypass: Option<Bypass>) {
@@ -76,7 +85,7 @@ impl Directory {
 }
 
 impl Bypass {
-    /// Whether the replica itself is the cause, and not its node's disk.
+    /// Whether the replica itself is the cause, and not its node's disk or link.
     pub(crate) fn is_stuck(self) -> bool {
         matches!(self, Self::Stuck | Self::Silent)
     }
@@ -87,6 +96,7 @@ impl fmt::Display for Bypass {
         f.write_str(match self {
             Self::Stuck => "it applies nothing, although another replica does",
             Self::Silent => "it does not answer its leader",
+            Self::SlowLink => "the link to its leader is slow",
             Self::DiskStalled => "its disk is stalled or full",
             Self::NoSpace => "it takes no entries, as its disk is nearly full",
         })

@@ -30,7 +30,7 @@ pub struct FitnessTable {
     stuck_replicas: AtomicUsize,
     space: Mutex<SpaceLeft>,
     /// From the last review of the conditions, for each call.
-    pub(crate) misses_peers: AtomicBool,
+    pub(crate) lacks_links: AtomicBool,
     /// Told again and again while any node bypasses a replica, or misses a peer.
     bypasses: Notify,
 }

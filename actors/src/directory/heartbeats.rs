@@ -34,6 +34,8 @@ use crate::messages::group::{LeaderDenied, MemberOut};
 /// Groups that one heartbeat asks about, and that one round scans: 10,000 take seconds, and fit datagrams.
 const ASKED_MAX: usize = 100;
 const SCANNED_MAX: usize = 400;
+/// Probes that one heartbeat names.
+const PROBES_MAX: usize = 64;
 
 /// Tracks which nodes are live. None is live before the exchange begins, or on a node without peers.
 #[derive(Default)]
@@ -93,6 +95,7 @@ struct Peer {
     hold_version: Option<u32>,
     /// To be sent with the next heartbeat.
     denied: Vec<Lead>,
+    probes: Vec<u64>,
     /// What its last heartbeat said: the cluster version that it supports, and its journal's start and position.
     said: Option<(u32, (u64, u64), u64)>,
     sent: Interval,
@@ -120,6 +123,7 @@ impl Peer {
         Self {
             disk_percent: 0,
             denied: Vec::new(),
+            probes: Vec::new(),
             said: None,
             hold_version: None,
             sent: interval(metrics::histogram!(
@@ -222,6 +226,15 @@ impl NodeHeartbeats {
         has_changed
     }
 
+    /// A probe has arrived.
+    pub(crate) fn probed(&self, from: NodeId, number: u64) {
+        if let Some(peer) = self.table().as_mut().and_then(|table| table.peers.get_mut(&from))
+            && peer.probes.len() < PROBES_MAX
+        {
+            peer.probes.push(number);
+        }
+    }
+
     /// A heartbeat has arrived.
     pub(crate) fn heard(
         &self,
@@ -250,6 +263,7 @@ impl NodeHeartbeats {
         peer.denied = asked.filter(|lead| !leads(lead)).collect();
         drop(table);
         self.heard_on_link().insert(from);
+        directory.fitness.conditions().on_probes_arrived(from, &frame.probes);
         directory.fitness.on_heartbeat(from, echoed, (frame.wall_ms, frame.condition), now);
         directory.leaders.on_status(from, &frame.reports, now);
         for group in frame.reports.out.into_iter().take(SCANNED_MAX) {
@@ -300,9 +314,11 @@ impl Table {
                 disk_percent,
                 wall_ms,
                 condition: Some(condition.clone()),
+                probes: known.probes.clone(),
             };
             if transport.try_send(peer, Lane::Control, frame.encode()).is_ok() {
                 known.sent.ends(now);
+                known.probes.clear();
             }
         }
     }

@@ -20,7 +20,7 @@ use polyraft_core::status::{GroupEvent, Role};
 use polyraft_core::time::Moment;
 
 use crate::group::Group;
-use crate::messages::group::{AskLeader, InSyncChanged, MemberOut, TransferLeader};
+use crate::messages::group::{AskLeader, InSyncChanged, MemberOut, StepDown, TransferLeader};
 use crate::proposals::proposal::{BatchWaiters, HeldUnits};
 use crate::runtime::mailbox::deliver_fact;
 
@@ -139,6 +139,15 @@ impl Handler<TransferLeader> for Group {
         if self.replica().role() == Role::Leader {
             self.plan_transfer(to, ctx);
         }
+        self.dirty = true;
+    }
+}
+
+impl Handler<StepDown> for Group {
+    type Result = ();
+
+    fn handle(&mut self, _: StepDown, _: &mut Self::Context) {
+        self.replica().step_down();
         self.dirty = true;
     }
 }

@@ -93,6 +93,9 @@ impl LinkEvents {
                 Err(error) => self.refuse(from, &error),
             };
         }
+        if let Some(number) = heartbeat_wire::decode_probe(&frame) {
+            return self.directory.beats.probed(from, number);
+        }
         if report_wire::is_report_frame(&frame) {
             return match report_wire::decode(frame, from) {
                 Ok(report) => self.directory.leaders.on_report(from, report),

@@ -11,15 +11,18 @@
 //! Not here: what arrives (`link_events`), connections and identity (`polyraft-transport`), merging
 //! (`polyraft_core::wire::outbox`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
 use metrics::{Counter, Histogram};
+use polyraft_core::cluster::fitness::PROBED_LANES;
 use polyraft_core::ids::NodeId;
 use polyraft_core::ports::{FrameParts, Lane, SendError, Transport};
 use polyraft_core::status::Role;
+use polyraft_core::wire::heartbeat_wire::encode_probe;
 use polyraft_core::wire::long_wire::{self, LongSender, SHORT_BYTES_MAX};
 use polyraft_core::wire::message::Envelope;
 use polyraft_core::wire::outbox::{Outbox, OutboxLimits};
@@ -33,7 +36,10 @@ use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
 use crate::runtime::mailbox::{ActorKind, Turn, messages, offer};
 
-messages!(Flush, ReleaseHeartbeats);
+messages!(Flush, Probe, ReleaseHeartbeats);
+
+/// To itself: test the lanes that are used, or in doubt.
+struct Probe;
 
 /// To itself: send what is queued, behind everything that is already in the mailbox.
 struct Flush;
@@ -44,6 +50,8 @@ struct ReleaseHeartbeats;
 /// From an interval's boundary to its frame. The tick tells groups and links at once, on different
 /// threads: without it, heartbeats that lose that race would wait for a whole interval.
 const HEARTBEAT_GATHER: Duration = Duration::from_millis(5);
+/// Of one lane. Older ones have failed.
+const WAITING_PROBES_MAX: usize = 8;
 
 /// The actor.
 pub struct PeerLink {
@@ -54,10 +62,14 @@ pub struct PeerLink {
     directory: Arc<Directory>,
     /// Lanes that are full, each with the frame that it gave back.
     blocked: BTreeMap<Lane, FrameParts>,
+    /// By lane: whether it has had frames since the last probes, and the probes that wait for it.
+    is_used: [bool; Lane::ALL.len()],
+    probes: [VecDeque<u64>; Lane::ALL.len()],
     connected: bool,
     /// Whether the transport has reported a change. Until then, a frame that it takes shows that it is connected.
     is_reported: bool,
     flush_notified: bool,
+    probe_notified: bool,
     /// An interval has passed for which no heartbeat has arrived yet.
     heartbeats_due: bool,
     queue_bytes: GaugeShare,
@@ -88,9 +100,12 @@ impl PeerLink {
             transport,
             directory,
             blocked: BTreeMap::new(),
+            is_used: Default::default(),
+            probes: Default::default(),
             connected,
             is_reported: false,
             flush_notified: false,
+            probe_notified: false,
             heartbeats_due: false,
             queue_bytes: GaugeShare::new(queue_bytes),
             frames: Lane::ALL.map(|lane| (lane, frames(lane))).into(),
@@ -131,17 +146,45 @@ impl PeerLink {
     fn flush(&mut self) {
         for lane in Lane::ALL {
             while !self.blocked.contains_key(&lane) {
-                let Some(frame) = self.outbox.next_frame_parts(lane) else { break };
+                let Some(frame) = self.next_frame(lane) else { break };
                 self.send(lane, frame);
             }
         }
         while !self.blocked.contains_key(&Lane::Request)
             && let Some(piece) = self.long.next_frame()
         {
+            self.is_used[Lane::Request as usize] = true;
             self.send(Lane::Request, piece.into());
         }
         let waiting: usize = self.outbox.stats().lanes.iter().map(|lane| lane.queued_bytes).sum();
         self.queue_bytes.set((waiting + self.long.charged_bytes()) as u64);
+    }
+
+    /// Probes pass the outbox: they measure the link, and not how much is asked of it.
+    fn next_frame(&mut self, lane: Lane) -> Option<FrameParts> {
+        if let Some(number) = self.probes[lane as usize].pop_front() {
+            return Some(encode_probe(number).into());
+        }
+        self.outbox.next_frame_parts(lane).inspect(|_| self.is_used[lane as usize] = true)
+    }
+
+    fn plan_probes(&mut self, ctx: &mut Context<Self>) {
+        if !std::mem::replace(&mut self.probe_notified, true) {
+            ctx.notify_later(Probe, self.directory.fitness.conditions().probe_interval());
+        }
+    }
+
+    fn queue_probes(&mut self) {
+        let mut conditions = self.directory.fitness.conditions();
+        for lane in PROBED_LANES {
+            let is_used =
+                take(&mut self.is_used[lane as usize]) || self.blocked.contains_key(&lane);
+            let probes = &mut self.probes[lane as usize];
+            probes.extend(conditions.next_probe(self.peer, lane, is_used));
+            if probes.len() > WAITING_PROBES_MAX {
+                probes.pop_front();
+            }
+        }
     }
 
     fn send(&mut self, lane: Lane, frame: FrameParts) {
@@ -203,6 +246,19 @@ impl Handler<ReleaseHeartbeats> for PeerLink {
     }
 }
 
+impl Handler<Probe> for PeerLink {
+    type Result = ();
+
+    fn handle(&mut self, _: Probe, ctx: &mut Self::Context) {
+        self.probe_notified = false;
+        self.queue_probes();
+        if self.directory.fitness.conditions().is_probing(self.peer) {
+            self.plan_probes(ctx);
+            self.touched(ctx);
+        }
+    }
+}
+
 impl Handler<Writable> for PeerLink {
     type Result = ();
 
@@ -238,9 +294,15 @@ impl Handler<Connection> for PeerLink {
 impl Handler<Flush> for PeerLink {
     type Result = ();
 
-    fn handle(&mut self, _: Flush, _: &mut Self::Context) {
+    fn handle(&mut self, _: Flush, ctx: &mut Self::Context) {
         self.flush_notified = false;
         self.turn.end();
         self.flush();
+        if PROBED_LANES
+            .into_iter()
+            .any(|lane| self.is_used[lane as usize] || self.blocked.contains_key(&lane))
+        {
+            self.plan_probes(ctx);
+        }
     }
 }

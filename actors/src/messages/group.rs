@@ -65,13 +65,14 @@ messages!(
     FlusherReplaced,
     AskLeader,
     MemberOut,
+    StepDown,
     InSyncChanged
 );
 
 mailbox! {
     /// The mailbox of a group's own actor.
     GroupMailbox: Applied, AskLeader, Campaign, ChangeMembers, CommitAll, GetProgress, Kill, LeaderDenied, LogWriterReplaced,
-        MemberOut, PeerUnreachable, Stall, TickGroup, TransferLeader
+        MemberOut, PeerUnreachable, Stall, StepDown, TickGroup, TransferLeader
 }
 
 mail! {
@@ -184,6 +185,10 @@ pub struct AskLeader {
     /// Answered at once; with `None` if this replica does not lead.
     pub reply: oneshot::Sender<Option<Replication>>,
 }
+
+/// Command: a leader ends its leadership, since its links are too slow for a transfer. Offered; a later round repeats it.
+#[derive(Debug, Clone, Copy)]
+pub struct StepDown;
 
 /// Fact from a peer: its replica is out of service. Offered; its heartbeats repeat it.
 #[derive(Debug, Clone, Copy)]

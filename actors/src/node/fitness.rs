@@ -25,8 +25,11 @@ impl NodeParts {
             _ => DiskCondition::Sound,
         };
         let (fitness, peers) = (&self.directory.fitness, self.peers());
-        fitness.conditions().review(now, &peers, disk);
-        fitness.misses_peers.store(!fitness.conditions().own().missing.is_empty(), Relaxed);
+        let mut conditions = fitness.conditions();
+        conditions.review(now, &peers, disk);
+        let lacks_links = !conditions.own().missing.is_empty() || conditions.has_faulty_link();
+        drop(conditions);
+        fitness.lacks_links.store(lacks_links, Relaxed);
         fitness.review_clocks(self.clock.wall_ms(), now);
     }
 
@@ -42,11 +45,11 @@ impl NodeParts {
         fitness.has_compared_clocks.load(Acquire).then(time_ms)
     }
 
-    /// Whether this node reaches neither the group's leader nor a majority of its voters, which could go on without it.
+    /// Whether the group could go on out of this node's reach.
     pub fn is_cut_off_from(&self, group: GroupId) -> bool {
         let directory = &self.directory;
         // Nodes of early releases send no heartbeats, and report no leaders.
-        if !directory.fitness.misses_peers.load(Relaxed) || self.cluster_version() < WITH_SESSIONS {
+        if !directory.fitness.lacks_links.load(Relaxed) || self.cluster_version() < WITH_SESSIONS {
             return false;
         }
         let own = directory.group(group).map(|cell| cell.status());

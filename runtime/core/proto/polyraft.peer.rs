@@ -233,6 +233,15 @@ pub struct Beat {
     /// absent if the sender does not say
     #[prost(message, optional, tag = "20")]
     pub condition: ::core::option::Option<NodeCondition>,
+    /// those of the receiver that have arrived since the last heartbeat
+    #[prost(uint64, repeated, tag = "21")]
+    pub probes: ::prost::alloc::vec::Vec<u64>,
+}
+/// Tests a lane that heartbeats do not take.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeFrame {
+    #[prost(uint64, tag = "8")]
+    pub number: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeCondition {
@@ -250,6 +259,10 @@ pub struct NodeCondition {
     pub has_bypasses: bool,
     #[prost(uint64, repeated, tag = "6")]
     pub hung: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "7")]
+    pub slow_appends: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "8")]
+    pub slow_requests: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Obstacle {

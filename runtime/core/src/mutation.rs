@@ -113,6 +113,8 @@ pub enum Mutation {
     WaitingQueriesIgnored,
     /// A leader stays although another voter reaches more nodes.
     BrokenLinksIgnored,
+    /// A link counts as sound while its heartbeats pass.
+    SlowLinksIgnored,
     /// A call goes on waiting for a former leader that applies nothing.
     StuckCallsWait,
     /// A leader stays on a node that its clients cannot reach.

@@ -11,6 +11,8 @@ use crate::platform;
 const FILE: &str = "reserve";
 /// Free bytes with which a start can write its small files.
 const START_BYTES: u64 = 1 << 20;
+/// It is created only with this many free inodes, or it would take back the one that it gave to a start.
+const SPARE_INODES: u64 = 8;
 
 /// Its length; 0 if there is none.
 pub fn bytes(dir: &Path) -> u64 {
@@ -22,6 +24,9 @@ pub fn bytes(dir: &Path) -> u64 {
 /// # Errors
 /// The disk's error; [`io::ErrorKind::Unsupported`] where blocks cannot be reserved. It keeps its length.
 pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
+    if !dir.join(FILE).exists() && free_inodes(dir).is_some_and(|free| free < SPARE_INODES) {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
     let file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
     let before = file.metadata()?.len();
     if bytes <= before {
@@ -34,9 +39,18 @@ pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
     })
 }
 
+/// `None` if the file system has no such limit, or does not tell.
+fn free_inodes(dir: &Path) -> Option<u64> {
+    rustix::fs::statvfs(dir).ok().filter(|disk| disk.f_files > 0).map(|disk| disk.f_favail)
+}
+
 /// On a full disk, frees what one start needs. The rest is for later starts.
 pub(super) fn release_for_start(dir: &Path) {
     let Ok(disk) = rustix::fs::statvfs(dir) else { return };
+    // Small files are replaced one at a time, so one inode is enough.
+    if free_inodes(dir) == Some(0) && std::fs::remove_file(dir.join(FILE)).is_ok() {
+        return tracing::warn!("the disk has no free inode: the start uses that of its reserve");
+    }
     let lacking = START_BYTES.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize));
     let reserved = bytes(dir);
     if lacking > 0 && reserved > 0 && disk.f_blocks > 0 {

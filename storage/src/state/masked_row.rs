@@ -2,8 +2,7 @@
 //!
 //! The files cannot tell: another file's old blocks before masked ones look like an old file that has been appended to.
 //!
-//! Promise: the row only makes reads stricter, and they still serve every block that the file's end proves. One that is lost is
-//! written again after the next start.
+//! Promise: the row changes no read of a file without damage. One that is lost is written again after the next start.
 
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
@@ -32,8 +31,8 @@ pub(super) fn report_plain(
     (group, file): (GroupId, u64),
 ) -> Result<bool, StorageError> {
     let is_masked = exists(read, group)?;
-    if is_masked && !unmasked.contains(group, file) {
-        unmasked.add(group, file);
+    if is_masked {
+        unmasked.add_again(group, file)?;
     }
     Ok(is_masked)
 }

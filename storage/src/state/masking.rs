@@ -30,8 +30,10 @@ const FIRST_BLOCKS: u64 = 2;
 enum Progress {
     /// Everything behind this end is masked; `None` before the first step.
     Before(Option<FileEnd>),
-    /// A step is under way, or has met damage or a lasting error.
+    /// A step is under way, or has met a lasting error.
     Waiting,
+    /// A step has met this bad block.
+    Blocked(u64),
     /// Its first blocks were repaired. It is probably masked, and is read from its end to be sure.
     Repaired,
 }
@@ -63,13 +65,20 @@ impl UnmaskedFiles {
     /// A file that has waited goes on. So does one whose first checksum was damaged when it was opened.
     pub fn note_repair(&self, group: GroupId, block: Block) {
         let next = match (self.progress(group, block.file), block.number < FIRST_BLOCKS) {
-            (Some(Progress::Waiting), _) | (Some(Progress::Before(_)), true) => {
-                Progress::Before(None)
-            }
+            (Some(Progress::Waiting | Progress::Blocked(_)), _)
+            | (Some(Progress::Before(_)), true) => Progress::Before(None),
             (None, true) => Progress::Repaired,
             _ => return,
         };
         self.lock().entry(group).or_default().insert(block.file, next);
+    }
+
+    /// Has a file masked again. Fails if a bad block prevents that: each read would find it anew, behind all plain blocks.
+    pub fn add_again(&self, group: GroupId, file: u64) -> Result<(), StorageError> {
+        match *self.lock().entry(group).or_default().entry(file).or_insert(Progress::Before(None)) {
+            Progress::Blocked(block) => Err(StorageError::BadBlock { group, file, block }),
+            _ => Ok(()),
+        }
     }
 
     pub fn contains(&self, group: GroupId, file: u64) -> bool {
@@ -102,11 +111,13 @@ impl UnmaskedFiles {
     fn begin_step(&self) -> Option<(GroupId, u64, Option<FileEnd>)> {
         self.lock().iter_mut().find_map(|(group, files)| {
             files.iter_mut().find_map(|(file, progress)| {
-                match std::mem::replace(progress, Progress::Waiting) {
-                    Progress::Before(end) => Some((*group, *file, end)),
-                    Progress::Repaired => Some((*group, *file, None)),
-                    Progress::Waiting => None,
-                }
+                let end = match *progress {
+                    Progress::Before(end) => end,
+                    Progress::Repaired => None,
+                    Progress::Waiting | Progress::Blocked(_) => return None,
+                };
+                *progress = Progress::Waiting;
+                Some((*group, *file, end))
             })
         })
     }
@@ -160,7 +171,12 @@ impl<T: TableStore> TableStateStore<T> {
             Ok(rest) => {
                 unmasked.end_step(group, file, rest.map(|end| Progress::Before(Some(end))));
             }
-            Err(error) if error.is_damage() => self.groups.note_damaged_file(group, file, error),
+            Err(error) if error.is_damage() => {
+                let next =
+                    Block::of(&error).map_or(Progress::Waiting, |it| Progress::Blocked(it.number));
+                unmasked.end_step(group, file, Some(next));
+                self.groups.note_damaged_file(group, file, error);
+            }
             Err(error) if self.poisoning(|| Ok(())).is_err() => return Err(error),
             // Any other file would fail too.
             Err(error) if is_shortage(&error) => {

@@ -7,6 +7,7 @@ use polyraft::testing::harness::ledger::command;
 use polyraft::{Bytes, GroupHandle, GroupId, Impairment, NodeId, Outage};
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::ports::Lane;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
 };
@@ -19,7 +20,9 @@ const SETTLED: Duration = Duration::from_secs(9);
 
 /// Node 1 leads the group.
 async fn start() -> (MemoryCluster, GroupId) {
-    let cluster = MemoryCluster::start(4, MemoryOptions::new(Threads::One, 1));
+    let mut options = MemoryOptions::new(Threads::One, 1);
+    options.weather.delay = Duration::from_millis(1);
+    let cluster = MemoryCluster::start(4, options);
     cluster.create_group(GroupId::new(1)).await;
     let api = &cluster.node(1).api;
     let group = api.add_group(NAME, [1, 2, 3].map(NodeId::new)).await.expect("all nodes run");
@@ -87,6 +90,40 @@ fn machines_that_hang_on_all_replicas_are_an_outage() {
             for outage in cluster.nodes.iter().map(|node| node.api.fitness().outage(group)) {
                 assert_eq!(matches!(outage, Some(Outage::NotApplying { .. })), hangs, "{outage:?}");
             }
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_leader_that_loses_most_frames_makes_way() {
+    simulate(async {
+        let (cluster, _) = start().await;
+        cluster.node(1).transport.set_loss_per_mille(600);
+        let group = handle(&cluster, 2).with_deadline(Duration::from_millis(100));
+        for number in 2..400 {
+            let pause = sleep(Duration::from_millis(100));
+            let (outcome, ()) = tokio::join!(group.propose(command(number)), pause);
+            assert!(outcome.is_ok() || number < 200, "{number}: {outcome:?}");
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_leader_whose_answers_are_stuck_makes_way_and_sends_its_clients_elsewhere() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let victim = cluster.node(1);
+        for is_stuck in [true, false] {
+            (2..=4)
+                .for_each(|peer| victim.transport.clog(NodeId::new(peer), Lane::Request, is_stuck));
+            for node in [2, 3, 4] {
+                let number = 10 * node + u64::from(is_stuck);
+                handle(&cluster, node).propose(command(number)).await.expect("a majority is sound");
+            }
+            sleep(SETTLED).await;
+            assert_eq!(victim.api.fitness().is_cut_off_from(group), is_stuck);
         }
         cluster.stop().await;
     });

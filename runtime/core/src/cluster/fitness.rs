@@ -8,14 +8,21 @@
 //! been so for an election timeout. A node that says nothing is never better.
 //! Not here: clocks ([`super::clocks`]), single replicas that are stuck, and moving leaders.
 
+mod links;
+mod probes;
+
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use self::links::LinkHistory;
+pub use self::links::PROBED_LANES;
+use self::probes::LaneProbes;
 use crate::cluster::leadership::{Leadership, SyncState};
 use crate::ids::{GroupId, NodeId};
 use crate::mutation::Mutation;
+use crate::ports::Lane;
 use crate::time::Moment;
 
 /// Election timeouts for which a peer's disks must have been sound to be better than stalled ones. One look proves nothing:
@@ -25,7 +32,7 @@ const SOUND_TIMEOUTS: u32 = 10;
 const CONNECT_TIMEOUTS: u32 = 10;
 
 /// Groups that a heartbeat names as hung.
-pub const HUNG_GROUPS_MAX: usize = 64;
+pub const HUNG_GROUPS_MAX: usize = 4_096;
 
 /// How a node's disks do, whichever is worse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -60,6 +67,8 @@ pub struct NodeCondition {
     pub is_cut_off: bool,
     /// The peers with which it exchanges none, and those that are cut off.
     pub missing: BTreeSet<NodeId>,
+    /// The peers to which its heartbeats pass, each with a lane that is far slower or loses most frames.
+    pub slow: BTreeSet<(NodeId, Lane)>,
     /// By kind of group.
     pub obstacles: BTreeSet<(String, Obstacle)>,
     /// Whether it bypasses some of its replicas. They may count as in sync, and still apply nothing.
@@ -79,6 +88,12 @@ pub enum Impairment {
     /// It does not reach a node that others reach.
     #[non_exhaustive]
     BrokenLink {
+        /// That node.
+        peer: NodeId,
+    },
+    /// Heartbeats pass between it and a node, but entries or calls take an election timeout longer, or are mostly lost.
+    #[non_exhaustive]
+    SlowLink {
         /// That node.
         peer: NodeId,
     },
@@ -150,6 +165,7 @@ pub struct Conditions {
     node: NodeId,
     own: NodeCondition,
     peers: BTreeMap<NodeId, Peer>,
+    links: LinkHistory,
     election_timeout: Duration,
     /// The time of the last review.
     now: Moment,
@@ -171,6 +187,7 @@ struct Peer {
     slow_at: Option<Moment>,
     /// When it last did worse than this node, whatever the kind of group.
     worse_at: Option<Moment>,
+    probes: BTreeMap<Lane, LaneProbes>,
 }
 
 impl NodeCondition {
@@ -188,9 +205,13 @@ impl NodeCondition {
         self.obstacles.iter().any(|(_, it)| matches!(it, Obstacle::LowSpace | Obstacle::NoSpace))
     }
 
-    /// Less is better.
-    fn links(&self) -> (bool, usize) {
-        (self.is_cut_off, self.missing.len())
+    /// Less is better for the leader of a group with these `voters`.
+    fn links(&self, voters: &[NodeId]) -> (bool, usize, usize) {
+        (self.is_cut_off, self.missing_among(voters), self.missing.len())
+    }
+
+    fn missing_among(&self, voters: &[NodeId]) -> usize {
+        voters.iter().filter(|voter| self.missing.contains(voter)).count()
     }
 }
 
@@ -230,26 +251,6 @@ impl Conditions {
     /// Whether heartbeats with a condition go both ways between this node and `peer`.
     pub fn reaches(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).and_then(Peer::condition).is_some()
-    }
-
-    /// Whether any node says that it misses another.
-    pub fn has_missing_links(&self) -> bool {
-        self.peers
-            .values()
-            .filter_map(Peer::condition)
-            .chain([&self.own])
-            .any(|it| !it.missing.is_empty())
-    }
-
-    /// Whether two nodes run, and one says that it misses the other.
-    fn is_broken(&self, one: NodeId, other: NodeId) -> bool {
-        let runs = |node| {
-            self.of(node).is_some()
-                || self.peers.get(&node).is_some_and(|it| it.broken_since.is_some())
-        };
-        let misses =
-            |from, to| runs(to) && self.of(from).is_some_and(|it| it.missing.contains(&to));
-        misses(one, other) || misses(other, one)
     }
 
     /// False if `node` says that it bypasses some of its replicas.
@@ -296,7 +297,7 @@ impl Conditions {
         };
         let broken: Vec<NodeId> = self.own.missing.iter().filter(is_reached).copied().collect();
         for (node, peer) in &mut self.peers {
-            let links = peer.condition().map(|said| said.links().cmp(&self.own.links()));
+            let links = peer.condition().map(|said| said.links(&[]).cmp(&self.own.links(&[])));
             let is_stalled = peer.condition().is_some_and(|it| it.disk == DiskCondition::Stalled);
             if peer.condition().is_some_and(|it| it.disk != DiskCondition::Sound) {
                 peer.slow_at = Some(now);
@@ -307,6 +308,7 @@ impl Conditions {
                 peer.worse_at = Some(now);
             }
         }
+        self.review_links();
     }
 
     fn of(&self, node: NodeId) -> Option<&NodeCondition> {
@@ -324,28 +326,17 @@ impl Conditions {
                 .is_none_or(|at| self.now.since(at) >= SOUND_TIMEOUTS * self.election_timeout)
     }
 
-    /// Whether this node reaches neither a group's `leader`, if it knows one, nor a majority of its `voters`, which could go on
-    /// without it.
-    pub fn is_cut_off_from(&self, leader: Option<NodeId>, voters: &[NodeId]) -> bool {
-        let is_starting = self.now.since_start() < CONNECT_TIMEOUTS * self.election_timeout;
-        let is_lost = |node: &NodeId| {
-            let peer = self.peers.get(node);
-            peer.is_some_and(|peer| !peer.is_heard && (peer.echoed.is_some() || !is_starting))
-        };
-        leader.is_none_or(|leader| is_lost(&leader))
-            && 2 * voters.iter().filter(|node| is_lost(node)).count() > voters.len()
-    }
-
     /// False if [`Self::does_better`] holds for no peer and kind.
     pub fn may_be_outdone(&self) -> bool {
         self.own.disk == DiskCondition::Stalled
             || !self.own.obstacles.is_empty()
+            || self.has_faulty_link()
             || self.peers.values().any(|peer| peer.better_linked_since.is_some())
     }
 
     /// Whether `node` should lead a group of `kind` in this node's place. The first difference decides, so that leadership
-    /// never goes in a circle: the listener, the disk, the links, free space.
-    pub fn does_better(&self, node: NodeId, kind: &str) -> bool {
+    /// never goes in a circle: the listener, the disk, the links to the `voters`, all links, free space.
+    pub fn does_better(&self, node: NodeId, kind: &str, voters: &[NodeId]) -> bool {
         let Some(peer) = self.peers.get(&node).filter(|_| self.could_lead(node, kind)) else {
             return false;
         };
@@ -353,14 +344,22 @@ impl Conditions {
         if own.has(kind, Obstacle::NoListener) {
             return !Mutation::ObstaclesIgnored.is_on();
         }
-        match (own.disk, other.links().cmp(&own.links())) {
+        match (own.disk, other.links(voters).cmp(&own.links(voters))) {
             (DiskCondition::Stalled, _) => self.has_been_sound(peer),
             (DiskCondition::Slow, _) | (_, Ordering::Greater) => false,
+            _ if self.has_slower_quorum(node, voters) => false,
             (_, Ordering::Less) => {
-                self.has_lasted(peer.better_linked_since) && !Mutation::BrokenLinksIgnored.is_on()
+                let reaches_more_voters = other.missing_among(voters) < own.missing_among(voters)
+                    && self.has_broken_link_to(voters);
+                (reaches_more_voters || self.has_lasted(peer.better_linked_since))
+                    && !Mutation::BrokenLinksIgnored.is_on()
             }
             (_, Ordering::Equal) => own.lacks_space(kind) && !other.lacks_space(kind),
         }
+    }
+
+    fn has_slower_quorum(&self, node: NodeId, voters: &[NodeId]) -> bool {
+        self.has_fast_quorum(self.node, voters) && !self.has_fast_quorum(node, voters)
     }
 
     /// Whether `node` says that its disks are sound, and has a listener for `kind`.
@@ -371,7 +370,12 @@ impl Conditions {
     }
 
     /// Whether `node` would keep the leadership of a group of `kind`, and has done no worse than this node for `steady_for`.
-    pub fn would_keep_leading(&self, node: NodeId, kind: &str, steady_for: Duration) -> bool {
+    pub fn would_keep_leading(
+        &self,
+        node: NodeId,
+        (kind, voters): (&str, &[NodeId]),
+        steady_for: Duration,
+    ) -> bool {
         let Some(peer) = self.peers.get(&node) else { return true };
         let is_only_there = |has: fn(&NodeCondition, &str) -> bool| {
             peer.condition().is_some_and(|it| has(it, kind)) && !has(&self.own, kind)
@@ -379,6 +383,8 @@ impl Conditions {
         let is_steady = peer.worse_at.is_none_or(|at| self.now.since(at) > steady_for);
         Mutation::UnfitLeaderPreferred.is_on()
             || is_steady
+                && peer.condition().is_none_or(|it| it.links(voters) <= self.own.links(voters))
+                && !self.has_slower_quorum(node, voters)
                 && !is_only_there(NodeCondition::lacks_space)
                 && !is_only_there(|it, kind| it.has(kind, Obstacle::NoListener))
     }
@@ -432,10 +438,12 @@ impl Conditions {
         if self.of(leader).is_some_and(|it| it.disk == DiskCondition::Stalled) {
             return Some(Outage::DiskStalled { leader });
         }
-        let left = Vec::from_iter(counted().map(|it| it.node));
-        let reach = |node: &NodeId| left.iter().filter(|it| !self.is_broken(*node, **it)).count();
-        let voters = left.len();
-        if stopped.contains(&leader) && voters >= needed && left.iter().all(|it| reach(it) < needed)
+        let is_faulty = |one, other| self.is_broken(one, other) || self.is_slow(one, other);
+        let reach = |node| counted().filter(|it| !is_faulty(node, it.node)).count();
+        let voters = counted().count();
+        if stopped.contains(&leader)
+            && voters >= needed
+            && counted().all(|it| reach(it.node) < needed)
         {
             return Some(Outage::NoLeader);
         }
@@ -446,12 +454,14 @@ impl Conditions {
     pub fn impairments(&self) -> Vec<Impairment> {
         let NodeCondition { disk, is_cut_off, obstacles, .. } = &self.own;
         let broken = self.peers.iter().filter(|(_, peer)| self.has_lasted(peer.broken_since));
+        let slow = self.peers.keys().filter(|peer| self.is_slow(self.node, **peer));
         let obstacles = obstacles.iter().cloned();
         (*disk == DiskCondition::Stalled)
             .then_some(Impairment::DiskStalled)
             .into_iter()
             .chain(is_cut_off.then_some(Impairment::CutOff))
             .chain(broken.map(|(peer, _)| Impairment::BrokenLink { peer: *peer }))
+            .chain(slow.map(|peer| Impairment::SlowLink { peer: *peer }))
             .chain(obstacles.map(|(kind, obstacle)| Impairment::Obstacle { kind, obstacle }))
             .collect()
     }
@@ -478,6 +488,7 @@ impl Impairment {
         "disk_stalled",
         "cut_off",
         "broken_link",
+        "slow_link",
         "wrong_clock",
         "stuck_replicas",
         "low_space",
@@ -490,6 +501,7 @@ impl Impairment {
             Self::DiskStalled => "disk_stalled",
             Self::CutOff => "cut_off",
             Self::BrokenLink { .. } => "broken_link",
+            Self::SlowLink { .. } => "slow_link",
             Self::WrongClock { .. } => "wrong_clock",
             Self::StuckReplicas { .. } => "stuck_replicas",
             Self::Obstacle { obstacle: Obstacle::NoListener, .. } => "no_listener",
@@ -517,6 +529,9 @@ impl fmt::Display for Impairment {
             Self::CutOff => f.write_str("this node reaches no majority of the nodes"),
             Self::BrokenLink { peer } => {
                 write!(f, "this node does not reach node {peer}, although others do")
+            }
+            Self::SlowLink { peer } => {
+                write!(f, "the link to node {peer} is slow, or loses frames")
             }
             Self::WrongClock { offset_ms } => {
                 let side = if *offset_ms < 0 { "behind" } else { "ahead" };

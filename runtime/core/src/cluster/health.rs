@@ -160,6 +160,8 @@ pub struct GroupHealth {
     pub voters: BTreeSet<NodeId>,
     /// Those of them that serve and have caught up.
     pub live: BTreeSet<NodeId>,
+    /// The nodes whose replicas have known damage. Reads that meet it fail there.
+    pub damaged: BTreeSet<NodeId>,
     /// Whether most voters serve.
     pub has_quorum: bool,
     /// Of its topic; 0 if it is no partition.
@@ -304,7 +306,9 @@ impl Survey {
         let asked = assignment.map(|assignment| assignment.voters);
         let is_changing = record.is_some_and(|record| !record.is_settled);
         let partition = self.registry.as_ref().and_then(|all| all.partition_of(group));
+        let damaged = self.inventories.iter().filter(|(_, it)| it.damaged.contains(&group));
         GroupHealth {
+            damaged: damaged.map(|(node, _)| *node).collect(),
             min_in_sync: partition.map_or(0, |(topic, _)| topic.min_in_sync().into()),
             name: self.name(group, record),
             leader: leaders.max().map(|(_, node)| node),

@@ -79,6 +79,11 @@ pub struct Leadership {
 }
 
 impl Leadership {
+    /// The nodes of the voters, ascending.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.replicas.iter().filter(|it| it.is_voter).map(|it| it.node)
+    }
+
     /// The nodes of the voters that are in sync, ascending.
     pub fn in_sync(&self) -> impl Iterator<Item = NodeId> {
         self.replicas

@@ -349,7 +349,7 @@ pub trait StateFiles: Sync {
     /// store then masks this one again.
     ///
     /// # Errors
-    /// As for [`Self::ends`].
+    /// As for [`Self::ends`], or the [`StorageError::BadBlock`] at which that has stopped.
     fn report_plain(&self, _group: GroupId, _file: u64) -> Result<bool, StorageError> {
         Ok(false)
     }

@@ -18,11 +18,14 @@ use crate::cluster::fitness::{DiskCondition, HUNG_GROUPS_MAX, NodeCondition, Obs
 use crate::cluster::leader_reports::ReportStatus;
 use crate::cluster::node_support::{Epoch, NodeHeartbeat};
 use crate::ids::{GroupId, NodeId, Term};
+use crate::ports::Lane;
 use crate::time::Moment;
 use crate::wire::{WireError, nonzero, proto, term};
 
 /// The first byte of every such frame: field 5, a message.
 const FIRST_BYTE: u8 = 5 << 3 | 2;
+/// That of a probe: field 8, a number.
+const PROBE_FIRST_BYTE: u8 = 8 << 3;
 
 /// A group, and the term in which it is led.
 pub type Lead = (GroupId, Term);
@@ -50,6 +53,20 @@ pub struct HeartbeatFrame {
     pub wall_ms: u64,
     /// How well the sender can serve, if it says.
     pub condition: Option<NodeCondition>,
+    /// The receiver's [probes](encode_probe) that have arrived since the last heartbeat.
+    pub probes: Vec<u64>,
+}
+
+/// A frame that tests a lane. Numbers begin at 1.
+pub fn encode_probe(number: u64) -> Bytes {
+    proto::ProbeFrame { number }.encode_to_vec().into()
+}
+
+/// The number of such a frame; `None` for any other.
+pub fn decode_probe(frame: &[u8]) -> Option<u64> {
+    let probe =
+        (frame.first() == Some(&PROBE_FIRST_BYTE)).then(|| proto::ProbeFrame::decode(frame));
+    Some(probe?.ok()?.number)
 }
 
 /// Whether a frame holds a node heartbeat.
@@ -88,6 +105,7 @@ impl HeartbeatFrame {
             disk_percent: self.disk_percent,
             wall_ms: self.wall_ms,
             condition: self.condition.as_ref().map(condition_to_proto),
+            probes: self.probes.clone(),
             report_sent: self.reports.sent,
             report_missed: self.reports.missed,
             out: self.reports.out.iter().map(|group| group.get()).collect(),
@@ -125,6 +143,7 @@ impl HeartbeatFrame {
             disk_percent: raw.disk_percent,
             wall_ms: raw.wall_ms,
             condition: raw.condition.map(condition_from_proto),
+            probes: raw.probes,
         })
     }
 }
@@ -134,7 +153,12 @@ fn condition_to_proto(condition: &NodeCondition) -> proto::NodeCondition {
         kind: kind.clone(),
         what: *what as u32,
     };
+    let slow = |lane| {
+        condition.slow.iter().filter(|(_, of)| *of == lane).map(|(node, _)| node.get()).collect()
+    };
     proto::NodeCondition {
+        slow_appends: slow(Lane::Append),
+        slow_requests: slow(Lane::Request),
         disk: condition.disk as u32,
         is_cut_off: condition.is_cut_off,
         has_bypasses: condition.has_bypasses,
@@ -149,7 +173,11 @@ fn condition_from_proto(raw: proto::NodeCondition) -> NodeCondition {
     let disks = [DiskCondition::Sound, DiskCondition::Slow, DiskCondition::Stalled];
     let obstacles = [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener];
     let obstacle = |raw: proto::Obstacle| Some((raw.kind, *obstacles.get(raw.what as usize)?));
+    let slow = |nodes: Vec<u64>, lane| nodes.into_iter().map(move |it| (NodeId::new(it), lane));
     NodeCondition {
+        slow: slow(raw.slow_appends, Lane::Append)
+            .chain(slow(raw.slow_requests, Lane::Request))
+            .collect(),
         disk: disks.get(raw.disk as usize).copied().unwrap_or(DiskCondition::Slow),
         is_cut_off: raw.is_cut_off,
         has_bypasses: raw.has_bypasses,
@@ -200,12 +228,14 @@ mod tests {
             sequence: 8,
             disk_percent: 81,
             wall_ms: 1_800_000_000_000,
+            probes: vec![3, 4],
             condition: Some(NodeCondition {
                 disk: DiskCondition::Stalled,
                 is_cut_off: true,
                 has_bypasses: true,
                 hung: [GroupId::new(7)].into(),
                 missing: [NodeId::new(4)].into(),
+                slow: [(NodeId::new(2), Lane::Append), (NodeId::new(3), Lane::Request)].into(),
                 obstacles: [Obstacle::LowSpace, Obstacle::NoSpace, Obstacle::NoListener]
                     .map(|obstacle| (format!("{obstacle:?}"), obstacle))
                     .into(),
@@ -215,12 +245,22 @@ mod tests {
     }
 
     #[test]
+    fn a_probe_has_its_number_and_no_envelope() {
+        assert_eq!(
+            [&encode_probe(300), &frame().encode()].map(|it| decode_probe(it)),
+            [Some(300), None]
+        );
+        assert_eq!(decode_frame(encode_probe(300), NodeId::new(1)), Ok(Vec::new()));
+    }
+
+    #[test]
     fn a_node_heartbeat_arrives_as_it_left() {
         let silent = NodeHeartbeat { heard: None, support: None, asks: false, ..frame().beat };
         let silent = HeartbeatFrame {
             beat: silent,
             asked: vec![],
             denied: vec![],
+            probes: vec![],
             version: 0,
             hold_version: None,
             sequence: 0,

@@ -35,6 +35,9 @@ impl Cluster {
         if self.shared.borrow().is_read {
             return Ok(());
         }
+        if self.node.fitness().is_cut_off_from(polyraft::REGISTRY_GROUP) {
+            return Err(Unavailable("it is cut off from its cluster".into()));
+        }
         self.ensure(&SHARED).await?;
         let mut shared = self.shared.subscribe();
         if timeout(READY_MAX, shared.wait_for(|it| it.is_read)).await.is_err() {

@@ -34,6 +34,7 @@ use crate::config::NodeConfig;
 use crate::metrics::groups::GroupGauges;
 use crate::metrics::process::ProcessMetrics;
 use crate::metrics::replication::datacenter;
+use crate::node::space_watch::{MarginKinds, balanced_bytes};
 use crate::space::{Defragmenter, is_log_oversized};
 
 /// Between two samples.
@@ -53,6 +54,7 @@ pub(crate) struct Observed {
     /// Where the node was started from.
     pub(crate) runtime: Handle,
     pub(crate) config: NodeConfig,
+    pub(crate) margin_kinds: MarginKinds,
 }
 
 /// The sampling thread; dropping this ends it after its current sample.
@@ -199,7 +201,7 @@ impl Sampler {
         }
         let [log, state] = &self.observed.tables;
         if let Some((used, total)) = disk_usage(self.observed.config.data_dir(), state) {
-            parts.note_disk(used, total);
+            parts.note_disk(used, balanced_bytes(total, &self.observed.margin_kinds));
         }
         let [of_log, of_state] = &mut self.defragmenters;
         let journal_bytes_max = self.observed.config.storage().journal_bytes_max;

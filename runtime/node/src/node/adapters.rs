@@ -142,6 +142,7 @@ impl Adapters {
             files,
             runtime: Handle::current(),
             config,
+            margin_kinds: MarginKinds::default(),
         };
         let (stores, restart) = watch_stores(&observed)?;
         let (space, margin_kinds) = watch_space(&observed, &state)?;
@@ -270,7 +271,7 @@ fn watch_space(
     observed: &Observed,
     state: &Arc<TableStateStore<LmdbTable>>,
 ) -> Result<(SpaceWatch, MarginKinds), StartError> {
-    let kinds = MarginKinds::default();
+    let kinds = observed.margin_kinds.clone();
     let space = Space {
         parts: observed.parts.clone(),
         dir: observed.config.data_dir().to_owned(),

@@ -40,8 +40,15 @@ impl Fitness<'_> {
         self.parts.directory.fitness.impairments()
     }
 
-    /// Whether this node has reached neither the group's leader nor a majority of its voters for 1.5 election timeouts. Calls
-    /// would wait here in vain, and the group may go on elsewhere, so a service should send its clients to another node.
+    /// The pairs of running nodes, ascending, whose links have been broken or slow for an election timeout, as far as one of
+    /// them has told this node.
+    pub fn faulty_links(self) -> Vec<(NodeId, NodeId)> {
+        self.parts.directory.fitness.conditions().faulty_links().collect()
+    }
+
+    /// Whether the group may go on out of this node's reach. Calls would wait here in vain, so a service should send its clients
+    /// to another node. That is so if calls to the leader are stuck on a slow link. It is also so if this node has reached no
+    /// leader for 1.5 election timeouts, and lacks a majority of the voters or one that others reach.
     ///
     /// False for an unknown group, and for one that has no quorum without the nodes in reach. It is cheap enough for each request.
     pub fn is_cut_off_from(self, group: GroupId) -> bool {

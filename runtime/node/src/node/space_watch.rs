@@ -41,6 +41,14 @@ fn margin(disk_bytes: u64) -> u64 {
     (disk_bytes / 20).clamp(256 << 20, 4 << 30).min(disk_bytes / 4)
 }
 
+/// The size of a disk for the balancer, which relieves it at 85 %. On a small one the margin would begin before that.
+pub(crate) fn balanced_bytes(disk_bytes: u64, kinds: &MarginKinds) -> u64 {
+    match kinds.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
+        true => disk_bytes,
+        false => disk_bytes.min((disk_bytes - margin(disk_bytes)) / 9 * 10),
+    }
+}
+
 /// How much of the margin is left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
@@ -208,6 +216,16 @@ mod tests {
         });
         assert_eq!(lengths, [0, 800, 800, 100, 100, 800]);
         assert_eq!([600, 601].map(|free| reserve_bytes(0, free, 1_600, false)), [0, 100]);
+    }
+
+    #[test]
+    fn a_disk_that_the_balancer_leaves_alone_takes_bulk_data() {
+        let kinds = Arc::new(Mutex::new(BTreeSet::from(["log".to_owned()])));
+        for disk in [256 << 20, 1 << 30, 2 << 30, 1 << 40] {
+            let free = disk - balanced_bytes(disk, &kinds) / 100 * 85;
+            assert_eq!(level(free, margin(disk), Low), Normal, "{disk}");
+        }
+        assert_eq!(balanced_bytes(1 << 40, &kinds), 1 << 40);
     }
 
     #[test]

@@ -54,7 +54,10 @@ pub(crate) async fn check(
         )),
         (verdict, _) => verdict,
     };
-    if without.is_empty() { with_damage(answer, &damaged) } else { answer }
+    match without.is_empty() {
+        true => with_links(with_damage(answer, &damaged), &node.fitness().faulty_links()),
+        false => answer,
+    }
 }
 
 /// Lines if groups that take writes now would not without the nodes `stopped`, since others have full disks or broken links.
@@ -78,7 +81,7 @@ fn outages_without(
     }
     let lines = [
         (format!("refuse writes, with full disks on {}", wording::nodes(&full)), without_space),
-        ("stop, as links between their other nodes are broken".to_owned(), without_leader),
+        ("stop, as links between their other nodes are broken or slow".to_owned(), without_leader),
     ];
     let lines = lines.into_iter().filter(|(_, count)| *count > 0);
     lines.map(|(what, count)| format!("  groups would {what}: {count}\n")).collect()
@@ -90,9 +93,21 @@ fn with_damage(answer: Answer, damaged: &BTreeSet<u64>) -> Answer {
         return answer;
     }
     let nodes = wording::nodes(damaged);
-    let line = format!("data on {nodes} is damaged: `polyraft status` there names it\n");
+    with_line(answer, &format!("data on {nodes} is damaged: `polyraft status` there names it\n"))
+}
+
+/// The same for links between running nodes.
+fn with_links(answer: Answer, faulty: &[(NodeId, NodeId)]) -> Answer {
+    if faulty.is_empty() {
+        return answer;
+    }
+    let links = faulty.iter().map(|(one, other)| format!("between nodes {one} and {other}"));
+    with_line(answer, &format!("some links are broken or slow\n{}", wording::lines(links)))
+}
+
+fn with_line(answer: Answer, line: &str) -> Answer {
     match answer {
-        (StatusCode::OK, _) => not_now(&line),
+        (StatusCode::OK, _) => not_now(line),
         (status, text) => (status, format!("{text}{line}")),
     }
 }
@@ -145,7 +160,7 @@ fn verdict(view: &ClusterView, without: &BTreeSet<u64>, risks: String) -> Answer
             not_now(&format!("not every node answers ({absent})\n"))
         }
         (true, true, _) => (StatusCode::OK, "safe: every group has all of its replicas\n".into()),
-        (true, false, _) if health.groups().any(|(_, group)| group.outage.is_some()) => {
+        (true, false, _) if health.groups().any(|(_, group)| !group.takes_writes()) => {
             not_now(&format!("some groups take no writes\n{troubles}"))
         }
         (true, false, _) => not_now(&format!("some groups lack replicas\n{troubles}")),
@@ -223,6 +238,21 @@ mod tests {
             text.ends_with("partition \"orders/0\" takes no writes: it has no leader\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_lost_quorum_is_the_headline() {
+        let mut view = ClusterView::of_three();
+        view.app().has_quorum = false;
+        let text = verdict(&view, &BTreeSet::new(), String::new()).1;
+        assert!(text.starts_with("not safe: some groups take no writes\n"), "{text}");
+    }
+
+    #[test]
+    fn a_faulty_link_is_not_safe() {
+        let (_, text) =
+            with_links((StatusCode::OK, "safe\n".into()), &[(NodeId::new(1), NodeId::new(2))]);
+        assert_eq!(text, "not safe: some links are broken or slow\n  between nodes 1 and 2\n");
     }
 
     #[test]

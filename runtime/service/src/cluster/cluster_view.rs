@@ -409,6 +409,10 @@ impl GroupView {
         wording::label(id, &self.name, self.title.as_deref())
     }
 
+    pub(crate) fn takes_writes(&self) -> bool {
+        (self.has_quorum || self.needs_witness) && self.outage.is_none()
+    }
+
     fn is_troubled(&self) -> bool {
         !self.has_quorum || self.lacks_replicas || self.outage.is_some()
     }

@@ -51,6 +51,9 @@ pub struct GroupState {
     /// Why they cannot, with or without a leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<String>,
+    /// Whether a replica has damage that fails reads, as of this node's last survey.
+    #[serde(default)]
+    pub is_damaged: bool,
     /// Whether its leader reports a voter that is not in sync.
     pub is_under_replicated: bool,
     /// Whether it has a leader, and a desired learner is not in sync.
@@ -73,6 +76,9 @@ pub struct Counts {
     /// See [`GroupState::is_refusing_writes`].
     #[serde(default)]
     pub refusing_writes: usize,
+    /// See [`GroupState::is_damaged`].
+    #[serde(default)]
+    pub damaged: usize,
     /// See [`GroupState::is_under_replicated`].
     pub under_replicated: usize,
     /// See [`GroupState::is_learner_behind`].
@@ -116,6 +122,8 @@ impl GroupState {
         let outage = node.fitness().outage(group);
         let is_behind = |node: &NodeId| led.as_ref().is_some_and(|led| !led.is_in_sync(*node));
         let in_sync = replicas.filter(|it| it.state == SyncState::InSync).map(|it| it.node.get());
+        let health = node.last_health();
+        let surveyed = health.as_ref().and_then(|health| health.groups.get(&group));
         Some(Self {
             group: group.get(),
             title: registry.title(group),
@@ -128,6 +136,7 @@ impl GroupState {
             is_refusing_writes: led.is_some()
                 && outage.as_ref().is_some_and(|it| *it != Outage::NoLeader),
             outage: outage.as_ref().map(Outage::to_string),
+            is_damaged: surveyed.is_some_and(|it| !it.damaged.is_empty()),
             is_under_replicated: led.as_ref().is_some_and(|led| led.is_under_replicated()),
             is_learner_behind: assignment.learners.iter().any(is_behind),
             is_moving: !registry.groups().get(&group)?.is_settled,
@@ -135,7 +144,7 @@ impl GroupState {
         })
     }
 
-    /// Whether it is in each state of [`Counts`]: the worst first.
+    /// Whether it is in each state of [`Counts`] but `damaged`: the worst first.
     pub fn troubles(&self) -> [bool; 6] {
         [
             self.leader.is_none(),
@@ -165,6 +174,7 @@ impl Counts {
         self.groups += 1;
         self.leaderless += usize::from(state.leader.is_none());
         self.refusing_writes += usize::from(state.is_refusing_writes);
+        self.damaged += usize::from(state.is_damaged);
         self.under_replicated += usize::from(state.is_under_replicated);
         self.learner_behind += usize::from(state.is_learner_behind);
         self.moving += usize::from(state.is_moving);

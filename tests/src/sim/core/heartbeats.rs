@@ -67,6 +67,7 @@ impl Heartbeats {
         let denied = take(self.denied.entry(to).or_default());
         let heartbeat = self.support.heartbeat(to, now, true);
         HeartbeatFrame {
+            probes: Vec::new(),
             disk_percent: 0,
             wall_ms: 0,
             condition: None,

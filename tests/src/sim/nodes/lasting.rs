@@ -27,7 +27,7 @@ const SETTLE_TIMEOUTS: u64 = 9;
 const JUDGED_ROUNDS: u64 = 12;
 const KIND: &str = "log";
 
-const FAULTS: [Fault; 11] = [
+const FAULTS: [Fault; 12] = [
     Fault::StuckApply,
     Fault::StalledState,
     Fault::StuckLogWriter,
@@ -39,6 +39,7 @@ const FAULTS: [Fault; 11] = [
     Fault::WrongClock(-MONTH_MS),
     Fault::WrongStamp,
     Fault::SlowEverywhere,
+    Fault::BlockedAppends,
 ];
 
 struct Lasting {
@@ -193,11 +194,13 @@ impl Lasting {
 
     fn judge_victim(&self) {
         let fitness = self.world.node(self.victim).api.fitness();
-        let reasons: Vec<_> = fitness.impairments().iter().map(Impairment::as_str).collect();
+        let mut reasons: Vec<_> = fitness.impairments().iter().map(Impairment::as_str).collect();
+        reasons.dedup();
         let (reason, may_lead) = match self.fault {
             Fault::StuckApply | Fault::StuckLogWriter => ("stuck_replicas", false),
             Fault::StalledState => ("disk_stalled", false),
             Fault::BrokenLink => ("broken_link", false),
+            Fault::BlockedAppends => ("slow_link", false),
             Fault::CutOff => ("cut_off", false),
             Fault::NoListener => ("no_listener", false),
             Fault::NoSpace => ("low_space", false),

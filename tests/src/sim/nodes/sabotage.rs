@@ -110,6 +110,7 @@ impl Sabotage {
         Self::Code(Mutation::BrokenLinksIgnored),
         Self::Code(Mutation::ObstaclesIgnored),
         Self::Code(Mutation::UnfitLeaderPreferred),
+        Self::Code(Mutation::SlowLinksIgnored),
         Self::Code(Mutation::StuckCallsWait),
         Self::Code(Mutation::WaitingQueriesIgnored),
         Self::Code(Mutation::OwnClockStamped),

@@ -39,7 +39,7 @@ const SHORT_FAULTS: usize = 6;
 /// A clock that differs by less than 5 s is stamped.
 const RIGHT_ENOUGH: Fault = Fault::WrongClock(4_000);
 
-const FAULTS: [Fault; 12] = [
+const FAULTS: [Fault; 13] = [
     Fault::StuckApply,
     Fault::StalledState,
     Fault::StuckLogWriter,
@@ -52,6 +52,7 @@ const FAULTS: [Fault; 12] = [
     Fault::WrongStamp,
     Fault::NoSpaceOnMost,
     Fault::AllCutOff,
+    Fault::BlockedAppends,
 ];
 
 /// A service with its clients.

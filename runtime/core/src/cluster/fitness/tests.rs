@@ -11,6 +11,8 @@ struct Nodes {
     disks: Vec<DiskCondition>,
     /// Heartbeats from the first to the second are lost.
     lost: Vec<(u64, u64)>,
+    /// So are its probes.
+    slow: Vec<(u64, u64)>,
     now: Moment,
 }
 
@@ -26,7 +28,8 @@ impl Nodes {
             table
         };
         let (tables, disks) = (1..=count).map(|node| (table(node), DiskCondition::Sound)).unzip();
-        let mut nodes = Self { tables, disks, lost: Vec::new(), now: Moment::START };
+        let mut nodes =
+            Self { tables, disks, lost: Vec::new(), slow: Vec::new(), now: Moment::START };
         nodes.pass(2_000);
         nodes
     }
@@ -45,6 +48,9 @@ impl Nodes {
                 self.at(from).review(now, &peers, disk);
                 let said = self.at(from).own().clone();
                 for to in peers.iter().map(|peer| peer.get()) {
+                    let probe = self.at(from).next_probe(id(to), Lane::Append, true);
+                    let arrived = probe.filter(|_| !self.slow.contains(&(from, to)));
+                    self.at(from).on_probes_arrived(id(to), arrived.as_slice());
                     let echoed = (!self.lost.contains(&(to, from))).then_some(now);
                     if !self.lost.contains(&(from, to)) {
                         self.at(to).on_heartbeat(id(from), echoed, Some(said.clone()));
@@ -59,7 +65,9 @@ impl Nodes {
         let all = || 1..=self.tables.len() as u64;
         let pairs = all().flat_map(|node| all().map(move |other| (node, other)));
         pairs
-            .filter(|(node, other)| self.tables[*node as usize - 1].does_better(id(*other), KIND))
+            .filter(|(node, other)| {
+                self.tables[*node as usize - 1].does_better(id(*other), KIND, &[])
+            })
             .collect()
     }
 }
@@ -83,9 +91,12 @@ fn both_ends_of_a_broken_link_yield_to_the_node_that_reaches_both() {
         let steady = Duration::from_secs(5);
         nodes.lost.clear();
         nodes.pass(4_000);
-        assert!(nodes.outdone().is_empty() && !nodes.at(3).would_keep_leading(id(1), KIND, steady));
+        assert!(
+            nodes.outdone().is_empty()
+                && !nodes.at(3).would_keep_leading(id(1), (KIND, &[]), steady)
+        );
         nodes.pass(2_000);
-        assert!(nodes.at(3).would_keep_leading(id(1), KIND, steady));
+        assert!(nodes.at(3).would_keep_leading(id(1), (KIND, &[]), steady));
     }
 }
 
@@ -106,12 +117,13 @@ fn nobody_yields_for_a_node_that_is_dead_or_reaches_few() {
 fn a_node_is_cut_off_from_a_group_that_could_go_on_without_it() {
     let mut nodes = Nodes::new(5);
     nodes.lost = vec![(1, 3), (1, 4), (5, 1)];
-    nodes.pass(2_000);
+    nodes.pass(3_000);
     for (leader, voters, is_cut_off) in [
         (None, &[1, 3, 5][..], true),
         (Some(3), &[1, 3, 4], true),
         (Some(2), &[2, 3, 4], false),
-        (None, &[1, 2, 3], false),
+        (None, &[1, 2, 3], true),
+        (None, &[1, 2], false),
         (None, &[1, 3], false),
     ] {
         let voters = Vec::from_iter(voters.iter().copied().map(id));
@@ -168,7 +180,8 @@ fn a_listener_counts_before_free_space_and_only_for_its_kind() {
     nodes.at(3).set_obstacle("other", Obstacle::NoListener, true);
     nodes.pass(200);
     assert_eq!(nodes.outdone(), [(1, 2), (1, 3), (2, 3)]);
-    let keeps = [1, 2].map(|node| nodes.at(3).would_keep_leading(id(node), KIND, Duration::ZERO));
+    let keeps =
+        [1, 2].map(|node| nodes.at(3).would_keep_leading(id(node), (KIND, &[]), Duration::ZERO));
     assert_eq!(keeps, [false; 2]);
     let led = led_by(1, [SyncState::InSync; 3]);
     assert_eq!(nodes.at(3).outage(Some(&led), KIND, 2), Some(Outage::NoListener { leader: id(1) }));
@@ -201,4 +214,63 @@ fn a_write_needs_a_leader_a_majority_and_the_minimum() {
     let too_few = |voters, needed| Some(Outage::TooFewInSync { voters, needed });
     assert_eq!(outage([InSync, InSync, CatchingUp], 3), too_few(2, 3));
     assert_eq!(outage([InSync, Unreachable, Unreachable], 0), too_few(1, 2));
+}
+
+#[test]
+fn links_to_a_groups_own_voters_count_first() {
+    let (mut nodes, voters) = (Nodes::new(5), [1, 2, 3].map(id));
+    nodes.lost = vec![(1, 2), (3, 4)];
+    nodes.pass(3_000);
+    assert!(nodes.at(1).does_better(id(3), KIND, &voters));
+    assert!(!nodes.at(3).does_better(id(1), KIND, &voters));
+    assert!(!nodes.at(3).would_keep_leading(id(1), (KIND, &voters), Duration::ZERO));
+    assert!(nodes.at(4).is_cut_off_from(None, &voters));
+    assert_eq!(Vec::from_iter(nodes.at(5).faulty_links()), [(id(1), id(2)), (id(3), id(4))]);
+}
+
+#[test]
+fn slow_links_end_only_a_leadership_that_another_quorum_could_replace() {
+    for (slow, lost, steps_down) in [
+        (vec![(1, 2)], vec![], false),
+        (vec![(1, 2), (3, 1)], vec![], true),
+        (vec![(1, 2), (1, 3), (2, 3)], vec![], false),
+        (vec![(1, 2)], vec![(3, 1), (3, 2)], false),
+    ] {
+        let mut nodes = Nodes::new(3);
+        (nodes.slow, nodes.lost) = (slow, lost);
+        nodes.pass(2_000);
+        assert!(!nodes.at(1).should_step_down(&led_by(1, [SyncState::InSync; 3]), KIND));
+        nodes.pass(1_000);
+        let found = [1, 2, 3].map(|node| {
+            nodes.at(node).should_step_down(&led_by(node, [SyncState::InSync; 3]), KIND)
+        });
+        assert_eq!(found, [steps_down, false, false], "{:?}", nodes.slow);
+    }
+}
+
+#[test]
+fn a_leader_with_slow_links_stays_if_the_others_could_elect_nobody() {
+    use SyncState::*;
+    let mut nodes = Nodes::new(3);
+    nodes.slow = vec![(1, 2), (1, 3)];
+    nodes.pass(3_000);
+    assert!(!nodes.at(1).should_step_down(&led_by(1, [InSync, InSync, Unreachable]), KIND));
+    nodes.disks[2] = DiskCondition::Stalled;
+    nodes.pass(200);
+    assert!(!nodes.at(1).should_step_down(&led_by(1, [InSync; 3]), KIND));
+}
+
+#[test]
+fn leadership_does_not_return_to_links_that_were_just_slow() {
+    let (mut nodes, voters) = (Nodes::new(3), [1, 2, 3].map(id));
+    nodes.slow = vec![(1, 2), (1, 3)];
+    nodes.pass(3_000);
+    assert!(nodes.at(1).is_left_behind(id(2), &voters, Lane::Append));
+    assert!(!nodes.at(2).is_left_behind(id(1), &voters, Lane::Append));
+    nodes.slow.clear();
+    for (millis, returns) in [(25_000, false), (10_000, true)] {
+        nodes.pass(millis);
+        assert_eq!(nodes.at(1).impairments(), []);
+        assert_eq!(nodes.at(2).would_keep_leading(id(1), (KIND, &voters), Duration::ZERO), returns);
+    }
 }

@@ -34,6 +34,19 @@ impl<W, R> Replica<W, R> {
         }
     }
 
+    /// A leader ends its leadership without a successor, and lets the others campaign first. It may have the longest log.
+    pub fn step_down(&mut self) {
+        if self.raft.raft.state == StateRole::Leader && !self.raft.raft.prs().is_singleton() {
+            corrections::step_down(&mut self.raft.raft);
+            // Its pre-vote tells them not to wait. A follower ignores their answers.
+            self.campaign();
+            corrections::step_down(&mut self.raft.raft);
+            self.heed_resets();
+            self.early_campaign = None;
+            self.waits.begin_anew(self.tick + 2 * self.config.election_ticks);
+        }
+    }
+
     /// An idle leader on a stalled disk appends an empty entry. Nodes that write nothing cannot know that their own disks
     /// move: only their acknowledgements prove that they could elect a successor.
     pub(super) fn probe_others_disks(&mut self) {

@@ -14,6 +14,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use polyraft::Health;
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
 
@@ -42,6 +43,7 @@ const LEASE_SECONDS: i64 = 60;
 const QUEUE_MAX: usize = 4;
 
 /// Attempts to give up a place, and the time between two of them. After the last one the place ends with its lease.
+/// None is made while the node is cut off, when it takes no new places either.
 const GIVE_UP_TRIES: usize = 300;
 const GIVE_UP_AGAIN: Duration = Duration::from_secs(1);
 
@@ -88,6 +90,9 @@ impl Drop for Place {
                     _ => return,
                 }
                 tokio::time::sleep(GIVE_UP_AGAIN).await;
+                while keyspace.is_cut_off() && keyspace.group().status().health != Health::Stopped {
+                    tokio::time::sleep(GIVE_UP_AGAIN).await;
+                }
             }
         });
     }

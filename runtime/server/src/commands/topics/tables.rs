@@ -119,7 +119,8 @@ fn groups<'a>(heading: &str, groups: impl Iterator<Item = &'a GroupState>) -> St
     ]);
     for it in groups {
         let pins = [("pinned", it.is_pinned), ("leader-pinned", it.is_leader_pinned)];
-        let notes = TROUBLES.into_iter().zip(it.troubles()).chain(pins);
+        let notes =
+            TROUBLES.into_iter().zip(it.troubles()).chain([("damaged", it.is_damaged)]).chain(pins);
         let notes = Vec::from_iter(notes.filter(|(_, is)| *is).map(|(word, _)| word)).join(",");
         let [leader, term, preferred] =
             [it.leader, it.term, it.desired.preferred_leader].map(or_unknown);
@@ -156,7 +157,12 @@ fn nodes(nodes: &AssignmentView) -> String {
 }
 
 fn state(counts: &Counts) -> String {
-    let found = counts.troubles().into_iter().zip(TROUBLES).filter(|(count, _)| *count > 0);
+    let found = counts
+        .troubles()
+        .into_iter()
+        .zip(TROUBLES)
+        .chain([(counts.damaged, "damaged")])
+        .filter(|(count, _)| *count > 0);
     let text = wording::list(found.map(|(count, word)| format!("{count} {word}")), ", ");
     if text.is_empty() { "healthy".to_owned() } else { text }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use polyraft::{NodeId, Obstacle};
 use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_core::ports::Lane;
 
 use crate::sim::nodes::world::World;
 
@@ -17,6 +18,8 @@ pub enum Fault {
     StuckLogWriter,
     /// Between the node and the next one.
     BrokenLink,
+    /// Its heartbeats pass, but none of its entries and acknowledgements.
+    BlockedAppends,
     CutOff,
     NoListener,
     NoSpace,
@@ -56,6 +59,10 @@ impl Fault {
                 let mut network = world.network.borrow_mut();
                 network.broken = is_on.then_some((victim.min(next), victim.max(next)));
                 network.dial();
+            }
+            Self::BlockedAppends => {
+                let peers = world.running().into_iter();
+                peers.for_each(|peer| node.transport.clog(peer, Lane::Append, is_on));
             }
             Self::WrongStamp if is_on => {
                 for by_ms in [MONTH_MS, -MONTH_MS] {
