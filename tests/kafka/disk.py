@@ -81,6 +81,14 @@ class Disk:
                         raise
                     piece //= 2
 
+    def take_inodes(self) -> Path:
+        """Leaves none. Returns the folder that has them."""
+        folder = self.mount / "foreign-files"
+        folder.mkdir()
+        for number in range(os.statvfs(self.mount).f_favail):
+            (folder / str(number)).touch()
+        return folder
+
     @contextmanager
     def frozen(self) -> Iterator[None]:
         """Every write waits until the `with` block is left."""

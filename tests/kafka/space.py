@@ -2,14 +2,15 @@
 """Three nodes on small disks, of which first one and then two run short.
 
 Beside one short disk, etcd's puts go on through every node. Beside two they are refused through every node, and
-`cluster check` says so. A node starts again and again on a disk without a free byte. An idle node whose disk hangs
-does not count towards a quorum. Needs root.
+`cluster check` says so. A node starts again and again on a disk without a free byte, and once without a free inode.
+An idle node whose disk hangs does not count towards a quorum. Needs root.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import shutil
 import time
 import urllib.error
 import urllib.request
@@ -109,6 +110,13 @@ def check(options: argparse.Namespace, scratch: Path) -> None:
         (disks[1].mount / "foreign").unlink()
         cluster.wait_healthy()
         say(f"a node has started {STARTS} times on a full disk, and has served")
+
+        full.kill()
+        taken = disks[1].take_inodes()
+        full.start()
+        wait_for("a put through the node without inodes", lambda: not put(full), 60)
+        shutil.rmtree(taken)
+        cluster.wait_healthy()
 
 
 if __name__ == "__main__":

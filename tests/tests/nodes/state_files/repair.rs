@@ -11,7 +11,7 @@ use polyraft::{
 use polyraft_actors::control::maintenance::{Outcome, Refused, Unavailable};
 use polyraft_actors::control::scrub::verify_replica;
 use polyraft_core::cluster::cluster_version::NEWEST;
-use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES, mask};
+use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES, FileEnd, mask};
 use polyraft_server::recorder::install_metrics;
 use polyraft_storage::file_store::{FileStore, Folder};
 use polyraft_storage::state::state_store::{APPLIED, STATE};
@@ -123,6 +123,31 @@ fn reads_have_different_blocks_on_all_nodes_repaired() {
             assert!(matches!(read, Err(ReadError::Damaged { .. })), "{read:?}");
         }
         until_repaired(&cluster, &whole).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn another_files_old_blocks_are_refused_and_repaired_wherever_a_read_meets_them() {
+    let (mut end, mut foreign) = (FileEnd::empty(1), Vec::<u8>::new());
+    for block in data(9, FILE_BYTES).chunks(DATA_BYTES as usize) {
+        let (taken, crc) = end.fill(&mut &block[..]);
+        foreign.extend(taken.iter().chain(crc.iter().flatten()));
+    }
+    simulate(async move {
+        let cluster = start(3, Duration::ZERO).await;
+        let node = cluster.node(1);
+        let whole = stored(node);
+        for number in 1..=4 {
+            let is_protected = || node.parts.state.groups_without_digest() == 0;
+            wait_until("the masks", DEADLINE, is_protected).await;
+            let blocks = &foreign[BLOCK_BYTES as usize..4 * BLOCK_BYTES as usize];
+            let files = node.remains.disks.state.files();
+            files.overwrite(FOLDER, 1, BLOCK_BYTES, blocks).expect("it is within the file");
+            let read = node.group(GROUP).read_file(1, number * DATA_BYTES, 1).await;
+            assert!(matches!(read, Err(ReadError::Damaged { .. })), "{number}: {read:?}");
+            until_repaired(&cluster, &whole).await;
+        }
         cluster.stop().await;
     });
 }
