@@ -31,8 +31,10 @@ use crate::directory::GroupCell;
 use crate::directory::bypass::Bypass;
 use crate::messages::disk::Ping;
 use crate::messages::group::{StepDown, TransferLeader};
+use crate::messages::link::ProbeLanes;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::gauge_share::GaugeShare;
+use crate::runtime::mailbox::{ActorKind, offer};
 
 /// Rounds in an election timeout.
 const ROUNDS: u32 = 4;
@@ -68,6 +70,7 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
         sleep(parts.election_timeout() / ROUNDS).await;
         if !parts.is_stopping() {
             lone_start::review(&parts);
+            probe_idle_links(&parts);
             step_aside.round(&parts).await;
             parts.directory.fitness.note_bypasses(!step_aside.bypassed.is_empty());
             report(&parts, &mut reported, &mut gauges);
@@ -86,6 +89,15 @@ pub(crate) async fn watch_state_disk(parts: Arc<NodeParts>) {
         let _ = actors.flusher.send(Ping).await;
         if !disk.is_state_full.load(Relaxed) {
             disk.state_stall.end();
+        }
+    }
+}
+
+/// Beside a faulty link, an idle one must not pass for sound: this node may be the cause.
+fn probe_idle_links(parts: &NodeParts) {
+    if parts.directory.fitness.conditions().has_faulty_link() {
+        for link in parts.peers().into_iter().filter_map(|peer| parts.directory.link(peer)) {
+            let _ = offer(&link, ActorKind::PeerLink, ProbeLanes);
         }
     }
 }

@@ -30,7 +30,7 @@ use polyraft_core::wire::outbox::{Outbox, OutboxLimits};
 use crate::directory::Directory;
 use crate::link::outgoing::{refuse_forward, report_unreachable};
 use crate::messages::group::{ForwardsLost, PeerUnreachable};
-use crate::messages::link::{Connection, SendEnvelopes, Writable};
+use crate::messages::link::{Connection, ProbeLanes, SendEnvelopes, Writable};
 use crate::messages::tick::HeartbeatInterval;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
@@ -256,6 +256,14 @@ impl Handler<Probe> for PeerLink {
             self.plan_probes(ctx);
             self.touched(ctx);
         }
+    }
+}
+
+impl Handler<ProbeLanes> for PeerLink {
+    type Result = ();
+
+    fn handle(&mut self, _: ProbeLanes, ctx: &mut Self::Context) {
+        self.plan_probes(ctx);
     }
 }
 

@@ -9,11 +9,11 @@ use crate::runtime::guard::Kill;
 use crate::runtime::mailbox::messages;
 use crate::runtime::stall::Stall;
 
-messages!(SendEnvelopes, Writable, Connection);
+messages!(SendEnvelopes, Writable, Connection, ProbeLanes);
 
 mailbox! {
     /// The mailbox of a link.
-    LinkMailbox: Connection, HeartbeatInterval, Kill, SendEnvelopes, Stall, Writable
+    LinkMailbox: Connection, HeartbeatInterval, Kill, ProbeLanes, SendEnvelopes, Stall, Writable
 }
 
 /// Command from groups and batchers: send these to the peer. Offered; if the mailbox is full, forwards
@@ -33,3 +33,7 @@ pub struct Writable(pub(crate) Lane);
 pub struct Connection {
     pub(crate) up: bool,
 }
+
+/// Command from a node with a faulty link: probe this one too, even if it is idle. Offered; the next round repeats it.
+#[derive(Debug)]
+pub struct ProbeLanes;

@@ -19,7 +19,7 @@ mod machines;
 mod membership;
 mod placement;
 mod replicas;
-pub(crate) mod space_watch;
+mod space_watch;
 mod stale_watch;
 mod storage;
 mod store_watch;

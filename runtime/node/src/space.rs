@@ -1,6 +1,8 @@
 //! Space: whether the node's disk runs short, and how the stores give free space back.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -15,6 +17,22 @@ const AUTOMATIC_AFTER: Duration = Duration::from_secs(60);
 const DOUBLINGS_MAX: u32 = 6;
 /// Under load, the log's file needs about three times the journal's limit. Only entries for absent members make it this large.
 const LOG_FILE_JOURNALS: u64 = 4;
+
+/// The kinds of topics that leave a margin of the disk free.
+pub(crate) type MarginKinds = Arc<Mutex<BTreeSet<String>>>;
+
+/// Free bytes below which a disk of this size takes no bulk data: 5 %, but from 256 MiB to 4 GiB, and a quarter at most.
+pub(crate) fn margin(disk_bytes: u64) -> u64 {
+    (disk_bytes / 20).clamp(256 << 20, 4 << 30).min(disk_bytes / 4)
+}
+
+/// The size of a disk for the balancer, which relieves it at 85 %. On a small one the margin would begin before that.
+pub(crate) fn balanced_bytes(disk_bytes: u64, kinds: &MarginKinds) -> u64 {
+    match kinds.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
+        true => disk_bytes,
+        false => disk_bytes.min((disk_bytes - margin(disk_bytes)) / 9 * 10),
+    }
+}
 
 /// The log needs less room than the state: it cannot use the state's free pages, and should not keep those from being used.
 pub(crate) fn is_short(store: StoreKind, table: &LmdbTable) -> bool {

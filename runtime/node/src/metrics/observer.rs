@@ -34,8 +34,7 @@ use crate::config::NodeConfig;
 use crate::metrics::groups::GroupGauges;
 use crate::metrics::process::ProcessMetrics;
 use crate::metrics::replication::datacenter;
-use crate::node::space_watch::{MarginKinds, balanced_bytes};
-use crate::space::{Defragmenter, is_log_oversized};
+use crate::space::{Defragmenter, MarginKinds, balanced_bytes, is_log_oversized};
 
 /// Between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -40,9 +40,10 @@ use crate::group_handle::files::FileReader;
 use crate::metrics::observer::{Observed, Observer};
 use crate::metrics::surveyor::{LastHealth, Surveyor};
 use crate::node::log_probe::LogProbe;
-use crate::node::space_watch::{MarginKinds, Space, SpaceWatch};
+use crate::node::space_watch::{Space, SpaceWatch};
 use crate::node::store_watch::{StoreWatch, Watched};
 use crate::node_error::StartError;
+use crate::space::MarginKinds;
 use crate::test_hooks::{TestHooks, WrapLog};
 use crate::tls::certificate_files::{self, CertificateFiles};
 
@@ -151,13 +152,12 @@ impl Adapters {
         let surveyor = Surveyor::start(parts, surveyed.clone()).map_err(StartError::Thread)?;
         let (lasting, ended) = watch::channel(());
         let running = Running { stop, thread, observer, surveyor, stores, space, probe, lasting };
-        let files = Arc::new(FileReader::new(state.clone()));
         let adapters = Self {
             transport,
             seeker,
             tables,
+            files: Arc::new(FileReader::new(state.clone())),
             state,
-            files,
             certificates,
             surveyed,
             margin_kinds,

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
@@ -26,28 +26,12 @@ use polyraft_storage::data_dir::reserve;
 use polyraft_storage::state::state_store::TableStateStore;
 use polyraft_storage::table::lmdb::LmdbTable;
 
-use crate::space::is_short;
+use crate::space::{MarginKinds, is_short, margin};
 
 /// Between two polls; and the same once a kind keeps a margin, since bulk data fills a disk fast.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(200)];
 /// The largest reserve: for starts alone, and for deletions too.
 const RESERVE_BYTES_MAX: [u64; 2] = [8 << 20, 128 << 20];
-
-/// The kinds of topics that leave a margin of the disk free.
-pub(crate) type MarginKinds = Arc<Mutex<BTreeSet<String>>>;
-
-/// Free bytes below which a disk of this size takes no bulk data: 5 %, but from 256 MiB to 4 GiB, and a quarter at most.
-fn margin(disk_bytes: u64) -> u64 {
-    (disk_bytes / 20).clamp(256 << 20, 4 << 30).min(disk_bytes / 4)
-}
-
-/// The size of a disk for the balancer, which relieves it at 85 %. On a small one the margin would begin before that.
-pub(crate) fn balanced_bytes(disk_bytes: u64, kinds: &MarginKinds) -> u64 {
-    match kinds.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
-        true => disk_bytes,
-        false => disk_bytes.min((disk_bytes - margin(disk_bytes)) / 9 * 10),
-    }
-}
 
 /// How much of the margin is left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -196,6 +180,7 @@ fn obstacles(
 mod tests {
     use super::Level::*;
     use super::*;
+    use crate::space::balanced_bytes;
 
     #[test]
     fn a_level_outlasts_the_space_at_which_it_began() {
@@ -220,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_disk_that_the_balancer_leaves_alone_takes_bulk_data() {
-        let kinds = Arc::new(Mutex::new(BTreeSet::from(["log".to_owned()])));
+        let kinds = MarginKinds::new(BTreeSet::from(["log".to_owned()]).into());
         for disk in [256 << 20, 1 << 30, 2 << 30, 1 << 40] {
             let free = disk - balanced_bytes(disk, &kinds) / 100 * 85;
             assert_eq!(level(free, margin(disk), Low), Normal, "{disk}");

@@ -137,6 +137,7 @@ fn another_files_old_blocks_are_refused_and_repaired_wherever_a_read_meets_them(
     simulate(async move {
         let cluster = start(3, Duration::ZERO).await;
         let node = cluster.node(1);
+        node.remains.disks.state.set_cluster_version(NEWEST);
         let whole = stored(node);
         for number in 1..=4 {
             let is_protected = || node.parts.state.groups_without_digest() == 0;
