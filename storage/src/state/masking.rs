@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
-use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, FileEnds, StateFiles};
+use polyraft_core::ports::files::{BLOCK_BYTES, Block, FileEnd, FileEnds, StateFiles};
 
 use crate::file_store::{FileWrite, Folder};
 use crate::state::files::{failed, folder, is_shortage, read};
@@ -215,9 +215,20 @@ impl<T: TableStore> TableStateStore<T> {
         let folder = folder(group, self.groups.placement(group).side);
         let found = read(&*self.files, folder, file, offset..end.stored)?;
         let Some(plain) = first.checked(group, end, found.clone()) else {
-            // Only a read names the bad block.
-            let all = (first.number * DATA_BYTES, usize::MAX);
-            return end.read((group, file), all, |_| Ok(found)).map(|_| Some(end));
+            // The last one: a repair needs the true checksum behind its block, and works back from there.
+            let is_bad = |number: &u64| {
+                let block = Block::new(file, *number);
+                block.span(end).is_some_and(|span| {
+                    let span = (span.start - offset) as usize..(span.end - offset) as usize;
+                    block.checked(group, end, found[span].to_vec()).is_none()
+                })
+            };
+            let last = (first.number..end.stored.div_ceil(BLOCK_BYTES)).rfind(is_bad);
+            return Err(StorageError::BadBlock {
+                group,
+                file,
+                block: last.unwrap_or(first.number),
+            });
         };
         let crc = plain.first_chunk().filter(|_| offset > 0).map(|crc| u32::from_le_bytes(*crc));
         let write = FileWrite { folder, file, offset, pieces: vec![plain.into()] };

@@ -89,3 +89,16 @@ fn an_unreadable_file_holds_up_no_other_and_only_a_shortage_is_retried() {
         );
     }
 }
+
+#[test]
+fn a_run_of_another_files_blocks_is_reported_where_its_repair_can_begin() {
+    let (_, store) = upgraded();
+    let foreign = stored(&store, GROUPS[1]);
+    overwrite(
+        &store,
+        30 * BLOCK_BYTES,
+        &foreign[30 * BLOCK_BYTES as usize..33 * BLOCK_BYTES as usize],
+    );
+    finish(&store);
+    assert_eq!(Block::of(&store.take_damage()[0].1), Some(Block::new(0, 33)));
+}
