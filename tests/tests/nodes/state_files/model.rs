@@ -346,6 +346,7 @@ fn a_file_of_another_group_is_reported_and_mended_and_with_masks_never_read() {
         disks.state.set_cluster_version(if is_masked { WITH_DIGESTS } else { WITH_DIGESTS - 1 });
         let own = flushed_file(&store, GROUP);
         let foreign = flushed_file(&store, GroupId::new(2));
+        while store.build_digests().unwrap() {}
         assert_eq!(
             FileEnd::empty(0).after(&own).is_none(),
             is_masked,
