@@ -273,7 +273,8 @@ impl BlockRepair<'_> {
             let (file, next) = ((self.group, block.file), (block.number + 1) * DATA_BYTES);
             let read = with_files(self.parts, move |files| Ok(files.read_own(file, (next, 1))));
             let bad = read.await.ok().and_then(Result::err).and_then(|error| Block::of(&error));
-            match bad.filter(|bad| limit.is_none_or(|limit| *bad < limit)) {
+            // The error may name an earlier block, at which masking has stopped.
+            match bad.filter(|bad| *bad > block && limit.is_none_or(|limit| *bad < limit)) {
                 Some(bad) => block = bad,
                 None => return block.number,
             }
