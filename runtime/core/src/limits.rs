@@ -34,6 +34,8 @@ pub const STATE_KEY_RESERVED: u8 = 0;
 pub const STATE_VALUE_BYTES_MAX: usize = 16 << 20;
 /// State files of one group.
 pub const STATE_FILES_MAX: u64 = 16_384;
+/// Bytes of a state file under one checksum. Damage fails the reads of a whole block, and the first begins at position 0.
+pub const STATE_FILE_BLOCK_BYTES: u64 = 65_532;
 /// Longest name of a client session.
 pub const SESSION_NAME_BYTES_MAX: usize = 255;
 /// Named sessions of one group. One more expires the one that has been unused for longest.

@@ -523,8 +523,8 @@ async fn a_failed_write_reloads_the_groups_without_a_rebalance() {
 async fn lag_is_summed_over_the_subscribed_partitions_while_there_are_members() {
     let nodes = Nodes::start(1).await;
     for (topic, index) in nodes.topics.iter().flat_map(|topic| [(topic, 0), (topic, 1)]) {
-        let append =
-            Roll::of(&TopicSettings::of(topic)).append(&batch(None, &[(0, &b"v"[..]); 10]), false);
+        let append = Roll::of(&TopicSettings::of(topic))
+            .append(&batch(None, &[(0, &b"v"[..]); 10]), Default::default());
         nodes.cluster.local.node(1).partition(topic, index).unwrap().propose(append).await.unwrap();
     }
     let mut member = nodes.client(0).await;

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until};
 use super::order::{OpenBatch, ProduceOrder};
 use super::{Logs, Replica, code_of_proposal, deadline, known_in, topic};
 use crate::metrics::METERS;
-use crate::partition::{IN_FLIGHT_BYTES_MAX, Outcome, Query, Roll, Tail};
+use crate::partition::{AppendMode, IN_FLIGHT_BYTES_MAX, Outcome, Query, Roll, Tail};
 use crate::protocol::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::protocol::produce::*;
 use crate::protocol::{ApiKey, ErrorCode};
@@ -180,7 +180,9 @@ impl Logs {
             }
         };
         let (roll, handle) = (self.roll(&target.settings, &tail)?, target.handle(group));
-        let submit = |batch: &[u8]| open.submit(&handle, roll.append(batch, may_be_first));
+        let indexes_blocks = self.cluster.node.cluster_version() >= AppendMode::WITH_BLOCKS;
+        let mode = AppendMode { may_be_first, indexes_blocks };
+        let submit = |batch: &[u8]| open.submit(&handle, roll.append(batch, mode));
         let is_log_time = target.settings.log_append_time;
         let applied = match is_log_time {
             true => self.submit_stamped(&replica, batch, submit).await?,

@@ -5,6 +5,7 @@
 //! | 1 | [`Roll`] in two big-endian numbers of 8 bytes, then one record batch |
 //! | 2 | [`Trim`] |
 //! | 3 | as 1; an unknown producer may begin at any sequence |
+//! | 5, 7 | as 1 and 3; the first batch that begins in a block of its file is indexed. From cluster version 12 on |
 //!
 //! Settings travel in the command, because replicas read the registry at different times.
 
@@ -18,7 +19,9 @@ use crate::topic_settings::TopicSettings;
 
 const APPEND: u8 = 1;
 const TRIM: u8 = 2;
-const APPEND_FIRST: u8 = 3;
+/// Bits that are added to [`APPEND`].
+const MAY_BE_FIRST: u8 = 2;
+const INDEXES_BLOCKS: u8 = 4;
 /// A segment has at most this part of what retention keeps, since retention removes whole segments.
 const SEGMENTS_KEPT: u64 = 8;
 /// Retention makes no segment smaller or younger than this.
@@ -33,7 +36,15 @@ pub struct Append<'a> {
     pub roll: Roll,
     pub header: BatchHeader,
     pub batch: &'a [u8],
+    pub mode: AppendMode,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct AppendMode {
+    /// An unknown producer may begin at any sequence.
     pub may_be_first: bool,
+    /// The index has the first batch of each block, so that no batch is found only through a block before its own.
+    pub indexes_blocks: bool,
 }
 
 /// When a new segment begins.
@@ -74,6 +85,21 @@ pub struct Outcome {
     pub timestamp: i64,
 }
 
+impl AppendMode {
+    /// The cluster version that `indexes_blocks` needs.
+    pub const WITH_BLOCKS: u32 = 12;
+
+    fn encode(self) -> u8 {
+        let bit = |is_set, bit| if is_set { bit } else { 0 };
+        APPEND | bit(self.may_be_first, MAY_BE_FIRST) | bit(self.indexes_blocks, INDEXES_BLOCKS)
+    }
+
+    fn decode(kind: u8) -> Option<Self> {
+        let (may_be_first, indexes_blocks) = (kind & MAY_BE_FIRST != 0, kind & INDEXES_BLOCKS != 0);
+        Some(Self { may_be_first, indexes_blocks }).filter(|mode| mode.encode() == kind)
+    }
+}
+
 impl Roll {
     pub fn of(settings: &TopicSettings) -> Self {
         let part =
@@ -85,9 +111,9 @@ impl Roll {
     }
 
     /// The command that appends a checked batch.
-    pub fn append(self, batch: &[u8], may_be_first: bool) -> Bytes {
+    pub fn append(self, batch: &[u8], mode: AppendMode) -> Bytes {
         let mut command = Vec::with_capacity(17 + batch.len());
-        command.put_u8(if may_be_first { APPEND_FIRST } else { APPEND });
+        command.put_u8(mode.encode());
         command.put_u64(self.bytes);
         command.put_u64(self.ms);
         command.put_slice(batch);
@@ -119,14 +145,15 @@ impl<'a> Command<'a> {
     pub fn decode(command: &'a [u8]) -> Result<Self, ApplyError> {
         let unknown = || ApplyError::Decode { what: "a command for a partition".into() };
         match command.split_first().ok_or_else(unknown)? {
-            (&kind @ (APPEND | APPEND_FIRST), mut rest) if rest.len() > 16 => {
+            (&TRIM, rest) => rows::decode(rest).map(Self::Trim),
+            (&kind, mut rest) if rest.len() > 16 => {
+                let mode = AppendMode::decode(kind).ok_or_else(unknown)?;
                 let roll = Roll { bytes: rest.get_u64(), ms: rest.get_u64() };
                 let header = BatchHeader::parse(rest)
                     .filter(|it| it.bytes == rest.len() && it.last_offset_delta >= 0);
-                let (header, may_be_first) = (header.ok_or_else(unknown)?, kind == APPEND_FIRST);
-                Ok(Self::Append(Append { roll, header, batch: rest, may_be_first }))
+                let header = header.ok_or_else(unknown)?;
+                Ok(Self::Append(Append { roll, header, batch: rest, mode }))
             }
-            (&TRIM, rest) => rows::decode(rest).map(Self::Trim),
             _ => Err(unknown()),
         }
     }

@@ -8,10 +8,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use polyraft::limits::STATE_FILE_BLOCK_BYTES;
 use polyraft::{ApplyContext, ApplyError, Response, State, StateMachine};
 use prost::Message;
 
-use super::commands::{Append, Command, Outcome, Roll, Trim};
+use super::commands::{Append, AppendMode, Command, Outcome, Roll, Trim};
 use super::index::Index;
 use super::producers::{self, Verdict};
 use super::rows::{
@@ -66,11 +67,11 @@ impl PartitionMachine {
         &mut self,
         state: &mut dyn State,
         at: &ApplyContext,
-        Append { roll, header, batch, may_be_first }: Append<'_>,
+        Append { roll, header, batch, mode }: Append<'_>,
     ) -> Result<Outcome, ApplyError> {
         let accepted =
             |start, base_offset, timestamp| Outcome { error: 0, start, base_offset, timestamp };
-        match producers::admit(state, &mut self.head, (&header, may_be_first), at.time_ms)? {
+        match producers::admit(state, &mut self.head, (&header, mode.may_be_first), at.time_ms)? {
             Verdict::Append => {}
             Verdict::Duplicate(it) => {
                 return Ok(accepted(self.head.start, it.base_offset, it.timestamp));
@@ -87,7 +88,7 @@ impl PartitionMachine {
         let parts = [&base.to_be_bytes(), &batch[8..12], &epoch.to_be_bytes(), &batch[16..]];
         let position = state.append_to_file(segment.base as u64, &parts)?;
         debug_assert_eq!(position, segment.bytes, "a segment's row and its file differ");
-        if position == 0 || position - self.head.indexed >= INDEX_INTERVAL_BYTES {
+        if is_indexed(position, self.head.indexed, mode) {
             INDEX.put(
                 state,
                 base,
@@ -169,6 +170,14 @@ impl Drop for PartitionMachine {
     fn drop(&mut self) {
         self.tail.close();
     }
+}
+
+/// Whether the batch at `position` gets an index row, if the last row is of that at `indexed`.
+fn is_indexed(position: u64, indexed: u64, mode: AppendMode) -> bool {
+    let is_in_new_block = position / STATE_FILE_BLOCK_BYTES > indexed / STATE_FILE_BLOCK_BYTES;
+    position == 0
+        || position - indexed >= INDEX_INTERVAL_BYTES
+        || mode.indexes_blocks && is_in_new_block
 }
 
 fn refusal(error: ErrorCode) -> Outcome {

@@ -8,7 +8,6 @@
 //! Not here: Kafka's requests (`log`).
 
 mod commands;
-mod damage;
 mod first_batches;
 mod index;
 mod machine;
@@ -22,7 +21,7 @@ use bytes::Bytes;
 use polyraft::{GroupHandle, ReadError};
 use prost::Message;
 
-pub use self::commands::{Outcome, Roll, Trim};
+pub use self::commands::{AppendMode, Outcome, Roll, Trim};
 pub use self::index::{Answer, Place, Query};
 pub use self::machine::PartitionMachine;
 use self::rows::INDEX_INTERVAL_BYTES;
@@ -86,27 +85,8 @@ impl Partition {
     }
 
     /// Whole batches of one segment, from the one with `offset` on, up to `bytes_max`. With `at_least_one` the first may be
-    /// larger. Empty if retention has just removed the segment. They end before damage, which is an error only if it is in the first batch.
+    /// larger. Empty if retention has just removed the segment. They end before damage, which is an error only if the first batch needs it.
     pub async fn read(
-        &self,
-        place: Place,
-        offset: i64,
-        bytes_max: usize,
-        at_least_one: bool,
-    ) -> Result<Bytes, ReadError> {
-        match self.read_from(place, offset, bytes_max, at_least_one).await {
-            Err(damage @ ReadError::Damaged { .. }) if !place.is_exact => {
-                // Boxed, so that sound reads stay small.
-                let place =
-                    Box::pin(self.find_behind_damage(place, offset)).await?.ok_or(damage)?;
-                self.read_from(place, offset, bytes_max, at_least_one).await
-            }
-            read => read,
-        }
-    }
-
-    /// The same, but damage between `place` and the first batch is an error too.
-    async fn read_from(
         &self,
         place: Place,
         offset: i64,
@@ -136,6 +116,25 @@ impl Partition {
             None if at_least_one => self.read_bytes(place, from, first.bytes).await,
             None => Ok(Bytes::new()),
         }
+    }
+
+    /// The bytes before the damage that a read of `failing` bytes has met, by bisection.
+    async fn read_until_damage(
+        &self,
+        place: Place,
+        mut failing: usize,
+    ) -> Result<Bytes, ReadError> {
+        let mut sound: Vec<u8> = Vec::new();
+        while sound.len() + 1 < failing {
+            let half = (failing - sound.len()) / 2;
+            match self.read_bytes(place, sound.len(), half).await {
+                Ok(more) if more.is_empty() => break,
+                Ok(more) => sound.extend_from_slice(&more),
+                Err(ReadError::Damaged { .. }) => failing = sound.len() + half,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(sound.into())
     }
 
     /// Nothing is read that was appended after `place` was found.

@@ -10,6 +10,7 @@ use crate::records::testing::{Producer, batch};
 
 const DAY_MS: u64 = 86_400_000;
 const NEVER: Roll = Roll { bytes: u64::MAX, ms: u64::MAX };
+const RELEASED: AppendMode = AppendMode { may_be_first: false, indexes_blocks: false };
 const OUT_OF_ORDER: Result<i64, ErrorCode> = Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
 
 struct Log {
@@ -44,7 +45,7 @@ impl Log {
 
     fn produce(&mut self, producer: Producer, records: usize) -> Result<i64, ErrorCode> {
         let batch = batch(Some(producer), &vec![(1, &b"x"[..]); records]);
-        self.apply(&NEVER.append(&batch, false)).map(|outcome| outcome.base_offset)
+        self.apply(&NEVER.append(&batch, RELEASED)).map(|outcome| outcome.base_offset)
     }
 
     fn ask(&self, query: Query) -> Answer {
@@ -102,7 +103,12 @@ fn expired_producers_lose_their_rows_and_may_resume() {
     (200..250).for_each(|id| assert!(log.produce((id, 0, 0), 1).is_ok()));
     assert_eq!(log.state.rows().keys().filter(|key| key[0] == b'p').count(), 50);
     let resumed = batch(Some((99, 0, i32::MAX - 1)), &[(1, &b"x"[..]); 3]);
-    assert_eq!(log.apply(&NEVER.append(&resumed, true)).unwrap().base_offset, 150);
+    assert_eq!(
+        log.apply(&NEVER.append(&resumed, AppendMode { may_be_first: true, ..RELEASED }))
+            .unwrap()
+            .base_offset,
+        150
+    );
     assert_eq!(log.produce((99, 0, 1), 1), Ok(153), "sequences wrap to 0");
 }
 
@@ -113,7 +119,8 @@ fn retention_removes_whole_segments_with_their_rows() {
     let bytes = of_time(0).len() as u64;
     for timestamp in 1..=10 {
         log.term += 1;
-        log.apply(&Roll { bytes: 2 * bytes, ..NEVER }.append(&of_time(timestamp), false)).unwrap();
+        log.apply(&Roll { bytes: 2 * bytes, ..NEVER }.append(&of_time(timestamp), RELEASED))
+            .unwrap();
     }
     let mut trim = |trim: Trim| log.apply(&trim.command()).map(|it| (it.start, log.files()));
     assert_eq!(trim(Trim { before_ms: 4, ..Trim::default() }), Ok((2, vec![2, 4, 6, 8])));
@@ -126,7 +133,7 @@ fn retention_removes_whole_segments_with_their_rows() {
     assert_eq!(trim(Trim { before_ms: 11, ..Trim::default() }), Ok((10, vec![])));
     let kinds: Vec<_> = log.state.rows().keys().map(|key| key[0]).collect();
     assert_eq!((kinds, log.machine.state_bytes()), (b"eh".to_vec(), Some(0)));
-    assert_eq!(log.apply(&NEVER.append(&of_time(11), false)).unwrap().base_offset, 10);
+    assert_eq!(log.apply(&NEVER.append(&of_time(11), RELEASED)).unwrap().base_offset, 10);
 }
 
 #[test]
@@ -139,7 +146,7 @@ fn segments_roll_by_the_logs_time_and_at_an_eighth_of_retention() {
     let (mut log, roll) = (Log::new(), Roll::of(&settings));
     assert_eq!(roll, Roll { bytes: 10 << 20, ms: 10_000 });
     for _ in 0..5 {
-        log.apply(&roll.append(&batch(None, &[(1, b"x")]), false)).unwrap();
+        log.apply(&roll.append(&batch(None, &[(1, b"x")]), RELEASED)).unwrap();
         log.time_ms += 6_000;
     }
     assert_eq!(log.files(), [0, 2, 4]);
@@ -151,10 +158,10 @@ fn the_stored_form_does_not_change() {
     let (mut log, hex) =
         (Log::new(), |it: &[u8]| it.iter().map(|it| format!("{it:02x}")).collect::<String>());
     let batch = batch(Some((7, 1, 0)), &[(5, b"x")]);
-    (0..2).for_each(|_| assert!(log.apply(&NEVER.append(&batch, false)).is_ok()));
+    (0..2).for_each(|_| assert!(log.apply(&NEVER.append(&batch, RELEASED)).is_ok()));
     log.apply(
         &Roll { bytes: 1, ms: 2 }
-            .append(&crate::records::testing::batch(None, &[(6, b"y")]), false),
+            .append(&crate::records::testing::batch(None, &[(6, b"y")]), RELEASED),
     )
     .unwrap();
     let rows: Vec<_> =
@@ -169,9 +176,14 @@ fn the_stored_form_does_not_change() {
     ];
     assert_eq!(rows, stored);
     assert_eq!(
-        hex(&Roll { bytes: 1, ms: 2 }.append(b"", false)),
+        hex(&Roll { bytes: 1, ms: 2 }.append(b"", RELEASED)),
         "0100000000000000010000000000000002"
     );
+    let kinds =
+        [(true, false), (false, true), (true, true)].map(|(may_be_first, indexes_blocks)| {
+            NEVER.append(b"", AppendMode { may_be_first, indexes_blocks })[0]
+        });
+    assert_eq!(kinds, [3, 5, 7]);
     assert_eq!(
         hex(&Trim { offset: -1, before_ms: 2, bytes_kept: Some(0) }.command()),
         "02080110021800"
@@ -186,12 +198,14 @@ proptest! {
     fn every_offset_and_time_is_found(
         shapes in prop::collection::vec((prop::collection::vec(0..500i64, 1..4), 0..30_000usize), 1..60),
         reopened_at in 0..60usize,
+        upgraded_at in 0..60usize,
     ) {
         let (mut log, mut times) = (Log::new(), Vec::new());
         for (at, (timestamps, bytes)) in shapes.iter().enumerate() {
             let value = vec![7; *bytes];
             let records: Vec<_> = timestamps.iter().map(|time| (time + 10 * at as i64, &value[..])).collect();
-            let outcome = log.apply(&Roll { bytes: 400_000, ..NEVER }.append(&batch(None, &records), false)).unwrap();
+            let mode = AppendMode { indexes_blocks: at >= upgraded_at, ..RELEASED };
+            let outcome = log.apply(&Roll { bytes: 400_000, ..NEVER }.append(&batch(None, &records), mode)).unwrap();
             prop_assert_eq!(outcome.base_offset, times.len() as i64);
             times.extend(records.iter().map(|(time, _)| *time));
             if at == reopened_at {

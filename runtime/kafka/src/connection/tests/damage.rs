@@ -54,7 +54,7 @@ async fn consumers_retry_until_the_peers_have_failed_to_repair() {
     .await;
 }
 
-/// Batches 16 to 21 touch the fourth block. The index has every sixth batch, so 22 and 23 are found from within that block.
+/// Batches 16 to 21 touch the fourth block. An index of every 64 KiB would reach 22 and 23 only through it.
 #[tokio::test]
 async fn the_index_leads_to_every_batch_that_a_bad_block_has_spared() {
     // Each record ends in what looks like the next batch.
