@@ -37,6 +37,14 @@ pub fn combine(first: u32, second: u32, second_bytes: u64) -> u32 {
     bits.fold(first, |moved, bit| multiply(moved, POWERS[bit as usize])) ^ second
 }
 
+/// Whether two checksums that differ by `difference` do so because of one bit: of the last `bytes`, or of a checksum itself.
+pub fn is_one_bit(difference: u32, bytes: usize) -> bool {
+    // Each step moves the bit one place away from the end.
+    let step = |it: &u32| Some(it >> 1 ^ POLYNOMIAL & (it & 1).wrapping_neg());
+    let differences = std::iter::successors(Some(1 << 31), step);
+    differences.take(8 * (bytes + size_of::<u32>())).any(|it| it == difference)
+}
+
 /// Bytes that [`append`] has read in this process, in runs of 512 or more.
 pub fn summed_bytes() -> u64 {
     SUMMED.load(Relaxed)
@@ -55,6 +63,18 @@ const fn multiply(mut one: u32, mut other: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_flipped_bit_is_told_from_two() {
+        let difference = |bits: &[usize]| {
+            let mut bytes = [7; 100];
+            bits.iter().for_each(|bit| bytes[bit / 8] ^= 1 << (bit % 8));
+            append(5, &bytes) ^ append(5, &[7; 100])
+        };
+        assert!((0..800).all(|bit| is_one_bit(difference(&[bit]), 100)));
+        assert!((0..32).all(|bit| is_one_bit(1 << bit, 100)));
+        assert!((1..800).all(|bit| !is_one_bit(difference(&[0, bit]), 100)));
+    }
 
     #[test]
     fn two_checksums_combine_to_that_of_both_runs() {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use polyraft_core::ids::{GroupId, LogIndex, Term};
 use polyraft_core::limits::{STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX};
+use polyraft_core::ports::files::Block;
 use polyraft_core::ports::state_machine::{State, StateError};
 use polyraft_core::ports::{BufferedKey, Cut, GroupState, StateFlush, StorageError};
 
@@ -242,8 +243,9 @@ impl<T: TableStore> GroupState for BufferedState<T> {
         files::read(&*self.files.0, self.files.1, file, range)
     }
 
-    fn report_plain(&self, file: u64) -> Result<bool, StorageError> {
-        masked_row::report_plain(&self.table.read()?, &self.groups.unmasked, (self.group, file))
+    fn report_plain(&self, block: Block) -> Result<bool, StorageError> {
+        let stores = (&self.table, &*self.files.0);
+        masked_row::report_plain(stores, &self.groups.unmasked, self.rows, block)
     }
 
     fn set_applied(&mut self, index: LogIndex, term: Term) {

@@ -107,8 +107,7 @@ impl<T: TableStore> TableStateStore<T> {
         let is_plain = |number| {
             let block = Block::new(file, number);
             let stored = read(&*self.files, folder, file, block.span(end)?).ok()?;
-            let plain = block.checked(folder.group, end, stored.clone())?;
-            Some(plain.last_chunk::<4>() == stored.last_chunk())
+            block.is_plain(folder.group, end, &stored)
         };
         (0..START_BLOCKS.min(end.stored / BLOCK_BYTES)).find_map(is_plain) == Some(true)
     }

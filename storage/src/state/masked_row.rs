@@ -4,10 +4,16 @@
 //!
 //! Promise: the row changes no read of a file without damage. One that is lost is written again after the next start.
 
+use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
 use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
+use polyraft_core::ports::files::{Block, FileEnd, end_key};
 
+use crate::file_store::FileStore;
+use crate::state::digest::Rows;
+use crate::state::files::{folder, read};
 use crate::state::masking::UnmaskedFiles;
+use crate::state::plain_runs;
 use crate::state::state_store::{APPLIED, FullKey, TableStateStore, put_value};
 use crate::table::{TableRead, TableStore, TableWrite, WriteSize};
 
@@ -26,15 +32,27 @@ pub(super) fn delete(write: &mut dyn TableWrite, group: GroupId) -> Result<(), S
 
 /// See [`StateFiles::report_plain`](polyraft_core::ports::files::StateFiles::report_plain).
 pub(super) fn report_plain(
-    read: &dyn TableRead,
+    (table, files): (&impl TableStore, &dyn FileStore),
     unmasked: &UnmaskedFiles,
-    (group, file): (GroupId, u64),
+    rows: Rows,
+    block: Block,
 ) -> Result<bool, StorageError> {
-    let is_masked = exists(read, group)?;
-    if is_masked {
+    let (group, file) = (rows.group, block.file);
+    if exists(&table.read()?, group)? {
         unmasked.add_again(group, file)?;
+        return Ok(true);
     }
-    Ok(is_masked)
+    // An operator could accept no file yet.
+    if table.cluster_version() < WITH_DIGESTS {
+        return Ok(false);
+    }
+    // No transaction stays open while the file is read.
+    let row = rows.get(&table.read()?, &end_key(file))?;
+    if let Some(end) = row.map(|row| FileEnd::decode(group, file, &row)).transpose()? {
+        let stored = |range| read(files, folder(group, rows.side), file, range);
+        plain_runs::check(unmasked, (group, block), end, stored)?;
+    }
+    Ok(false)
 }
 
 impl<T: TableStore> TableStateStore<T> {
@@ -66,20 +84,11 @@ impl<T: TableStore> TableStateStore<T> {
 #[cfg(test)]
 mod tests {
     use polyraft_core::ports::StateStore;
-    use polyraft_core::ports::files::{BLOCK_BYTES, DATA_BYTES};
+    use polyraft_core::ports::files::DATA_BYTES;
 
     use crate::state::old_files::{
-        GROUPS, OWN, Store, append, overwrite, refused, start, stored, upgraded,
+        GROUPS, OWN, append, copy_blocks, finish, refused, start, stored, upgraded,
     };
-
-    fn finish(store: &Store) {
-        while store.build_digests().unwrap() {}
-    }
-
-    fn copy_blocks(store: &Store, from: &[u8], blocks: std::ops::Range<u64>) {
-        let [start, end] = [blocks.start, blocks.end].map(|number| (number * BLOCK_BYTES) as usize);
-        overwrite(store, start as u64, &from[start..end]);
-    }
 
     #[test]
     fn another_files_old_blocks_in_a_masked_file_are_refused() {
@@ -112,17 +121,5 @@ mod tests {
         assert_eq!(refused(&store), [0; 0]);
         finish(&store);
         assert!(stored(&store, OWN) == masked && store.take_damage().is_empty());
-    }
-
-    #[test]
-    fn an_old_file_with_bad_blocks_loses_only_those() {
-        let (disk, store) = upgraded();
-        for bad in [0, 9] {
-            overwrite(&store, bad * BLOCK_BYTES, b"rot");
-        }
-        let store = start(&disk);
-        drop(store.open(OWN).unwrap());
-        finish(&store);
-        assert_eq!((refused(&store), store.groups_without_digest()), (vec![0, 9], 1));
     }
 }

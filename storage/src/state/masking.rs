@@ -8,6 +8,7 @@
 //! comes last, and so tells a start whether the file is done. A file with a bad block waits for its repair.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -42,6 +43,8 @@ enum Progress {
 #[derive(Debug, Default)]
 pub(super) struct UnmaskedFiles {
     files: Mutex<BTreeMap<GroupId, BTreeMap<u64, Progress>>>,
+    /// For some of them, the blocks whose [checksums are known to join](super::plain_runs).
+    runs: Mutex<BTreeMap<(GroupId, u64), Range<u64>>>,
     /// The last step has met a shortage, which was logged.
     is_paused: AtomicBool,
 }
@@ -49,6 +52,24 @@ pub(super) struct UnmaskedFiles {
 impl UnmaskedFiles {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, BTreeMap<u64, Progress>>> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn runs(&self) -> MutexGuard<'_, BTreeMap<(GroupId, u64), Range<u64>>> {
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What was [noted](Self::note_run) last. It is empty once a step has met damage, or has ended the file.
+    pub fn known_run(&self, group: GroupId, file: u64) -> Range<u64> {
+        self.runs().get(&(group, file)).cloned().unwrap_or_default()
+    }
+
+    /// Each of these blocks continues the one before it.
+    pub fn note_run(&self, group: GroupId, file: u64, blocks: Range<u64>) {
+        // Under this lock, so that no run outlasts its file.
+        let files = self.lock();
+        if files.get(&group).is_some_and(|files| files.contains_key(&file)) {
+            self.runs().insert((group, file), blocks);
+        }
     }
 
     /// The file is masked from its end, whatever has been done.
@@ -92,7 +113,10 @@ impl UnmaskedFiles {
     pub fn remove(&self, group: GroupId, is_removed: impl Fn(u64) -> bool) {
         let mut groups = self.lock();
         if let Some(files) = groups.get_mut(&group) {
-            files.retain(|file, _| !is_removed(*file));
+            let mut runs = self.runs();
+            for (file, _) in files.extract_if(.., |file, _| is_removed(*file)) {
+                runs.remove(&(group, file));
+            }
             if files.is_empty() {
                 groups.remove(&group);
             }
@@ -126,6 +150,9 @@ impl UnmaskedFiles {
     fn end_step(&self, group: GroupId, file: u64, next: Option<Progress>) {
         let mut groups = self.lock();
         let Some(files) = groups.get_mut(&group) else { return };
+        if !matches!(next, Some(Progress::Before(_))) {
+            self.runs().remove(&(group, file));
+        }
         if files.get(&file) == Some(&Progress::Waiting) {
             files.remove(&file);
             files.extend(next.map(|next| (file, next)));
@@ -149,9 +176,7 @@ impl<T: TableStore> TableStateStore<T> {
         let were_masked = with_checksums.peek().is_none() || self.expect_masked_row(group)?;
         for (&file, &end) in with_checksums {
             let first = read(&*self.files, folder, file, 0..BLOCK_BYTES).ok();
-            let is_plain = first.and_then(|found| {
-                Block::new(file, 0).checked(group, end, found.clone()).map(|plain| plain == found)
-            });
+            let is_plain = first.and_then(|span| Block::new(file, 0).is_plain(group, end, &span));
             if is_plain.unwrap_or(!were_masked) {
                 self.groups.unmasked.add(group, file);
             }

@@ -14,6 +14,7 @@ mod masking;
 mod old_files;
 mod open_groups;
 mod parts;
+mod plain_runs;
 mod received_files;
 mod snapshots;
 pub mod state_store;

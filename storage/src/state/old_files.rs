@@ -88,6 +88,17 @@ pub fn overwrite(store: &Store, offset: u64, bytes: &[u8]) {
     store.files.overwrite(folder(OWN, Side::First), 0, offset, bytes).unwrap();
 }
 
+/// Writes these blocks of `from` over those of the own file.
+pub fn copy_blocks(store: &Store, from: &[u8], blocks: std::ops::Range<u64>) {
+    let [start, end] = [blocks.start, blocks.end].map(|number| (number * BLOCK_BYTES) as usize);
+    overwrite(store, start as u64, &from[start..end]);
+}
+
+/// Masks all that can be masked.
+pub fn finish(store: &Store) {
+    assert!((0..100).any(|_| !store.build_digests().unwrap()), "the steps do not end");
+}
+
 /// How many blocks of `bytes` a read of `group` would serve.
 pub fn served(store: &Store, group: GroupId, bytes: &[u8]) -> u64 {
     let end = store.end(group, 0).unwrap().unwrap();

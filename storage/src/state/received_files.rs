@@ -137,8 +137,9 @@ impl<T: TableStore> StateFiles for TableStateStore<T> {
         read(&*self.files, folder(group, side), file, range)
     }
 
-    fn report_plain(&self, group: GroupId, file: u64) -> Result<bool, StorageError> {
-        masked_row::report_plain(&self.table.read()?, &self.groups.unmasked, (group, file))
+    fn report_plain(&self, group: GroupId, block: files::Block) -> Result<bool, StorageError> {
+        let rows = own_rows(&self.table.read()?, group)?;
+        masked_row::report_plain((&self.table, &*self.files), &self.groups.unmasked, rows, block)
     }
 
     fn mend(&self, group: GroupId, block: files::Block, peer: &[u8]) -> Result<bool, StorageError> {

@@ -12,7 +12,7 @@ use prost::Message;
 use crate::apply::rows::{self, Kind};
 use crate::ids::GroupId;
 use crate::limits::{SHARED_BYTES_MIN, STATE_FILES_MAX, STATE_VALUE_BYTES_MAX};
-use crate::ports::files::{FileEnd, FileEnds, Proof, end_key, file_of, piece_key, piece_of};
+use crate::ports::files::{Block, FileEnd, FileEnds, Proof, end_key, file_of, piece_key, piece_of};
 use crate::ports::state_machine::StateError;
 use crate::ports::{GroupState, StorageError};
 
@@ -206,7 +206,8 @@ pub(crate) fn read_for(
             false
         })?;
         // The buffers have only plain checksums.
-        let is_masked = plain_end <= on_disk && state.report_plain(file)?;
+        let is_masked =
+            plain_end <= on_disk && state.report_plain(Block::ending_at(file, plain_end))?;
         Ok((is_masked || reader == Reader::Client).then_some(Proof { on_disk, is_masked }))
     };
     let asked = (position, bytes_max.min(STATE_VALUE_BYTES_MAX));

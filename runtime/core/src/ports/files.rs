@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::crc;
 use crate::ids::GroupId;
-use crate::limits::STATE_KEY_RESERVED;
+use crate::limits::{STATE_FILE_BLOCK_BYTES, STATE_KEY_RESERVED};
 use crate::ports::StorageError;
 
 /// Of a whole block, with its checksum.
@@ -22,6 +22,7 @@ pub const BLOCK_BYTES: u64 = 64 << 10;
 const CRC_BYTES: u64 = size_of::<u32>() as u64;
 /// Of a whole block, without it.
 pub const DATA_BYTES: u64 = BLOCK_BYTES - CRC_BYTES;
+const _: () = assert!(DATA_BYTES == STATE_FILE_BLOCK_BYTES);
 
 const PIECE: [u8; 2] = [STATE_KEY_RESERVED, b'a'];
 const END: [u8; 2] = [STATE_KEY_RESERVED, b'l'];
@@ -85,6 +86,11 @@ impl Block {
         Self { file, number }
     }
 
+    /// The block of `file` that has the last of its first `stored` bytes.
+    pub fn ending_at(file: u64, stored: u64) -> Self {
+        Self::new(file, stored.saturating_sub(1) / BLOCK_BYTES)
+    }
+
     /// The block that an error names, if it is [`StorageError::BadBlock`].
     pub fn of(error: &StorageError) -> Option<Self> {
         match error {
@@ -102,6 +108,14 @@ impl Block {
     /// The bytes of its [span](Self::span) without the [`mask`], if they match their checksums.
     pub fn checked(self, group: GroupId, end: FileEnd, mut span: Vec<u8>) -> Option<Vec<u8>> {
         self.check(group, end, &mut span).is_ok().then_some(span)
+    }
+
+    /// Whether the bytes of its span have a checksum without the [`mask`]; `None` if they are bad. A last block that is not whole
+    /// has only the checksum before it.
+    pub fn is_plain(self, group: GroupId, end: FileEnd, span: &[u8]) -> Option<bool> {
+        let plain = self.checked(group, end, span.to_vec())?;
+        let is_whole = end.stored / BLOCK_BYTES > self.number;
+        Some(if is_whole { plain.last_chunk::<4>() == span.last_chunk() } else { plain == span })
     }
 
     /// A [checked](Self::checked) span, made of this replica's bytes and a peer's. Either may be damaged in its data or in the checksum before that.
@@ -161,8 +175,8 @@ impl std::fmt::Display for Block {
 pub(crate) struct Proof {
     /// The stored bytes on the disk. The last block of them must be sound.
     pub on_disk: u64,
-    /// Whether the file should have no such block. Then all behind it must be sound, up to a masked one or the row. In an
-    /// old file that would read the whole rest, and one bad block would cost all before it.
+    /// Whether the file should have no such block. Then all behind it must be sound, up to a masked one or the row. For an
+    /// old file the store checks that itself, and remembers the result.
     pub is_masked: bool,
 }
 
@@ -345,12 +359,12 @@ pub trait StateFiles: Sync {
     fn stored(&self, group: GroupId, file: u64, range: Range<u64>)
     -> Result<Vec<u8>, StorageError>;
 
-    /// A read has met a checksum without a [`mask`] on the disk. Returns whether all of the group's files have had masks; the
+    /// A read has met a block without a [`mask`] on the disk. Returns whether all of the group's files have had masks; the
     /// store then masks this one again.
     ///
     /// # Errors
-    /// As for [`Self::ends`], or the [`StorageError::BadBlock`] at which that has stopped.
-    fn report_plain(&self, _group: GroupId, _file: u64) -> Result<bool, StorageError> {
+    /// As for [`Self::ends`], or a later [`StorageError::BadBlock`], because of which this one may be another file's.
+    fn report_plain(&self, _group: GroupId, _block: Block) -> Result<bool, StorageError> {
         Ok(false)
     }
 
@@ -364,8 +378,8 @@ pub trait StateFiles: Sync {
         asked: (u64, usize),
     ) -> Result<Option<Bytes>, StorageError> {
         let Some(end) = self.end(group, file)? else { return Ok(None) };
-        let proof = |_| {
-            let is_masked = self.report_plain(group, file)?;
+        let proof = |plain_end| {
+            let is_masked = self.report_plain(group, Block::ending_at(file, plain_end))?;
             Ok(Some(Proof { on_disk: end.stored, is_masked }))
         };
         end.read_own((group, file), asked, |range| self.stored(group, file, range), proof).map(Some)

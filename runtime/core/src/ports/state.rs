@@ -191,7 +191,7 @@ pub trait GroupState: State + Send {
     ///
     /// # Errors
     /// As there.
-    fn report_plain(&self, _file: u64) -> Result<bool, StorageError> {
+    fn report_plain(&self, _block: super::files::Block) -> Result<bool, StorageError> {
         Ok(false)
     }
 

@@ -52,7 +52,7 @@ impl FileReader {
         let read = move || {
             let (end, _turn) = (store.end(group, block.file).ok()??, turn);
             let stored = store.stored(group, block.file, block.span(end)?).ok()?;
-            Some(block.checked(group, end, stored.clone())? == stored)
+            block.is_plain(group, end, &stored)
         };
         tokio::task::spawn_blocking(read).await.ok()?
     }

@@ -7,12 +7,8 @@ use rustix::io::Errno;
 use super::*;
 use crate::state::applied_row::Side;
 use crate::state::old_files::{
-    BLOCKS, GROUPS, OWN, Store, overwrite, served, start, stored, upgraded,
+    BLOCKS, GROUPS, OWN, copy_blocks, finish, overwrite, served, start, stored, upgraded,
 };
-
-fn finish(store: &Store) {
-    assert!((0..100).any(|_| !store.build_digests().unwrap()), "the steps do not end");
-}
 
 #[test]
 fn old_files_gain_their_masks_wherever_a_restart_comes_between() {
@@ -93,12 +89,7 @@ fn an_unreadable_file_holds_up_no_other_and_only_a_shortage_is_retried() {
 #[test]
 fn a_run_of_another_files_blocks_is_reported_where_its_repair_can_begin() {
     let (_, store) = upgraded();
-    let foreign = stored(&store, GROUPS[1]);
-    overwrite(
-        &store,
-        30 * BLOCK_BYTES,
-        &foreign[30 * BLOCK_BYTES as usize..33 * BLOCK_BYTES as usize],
-    );
+    copy_blocks(&store, &stored(&store, GROUPS[1]), 30..33);
     finish(&store);
     assert_eq!(Block::of(&store.take_damage()[0].1), Some(Block::new(0, 33)));
 }
