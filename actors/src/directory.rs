@@ -186,6 +186,11 @@ pub struct GroupCell {
 }
 
 impl GroupCell {
+    /// Whether its group belongs to a topic.
+    pub(crate) fn is_partition(&self) -> bool {
+        self.topic.is_some()
+    }
+
     /// A cell for a group that has not started.
     pub fn new(status: GroupStatus) -> Self {
         let news = Arc::<News>::default();

@@ -24,6 +24,7 @@ pub use crate::deprecated::group::*;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -319,7 +320,9 @@ impl Group {
 
     /// Whether the replica falls behind on purpose, since its disk is nearly full.
     fn saves_space(&self) -> bool {
-        self.ports.cell.bypass.get() == Some(Bypass::NoSpace)
+        let (cell, fitness) = (&self.ports.cell, &self.ports.directory.fitness);
+        cell.bypass.get() == Some(Bypass::NoSpace)
+            || fitness.holds_entries_back.load(Relaxed) && cell.is_partition()
     }
 
     fn fetch_snapshot(&self, leader: Option<NodeId>) {

@@ -205,7 +205,7 @@ const MOVE: Label = label("reason", &["dead_node", "spread", "full_disk", "repli
 const PEER: Label = Label { name: "peer", values: Values::Bounded("node ids of the other nodes") };
 const PLACE: Label = Label { name: "place", values: Values::Bounded("watched kinds of threads") };
 const REFUSED: Label =
-    label("reason", &["invalid", "apply_backlog_full", "disk_backlog_full", "raft"]);
+    label("reason", &["invalid", "apply_backlog_full", "disk_backlog_full", "slow_link", "raft"]);
 const IMPAIRMENT: Label = label("reason", polyraft_core::cluster::fitness::Impairment::NAMES);
 const RELOAD: Label = label("outcome", &["ok", "failed"]);
 const ROLE: Label = label("role", &["follower", "pre_candidate", "candidate", "leader"]);

@@ -36,6 +36,8 @@ VICTIM, BEHIND_LINK, THIRD = 1, 2, 3
 DISK_BYTES = 1024 * MIB
 # Too little for records and for puts.
 LEFT_BYTES = 32 * MIB
+# Less than the clients write.
+NARROW_BYTES_PER_S = 10_000
 # Lasts for as long as its `with` block, and then proves that it had an effect.
 Fault = Callable[[Node, Disk], AbstractContextManager[None]]
 
@@ -51,8 +53,12 @@ def injected(*parts: Mapping[str, object]) -> Fault:
     return fault
 
 
+def on_links(*peers: int, **how: object) -> Fault:
+    return injected(*({"kind": "link", "peer": peer, "direction": "both", **how} for peer in peers))
+
+
 def cut(*peers: int, **only: str) -> Fault:
-    return injected(*({"kind": "link", "peer": peer, "direction": "both", "cut": True, **only} for peer in peers))
+    return on_links(*peers, cut=True, **only)
 
 
 def require_impaired(node: Node, reason: str) -> None:
@@ -108,6 +114,7 @@ FAULTS: dict[str, Fault] = {
     "link-broken": cut(BEHIND_LINK),
     "entries-lost": cut(BEHIND_LINK, THIRD, lane="append"),
     "calls-lost": cut(BEHIND_LINK, THIRD, lane="request"),
+    "links-narrow": on_links(BEHIND_LINK, THIRD, bandwidth_bytes_per_s=NARROW_BYTES_PER_S),
     "no-listener": without_listener,
     "clock-ahead": injected({"kind": "clock", "step": "+720h"}),
 }

@@ -29,12 +29,11 @@ use crate::control::stuck_replicas::StuckReplicas;
 use crate::control::{lone_start, survey};
 use crate::directory::GroupCell;
 use crate::directory::bypass::Bypass;
+use crate::directory::fitness::voter_nodes;
 use crate::messages::disk::Ping;
 use crate::messages::group::{StepDown, TransferLeader};
-use crate::messages::link::ProbeLanes;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::gauge_share::GaugeShare;
-use crate::runtime::mailbox::{ActorKind, offer};
 
 /// Rounds in an election timeout.
 const ROUNDS: u32 = 4;
@@ -70,7 +69,6 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
         sleep(parts.election_timeout() / ROUNDS).await;
         if !parts.is_stopping() {
             lone_start::review(&parts);
-            probe_idle_links(&parts);
             step_aside.round(&parts).await;
             parts.directory.fitness.note_bypasses(!step_aside.bypassed.is_empty());
             report(&parts, &mut reported, &mut gauges);
@@ -89,15 +87,6 @@ pub(crate) async fn watch_state_disk(parts: Arc<NodeParts>) {
         let _ = actors.flusher.send(Ping).await;
         if !disk.is_state_full.load(Relaxed) {
             disk.state_stall.end();
-        }
-    }
-}
-
-/// Beside a faulty link, an idle one must not pass for sound: this node may be the cause.
-fn probe_idle_links(parts: &NodeParts) {
-    if parts.directory.fitness.conditions().has_faulty_link() {
-        for link in parts.peers().into_iter().filter_map(|peer| parts.directory.link(peer)) {
-            let _ = offer(&link, ActorKind::PeerLink, ProbeLanes);
         }
     }
 }
@@ -235,6 +224,8 @@ fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Opti
     let is_left_behind = led.is_some_and(|led| {
         conditions.is_left_behind(led.leader, &Vec::from_iter(led.voters()), Lane::Append)
     });
+    let needs_detour =
+        conditions.needs_detour(led.map(|led| led.leader), &voter_nodes(&configuration));
     // The registry's entries are small, and may free space.
     let led = led.filter(|_| group != REGISTRY_GROUP);
     if led.is_some_and(|led| conditions.should_fall_behind(led, kind_of(&name), min_in_sync.into()))
@@ -243,7 +234,7 @@ fn bypass(parts: &NodeParts, cell: &GroupCell, led: Option<&Leadership>) -> Opti
     }
     let members = configuration.members.iter().map(|member| member.node);
     let stalled = conditions.is_stalled_beside(members).then_some(Bypass::DiskStalled);
-    stalled.or(is_left_behind.then_some(Bypass::SlowLink))
+    stalled.or((is_left_behind || needs_detour).then_some(Bypass::SlowLink))
 }
 
 fn should_step_down(parts: &NodeParts, cell: &GroupCell, led: &Leadership) -> bool {

@@ -20,7 +20,7 @@ pub enum Bypass {
     NoSpace,
     /// It does not answer its leader, although their nodes reach each other.
     Silent,
-    /// Entries hardly pass between it and its leader.
+    /// Entries or calls hardly pass between it and its leader.
     SlowLink,
 }
 
@@ -96,7 +96,7 @@ impl fmt::Display for Bypass {
         f.write_str(match self {
             Self::Stuck => "it applies nothing, although another replica does",
             Self::Silent => "it does not answer its leader",
-            Self::SlowLink => "the link to its leader is slow",
+            Self::SlowLink => "the link to its leader is slow or broken",
             Self::DiskStalled => "its disk is stalled or full",
             Self::NoSpace => "it takes no entries, as its disk is nearly full",
         })

@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::cluster::clocks::{self, Clocks};
 use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition};
+use polyraft_core::entry::Configuration;
 use polyraft_core::ids::NodeId;
 use polyraft_core::time::Moment;
 use tokio::sync::Notify;
@@ -29,6 +30,8 @@ pub struct FitnessTable {
     pub(crate) has_compared_clocks: AtomicBool,
     stuck_replicas: AtomicUsize,
     space: Mutex<SpaceLeft>,
+    /// The node has just started on a nearly full disk. Its partitions take no entries until it knows which ones may.
+    pub holds_entries_back: AtomicBool,
     /// From the last review of the conditions, for each call.
     pub(crate) lacks_links: AtomicBool,
     /// Told again and again while any node bypasses a replica, or misses a peer.
@@ -144,4 +147,9 @@ impl FitnessTable {
             self.clocks().on_heartbeat(from, wall_ms, echoed.unwrap_or(Moment::START), now);
         }
     }
+}
+
+/// The nodes of a group's voters.
+pub(crate) fn voter_nodes(configuration: &Configuration) -> Vec<NodeId> {
+    configuration.voters.iter().filter_map(|voter| configuration.node_of(*voter)).collect()
 }

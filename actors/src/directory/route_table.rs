@@ -7,7 +7,8 @@
 //!
 //! A route is made from the registry at its first use: most nodes never call most groups.
 //!
-//! Promise: a call ends as soon as its answer cannot arrive any more. Only connected nodes are asked.
+//! Promise: a call ends as soon as its answer cannot arrive any more. Only connected nodes are asked, and those behind
+//! a faulty link last.
 //! Not here: what a caller does with an answer (`router`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -180,6 +181,8 @@ impl Table {
 struct Calls {
     next: u64,
     connected: BTreeSet<NodeId>,
+    /// Peers to which calls are stuck.
+    avoided: BTreeSet<NodeId>,
     /// Peers that have dropped this node, and have not connected since.
     removed_by: BTreeSet<NodeId>,
     waiting: BTreeMap<u64, Waiting>,
@@ -354,7 +357,9 @@ impl RouteTable {
     pub(crate) fn call_near(&self, group: &RemoteGroup, near: Option<NodeId>) -> Option<Call<'_>> {
         let mut calls = self.calls();
         let is_connected = |node: &NodeId| calls.connected.contains(node);
-        let at = near.filter(is_connected).or_else(|| group.candidate(is_connected))?;
+        let is_sound = |node: &NodeId| is_connected(node) && !calls.avoided.contains(node);
+        let at = near.filter(is_sound).or_else(|| group.candidate(is_sound));
+        let at = at.or(near.filter(is_connected)).or_else(|| group.candidate(is_connected))?;
         if calls.waiting.len() >= CALLS_MAX {
             return None;
         }
@@ -363,6 +368,21 @@ impl RouteTable {
         calls.next += 1;
         calls.waiting.insert(id, Waiting { at, group: group.id(), answers: sender });
         Some(Call { routes: self, id, at, answers })
+    }
+
+    /// Calls go to these peers only if there is no other. Those that wait for a newly avoided one end.
+    pub(crate) fn avoid(&self, peers: BTreeSet<NodeId>) {
+        let mut calls = self.calls();
+        if calls.avoided != peers {
+            let before = std::mem::take(&mut calls.avoided);
+            calls.waiting.retain(|_, it| before.contains(&it.at) || !peers.contains(&it.at));
+            calls.avoided = peers;
+        }
+    }
+
+    /// Whether `peer` is one of those.
+    pub(crate) fn is_avoided(&self, peer: NodeId) -> bool {
+        self.calls().avoided.contains(&peer)
     }
 
     /// A connection is up, or gone, and answers with it.
@@ -463,6 +483,23 @@ mod tests {
         assert_eq!(asked(), node(3), "an older term says nothing");
         group.told_leader(node(3), Term::new(5), None);
         assert_eq!(asked(), node(1), "it leads no more");
+    }
+
+    #[test]
+    fn an_avoided_leader_is_asked_only_if_no_other_node_is_connected() {
+        let (routes, group) = placed();
+        group.told_leader(node(1), Term::new(4), Some(node(1)));
+        let mut call = routes.call(&group).expect("all are connected");
+        routes.avoid([node(1)].into());
+        assert_eq!(call.answers.try_recv(), Err(mpsc::error::TryRecvError::Disconnected));
+        assert_eq!(routes.call(&group).expect("all are connected").at, node(2));
+        [2, 3].into_iter().for_each(|peer| routes.connected(node(peer), false));
+        let mut call = routes.call(&group).expect("node 1 is connected");
+        routes.avoid([node(1), node(2)].into());
+        assert_eq!(
+            (call.at, call.answers.try_recv()),
+            (node(1), Err(mpsc::error::TryRecvError::Empty))
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! with a replica here:  Propose → Batcher,  Read → Group,  Query → the apply scheduler
-//! without one:          Forward, Query ═link═→ the leader's node, one hop; answers tell when it is another
+//! without one:          Forward, Query ═link═→ the leader's node, or a follower's if that link is faulty
 //! ```
 //!
 //! Promise: each call looks the group up again, so that it goes on while replicas move.

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Promise: every unit is answered once: applied, by this node's replica too, or failed with an error that says whether it may
-//! still commit. A unit is forwarded one hop; what the other node refuses without proposing comes
+//! still commit. A unit is forwarded one hop, or two around a faulty link; what the other node refuses without proposing comes
 //! back into the queue, what it may have proposed does not.
 //! Not here: when a batch is cut (`polyraft_core::proposals::propose_batcher`).
 
@@ -21,7 +21,8 @@ use polyraft_core::cluster::ack::{Condition, Verdict};
 use polyraft_core::cluster::cluster_version::{WITH_LONG_KEYS, WITH_REGISTRY};
 use polyraft_core::cluster::leadership::Leadership;
 use polyraft_core::error::ProposeError;
-use polyraft_core::ids::{GroupId, NodeId, Term};
+use polyraft_core::ids::{GroupId, NodeId, ReplicaId, Term};
+use polyraft_core::mutation::Mutation;
 use polyraft_core::prefetch;
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::batch_config::BatchConfig;
@@ -283,6 +284,7 @@ impl Batcher {
         let Forwarded { peer, from, forward, trace } = forwarded;
         let Forward { request_id, units, timeout, priority, condition, mut stamp, .. } = forward;
         let expires = now.after(timeout);
+        let is_taken = self.leader.leads || self.passes_on(peer, from);
         for unit in units {
             let reply = UnitReply::Remote(RemoteReply::new(Asked {
                 port: self.ports.directory.clone(),
@@ -291,7 +293,7 @@ impl Batcher {
                 by: (peer, from),
                 request_id,
             }));
-            if self.leader.leads {
+            if is_taken {
                 let trace = trace.map(Box::new);
                 self.push(
                     now,
@@ -310,6 +312,19 @@ impl Batcher {
                 reply.send(Err(self.not_leader()));
             }
         }
+    }
+
+    /// Whether this follower forwards the units of a node that does not reach the leader. Only a router's: those of another
+    /// replica's batcher could go in a circle.
+    fn passes_on(&self, peer: NodeId, from: ReplicaId) -> bool {
+        let Some(leader) = self.leader.leader.filter(|_| from == ReplicaId::NONE) else {
+            return false;
+        };
+        let directory = &self.ports.directory;
+        !self.ports.cell.is_bypassed()
+            && !directory.elsewhere.is_avoided(leader)
+            && directory.fitness.conditions().are_calls_stuck(peer, leader)
+            && !Mutation::NoDetour.is_on()
     }
 
     fn on_outcome(&mut self, now: Moment, message: ForwardOutcome) {

@@ -1,12 +1,16 @@
 //! Intake: what comes to a group's inbox, fed to its replica.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use polyraft_core::error::ReadError;
 use polyraft_core::failpoint::{self, Step};
+use polyraft_core::ids::NodeId;
 use polyraft_core::raft::output::{Refusal, Refused, StepError};
 use polyraft_core::status::Role;
 use polyraft_core::time::Moment;
-use polyraft_core::wire::message::Body;
+use polyraft_core::wire::message::{Body, RaftKind};
 
+use crate::directory::fitness::voter_nodes;
 use crate::group::{Group, ReadWaiter, SPENT};
 use crate::messages::disk::AppendPersisted;
 use crate::messages::group::{
@@ -53,6 +57,9 @@ impl Group {
 
     fn on_message(&mut self, PeerMessage { from, envelope }: PeerMessage) {
         failpoint::pass(Step::MessageReceived);
+        if self.is_of_late_leader(from, &envelope.body) {
+            return count_refusal("slow_link");
+        }
         let has_entries =
             matches!(&envelope.body, Body::Raft(message) if !message.entries.is_empty());
         let stepped = match has_entries && self.saves_space() {
@@ -71,8 +78,25 @@ impl Group {
             StepError::DiskBacklogFull(_) => "disk_backlog_full",
             _ => "raft",
         };
-        metrics::counter!("polyraft_peer_messages_refused_total", "reason" => reason).increment(1);
+        count_refusal(reason);
         tracing::debug!(group = %self.id, peer = %from, %error, "peer message refused");
+    }
+
+    /// Whether a message would keep a node in the lead whose links are too slow for that.
+    fn is_of_late_leader(&self, from: NodeId, body: &Body) -> bool {
+        use RaftKind::{Append, Heartbeat, RequestVote};
+        let directory = &self.ports.directory;
+        let leads =
+            matches!(body, Body::Raft(it) if matches!(it.kind, Append | Heartbeat | RequestVote));
+        if !leads || !directory.fitness.lacks_links.load(Relaxed) {
+            return false;
+        }
+        if directory.fitness.conditions().reaches(from) {
+            return false;
+        }
+        let voters = self.ports.cell.with_status(|status| voter_nodes(&status.configuration));
+        let led = directory.leaders.of(self.id);
+        directory.fitness.conditions().should_ignore(from, &voters, led.as_deref())
     }
 
     fn on_submit(&mut self, now: Moment, Submit { batch, mut waiters }: Submit) {
@@ -118,4 +142,8 @@ impl Group {
             self.replica.read(waiter);
         }
     }
+}
+
+fn count_refusal(reason: &'static str) {
+    metrics::counter!("polyraft_peer_messages_refused_total", "reason" => reason).increment(1);
 }

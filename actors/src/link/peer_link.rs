@@ -263,7 +263,9 @@ impl Handler<ProbeLanes> for PeerLink {
     type Result = ();
 
     fn handle(&mut self, _: ProbeLanes, ctx: &mut Self::Context) {
-        self.plan_probes(ctx);
+        if !std::mem::replace(&mut self.probe_notified, true) {
+            ctx.notify(Probe);
+        }
     }
 }
 

@@ -10,7 +10,10 @@ use polyraft_core::cluster::registry::REGISTRY_GROUP;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::time::Moment;
 
+use crate::directory::fitness::voter_nodes;
+use crate::messages::link::ProbeLanes;
 use crate::node::node_parts::NodeParts;
+use crate::runtime::mailbox::{ActorKind, offer};
 
 /// A disk counts as stalled after this long, so that its leaderships have moved within 5 s.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
@@ -28,8 +31,16 @@ impl NodeParts {
         let mut conditions = fitness.conditions();
         conditions.review(now, &peers, disk);
         let lacks_links = !conditions.own().missing.is_empty() || conditions.has_faulty_link();
+        let (avoided, probes_all_links) =
+            (conditions.avoided_peers(), conditions.probes_all_links());
         drop(conditions);
         fitness.lacks_links.store(lacks_links, Relaxed);
+        self.directory.elsewhere.avoid(avoided);
+        if probes_all_links {
+            for link in peers.iter().filter_map(|peer| self.directory.link(*peer)) {
+                let _ = offer(&link, ActorKind::PeerLink, ProbeLanes);
+            }
+        }
         fitness.review_clocks(self.clock.wall_ms(), now);
     }
 
@@ -56,8 +67,7 @@ impl NodeParts {
         let Some(status) = own.or_else(|| Some(directory.elsewhere.group(group)?.status())) else {
             return false;
         };
-        let members = &status.configuration;
-        let voters = Vec::from_iter(members.voters.iter().filter_map(|it| members.node_of(*it)));
+        let voters = voter_nodes(&status.configuration);
         let leader = directory.leaders.of(group).map(|led| led.leader);
         directory.fitness.conditions().is_cut_off_from(leader, &voters)
     }

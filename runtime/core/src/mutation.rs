@@ -115,6 +115,10 @@ pub enum Mutation {
     BrokenLinksIgnored,
     /// A link counts as sound while its heartbeats pass.
     SlowLinksIgnored,
+    /// Followers obey a leader whose heartbeats are as late as its entries.
+    LateLeaderObeyed,
+    /// No follower passes on the calls of a node that does not reach the leader.
+    NoDetour,
     /// A call goes on waiting for a former leader that applies nothing.
     StuckCallsWait,
     /// A leader stays on a node that its clients cannot reach.

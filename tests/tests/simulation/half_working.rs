@@ -7,6 +7,7 @@ use polyraft::testing::harness::ledger::command;
 use polyraft::{Bytes, GroupHandle, GroupId, Impairment, NodeId, Outage};
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::Lane;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
@@ -127,4 +128,93 @@ fn a_leader_whose_answers_are_stuck_makes_way_and_sends_its_clients_elsewhere() 
         }
         cluster.stop().await;
     });
+}
+
+/// Nobody waits for the answer.
+fn propose_beside(group: &GroupHandle, number: u64) {
+    let group = group.clone();
+    tokio::spawn(async move { group.propose(command(number)).await });
+}
+
+/// Its queue grows too slowly for a gap between two heartbeats, which would cause an election.
+async fn delay_all_frames(node: &MemoryNode) {
+    for millis in (100..=1_800).step_by(100) {
+        node.transport.set_delay(Duration::from_millis(millis));
+        sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[test]
+fn a_leader_whose_heartbeats_are_as_late_as_its_entries_is_replaced() {
+    for (is_idle, is_obeyed) in [(false, false), (true, false), (false, true)] {
+        Mutation::set(is_obeyed.then_some(Mutation::LateLeaderObeyed));
+        simulate(async {
+            let (cluster, group) = start().await;
+            let writer = handle(&cluster, 2);
+            let write = async {
+                for number in (2..).take_while(|_| !is_idle) {
+                    propose_beside(&writer, number);
+                    sleep(Duration::from_millis(250)).await;
+                }
+                std::future::pending().await
+            };
+            let fault = async {
+                delay_all_frames(cluster.node(1)).await;
+                sleep(Duration::from_secs(5)).await;
+            };
+            tokio::select! { biased; () = fault => {}, () = write => {} }
+            for node in 2..=4 {
+                let quick = handle(&cluster, node).with_deadline(Duration::from_millis(500));
+                assert_eq!(
+                    quick.propose(command(1_000 + node)).await.is_err(),
+                    is_obeyed,
+                    "{node}"
+                );
+                let outage = cluster.node(node).api.fitness().outage(group);
+                assert!(is_obeyed || outage.is_none(), "{outage:?}");
+            }
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn equally_late_links_move_no_leader() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let term = cluster.node(2).cell(group).status().term;
+        let writer = handle(&cluster, 2);
+        for number in 2..200 {
+            let delay = Duration::from_millis((20 * number).min(900));
+            cluster.nodes.iter().for_each(|node| node.transport.set_delay(delay));
+            propose_beside(&writer, number);
+            sleep(Duration::from_millis(250)).await;
+        }
+        writer.propose(command(200)).await.expect("it is slow, but goes on");
+        assert_eq!(cluster.node(2).cell(group).status().term, term);
+        cluster.stop().await;
+    });
+}
+
+/// Every voter misses one node, so none would lead better.
+#[test]
+fn calls_reach_a_leader_that_stays_behind_a_broken_link() {
+    for caller in [2, 4] {
+        simulate(async {
+            let (cluster, group) = start().await;
+            let others = if caller == 2 { (3, 4) } else { (2, 3) };
+            for (one, other) in [(1, caller), others] {
+                cluster.network.disconnect(NodeId::new(one), NodeId::new(other));
+            }
+            for number in 2..30 {
+                let applied = handle(&cluster, caller).propose(command(number)).await;
+                assert!(applied.is_ok(), "{caller}: {applied:?}");
+                handle(&cluster, caller).read(Bytes::new()).await.expect("a follower answers");
+                sleep(Duration::from_millis(500)).await;
+            }
+            let led = cluster.node(3).api.leadership(group).expect("a majority is connected");
+            assert!(caller == 2 || led.leader == NodeId::new(1), "{led:?}");
+            cluster.stop().await;
+        });
+    }
 }

@@ -169,7 +169,7 @@ fn damage_deletes_nothing_that_may_be_needed() {
 
 #[test]
 fn clients_go_on_while_a_node_is_half_broken() {
-    assert_holds(Workload::Lasting, 48, &["lasting fault", "pipeline broken"]);
+    assert_holds(Workload::Lasting, 52, &["lasting fault", "pipeline broken"]);
 }
 
 #[test]

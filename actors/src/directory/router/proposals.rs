@@ -448,6 +448,10 @@ impl GroupRouter {
             }
             Err(ProposeError::NotLeader { term, leader, .. }) => {
                 remote.told_leader(call.at, *term, *leader);
+                if leader.is_some_and(|leader| self.directory.elsewhere.is_avoided(leader)) {
+                    // Another follower may pass it on.
+                    remote.refused(call.at);
+                }
                 return None;
             }
             Err(ProposeError::Stopped { .. } | ProposeError::Faulted { .. }) => {
@@ -494,7 +498,8 @@ impl GroupRouter {
                 resend_at = Instant::now() + resend::wait(wait.left());
             }
             let Some(led) = self.leaders().of(group) else { continue };
-            if led.leader != call.at || led.term != *term.get_or_insert(led.term) {
+            let is_detour = self.directory.elsewhere.is_avoided(led.leader);
+            if led.leader != call.at && !is_detour || led.term != *term.get_or_insert(led.term) {
                 waited += LEADER_POLL;
                 if self.directory.beats.is_away(call.at) || can_retry && waited > FORMER_LEADER_WAIT
                 {

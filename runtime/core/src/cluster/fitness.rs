@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use self::links::LinkHistory;
 pub use self::links::PROBED_LANES;
-use self::probes::LaneProbes;
+use self::probes::{Echo, LaneProbes, round_trip_max};
 use crate::cluster::leadership::{Leadership, SyncState};
 use crate::ids::{GroupId, NodeId};
 use crate::mutation::Mutation;
@@ -67,8 +67,10 @@ pub struct NodeCondition {
     pub is_cut_off: bool,
     /// The peers with which it exchanges none, and those that are cut off.
     pub missing: BTreeSet<NodeId>,
-    /// The peers to which its heartbeats pass, each with a lane that is far slower or loses most frames.
+    /// The peers whose heartbeats still come, each with a lane that is late or loses most frames.
     pub slow: BTreeSet<(NodeId, Lane)>,
+    /// The peers to which a lane may be slow. They probe their other links then.
+    pub doubted: BTreeSet<NodeId>,
     /// By kind of group.
     pub obstacles: BTreeSet<(String, Obstacle)>,
     /// Whether it bypasses some of its replicas. They may count as in sync, and still apply nothing.
@@ -91,7 +93,7 @@ pub enum Impairment {
         /// That node.
         peer: NodeId,
     },
-    /// Heartbeats pass between it and a node, but entries or calls take an election timeout longer, or are mostly lost.
+    /// Heartbeats still come from a node, but entries or calls between the two take over an election timeout, or are mostly lost.
     #[non_exhaustive]
     SlowLink {
         /// That node.
@@ -173,8 +175,7 @@ pub struct Conditions {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// When this node sent the last heartbeat that the peer has echoed.
-    echoed: Option<Moment>,
+    echo: Option<Echo>,
     /// `None` for a node of an earlier release.
     said: Option<NodeCondition>,
     /// Whether heartbeats go both ways, as of the last review.
@@ -271,7 +272,10 @@ impl Conditions {
         said: Option<NodeCondition>,
     ) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            (peer.echoed, peer.said) = (peer.echoed.max(echoed), said);
+            peer.said = said;
+            if let Some(sent) = echoed {
+                peer.on_echo(sent, self.now, self.election_timeout);
+            }
         }
     }
 
@@ -281,8 +285,8 @@ impl Conditions {
         self.peers.retain(|node, _| peers.contains(node));
         for node in peers {
             let peer = self.peers.entry(*node).or_default();
-            peer.is_heard =
-                peer.echoed.is_some_and(|sent| now.since(sent) < self.election_timeout * 3 / 2);
+            let limit = round_trip_max(self.election_timeout);
+            peer.is_heard = peer.echo.is_some_and(|echo| now.since(echo.sent) < limit);
         }
         let heard = self.peers.values().filter(|peer| peer.is_heard).count();
         let is_missing =
@@ -475,7 +479,7 @@ impl Peer {
 
 /// The voters that a write needs.
 fn needed(led: &Leadership, min_in_sync: usize) -> usize {
-    min_in_sync.max(led.replicas.iter().filter(|it| it.is_voter).count() / 2 + 1)
+    min_in_sync.max(led.voters().count() / 2 + 1)
 }
 
 fn keep_since(since: &mut Option<Moment>, is_so: bool, now: Moment) {

@@ -159,6 +159,7 @@ fn condition_to_proto(condition: &NodeCondition) -> proto::NodeCondition {
     proto::NodeCondition {
         slow_appends: slow(Lane::Append),
         slow_requests: slow(Lane::Request),
+        doubted: condition.doubted.iter().map(|node| node.get()).collect(),
         disk: condition.disk as u32,
         is_cut_off: condition.is_cut_off,
         has_bypasses: condition.has_bypasses,
@@ -178,6 +179,7 @@ fn condition_from_proto(raw: proto::NodeCondition) -> NodeCondition {
         slow: slow(raw.slow_appends, Lane::Append)
             .chain(slow(raw.slow_requests, Lane::Request))
             .collect(),
+        doubted: raw.doubted.into_iter().map(NodeId::new).collect(),
         disk: disks.get(raw.disk as usize).copied().unwrap_or(DiskCondition::Slow),
         is_cut_off: raw.is_cut_off,
         has_bypasses: raw.has_bypasses,
@@ -230,6 +232,7 @@ mod tests {
             wall_ms: 1_800_000_000_000,
             probes: vec![3, 4],
             condition: Some(NodeCondition {
+                doubted: [NodeId::new(5)].into(),
                 disk: DiskCondition::Stalled,
                 is_cut_off: true,
                 has_bypasses: true,

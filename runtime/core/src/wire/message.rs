@@ -42,8 +42,8 @@ pub struct Envelope {
 pub enum Body {
     /// A step of Raft.
     Raft(RaftMessage),
-    /// Proposals that a follower, or a node without a replica, passes to the leader; one hop, never passed on
-    /// (BP-15).
+    /// Proposals that a follower, or a node without a replica, passes to the leader; one hop (BP-15). Only a node
+    /// without a sound link to the leader has a follower pass them on.
     Forward(Forward),
     /// The outcome of a `Forward`.
     ForwardReply(ForwardReply),

@@ -13,10 +13,11 @@
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Arc, PoisonError};
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use polyraft_actors::directory::fitness::SpaceLeft;
 use polyraft_actors::messages::store_kind::StoreKind;
@@ -30,6 +31,8 @@ use crate::space::{MarginKinds, is_short, margin};
 
 /// Between two polls; and the same once a kind keeps a margin, since bulk data fills a disk fast.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(200)];
+/// After a start, services name their kinds within this time, and the node learns how far its replicas are behind.
+const START_HOLD: Duration = Duration::from_secs(4);
 /// The largest reserve: for starts alone, and for deletions too.
 const RESERVE_BYTES_MAX: [u64; 2] = [8 << 20, 128 << 20];
 
@@ -62,14 +65,20 @@ struct Watcher {
     /// What it has told the other nodes. A service may set more.
     obstacles: BTreeSet<(String, Obstacle)>,
     can_reserve: bool,
+    started: Instant,
 }
 
 impl SpaceWatch {
     /// Fails if there is no thread to be had.
     pub fn start(space: Space) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
-        let mut watcher =
-            Watcher { space, level: Level::Normal, obstacles: BTreeSet::new(), can_reserve: true };
+        let mut watcher = Watcher {
+            space,
+            level: Level::Normal,
+            obstacles: BTreeSet::new(),
+            can_reserve: true,
+            started: Instant::now(),
+        };
         let watch = move || {
             while stopped.recv_timeout(watcher.poll()) == Err(RecvTimeoutError::Timeout) {}
         };
@@ -95,7 +104,10 @@ impl Watcher {
         if let Some((free, margin)) = self.measure("state") {
             let free = free.saturating_sub(self.space.state.unflushed_bytes() as u64);
             self.level = level(free, margin, self.level);
-            *self.space.parts.directory.fitness.space() = SpaceLeft {
+            let fitness = &self.space.parts.directory.fitness;
+            let is_held = self.level == Level::Critical && self.started.elapsed() < START_HOLD;
+            fitness.holds_entries_back.store(is_held, Relaxed);
+            *fitness.space() = SpaceLeft {
                 // Well above the critical level, since catching up takes space too.
                 missing_bytes: (margin / 2).saturating_sub(free),
                 // Log and state each store them, and deletions need the rest.

@@ -27,7 +27,7 @@ const SETTLE_TIMEOUTS: u64 = 9;
 const JUDGED_ROUNDS: u64 = 12;
 const KIND: &str = "log";
 
-const FAULTS: [Fault; 12] = [
+const FAULTS: [Fault; 13] = [
     Fault::StuckApply,
     Fault::StalledState,
     Fault::StuckLogWriter,
@@ -40,6 +40,7 @@ const FAULTS: [Fault; 12] = [
     Fault::WrongStamp,
     Fault::SlowEverywhere,
     Fault::BlockedAppends,
+    Fault::BlockedCalls,
 ];
 
 struct Lasting {
@@ -201,6 +202,7 @@ impl Lasting {
             Fault::StalledState => ("disk_stalled", false),
             Fault::BrokenLink => ("broken_link", false),
             Fault::BlockedAppends => ("slow_link", false),
+            Fault::BlockedCalls => ("slow_link", true),
             Fault::CutOff => ("cut_off", false),
             Fault::NoListener => ("no_listener", false),
             Fault::NoSpace => ("low_space", false),

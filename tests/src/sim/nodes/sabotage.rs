@@ -111,6 +111,7 @@ impl Sabotage {
         Self::Code(Mutation::ObstaclesIgnored),
         Self::Code(Mutation::UnfitLeaderPreferred),
         Self::Code(Mutation::SlowLinksIgnored),
+        Self::Code(Mutation::NoDetour),
         Self::Code(Mutation::StuckCallsWait),
         Self::Code(Mutation::WaitingQueriesIgnored),
         Self::Code(Mutation::OwnClockStamped),

@@ -1,13 +1,15 @@
 //! Links: which pairs of nodes are badly connected, and what follows for a group.
 //!
-//! A link is *broken* if its heartbeats do not pass although both nodes run. It is *slow* if they pass, and its
-//! [probes](super::probes) do not.
+//! A link is *broken* if its heartbeats do not pass in time although both nodes run. It is *slow* if they still come, and its
+//! [probes](super::probes) fail.
 //!
 //! Promise: a slow link moves a leader only if that has no quorum without it, and another voter has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::probes::Echo;
 use super::{CONNECT_TIMEOUTS, Conditions, Peer};
 use crate::cluster::leadership::Leadership;
 use crate::ids::NodeId;
@@ -21,6 +23,10 @@ pub const PROBED_LANES: [Lane; 2] = [Lane::Append, Lane::Request];
 const PROBES_PER_TIMEOUT: u32 = 5;
 /// Election timeouts for which a slow link is remembered. It seems sound once its load has moved away.
 const REMEMBERED_TIMEOUTS: u32 = 30;
+/// Links that turn slow within this many election timeouts after others did have probably got the load of those.
+const LOAD_MOVES_TIMEOUTS: u32 = 10;
+/// Election timeouts without a new echo after which a peer's probes are forgotten. Its followers have campaigned by then.
+const SILENT_TIMEOUTS: u32 = 2;
 
 /// Two nodes, ascending.
 type Link = (NodeId, NodeId);
@@ -30,8 +36,10 @@ type Link = (NodeId, NodeId);
 pub(super) struct LinkHistory {
     /// Since when each is broken or slow.
     faulty_since: BTreeMap<Link, Moment>,
-    /// When each was slow last.
-    slow_at: BTreeMap<Link, Moment>,
+    /// The last time in which each was slow.
+    slow_spells: BTreeMap<Link, RangeInclusive<Moment>>,
+    /// Whether this node is an end of a link that is faulty, or may turn out to be.
+    has_doubts: bool,
     /// The number of this node's last probe.
     probe: u64,
 }
@@ -40,7 +48,34 @@ fn link(one: NodeId, other: NodeId) -> Link {
     (one.min(other), one.max(other))
 }
 
+impl Peer {
+    /// It has confirmed the heartbeat that this node sent at `sent`.
+    pub(super) fn on_echo(&mut self, sent: Moment, now: Moment, timeout: Duration) {
+        let before = self.echo.map(|echo| echo.sent);
+        if before >= Some(sent) {
+            return;
+        }
+        let was_down = before.is_some_and(|before| sent.since(before) >= timeout * 3 / 4);
+        if was_down && now.since(sent) < timeout / 2 {
+            // Heartbeats were lost too, as in a restart. That says nothing about a lane.
+            self.probes.values_mut().for_each(|lane| lane.forget_before(sent));
+        }
+        self.echo = Some(Echo { sent, arrived: now });
+    }
+
+    /// Its last echo, if it takes probes and still answers, however late.
+    fn recent_echo(&self, now: Moment, timeout: Duration) -> Option<Echo> {
+        self.echo
+            .filter(|it| self.said.is_some() && now.since(it.arrived) < SILENT_TIMEOUTS * timeout)
+    }
+}
+
 impl Conditions {
+    /// Whether idle links are probed too. They tell whether this node is the cause of a faulty one.
+    pub fn probes_all_links(&self) -> bool {
+        self.links.has_doubts
+    }
+
     /// The time between two calls of [`Self::next_probe`] for one lane.
     pub fn probe_interval(&self) -> Duration {
         self.election_timeout / PROBES_PER_TIMEOUT
@@ -53,11 +88,11 @@ impl Conditions {
 
     /// The number of a probe that is to be sent to `peer` now. `is_used` says whether the lane has had frames since the last call.
     pub fn next_probe(&mut self, peer: NodeId, lane: Lane, is_used: bool) -> Option<u64> {
-        // Its other links tell whether this node is the cause.
-        let is_used = is_used || self.has_faulty_link();
-        let peer = self.peers.get_mut(&peer).filter(|peer| peer.condition().is_some())?;
+        let (now, timeout) = (self.now, self.election_timeout);
+        let is_used = is_used || self.probes_all_links();
+        let peer = self.peers.get_mut(&peer).filter(|it| it.recent_echo(now, timeout).is_some())?;
         let (probes, number) = (peer.probes.entry(lane).or_default(), self.links.probe + 1);
-        probes.begin(number, is_used, self.now, self.election_timeout).then(|| {
+        probes.begin(number, is_used, now, timeout).then(|| {
             self.links.probe = number;
             number
         })
@@ -66,22 +101,13 @@ impl Conditions {
     /// A heartbeat of `peer` names the probes that have arrived there.
     pub fn on_probes_arrived(&mut self, peer: NodeId, numbers: &[u64]) {
         let lanes = self.peers.get_mut(&peer).into_iter().flat_map(|it| it.probes.values_mut());
-        lanes.for_each(|lane| lane.on_arrived(numbers));
+        lanes.for_each(|lane| lane.on_arrived(numbers, self.now, self.election_timeout));
     }
 
     /// The last part of [`Self::review`].
     pub(super) fn review_links(&mut self) {
         let (now, timeout) = (self.now, self.election_timeout);
-        self.own.slow.clear();
-        for (node, peer) in &mut self.peers {
-            if peer.condition().is_none() || Mutation::SlowLinksIgnored.is_on() {
-                peer.probes.clear();
-            }
-            for (lane, probes) in &mut peer.probes {
-                probes.review(peer.echoed.unwrap_or_default(), timeout);
-                self.own.slow.extend(probes.is_slow().then_some((*node, *lane)));
-            }
-        }
+        self.review_probes();
         let (mut slow, mut broken) = (BTreeSet::new(), BTreeSet::new());
         for &node in self.peers.keys().chain([&self.node]) {
             let Some(said) = self.of(node) else { continue };
@@ -89,11 +115,37 @@ impl Conditions {
             let missing = said.missing.iter().filter(|peer| self.is_broken(node, **peer));
             broken.extend(missing.map(|peer| link(node, *peer)));
         }
-        let LinkHistory { faulty_since, slow_at, .. } = &mut self.links;
+        let LinkHistory { faulty_since, slow_spells, .. } = &mut self.links;
         let since = |link: &Link| (*link, faulty_since.get(link).copied().unwrap_or(now));
         *faulty_since = slow.union(&broken).map(since).collect();
-        slow_at.retain(|_, at| now.since(*at) < REMEMBERED_TIMEOUTS * timeout);
-        slow_at.extend(slow.into_iter().map(|link| (link, now)));
+        slow_spells.retain(|_, spell| now.since(*spell.end()) < REMEMBERED_TIMEOUTS * timeout);
+        slow_spells.extend(slow.into_iter().map(|link| (link, faulty_since[&link]..=now)));
+        let mut others = self.peers.values().filter_map(Peer::condition);
+        let is_doubted = others.any(|it| it.doubted.contains(&self.node));
+        self.links.has_doubts =
+            is_doubted || !self.own.doubted.is_empty() || self.has_faulty_link();
+    }
+
+    /// Sets what this node says of its own lanes.
+    fn review_probes(&mut self) {
+        let (now, timeout) = (self.now, self.election_timeout);
+        self.own.slow.clear();
+        self.own.doubted.clear();
+        for (node, peer) in &mut self.peers {
+            let echo = peer.recent_echo(now, timeout);
+            let Some(echo) = echo.filter(|_| !Mutation::SlowLinksIgnored.is_on()) else {
+                peer.probes.clear();
+                continue;
+            };
+            // Its heartbeats are late themselves.
+            let mut is_doubted = !peer.is_heard;
+            for (lane, probes) in &mut peer.probes {
+                probes.review(echo, timeout);
+                self.own.slow.extend(probes.is_slow().then_some((*node, *lane)));
+                is_doubted |= probes.is_in_doubt(now, timeout);
+            }
+            self.own.doubted.extend(is_doubted.then_some(*node));
+        }
     }
 
     /// The pairs of running nodes whose links have been broken or slow for an election timeout.
@@ -132,7 +184,7 @@ impl Conditions {
 
     /// Whether a lane between two nodes is slow now, in either direction.
     pub(super) fn is_slow(&self, one: NodeId, other: NodeId) -> bool {
-        self.links.slow_at.get(&link(one, other)) == Some(&self.now)
+        self.links.slow_spells.get(&link(one, other)).is_some_and(|spell| *spell.end() == self.now)
     }
 
     /// Whether `node` reaches a majority of the `voters` by links that have not been slow of late.
@@ -141,7 +193,7 @@ impl Conditions {
     }
 
     fn was_slow(&self, one: NodeId, other: NodeId) -> bool {
-        self.links.slow_at.contains_key(&link(one, other))
+        self.links.slow_spells.contains_key(&link(one, other))
     }
 
     fn has_quorum(
@@ -157,30 +209,93 @@ impl Conditions {
     /// Whether this node should end its leadership of a group of `kind`: its quorum needs a slow link, and another voter's does
     /// not. A transfer would wait for the entries that are stuck there.
     pub fn should_step_down(&self, led: &Leadership, kind: &str) -> bool {
-        // Under equal load the other links turn slow meanwhile.
-        let stays_slow = |voter| {
-            self.is_slow(self.node, voter)
-                && self.has_lasted(self.links.faulty_since.get(&link(self.node, voter)).copied())
-        };
         let voters = Vec::from_iter(led.voters());
-        // This node has the longest log, so it votes for nobody.
-        let helps =
-            |voter| voter != self.node && self.could_lead(voter, "") && !led.is_unreachable(voter);
-        let does_better = |node| {
+        // Under equal load the other links turn slow meanwhile.
+        self.has_lasted(self.slow_since(self.node, &voters))
+            && !self.has_quorum(self.node, &voters, |voter| self.is_slow(self.node, voter))
+            && self.could_replace(self.node, (kind, &voters), Some(led))
+    }
+
+    /// Whether this node's replica should take no orders from `node`, so that the other `voters` elect one of their own. That
+    /// node's heartbeats are too late for it to learn that they could, and its messages would prevent each election. `led` is the
+    /// group's last report.
+    pub fn should_ignore(&self, node: NodeId, voters: &[NodeId], led: Option<&Leadership>) -> bool {
+        // A node of an earlier release says nothing, and is never heard.
+        let is_late = self.peers.get(&node).is_some_and(|it| it.said.is_some() && !it.is_heard);
+        let has_lost_it = |voter| {
+            self.is_slow(node, voter) || self.of(voter).is_some_and(|it| it.missing.contains(&node))
+        };
+        is_late
+            && !self.has_quorum(node, voters, has_lost_it)
+            && self.could_replace(node, ("", voters), led)
+            && !Mutation::LateLeaderObeyed.is_on()
+    }
+
+    /// When the last slow spell of a link began, if it is remembered.
+    fn spell_start(&self, one: NodeId, other: NodeId) -> Option<Moment> {
+        self.links.slow_spells.get(&link(one, other)).map(|spell| *spell.start())
+    }
+
+    /// Since when `node` has a slow link to one of the `voters`.
+    fn slow_since(&self, node: NodeId, voters: &[NodeId]) -> Option<Moment> {
+        let slow = voters.iter().filter(|voter| self.is_slow(node, **voter));
+        slow.filter_map(|voter| self.spell_start(node, *voter)).min()
+    }
+
+    /// Whether the other `voters` could elect a leader without `leader`, over links that promise more than its own.
+    fn could_replace(
+        &self,
+        leader: NodeId,
+        (kind, voters): (&str, &[NodeId]),
+        led: Option<&Leadership>,
+    ) -> bool {
+        let since = self.slow_since(leader, voters).unwrap_or(self.now);
+        let had_the_load = |at| since.since(at) < LOAD_MOVES_TIMEOUTS * self.election_timeout;
+        let is_no_better = |one, other| {
+            self.is_slow(one, other) || self.spell_start(one, other).is_some_and(had_the_load)
+        };
+        // The leader has the longest log, so it votes for nobody.
+        let helps = |voter| {
+            voter != leader
+                && self.could_lead(voter, "")
+                && led.is_none_or(|led| !led.is_unreachable(voter))
+        };
+        voters.iter().any(|&node| {
             helps(node)
                 && self.could_lead(node, kind)
-                && self.has_quorum(node, &voters, |it| !helps(it) || self.was_slow(node, it))
-        };
-        led.voters().any(stays_slow)
-            && !self.has_quorum(self.node, &voters, stays_slow)
-            && led.voters().any(does_better)
+                && self.has_quorum(node, voters, |it| !helps(it) || is_no_better(node, it))
+        })
+    }
+
+    /// Whether either of two nodes says that this lane between them is slow.
+    fn is_lane_slow(&self, one: NodeId, other: NodeId, lane: Lane) -> bool {
+        let says = |from, to| self.of(from).is_some_and(|it| it.slow.contains(&(to, lane)));
+        says(one, other) || says(other, one)
     }
 
     /// Whether a `lane` between this node and a group's `leader` is slow, while the group goes on without it.
     pub fn is_left_behind(&self, leader: NodeId, voters: &[NodeId], lane: Lane) -> bool {
-        let says = |from, to| self.of(from).is_some_and(|it| it.slow.contains(&(to, lane)));
-        (says(self.node, leader) || says(leader, self.node))
+        self.is_lane_slow(self.node, leader, lane)
             && self.has_quorum(leader, voters, |voter| self.is_slow(leader, voter))
+    }
+
+    /// Whether calls between two running nodes are lost or late.
+    pub fn are_calls_stuck(&self, one: NodeId, other: NodeId) -> bool {
+        let since = self.links.faulty_since.get(&link(one, other)).copied();
+        self.is_lane_slow(one, other, Lane::Request)
+            || self.has_lasted(since) && self.is_broken(one, other)
+    }
+
+    /// The peers to which this node's calls are stuck.
+    pub fn avoided_peers(&self) -> BTreeSet<NodeId> {
+        self.peers.keys().copied().filter(|peer| self.are_calls_stuck(self.node, *peer)).collect()
+    }
+
+    /// Whether this node's calls reach a group's `leader` only through another of its `voters`. It knows of none behind a broken link.
+    pub fn needs_detour(&self, leader: Option<NodeId>, voters: &[NodeId]) -> bool {
+        let is_stuck = |node| self.are_calls_stuck(self.node, node);
+        leader.map_or_else(|| self.has_broken_link_to(voters), is_stuck)
+            && voters.iter().any(|voter| self.reaches(*voter) && !is_stuck(*voter))
     }
 
     /// Whether a group could go on out of this node's reach. Either its calls to the `leader` are stuck, or it reaches no leader,
@@ -189,7 +304,7 @@ impl Conditions {
         let is_starting = self.now.since_start() < CONNECT_TIMEOUTS * self.election_timeout;
         let is_lost = |node: &NodeId| {
             let peer = self.peers.get(node);
-            peer.is_some_and(|peer| !peer.is_heard && (peer.echoed.is_some() || !is_starting))
+            peer.is_some_and(|peer| !peer.is_heard && (peer.echo.is_some() || !is_starting))
         };
         match leader.filter(|leader| !is_lost(leader)) {
             Some(leader) => self.is_left_behind(leader, voters, Lane::Request),

@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! a numbered probe ═behind the lane's frames═→ the peer ─its next heartbeat names it→ passed
-//!                                                       └ it echoes a much later heartbeat first → failed
+//!                                                       ├ it echoes a much later heartbeat first → failed
+//!                                                       └ its heartbeats go on, but much later → failed
 //! ```
 //!
-//! Probes are compared with heartbeats, and not with the clock. So a node that is starved of processor time fails none.
+//! Only a peer's heartbeats fail a probe. So the link to a node that is paused or dead is not slow.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,9 +14,17 @@ use std::time::Duration;
 use crate::time::Moment;
 
 /// Equal results in a row that change the verdict.
-const STREAK: u32 = 6;
+const STREAK: u32 = 5;
 /// Probes that wait for their results.
 const OPEN_MAX: usize = 32;
+
+/// The latest of this node's heartbeats that a peer has confirmed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Echo {
+    pub sent: Moment,
+    /// When the confirmation came.
+    pub arrived: Moment,
+}
 
 /// Those of one lane to one peer.
 #[derive(Debug, Default)]
@@ -44,26 +53,38 @@ impl LaneProbes {
         !self.is_slow && self.streak == 0 && self.open.is_empty()
     }
 
+    /// Whether it is slow, or may turn out to be.
+    pub fn is_in_doubt(&self, now: Moment, timeout: Duration) -> bool {
+        let is_overdue = |probe: &Probe| now.since(probe.sent) >= timeout * 2 / 5;
+        self.is_slow || self.streak > 0 || self.open.front().is_some_and(is_overdue)
+    }
+
     /// Returns whether to send the probe `number` now. A sound lane that is not used needs none.
     pub fn begin(&mut self, number: u64, is_used: bool, now: Moment, timeout: Duration) -> bool {
-        let is_overdue = |probe: &Probe| now.since(probe.sent) >= timeout / 2;
-        let is_in_doubt =
-            self.is_slow || self.streak > 0 || self.open.front().is_some_and(is_overdue);
-        let is_due = (is_used || is_in_doubt) && self.open.len() < OPEN_MAX;
+        let is_due = (is_used || self.is_in_doubt(now, timeout)) && self.open.len() < OPEN_MAX;
         if is_due {
             self.open.push_back(Probe { number, sent: now, has_arrived: false });
         }
         is_due
     }
 
-    pub fn on_arrived(&mut self, numbers: &[u64]) {
-        self.open.iter_mut().for_each(|it| it.has_arrived |= numbers.contains(&it.number));
+    pub fn on_arrived(&mut self, numbers: &[u64], now: Moment, timeout: Duration) {
+        let in_time =
+            self.open.iter_mut().filter(|it| now.since(it.sent) < round_trip_max(timeout));
+        in_time.for_each(|it| it.has_arrived |= numbers.contains(&it.number));
     }
 
-    /// The peer has had the heartbeat that was sent at `echoed`.
-    pub fn review(&mut self, echoed: Moment, timeout: Duration) {
+    /// Those that were sent before `at` get no result.
+    pub fn forget_before(&mut self, at: Moment) {
+        self.open.retain(|probe| probe.sent >= at);
+    }
+
+    pub fn review(&mut self, echo: Echo, timeout: Duration) {
+        let has_failed = |sent: Moment| {
+            echo.sent >= sent.after(timeout) || echo.arrived >= sent.after(round_trip_max(timeout))
+        };
         while let Some(&Probe { sent, has_arrived, .. }) = self.open.front()
-            && (has_arrived || echoed >= sent.after(timeout))
+            && (has_arrived || has_failed(sent))
         {
             self.open.pop_front();
             self.streak = if has_arrived == self.is_slow { self.streak + 1 } else { 0 };
@@ -72,6 +93,11 @@ impl LaneProbes {
             }
         }
     }
+}
+
+/// The time within which a heartbeat or a probe must be confirmed.
+pub(super) fn round_trip_max(election_timeout: Duration) -> Duration {
+    election_timeout * 3 / 2
 }
 
 #[cfg(test)]
@@ -86,8 +112,8 @@ mod tests {
         for round in 0..100 {
             let (now, was_slow) = (Moment::new(Duration::from_millis(200 * round)), lane.is_slow());
             probes += usize::from(lane.begin(round, is_used(round), now, TIMEOUT));
-            lane.on_arrived(passes(round).then_some(round).as_slice());
-            lane.review(now, TIMEOUT);
+            lane.on_arrived(passes(round).then_some(round).as_slice(), now, TIMEOUT);
+            lane.review(Echo { sent: now, arrived: now }, TIMEOUT);
             changes.extend((lane.is_slow() != was_slow).then_some(round));
         }
         (probes, changes)
@@ -105,6 +131,24 @@ mod tests {
 
     #[test]
     fn one_frame_is_enough_to_find_a_blocked_lane_and_its_recovery() {
-        assert_eq!(run(|round| round == 0, |round| round >= 50).1, [12, 55]);
+        assert_eq!(run(|round| round == 0, |round| round >= 50).1, [10, 54]);
+    }
+
+    #[test]
+    fn a_lane_that_is_as_late_as_its_heartbeats_is_slow_but_not_that_to_a_silent_peer() {
+        let at = |round: u64| Moment::new(Duration::from_millis(200 * round));
+        for (rounds_late, is_silent, is_slow) in
+            [(6, false, false), (8, false, true), (8, true, false)]
+        {
+            let mut lane = LaneProbes::default();
+            for round in 0..30 {
+                lane.begin(round, true, at(round), TIMEOUT);
+                let heard = if is_silent { 0 } else { round };
+                let confirmed = heard.saturating_sub(rounds_late);
+                lane.on_arrived(&[confirmed], at(round), TIMEOUT);
+                lane.review(Echo { sent: at(confirmed), arrived: at(heard) }, TIMEOUT);
+            }
+            assert_eq!(lane.is_slow(), is_slow, "{rounds_late} {is_silent}");
+        }
     }
 }

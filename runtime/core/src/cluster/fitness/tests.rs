@@ -274,3 +274,72 @@ fn leadership_does_not_return_to_links_that_were_just_slow() {
         assert_eq!(nodes.at(2).would_keep_leading(id(1), (KIND, &voters), Duration::ZERO), returns);
     }
 }
+
+#[test]
+fn links_that_were_slow_before_keep_a_leader_only_if_their_load_may_have_moved() {
+    for (pause_ms, steps_down) in [(2_000, false), (9_000, true)] {
+        let mut nodes = Nodes::new(3);
+        nodes.slow = vec![(1, 2), (1, 3)];
+        nodes.pass(3_000);
+        nodes.slow.clear();
+        nodes.pass(pause_ms);
+        nodes.slow = vec![(2, 1), (2, 3)];
+        nodes.pass(3_000);
+        let led = led_by(2, [SyncState::InSync; 3]);
+        assert_eq!(nodes.at(2).should_step_down(&led, KIND), steps_down, "{pause_ms}");
+    }
+}
+
+#[test]
+fn both_ends_of_a_doubtful_link_probe_their_idle_ones() {
+    let mut nodes = Nodes::new(3);
+    let probing =
+        |nodes: &Nodes| Vec::from_iter(nodes.tables.iter().map(|it| it.probes_all_links()));
+    assert_eq!(probing(&nodes), [false; 3]);
+    nodes.slow = vec![(2, 1)];
+    nodes.pass(700);
+    assert_eq!(probing(&nodes), [true, true, false]);
+    nodes.slow.clear();
+    nodes.pass(2_000);
+    assert_eq!(probing(&nodes), [false; 3]);
+}
+
+#[test]
+fn calls_take_a_detour_only_where_there_is_one() {
+    let (mut nodes, voters) = (Nodes::new(3), [1, 2, 3].map(id));
+    nodes.lost = vec![(1, 2), (2, 1)];
+    nodes.pass(3_000);
+    assert_eq!(nodes.at(2).avoided_peers(), [id(1)].into());
+    assert!(nodes.at(3).are_calls_stuck(id(2), id(1)) && nodes.at(3).avoided_peers().is_empty());
+    assert!(nodes.at(2).needs_detour(None, &voters));
+    assert!(!nodes.at(2).needs_detour(Some(id(3)), &voters));
+    assert!(!nodes.at(2).needs_detour(None, &voters[..2]));
+}
+
+#[test]
+fn a_short_cut_makes_no_link_slow() {
+    for millis in (800..3_000).step_by(200) {
+        let mut nodes = Nodes::new(3);
+        nodes.lost = vec![(1, 2), (2, 1)];
+        nodes.slow = nodes.lost.clone();
+        nodes.pass(millis);
+        nodes.lost.clear();
+        nodes.slow.clear();
+        nodes.pass(3_000);
+        assert!(nodes.at(3).has_fast_quorum(id(1), &[id(1), id(2)]), "{millis}");
+    }
+}
+
+#[test]
+fn followers_ignore_a_node_that_most_of_them_miss_if_they_could_elect_another() {
+    let voters = [1, 2, 3].map(id);
+    for (lost, is_ignored) in
+        [(vec![(1, 2), (1, 3)], true), (vec![(1, 2)], false), (vec![(1, 2), (1, 3), (2, 3)], false)]
+    {
+        let mut nodes = Nodes::new(3);
+        nodes.lost = lost;
+        nodes.pass(2_000);
+        assert_eq!(nodes.at(2).should_ignore(id(1), &voters, None), is_ignored, "{:?}", nodes.lost);
+        assert!(!nodes.at(2).should_ignore(id(1), &voters[..2], None));
+    }
+}

@@ -97,6 +97,11 @@ impl<T: Transport> LossyTransport<T> {
         lock(&self.weather).loss_per_mille = loss;
     }
 
+    /// Delays the frames that are sent from now on by this time.
+    pub fn set_delay(&self, delay: Duration) {
+        lock(&self.weather).delay = delay;
+    }
+
     /// Repeats so many frames of each thousand from now on.
     pub fn set_repeat_per_mille(&self, repeat: u32) {
         lock(&self.weather).repeat_per_mille = repeat;

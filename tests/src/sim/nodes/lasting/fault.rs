@@ -20,6 +20,8 @@ pub enum Fault {
     BrokenLink,
     /// Its heartbeats pass, but none of its entries and acknowledgements.
     BlockedAppends,
+    /// Its calls and answers do not reach the next node.
+    BlockedCalls,
     CutOff,
     NoListener,
     NoSpace,
@@ -40,6 +42,7 @@ impl Fault {
     pub async fn set(self, world: &mut World, (victim, kind): (NodeId, &str), is_on: bool) {
         let (node, sign) = (world.node(victim), if is_on { 1 } else { -1 });
         let obstacle = |obstacle| node.api.fitness().set_obstacle(kind, obstacle, is_on);
+        let next = NodeId::new(victim.get() % world.running().len() as u64 + 1);
         match self {
             Self::StuckApply => node.gate.shut(ActorKind::Applier, is_on),
             Self::StalledState => node.gate.shut(ActorKind::StateFlusher, is_on),
@@ -55,7 +58,6 @@ impl Fault {
             Self::CutOff => world.set_cut(is_on.then_some(victim)),
             Self::AllCutOff => world.set_cut(world.running().into_iter().filter(|_| is_on)),
             Self::BrokenLink => {
-                let next = NodeId::new(victim.get() % world.running().len() as u64 + 1);
                 let mut network = world.network.borrow_mut();
                 network.broken = is_on.then_some((victim.min(next), victim.max(next)));
                 network.dial();
@@ -64,6 +66,7 @@ impl Fault {
                 let peers = world.running().into_iter();
                 peers.for_each(|peer| node.transport.clog(peer, Lane::Append, is_on));
             }
+            Self::BlockedCalls => node.transport.clog(next, Lane::Request, is_on),
             Self::WrongStamp if is_on => {
                 for by_ms in [MONTH_MS, -MONTH_MS] {
                     world.cluster.nodes.iter().for_each(|node| node.clock.step_wall(by_ms));
