@@ -24,7 +24,7 @@ use polyraft_core::cluster::cluster_version::WITH_FILES;
 use polyraft_core::error::with_causes;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::ports::files::FileEnds;
-use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Lane, SendError};
+use polyraft_core::ports::{Chunk, Cut, GroupIdentity, Lane, SendError, StorageError};
 use polyraft_core::snapshot::assembly::Assembly;
 use polyraft_core::snapshot::files::{LateAppends, has_files};
 use polyraft_core::snapshot::pace::{PAUSE_MAX, Pace};
@@ -37,6 +37,7 @@ use polyraft_core::wire::snapshot_wire::{
 use tokio::sync::oneshot;
 
 use crate::directory::own_export::OwnExport;
+use crate::messages::disk::RemoveState;
 use crate::messages::snapshot::{
     EndSnapshot, FetchSnapshot, ReadChunk, ReadSnapshot, ReceiveSnapshot, RenewSnapshots,
     SnapshotArrived, SnapshotId,
@@ -396,16 +397,42 @@ impl SnapshotTransfer {
         };
         let Some(copy) = self.taken.get(&group).map(|taken| taken.copy) else { return };
         let cut = chunk.as_ref().and_then(|chunk| chunk.cut.clone());
+        let is_first = chunk.is_none();
         let (reply, kept) = oneshot::channel();
         deliver_fact(&actors.flusher, ReceiveSnapshot { group, copy, chunk, reply });
         let kept = kept.into_actor(self).map(move |kept, transfer, ctx| match (kept, cut) {
             _ if transfer.taken.get(&group).is_none_or(|taken| taken.copy != copy) => {}
             (Ok(Ok(())), None) => transfer.was_kept(group, ctx),
             (Ok(Ok(())), Some(cut)) => transfer.install(group, cut, ctx),
+            (Ok(Err(error)), _) if is_first && error.is_damage() && transfer.has_remains(group) => {
+                transfer.delete_remains(group, error, ctx);
+            }
             (Ok(Err(error)), _) => transfer.give_up(group, &error),
             (Err(_), _) => transfer.give_up(group, &"the state flusher has died"),
         });
         ctx.spawn(kept);
+    }
+
+    /// Whether a group's damaged state belongs to no replica, and is in the way of a new one. A damaged tree can hide rows from
+    /// their deletion, and show them again later.
+    fn has_remains(&self, group: GroupId) -> bool {
+        let is_stored = self.parts.directory.group(group).is_some_and(|cell| cell.is_stored());
+        self.taken.get(&group).is_some_and(|taken| taken.create.is_some())
+            && !is_stored
+            && !self.parts.store_damage().is_accepted()
+            && self.parts.storage_failure().is_none()
+    }
+
+    /// The snapshot stays busy meanwhile, so that no other one begins. The reconciler then asks again.
+    fn delete_remains(&mut self, group: GroupId, damage: StorageError, ctx: &mut Context<Self>) {
+        let Some(actors) = self.parts.actors() else { return self.give_up(group, &damage) };
+        tracing::warn!(%group, %damage, "rows of a deleted replica are left, and are deleted now");
+        let (reply, removed) = oneshot::channel();
+        deliver_fact(&actors.flusher, RemoveState { group, reply });
+        ctx.spawn(removed.into_actor(self).map(move |removed, transfer, _| match removed {
+            Ok(Err(error)) => transfer.give_up(group, &error),
+            _ => transfer.give_up(group, &damage),
+        }));
     }
 
     fn was_kept(&mut self, group: GroupId, ctx: &mut Context<Self>) {

@@ -478,3 +478,25 @@ fn a_node_may_leave_only_while_each_group_has_another_sound_copy() {
         }
     });
 }
+
+/// As after a deletion in a tree whose keys were out of order.
+#[test]
+fn rows_that_a_deleted_replica_has_left_do_not_block_a_new_one() {
+    with_group(async |cluster, group| {
+        let (api, victim) = (&cluster.node(1).api, cluster.node(3));
+        let (_, key) = rows(victim, group).pop().expect("it was written to");
+        api.move_group(group, [1, 2].map(NodeId::new)).await.expect("all nodes run");
+        let is_gone = || victim.status(group).is_none() && rows(victim, group).is_empty();
+        wait_until("its deletion", DEADLINE, is_gone).await;
+        let disk = &victim.remains.disks.state;
+        disk.write(WriteSize::default(), &mut |write| write.put(STATE, &key, b"left over"))
+            .expect("it is in memory");
+
+        victim.parts.store_damage().set_accepted(true);
+        api.move_group(group, NODES.map(NodeId::new)).await.expect("all nodes run");
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(rows(victim, group), [(STATE, key)], "an operator wants them to stay");
+        victim.parts.store_damage().set_accepted(false);
+        wait_until("the new replica", DEADLINE, || serves(victim, group)).await;
+    });
+}
