@@ -20,7 +20,7 @@ use crate::table::TableStore;
 
 /// Blocks at the start of a file among which a sound one is looked for.
 const START_BLOCKS: u64 = 16;
-const WAY_OUT: &str =
+pub(super) const WAY_OUT: &str =
     "it is not served until a peer repairs it or an operator accepts it (deploy/INCIDENTS.md)";
 
 impl<T: TableStore> TableStateStore<T> {

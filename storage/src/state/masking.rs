@@ -39,12 +39,15 @@ enum Progress {
     Repaired,
 }
 
+/// Ranges of block numbers that do not overlap, as their ends by their starts. A bad block lies between any two.
+type Runs = BTreeMap<u64, u64>;
+
 /// The files of open groups that may have plain checksums.
 #[derive(Debug, Default)]
 pub(super) struct UnmaskedFiles {
     files: Mutex<BTreeMap<GroupId, BTreeMap<u64, Progress>>>,
     /// For some of them, the blocks whose [checksums are known to join](super::plain_runs).
-    runs: Mutex<BTreeMap<(GroupId, u64), Range<u64>>>,
+    runs: Mutex<BTreeMap<(GroupId, u64), Runs>>,
     /// The last step has met a shortage, which was logged.
     is_paused: AtomicBool,
 }
@@ -54,13 +57,15 @@ impl UnmaskedFiles {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn runs(&self) -> MutexGuard<'_, BTreeMap<(GroupId, u64), Range<u64>>> {
+    fn runs(&self) -> MutexGuard<'_, BTreeMap<(GroupId, u64), Runs>> {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was [noted](Self::note_run) last. It is empty once a step has met damage, or has ended the file.
-    pub fn known_run(&self, group: GroupId, file: u64) -> Range<u64> {
-        self.runs().get(&(group, file)).cloned().unwrap_or_default()
+    /// The end of the [noted](Self::note_run) run that has this block. All are forgotten once a step has met damage, or has ended the file.
+    pub fn end_of_run(&self, group: GroupId, block: Block) -> Option<u64> {
+        let runs = self.runs();
+        let (_, end) = runs.get(&(group, block.file))?.range(..=block.number).next_back()?;
+        Some(*end).filter(|end| block.number < *end)
     }
 
     /// Each of these blocks continues the one before it.
@@ -68,7 +73,15 @@ impl UnmaskedFiles {
         // Under this lock, so that no run outlasts its file.
         let files = self.lock();
         if files.get(&group).is_some_and(|files| files.contains_key(&file)) {
-            self.runs().insert((group, file), blocks);
+            let mut runs = self.runs();
+            let runs = runs.entry((group, file)).or_default();
+            let overlaps = |_: &u64, end: &mut u64| *end > blocks.start;
+            let joined = runs.extract_if(..blocks.end, overlaps);
+            let (start, end) = joined
+                .fold((blocks.start, blocks.end), |(start, end), (from, to)| {
+                    (start.min(from), end.max(to))
+                });
+            runs.insert(start, end);
         }
     }
 

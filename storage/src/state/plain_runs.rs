@@ -18,6 +18,7 @@ use polyraft_core::ids::GroupId;
 use polyraft_core::ports::StorageError;
 use polyraft_core::ports::files::{BLOCK_BYTES, Block, DATA_BYTES, FileEnd, mask};
 
+use crate::state::found_files::WAY_OUT;
 use crate::state::masking::UnmaskedFiles;
 
 const PAGE_BYTES: usize = 4 << 10;
@@ -31,12 +32,9 @@ pub(super) fn check(
     read: impl Fn(Range<u64>) -> Result<Vec<u8>, StorageError>,
 ) -> Result<(), StorageError> {
     let file = block.file;
-    let known = unmasked.known_run(group, file);
     let mut run = block.number..block.number + 1;
     let outcome = loop {
-        if known.contains(&(run.end - 1)) {
-            run = run.start.min(known.start)..known.end;
-        }
+        run.end = unmasked.end_of_run(group, Block::new(file, run.end - 1)).unwrap_or(run.end);
         let next = Block::new(file, run.end);
         let Some(span) = next.span(end) else { break Ok(()) };
         let is_last = span.end == end.stored;
@@ -48,6 +46,11 @@ pub(super) fn check(
             None => break Err(StorageError::BadBlock { group, file, block: next.number }),
         }
     };
+    let is_new = unmasked.end_of_run(group, Block::new(file, run.end - 1)).is_none();
+    if outcome.is_err() && is_new {
+        let bad_block = run.end;
+        tracing::error!(%group, file, bad_block, "the part of a state file before a bad block may be another file's: {WAY_OUT}");
+    }
     unmasked.note_run(group, file, run);
     outcome
 }
@@ -150,5 +153,20 @@ mod tests {
             check(&store.groups.unmasked, (OWN, Block::new(0, number)), end, read).unwrap();
         }
         assert_eq!(reads.get(), BLOCKS);
+    }
+
+    #[test]
+    fn readers_on_both_sides_of_a_bad_block_do_not_repeat_their_checks() {
+        let (_, store) = upgraded();
+        overwrite(&store, 18 * BLOCK_BYTES, &[0; PAGE_BYTES]);
+        let (end, reads) = (store.end(OWN, 0).unwrap().unwrap(), Cell::new(0));
+        for number in [0, 19, 1, 20, 2, 21] {
+            let read = |range| {
+                reads.set(reads.get() + 1);
+                store.stored(OWN, 0, range)
+            };
+            check(&store.groups.unmasked, (OWN, Block::new(0, number)), end, read).unwrap();
+        }
+        assert_eq!(reads.get(), BLOCKS - 1 + 2, "the bad block is read each time");
     }
 }

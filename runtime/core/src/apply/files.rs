@@ -186,7 +186,8 @@ pub fn read(
 /// Who reads a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
-    /// Also gets the blocks of an old file whose end is bad: an error would stop its replica.
+    /// Also gets the blocks of an old file whose end is bad: an error would stop its replica. Not those that may be another file's
+    /// by an earlier bad block.
     Machine,
     Client,
 }
