@@ -14,6 +14,7 @@ pub mod batcher;
 mod commit_linger;
 mod election_watch;
 mod intake;
+mod late_leader;
 mod leading;
 pub mod log_share;
 pub mod members;
@@ -162,6 +163,7 @@ pub struct Group {
     announcing: Option<(LogIndex, SpawnHandle)>,
     linger: CommitLinger,
     leading: Leading,
+    late_leader: Option<late_leader::LateLeader>,
     elections: ElectionWatch,
     stages: StageClock,
     reads_waiting: GaugeShare,
@@ -184,6 +186,7 @@ impl Group {
             id,
             node,
             incarnation,
+            late_leader: None,
             replica,
             ports,
             read_deadline,

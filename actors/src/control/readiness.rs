@@ -23,6 +23,8 @@ use crate::directory::Directory;
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
 
+const OUT_OF_REACH: &str = "the link to its leader is slow or broken";
+
 /// Why the node is not ready, one line each; empty if it is.
 pub fn unready(parts: &NodeParts) -> Vec<String> {
     reasons(parts, |_| true)
@@ -50,8 +52,10 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
         for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
             let is_new_ignored = arrival.is_empty() && (has_registry || id == REGISTRY_GROUP);
             let stuck = cell.bypass.get().filter(|it| it.is_stuck());
+            let out_of_reach = parts.is_cut_off_from(id).then(|| OUT_OF_REACH.to_owned());
             let trouble = cell.with_status(|status| {
                 let trouble = trouble(status, is_new_ignored).or(stuck.map(|it| it.to_string()));
+                let trouble = trouble.or(out_of_reach);
                 trouble.map(|why| format!("{}: {why}", title_of(status, registry.as_deref())))
             });
             reasons.extend(trouble.map(|why| match parts.fencing.gate(id).panic_ahead() {

@@ -83,14 +83,17 @@ pub fn is_in_reach(parts: &NodeParts) -> bool {
     registry_here(parts).is_some() || parts.cluster.map().has_registry()
 }
 
-/// Another node with a replica of the registry: whose turn it is, or the next one that is connected.
+/// Another node with a replica of the registry: whose turn it is, or the next one with a sound link.
 fn holder(parts: &NodeParts) -> Option<NodeId> {
     let map = parts.cluster.map();
     let mut holders: Vec<NodeId> = map.holders().filter(|node| *node != parts.node).collect();
     let first = parts.slots.cluster.registry_calls.lock().turn % holders.len().max(1);
     holders.rotate_left(first);
     let is_connected = |node: &&NodeId| parts.transport.contact(**node) == Contact::Connected;
-    holders.iter().find(is_connected).or(holders.first()).copied()
+    let is_sound =
+        |node: &&NodeId| is_connected(node) && !parts.directory.elsewhere.is_avoided(**node);
+    let connected = || holders.iter().find(is_connected);
+    holders.iter().find(is_sound).or_else(connected).or(holders.first()).copied()
 }
 
 /// Asks a node with a replica of the registry. What it cannot answer, the next one is asked.

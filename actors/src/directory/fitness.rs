@@ -5,7 +5,7 @@
 //! (`control::step_aside`).
 
 use std::sync::atomic::Ordering::{Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::cluster::clocks::{self, Clocks};
@@ -34,6 +34,8 @@ pub struct FitnessTable {
     pub holds_entries_back: AtomicBool,
     /// From the last review of the conditions, for each call.
     pub(crate) lacks_links: AtomicBool,
+    /// A bit for each peer that was missing then. Peers may share one.
+    missing_bits: AtomicU64,
     /// Told again and again while any node bypasses a replica, or misses a peer.
     bypasses: Notify,
 }
@@ -99,6 +101,15 @@ impl FitnessTable {
         self.space.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn set_missing(&self, peers: impl Iterator<Item = NodeId>) {
+        self.missing_bits.store(peers.fold(0, |bits, peer| bits | bit_of(peer)), Relaxed);
+    }
+
+    /// False for a peer that is not missing. It takes no lock, since each of Raft's messages asks.
+    pub(crate) fn may_miss(&self, peer: NodeId) -> bool {
+        self.missing_bits.load(Relaxed) & bit_of(peer) != 0
+    }
+
     pub(crate) fn set_stuck_replicas(&self, count: usize) {
         self.stuck_replicas.store(count, Relaxed);
     }
@@ -147,6 +158,10 @@ impl FitnessTable {
             self.clocks().on_heartbeat(from, wall_ms, echoed.unwrap_or(Moment::START), now);
         }
     }
+}
+
+fn bit_of(peer: NodeId) -> u64 {
+    1 << (peer.get() % u64::from(u64::BITS))
 }
 
 /// The nodes of a group's voters.

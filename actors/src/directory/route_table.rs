@@ -191,7 +191,18 @@ struct Calls {
 struct Waiting {
     at: NodeId,
     group: GroupId,
+    /// Whether another member could take it.
+    has_detour: bool,
     answers: mpsc::UnboundedSender<Body>,
+}
+
+/// Which member a call should go to. By default that is the leader, or a follower if the link to the leader is faulty.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Route {
+    /// This one, if it is connected.
+    pub near: Option<NodeId>,
+    /// Whether a faulty link is taken like any other.
+    pub is_direct: bool,
 }
 
 /// A call that waits for its answers.
@@ -349,33 +360,34 @@ impl RouteTable {
 
     /// Begins a call at a node that has a replica of the group, as far as is known; `None` if there is no
     /// connection to any, or too many calls wait.
-    pub(crate) fn call(&self, group: &RemoteGroup) -> Option<Call<'_>> {
-        self.call_near(group, None)
-    }
-
-    /// The same, at `near` if that is connected.
-    pub(crate) fn call_near(&self, group: &RemoteGroup, near: Option<NodeId>) -> Option<Call<'_>> {
+    pub(crate) fn call(&self, group: &RemoteGroup, route: Route) -> Option<Call<'_>> {
         let mut calls = self.calls();
         let is_connected = |node: &NodeId| calls.connected.contains(node);
-        let is_sound = |node: &NodeId| is_connected(node) && !calls.avoided.contains(node);
-        let at = near.filter(is_sound).or_else(|| group.candidate(is_sound));
-        let at = at.or(near.filter(is_connected)).or_else(|| group.candidate(is_connected))?;
+        let is_preferred = |node: &NodeId| {
+            is_connected(node) && (route.is_direct || !calls.avoided.contains(node))
+        };
+        let at = route.near.filter(is_preferred).or_else(|| group.candidate(is_preferred));
+        let at = at.or_else(|| group.candidate(is_connected))?;
         if calls.waiting.len() >= CALLS_MAX {
             return None;
         }
         let (sender, answers) = mpsc::unbounded_channel();
         let id = calls.next;
         calls.next += 1;
-        calls.waiting.insert(id, Waiting { at, group: group.id(), answers: sender });
+        let has_detour = !route.is_direct && group.status.configuration.members.len() > 1;
+        calls.waiting.insert(id, Waiting { at, group: group.id(), has_detour, answers: sender });
         Some(Call { routes: self, id, at, answers })
     }
 
-    /// Calls go to these peers only if there is no other. Those that wait for a newly avoided one end.
+    /// Calls go to these peers only if there is no other. Those that wait for a newly avoided one end, if they may find another.
     pub(crate) fn avoid(&self, peers: BTreeSet<NodeId>) {
         let mut calls = self.calls();
         if calls.avoided != peers {
             let before = std::mem::take(&mut calls.avoided);
-            calls.waiting.retain(|_, it| before.contains(&it.at) || !peers.contains(&it.at));
+            if !calls.connected.is_subset(&peers) {
+                let is_new = |peer| peers.contains(&peer) && !before.contains(&peer);
+                calls.waiting.retain(|_, it| !(it.has_detour && is_new(it.at)));
+            }
             calls.avoided = peers;
         }
     }
@@ -473,7 +485,7 @@ mod tests {
     #[test]
     fn the_leader_is_asked_and_without_one_each_node_in_turn() {
         let (routes, group) = placed();
-        let asked = || routes.call(&group).expect("all are connected").at;
+        let asked = || routes.call(&group, Route::default()).expect("all are connected").at;
         assert_eq!(asked(), node(1));
         group.refused(node(1));
         assert_eq!(asked(), node(2));
@@ -489,12 +501,22 @@ mod tests {
     fn an_avoided_leader_is_asked_only_if_no_other_node_is_connected() {
         let (routes, group) = placed();
         group.told_leader(node(1), Term::new(4), Some(node(1)));
-        let mut call = routes.call(&group).expect("all are connected");
+        let mut call = routes.call(&group, Route::default()).expect("all are connected");
         routes.avoid([node(1)].into());
         assert_eq!(call.answers.try_recv(), Err(mpsc::error::TryRecvError::Disconnected));
-        assert_eq!(routes.call(&group).expect("all are connected").at, node(2));
+        assert_eq!(routes.call(&group, Route::default()).expect("all are connected").at, node(2));
+        let direct = Route { is_direct: true, ..Route::default() };
+        assert_eq!(routes.call(&group, direct).expect("all are connected").at, node(1));
+        let mut call = routes.call(&group, Route::default()).expect("all are connected");
+        routes.avoid([1, 2, 3].map(node).into());
+        assert_eq!(
+            call.answers.try_recv(),
+            Err(mpsc::error::TryRecvError::Empty),
+            "none is better"
+        );
+        routes.avoid([node(1)].into());
         [2, 3].into_iter().for_each(|peer| routes.connected(node(peer), false));
-        let mut call = routes.call(&group).expect("node 1 is connected");
+        let mut call = routes.call(&group, Route::default()).expect("node 1 is connected");
         routes.avoid([node(1), node(2)].into());
         assert_eq!(
             (call.at, call.answers.try_recv()),
@@ -505,15 +527,15 @@ mod tests {
     #[test]
     fn a_call_ends_with_its_connection() {
         let (routes, group) = placed();
-        let mut call = routes.call(&group).expect("all are connected");
+        let mut call = routes.call(&group, Route::default()).expect("all are connected");
         routes.connected(node(2), false);
         assert_eq!(call.answers.try_recv(), Err(mpsc::error::TryRecvError::Empty));
         routes.connected(node(1), false);
         assert_eq!(call.answers.try_recv(), Err(mpsc::error::TryRecvError::Disconnected));
         drop(call);
-        assert_eq!(routes.call(&group).expect("node 3 is connected").at, node(3));
+        assert_eq!(routes.call(&group, Route::default()).expect("node 3 is connected").at, node(3));
         routes.connected(node(3), false);
-        assert!(routes.call(&group).is_none());
+        assert!(routes.call(&group, Route::default()).is_none());
     }
 
     #[test]
@@ -533,7 +555,8 @@ mod tests {
     #[test]
     fn answers_reach_the_call_that_they_are_for() {
         let (routes, group) = placed();
-        let mut calls: Vec<_> = (0..2).map(|_| routes.call(&group).expect("room")).collect();
+        let mut calls: Vec<_> =
+            (0..2).map(|_| routes.call(&group, Route::default()).expect("room")).collect();
         let reply = |request_id| {
             envelope(Body::ForwardReply(ForwardReply { request_id, results: Vec::new() }))
         };

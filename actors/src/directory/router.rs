@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::attempts::{Attempts, GivenUp};
 use crate::directory::leaders::Leaders;
-use crate::directory::route_table::{Call, RemoteGroup};
+use crate::directory::route_table::{Call, RemoteGroup, Route};
 use crate::directory::{Directory, GroupAddrs, GroupCell};
 use crate::messages::group::Read;
 use crate::runtime::clock::Clock;
@@ -317,7 +317,8 @@ impl GroupRouter {
         deadline: Duration,
     ) -> bool {
         let remote = RemoteGroup::beside(self.status());
-        let call = self.directory.elsewhere.call_near(&remote, Some(node));
+        let call =
+            self.directory.elsewhere.call(&remote, Route { near: Some(node), is_direct: true });
         let Some(mut call) = call.filter(|call| call.at == node) else { return false };
         // The feed's first page is empty, and the machine is not asked.
         let query =
@@ -367,6 +368,13 @@ impl GroupRouter {
         }
     }
 
+    /// Whether calls take a detour around the leader that was reported last.
+    fn avoids_leader(&self) -> bool {
+        self.leaders()
+            .of(self.id)
+            .is_some_and(|led| self.directory.elsewhere.is_avoided(led.leader))
+    }
+
     fn keeps_up(&self, node: NodeId) -> bool {
         self.directory.fitness.conditions().keeps_up(node)
     }
@@ -402,7 +410,8 @@ impl GroupRouter {
         wait: Wait,
         attempts: &mut Attempts,
     ) -> Option<Result<Bytes, ReadError>> {
-        let mut call = self.directory.elsewhere.call_near(remote, near)?;
+        let is_direct = freshness == Freshness::OfLeader || attempts.have_detours_failed();
+        let mut call = self.directory.elsewhere.call(remote, Route { near, is_direct })?;
         let is_awaited = freshness.at_least().is_some_and(|index| index > remote.applied());
         let freshness = match freshness {
             Freshness::AtLeast(index) => Freshness::AtLeast(index.max(remote.applied())),

@@ -1,16 +1,12 @@
 //! Intake: what comes to a group's inbox, fed to its replica.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use polyraft_core::error::ReadError;
 use polyraft_core::failpoint::{self, Step};
-use polyraft_core::ids::NodeId;
 use polyraft_core::raft::output::{Refusal, Refused, StepError};
 use polyraft_core::status::Role;
 use polyraft_core::time::Moment;
-use polyraft_core::wire::message::{Body, RaftKind};
+use polyraft_core::wire::message::Body;
 
-use crate::directory::fitness::voter_nodes;
 use crate::group::{Group, ReadWaiter, SPENT};
 use crate::messages::disk::AppendPersisted;
 use crate::messages::group::{
@@ -34,7 +30,7 @@ impl Group {
         self.replica.reuse(SPENT.take());
         for mail in mail.drain(..) {
             match mail {
-                GroupMail::PeerMessage(message) => self.on_message(message),
+                GroupMail::PeerMessage(message) => self.on_message(now, message),
                 GroupMail::Submit(submit) => self.on_submit(now, submit),
                 GroupMail::AppendPersisted(persisted) => self.on_persisted(persisted),
                 GroupMail::Read(read) => self.on_read(now, read),
@@ -55,9 +51,9 @@ impl Group {
         Some(now)
     }
 
-    fn on_message(&mut self, PeerMessage { from, envelope }: PeerMessage) {
+    fn on_message(&mut self, now: Moment, PeerMessage { from, envelope }: PeerMessage) {
         failpoint::pass(Step::MessageReceived);
-        if self.is_of_late_leader(from, &envelope.body) {
+        if self.ignores(from, &envelope.body, now) {
             return count_refusal("slow_link");
         }
         let has_entries =
@@ -80,23 +76,6 @@ impl Group {
         };
         count_refusal(reason);
         tracing::debug!(group = %self.id, peer = %from, %error, "peer message refused");
-    }
-
-    /// Whether a message would keep a node in the lead whose links are too slow for that.
-    fn is_of_late_leader(&self, from: NodeId, body: &Body) -> bool {
-        use RaftKind::{Append, Heartbeat, RequestVote};
-        let directory = &self.ports.directory;
-        let leads =
-            matches!(body, Body::Raft(it) if matches!(it.kind, Append | Heartbeat | RequestVote));
-        if !leads || !directory.fitness.lacks_links.load(Relaxed) {
-            return false;
-        }
-        if directory.fitness.conditions().reaches(from) {
-            return false;
-        }
-        let voters = self.ports.cell.with_status(|status| voter_nodes(&status.configuration));
-        let led = directory.leaders.of(self.id);
-        directory.fitness.conditions().should_ignore(from, &voters, led.as_deref())
     }
 
     fn on_submit(&mut self, now: Moment, Submit { batch, mut waiters }: Submit) {

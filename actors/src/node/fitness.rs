@@ -33,6 +33,7 @@ impl NodeParts {
         let lacks_links = !conditions.own().missing.is_empty() || conditions.has_faulty_link();
         let (avoided, probes_all_links) =
             (conditions.avoided_peers(), conditions.probes_all_links());
+        fitness.set_missing(conditions.unheard_peers().filter(|_| self.all_send_heartbeats()));
         drop(conditions);
         fitness.lacks_links.store(lacks_links, Relaxed);
         self.directory.elsewhere.avoid(avoided);
@@ -42,6 +43,17 @@ impl NodeParts {
             }
         }
         fitness.review_clocks(self.clock.wall_ms(), now);
+    }
+
+    /// False while a peer may have gone back to a release that sends none.
+    fn all_send_heartbeats(&self) -> bool {
+        self.directory.beats.cluster_version() >= WITH_SESSIONS
+    }
+
+    /// The peers whose heartbeats have ended or are late.
+    pub fn unheard_peers(&self) -> BTreeSet<NodeId> {
+        let conditions = self.directory.fitness.conditions();
+        conditions.unheard_peers().filter(|_| self.all_send_heartbeats()).collect()
     }
 
     /// The wall time that this node stamps, in milliseconds since the Unix epoch: that of most nodes, if its own clock is wrong.

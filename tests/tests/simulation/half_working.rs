@@ -125,6 +125,7 @@ fn a_leader_whose_answers_are_stuck_makes_way_and_sends_its_clients_elsewhere() 
             }
             sleep(SETTLED).await;
             assert_eq!(victim.api.fitness().is_cut_off_from(group), is_stuck);
+            assert_eq!(victim.api.unready().is_empty(), !is_stuck, "{:?}", victim.api.unready());
         }
         cluster.stop().await;
     });
@@ -164,6 +165,10 @@ fn a_leader_whose_heartbeats_are_as_late_as_its_entries_is_replaced() {
             };
             tokio::select! { biased; () = fault => {}, () = write => {} }
             for node in 2..=4 {
+                assert_eq!(
+                    cluster.node(node).api.fitness().unheard_peers(),
+                    [NodeId::new(1)].into()
+                );
                 let quick = handle(&cluster, node).with_deadline(Duration::from_millis(500));
                 assert_eq!(
                     quick.propose(command(1_000 + node)).await.is_err(),
@@ -217,4 +222,20 @@ fn calls_reach_a_leader_that_stays_behind_a_broken_link() {
             cluster.stop().await;
         });
     }
+}
+
+#[test]
+fn a_late_leader_gets_votes_again_if_no_other_can_be_elected() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let status = || cluster.node(1).cell(group).status();
+        let term = status().term;
+        // Its node says nothing of this.
+        cluster.node(3).gate.shut(ActorKind::Group, true);
+        delay_all_frames(cluster.node(1)).await;
+        let leads_again = || status().term > term && status().leader == Some(NodeId::new(1));
+        wait_until("the vote of node 2", DEADLINE, leads_again).await;
+        cluster.node(3).gate.shut(ActorKind::Group, false);
+        cluster.stop().await;
+    });
 }

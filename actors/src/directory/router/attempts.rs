@@ -11,10 +11,14 @@ use super::{ASK_PAUSE, GroupRouter, Wait};
 
 /// How long faulted replicas are asked again: they resume within it after a command was skipped.
 const FAULTED_WAIT: Duration = Duration::from_secs(2);
+/// Refused detours after which a slow leader is asked itself. They take a second, in which followers learn of the faulty link.
+const DETOURS_MAX: u32 = 100;
 
 #[derive(Default)]
 pub(super) struct Attempts {
     pub count: u32,
+    /// Those of them that went around the leader.
+    detours: u32,
     /// The nodes whose last answer was that their replica is faulted.
     faulted: BTreeSet<NodeId>,
 }
@@ -32,9 +36,15 @@ impl Attempts {
         let _ = if is_faulted { self.faulted.insert(node) } else { self.faulted.remove(&node) };
     }
 
+    /// Whether no follower seems able to pass the call on.
+    pub fn have_detours_failed(&self) -> bool {
+        self.detours >= DETOURS_MAX
+    }
+
     /// Returns when another node may be asked: the second one at once, later ones after a pause.
     pub async fn next(&mut self, group: &GroupRouter, wait: Wait) -> Result<(), GivenUp> {
         self.count += 1;
+        self.detours += u32::from(group.avoids_leader());
         if self.count > 1 {
             sleep(ASK_PAUSE).await;
         }

@@ -32,7 +32,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::attempts::{Attempts, GivenUp};
 use super::{ASK_PAUSE, Found, GroupRouter, Server, Wait};
-use crate::directory::route_table::{Call, RemoteGroup};
+use crate::directory::route_table::{Call, RemoteGroup, Route};
 use crate::directory::session::Ticket;
 use crate::directory::{GroupAddrs, GroupCell};
 use crate::messages::group::Propose;
@@ -428,7 +428,8 @@ impl GroupRouter {
         attempts: &mut Attempts,
     ) -> Option<Result<AppliedUnit, ProposeError>> {
         let (group, deadline) = (self.id, wait.deadline);
-        let mut call = self.directory.elsewhere.call(remote)?;
+        let route = Route { near: None, is_direct: attempts.have_detours_failed() };
+        let mut call = self.directory.elsewhere.call(remote, route)?;
         let (request_id, timeout) = (call.id, wait.left());
         let trace = trace.map(|trace| trace.context());
         let forward =
@@ -443,7 +444,9 @@ impl GroupRouter {
         attempts.refused_by(call.at, matches!(outcome, Err(ProposeError::Faulted { .. })));
         match &outcome {
             Ok(applied) => {
-                remote.told_leader(call.at, applied.term, Some(call.at));
+                if !self.avoids_leader() {
+                    remote.told_leader(call.at, applied.term, Some(call.at));
+                }
                 remote.reached(applied.index);
             }
             Err(ProposeError::NotLeader { term, leader, .. }) => {

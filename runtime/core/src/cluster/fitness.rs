@@ -222,6 +222,11 @@ impl Conditions {
         (self.node, self.election_timeout) = (node, election_timeout);
     }
 
+    /// As it was given to [`Self::begin`].
+    pub fn election_timeout(&self) -> Duration {
+        self.election_timeout
+    }
+
     /// For this node's next heartbeats.
     pub fn own(&self) -> &NodeCondition {
         &self.own

@@ -46,7 +46,13 @@ impl Fitness<'_> {
         self.parts.directory.fitness.conditions().faulty_links().collect()
     }
 
-    /// Whether the group may go on out of this node's reach. Calls would wait here in vain, so a service should send its clients
+    /// The peers that have confirmed no heartbeat of the last 1.5 election timeouts. They are down, or their links too bad for
+    /// an election, even if they still answer calls.
+    pub fn unheard_peers(self) -> BTreeSet<NodeId> {
+        self.parts.unheard_peers()
+    }
+
+    /// Whether the group may go on out of this node's reach. Calls here wait in vain or take a detour, so a service should send its clients
     /// to another node. That is so if calls to the leader are stuck on a slow link. It is also so if this node has reached no
     /// leader for 1.5 election timeouts, and lacks a majority of the voters or one that others reach.
     ///

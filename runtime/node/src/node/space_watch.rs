@@ -104,10 +104,7 @@ impl Watcher {
         if let Some((free, margin)) = self.measure("state") {
             let free = free.saturating_sub(self.space.state.unflushed_bytes() as u64);
             self.level = level(free, margin, self.level);
-            let fitness = &self.space.parts.directory.fitness;
-            let is_held = self.level == Level::Critical && self.started.elapsed() < START_HOLD;
-            fitness.holds_entries_back.store(is_held, Relaxed);
-            *fitness.space() = SpaceLeft {
+            *self.space.parts.directory.fitness.space() = SpaceLeft {
                 // Well above the critical level, since catching up takes space too.
                 missing_bytes: (margin / 2).saturating_sub(free),
                 // Log and state each store them, and deletions need the rest.
@@ -115,6 +112,8 @@ impl Watcher {
             };
         }
         let Space { parts, log, state, .. } = &self.space;
+        let is_held = self.level == Level::Critical && self.started.elapsed() < START_HOLD;
+        parts.directory.fitness.holds_entries_back.store(is_held, Relaxed);
         let is_short = is_short(StoreKind::Log, log) || is_short(StoreKind::State, state.table());
         let now = obstacles(&kinds, self.level, is_short);
         for changed @ (kind, obstacle) in self.obstacles.symmetric_difference(&now) {

@@ -31,7 +31,13 @@ pub(crate) async fn check(
     // Before the survey: a registry that appears meanwhile is not in it.
     let is_bootstrapping = is_bootstrapping(&node);
     let health = node.health().await;
-    let stopped = without.iter().copied().map(NodeId::new).collect();
+    // Such a node answers the survey, and cannot be counted on in an election.
+    let mut unheard = node.fitness().unheard_peers();
+    unheard.retain(|id| health.nodes.get(id).is_some_and(|seen| seen.has_answered));
+    let mut stopped: BTreeSet<_> = without.iter().copied().map(NodeId::new).collect();
+    if !stopped.is_empty() {
+        stopped.extend(&unheard);
+    }
     let mut risks = health.risks_without(&stopped);
     for risk in &mut risks {
         if let (Risk::Group { group, name, .. }, Some(registry)) = (risk, &health.registry) {
@@ -55,9 +61,22 @@ pub(crate) async fn check(
         (verdict, _) => verdict,
     };
     match without.is_empty() {
-        true => with_links(with_damage(answer, &damaged), &node.fitness().faulty_links()),
-        false => answer,
+        true => {
+            let answer = with_links(with_damage(answer, &damaged), &node.fitness().faulty_links());
+            with_unheard(answer, &unheard)
+        }
+        false if answer.0 == StatusCode::OK => answer,
+        false => with_unheard(answer, &unheard),
     }
+}
+
+/// Adds the nodes that answer, but whose heartbeats do not pass.
+fn with_unheard(answer: Answer, unheard: &BTreeSet<NodeId>) -> Answer {
+    if unheard.is_empty() {
+        return answer;
+    }
+    let nodes = wording::nodes(&unheard.iter().map(|id| id.get()).collect::<BTreeSet<_>>());
+    with_line(answer, &format!("heartbeats between this node and {nodes} are lost or late\n"))
 }
 
 /// Lines if groups that take writes now would not without the nodes `stopped`, since others have full disks or broken links.

@@ -49,6 +49,11 @@ fn link(one: NodeId, other: NodeId) -> Link {
 }
 
 impl Peer {
+    /// Whether its heartbeats have ended or are late. A node of an earlier release says nothing, and is never heard.
+    fn is_unheard(&self) -> bool {
+        self.said.is_some() && !self.is_heard
+    }
+
     /// It has confirmed the heartbeat that this node sent at `sent`.
     pub(super) fn on_echo(&mut self, sent: Moment, now: Moment, timeout: Duration) {
         let before = self.echo.map(|echo| echo.sent);
@@ -154,6 +159,11 @@ impl Conditions {
         all.filter(|(_, since)| self.has_lasted(Some(**since))).map(|(link, _)| *link)
     }
 
+    /// The peers whose heartbeats have ended or are late.
+    pub fn unheard_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.peers.iter().filter(|(_, peer)| peer.is_unheard()).map(|(node, _)| *node)
+    }
+
     /// Whether this node is an end of a broken or slow link.
     pub fn has_faulty_link(&self) -> bool {
         self.links.faulty_since.keys().any(|(one, other)| [one, other].contains(&&self.node))
@@ -220,8 +230,7 @@ impl Conditions {
     /// node's heartbeats are too late for it to learn that they could, and its messages would prevent each election. `led` is the
     /// group's last report.
     pub fn should_ignore(&self, node: NodeId, voters: &[NodeId], led: Option<&Leadership>) -> bool {
-        // A node of an earlier release says nothing, and is never heard.
-        let is_late = self.peers.get(&node).is_some_and(|it| it.said.is_some() && !it.is_heard);
+        let is_late = self.peers.get(&node).is_some_and(Peer::is_unheard);
         let has_lost_it = |voter| {
             self.is_slow(node, voter) || self.of(voter).is_some_and(|it| it.missing.contains(&node))
         };
@@ -294,8 +303,11 @@ impl Conditions {
     /// Whether this node's calls reach a group's `leader` only through another of its `voters`. It knows of none behind a broken link.
     pub fn needs_detour(&self, leader: Option<NodeId>, voters: &[NodeId]) -> bool {
         let is_stuck = |node| self.are_calls_stuck(self.node, node);
+        let passes_on = |voter| leader.is_none_or(|leader| !self.are_calls_stuck(voter, leader));
         leader.map_or_else(|| self.has_broken_link_to(voters), is_stuck)
-            && voters.iter().any(|voter| self.reaches(*voter) && !is_stuck(*voter))
+            && voters
+                .iter()
+                .any(|voter| self.reaches(*voter) && !is_stuck(*voter) && passes_on(*voter))
     }
 
     /// Whether a group could go on out of this node's reach. Either its calls to the `leader` are stuck, or it reaches no leader,
