@@ -233,6 +233,7 @@ fn a_late_leader_gets_votes_again_if_no_other_can_be_elected() {
         // Its node says nothing of this.
         cluster.node(3).gate.shut(ActorKind::Group, true);
         delay_all_frames(cluster.node(1)).await;
+        propose_beside(&handle(&cluster, 2).with_deadline(DEADLINE), 2);
         let leads_again = || status().term > term && status().leader == Some(NodeId::new(1));
         wait_until("the vote of node 2", DEADLINE, leads_again).await;
         cluster.node(3).gate.shut(ActorKind::Group, false);
