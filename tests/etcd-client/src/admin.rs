@@ -230,6 +230,11 @@ pub async fn metrics(address: &str) -> Result<String, AdminError> {
     get(address, METRICS).await
 }
 
+/// Whether `cluster check` passes on the node at `address`.
+pub async fn is_safe(address: &str) -> bool {
+    get(address, "/cluster/check").await.is_ok()
+}
+
 async fn get(address: &str, path: &'static str) -> Result<String, AdminError> {
     ask(address, path, Request::get(path)).await
 }

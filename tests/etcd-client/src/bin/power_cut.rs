@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use polyraft_etcd_client_tests::admin;
 use polyraft_etcd_client_tests::arguments::{ArgumentError, Arguments};
 use polyraft_etcd_client_tests::dice::Dice;
 use polyraft_etcd_client_tests::disk::{DISK_BYTES, Disk, FileSystem};
@@ -141,9 +142,25 @@ impl Rig {
 
     /// Starts every node again, from now on under a command.
     async fn run_under(&mut self, control: &str) -> Result<(), Box<dyn Error>> {
+        self.wait_until_settled().await?;
         (0..3).try_for_each(|at| self.cluster.kill(at))?;
         self.cluster.run_under(control.to_owned());
         Ok(self.cluster.start_all().await?)
+    }
+
+    /// A new cluster still writes its registry and its format. A node that lost those would not start, and nothing be verified.
+    async fn wait_until_settled(&self) -> Result<(), Box<dyn Error>> {
+        let deadline = Instant::now() + CONTROL_TIMEOUT;
+        for at in 0..3 {
+            let copy = self.cluster.data_dir(at).join("copies/cluster");
+            while !(copy.exists() && admin::is_safe(self.cluster.admin(at)).await) {
+                if Instant::now() > deadline {
+                    return Err(format!("node {} has not settled", at + 1).into());
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+        Ok(())
     }
 
     /// Runs a load over some cuts, then compares the cluster with everything acknowledged so far.
