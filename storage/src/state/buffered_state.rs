@@ -214,6 +214,13 @@ impl<T: TableStore> State for BufferedState<T> {
                 visit(key, value);
                 Ok(())
             }
+            // The buffers need no second search.
+            None if !is_empty_range(from, to) => {
+                Ok(self.rows.scan(&self.read()?, (from, to), false, &mut |row| {
+                    visit(row.key(), &Bytes::copy_from_slice(row.value()?));
+                    Ok(false)
+                })?)
+            }
             _ => self.scan(from, to, false, &mut |key, value| {
                 visit(key, value);
                 false

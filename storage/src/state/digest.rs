@@ -49,6 +49,12 @@ struct RowHash {
     crc: u32,
 }
 
+impl RowHash {
+    fn new(key: &[u8], stored_bytes: usize, crc: u32) -> Self {
+        Self { key: key_hash(key, stored_bytes), crc }
+    }
+}
+
 /// Of a machine's key and the length of its stored value.
 fn key_hash(key: &[u8], stored_bytes: usize) -> u32 {
     XxHash64::oneshot(stored_bytes as u64, key) as u32

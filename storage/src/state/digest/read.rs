@@ -1,6 +1,6 @@
 //! Reads of durable rows, each checked against the digest before it is used.
 //!
-//! A scan begins at the edge of a range, and ends at the first row beyond its bounds. So it also proves that no row is absent.
+//! A scan also checks the last row before its bounds, and the first one beyond them. So it proves that no row is absent.
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::RangeBounds;
@@ -16,7 +16,7 @@ use crate::table::TableRead;
 
 /// A scan of keys checks the rows of values up to this long: they are on the page that it reads anyway.
 const CHECKED_BYTES_MAX: usize = 256;
-pub(super) const MISMATCH: Malformed = Malformed("state: its rows differ from their digest");
+const MISMATCH: Malformed = Malformed("state: its rows differ from their digest");
 
 type Bounds<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
 /// Gets each row, and says whether to go on.
@@ -118,14 +118,19 @@ impl Rows {
             true => ((Unbounded, to), (from, Unbounded)),
             false => ((from, Unbounded), (Unbounded, to)),
         };
+        let before = match (&range, if reverse { to } else { from }) {
+            (Some(range), Included(key)) => self.nearest(read, range, Excluded(key), !reverse)?,
+            (Some(range), Excluded(key)) => self.nearest(read, range, Included(key), !reverse)?,
+            _ => None,
+        };
         let (first, last) = match &range {
             None => (from, to),
-            Some(Range { hashes: None, .. }) => near,
+            Some(range) if before.is_some() || range.hashes.is_none() => near,
             Some(range) if reverse => (Unbounded, range.end.as_deref().map_or(Unbounded, Excluded)),
             Some(range) => (Included(&range.start[..]), Unbounded),
         };
-        let base = BaseRange::new(self.group, first, last);
-        let mut expected = range.map(|range| Expected { rows: self, read, range, met: 0, reverse });
+        let (base, met) = (BaseRange::new(self.group, first, last), before.map_or(0, |it| it.rows));
+        let mut expected = range.map(|range| Expected { rows: self, read, range, met, reverse });
         let mut step = |mut row: StoredRow<'_>| {
             if let Some(expected) = &mut expected {
                 row.listed = expected.meet(&row)?;
@@ -147,6 +152,53 @@ impl Rows {
             _ => Ok(()),
         }
     }
+
+    /// Finds the first row from `edge` on in the list of `range`. Whether one before it is hidden stays open.
+    ///
+    /// `None` if the list does not have its hash exactly once. Sound rows may share a hash, so the caller then reads the whole range.
+    pub(super) fn nearest(
+        self,
+        read: &dyn TableRead,
+        range: &Range,
+        edge: Bound<&[u8]>,
+        reverse: bool,
+    ) -> Result<Option<Nearest>, StorageError> {
+        let Some(hashes) = &range.hashes else { return Ok(None) };
+        let (from, to) = if reverse { (Unbounded, edge) } else { (edge, Unbounded) };
+        let base = BaseRange::new(self.group, from, to);
+        let mut nearest = Some(Nearest { rows: 0, is_at_edge: false });
+        read.scan(
+            table_of(self.side),
+            base.from(),
+            base.to(),
+            reverse,
+            &mut |full_key, stored| {
+                let key = full_key.get(PREFIX_BYTES..).unwrap_or_default();
+                if !RangeBounds::<[u8]>::contains(&(base.from(), base.to()), full_key) {
+                    nearest = None;
+                } else if range.contains(key) {
+                    let hash = key_hash(key, stored.len());
+                    let mut places = (0..hashes.len()).filter(|place| hashes[*place].key == hash);
+                    nearest =
+                        places.next().filter(|_| places.next().is_none()).map(|place| Nearest {
+                            rows: if reverse { place + 1 } else { hashes.len() - place },
+                            is_at_edge: edge == Included(key),
+                        });
+                }
+                false
+            },
+        )?;
+        Ok(nearest)
+    }
+}
+
+/// See [`Rows::nearest`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Nearest {
+    /// The row and those behind it in the range; 0 if there is no such row.
+    pub rows: usize,
+    /// It has the key of the edge.
+    pub is_at_edge: bool,
 }
 
 /// The rows that a scan must meet next.

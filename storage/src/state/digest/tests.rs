@@ -2,6 +2,7 @@
 //! Method: a model beside the store, and every single fault of a small state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 use std::ops::Bound::{self, Unbounded};
 
 use bytes::Bytes;
@@ -165,6 +166,71 @@ fn no_single_fault_changes_an_answer_also_after_further_writes() {
     assert!(faults > 150, "{faults}");
 }
 
+#[test]
+fn a_single_write_beside_a_fault_does_not_cover_it() {
+    let sound = disk();
+    let mut subject = Subject::new(&sound);
+    subject.write((3..150).step_by(3).map(key), Some(3));
+    let (full_key, earlier) = (|number| FullKey::new(GROUP, &key(number)), sound.copy());
+    subject.write((3..150).step_by(21).map(key), None);
+    // To open a state reads its first row.
+    for faulty in (9..150).step_by(3) {
+        // A row is hidden, or comes back.
+        let place = full_key(faulty);
+        let is_deleted = stored(&sound, STATE, place.as_slice()).is_none();
+        let value = stored(&earlier, STATE, place.as_slice()).filter(|_| is_deleted);
+        for written in faulty - 3..=faulty + 3 {
+            for bytes in [None, Some(3)] {
+                let damaged = sound.copy();
+                set(&damaged, STATE, place.as_slice(), value.clone());
+                let mut subject = Subject::open(damaged, GROUP, subject.model.clone()).unwrap();
+                subject.write(iter::once(key(written)), bytes);
+                let is_sound = subject.check(faulty - 3..=faulty + 3);
+                assert!(!is_sound || written == faulty, "{faulty}, {written}");
+                assert!(written != faulty || !subject.store.take_damage().is_empty(), "{faulty}");
+            }
+        }
+    }
+}
+
+#[test]
+fn rows_that_share_a_hash_are_no_damage() {
+    let mut seen = BTreeMap::new();
+    let twins = (0u64..)
+        .map(|number| [key(10), mix(number).to_be_bytes().into()].concat())
+        .find_map(|key| seen.insert(key_hash(&key, 5), key.clone()).map(|other| [other, key]));
+    let (twins, mut subject) = (twins.unwrap(), Subject::new(&disk()));
+    subject.write((0..20).map(key).chain(twins.clone()), Some(1));
+    for bytes in [Some(1), None, Some(1)] {
+        for twin in &twins {
+            subject.write(iter::once(twin.clone()), bytes);
+            assert!(subject.check(0..20) && subject.store.take_damage().is_empty());
+            for (edge, reverse) in twins.iter().flat_map(|it| [(it, false), (it, true)]) {
+                assert!(subject.scan((Excluded(edge), Unbounded), reverse));
+                assert!(subject.scan((Unbounded, Excluded(edge)), reverse));
+            }
+        }
+    }
+}
+
+#[test]
+fn scattered_writes_keep_ranges_within_their_limits() {
+    let disk = disk();
+    let mut subject = Subject::new(&disk);
+    for step in 0..600 {
+        let keys = (0..4).map(|salt| key(mix(step << 8 | salt) % 400));
+        subject.write(keys, (step < 300 || step % 8 == 0).then_some(1 + step as usize % 2));
+        assert!(subject.check((step..step + 2).map(|salt| mix(salt) % 400)), "step {step}");
+        let ranges = disk.rows(APPLIED).into_iter().skip(1);
+        let ranges =
+            ranges.map(|(key, _)| Range::decode(&key, &stored(&disk, APPLIED, &key).unwrap()));
+        let rows = Vec::from_iter(ranges.map(|range| range.unwrap().hashes.unwrap().len()));
+        assert!(rows.iter().all(|rows| *rows <= 32), "step {step}: {rows:?}");
+        assert!(rows.len() <= 2 + subject.model.len() / 8, "step {step}: {rows:?}");
+    }
+    assert!(subject.store.take_damage().is_empty());
+}
+
 fn changes_at_random<T: TableStore>(disk: &T, seed: u64, raise_version: impl Fn()) {
     let mut subject = Subject::new(disk);
     Subject::open(disk.clone(), NEIGHBOUR, Model::new()).unwrap().write((0..9).map(key), Some(1));
@@ -206,6 +272,10 @@ fn lmdb_does_the_same_also_with_the_longest_keys() {
     let mut subject = Subject::new(&disk);
     subject.write((0..50).map(|it| [vec![7; STATE_KEY_BYTES_MAX - 2], key(it)].concat()), Some(1));
     assert!(subject.check(0..1) && subject.scan((Included(&[7; 5_000]), Unbounded), false));
+    for edge in [&[][..], &[7; 5_000]] {
+        assert!(subject.scan((Unbounded, Excluded(edge)), true));
+        assert!(subject.scan((Excluded(edge), Unbounded), false));
+    }
 }
 
 #[test]
@@ -259,7 +329,7 @@ fn damage_that_only_a_flush_meets_is_reported_once() {
     assert!(subject.store.take_damage().is_empty());
     set(&disk, STATE, FullKey::new(GROUP, &key(4)).as_slice(), None);
     for expected in [&[GROUP][..], &[]] {
-        subject.write((5..6).map(key), Some(1));
+        subject.write((5..8).map(key), Some(1));
         let reported = subject.store.take_damage().into_iter().map(|(group, _)| group);
         assert_eq!(Vec::from_iter(reported), expected);
     }

@@ -1,45 +1,44 @@
 //! Writes of durable rows, with the ranges that list them.
 //!
+//! A few writes to a range check only the rows that they replace, and those beside a new one. More writes, and those that split or
+//! join the range, check all its rows.
+//!
 //! Promise: a write never makes damage look sound. The hash of an unchanged row comes from the digest, not from the row, and a
-//! range that differs from its rows is left as it is.
+//! range that is found to differ from its rows is left as it is.
 
-use std::iter::Peekable;
+use std::iter;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use polyraft_core::ports::{BufferedKey, StorageError};
+use smallvec::SmallVec;
 
-use super::read::MISMATCH;
-use super::{Place, Range, RowHash, Rows, key_hash};
+use super::{Place, Range, RowHash, Rows};
 use crate::state::state_store::{APPLIED, BaseRange, FullKey, PREFIX_BYTES, put_value, table_of};
 use crate::table::{TableRead, TableWrite};
 use crate::yielding::yield_core_at;
 
-/// A range is split when its rows take more of their leaves than this: a scan steps over half a range before it begins.
-const RANGE_BYTES_MAX: usize = 8 << 10;
-/// A range with less joins the next one.
-const RANGE_BYTES_MIN: usize = RANGE_BYTES_MAX / 4;
-/// A row counts as this much at least, so a range has about 32 rows at most.
-const ROW_BYTES_MIN: usize = 256;
-/// LMDB keeps the value of a longer row outside of the leaf.
-const INLINE_BYTES_MAX: usize = 2_022;
+/// A range with more rows is split: each read checks the checksum of a whole list.
+const RANGE_ROWS_MAX: usize = 32;
+/// A range with fewer joins the next one.
+const RANGE_ROWS_MIN: usize = RANGE_ROWS_MAX / 4;
+/// To find the rows beside a key costs about as much as to check this many in a row.
+const ROWS_PER_SEEK: usize = 5;
 
 /// A machine's key, and its value unless it is deleted.
 type Write<'w> = (&'w [u8], Option<&'w [u8]>);
+
+/// The writes that a range takes without a [`Listing`], or something for each of them.
+type Few<T> = SmallVec<[T; RANGE_ROWS_MAX / ROWS_PER_SEEK + 1]>;
 
 /// A row of a [`Listing`].
 pub(super) struct Listed {
     pub key: BufferedKey,
     hash: RowHash,
-    /// What it counts for the size of its range.
-    bytes: usize,
 }
 
 impl Listed {
     pub fn new(key: &[u8], stored_bytes: usize, crc: u32) -> Self {
-        let whole = key.len() + stored_bytes;
-        let bytes = if whole > INLINE_BYTES_MAX { key.len() } else { whole };
-        let hash = RowHash { key: key_hash(key, stored_bytes), crc };
-        Self { key: BufferedKey::from_slice(key), hash, bytes: bytes.max(ROW_BYTES_MIN) }
+        Self { key: BufferedKey::from_slice(key), hash: RowHash::new(key, stored_bytes, crc) }
     }
 }
 
@@ -48,12 +47,6 @@ pub(super) struct Listing {
     pub start: BufferedKey,
     pub end: Option<BufferedKey>,
     pub rows: Vec<Listed>,
-}
-
-impl Listing {
-    fn bytes(&self) -> usize {
-        self.rows.iter().map(|row| row.bytes).sum()
-    }
 }
 
 /// The shortest key above `before`, up to `after`.
@@ -72,14 +65,15 @@ impl Rows {
         let counted = (0..).zip(writes).inspect(|(row, _)| yield_core_at(*row));
         let (mut writes, mut is_sound) = (counted.map(|(_, write)| write).peekable(), true);
         while let Some(&(key, _)) = writes.peek() {
-            let unlisted = match self.listing(write, Place::Containing(key)) {
-                Ok(Some(listing)) => {
-                    let listing = self.write_within(write, listing, &mut writes)?;
-                    let listing = self.joined(write, listing)?;
-                    self.put_listing(write, listing)?;
+            let unlisted = match self.range(write, Place::Containing(key)) {
+                Ok(Some(range @ Range { hashes: Some(_), .. })) => {
+                    let end = range.end.clone();
+                    let is_within = |key: &[u8]| end.as_deref().is_none_or(|end| key < end);
+                    let within = iter::from_fn(|| writes.next_if(|(key, _)| is_within(key)));
+                    is_sound &= self.write_range(write, range, within)?;
                     continue;
                 }
-                Ok(None) => usize::MAX,
+                Ok(_) => usize::MAX,
                 Err(StorageError::Corrupt { .. }) => {
                     is_sound = false;
                     1
@@ -93,24 +87,76 @@ impl Rows {
         Ok(is_sound)
     }
 
-    /// Returns the new row's checksum.
+    /// Does writes that are all in `range`, which is listed. Returns false if it met damage.
+    fn write_range<'w>(
+        self,
+        write: &mut dyn TableWrite,
+        mut range: Range,
+        mut writes: impl Iterator<Item = Write<'w>>,
+    ) -> Result<bool, StorageError> {
+        let few = range.hashes.as_ref().map_or(0, Vec::len) / ROWS_PER_SEEK;
+        let first: Few<_> = writes.by_ref().take(few + 1).collect();
+        if first.len() <= few
+            && let Some(places) = self.places(write, &range, &first)?
+            && let Some(hashes) = &mut range.hashes
+        {
+            // From the last, so that the other places stay.
+            for (place, row) in places.into_iter().zip(first).rev() {
+                hashes.splice(place, self.put_row(write, row)?);
+            }
+            return self.put_range(write, &range).map(|()| true);
+        }
+        let mut writes = first.into_iter().chain(writes);
+        let Some(listing) = self.listing(write, range)? else {
+            return writes.try_for_each(|row| self.put_row(write, row).map(drop)).map(|()| false);
+        };
+        let listing = self.write_listing(write, listing, writes)?;
+        let listing = self.joined(write, listing)?;
+        self.put_listing(write, listing).map(|()| true)
+    }
+
+    /// Returns the hash of the new row, if there is one.
     fn put_row(
         self,
         write: &mut dyn TableWrite,
         (key, value): Write<'_>,
-    ) -> Result<u32, StorageError> {
-        put_value(write, table_of(self.side), &FullKey::new(self.group, key), value)
+    ) -> Result<Option<RowHash>, StorageError> {
+        let crc = put_value(write, table_of(self.side), &FullKey::new(self.group, key), value)?;
+        Ok(value.map(|value| RowHash::new(key, size_of::<u32>() + value.len(), crc)))
     }
 
-    /// A range with its keys, once they are checked; `None` if it is not listed.
-    fn listing(
+    /// What each write replaces in the list of `range`. `None` if one is in doubt, or if the range must then be split or joined.
+    fn places(
         self,
         read: &dyn TableRead,
-        place: Place<'_>,
-    ) -> Result<Option<Listing>, StorageError> {
-        let Some(Range { start, end, hashes: Some(hashes) }) = self.range(read, place)? else {
-            return Ok(None);
-        };
+        range: &Range,
+        writes: &[Write<'_>],
+    ) -> Result<Option<Few<std::ops::Range<usize>>>, StorageError> {
+        let listed = range.hashes.as_ref().map_or(0, Vec::len);
+        let (mut places, mut rows, mut passed) = (Few::new(), listed, 0);
+        for (key, value) in writes {
+            let Some(next) = self.nearest(read, range, Included(key), false)? else {
+                return Ok(None);
+            };
+            let (place, replaced) = (listed - next.rows, usize::from(next.is_at_edge));
+            // A new hash beside that of a hidden row could get out of order, and a scan would then step over that row.
+            let is_proved = next.is_at_edge
+                || self
+                    .nearest(read, range, Excluded(key), true)?
+                    .is_some_and(|it| it.rows == place);
+            if !is_proved || place < passed {
+                return Ok(None);
+            }
+            passed = place + replaced;
+            places.push(place..passed);
+            rows = rows + usize::from(value.is_some()) - replaced;
+        }
+        Ok((RANGE_ROWS_MIN..=RANGE_ROWS_MAX).contains(&rows).then_some(places))
+    }
+
+    /// A range with its keys; `None` if it is not listed, or differs from its rows.
+    fn listing(self, read: &dyn TableRead, range: Range) -> Result<Option<Listing>, StorageError> {
+        let Range { start, end, hashes: Some(hashes) } = range else { return Ok(None) };
         let base = BaseRange::new(
             self.group,
             Included(&start),
@@ -122,30 +168,25 @@ impl Rows {
             rows.push(Listed::new(key.get(PREFIX_BYTES..).unwrap_or_default(), stored.len(), crc));
             rows.len() <= hashes.len()
         })?;
-        match rows.iter().map(|row| row.hash).eq(hashes) {
-            true => Ok(Some(Listing { start, end, rows })),
-            false => Err(self.corrupt(MISMATCH)),
-        }
+        Ok(rows.iter().map(|row| row.hash).eq(hashes).then_some(Listing { start, end, rows }))
     }
 
-    /// Does the next writes, as far as they are in `listing`.
-    fn write_within<'w>(
+    /// Does writes that are all in `listing`.
+    fn write_listing<'w>(
         self,
         write: &mut dyn TableWrite,
         listing: Listing,
-        writes: &mut Peekable<impl Iterator<Item = Write<'w>>>,
+        writes: impl Iterator<Item = Write<'w>>,
     ) -> Result<Listing, StorageError> {
         let Listing { start, end, rows: old } = listing;
         let (mut rows, mut old) = (Vec::with_capacity(old.len() + 1), old.into_iter().peekable());
-        while let Some((key, value)) =
-            writes.next_if(|(key, _)| end.as_deref().is_none_or(|end| *key < end))
-        {
+        for (key, value) in writes {
             while let Some(unchanged) = old.next_if(|row| *row.key < *key) {
                 rows.push(unchanged);
             }
             old.next_if(|replaced| *replaced.key == *key);
-            let crc = self.put_row(write, (key, value))?;
-            rows.extend(value.map(|value| Listed::new(key, size_of::<u32>() + value.len(), crc)));
+            let hash = self.put_row(write, (key, value))?;
+            rows.extend(hash.map(|hash| Listed { key: BufferedKey::from_slice(key), hash }));
         }
         rows.extend(old);
         Ok(Listing { start, end, rows })
@@ -157,16 +198,16 @@ impl Rows {
         write: &mut dyn TableWrite,
         mut listing: Listing,
     ) -> Result<Listing, StorageError> {
-        let end = listing.end.as_ref().filter(|_| listing.bytes() < RANGE_BYTES_MIN);
-        match end.map_or(Ok(None), |end| self.listing(write, Place::StartingAt(end))) {
-            Ok(Some(next)) => {
-                write.delete(APPLIED, self.range_key(&next.start).as_slice())?;
-                listing.rows.extend(next.rows);
-                Ok(Listing { end: next.end, ..listing })
-            }
-            Ok(None) | Err(StorageError::Corrupt { .. }) => Ok(listing),
-            Err(error) => Err(error),
-        }
+        let end = listing.end.as_ref().filter(|_| listing.rows.len() < RANGE_ROWS_MIN);
+        let next = match end.map_or(Ok(None), |end| self.range(write, Place::StartingAt(end))) {
+            Ok(Some(next)) => self.listing(write, next)?,
+            Ok(None) | Err(StorageError::Corrupt { .. }) => None,
+            Err(error) => return Err(error),
+        };
+        let Some(next) = next else { return Ok(listing) };
+        write.delete(APPLIED, self.range_key(&next.start).as_slice())?;
+        listing.rows.extend(next.rows);
+        Ok(Listing { end: next.end, ..listing })
     }
 
     /// Stores it as ranges of about equal size.
@@ -175,21 +216,16 @@ impl Rows {
         write: &mut dyn TableWrite,
         listing: Listing,
     ) -> Result<(), StorageError> {
-        let all_bytes = listing.bytes();
-        let range_bytes = all_bytes / all_bytes.div_ceil(RANGE_BYTES_MAX).max(1);
         let Listing { mut start, end, rows } = listing;
+        let range_rows = rows.len().div_ceil(rows.len().div_ceil(RANGE_ROWS_MAX).max(1));
         let hashes = |rows: &[Listed]| Some(rows.iter().map(|row| row.hash).collect());
-        let (mut first, mut bytes) = (0, 0);
-        for (next, pair) in (1..).zip(rows.windows(2)) {
-            bytes += pair[0].bytes;
-            if bytes >= range_bytes {
-                let cut = separator(&pair[0].key, &pair[1].key);
-                let range =
-                    Range { start, end: Some(cut.clone()), hashes: hashes(&rows[first..next]) };
-                self.put_range(write, &range)?;
-                (start, first, bytes) = (cut, next, 0);
-            }
+        let mut rest = &rows[..];
+        while rest.len() > range_rows {
+            let cut = separator(&rest[range_rows - 1].key, &rest[range_rows].key);
+            let hashes = hashes(&rest[..range_rows]);
+            self.put_range(write, &Range { start, end: Some(cut.clone()), hashes })?;
+            (start, rest) = (cut, &rest[range_rows..]);
         }
-        self.put_range(write, &Range { start, end, hashes: hashes(&rows[first..]) })
+        self.put_range(write, &Range { start, end, hashes: hashes(rest) })
     }
 }
