@@ -25,7 +25,7 @@ use crate::data_dir::identity::IdentityError;
 use crate::data_dir::pairing;
 
 const FILE: &str = "state/log-end";
-/// The least time between two writes of the record. A write after each commit would cost a lone caller a tenth of its speed.
+/// The least time between two writes of the record. To wake the thread for each commit slows a lone caller down.
 const WRITE_PAUSE: Duration = Duration::from_millis(10);
 /// The least time between two syncs of it.
 const SYNC_PAUSE: Duration = Duration::from_millis(50);

@@ -2,8 +2,11 @@
 //! Method: a model beside the store, and every single fault of a small state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Read;
 use std::iter;
 use std::ops::Bound::{self, Unbounded};
+use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use polyraft_core::cluster::cluster_version::WITH_DIGESTS;
@@ -189,6 +192,32 @@ fn a_single_write_beside_a_fault_does_not_cover_it() {
                 assert!(!is_sound || written == faulty, "{faulty}, {written}");
                 assert!(written != faulty || !subject.store.take_damage().is_empty(), "{faulty}");
             }
+        }
+    }
+}
+
+/// A key that is changed in place misleads LMDB's binary search. The table in memory would sort it anew.
+#[test]
+fn a_write_that_a_flipped_key_misleads_is_not_lost_in_silence() {
+    for (faulty, flip) in (20..=90).step_by(10).flat_map(|row| [(row, 0x80), (row, 0x20)]) {
+        for written in [faulty - 15, faulty - 10, faulty + 20, faulty + 25] {
+            let dir = tempfile::tempdir().unwrap();
+            let disk =
+                LmdbTable::open(dir.path(), &STATE_TABLES, &LmdbOptions::tiny(), None).unwrap();
+            disk.set_cluster_version(WITH_DIGESTS);
+            let mut subject = Subject::new(&disk);
+            subject.write((10..=90).step_by(10).map(key), Some(3));
+
+            let mut file = File::options().read(true).write(true).open(disk.path()).unwrap();
+            let (mut pages, full_key) = (vec![0; 128 << 10], FullKey::new(GROUP, &key(faulty)));
+            let (bytes, full_key) = (file.read(&mut pages).unwrap(), full_key.as_slice());
+            let found = pages[..bytes].windows(full_key.len()).position(|it| it == full_key);
+            let last = found.unwrap() + full_key.len() - 1;
+            file.write_all_at(&[pages[last] ^ flip], last as u64).unwrap();
+
+            assert!(!subject.check(0..120));
+            subject.write(iter::once(key(written)), Some(3));
+            assert!(!subject.check(0..120));
         }
     }
 }

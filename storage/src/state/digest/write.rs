@@ -4,7 +4,7 @@
 //! join the range, check all its rows.
 //!
 //! Promise: a write never makes damage look sound. The hash of an unchanged row comes from the digest, not from the row, and a
-//! range that is found to differ from its rows is left as it is.
+//! range that is written although it differs from its rows fails every read from then on.
 
 use std::iter;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -23,6 +23,8 @@ const RANGE_ROWS_MAX: usize = 32;
 const RANGE_ROWS_MIN: usize = RANGE_ROWS_MAX / 4;
 /// To find the rows beside a key costs about as much as to check this many in a row.
 const ROWS_PER_SEEK: usize = 5;
+/// A list that no rows match.
+const DAMAGED: [RowHash; 2] = [RowHash { key: 0, crc: 0 }; 2];
 
 /// A machine's key, and its value unless it is deleted.
 type Write<'w> = (&'w [u8], Option<&'w [u8]>);
@@ -107,7 +109,9 @@ impl Rows {
             return self.put_range(write, &range).map(|()| true);
         }
         let mut writes = first.into_iter().chain(writes);
-        let Some(listing) = self.listing(write, range)? else {
+        let Some(listing) = self.listing(write, &range)? else {
+            // In a damaged page a new row may land anywhere, and the old list would then confirm the rows before this write.
+            self.put_range(write, &Range { hashes: Some(DAMAGED.into()), ..range })?;
             return writes.try_for_each(|row| self.put_row(write, row).map(drop)).map(|()| false);
         };
         let listing = self.write_listing(write, listing, writes)?;
@@ -155,20 +159,18 @@ impl Rows {
     }
 
     /// A range with its keys; `None` if it is not listed, or differs from its rows.
-    fn listing(self, read: &dyn TableRead, range: Range) -> Result<Option<Listing>, StorageError> {
+    fn listing(self, read: &dyn TableRead, range: &Range) -> Result<Option<Listing>, StorageError> {
         let Range { start, end, hashes: Some(hashes) } = range else { return Ok(None) };
-        let base = BaseRange::new(
-            self.group,
-            Included(&start),
-            end.as_deref().map_or(Unbounded, Excluded),
-        );
+        let base =
+            BaseRange::new(self.group, Included(start), end.as_deref().map_or(Unbounded, Excluded));
         let mut rows = Vec::with_capacity(hashes.len());
         read.scan(table_of(self.side), base.from(), base.to(), false, &mut |key, stored| {
             let crc = hashes.get(rows.len()).map_or(0, |hash| hash.crc);
             rows.push(Listed::new(key.get(PREFIX_BYTES..).unwrap_or_default(), stored.len(), crc));
             rows.len() <= hashes.len()
         })?;
-        Ok(rows.iter().map(|row| row.hash).eq(hashes).then_some(Listing { start, end, rows }))
+        let is_sound = rows.iter().map(|row| &row.hash).eq(hashes);
+        Ok(is_sound.then(|| Listing { start: start.clone(), end: end.clone(), rows }))
     }
 
     /// Does writes that are all in `listing`.
@@ -200,7 +202,7 @@ impl Rows {
     ) -> Result<Listing, StorageError> {
         let end = listing.end.as_ref().filter(|_| listing.rows.len() < RANGE_ROWS_MIN);
         let next = match end.map_or(Ok(None), |end| self.range(write, Place::StartingAt(end))) {
-            Ok(Some(next)) => self.listing(write, next)?,
+            Ok(Some(next)) => self.listing(write, &next)?,
             Ok(None) | Err(StorageError::Corrupt { .. }) => None,
             Err(error) => return Err(error),
         };
