@@ -1,4 +1,4 @@
-//! Data that the releases stored are opened, read whole and written to by this version.
+//! Data that the releases stored are opened, read whole and written to by this version, and gain digests meanwhile.
 //!
 //! `tests/testdata/f8da836` holds the directories, certificates and configurations of three nodes, written by the
 //! binary of commit f8da836. Node 3 was killed while it wrote, so part of its log is only in the redo file.
@@ -56,6 +56,22 @@ impl Node {
         KeyspaceEndpoint::new(self.addresses.node, &connection(&self.addresses), name)
     }
 
+    /// The first series of a metric.
+    fn metric(&self, name: &str) -> Option<u64> {
+        let metrics = get(self.addresses.admin, "/metrics").expect("it runs");
+        let line = metrics.lines().find(|line| line.starts_with(name))?;
+        line.rsplit(' ').next()?.parse().ok()
+    }
+
+    /// Waits until every replica here has its digest, and every state file its new checksums.
+    fn wait_until_protected(&self) {
+        let is_protected = || {
+            self.metric("polyraft_cluster_version ") >= Some(12)
+                && self.metric("polyraft_groups_without_digest ") == Some(0)
+        };
+        wait_for("the digests", || is_protected().then_some(()));
+    }
+
     /// What `asked`, `KEYSPACE` or `KEYSPACE@REVISION`, holds, as `expected.txt` has it.
     async fn listing(&self, asked: &str) -> String {
         let (name, revision) = asked.split_once('@').unwrap_or((asked, "0"));
@@ -101,15 +117,15 @@ impl Node {
     }
 }
 
+/// Each node, and then each again once it is protected.
+fn at_once_and_when_protected(nodes: &[Node]) -> impl Iterator<Item = &Node> {
+    nodes.iter().chain(nodes.iter().inspect(|node| node.wait_until_protected()))
+}
+
 /// Waits for more comparisons than three rounds have. None may find a difference in what a release has written.
 fn assert_replicas_are_equal(nodes: &[Node]) {
     let count = |name: &str| -> u64 {
-        let of = |node: &Node| {
-            let metrics = get(node.addresses.admin, "/metrics").expect("it runs");
-            let line = metrics.lines().find(|line| line.starts_with(name))?;
-            line.rsplit(' ').next()?.parse::<u64>().ok()
-        };
-        nodes.iter().map(|node| of(node).expect("every node counts it")).sum()
+        nodes.iter().map(|node| node.metric(name).expect("every node counts it")).sum()
     };
     wait_for("comparisons", || (count("polyraft_comparisons_total") > 30).then_some(()));
     assert_eq!(count("polyraft_replica_differences_total"), 0);
@@ -163,7 +179,7 @@ async fn data_of_f8da836_are_read_whole_and_go_on() {
     let expected =
         std::fs::read_to_string(stored("f8da836").join("expected.txt")).expect("it is there");
     let asked: Vec<&str> = expected.lines().filter_map(|line| line.strip_prefix("= ")).collect();
-    for node in &nodes {
+    for node in at_once_and_when_protected(&nodes) {
         node.wait_until_serving().await;
         let mut found = String::new();
         for asked in &asked {
@@ -350,7 +366,7 @@ fn data_of_6c851b7_with_a_registry_leases_and_users_are_read_whole_and_go_on() {
     let nodes = [1, 2, 3].map(|id| Node::start(dir.path(), id, &host));
     let expected = std::fs::read(stored("6c851b7").join("expected.json")).expect("it is there");
     let expected: BTreeMap<String, Value> = serde_json::from_slice(&expected).expect("JSON");
-    for node in &nodes {
+    for node in at_once_and_when_protected(&nodes) {
         for (keyspace, stored) in &expected {
             let found = Gateway::open(node, keyspace, "root").listing();
             assert_eq!(found, *stored, "{keyspace} at node {}", node.addresses.node);

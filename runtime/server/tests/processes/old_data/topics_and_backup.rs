@@ -47,6 +47,10 @@ fn data_of_52ba7fb_with_topics_and_their_backup_are_read_whole_and_go_on() {
         let client = Client { bootstrap: SocketAddr::new(admin.ip(), 23191) };
         assert_topics(&client, &expected[source]["topics"]);
         assert!(Connection::open(client.bootstrap, "another-password").is_none());
+        for node in &nodes {
+            node.wait_until_protected();
+            assert_keyspaces(node, &expected[source]["keyspaces"], is_restored);
+        }
         cluster_command(dir, admin, &["compare"]);
         nodes.into_iter().for_each(Node::stop);
         for id in 1..=3 {
