@@ -25,10 +25,15 @@ OF_ETCD = {
     "cold-puts": "--in-flight 256 --keys 1000",
     "gets": "--in-flight 256 --reads 100",
 }
+# Rounds and seconds. A lone caller's speed differs most from one process to the next.
+RUNS = {"rows": (9, 4), "one-caller": (31, 1)}
+# A run must span several flushes.
+ETCD_RUNS = (5, 10)
 
 
-def bench(options: argparse.Namespace, arguments: str) -> None:
-    common = f"bench --seconds {options.seconds} --rounds {options.rounds}"
+def bench(options: argparse.Namespace, load: str, arguments: str) -> None:
+    rounds, seconds = RUNS.get(load, ETCD_RUNS)
+    common = f"bench --seconds {options.seconds or seconds} --rounds {options.rounds or rounds}"
     subprocess.run([options.binary, *common.split(), *arguments.split()], check=True)
 
 
@@ -37,7 +42,7 @@ def is_protected(node: Node) -> bool:
     return metrics.total("polyraft_cluster_version") >= 12 and not metrics.total("polyraft_groups_without_digest")
 
 
-def bench_etcd(options: argparse.Namespace, arguments: str) -> None:
+def bench_etcd(options: argparse.Namespace, load: str) -> None:
     with (
         tempfile.TemporaryDirectory(prefix="polyraft-cost-") as scratch,
         Cluster(options.binary, Path(scratch, "new"), kafka=None) as new,
@@ -48,23 +53,23 @@ def bench_etcd(options: argparse.Namespace, arguments: str) -> None:
         wait_for("the digests", lambda: all(map(is_protected, new.nodes)))
         endpoints = " ".join(f"--endpoint http://{node.etcd}" for node in new.nodes)
         others = ",".join(f"http://{node.etcd}" for node in old.nodes)
-        bench(options, f"{arguments} {endpoints} --against {others}")
+        bench(options, load, f"{OF_ETCD[load]} {endpoints} --against {others}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, required=True, help="a release build")
     parser.add_argument("--old", type=Path, required=True, help="a release build of the earlier release")
-    parser.add_argument("--rounds", type=int, default=15, help="runs of each side")
-    parser.add_argument("--seconds", type=int, default=2, help="of each run")
+    parser.add_argument("--rounds", type=int, help="runs of each side; the default depends on the load")
+    parser.add_argument("--seconds", type=int, help="of each run; likewise")
     parser.add_argument("--only", action="append", choices=[*IN_PROCESS, *OF_ETCD], help="may be repeated")
     options = parser.parse_args()
     for load in options.only or [*IN_PROCESS, *OF_ETCD]:
         print(load, flush=True)
         if load in OF_ETCD:
-            bench_etcd(options, OF_ETCD[load])
+            bench_etcd(options, load)
         else:
-            bench(options, f"{IN_PROCESS[load]} --against {options.old}")
+            bench(options, load, f"{IN_PROCESS[load]} --against {options.old}")
 
 
 if __name__ == "__main__":
