@@ -365,6 +365,20 @@ fn damage_that_only_a_flush_meets_is_reported_once() {
 }
 
 #[test]
+fn writes_away_from_the_damage_stay_readable_up_to_a_bound() {
+    let disk = disk();
+    let mut subject = Subject::new(&disk);
+    subject.write((0..9).map(key), Some(1));
+    set(&disk, STATE, FullKey::new(GROUP, &key(4)).as_slice(), None);
+    for (numbers, is_readable) in [(7..120, true), (120..140, false)] {
+        subject.write(numbers.map(key), Some(2));
+        assert_eq!(subject.scan((Included(&key(6)), Unbounded), false), is_readable);
+        assert_eq!(subject.state.get(&key(1)).is_ok(), is_readable);
+        assert!(!subject.check(0..12) && subject.state.get(&key(4)).is_err());
+    }
+}
+
+#[test]
 fn a_damaged_row_is_never_listed() {
     let disk = MemoryTable::new(STATE_TABLES.len());
     let mut subject = Subject::new(&disk);

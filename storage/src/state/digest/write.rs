@@ -4,7 +4,7 @@
 //! join the range, check all its rows.
 //!
 //! Promise: a write never makes damage look sound. The hash of an unchanged row comes from the digest, not from the row, and a
-//! range that is written although it differs from its rows fails every read from then on.
+//! range whose list cannot take a write fails every read from then on.
 
 use std::iter;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -23,6 +23,8 @@ const RANGE_ROWS_MAX: usize = 32;
 const RANGE_ROWS_MIN: usize = RANGE_ROWS_MAX / 4;
 /// To find the rows beside a key costs about as much as to check this many in a row.
 const ROWS_PER_SEEK: usize = 5;
+/// A damaged range cannot be split, so it may grow to this many rows.
+const DAMAGED_ROWS_MAX: usize = 4 * RANGE_ROWS_MAX;
 /// A list that no rows match.
 const DAMAGED: [RowHash; 2] = [RowHash { key: 0, crc: 0 }; 2];
 
@@ -96,10 +98,14 @@ impl Rows {
         mut range: Range,
         mut writes: impl Iterator<Item = Write<'w>>,
     ) -> Result<bool, StorageError> {
-        let few = range.hashes.as_ref().map_or(0, Vec::len) / ROWS_PER_SEEK;
+        let listed = range.hashes.as_ref().map_or(0, Vec::len);
+        let few = listed / ROWS_PER_SEEK;
         let first: Few<_> = writes.by_ref().take(few + 1).collect();
         if first.len() <= few
             && let Some(places) = self.places(write, &range, &first)?
+            && let replaced = places.iter().map(ExactSizeIterator::len).sum::<usize>()
+            && let added = first.iter().filter(|(_, value)| value.is_some()).count()
+            && (RANGE_ROWS_MIN..=RANGE_ROWS_MAX).contains(&(listed + added - replaced))
             && let Some(hashes) = &mut range.hashes
         {
             // From the last, so that the other places stay.
@@ -108,15 +114,34 @@ impl Rows {
             }
             return self.put_range(write, &range).map(|()| true);
         }
-        let mut writes = first.into_iter().chain(writes);
+        let writes = first.into_iter().chain(writes);
         let Some(listing) = self.listing(write, &range)? else {
-            // In a damaged page a new row may land anywhere, and the old list would then confirm the rows before this write.
-            self.put_range(write, &Range { hashes: Some(DAMAGED.into()), ..range })?;
-            return writes.try_for_each(|row| self.put_row(write, row).map(drop)).map(|()| false);
+            return self.write_damaged(write, range, writes).map(|()| false);
         };
         let listing = self.write_listing(write, listing, writes)?;
         let listing = self.joined(write, listing)?;
         self.put_listing(write, listing).map(|()| true)
+    }
+
+    /// Does writes in a range that differs from its rows. Its sound rows stay readable while the place of each write is known.
+    fn write_damaged<'w>(
+        self,
+        write: &mut dyn TableWrite,
+        mut range: Range,
+        writes: impl Iterator<Item = Write<'w>>,
+    ) -> Result<(), StorageError> {
+        for row in writes {
+            let place = self.places(write, &range, &[row])?.and_then(|mut places| places.pop());
+            let hash = self.put_row(write, row)?;
+            match (place, &mut range.hashes) {
+                (Some(place), Some(hashes)) if hashes.len() < DAMAGED_ROWS_MAX => {
+                    hashes.splice(place, hash);
+                }
+                // In a damaged page the row may land anywhere, and the old list would then confirm the rows before this write.
+                (_, hashes) => *hashes = Some(DAMAGED.into()),
+            }
+        }
+        self.put_range(write, &range)
     }
 
     /// Returns the hash of the new row, if there is one.
@@ -129,7 +154,7 @@ impl Rows {
         Ok(value.map(|value| RowHash::new(key, size_of::<u32>() + value.len(), crc)))
     }
 
-    /// What each write replaces in the list of `range`. `None` if one is in doubt, or if the range must then be split or joined.
+    /// What each write replaces in the list of `range`. `None` if one is in doubt.
     fn places(
         self,
         read: &dyn TableRead,
@@ -137,8 +162,8 @@ impl Rows {
         writes: &[Write<'_>],
     ) -> Result<Option<Few<std::ops::Range<usize>>>, StorageError> {
         let listed = range.hashes.as_ref().map_or(0, Vec::len);
-        let (mut places, mut rows, mut passed) = (Few::new(), listed, 0);
-        for (key, value) in writes {
+        let (mut places, mut passed) = (Few::new(), 0);
+        for (key, _) in writes {
             let Some(next) = self.nearest(read, range, Included(key), false)? else {
                 return Ok(None);
             };
@@ -153,9 +178,8 @@ impl Rows {
             }
             passed = place + replaced;
             places.push(place..passed);
-            rows = rows + usize::from(value.is_some()) - replaced;
         }
-        Ok((RANGE_ROWS_MIN..=RANGE_ROWS_MAX).contains(&rows).then_some(places))
+        Ok(Some(places))
     }
 
     /// A range with its keys; `None` if it is not listed, or differs from its rows.
