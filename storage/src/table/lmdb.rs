@@ -69,7 +69,7 @@ const GROW_PAUSE: Duration = Duration::from_millis(1);
 const CHECK_GROWTH_BYTES_MAX: u64 = 1 << 30;
 
 /// A table of our own, after the caller's.
-const ADVANCE_TABLE: &str = "advance";
+pub(crate) const ADVANCE_TABLE: &str = "advance";
 
 /// How one LMDB environment is opened.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -17,8 +17,9 @@ use polyraft_core::split_mix::mix;
 
 use super::*;
 use crate::state::state_store::{STATE_TABLES, TableStateStore};
-use crate::table::lmdb::{LmdbOptions, LmdbTable};
+use crate::table::lmdb::{ADVANCE_TABLE, LmdbOptions, LmdbTable};
 use crate::table::memory::MemoryTable;
+use crate::table::pages::check_file;
 use crate::table::{TableId, TableStore, WriteSize};
 
 const GROUP: GroupId = GroupId::new(7);
@@ -318,6 +319,57 @@ fn ranges_go_with_their_rows() {
     }
     subject.store.reset(GROUP).unwrap();
     assert_eq!((disk.rows(STATE), disk.rows(APPLIED)), (vec![], vec![]));
+}
+
+/// Only a new directory mends a tree that is out of order, and the page check asks for one.
+#[test]
+fn a_stale_page_of_ranges_harms_the_next_state_only_if_the_page_check_finds_it() {
+    const PAGE_BYTES: usize = 4_096;
+    let open = |dir: &tempfile::TempDir| {
+        let disk = LmdbTable::open(dir.path(), &STATE_TABLES, &LmdbOptions::tiny(), None).unwrap();
+        disk.set_cluster_version(WITH_DIGESTS);
+        disk
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, ranges) = (open(&dir), FullKey::new(GROUP, &[TAG, 0]));
+    let mut subject = Subject::new(&disk);
+    subject.write((0..2_000).step_by(2).map(key), Some(1));
+    let earlier = std::fs::read(disk.path()).unwrap();
+    subject.write((1..2_000).step_by(6).map(key), Some(1));
+    let sound = std::fs::read(disk.path()).unwrap();
+    let with_ranges = |file: &[u8]| {
+        let has_ranges =
+            |page: &[u8]| page.windows(PREFIX_BYTES + 2).any(|it| it == ranges.as_slice());
+        let pages = (0..).zip(file.chunks(PAGE_BYTES)).filter(|(_, page)| has_ranges(page));
+        Vec::from_iter(pages.map(|(number, _)| number * PAGE_BYTES))
+    };
+    let mut outcomes = BTreeSet::new();
+    for (stale, place) in with_ranges(&earlier)
+        .into_iter()
+        .flat_map(|stale| with_ranges(&sound).into_iter().map(move |place| (stale, place)))
+    {
+        // A page begins with its number.
+        let mut file = sound.clone();
+        file[place + 8..place + PAGE_BYTES]
+            .copy_from_slice(&earlier[stale + 8..stale + PAGE_BYTES]);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(disk.path().file_name().unwrap());
+        std::fs::write(&path, file).unwrap();
+        let flaw = check_file(&path, &[&STATE_TABLES[..], &[ADVANCE_TABLE]].concat()).unwrap();
+        if flaw.as_ref().is_some_and(|flaw| flaw.is_fatal) {
+            continue;
+        }
+        let disk = open(&dir);
+        let emptied = TableStateStore::new(disk.clone()).reset(GROUP);
+        let next = emptied.and_then(|()| Subject::open(disk, GROUP, Model::new()));
+        let is_sound = next.is_ok_and(|mut next| {
+            next.write((0..2_000).step_by(3).map(key), Some(2));
+            next.check((0..2_000).step_by(50))
+        });
+        assert!(is_sound || flaw.is_some(), "page {stale} at {place}");
+        outcomes.insert((flaw.is_some(), is_sound));
+    }
+    assert!(outcomes.contains(&(false, true)) && outcomes.contains(&(true, false)), "{outcomes:?}");
 }
 
 #[test]
