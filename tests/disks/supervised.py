@@ -200,7 +200,10 @@ class SupervisedCluster(Cluster):
         probed_at = time.monotonic()
         while not done.wait(RESTART_AFTER_S):
             if time.monotonic() - probed_at > PROBE_INTERVAL_S:
-                failed_probes = failed_probes + 1 if admin(node, "/livez")[0] == UNAVAILABLE else 0
+                status, text = admin(node, "/livez")
+                # The chart's startup probe waits ten minutes for a node that says this.
+                has_failed = status == UNAVAILABLE and "still starting" not in text
+                failed_probes = failed_probes + 1 if has_failed else 0
                 probed_at = time.monotonic()
             with self._processes:
                 if node.process is not None and (not node.running() or failed_probes >= FAILED_PROBES_MAX):

@@ -20,10 +20,9 @@ use metrics_exporter_prometheus::{BuildError, PrometheusHandle};
 use polyraft::{ConfigErrors, GroupSpec, Node, NodeConfig, StartError};
 use polyraft_kafka::{KafkaPort, SettingsError};
 use polyraft_service::access::{Access, AccessError};
-use polyraft_service::admin::Admin;
 use polyraft_service::admin::event_log::EventLog;
-use polyraft_service::admin::event_watch;
 use polyraft_service::admin::summary::SummarySource;
+use polyraft_service::admin::{Admin, event_watch, starting};
 use polyraft_service::host::{Host, Service};
 use polyraft_service::listener;
 use polyraft_service::listener::client_tls::{ClientTls, ClientTlsError};
@@ -150,7 +149,8 @@ impl Instance {
         services.push(Box::new(etcd));
         let (admin, admin_address) = listen("admin interface", admin_listen)?;
         let groups_expected = groups_here(&config);
-        let host = Host::start(config, services, access, metrics, otlp).await?;
+        let start = Host::start(config, services, access, metrics, otlp);
+        let host = starting::refuse_during(&admin, start).await?;
         let mut instance = Self {
             host,
             client_address,

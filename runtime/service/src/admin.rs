@@ -3,7 +3,7 @@
 //! | path | role | answers |
 //! |---|---|---|
 //! | `/livez` | none | 200 while requests are served, no failed store needs a restart, and every thread that must never block answers, else 503; never asks a group (OB-6) |
-//! | `/readyz` | none | 200 if the stores work and every local group is healthy and has a leader, else 503 and why |
+//! | `/readyz` | none | 200 if the stores work and every local group is healthy and has a leader, and no fault of its own links keeps a group from it, else 503 and why |
 //! | `/` | none | the status page: see [`crate::admin::page`] |
 //! | `/summary`, `/events` | read | what it shows |
 //! | `/metrics` | read | Prometheus text |
@@ -19,6 +19,8 @@
 //! | `/balance/…`, `POST /cluster/spreads` | read, operate | placement and the balancer: see `balance_routes` |
 //! | `/backup/…`, `/restore/…`, `/cluster/recoveries/…`, `/cluster/comparisons/…`, `/cluster/replacements/…` | operate, destroy | see `maintenance_routes` |
 //! | `/chaos/…` | destroy | fault injection, if it is enabled: see [`crate::admin::chaos_routes`] |
+//!
+//! During a long start, every route answers 503: see [`starting`].
 //!
 //! Roles, their tokens and the audit log are described in [`crate::access`]. Services add routes of their own with
 //! [`Host::add_admin_routes`](crate::host::Host::add_admin_routes).
@@ -40,6 +42,7 @@ pub mod latency;
 mod maintenance_routes;
 mod metadata;
 pub mod page;
+pub mod starting;
 pub mod status_report;
 pub mod summary;
 mod topic_routes;

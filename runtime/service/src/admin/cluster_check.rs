@@ -31,12 +31,10 @@ pub(crate) async fn check(
     // Before the survey: a registry that appears meanwhile is not in it.
     let is_bootstrapping = is_bootstrapping(&node);
     let health = node.health().await;
-    // Such a node answers the survey, and cannot be counted on in an election.
-    let mut unheard = node.fitness().unheard_peers();
-    unheard.retain(|id| health.nodes.get(id).is_some_and(|seen| seen.has_answered));
+    let view = ClusterView::of_health(&node, &health).await;
     let mut stopped: BTreeSet<_> = without.iter().copied().map(NodeId::new).collect();
     if !stopped.is_empty() {
-        stopped.extend(&unheard);
+        stopped.extend(view.health.iter().flat_map(|it| &it.unheard).copied().map(NodeId::new));
     }
     let mut risks = health.risks_without(&stopped);
     for risk in &mut risks {
@@ -44,7 +42,6 @@ pub(crate) async fn check(
             *name = wording::partition_title(registry, *group).unwrap_or_else(|| name.clone());
         }
     }
-    let view = ClusterView::of_health(&node, &health).await;
     let unregistered = health.registry.as_ref().and_then(|registry| registry.unregistered());
     let damaged = health.nodes.iter().filter(|(_, seen)| seen.bad_blocks > 0);
     let damaged: BTreeSet<u64> = damaged.map(|(id, _)| id.get()).collect();
@@ -60,23 +57,12 @@ pub(crate) async fn check(
         )),
         (verdict, _) => verdict,
     };
+    let seen = view.health.unwrap_or_default();
     match without.is_empty() {
-        true => {
-            let answer = with_links(with_damage(answer, &damaged), &node.fitness().faulty_links());
-            with_unheard(answer, &unheard)
-        }
+        true => with_lines(with_damage(answer, &damaged), &seen.link_troubles()),
         false if answer.0 == StatusCode::OK => answer,
-        false => with_unheard(answer, &unheard),
+        false => with_lines(answer, &seen.unheard_line()),
     }
-}
-
-/// Adds the nodes that answer, but whose heartbeats do not pass.
-fn with_unheard(answer: Answer, unheard: &BTreeSet<NodeId>) -> Answer {
-    if unheard.is_empty() {
-        return answer;
-    }
-    let nodes = wording::nodes(&unheard.iter().map(|id| id.get()).collect::<BTreeSet<_>>());
-    with_line(answer, &format!("heartbeats between this node and {nodes} are lost or late\n"))
 }
 
 /// Lines if groups that take writes now would not without the nodes `stopped`, since others have full disks or broken links.
@@ -112,22 +98,14 @@ fn with_damage(answer: Answer, damaged: &BTreeSet<u64>) -> Answer {
         return answer;
     }
     let nodes = wording::nodes(damaged);
-    with_line(answer, &format!("data on {nodes} is damaged: `polyraft status` there names it\n"))
+    with_lines(answer, &format!("data on {nodes} is damaged: `polyraft status` there names it\n"))
 }
 
-/// The same for links between running nodes.
-fn with_links(answer: Answer, faulty: &[(NodeId, NodeId)]) -> Answer {
-    if faulty.is_empty() {
-        return answer;
-    }
-    let links = faulty.iter().map(|(one, other)| format!("between nodes {one} and {other}"));
-    with_line(answer, &format!("some links are broken or slow\n{}", wording::lines(links)))
-}
-
-fn with_line(answer: Answer, line: &str) -> Answer {
+/// Any line makes the answer "not safe".
+fn with_lines(answer: Answer, lines: &str) -> Answer {
     match answer {
-        (StatusCode::OK, _) => not_now(line),
-        (status, text) => (status, format!("{text}{line}")),
+        (StatusCode::OK, _) if !lines.is_empty() => not_now(lines),
+        (status, text) => (status, format!("{text}{lines}")),
     }
 }
 
@@ -269,9 +247,16 @@ mod tests {
 
     #[test]
     fn a_faulty_link_is_not_safe() {
-        let (_, text) =
-            with_links((StatusCode::OK, "safe\n".into()), &[(NodeId::new(1), NodeId::new(2))]);
-        assert_eq!(text, "not safe: some links are broken or slow\n  between nodes 1 and 2\n");
+        let told = |view: &mut ClusterView| {
+            with_lines((StatusCode::OK, "safe\n".into()), &view.health_mut().link_troubles()).1
+        };
+        let mut view = ClusterView::of_three();
+        assert_eq!(told(&mut view), "safe\n");
+        view.health_mut().faulty_links.push((1, 2));
+        assert_eq!(
+            told(&mut view),
+            "not safe: some links are broken or slow\n  between nodes 1 and 2\n"
+        );
     }
 
     #[test]

@@ -64,6 +64,12 @@ pub struct HealthView {
     pub keyspaces: BTreeMap<u64, GroupView>,
     /// The keyspaces that are being deleted, by group: the nodes that still have a replica.
     pub deleting: BTreeMap<u64, BTreeSet<u64>>,
+    /// The pairs of running nodes whose links are broken or slow.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faulty_links: Vec<(u64, u64)>,
+    /// The nodes that answer that node, although heartbeats between the two are lost or late. No election can count on them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unheard: BTreeSet<u64>,
 }
 
 /// Whether and how one node runs.
@@ -265,7 +271,11 @@ impl HealthView {
             let is_given_up = record.is_some_and(|r| r.state == NodeState::Leaving && r.data == 0);
             (id.get(), NodeView { unknown: unknown.remove(id), is_given_up, ..NodeView::of(seen) })
         });
+        let (links, mut unheard) = (node.fitness().faulty_links(), node.fitness().unheard_peers());
+        unheard.retain(|id| health.nodes.get(id).is_some_and(|seen| seen.has_answered));
         Self {
+            faulty_links: links.into_iter().map(|(one, other)| (one.get(), other.get())).collect(),
+            unheard: unheard.into_iter().map(NodeId::get).collect(),
             is_outsider: is_outsider(health),
             nodes: nodes.collect(),
             registry: keyspaces.remove(&REGISTRY_GROUP.get()),
@@ -356,6 +366,25 @@ impl HealthView {
             }
         };
         troubled.into_iter().map(sentence).collect()
+    }
+
+    /// Lines on the faults between running nodes; empty if there are none.
+    pub fn link_troubles(&self) -> String {
+        let links = self.faulty_links.iter();
+        let links = wording::lines(links.map(|(a, b)| format!("between nodes {a} and {b}")));
+        match links.is_empty() {
+            true => self.unheard_line(),
+            false => format!("some links are broken or slow\n{links}{}", self.unheard_line()),
+        }
+    }
+
+    /// Empty if every node that answers is heard.
+    pub(crate) fn unheard_line(&self) -> String {
+        if self.unheard.is_empty() {
+            return String::new();
+        }
+        let nodes = wording::nodes(&self.unheard);
+        format!("heartbeats between this node and {nodes} are lost or late\n")
     }
 
     /// A warning for each node whose file would bootstrap a new cluster, where there are other nodes.

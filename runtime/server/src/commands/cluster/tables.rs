@@ -109,6 +109,7 @@ fn notes(health: &HealthView) -> String {
     if health.is_outsider {
         notes += JOIN_HINT;
     }
+    notes += &health.link_troubles();
     let troubles = health.troubles();
     if !troubles.is_empty() && !is_cut_off {
         let count = troubles.len();
