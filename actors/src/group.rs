@@ -12,6 +12,7 @@
 pub mod applier;
 pub mod batcher;
 mod commit_linger;
+mod detour;
 mod election_watch;
 mod intake;
 mod late_leader;

@@ -20,10 +20,10 @@ use polyraft_core::status::{GroupStatus, Health};
 
 use crate::control::{lone_start, registry_client};
 use crate::directory::Directory;
+use crate::directory::bypass::Bypass;
+use crate::directory::fitness::voter_nodes;
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
-
-const OUT_OF_REACH: &str = "the link to its leader is slow or broken";
 
 /// Why the node is not ready, one line each; empty if it is.
 pub fn unready(parts: &NodeParts) -> Vec<String> {
@@ -52,10 +52,9 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
         for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
             let is_new_ignored = arrival.is_empty() && (has_registry || id == REGISTRY_GROUP);
             let stuck = cell.bypass.get().filter(|it| it.is_stuck());
-            let out_of_reach = parts.is_cut_off_from(id).then(|| OUT_OF_REACH.to_owned());
+            let stuck = stuck.or_else(|| parts.is_cut_off_from(id).then_some(Bypass::SlowLink));
             let trouble = cell.with_status(|status| {
                 let trouble = trouble(status, is_new_ignored).or(stuck.map(|it| it.to_string()));
-                let trouble = trouble.or(out_of_reach);
                 trouble.map(|why| format!("{}: {why}", title_of(status, registry.as_deref())))
             });
             reasons.extend(trouble.map(|why| match parts.fencing.gate(id).panic_ahead() {
@@ -63,6 +62,7 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
                 _ => why,
             }));
         }
+        reasons.extend(out_of_reach(parts, counts));
         reasons.extend(refusal(parts).filter(|_| !reasons.is_empty() || !arrival.is_empty()));
         reasons.extend(arrival);
         reasons.extend(lone_start::is_waiting(parts).then(|| lone_start::REASON.to_owned()));
@@ -82,6 +82,24 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     }
     reasons.extend(parts.storage_failure().map(str::to_owned));
     reasons
+}
+
+/// A line for each group that this node's callers use without a replica here, and that its own links keep from them. A group
+/// that no node reaches must not make every node unready.
+fn out_of_reach(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
+    let (directory, registry) = (&parts.directory, parts.registry_view().newest());
+    let is_own_fault = |status: &GroupStatus| {
+        let leader = directory.leaders.of(status.group).map(|led| led.leader);
+        let conditions = directory.fitness.conditions();
+        conditions.own().is_cut_off
+            || conditions.needs_detour(leader, &voter_nodes(&status.configuration))
+    };
+    let used = directory.elsewhere.ids().into_iter();
+    used.filter(|id| counts(*id) && parts.is_cut_off_from(*id) && directory.group(*id).is_none())
+        .filter_map(|id| Some(directory.elsewhere.group(id)?.status()))
+        .filter(is_own_fault)
+        .map(|status| format!("{}: {}", title_of(&status, registry.as_deref()), Bypass::SlowLink))
+        .collect()
 }
 
 /// Why a node with groups has no links, if its peers know it by another data directory.

@@ -294,7 +294,8 @@ impl RouteTable {
         self.table.read().unwrap_or_else(PoisonError::into_inner).revision
     }
 
-    pub(super) fn ids(&self) -> Vec<GroupId> {
+    /// The groups that have a route.
+    pub(crate) fn ids(&self) -> Vec<GroupId> {
         self.table.read().unwrap_or_else(PoisonError::into_inner).groups.keys().copied().collect()
     }
 

@@ -316,15 +316,27 @@ impl GroupRouter {
         index: LogIndex,
         deadline: Duration,
     ) -> bool {
+        // The feed's first page is empty, and the machine is not asked.
+        let answer = self.read_on(node, Bytes::new(), Freshness::Feed(index), deadline).await;
+        matches!(answer, Some(Ok(_)))
+    }
+
+    /// Asks the replica on another `node`, once. `None` if it has not answered within `deadline`.
+    pub(crate) async fn read_on(
+        &self,
+        node: NodeId,
+        query: Bytes,
+        freshness: Freshness,
+        deadline: Duration,
+    ) -> Option<Result<Bytes, ReadError>> {
         let remote = RemoteGroup::beside(self.status());
         let call =
             self.directory.elsewhere.call(&remote, Route { near: Some(node), is_direct: true });
-        let Some(mut call) = call.filter(|call| call.at == node) else { return false };
-        // The feed's first page is empty, and the machine is not asked.
-        let query =
-            Query { request_id: call.id, query: Bytes::new(), freshness: Freshness::Feed(index) };
-        self.send(&call, Body::Query(query))
-            && matches!(timeout(deadline, gather(&mut call, &remote)).await, Ok(Some(Ok(_))))
+        let mut call = call.filter(|call| call.at == node)?;
+        if !self.send(&call, Body::Query(Query { request_id: call.id, query, freshness })) {
+            return None;
+        }
+        timeout(deadline, gather(&mut call, &remote)).await.ok()?
     }
 
     async fn read_here(
@@ -410,7 +422,7 @@ impl GroupRouter {
         wait: Wait,
         attempts: &mut Attempts,
     ) -> Option<Result<Bytes, ReadError>> {
-        let is_direct = freshness == Freshness::OfLeader || attempts.have_detours_failed();
+        let is_direct = attempts.have_detours_failed();
         let mut call = self.directory.elsewhere.call(remote, Route { near, is_direct })?;
         let is_awaited = freshness.at_least().is_some_and(|index| index > remote.applied());
         let freshness = match freshness {

@@ -22,7 +22,6 @@ use polyraft_core::cluster::cluster_version::{WITH_LONG_KEYS, WITH_REGISTRY};
 use polyraft_core::cluster::leadership::Leadership;
 use polyraft_core::error::ProposeError;
 use polyraft_core::ids::{GroupId, NodeId, ReplicaId, Term};
-use polyraft_core::mutation::Mutation;
 use polyraft_core::prefetch;
 use polyraft_core::proposals::batch::{self, Unit};
 use polyraft_core::proposals::batch_config::BatchConfig;
@@ -37,6 +36,7 @@ use polyraft_core::wire::message::{Body, Envelope, Forward};
 use tokio::sync::watch;
 
 use crate::directory::{Directory, GroupCell};
+use crate::group::detour;
 use crate::link::outgoing;
 use crate::messages::group::{
     BatchDecided, BatcherMail, CommitLearned, ForwardOutcome, Forwarded, ForwardsLost,
@@ -317,14 +317,9 @@ impl Batcher {
     /// Whether this follower forwards the units of a node that does not reach the leader. Only a router's: those of another
     /// replica's batcher could go in a circle.
     fn passes_on(&self, peer: NodeId, from: ReplicaId) -> bool {
-        let Some(leader) = self.leader.leader.filter(|_| from == ReplicaId::NONE) else {
-            return false;
-        };
-        let directory = &self.ports.directory;
-        !self.ports.cell.is_bypassed()
-            && !directory.elsewhere.is_avoided(leader)
-            && directory.fitness.conditions().are_calls_stuck(peer, leader)
-            && !Mutation::NoDetour.is_on()
+        let leader = self.leader.leader.filter(|_| from == ReplicaId::NONE);
+        let (directory, cell) = (&self.ports.directory, &self.ports.cell);
+        leader.is_some_and(|leader| detour::passes_on(directory, cell, peer, leader))
     }
 
     fn on_outcome(&mut self, now: Moment, message: ForwardOutcome) {

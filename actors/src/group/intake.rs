@@ -112,10 +112,11 @@ impl Group {
     }
 
     fn on_read(&mut self, asked: Moment, Read { query, of_leader, reply }: Read) {
-        let (group, waiter) = (self.id, ReadWaiter { query: Some(query), of_leader, reply, asked });
         if of_leader && self.replica.role() != Role::Leader {
-            waiter.fail(ReadError::Stopped { group });
-        } else if self.replica.reads_waiting() >= READS_WAITING_MAX {
+            return self.ask_leader(query, reply);
+        }
+        let (group, waiter) = (self.id, ReadWaiter { query: Some(query), of_leader, reply, asked });
+        if self.replica.reads_waiting() >= READS_WAITING_MAX {
             waiter.fail(ReadError::Overloaded { group, what: "waiting reads" });
         } else {
             self.replica.read(waiter);

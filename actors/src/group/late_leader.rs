@@ -1,6 +1,6 @@
 //! Late leader: a replica takes no orders from a node whose links are too slow for it to lead.
 //!
-//! Promise: if the others elect nobody, that node is obeyed again. A slow group is better than none.
+//! Promise: if the others elect nobody, that node is obeyed again, but for a short attempt now and then. A slow group is better than none.
 //! Not here: which node that is ([`Conditions::should_ignore`](polyraft_core::cluster::fitness::Conditions::should_ignore)).
 
 use polyraft_core::ids::NodeId;
@@ -10,15 +10,20 @@ use polyraft_core::wire::message::{Body, RaftKind};
 use crate::directory::fitness::voter_nodes;
 use crate::group::Group;
 
-/// Election timeouts for which a node is ignored, and after which that is tried again.
+/// Election timeouts for which a node is ignored in one attempt.
 const IGNORED_TIMEOUTS: u32 = 6;
-const RETRY_TIMEOUTS: u32 = 30;
+/// Between two later attempts. Each costs a leader that stays its term.
+const RETRY_TIMEOUTS: u32 = 60;
+/// A node that has not been a late leader for this many is a new case. It is also the least time before a second attempt.
+const REMEMBERED_TIMEOUTS: u32 = 30;
 
 /// The node that a replica has ignored last.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LateLeader {
     node: NodeId,
-    since: Moment,
+    /// Its first and its last late message.
+    first: Moment,
+    last: Moment,
 }
 
 impl Group {
@@ -38,12 +43,18 @@ impl Group {
             return false;
         }
         let timeout = conditions.election_timeout();
+        drop(conditions);
         let goes_on = |late: &LateLeader| {
-            late.node == from && now.since(late.since) < RETRY_TIMEOUTS * timeout
+            late.node == from && now.since(late.last) < REMEMBERED_TIMEOUTS * timeout
         };
-        let late =
-            self.late_leader.filter(goes_on).unwrap_or(LateLeader { node: from, since: now });
-        self.late_leader = Some(late);
-        now.since(late.since) < IGNORED_TIMEOUTS * timeout
+        let first = self.late_leader.filter(goes_on).map_or(now, |late| late.first);
+        self.late_leader = Some(LateLeader { node: from, first, last: now });
+        if now.since(first) < REMEMBERED_TIMEOUTS * timeout {
+            return now.since(first) < IGNORED_TIMEOUTS * timeout;
+        }
+        // The followers may have begun at different times, and must try together.
+        let time_ms = directory.fitness.time_ms(self.ports.clock.wall_ms(), now);
+        let timeouts = u128::from(time_ms) / timeout.as_millis().max(1);
+        timeouts % u128::from(RETRY_TIMEOUTS) < u128::from(IGNORED_TIMEOUTS)
     }
 }

@@ -145,6 +145,12 @@ impl ReadReplyTo {
         }
     }
 
+    /// The reader's node, unless it is this one.
+    pub(crate) fn peer(&self) -> Option<NodeId> {
+        let Self::Remote(reader) = self else { return None };
+        reader.asked.as_ref().map(|asked| asked.by.0)
+    }
+
     /// Whether the reader is known to have gone.
     pub(crate) fn is_abandoned(&self) -> bool {
         matches!(self, Self::Local(reader) if reader.is_closed())

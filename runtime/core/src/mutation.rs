@@ -133,6 +133,8 @@ pub enum Mutation {
     PipelineGapIgnored,
     /// Reads go on waiting for a replica that is bypassed, and clients are sent to it.
     BypassesUntold,
+    /// An idle link to an overloaded follower counts as better than the leader's.
+    IdleLinksTrusted,
 }
 
 thread_local! {

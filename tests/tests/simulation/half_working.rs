@@ -215,8 +215,14 @@ fn calls_reach_a_leader_that_stays_behind_a_broken_link() {
                 let applied = handle(&cluster, caller).propose(command(number)).await;
                 assert!(applied.is_ok(), "{caller}: {applied:?}");
                 handle(&cluster, caller).read(Bytes::new()).await.expect("a follower answers");
+                let answer = handle(&cluster, caller).read_of_leader(Bytes::new()).await;
+                assert!(answer.is_ok(), "{caller}: {answer:?}");
                 sleep(Duration::from_millis(500)).await;
             }
+            // The services send their clients elsewhere, so a load balancer must not send them here.
+            let unready = cluster.node(caller).api.unready();
+            let is_named = unready.iter().any(|line| line.starts_with(NAME));
+            assert!(caller == 2 || is_named, "{unready:?}");
             let led = cluster.node(3).api.leadership(group).expect("a majority is connected");
             assert!(caller == 2 || led.leader == NodeId::new(1), "{led:?}");
             cluster.stop().await;
@@ -225,7 +231,7 @@ fn calls_reach_a_leader_that_stays_behind_a_broken_link() {
 }
 
 #[test]
-fn a_late_leader_gets_votes_again_if_no_other_can_be_elected() {
+fn a_late_leader_serves_again_if_no_other_can_be_elected() {
     simulate(async {
         let (cluster, group) = start().await;
         let status = || cluster.node(1).cell(group).status();
@@ -236,7 +242,57 @@ fn a_late_leader_gets_votes_again_if_no_other_can_be_elected() {
         propose_beside(&handle(&cluster, 2).with_deadline(DEADLINE), 2);
         let leads_again = || status().term > term && status().leader == Some(NodeId::new(1));
         wait_until("the vote of node 2", DEADLINE, leads_again).await;
+        let term = status().term;
+        for number in 3..10 {
+            handle(&cluster, 1).propose(command(number)).await.expect("it is slow, but goes on");
+        }
+        assert_eq!(status().term, term);
         cluster.node(3).gate.shut(ActorKind::Group, false);
+        let leader = || cluster.node(2).cell(group).status().leader;
+        let is_replaced = || leader().is_some_and(|leader| leader != NodeId::new(1));
+        wait_until("a quick leader", DEADLINE, is_replaced).await;
+        cluster.stop().await;
+    });
+}
+
+/// As on a narrow line: heartbeats stall behind the entries of whichever node leads.
+#[test]
+fn leadership_does_not_follow_the_idle_link_to_an_overloaded_follower() {
+    for is_trusted in [false, true] {
+        Mutation::set(is_trusted.then_some(Mutation::IdleLinksTrusted));
+        simulate(async {
+            let (cluster, group) = start().await;
+            let (status, follower) = (|| cluster.node(2).cell(group).status(), NodeId::new(3));
+            let first = status().term;
+            for second in 0..120 {
+                for node in [1, 2].map(NodeId::new) {
+                    match status().leader == Some(node) && second % 10 != 9 {
+                        true => cluster.network.disconnect(node, follower),
+                        false => cluster.network.reconnect(node, follower),
+                    }
+                }
+                propose_beside(&handle(&cluster, 4), 2 + second);
+                sleep(Duration::from_secs(1)).await;
+            }
+            let moves = status().term.get() - first.get();
+            assert!(if is_trusted { moves > 10 } else { moves <= 2 }, "{moves}");
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_group_that_no_node_reaches_makes_no_other_node_unready() {
+    simulate(async {
+        let (cluster, _) = start().await;
+        let (far, victim) = (&cluster.node(2).api, cluster.node(4));
+        let group = far.add_group("one", [victim.id]).await.expect("all nodes run");
+        let lone = far.group("one").expect("it was added");
+        lone.propose(command(1)).await.expect("all nodes run");
+        (1..=3).for_each(|peer| victim.transport.clog(NodeId::new(peer), Lane::Request, true));
+        propose_beside(&lone, 2);
+        wait_until("the slow link", DEADLINE, || far.fitness().is_cut_off_from(group)).await;
+        assert!(!far.unready().iter().any(|line| line.starts_with("one")), "{:?}", far.unready());
         cluster.stop().await;
     });
 }

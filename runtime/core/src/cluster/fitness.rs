@@ -357,13 +357,13 @@ impl Conditions {
             (DiskCondition::Stalled, _) => self.has_been_sound(peer),
             (DiskCondition::Slow, _) | (_, Ordering::Greater) => false,
             _ if self.has_slower_quorum(node, voters) => false,
-            (_, Ordering::Less) => {
+            (_, Ordering::Less) if !self.is_only_less_loaded(other, voters) => {
                 let reaches_more_voters = other.missing_among(voters) < own.missing_among(voters)
                     && self.has_broken_link_to(voters);
                 (reaches_more_voters || self.has_lasted(peer.better_linked_since))
                     && !Mutation::BrokenLinksIgnored.is_on()
             }
-            (_, Ordering::Equal) => own.lacks_space(kind) && !other.lacks_space(kind),
+            _ => own.lacks_space(kind) && !other.lacks_space(kind),
         }
     }
 

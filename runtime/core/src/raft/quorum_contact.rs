@@ -1,6 +1,6 @@
 //! Quorum contact: when a leader last heard each voter of its term, and whether that is too long ago.
 //!
-//! Promise: a leader that has lost its quorum notices that after one election timeout. raft-rs checks once per
+//! Promise: a leader that has lost its quorum notices that after one election timeout, once a quorum has answered it. raft-rs checks once per
 //! election timeout who answered since its last check, which takes up to two of them; meanwhile a leader
 //! that can send but not receive keeps everyone else from campaigning. Not here: stepping down (`replica/fitness.rs`).
 
@@ -15,16 +15,29 @@ pub(crate) struct QuorumContact {
     term: u64,
     /// When that began, in ticks: a member that has been silent since counts from here.
     since: u64,
+    /// How many ticks its votes took. The first answers will take as long, which may be more than an election timeout.
+    round_trip: u64,
+    /// The term of its last campaign, and when it asked for the votes.
+    campaign: (u64, u64),
     heard: BTreeMap<u64, u64>,
     /// When each was sent an append, which does for a follower what a heartbeat does.
     sent: BTreeMap<u64, u64>,
 }
 
 impl QuorumContact {
+    /// The replica asks for the votes of `term`.
+    pub fn campaigns(&mut self, term: u64, tick: u64) {
+        if self.campaign.0 != term {
+            self.campaign = (term, tick);
+        }
+    }
+
     /// The replica leads `term`. Of a new one, those who voted for it have just been heard.
     pub fn leads(&mut self, term: u64, tick: u64) {
         if self.term != term {
-            *self = Self { term, since: tick, ..Self::default() };
+            let (asked_for, asked) = self.campaign;
+            let round_trip = if asked_for == term { tick.saturating_sub(asked) } else { 0 };
+            *self = Self { term, since: tick, round_trip, ..Self::default() };
         }
     }
 
@@ -79,7 +92,12 @@ impl QuorumContact {
             peer == own || tick.saturating_sub(heard) <= timeout
         };
         let peers = || progress.iter().map(|(peer, _)| *peer);
+        let awaits_first_answers = || {
+            tick <= self.since + self.round_trip + timeout
+                && !progress.has_quorum(&self.heard.keys().copied().chain([own]).collect())
+        };
         !peers().all(is_live)
             && !progress.has_quorum(&peers().filter(|peer| is_live(*peer)).collect())
+            && !awaits_first_answers()
     }
 }

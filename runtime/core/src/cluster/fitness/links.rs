@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::probes::Echo;
-use super::{CONNECT_TIMEOUTS, Conditions, Peer};
+use super::{CONNECT_TIMEOUTS, Conditions, NodeCondition, Peer};
 use crate::cluster::leadership::Leadership;
 use crate::ids::NodeId;
 use crate::mutation::Mutation;
@@ -38,6 +38,10 @@ pub(super) struct LinkHistory {
     faulty_since: BTreeMap<Link, Moment>,
     /// The last time in which each was slow.
     slow_spells: BTreeMap<Link, RangeInclusive<Moment>>,
+    /// When each recovered from a fault that had counted, if that was of late.
+    recovered_at: BTreeMap<Link, Moment>,
+    /// The peers whose link to this node has failed as another of theirs recovered, each with the last sign that this goes on.
+    overloaded_at: BTreeMap<NodeId, Moment>,
     /// Whether this node is an end of a link that is faulty, or may turn out to be.
     has_doubts: bool,
     /// The number of this node's last probe.
@@ -113,6 +117,7 @@ impl Conditions {
     pub(super) fn review_links(&mut self) {
         let (now, timeout) = (self.now, self.election_timeout);
         self.review_probes();
+        let counted = Vec::from_iter(self.faulty_links());
         let (mut slow, mut broken) = (BTreeSet::new(), BTreeSet::new());
         for &node in self.peers.keys().chain([&self.node]) {
             let Some(said) = self.of(node) else { continue };
@@ -125,10 +130,46 @@ impl Conditions {
         *faulty_since = slow.union(&broken).map(since).collect();
         slow_spells.retain(|_, spell| now.since(*spell.end()) < REMEMBERED_TIMEOUTS * timeout);
         slow_spells.extend(slow.into_iter().map(|link| (link, faulty_since[&link]..=now)));
+        self.review_overloads(&counted);
         let mut others = self.peers.values().filter_map(Peer::condition);
         let is_doubted = others.any(|it| it.doubted.contains(&self.node));
         self.links.has_doubts =
             is_doubted || !self.own.doubted.is_empty() || self.has_faulty_link();
+    }
+
+    /// Finds the peers whose fault follows their leaders from link to link. `counted` were the faulty links before this review.
+    fn review_overloads(&mut self, counted: &[Link]) {
+        let (now, timeout) = (self.now, self.election_timeout);
+        let LinkHistory { faulty_since, slow_spells, recovered_at, overloaded_at, .. } =
+            &mut self.links;
+        let recovered = counted.iter().filter(|link| !faulty_since.contains_key(link));
+        recovered_at.extend(recovered.map(|link| (*link, now)));
+        recovered_at.retain(|_, at| now.since(*at) < LOAD_MOVES_TIMEOUTS * timeout);
+        overloaded_at.retain(|_, at| now.since(*at) < REMEMBERED_TIMEOUTS * timeout);
+        for &peer in self.peers.keys() {
+            let own = link(self.node, peer);
+            let Some(&since) = faulty_since.get(&own) else { continue };
+            let has_moved = recovered_at.iter().any(|(other, at)| {
+                *other != own
+                    && [other.0, other.1].contains(&peer)
+                    && at.since(since) < LOAD_MOVES_TIMEOUTS * timeout
+            });
+            // One that stays silent is broken after all.
+            let carries_frames =
+                since == now || slow_spells.get(&own).is_some_and(|spell| *spell.end() == now);
+            if has_moved || carries_frames && overloaded_at.contains_key(&peer) {
+                overloaded_at.insert(peer, now);
+            }
+        }
+    }
+
+    /// Whether the links of `other` only look better because it does not lead, and this node has a quorum of the `voters`.
+    pub(super) fn is_only_less_loaded(&self, other: &NodeCondition, voters: &[NodeId]) -> bool {
+        let mut missed_only_here = self.own.missing.difference(&other.missing);
+        missed_only_here.all(|node| self.links.overloaded_at.contains_key(node))
+            && !self.own.is_cut_off
+            && self.has_quorum(self.node, voters, |_| false)
+            && !Mutation::IdleLinksTrusted.is_on()
     }
 
     /// Sets what this node says of its own lanes.

@@ -79,6 +79,31 @@ fn led_by(leader: u64, states: [SyncState; 3]) -> Leadership {
 }
 
 #[test]
+fn a_fault_that_moves_to_another_link_of_its_node_counts_once_that_link_stays_silent() {
+    let (mut nodes, voters) = (Nodes::new(3), [1, 2, 3].map(id));
+    for (leader, other, yields) in [(1, 2, true), (2, 1, false)] {
+        nodes.lost = vec![(leader, 3), (3, leader)];
+        nodes.pass(5_000);
+        assert_eq!(nodes.at(leader).does_better(id(other), KIND, &voters), yields);
+        assert!(nodes.at(3).does_better(id(other), KIND, &voters), "it is the cause");
+    }
+    nodes.pass(30_000);
+    assert!(!nodes.at(2).does_better(id(1), KIND, &voters));
+    nodes.pass(8_000);
+    assert!(nodes.at(2).does_better(id(1), KIND, &voters));
+}
+
+#[test]
+fn an_old_break_is_not_excused_by_another_link_that_recovers() {
+    let mut nodes = Nodes::new(5);
+    nodes.lost = vec![(1, 3), (3, 4)];
+    nodes.pass(15_000);
+    nodes.lost.pop();
+    nodes.pass(2_000);
+    assert!(nodes.at(1).does_better(id(2), KIND, &[1, 2, 3].map(id)));
+}
+
+#[test]
 fn both_ends_of_a_broken_link_yield_to_the_node_that_reaches_both() {
     for lost in [vec![(1, 2), (2, 1)], vec![(1, 2)]] {
         let mut nodes = Nodes::new(3);

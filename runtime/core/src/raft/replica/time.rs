@@ -182,6 +182,9 @@ impl<W, R> Replica<W, R> {
     /// To be called after each input.
     pub(super) fn heed_resets(&mut self) {
         let raft = &mut self.raft.raft;
+        if raft.state == StateRole::Candidate {
+            self.contact.campaigns(raft.term, self.tick);
+        }
         if corrections::was_reset(raft) {
             self.waits.quiet_since = self.tick;
             if raft.leader_id != 0 {
