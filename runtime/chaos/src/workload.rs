@@ -50,7 +50,7 @@ impl KeyNames {
 
     /// The first key, and the end, of the range of all of them.
     pub fn range(&self) -> (String, String) {
-        (self.prefix.clone(), self.prefix.replace('/', "0"))
+        (self.prefix.clone(), format!("{}0", self.prefix.trim_end_matches('/')))
     }
 
     /// The number of a key by its name.
@@ -222,6 +222,7 @@ mod tests {
             assert!(first <= name && name < end, "{name}");
             assert_eq!(keys.number(name.as_bytes()), Some(number));
         }
+        assert!(KeyNames::new(0xac).name(0) >= end, "the audit would read another run's keys");
         assert_eq!(KeyNames::new(0xac).number(keys.name(1).as_bytes()), None);
     }
 }
