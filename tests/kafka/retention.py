@@ -8,8 +8,8 @@ retention.ms (`-time`) or DeleteRecords (`-delete`) makes room, and producers go
 
 `foreign-*`: the same, but another program's file takes the disks' last byte, and stays.
 
-`one-*`: records fill only one replica's disk, and producers go on. The partition is whole again after DeleteRecords
-(`-delete`), or once the balancer has moved that replica to a fourth node (`-move`).
+`one-*`: records fill only one replica's disk, and producers go on. Its node takes none after a restart either. The
+partition is whole again after DeleteRecords (`-delete`), or once the balancer has moved that replica to a fourth node (`-move`).
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ TOPIC = "retained"
 RECORDS_PER_BATCH = 16
 # The time that a file may outlive its limit: until the next sweep, and the flush after that.
 DELAY_MAX_S = 15
+# A node with a full disk knows by then which of its replicas may catch up.
+RESTARTED_S = 10
 DISK_BYTES = {"size": 1200 * MIB, "full": 320 * MIB, "foreign": 512 * MIB, "one": 2048 * MIB}
 
 
@@ -168,6 +170,11 @@ def fill_one(cluster: Cluster, disks: dict[int, Disk], case: str) -> None:
     behind = script.disk_bytes(full.records_dir)
     require(behind < 300 * MIB and not writer.errors[STORAGE_ERROR], f"{behind} bytes; errors: {dict(writer.errors)}")
     say(f"  node {full.id} has fallen behind at {mebibytes([behind])} of {mebibytes([writer.written_bytes])}")
+    full.stop()
+    full.start()
+    time.sleep(RESTARTED_S)
+    grown = script.disk_bytes(full.records_dir) - behind
+    require(grown < 8 * MIB, f"after a restart, node {full.id} has taken {grown} more bytes")
     began = time.monotonic()
     if case == "one-move":
         cluster.cli("balance", "--apply")

@@ -52,6 +52,8 @@ pub(super) struct StuckReplicas {
     /// When a replica was stuck last, and when the wait doubled last.
     stuck_at: Moment,
     doubled_at: Moment,
+    /// When one was last seen stuck for too long to be merely slow. Those that go on together with it were not slow either.
+    hung_at: Moment,
 }
 
 /// The entry or the slice that a replica has yet to finish.
@@ -164,8 +166,7 @@ impl StuckReplicas {
         if task != known
             && let Some(ended) = self.waiting.remove(&group)
             && ended.is_outdone(now)
-            // The others have not had its query, which may be as slow there.
-            && (now.since(ended.since) < 4 * wait || ended.task.slice != 0)
+            && ended.since > self.hung_at
             && ended.since >= self.doubled_at
         {
             (self.doublings, self.doubled_at) = (DOUBLINGS_MAX.min(self.doublings + 1), now);
@@ -178,6 +179,10 @@ impl StuckReplicas {
         let waiting = self.waiting.entry(group).or_insert_with(new);
         if waiting.is_outdone(now) {
             self.stuck_at = now;
+            // The others have not had its query, which may be as slow there.
+            if task.slice == 0 && now.since(waiting.since) >= 4 * wait {
+                self.hung_at = now;
+            }
             return waiting.ahead.keys().copied().collect();
         }
         // Machines often hang together, and clients write to some of them only once others have been bypassed.

@@ -296,3 +296,25 @@ fn a_group_that_no_node_reaches_makes_no_other_node_unready() {
         cluster.stop().await;
     });
 }
+
+/// The second group is stuck only briefly, which must not pass for a starved processor.
+#[test]
+fn a_second_hang_is_noticed_as_soon_as_the_first() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let (victim, other) = (cluster.node(2), GroupId::new(1));
+        let other = cluster.node(1).api.group_by_id(other).expect("it is on all nodes");
+        for round in [10, 20] {
+            victim.gate.shut(ActorKind::Applier, true);
+            propose_beside(&handle(&cluster, 1), round);
+            sleep(Duration::from_millis(3_500)).await;
+            assert!(victim.cell(group).is_bypassed(), "{round}");
+            sleep(SETTLED).await;
+            propose_beside(&other, round);
+            sleep(Duration::from_secs(2)).await;
+            victim.gate.shut(ActorKind::Applier, false);
+            sleep(SETTLED).await;
+        }
+        cluster.stop().await;
+    });
+}

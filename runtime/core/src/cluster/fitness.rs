@@ -34,8 +34,8 @@ const CONNECT_TIMEOUTS: u32 = 10;
 /// Groups that a heartbeat names as hung.
 pub const HUNG_GROUPS_MAX: usize = 4_096;
 
-/// How a node's disks do, whichever is worse.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+/// How a node's disks do, whichever is worse. The worse condition is greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum DiskCondition {
     /// Writes end.
     #[default]
@@ -307,13 +307,13 @@ impl Conditions {
         let broken: Vec<NodeId> = self.own.missing.iter().filter(is_reached).copied().collect();
         for (node, peer) in &mut self.peers {
             let links = peer.condition().map(|said| said.links(&[]).cmp(&self.own.links(&[])));
-            let is_stalled = peer.condition().is_some_and(|it| it.disk == DiskCondition::Stalled);
+            let has_worse_disk = peer.condition().is_some_and(|it| it.disk > disk);
             if peer.condition().is_some_and(|it| it.disk != DiskCondition::Sound) {
                 peer.slow_at = Some(now);
             }
             keep_since(&mut peer.better_linked_since, links == Some(Ordering::Less), now);
             keep_since(&mut peer.broken_since, broken.contains(node), now);
-            if links == Some(Ordering::Greater) || is_stalled && disk != DiskCondition::Stalled {
+            if links == Some(Ordering::Greater) || has_worse_disk {
                 peer.worse_at = Some(now);
             }
         }

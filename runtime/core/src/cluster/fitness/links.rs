@@ -261,8 +261,12 @@ impl Conditions {
     /// not. A transfer would wait for the entries that are stuck there.
     pub fn should_step_down(&self, led: &Leadership, kind: &str) -> bool {
         let voters = Vec::from_iter(led.voters());
-        // Under equal load the other links turn slow meanwhile.
-        self.has_lasted(self.slow_since(self.node, &voters))
+        let others = || voters.iter().filter(|voter| **voter != self.node);
+        let doubts = |said: &NodeCondition| others().any(|other| said.doubted.contains(other));
+        let since = self.slow_since(self.node, &voters);
+        // Under equal load the links between the others are in doubt by now, and turn slow meanwhile.
+        since.is_some()
+            && (self.has_lasted(since) || !others().filter_map(|it| self.of(*it)).any(doubts))
             && !self.has_quorum(self.node, &voters, |voter| self.is_slow(self.node, voter))
             && self.could_replace(self.node, (kind, &voters), Some(led))
     }

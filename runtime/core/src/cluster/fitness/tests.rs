@@ -263,13 +263,37 @@ fn slow_links_end_only_a_leadership_that_another_quorum_could_replace() {
     ] {
         let mut nodes = Nodes::new(3);
         (nodes.slow, nodes.lost) = (slow, lost);
-        nodes.pass(2_000);
+        nodes.pass(1_500);
         assert!(!nodes.at(1).should_step_down(&led_by(1, [SyncState::InSync; 3]), KIND));
         nodes.pass(1_000);
         let found = [1, 2, 3].map(|node| {
             nodes.at(node).should_step_down(&led_by(node, [SyncState::InSync; 3]), KIND)
         });
         assert_eq!(found, [steps_down, false, false], "{:?}", nodes.slow);
+    }
+}
+
+#[test]
+fn a_leader_with_slow_links_stays_if_the_last_link_follows_soon() {
+    let mut nodes = Nodes::new(3);
+    nodes.slow = vec![(1, 2), (1, 3)];
+    nodes.pass(700);
+    nodes.slow.push((2, 3));
+    for _ in 0..50 {
+        nodes.pass(100);
+        assert!(!nodes.at(1).should_step_down(&led_by(1, [SyncState::InSync; 3]), KIND));
+    }
+}
+
+#[test]
+fn leadership_does_not_return_to_a_disk_that_is_slow_now_and_then() {
+    let (mut nodes, steady) = (Nodes::new(3), Duration::from_secs(5));
+    nodes.disks[0] = DiskCondition::Slow;
+    nodes.pass(300);
+    nodes.disks[0] = DiskCondition::Sound;
+    for (millis, returns) in [(4_000, false), (2_000, true)] {
+        nodes.pass(millis);
+        assert_eq!(nodes.at(2).would_keep_leading(id(1), (KIND, &[]), steady), returns);
     }
 }
 
