@@ -15,6 +15,8 @@ use tokio::task::JoinSet;
 use crate::listener::Listener;
 use crate::process::descriptors;
 
+/// The name by which log filters know this module.
+const LOG_TARGET: &str = "polyraft_server::admin::starting";
 /// A usual start has ended by then.
 const SHORT_START: Duration = Duration::from_secs(5);
 const REASON: &str = "this node is still starting: its log says what it waits for\n";
@@ -28,7 +30,9 @@ pub async fn refuse_during<T>(socket: &TcpListener, start: impl Future<Output = 
     let mut refusing = JoinSet::new();
     match duplicate(socket) {
         Ok(socket) => drop(refusing.spawn(refuse(socket))),
-        Err(error) => tracing::warn!(%error, "the admin port is silent until the start ends"),
+        Err(error) => {
+            tracing::warn!(target: LOG_TARGET, %error, "the admin port is silent until the start ends")
+        }
     }
     let started = start.await;
     refusing.shutdown().await;
