@@ -36,8 +36,10 @@ VICTIM, BEHIND_LINK, THIRD = 1, 2, 3
 DISK_BYTES = 1024 * MIB
 # Too little for records and for puts.
 LEFT_BYTES = 32 * MIB
-# Less than the clients write.
+# A little less than the clients write.
 NARROW_BYTES_PER_S = 10_000
+# Far less.
+CHOKED_BYTES_PER_S = 3_000
 # Lasts for as long as its `with` block, and then proves that it had an effect.
 Fault = Callable[[Node, Disk], AbstractContextManager[None]]
 
@@ -106,6 +108,7 @@ FAULTS: dict[str, Fault] = {
     "apply-hangs": apply_hangs,
     "state-hangs": injected({"kind": "disk", "store": "state", "stall": True}),
     "log-hangs": injected({"kind": "disk", "store": "log", "stall": True}),
+    "disk-slow": injected({"kind": "disk", "store": "both", "delay": "600ms"}),
     "disk-frozen": frozen,
     "disk-full": injected({"kind": "disk", "store": "both", "full": True}),
     "disk-short": short_of_space,
@@ -115,6 +118,7 @@ FAULTS: dict[str, Fault] = {
     "entries-lost": cut(BEHIND_LINK, THIRD, lane="append"),
     "calls-lost": cut(BEHIND_LINK, THIRD, lane="request"),
     "links-narrow": on_links(BEHIND_LINK, THIRD, bandwidth_bytes_per_s=NARROW_BYTES_PER_S),
+    "links-choked": on_links(BEHIND_LINK, THIRD, bandwidth_bytes_per_s=CHOKED_BYTES_PER_S),
     "no-listener": without_listener,
     "clock-ahead": injected({"kind": "clock", "step": "+720h"}),
 }

@@ -7,7 +7,7 @@
 //!
 //! An operator goes on to the next node when this one is ready. So a node is not ready before its votes count.
 //!
-//! Promise: a replica that is moved here, or away, does not make a node unready.
+//! Promise: a replica that is moved here, or away, does not make a node unready. Nor do faulty links, if every node has as many.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -47,12 +47,19 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     if reasons.is_empty() {
         let arrival = arrive(parts);
         let has_registry = parts.cluster.map().has_registry();
+        let has_worse_links = parts.directory.fitness.conditions().has_worse_links();
         let (groups, registry) =
             (parts.directory.groups().into_iter(), parts.registry_view().newest());
         for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
             let is_new_ignored = arrival.is_empty() && (has_registry || id == REGISTRY_GROUP);
             let stuck = cell.bypass.get().filter(|it| it.is_stuck());
-            let stuck = stuck.or_else(|| parts.is_cut_off_from(id).then_some(Bypass::SlowLink));
+            let is_cut_off = parts.is_cut_off_from(id);
+            let is_served =
+                |it: GroupStatus| it.health == Health::Healthy && has_detour(parts, &it);
+            if is_cut_off && !has_worse_links && stuck.is_none() && is_served(cell.status()) {
+                continue;
+            }
+            let stuck = stuck.or((is_cut_off && has_worse_links).then_some(Bypass::SlowLink));
             let trouble = cell.with_status(|status| {
                 let trouble = trouble(status, is_new_ignored).or(stuck.map(|it| it.to_string()));
                 trouble.map(|why| format!("{}: {why}", title_of(status, registry.as_deref())))
@@ -62,7 +69,7 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
                 _ => why,
             }));
         }
-        reasons.extend(out_of_reach(parts, counts));
+        reasons.extend(out_of_reach(parts, |id| has_worse_links && counts(id)));
         reasons.extend(refusal(parts).filter(|_| !reasons.is_empty() || !arrival.is_empty()));
         reasons.extend(arrival);
         reasons.extend(lone_start::is_waiting(parts).then(|| lone_start::REASON.to_owned()));
@@ -84,16 +91,19 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     reasons
 }
 
+/// Whether this node's callers reach a group's leader through another node.
+fn has_detour(parts: &NodeParts, status: &GroupStatus) -> bool {
+    let leader = parts.directory.leaders.of(status.group).map(|led| led.leader);
+    let voters = voter_nodes(&status.configuration);
+    parts.directory.fitness.conditions().needs_detour(leader, &voters)
+}
+
 /// A line for each group that this node's callers use without a replica here, and that its own links keep from them. A group
 /// that no node reaches must not make every node unready.
-fn out_of_reach(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
+fn out_of_reach(parts: &NodeParts, counts: impl Fn(GroupId) -> bool) -> Vec<String> {
     let (directory, registry) = (&parts.directory, parts.registry_view().newest());
-    let is_own_fault = |status: &GroupStatus| {
-        let leader = directory.leaders.of(status.group).map(|led| led.leader);
-        let conditions = directory.fitness.conditions();
-        conditions.own().is_cut_off
-            || conditions.needs_detour(leader, &voter_nodes(&status.configuration))
-    };
+    let is_cut_off = directory.fitness.conditions().own().is_cut_off;
+    let is_own_fault = |status: &GroupStatus| is_cut_off || has_detour(parts, status);
     let used = directory.elsewhere.ids().into_iter();
     used.filter(|id| counts(*id) && parts.is_cut_off_from(*id) && directory.group(*id).is_none())
         .filter_map(|id| Some(directory.elsewhere.group(id)?.status()))

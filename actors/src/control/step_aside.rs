@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! stuck replica, stalled disk, nearly full disk ─→ bypass: callers go to other nodes
-//! those, a broken link, no listener ─────────────→ a voter that does better gets the leadership
+//! those, a broken link, a slow log, no listener ─→ a voter that does better gets the leadership
 //! slow links ────────────────────────────────────→ a leader steps down, and a follower is bypassed
 //! ```
 //!

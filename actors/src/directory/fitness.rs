@@ -15,6 +15,8 @@ use polyraft_core::ids::NodeId;
 use polyraft_core::time::Moment;
 use tokio::sync::Notify;
 
+use super::GroupCell;
+
 /// The trusted offset before the clocks were first compared.
 const UNKNOWN: i64 = i64::MIN;
 
@@ -34,6 +36,8 @@ pub struct FitnessTable {
     pub holds_entries_back: AtomicBool,
     /// From the last review of the conditions, for each call.
     pub(crate) lacks_links: AtomicBool,
+    /// From the same review, for each tick: whether any node's log is slow enough to delay elections.
+    pub(crate) has_slow_logs: AtomicBool,
     /// A bit for each peer that was missing then. Peers may share one.
     missing_bits: AtomicU64,
     /// Told again and again while any node bypasses a replica, or misses a peer.
@@ -108,6 +112,15 @@ impl FitnessTable {
     /// False for a peer that is not missing. It takes no lock, since each of Raft's messages asks.
     pub(crate) fn may_miss(&self, peer: NodeId) -> bool {
         self.missing_bits.load(Relaxed) & bit_of(peer) != 0
+    }
+
+    /// See [`Conditions::slowest_commit`]. It takes no lock while all logs are quick, since each tick of each group asks.
+    pub(crate) fn slowest_commit(&self, cell: &GroupCell) -> u64 {
+        if !self.has_slow_logs.load(Relaxed) {
+            return 0;
+        }
+        let voters = cell.with_status(|status| voter_nodes(&status.configuration));
+        self.conditions().slowest_commit(&voters)
     }
 
     pub(crate) fn set_stuck_replicas(&self, count: usize) {

@@ -9,6 +9,9 @@ use polyraft_core::time::Moment;
 /// After a stall this long, a node is unready and its replicas do not count as live.
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(5);
 
+/// Writes whose median is the usual time of a commit.
+const RECENT_WRITES: usize = 5;
+
 /// Written by the log writer, read without a lock. Each value is exact, but two of them read one
 /// after the other may be of different commits.
 #[derive(Debug, Default)]
@@ -18,6 +21,8 @@ pub struct LogWriterProgress {
     durable_commits: AtomicU64,
     sequence: AtomicU64,
     last_commit_us: AtomicU64,
+    /// How long the last commits and probes took, plus one.
+    recent_writes_ms: [AtomicU64; RECENT_WRITES],
     /// Microseconds of the node's clock plus one; 0 while no commit or collection is in progress.
     commit_since: AtomicU64,
     /// The same of a full disk; 0 while there is room.
@@ -57,6 +62,21 @@ impl LogWriterProgress {
     /// How long the last commit took.
     pub fn last_commit(&self) -> Duration {
         Duration::from_micros(self.last_commit_us.load(Relaxed))
+    }
+
+    /// The median time of the last writes, rounded up to milliseconds; zero until there were enough.
+    pub(crate) fn usual_commit(&self) -> Duration {
+        let mut recent = self.recent_writes_ms.each_ref().map(|it| it.load(Relaxed));
+        recent.sort_unstable();
+        Duration::from_millis(recent[RECENT_WRITES / 2])
+    }
+
+    /// A commit or a probe has ended. Probes keep the usual time current while the log is idle.
+    pub fn note_write(&self, took: Duration) {
+        let mut later = took.as_millis() as u64 + 1;
+        for slot in &self.recent_writes_ms {
+            later = slot.swap(later, Relaxed);
+        }
     }
 
     /// How long the commit, or the piece of garbage collection, in progress has been going on at `now`,
@@ -106,6 +126,7 @@ impl LogWriterProgress {
     pub(crate) fn commit_ended(&self, now: Moment, queued: usize) -> Duration {
         let took = self.in_commit_for(now).unwrap_or_default();
         self.last_commit_us.store(took.as_micros() as u64, Relaxed);
+        self.note_write(took);
         self.write_ended();
         self.commits.fetch_add(1, Relaxed);
         self.queued.store(queued as u64, Relaxed);
@@ -165,6 +186,16 @@ mod tests {
         progress.commit_started(at(1_200), 1);
         progress.found_full(at(1_200));
         assert_eq!(progress.stalled_for(at(1_300)), ms(300), "another attempt is no progress");
+    }
+
+    #[test]
+    fn the_usual_commit_ignores_outliers() {
+        let (progress, ms) = (LogWriterProgress::default(), Duration::from_millis);
+        let usual = [600, 0, 600, 700, 1, 0].map(|took| {
+            progress.note_write(ms(took));
+            progress.usual_commit()
+        });
+        assert_eq!(usual, [0, 0, 1, 601, 601, 2].map(ms));
     }
 
     #[test]

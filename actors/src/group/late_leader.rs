@@ -12,7 +12,7 @@ use crate::group::Group;
 
 /// Election timeouts for which a node is ignored in one attempt.
 const IGNORED_TIMEOUTS: u32 = 6;
-/// Between two later attempts. Each costs a leader that stays its term.
+/// Election timeouts between two later attempts. Each attempt that fails makes the late leader campaign again.
 const RETRY_TIMEOUTS: u32 = 60;
 /// A node that has not been a late leader for this many is a new case. It is also the least time before a second attempt.
 const REMEMBERED_TIMEOUTS: u32 = 30;

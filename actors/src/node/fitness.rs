@@ -29,12 +29,16 @@ impl NodeParts {
         };
         let (fitness, peers) = (&self.directory.fitness, self.peers());
         let mut conditions = fitness.conditions();
+        conditions.set_commit_time(self.log_progress.usual_commit());
         conditions.review(now, &peers, disk);
-        let lacks_links = !conditions.own().missing.is_empty() || conditions.has_faulty_link();
+        let lacks_links = conditions.lacks_links();
         let (avoided, probes_all_links) =
             (conditions.avoided_peers(), conditions.probes_all_links());
         fitness.set_missing(conditions.unheard_peers().filter(|_| self.all_send_heartbeats()));
+        let slowest =
+            conditions.slowest_commit(&peers).max(conditions.slowest_commit(&[self.node]));
         drop(conditions);
+        fitness.has_slow_logs.store(slowest > 0, Relaxed);
         fitness.lacks_links.store(lacks_links, Relaxed);
         self.directory.elsewhere.avoid(avoided);
         if probes_all_links {
@@ -70,18 +74,22 @@ impl NodeParts {
 
     /// Whether the group could go on out of this node's reach.
     pub fn is_cut_off_from(&self, group: GroupId) -> bool {
+        self.voters_if_links_lack(group).is_some_and(|voters| {
+            let leader = self.directory.leaders.of(group).map(|led| led.leader);
+            self.directory.fitness.conditions().is_cut_off_from(leader, &voters)
+        })
+    }
+
+    /// The nodes of a group's voters; `None` if it is unknown, or this node's links are sound.
+    fn voters_if_links_lack(&self, group: GroupId) -> Option<Vec<NodeId>> {
         let directory = &self.directory;
         // Nodes of early releases send no heartbeats, and report no leaders.
         if !directory.fitness.lacks_links.load(Relaxed) || self.cluster_version() < WITH_SESSIONS {
-            return false;
+            return None;
         }
         let own = directory.group(group).map(|cell| cell.status());
-        let Some(status) = own.or_else(|| Some(directory.elsewhere.group(group)?.status())) else {
-            return false;
-        };
-        let voters = voter_nodes(&status.configuration);
-        let leader = directory.leaders.of(group).map(|led| led.leader);
-        directory.fitness.conditions().is_cut_off_from(leader, &voters)
+        let status = own.or_else(|| Some(directory.elsewhere.group(group)?.status()))?;
+        Some(voter_nodes(&status.configuration))
     }
 
     /// Why a group's clients cannot write; `None` if they can.
@@ -96,7 +104,11 @@ impl NodeParts {
         let (kind, minimum) = topic.map_or(("", 0), |topic| (topic.kind(), topic.min_in_sync()));
         // Its callers find no leader until then.
         let led = self.directory.leaders.of(group).filter(|_| !self.directory.awaits_peers(group));
+        let unled_voters = led.is_none().then(|| self.voters_if_links_lack(group)).flatten();
         let conditions = self.directory.fitness.conditions();
+        if unled_voters.is_some_and(|voters| conditions.may_miss_leader(&voters)) {
+            return Some(Outage::Unknown);
+        }
         let outage = conditions.outage_without(led.as_deref(), (kind, minimum.into()), stopped);
         // The registry takes changes on a short disk: they may free space.
         outage

@@ -265,6 +265,8 @@ pub struct NodeCondition {
     pub slow_requests: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "9")]
     pub doubted: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, tag = "10")]
+    pub commit_ms: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Obstacle {

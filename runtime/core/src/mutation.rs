@@ -135,6 +135,8 @@ pub enum Mutation {
     BypassesUntold,
     /// An idle link to an overloaded follower counts as better than the leader's.
     IdleLinksTrusted,
+    /// A disk counts as sound while each write ends within an election timeout.
+    SlowDisksIgnored,
 }
 
 thread_local! {

@@ -48,6 +48,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 pub use fault::{
     CLOCK_STEP_MAX, ClockFault, Direction, DiskError, DiskFault, FAULT_DURATION_MAX, Fault,
@@ -114,6 +115,11 @@ impl Chaos {
     pub(crate) fn new(parts: Arc<NodeParts>, ports: ChaosPorts) -> Self {
         let (last_id, is_closed, records) = Default::default();
         Self { inner: Arc::new(Inner { parts, ports, last_id, is_closed, records }) }
+    }
+
+    /// By how much a write of the log is delayed now.
+    pub(crate) fn log_delay(&self) -> Duration {
+        self.inner.ports.disks.log_delay()
     }
 
     /// Ends every fault, and takes no more: one that lasts would keep the node from stopping.

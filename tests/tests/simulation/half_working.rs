@@ -219,12 +219,13 @@ fn calls_reach_a_leader_that_stays_behind_a_broken_link() {
                 assert!(answer.is_ok(), "{caller}: {answer:?}");
                 sleep(Duration::from_millis(500)).await;
             }
-            // The services send their clients elsewhere, so a load balancer must not send them here.
-            let unready = cluster.node(caller).api.unready();
-            let is_named = unready.iter().any(|line| line.starts_with(NAME));
-            assert!(caller == 2 || is_named, "{unready:?}");
+            for node in &cluster.nodes {
+                assert_eq!(node.api.unready(), [""; 0], "no node is better than {}", node.id);
+            }
             let led = cluster.node(3).api.leadership(group).expect("a majority is connected");
             assert!(caller == 2 || led.leader == NodeId::new(1), "{led:?}");
+            let outage = cluster.node(caller).api.fitness().outage(group);
+            assert_eq!(outage, (led.leader == NodeId::new(1)).then_some(Outage::Unknown));
             cluster.stop().await;
         });
     }
@@ -315,6 +316,88 @@ fn a_second_hang_is_noticed_as_soon_as_the_first() {
             victim.gate.shut(ActorKind::Applier, false);
             sleep(SETTLED).await;
         }
+        cluster.stop().await;
+    });
+}
+
+/// For 50 ms.
+async fn slow_down_logs(nodes: &[MemoryNode], takes: Duration) {
+    for node in nodes {
+        node.gate.set_takes(ActorKind::LogWriter, takes);
+        // No time passes within a simulated commit.
+        (0..5).for_each(|_| node.parts.log_progress.note_write(takes));
+    }
+    sleep(Duration::from_millis(50)).await;
+}
+
+#[test]
+fn a_leader_whose_log_is_slow_makes_way_only_for_a_quick_quorum() {
+    for (slow, is_ignored, moves) in
+        [(1, false, true), (1, true, false), (2, false, false), (4, false, false)]
+    {
+        Mutation::set(is_ignored.then_some(Mutation::SlowDisksIgnored));
+        simulate(async {
+            let (cluster, group) = start().await;
+            let status = || cluster.node(2).cell(group).status();
+            let term = status().term;
+            for tick in 0..900 {
+                slow_down_logs(&cluster.nodes[..slow], Duration::from_millis(600)).await;
+                if tick % 20 == 0 {
+                    propose_beside(&handle(&cluster, 4), 2 + tick);
+                }
+                assert!(tick < 100 || (status().leader != Some(NodeId::new(1))) == moves, "{tick}");
+            }
+            assert_eq!(status().term.get() - term.get(), u64::from(moves));
+            let impairments = cluster.node(1).api.fitness().impairments();
+            assert_eq!(
+                matches!(impairments[..], [Impairment::DiskSlow { .. }]),
+                slow < 4 && !is_ignored
+            );
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn voters_with_slow_logs_elect_a_leader_that_stays() {
+    for is_ignored in [false, true] {
+        Mutation::set(is_ignored.then_some(Mutation::SlowDisksIgnored));
+        simulate(async {
+            let (cluster, group) = start().await;
+            let status = || cluster.node(2).cell(group).status();
+            let term = status().term;
+            let mut is_steady = true;
+            for tick in 0..1_200 {
+                slow_down_logs(&cluster.nodes[1..3], Duration::from_millis(1_500)).await;
+                if tick == 20 {
+                    cluster.node(1).gate.pause(true);
+                } else if tick % 40 == 0 {
+                    propose_beside(&handle(&cluster, 4), 2 + tick);
+                }
+                is_steady &= tick < 400 || status().leader.is_some();
+            }
+            let terms = status().term.get() - term.get();
+            assert_eq!(is_steady && terms <= 2, !is_ignored, "{terms}");
+            cluster.node(1).gate.pause(false);
+            slow_down_logs(&cluster.nodes, Duration::ZERO).await;
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn a_node_without_a_replica_is_unready_behind_its_own_faulty_link() {
+    simulate(async {
+        let (cluster, _) = start().await;
+        let far = cluster.node(4);
+        (1..=2).for_each(|peer| far.transport.clog(NodeId::new(peer), Lane::Request, true));
+        propose_beside(&handle(&cluster, 4), 2);
+        sleep(SETTLED).await;
+        assert!(
+            far.api.unready().iter().any(|line| line.starts_with(NAME)),
+            "{:?}",
+            far.api.unready()
+        );
         cluster.stop().await;
     });
 }

@@ -31,6 +31,10 @@ const SOUND_TIMEOUTS: u32 = 10;
 /// Election timeouts after a start for which a peer that was never heard may still be connecting.
 const CONNECT_TIMEOUTS: u32 = 10;
 
+/// A log whose commits usually take this long, and [`SLOWER_TIMES`] as long as a peer's, should not lead. Leadership returns below half of either.
+const SLOW_COMMIT: Duration = Duration::from_millis(250);
+const SLOWER_TIMES: u32 = 8;
+
 /// Groups that a heartbeat names as hung.
 pub const HUNG_GROUPS_MAX: usize = 4_096;
 
@@ -63,6 +67,8 @@ pub enum Obstacle {
 pub struct NodeCondition {
     /// Its disks.
     pub disk: DiskCondition,
+    /// How long the last writes to its log's disk have usually taken, rounded up to milliseconds; zero if that is unknown.
+    pub commit_time: Duration,
     /// Whether it exchanges heartbeats with at most half of the nodes, itself included.
     pub is_cut_off: bool,
     /// The peers with which it exchanges none, and those that are cut off.
@@ -85,6 +91,12 @@ pub struct NodeCondition {
 pub enum Impairment {
     /// A write to its log or its state has lasted for seconds, or finds no space.
     DiskStalled,
+    /// Its log's commits end, but take far longer than another node's.
+    #[non_exhaustive]
+    DiskSlow {
+        /// How long they usually take.
+        commit_time: Duration,
+    },
     /// It reaches at most half of the cluster's nodes, itself included.
     CutOff,
     /// It does not reach a node that others reach.
@@ -127,6 +139,9 @@ pub enum Impairment {
 pub enum Outage {
     /// No node in reach reports that it leads the group.
     NoLeader,
+    /// This node cannot tell: no leader reports to it, but its link to a voter is broken or slow. The group may go on behind that
+    /// link, and calls may reach it through another replica.
+    Unknown,
     /// The leader's node has no listener for the group's clients.
     #[non_exhaustive]
     NoListener {
@@ -182,6 +197,8 @@ struct Peer {
     is_heard: bool,
     /// Since when it reaches more nodes than this one.
     better_linked_since: Option<Moment>,
+    /// Since when its log commits far quicker than this node's.
+    quicker_since: Option<Moment>,
     /// Since when others reach it, and this node does not.
     broken_since: Option<Moment>,
     /// When its disks were last slow or stalled.
@@ -204,6 +221,12 @@ impl NodeCondition {
     /// Whether any kind of group lacks space on its disks.
     pub fn lacks_any_space(&self) -> bool {
         self.obstacles.iter().any(|(_, it)| matches!(it, Obstacle::LowSpace | Obstacle::NoSpace))
+    }
+
+    fn commits_slower_than(&self, other: &Self, (least, times): (Duration, u32)) -> bool {
+        self.commit_time >= least.max(other.commit_time.saturating_mul(times))
+            && !other.commit_time.is_zero()
+            && !Mutation::SlowDisksIgnored.is_on()
     }
 
     /// Less is better for the leader of a group with these `voters`.
@@ -242,6 +265,11 @@ impl Conditions {
     /// For this node's next heartbeats.
     pub fn set_bypasses(&mut self, has_bypasses: bool) {
         self.own.has_bypasses = has_bypasses;
+    }
+
+    /// For the same.
+    pub fn set_commit_time(&mut self, time: Duration) {
+        self.own.commit_time = time;
     }
 
     /// For the same.
@@ -307,7 +335,15 @@ impl Conditions {
         let broken: Vec<NodeId> = self.own.missing.iter().filter(is_reached).copied().collect();
         for (node, peer) in &mut self.peers {
             let links = peer.condition().map(|said| said.links(&[]).cmp(&self.own.links(&[])));
-            let has_worse_disk = peer.condition().is_some_and(|it| it.disk > disk);
+            let has_worse_disk = peer.condition().is_some_and(|it| {
+                it.disk > disk
+                    || it.commits_slower_than(&self.own, (SLOW_COMMIT / 2, SLOWER_TIMES / 2))
+            });
+            let is_quicker = peer.condition().is_some_and(|it| {
+                it.disk == DiskCondition::Sound
+                    && self.own.commits_slower_than(it, (SLOW_COMMIT, SLOWER_TIMES))
+            });
+            keep_since(&mut peer.quicker_since, is_quicker, now);
             if peer.condition().is_some_and(|it| it.disk != DiskCondition::Sound) {
                 peer.slow_at = Some(now);
             }
@@ -340,11 +376,11 @@ impl Conditions {
         self.own.disk == DiskCondition::Stalled
             || !self.own.obstacles.is_empty()
             || self.has_faulty_link()
-            || self.peers.values().any(|peer| peer.better_linked_since.is_some())
+            || self.peers.values().any(|it| it.better_linked_since.or(it.quicker_since).is_some())
     }
 
     /// Whether `node` should lead a group of `kind` in this node's place. The first difference decides, so that leadership
-    /// never goes in a circle: the listener, the disk, the links to the `voters`, all links, free space.
+    /// never goes in a circle: the listener, the disk, the links to the `voters`, all links, free space, the time of a commit.
     pub fn does_better(&self, node: NodeId, kind: &str, voters: &[NodeId]) -> bool {
         let Some(peer) = self.peers.get(&node).filter(|_| self.could_lead(node, kind)) else {
             return false;
@@ -363,8 +399,25 @@ impl Conditions {
                 (reaches_more_voters || self.has_lasted(peer.better_linked_since))
                     && !Mutation::BrokenLinksIgnored.is_on()
             }
-            _ => own.lacks_space(kind) && !other.lacks_space(kind),
+            _ if own.lacks_space(kind) != other.lacks_space(kind) => own.lacks_space(kind),
+            _ => self.has_lasted(peer.quicker_since) && self.has_quicker_quorum(voters),
         }
+    }
+
+    /// Without one, writes would wait for a slow disk under any leader.
+    fn has_quicker_quorum(&self, voters: &[NodeId]) -> bool {
+        let is_quicker = |node| self.peers.get(node).is_some_and(|it| it.quicker_since.is_some());
+        2 * voters.iter().filter(|node| is_quicker(*node)).count() > voters.len()
+    }
+
+    /// How long a commit usually takes on the slowest of `nodes`, in thousandths of an election timeout, up to 3,000. It is 0
+    /// while no election could be late for that.
+    pub fn slowest_commit(&self, nodes: &[NodeId]) -> u64 {
+        let slowest = nodes.iter().filter_map(|node| Some(self.of(*node)?.commit_time)).max();
+        let per_mille =
+            slowest.unwrap_or_default().as_micros() / self.election_timeout.as_millis().max(1);
+        let counts = per_mille >= 250 && !Mutation::SlowDisksIgnored.is_on();
+        if counts { per_mille.min(3_000) as u64 } else { 0 }
     }
 
     fn has_slower_quorum(&self, node: NodeId, voters: &[NodeId]) -> bool {
@@ -461,12 +514,14 @@ impl Conditions {
 
     /// Those of this node's impairments that its heartbeats show.
     pub fn impairments(&self) -> Vec<Impairment> {
-        let NodeCondition { disk, is_cut_off, obstacles, .. } = &self.own;
+        let NodeCondition { disk, commit_time, is_cut_off, obstacles, .. } = &self.own;
+        let is_slower = self.peers.values().any(|peer| self.has_lasted(peer.quicker_since));
         let broken = self.peers.iter().filter(|(_, peer)| self.has_lasted(peer.broken_since));
         let slow = self.peers.keys().filter(|peer| self.is_slow(self.node, **peer));
         let obstacles = obstacles.iter().cloned();
         (*disk == DiskCondition::Stalled)
             .then_some(Impairment::DiskStalled)
+            .or(is_slower.then_some(Impairment::DiskSlow { commit_time: *commit_time }))
             .into_iter()
             .chain(is_cut_off.then_some(Impairment::CutOff))
             .chain(broken.map(|(peer, _)| Impairment::BrokenLink { peer: *peer }))
@@ -495,6 +550,7 @@ impl Impairment {
     /// The names of all kinds, as [`Self::as_str`] gives them.
     pub const NAMES: &[&str] = &[
         "disk_stalled",
+        "disk_slow",
         "cut_off",
         "broken_link",
         "slow_link",
@@ -508,6 +564,7 @@ impl Impairment {
     pub const fn as_str(&self) -> &'static str {
         match self {
             Self::DiskStalled => "disk_stalled",
+            Self::DiskSlow { .. } => "disk_slow",
             Self::CutOff => "cut_off",
             Self::BrokenLink { .. } => "broken_link",
             Self::SlowLink { .. } => "slow_link",
@@ -535,6 +592,13 @@ impl fmt::Display for Impairment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::DiskStalled => f.write_str("a disk of this node is stalled or full"),
+            Self::DiskSlow { commit_time } => {
+                let millis = commit_time.as_millis();
+                write!(
+                    f,
+                    "a commit to this node's log takes {millis} ms, far longer than elsewhere"
+                )
+            }
             Self::CutOff => f.write_str("this node reaches no majority of the nodes"),
             Self::BrokenLink { peer } => {
                 write!(f, "this node does not reach node {peer}, although others do")
@@ -562,6 +626,11 @@ impl fmt::Display for Impairment {
 }
 
 impl Outage {
+    /// Whether this node sees no leader. Every other outage is that of a group with one.
+    pub fn lacks_leader(&self) -> bool {
+        matches!(self, Self::NoLeader | Self::Unknown)
+    }
+
     /// Whether linearizable reads go on. Of [`Self::DiskStalled`] that is not known.
     pub fn allows_reads(&self) -> bool {
         matches!(self, Self::TooFewInSync { .. } | Self::NoSpace { .. })
@@ -572,6 +641,9 @@ impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoLeader => f.write_str("it has no leader"),
+            Self::Unknown => {
+                f.write_str("a faulty link keeps this node from seeing a leader: ask another node")
+            }
             Self::NoListener { leader } => {
                 write!(f, "its leader, node {leader}, has no listener for its clients")
             }

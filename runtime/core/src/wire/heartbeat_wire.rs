@@ -161,6 +161,7 @@ fn condition_to_proto(condition: &NodeCondition) -> proto::NodeCondition {
         slow_requests: slow(Lane::Request),
         doubted: condition.doubted.iter().map(|node| node.get()).collect(),
         disk: condition.disk as u32,
+        commit_ms: u32::try_from(condition.commit_time.as_millis()).unwrap_or(u32::MAX),
         is_cut_off: condition.is_cut_off,
         has_bypasses: condition.has_bypasses,
         hung: condition.hung.iter().map(|group| group.get()).collect(),
@@ -181,6 +182,7 @@ fn condition_from_proto(raw: proto::NodeCondition) -> NodeCondition {
             .collect(),
         doubted: raw.doubted.into_iter().map(NodeId::new).collect(),
         disk: disks.get(raw.disk as usize).copied().unwrap_or(DiskCondition::Slow),
+        commit_time: Duration::from_millis(raw.commit_ms.into()),
         is_cut_off: raw.is_cut_off,
         has_bypasses: raw.has_bypasses,
         hung: raw.hung.into_iter().take(HUNG_GROUPS_MAX).map(GroupId::new).collect(),
@@ -234,6 +236,7 @@ mod tests {
             condition: Some(NodeCondition {
                 doubted: [NodeId::new(5)].into(),
                 disk: DiskCondition::Stalled,
+                commit_time: Duration::from_millis(300),
                 is_cut_off: true,
                 has_bypasses: true,
                 hung: [GroupId::new(7)].into(),

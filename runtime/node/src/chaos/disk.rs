@@ -118,6 +118,12 @@ impl DiskFaults {
         fault.end();
     }
 
+    /// What the faults in force add to each write of the log.
+    pub(super) fn log_delay(&self) -> Duration {
+        let faults = self.in_force.those(|fault| fault.concerns(StoreKind::Log));
+        faults.iter().map(|active| active.fault.delay).sum()
+    }
+
     fn before_commit(&self, store: StoreKind) -> Result<(), StorageError> {
         let failed = match store {
             StoreKind::Log => &self.log_failed,

@@ -9,7 +9,6 @@ use std::time::Duration;
 use polyraft_actors::control::survey::survey;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_actors::runtime::gauge_share::GaugeShare;
-use polyraft_core::cluster::fitness::Outage;
 use polyraft_core::cluster::health::ClusterHealth;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -70,7 +69,7 @@ async fn run(parts: Arc<NodeParts>, last: LastHealth) {
         metrics::gauge!("polyraft_cluster_groups_refusing_writes"),
     ]
     .map(GaugeShare::new);
-    let is_refusing = |group| parts.outage(group).is_some_and(|it| it != Outage::NoLeader);
+    let is_refusing = |group| parts.outage(group).is_some_and(|it| !it.lacks_leader());
     sleep(FIRST_AFTER).await;
     loop {
         let health = survey(&parts).await;

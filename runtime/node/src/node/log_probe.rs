@@ -1,4 +1,4 @@
-//! Log probe: writes to the disk of an idle log, so that a stall or a lack of space shows before anybody counts on this node.
+//! Log probe: writes to the disk of an idle log, so that a stall, slowness or a lack of space shows before anybody counts on this node.
 //!
 //! Promise: it touches no file of the log, and writes nothing while the log commits.
 
@@ -13,6 +13,8 @@ use std::time::Duration;
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_storage::table::lmdb::LmdbTable;
 use rustix::io::Errno;
+
+use crate::chaos::Chaos;
 
 /// Between two probes.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -29,6 +31,7 @@ pub(super) struct LogProbe {
 struct Prober {
     parts: Arc<NodeParts>,
     log: LmdbTable,
+    chaos: Option<Chaos>,
     /// Has no name, so a crash leaves nothing behind.
     file: Option<File>,
     /// The log's durable commits at the last probe.
@@ -41,11 +44,22 @@ struct Prober {
 
 impl LogProbe {
     /// Fails if there is no thread to be had.
-    pub fn start(parts: &Arc<NodeParts>, log: &LmdbTable) -> io::Result<Self> {
+    pub fn start(
+        parts: &Arc<NodeParts>,
+        log: &LmdbTable,
+        chaos: Option<Chaos>,
+    ) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let (parts, log) = (parts.clone(), log.clone());
-        let mut prober =
-            Prober { parts, log, file: None, commits: 0, has_failed: false, is_logged: false };
+        let mut prober = Prober {
+            parts,
+            log,
+            chaos,
+            file: None,
+            commits: 0,
+            has_failed: false,
+            is_logged: false,
+        };
         let run = move || {
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 prober.probe_if_idle();
@@ -71,11 +85,16 @@ impl Prober {
             self.has_failed = false;
             return;
         }
-        progress.probe_started(self.parts.clock.now());
+        let began = self.parts.clock.now();
+        progress.probe_started(began);
         let outcome = self.probe();
         let is_new = outcome.is_err() && !std::mem::replace(&mut self.is_logged, true);
         match outcome {
-            Ok(()) => (self.has_failed, self.is_logged) = (false, false),
+            Ok(()) => {
+                let injected = self.chaos.as_ref().map_or(Duration::ZERO, Chaos::log_delay);
+                progress.note_write(self.parts.clock.now().since(began) + injected);
+                (self.has_failed, self.is_logged) = (false, false);
+            }
             Err(error) if self.is_fault(&error) => {
                 if !std::mem::replace(&mut self.has_failed, true) {
                     tracing::error!(%error, "the disk of the log takes no write");

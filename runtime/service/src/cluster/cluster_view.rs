@@ -107,6 +107,9 @@ pub struct GroupView {
     /// Why its clients cannot write, if they cannot although it has a quorum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<String>,
+    /// Whether a faulty link of the asked node hides how it does.
+    #[serde(default)]
+    pub is_unseen: bool,
     /// Its leader, if it has one.
     pub leader: Option<u64>,
     /// Whether it is meant for every node.
@@ -207,7 +210,7 @@ fn outage(node: &Node, id: GroupId, group: &GroupHealth) -> Option<Outage> {
     // The survey may know a leader whose report has not come yet. Leaders of early releases say nothing to either.
     let has_no_leader = group.leader.is_none() && node.cluster_version() >= VERSION_WITH_REPORTS;
     let outage = node.fitness().outage(id).filter(|_| group.has_quorum);
-    outage.filter(|outage| *outage != Outage::NoLeader || has_no_leader)
+    outage.filter(|outage| !outage.lacks_leader() || has_no_leader)
 }
 
 /// Whether the last error of a link shows that something runs at the other end.
@@ -253,7 +256,10 @@ impl HealthView {
             view.needs_witness = !group.has_quorum && has_majority_in_sync(node, health, *id);
             view.title =
                 health.registry.as_deref().and_then(|it| wording::partition_title(it, *id));
-            view.outage = outage(node, *id, group).map(|it| it.to_string());
+            view.is_unseen =
+                group.leader.is_none() && node.fitness().outage(*id) == Some(Outage::Unknown);
+            view.outage =
+                outage(node, *id, group).filter(|_| !view.is_unseen).map(|it| it.to_string());
             // A node of an older version does not say what it leads; a replica here may know.
             let followed = || node.group_by_id(*id)?.status().leader.filter(is_older);
             (
@@ -348,6 +354,9 @@ impl HealthView {
             (group.has_quorum, group.needs_witness, group.outage.is_none())
         });
         let sentence = |(id, group): (u64, &GroupView)| {
+            if group.is_unseen {
+                return format!("{}: {}", group.label(id), Outage::Unknown);
+            }
             if let Some(outage) = &group.outage {
                 return format!("{} takes no writes: {outage}", group.label(id));
             }
@@ -422,6 +431,7 @@ impl GroupView {
             name: group.name.clone(),
             title: None,
             outage: None,
+            is_unseen: false,
             leader: group.leader.map(NodeId::get),
             is_everywhere: record.is_some_and(|record| record.placement == Placement::Everywhere),
             asked: ids(&group.asked),
@@ -439,11 +449,11 @@ impl GroupView {
     }
 
     pub(crate) fn takes_writes(&self) -> bool {
-        (self.has_quorum || self.needs_witness) && self.outage.is_none()
+        (self.has_quorum || self.needs_witness || self.is_unseen) && self.outage.is_none()
     }
 
     fn is_troubled(&self) -> bool {
-        !self.has_quorum || self.lacks_replicas || self.outage.is_some()
+        !self.has_quorum || self.lacks_replicas || self.outage.is_some() || self.is_unseen
     }
 }
 

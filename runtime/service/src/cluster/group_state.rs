@@ -134,7 +134,7 @@ impl GroupState {
             term: led.as_ref().map(|led| led.term.get()),
             in_sync: in_sync.collect(),
             is_refusing_writes: led.is_some()
-                && outage.as_ref().is_some_and(|it| *it != Outage::NoLeader),
+                && outage.as_ref().is_some_and(|it| !it.lacks_leader()),
             outage: outage.as_ref().map(Outage::to_string),
             is_damaged: surveyed.is_some_and(|it| !it.damaged.is_empty()),
             is_under_replicated: led.as_ref().is_some_and(|led| led.is_under_replicated()),

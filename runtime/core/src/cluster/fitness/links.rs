@@ -25,6 +25,8 @@ const PROBES_PER_TIMEOUT: u32 = 5;
 const REMEMBERED_TIMEOUTS: u32 = 30;
 /// Links that turn slow within this many election timeouts after others did have probably got the load of those.
 const LOAD_MOVES_TIMEOUTS: u32 = 10;
+/// A link that stops calls again within this many election timeouts after it has recovered is unsteady, until it has held for as many.
+const STEADY_TIMEOUTS: u32 = 10;
 /// Election timeouts without a new echo after which a peer's probes are forgotten. Its followers have campaigned by then.
 const SILENT_TIMEOUTS: u32 = 2;
 
@@ -40,7 +42,9 @@ pub(super) struct LinkHistory {
     slow_spells: BTreeMap<Link, RangeInclusive<Moment>>,
     /// When each recovered from a fault that had counted, if that was of late.
     recovered_at: BTreeMap<Link, Moment>,
-    /// The peers whose link to this node has failed as another of theirs recovered, each with the last sign that this goes on.
+    /// The unsteady ones, each with the last time at which it stopped calls.
+    unsteady_at: BTreeMap<Link, Moment>,
+    /// The peers whose link to this node has failed again as another of theirs recovered, each with the last sign that this goes on.
     overloaded_at: BTreeMap<NodeId, Moment>,
     /// Whether this node is an end of a link that is faulty, or may turn out to be.
     has_doubts: bool,
@@ -130,21 +134,44 @@ impl Conditions {
         *faulty_since = slow.union(&broken).map(since).collect();
         slow_spells.retain(|_, spell| now.since(*spell.end()) < REMEMBERED_TIMEOUTS * timeout);
         slow_spells.extend(slow.into_iter().map(|link| (link, faulty_since[&link]..=now)));
-        self.review_overloads(&counted);
+        self.review_recoveries(&counted);
+        self.review_overloads();
         let mut others = self.peers.values().filter_map(Peer::condition);
         let is_doubted = others.any(|it| it.doubted.contains(&self.node));
         self.links.has_doubts =
             is_doubted || !self.own.doubted.is_empty() || self.has_faulty_link();
     }
 
-    /// Finds the peers whose fault follows their leaders from link to link. `counted` were the faulty links before this review.
-    fn review_overloads(&mut self, counted: &[Link]) {
+    /// Notes the links that have recovered, and those that have failed again. `counted` were the faulty links before this review.
+    fn review_recoveries(&mut self, counted: &[Link]) {
         let (now, timeout) = (self.now, self.election_timeout);
-        let LinkHistory { faulty_since, slow_spells, recovered_at, overloaded_at, .. } =
-            &mut self.links;
+        // Calls pass a link on which only entries are late.
+        let stops_calls = |&(one, other): &Link| {
+            self.is_broken(one, other) || self.is_lane_slow(one, other, Lane::Request)
+        };
+        let failing = Vec::from_iter(self.links.faulty_since.keys().copied().filter(stops_calls));
+        let LinkHistory { faulty_since, recovered_at, unsteady_at, .. } = &mut self.links;
         let recovered = counted.iter().filter(|link| !faulty_since.contains_key(link));
         recovered_at.extend(recovered.map(|link| (*link, now)));
-        recovered_at.retain(|_, at| now.since(*at) < LOAD_MOVES_TIMEOUTS * timeout);
+        recovered_at.retain(|_, at| now.since(*at) < REMEMBERED_TIMEOUTS * timeout);
+        unsteady_at.retain(|_, at| now.since(*at) < STEADY_TIMEOUTS * timeout);
+        for link in &failing {
+            // A node's start breaks its links for a moment.
+            let has_failed_again = counted.contains(link)
+                && recovered_at
+                    .get(link)
+                    .is_some_and(|at| now.since(*at) < STEADY_TIMEOUTS * timeout);
+            if has_failed_again || unsteady_at.contains_key(link) {
+                unsteady_at.insert(*link, now);
+            }
+        }
+    }
+
+    /// Finds the peers whose fault follows their leaders from link to link.
+    fn review_overloads(&mut self) {
+        let (now, timeout) = (self.now, self.election_timeout);
+        let slow = Vec::from_iter(self.peers.keys().filter(|it| self.is_slow(self.node, **it)));
+        let LinkHistory { faulty_since, recovered_at, overloaded_at, .. } = &mut self.links;
         overloaded_at.retain(|_, at| now.since(*at) < REMEMBERED_TIMEOUTS * timeout);
         for &peer in self.peers.keys() {
             let own = link(self.node, peer);
@@ -152,12 +179,13 @@ impl Conditions {
             let has_moved = recovered_at.iter().any(|(other, at)| {
                 *other != own
                     && [other.0, other.1].contains(&peer)
-                    && at.since(since) < LOAD_MOVES_TIMEOUTS * timeout
+                    && at.since(since).max(now.since(*at)) < LOAD_MOVES_TIMEOUTS * timeout
             });
+            // Two links also fail in a row by chance, as after a restart. The fault must come back.
+            let has_returned = has_moved && recovered_at.contains_key(&own);
             // One that stays silent is broken after all.
-            let carries_frames =
-                since == now || slow_spells.get(&own).is_some_and(|spell| *spell.end() == now);
-            if has_moved || carries_frames && overloaded_at.contains_key(&peer) {
+            let carries_frames = since == now || slow.contains(&&peer);
+            if has_returned || carries_frames && overloaded_at.contains_key(&peer) {
                 overloaded_at.insert(peer, now);
             }
         }
@@ -175,7 +203,7 @@ impl Conditions {
     /// Sets what this node says of its own lanes.
     fn review_probes(&mut self) {
         let (now, timeout) = (self.now, self.election_timeout);
-        self.own.slow.clear();
+        let were_slow = std::mem::take(&mut self.own.slow);
         self.own.doubted.clear();
         for (node, peer) in &mut self.peers {
             let echo = peer.recent_echo(now, timeout);
@@ -186,7 +214,7 @@ impl Conditions {
             // Its heartbeats are late themselves.
             let mut is_doubted = !peer.is_heard;
             for (lane, probes) in &mut peer.probes {
-                probes.review(echo, timeout);
+                probes.review(echo, timeout, were_slow.iter().any(|(other, _)| other != node));
                 self.own.slow.extend(probes.is_slow().then_some((*node, *lane)));
                 is_doubted |= probes.is_in_doubt(now, timeout);
             }
@@ -206,8 +234,23 @@ impl Conditions {
     }
 
     /// Whether this node is an end of a broken or slow link.
-    pub fn has_faulty_link(&self) -> bool {
+    pub(super) fn has_faulty_link(&self) -> bool {
         self.links.faulty_since.keys().any(|(one, other)| [one, other].contains(&&self.node))
+    }
+
+    /// Whether this node misses a peer, or a link may keep a group from it.
+    pub fn lacks_links(&self) -> bool {
+        !self.own.missing.is_empty() || self.has_faulty_link() || !self.links.unsteady_at.is_empty()
+    }
+
+    /// Whether clients would do better elsewhere: this node is cut off, or reaches one that has fewer faulty or unsteady links.
+    pub fn has_worse_links(&self) -> bool {
+        let LinkHistory { faulty_since, unsteady_at, .. } = &self.links;
+        let all = BTreeSet::from_iter(faulty_since.keys().chain(unsteady_at.keys()));
+        let count = |node| all.iter().filter(|(one, other)| [*one, *other].contains(&node)).count();
+        let (own, mut reached) =
+            (count(self.node), self.peers.keys().filter(|it| self.reaches(**it)));
+        self.own.is_cut_off || reached.any(|peer| count(*peer) < own)
     }
 
     /// Whether any node says that it misses another.
@@ -355,8 +398,21 @@ impl Conditions {
                 .any(|voter| self.reaches(*voter) && !is_stuck(*voter) && passes_on(*voter))
     }
 
-    /// Whether a group could go on out of this node's reach. Either its calls to the `leader` are stuck, or it reaches no leader,
-    /// and lacks a majority of the `voters` or one that others reach.
+    /// Whether this node's link to `leader` is unsteady, and that has a quorum of the `voters` by better ones.
+    fn is_unsteady_with(&self, leader: NodeId, voters: &[NodeId]) -> bool {
+        let is_unsteady = |voter| self.links.unsteady_at.contains_key(&link(leader, voter));
+        is_unsteady(self.node)
+            && self.has_quorum(leader, voters, |it| is_unsteady(it) || self.is_slow(leader, it))
+    }
+
+    /// Whether one of the `voters` may lead unseen: this node reaches most nodes, but its link to that one is broken or slow.
+    pub fn may_miss_leader(&self, voters: &[NodeId]) -> bool {
+        let is_to_voter = |faulty| voters.iter().any(|voter| faulty == link(self.node, *voter));
+        !self.own.is_cut_off && self.faulty_links().any(is_to_voter)
+    }
+
+    /// Whether a group could go on out of this node's reach. Either its calls to the `leader` are stuck, now or often, or it
+    /// reaches no leader, and lacks a majority of the `voters` or one that others reach.
     pub fn is_cut_off_from(&self, leader: Option<NodeId>, voters: &[NodeId]) -> bool {
         let is_starting = self.now.since_start() < CONNECT_TIMEOUTS * self.election_timeout;
         let is_lost = |node: &NodeId| {
@@ -364,12 +420,16 @@ impl Conditions {
             peer.is_some_and(|peer| !peer.is_heard && (peer.echo.is_some() || !is_starting))
         };
         match leader.filter(|leader| !is_lost(leader)) {
-            Some(leader) => self.is_left_behind(leader, voters, Lane::Request),
+            Some(leader) => {
+                self.is_left_behind(leader, voters, Lane::Request)
+                    || self.is_unsteady_with(leader, voters)
+            }
             None => {
                 let lost = voters.iter().filter(|node| is_lost(node)).count();
                 let others = voters.iter().filter(|node| **node != self.node).count();
                 2 * lost > voters.len()
                     || 2 * others > voters.len() && self.has_broken_link_to(voters)
+                    || voters.iter().any(|voter| self.is_unsteady_with(*voter, voters))
             }
         }
     }

@@ -79,9 +79,9 @@ fn led_by(leader: u64, states: [SyncState; 3]) -> Leadership {
 }
 
 #[test]
-fn a_fault_that_moves_to_another_link_of_its_node_counts_once_that_link_stays_silent() {
+fn a_fault_that_follows_the_leader_there_and_back_counts_once_its_link_stays_silent() {
     let (mut nodes, voters) = (Nodes::new(3), [1, 2, 3].map(id));
-    for (leader, other, yields) in [(1, 2, true), (2, 1, false)] {
+    for (leader, other, yields) in [(2, 1, true), (1, 2, true), (2, 1, false)] {
         nodes.lost = vec![(leader, 3), (3, leader)];
         nodes.pass(5_000);
         assert_eq!(nodes.at(leader).does_better(id(other), KIND, &voters), yields);
@@ -390,5 +390,79 @@ fn followers_ignore_a_node_that_most_of_them_miss_if_they_could_elect_another() 
         nodes.pass(2_000);
         assert_eq!(nodes.at(2).should_ignore(id(1), &voters, None), is_ignored, "{:?}", nodes.lost);
         assert!(!nodes.at(2).should_ignore(id(1), &voters[..2], None));
+    }
+}
+
+#[test]
+fn a_log_is_slow_only_beside_a_far_quicker_one() {
+    for (millis, outdone, returns) in [
+        ([600, 600, 600], (0, false), true),
+        ([600, 200, 5], (1, false), true),
+        ([600, 5, 5], (1, true), false),
+        ([200, 5, 5], (0, false), false),
+        ([100, 5, 5], (0, false), true),
+        ([600, 0, 0], (0, false), true),
+    ] {
+        let mut nodes = Nodes::new(3);
+        for (node, millis) in (1..).zip(millis) {
+            nodes.at(node).set_commit_time(Duration::from_millis(millis));
+        }
+        nodes.pass(1_500);
+        let yields = nodes.at(1).does_better(id(3), KIND, &[1, 2, 3].map(id));
+        assert_eq!((nodes.at(1).impairments().len(), yields), outdone, "{millis:?}");
+        assert_eq!(nodes.at(2).would_keep_leading(id(1), (KIND, &[]), Duration::ZERO), returns);
+    }
+}
+
+#[test]
+fn a_second_link_is_slow_sooner_and_is_remembered() {
+    let (mut nodes, led) = (Nodes::new(3), led_by(1, [SyncState::InSync; 3]));
+    nodes.slow = vec![(1, 2)];
+    nodes.pass(3_000);
+    nodes.slow.push((1, 3));
+    nodes.pass(1_400);
+    assert!(nodes.at(1).should_step_down(&led, KIND));
+    nodes.slow.pop();
+    nodes.pass(10_000);
+    assert!(!nodes.at(3).would_keep_leading(id(1), (KIND, &[1, 2, 3].map(id)), Duration::ZERO));
+}
+
+#[test]
+fn entries_that_are_late_again_and_again_send_no_client_away() {
+    let mut nodes = Nodes::new(3);
+    for slow in [vec![(1, 3)], vec![], vec![(1, 3)]] {
+        nodes.slow = slow;
+        nodes.pass(5_000);
+        assert!(!nodes.at(3).is_cut_off_from(Some(id(1)), &[1, 2, 3].map(id)));
+    }
+}
+
+#[test]
+fn clients_do_not_return_to_a_node_whose_link_keeps_failing() {
+    let (mut nodes, voters) = (Nodes::new(3), [1, 2, 3].map(id));
+    for is_unsteady in [false, true, true] {
+        nodes.lost = vec![(1, 3), (3, 1)];
+        nodes.pass(4_000);
+        assert!(nodes.at(3).is_cut_off_from(None, &voters) && nodes.at(3).may_miss_leader(&voters));
+        nodes.lost.clear();
+        nodes.pass(4_000);
+        let found = [2, 3].map(|node| nodes.at(node).is_cut_off_from(Some(id(1)), &voters));
+        assert_eq!(found, [false, is_unsteady]);
+        assert_eq!(nodes.at(3).lacks_links(), is_unsteady);
+        assert!(!nodes.at(3).is_cut_off_from(Some(id(2)), &voters));
+    }
+    nodes.pass(7_000);
+    assert!(!nodes.at(3).is_cut_off_from(Some(id(1)), &voters));
+}
+
+#[test]
+fn some_node_always_has_the_best_links() {
+    for (lost, worse) in
+        [(vec![(1, 2)], [true, true, false, false]), (vec![(1, 2), (3, 4)], [false; 4])]
+    {
+        let mut nodes = Nodes::new(4);
+        nodes.lost = lost;
+        nodes.pass(3_000);
+        assert_eq!([1, 2, 3, 4].map(|node| nodes.at(node).has_worse_links()), worse);
     }
 }

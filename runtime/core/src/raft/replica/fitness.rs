@@ -27,7 +27,7 @@ impl<W, R> Replica<W, R> {
             return;
         }
         self.contact.leads(raft.term, tick);
-        if self.contact.is_lost(raft.prs(), raft.id, tick, timeout) {
+        if self.contact.is_lost(raft.prs(), raft.id, tick, timeout + self.waits.for_disk) {
             corrections::step_down(raft);
             let wait = 2 * self.config.heartbeat_ticks;
             self.early_campaign = Some(EarlyCampaign { due: tick + 1, wait });

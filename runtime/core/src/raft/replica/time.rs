@@ -32,6 +32,10 @@ pub(super) struct Waits {
     pinged: u64,
     /// Campaigns since the replica last heard of a leader, or had reason to hope.
     in_vain: u32,
+    /// The last term in which it has known a leader, or else the one in which it was made.
+    settled_term: u64,
+    /// How long a message may wait for the slowest voter's disk: for the write under way, and for its own.
+    pub(super) for_disk: u64,
 }
 
 /// How often waits double: they last up to 16 election timeouts.
@@ -108,17 +112,31 @@ impl<W, R> Replica<W, R> {
         self.now = self.now.max(now);
     }
 
+    /// Sets how long a write takes on the slowest voter, in thousandths of an election timeout. Waits for votes and for a quorum
+    /// grow with it. Call it before a tick.
+    pub fn set_write_time(&mut self, per_mille: u64) {
+        self.waits.for_disk = (2 * per_mille * self.config.election_ticks).div_ceil(1_000);
+    }
+
+    /// How much longer an election may take in which this replica has voted: the candidate's disk, and then a voter's.
+    fn wait_for_votes(&self) -> u64 {
+        let raft = &self.raft.raft;
+        let has_voted = raft.vote != 0 && raft.state != StateRole::PreCandidate;
+        if has_voted && raft.term != self.waits.settled_term { 2 * self.waits.for_disk } else { 0 }
+    }
+
     /// The next tick that changes anything, unless something is fed before.
     pub fn due(&mut self) -> u64 {
         let (raft, waits, timeout) = (&self.raft.raft, &self.waits, self.config.election_ticks);
-        let lapse = waits.quiet_since + timeout;
+        let (lapse, voted) =
+            (waits.quiet_since + timeout, waits.quiet_since + self.wait_for_votes());
         let role = match raft.state {
             _ if self.is_quiesced() => u64::MAX,
             StateRole::Leader => waits.pinged + self.config.heartbeat_ticks,
             // From then on it no longer protects its leader from candidates.
             _ if raft.leader_id != 0 && (waits.judged < lapse || self.is_leader_away()) => lapse,
             _ if raft.promotable() => {
-                waits.quiet_since + waits.grown(self.timer.timeout(raft.term, raft.state as u8))
+                voted + waits.grown(self.timer.timeout(raft.term, raft.state as u8))
             }
             _ => u64::MAX,
         };
@@ -136,7 +154,9 @@ impl<W, R> Replica<W, R> {
         let served = self.contact.all_sent(raft.prs(), raft.id, waits.judged, 2 * interval);
         waits.pinged = waits.pinged.max(served.unwrap_or(0));
         let transferring_for = waits.judged.saturating_sub(waits.quiet_since);
-        if raft.lead_transferee.is_some() && transferring_for >= self.config.election_ticks {
+        if raft.lead_transferee.is_some()
+            && transferring_for >= self.config.election_ticks + waits.for_disk
+        {
             raft.abort_leader_transfer();
         }
         if waits.judged.saturating_sub(waits.pinged) >= interval {
@@ -151,9 +171,9 @@ impl<W, R> Replica<W, R> {
         if silent_for >= self.config.election_ticks && self.is_leader_away() {
             return self.lose_leader(); // Turns are quicker than random timeouts.
         }
-        let may_campaign = self.may_vote();
+        let (may_campaign, for_votes) = (self.may_vote(), self.wait_for_votes());
         let (raft, waits) = (&self.raft.raft, &mut self.waits);
-        let timeout = waits.grown(self.timer.timeout(raft.term, raft.state as u8));
+        let timeout = for_votes + waits.grown(self.timer.timeout(raft.term, raft.state as u8));
         if may_campaign
             && raft.promotable()
             && waits.judged.saturating_sub(waits.quiet_since) >= timeout
@@ -184,6 +204,9 @@ impl<W, R> Replica<W, R> {
         let raft = &mut self.raft.raft;
         if raft.state == StateRole::Candidate {
             self.contact.campaigns(raft.term, self.tick);
+        }
+        if raft.leader_id != 0 {
+            self.waits.settled_term = raft.term;
         }
         if corrections::was_reset(raft) {
             self.waits.quiet_since = self.tick;
@@ -216,6 +239,7 @@ impl<W, R> Replica<W, R> {
 
     /// See [`stands_first`](super::ReplicaConfig::stands_first).
     pub(super) fn plan_first_campaign(&mut self) {
+        self.waits.settled_term = self.raft.raft.term;
         let voted = self.saved_hard_state.vote;
         if voted == Some(self.id) || self.config.stands_first {
             let turn = if voted.is_none_or(|candidate| candidate == self.id) { 1 } else { 3 };
@@ -234,7 +258,10 @@ impl<W, R> Replica<W, R> {
             self.early_campaign = None;
         }
         let Some(EarlyCampaign { due, wait }) = self.early_campaign else { return };
-        if self.waits.judged >= due && self.may_vote() {
+        let voted = self.waits.quiet_since + self.wait_for_votes();
+        if self.wait_for_votes() > 0 && due.max(self.waits.judged) < voted {
+            self.early_campaign = Some(EarlyCampaign { due: voted, wait });
+        } else if self.waits.judged >= due && self.may_vote() {
             let wait = 2 * wait; // An election that takes longer than the wait is not cut short for ever.
             let next = EarlyCampaign { due: due + wait, wait };
             self.early_campaign = (wait < self.config.election_ticks).then_some(next);

@@ -21,6 +21,7 @@ impl ClusterView {
         let group = |name: &str| GroupView {
             title: None,
             outage: None,
+            is_unseen: false,
             name: name.to_owned(),
             leader: Some(1),
             is_everywhere: true,
