@@ -52,7 +52,7 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
     let names = groups.map(|(group, cell)| (group, cell.with_status(|status| status.name.clone())));
     let mapped = parts.cluster.map();
     let known = mapped.nodes.keys().copied().chain(parts.peers()).chain([parts.node]);
-    let mut health = ClusterHealth::from(Survey {
+    ClusterHealth::from(Survey {
         node: parts.node,
         has_joined: registry_client::knows_cluster(parts) && parts.fencing.of_node().is_none(),
         registry: parts.registry_view().newest(),
@@ -63,14 +63,7 @@ pub async fn survey(parts: &Arc<NodeParts>) -> ClusterHealth {
         new_disks: parts.new_disks().iter().map(|lost| lost.peer).collect(),
         names: names.collect(),
         inventories: asked.join_all().await.into_iter().flatten().chain([own]).collect(),
-    });
-    // Voters behind faulty links have not answered, but their leader may count on them.
-    if parts.directory.fitness.conditions().faulty_links().next().is_some() {
-        for (id, group) in health.groups.iter_mut().filter(|(_, group)| !group.has_quorum) {
-            group.has_quorum = group.leader.is_some() && parts.outage(*id).is_none();
-        }
-    }
-    health
+    })
 }
 
 /// Why leadership is transferred.

@@ -7,7 +7,9 @@ use std::time::Duration;
 use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::cluster::fitness::{DiskCondition, Outage};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::status::GroupStatus;
 use polyraft_core::time::Moment;
 
 use crate::directory::fitness::voter_nodes;
@@ -90,6 +92,17 @@ impl NodeParts {
         let own = directory.group(group).map(|cell| cell.status());
         let status = own.or_else(|| Some(directory.elsewhere.group(group)?.status()))?;
         Some(voter_nodes(&status.configuration))
+    }
+
+    /// Whether `node` would lead a group no worse than this one now.
+    pub fn would_keep_leading(&self, node: NodeId, status: &GroupStatus) -> bool {
+        let kind = PartitionName::parse(&status.name).map_or("", |partition| partition.kind);
+        let voters = voter_nodes(&status.configuration);
+        self.directory.fitness.conditions().would_keep_leading(
+            node,
+            (kind, &voters),
+            Duration::ZERO,
+        )
     }
 
     /// Why a group's clients cannot write; `None` if they can.

@@ -666,7 +666,7 @@ impl Node {
                 waits |= if asked.contains(&group.id()) {
                     !successors.is_empty()
                 } else {
-                    transfer_leadership_of(group, &successors, at) && asked.insert(group.id())
+                    self.transfer_leadership_of(group, &successors, at) && asked.insert(group.id())
                 };
             }
             if !waits {
@@ -675,15 +675,17 @@ impl Node {
             tokio::time::sleep(TRANSFER_PAUSE).await;
         }
     }
-}
 
-/// Asks one of the connected members, another one for each `at`; false if there is none.
-fn transfer_leadership_of(group: &GroupHandle, connected: &[NodeId], at: usize) -> bool {
-    let members = group.status().configuration.members.clone();
-    let is_member = |node: &&NodeId| members.iter().any(|member| member.node == **node);
-    let successors: Vec<&NodeId> = connected.iter().filter(is_member).collect();
-    let successor = successors.get(at % successors.len().max(1));
-    successor.is_some_and(|successor| group.transfer_leader(**successor))
+    /// Asks one of the connected members, another one for each `at`; false if there is none. An impaired one is the last resort.
+    fn transfer_leadership_of(&self, group: &GroupHandle, connected: &[NodeId], at: usize) -> bool {
+        let status = group.status();
+        let is_member = |node: &NodeId| status.configuration.replica_on(*node).is_some();
+        let members = connected.iter().copied().filter(is_member);
+        let (sound, impaired): (Vec<_>, Vec<_>) =
+            members.partition(|node| self.inner.parts.would_keep_leading(*node, &status));
+        let successors = if sound.is_empty() { impaired } else { sound };
+        successors.get(at % successors.len().max(1)).is_some_and(|to| group.transfer_leader(*to))
+    }
 }
 
 /// What becomes of a request to create a group.

@@ -401,3 +401,21 @@ fn a_node_without_a_replica_is_unready_behind_its_own_faulty_link() {
         cluster.stop().await;
     });
 }
+
+#[test]
+fn a_leader_that_stops_passes_over_a_slow_node() {
+    for (slow, quick) in [(2, 3), (3, 2)] {
+        simulate(async {
+            let (cluster, group) = start().await;
+            for _ in 0..20 {
+                slow_down_logs(&cluster.nodes[slow - 1..slow], Duration::from_millis(600)).await;
+            }
+            cluster.node(1).api.hand_over().await;
+            let leader = || cluster.node(quick).cell(group).status().leader;
+            let has_moved = || leader().is_some_and(|leader| leader != NodeId::new(1));
+            wait_until("a successor", DEADLINE, has_moved).await;
+            assert_eq!(leader(), Some(NodeId::new(quick)));
+            cluster.stop().await;
+        });
+    }
+}

@@ -147,8 +147,7 @@ impl Adapters {
         };
         let (stores, restart) = watch_stores(&observed)?;
         let (space, margin_kinds) = watch_space(&observed, &state)?;
-        let probe = LogProbe::start(&parts, &tables[0], assembly.chaos.clone())
-            .map_err(StartError::Thread)?;
+        let probe = LogProbe::start(&assembly, &tables[0]).map_err(StartError::Thread)?;
         let observer = Observer::start(observed).map_err(StartError::Thread)?;
         let surveyor = Surveyor::start(parts, surveyed.clone()).map_err(StartError::Thread)?;
         let (lasting, ended) = watch::channel(());

@@ -14,6 +14,7 @@ use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_storage::table::lmdb::LmdbTable;
 use rustix::io::Errno;
 
+use crate::assembly::Assembly;
 use crate::chaos::Chaos;
 
 /// Between two probes.
@@ -44,13 +45,9 @@ struct Prober {
 
 impl LogProbe {
     /// Fails if there is no thread to be had.
-    pub fn start(
-        parts: &Arc<NodeParts>,
-        log: &LmdbTable,
-        chaos: Option<Chaos>,
-    ) -> io::Result<Self> {
+    pub fn start(node: &Assembly, log: &LmdbTable) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
-        let (parts, log) = (parts.clone(), log.clone());
+        let (parts, log, chaos) = (node.parts.clone(), log.clone(), node.chaos.clone());
         let mut prober = Prober {
             parts,
             log,

@@ -205,6 +205,17 @@ fn has_majority_in_sync(node: &Node, health: &ClusterHealth, id: GroupId) -> boo
     group.live.contains(&led.leader) && 2 * votes > group.voters.len()
 }
 
+/// Whether a group may only seem to lack its leader or its quorum, because of a faulty link between running nodes.
+fn is_unseen(node: &Node, health: &ClusterHealth, (id, group): (GroupId, &GroupHealth)) -> bool {
+    let is_hidden = |voter| health.nodes.get(voter).is_some_and(|it| it.is_up && !it.has_answered);
+    (group.leader.is_none() || !group.has_quorum)
+        && group.voters.iter().any(is_hidden)
+        && match node.fitness().outage(id) {
+            None => !node.fitness().faulty_links().is_empty(),
+            Some(outage) => outage == Outage::Unknown,
+        }
+}
+
 /// Why the clients of a group with a quorum cannot write.
 fn outage(node: &Node, id: GroupId, group: &GroupHealth) -> Option<Outage> {
     // The survey may know a leader whose report has not come yet. Leaders of early releases say nothing to either.
@@ -256,8 +267,7 @@ impl HealthView {
             view.needs_witness = !group.has_quorum && has_majority_in_sync(node, health, *id);
             view.title =
                 health.registry.as_deref().and_then(|it| wording::partition_title(it, *id));
-            view.is_unseen =
-                group.leader.is_none() && node.fitness().outage(*id) == Some(Outage::Unknown);
+            view.is_unseen = !view.needs_witness && is_unseen(node, health, (*id, group));
             view.outage =
                 outage(node, *id, group).filter(|_| !view.is_unseen).map(|it| it.to_string());
             // A node of an older version does not say what it leads; a replica here may know.
@@ -355,7 +365,10 @@ impl HealthView {
         });
         let sentence = |(id, group): (u64, &GroupView)| {
             if group.is_unseen {
-                return format!("{}: {}", group.label(id), Outage::Unknown);
+                return format!(
+                    "{} is partly hidden from this node by a faulty link",
+                    group.label(id)
+                );
             }
             if let Some(outage) = &group.outage {
                 return format!("{} takes no writes: {outage}", group.label(id));
