@@ -273,6 +273,7 @@ impl Group {
         if output.needs_copy && self.ports.cell.supports_snapshots() && !self.saves_space() {
             self.fetch_snapshot(status.leader);
         }
+        self.forget_replaced_leader(status.leader);
         self.elections.observe(now, &status, &output.events).record();
         self.reads_waiting.set(self.replica.reads_waiting() as u64);
         self.ports.cell.publish(status, &self.ports.desk.progress);

@@ -27,6 +27,11 @@ pub(super) struct LateLeader {
 }
 
 impl Group {
+    /// Once another node leads, the attempt has succeeded. If the late one returns, that is a new case.
+    pub(super) fn forget_replaced_leader(&mut self, leader: Option<NodeId>) {
+        self.late_leader.take_if(|late| leader.is_some_and(|leader| leader != late.node));
+    }
+
     /// Whether a message is dropped, because it would keep its sender in the lead.
     pub(super) fn ignores(&mut self, from: NodeId, body: &Body, now: Moment) -> bool {
         use RaftKind::{Append, Heartbeat, RequestVote};

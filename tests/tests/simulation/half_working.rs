@@ -184,6 +184,25 @@ fn a_leader_whose_heartbeats_are_as_late_as_its_entries_is_replaced() {
 }
 
 #[test]
+fn a_late_leader_that_has_returned_is_replaced_as_soon() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let (late, api) = (cluster.node(1), &cluster.node(2).api);
+        for round in 2..4 {
+            api.move_leader(group, late.id).await.expect("it is in sync");
+            propose_beside(&handle(&cluster, 2), round);
+            delay_all_frames(late).await;
+            sleep(Duration::from_secs(5)).await;
+            let leader = api.leadership(group).map(|led| led.leader);
+            assert!(leader.is_some_and(|it| it != late.id), "{round}: {leader:?}");
+            late.transport.set_delay(Duration::ZERO);
+            sleep(SETTLED).await;
+        }
+        cluster.stop().await;
+    });
+}
+
+#[test]
 fn equally_late_links_move_no_leader() {
     simulate(async {
         let (cluster, group) = start().await;
