@@ -155,7 +155,7 @@ mod tests {
             let _watchdog =
                 Watchdog::new(every, clock.clone(), watched, stalls.clone(), guard).start();
             let worst = |n| stalls.max().nth(n).expect("two arbiters").1;
-            while worst(1) < Duration::from_millis(100) || worst(0).is_zero() {
+            while worst(1) < Duration::from_millis(100).max(2 * worst(0)) || worst(0).is_zero() {
                 tokio::task::yield_now().await;
             }
             assert!(worst(0) < worst(1), "{:?} {:?}", worst(0), worst(1));

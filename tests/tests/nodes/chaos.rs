@@ -222,6 +222,7 @@ async fn slow_disks(cluster: &Cluster) {
     let unanswered = group.propose(add("behind the stall")).await.expect_err("nothing is durable");
     assert!(unanswered.may_have_committed(), "{unanswered}");
     stalled.shows("commits_stalled", 1).await;
+    tokio::time::sleep(Duration::from_millis(500)).await; // However late the commit began.
     let ended = stalled.end();
     catches_up(cluster, leader).await;
     wait_until(DEADLINE, "the stall to be counted", || ended.effect("ms_stalled") >= 400).await;

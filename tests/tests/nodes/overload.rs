@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use polyraft::{GroupHandle, GroupId, NodeId};
 use polyraft_actors::runtime::guard::{Kill, KillMode};
+use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_actors::supervisor::actor_target::{ActorTarget, Disturbance};
 use polyraft_core::error::ProposeError;
 use polyraft_core::proposals::batch_config::BatchConfig;
@@ -20,7 +21,7 @@ use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryOptions, Threads, simulate, wait_until,
 };
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const GROUP: GroupId = GroupId::new(1);
 const ENTRY_TAKES: Duration = Duration::from_millis(20);
@@ -239,6 +240,42 @@ fn a_proposal_that_no_link_takes_goes_back_in_line() {
         let deadline = Duration::from_millis(95);
         let outcome = node.propose(GROUP, command(1), deadline).await;
         assert_eq!(outcome, Err(ProposeError::Expired { group: GROUP, deadline }));
+        cluster.stop().await;
+    });
+}
+
+/// Goal: a full queue refuses, and what expires in it is never proposed (BP-10, RT-2). Method: a machine that hangs holds the
+/// only batch that may be in flight.
+#[test]
+fn the_queue_is_bounded_and_the_expired_are_not_proposed() {
+    simulate(async {
+        let mut options = MemoryOptions::new(Threads::One, 7);
+        options.settings.batch = BatchConfig { in_flight_max: 1, ..BatchConfig::tiny() };
+        let queue_max = options.settings.batch.queue_commands_max as u64;
+        let cluster = MemoryCluster::start(1, options);
+        cluster.create_group(GROUP).await;
+        let node = cluster.node(cluster.leader(GROUP, Duration::from_secs(60)).await);
+        let propose = |number, deadline| {
+            let group = node.group(GROUP).with_deadline(deadline);
+            tokio::spawn(async move { group.propose(command(number)).await })
+        };
+        node.gate.shut(ActorKind::Applier, true);
+        let first = propose(1, 10 * DEADLINE);
+        sleep(DEADLINE / 10).await;
+        let waiting = Vec::from_iter((0..queue_max).map(|at| propose(10 + at, DEADLINE)));
+        sleep(DEADLINE / 10).await;
+        let refused = propose(2, DEADLINE).await.expect("it does not panic");
+        assert!(matches!(refused, Err(ProposeError::Overloaded { .. })), "{refused:?}");
+        for outcome in waiting {
+            let outcome = outcome.await.expect("it does not panic");
+            assert_eq!(outcome, Err(ProposeError::Expired { group: GROUP, deadline: DEADLINE }));
+        }
+        node.gate.shut(ActorKind::Applier, false);
+        let first = first.await.expect("it does not panic").expect("it was in flight");
+        let next = propose(3, 10 * DEADLINE).await.expect("it does not panic");
+        assert_eq!(next.expect("the queue is empty").index, first.index.next());
+        let stats = node.group(GROUP).batcher_stats().await.expect("the batcher runs");
+        assert_eq!(stats.cut_commands, 2);
         cluster.stop().await;
     });
 }

@@ -210,14 +210,14 @@ async fn leases_end_when_nobody_keeps_them_alive() {
     let node = Lone::start(1).await;
     let mut kv = serving(&node).await;
     let mut leases = LeaseClient::new(node.channel().await);
-    let mut granted = Vec::new();
+    let (mut granted, mut began) = (Vec::new(), Instant::now());
     for key in ["kept", "left"] {
+        began = Instant::now();
         let lease = leases.lease_grant(LeaseGrantRequest { ttl: 1, id: 0 }).await.unwrap();
         let lease = lease.into_inner().id;
         kv.put(PutRequest { lease, ..put(key) }).await.unwrap();
         granted.push(lease);
     }
-    let began = Instant::now();
     let exists = |key: &'static str| RangeRequest { key: key.into(), ..RangeRequest::default() };
     while kv.range(exists("left")).await.unwrap().into_inner().count > 0 {
         assert!(began.elapsed() < DEADLINE, "it never ends");
