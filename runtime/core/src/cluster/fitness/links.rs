@@ -25,6 +25,8 @@ const PROBES_PER_TIMEOUT: u32 = 5;
 const REMEMBERED_TIMEOUTS: u32 = 30;
 /// Links that turn slow within this many election timeouts after others did have probably got the load of those.
 const LOAD_MOVES_TIMEOUTS: u32 = 10;
+/// Election timeouts without a new echo after which a link is broken, and not only overloaded.
+const STALLED_TIMEOUTS: u32 = 10;
 /// A link that stops calls again within this many election timeouts after it has recovered is unsteady, until it has held for as many.
 const STEADY_TIMEOUTS: u32 = 10;
 /// Election timeouts without a new echo after which a peer's probes are forgotten. Its followers have campaigned by then.
@@ -150,9 +152,15 @@ impl Conditions {
             self.is_broken(one, other) || self.is_lane_slow(one, other, Lane::Request)
         };
         let failing = Vec::from_iter(self.links.faulty_since.keys().copied().filter(stops_calls));
-        let LinkHistory { faulty_since, recovered_at, unsteady_at, .. } = &mut self.links;
-        let recovered = counted.iter().filter(|link| !faulty_since.contains_key(link));
-        recovered_at.extend(recovered.map(|link| (*link, now)));
+        // A link is no longer faulty either once one end is down or cut off.
+        let has_recovered = |&(one, other): &Link| {
+            !self.links.faulty_since.contains_key(&(one, other))
+                && !self.misses(one, other)
+                && !self.misses(other, one)
+        };
+        let recovered = Vec::from_iter(counted.iter().copied().filter(has_recovered));
+        let LinkHistory { recovered_at, unsteady_at, .. } = &mut self.links;
+        recovered_at.extend(recovered.into_iter().map(|link| (link, now)));
         recovered_at.retain(|_, at| now.since(*at) < REMEMBERED_TIMEOUTS * timeout);
         unsteady_at.retain(|_, at| now.since(*at) < STEADY_TIMEOUTS * timeout);
         for link in &failing {
@@ -170,10 +178,9 @@ impl Conditions {
     /// Finds the peers whose fault follows their leaders from link to link.
     fn review_overloads(&mut self) {
         let (now, timeout) = (self.now, self.election_timeout);
-        let slow = Vec::from_iter(self.peers.keys().filter(|it| self.is_slow(self.node, **it)));
         let LinkHistory { faulty_since, recovered_at, overloaded_at, .. } = &mut self.links;
         overloaded_at.retain(|_, at| now.since(*at) < REMEMBERED_TIMEOUTS * timeout);
-        for &peer in self.peers.keys() {
+        for (&peer, Peer { echo, .. }) in &self.peers {
             let own = link(self.node, peer);
             let Some(&since) = faulty_since.get(&own) else { continue };
             let has_moved = recovered_at.iter().any(|(other, at)| {
@@ -183,9 +190,9 @@ impl Conditions {
             });
             // Two links also fail in a row by chance, as after a restart. The fault must come back.
             let has_returned = has_moved && recovered_at.contains_key(&own);
-            // One that stays silent is broken after all.
-            let carries_frames = since == now || slow.contains(&&peer);
-            if has_returned || carries_frames && overloaded_at.contains_key(&peer) {
+            if echo.is_none_or(|it| now.since(it.arrived) >= STALLED_TIMEOUTS * timeout) {
+                overloaded_at.remove(&peer);
+            } else if has_returned || overloaded_at.contains_key(&peer) {
                 overloaded_at.insert(peer, now);
             }
         }
@@ -203,7 +210,7 @@ impl Conditions {
     /// Sets what this node says of its own lanes.
     fn review_probes(&mut self) {
         let (now, timeout) = (self.now, self.election_timeout);
-        let were_slow = std::mem::take(&mut self.own.slow);
+        self.own.slow.clear();
         self.own.doubted.clear();
         for (node, peer) in &mut self.peers {
             let echo = peer.recent_echo(now, timeout);
@@ -214,7 +221,7 @@ impl Conditions {
             // Its heartbeats are late themselves.
             let mut is_doubted = !peer.is_heard;
             for (lane, probes) in &mut peer.probes {
-                probes.review(echo, timeout, were_slow.iter().any(|(other, _)| other != node));
+                probes.review(echo, timeout);
                 self.own.slow.extend(probes.is_slow().then_some((*node, *lane)));
                 is_doubted |= probes.is_in_doubt(now, timeout);
             }
@@ -265,9 +272,12 @@ impl Conditions {
             self.of(node).is_some()
                 || self.peers.get(&node).is_some_and(|it| it.broken_since.is_some())
         };
-        let misses =
-            |from, to| runs(to) && self.of(from).is_some_and(|it| it.missing.contains(&to));
-        misses(one, other) || misses(other, one)
+        runs(other) && self.misses(one, other) || runs(one) && self.misses(other, one)
+    }
+
+    /// Whether `node` says that it misses `peer`.
+    fn misses(&self, node: NodeId, peer: NodeId) -> bool {
+        self.of(node).is_some_and(|it| it.missing.contains(&peer))
     }
 
     /// Whether this node has not reached one of `nodes` for an election timeout, although others do.
@@ -296,8 +306,8 @@ impl Conditions {
         voters: &[NodeId],
         is_left_out: impl Fn(NodeId) -> bool,
     ) -> bool {
-        let is_missing = |voter| self.of(node).is_some_and(|it| it.missing.contains(voter));
-        2 * voters.iter().filter(|it| !is_missing(*it) && !is_left_out(**it)).count() > voters.len()
+        let reached = voters.iter().filter(|it| !self.misses(node, **it) && !is_left_out(**it));
+        2 * reached.count() > voters.len()
     }
 
     /// Whether this node should end its leadership of a group of `kind`: its quorum needs a slow link, and another voter's does
@@ -319,9 +329,7 @@ impl Conditions {
     /// group's last report.
     pub fn should_ignore(&self, node: NodeId, voters: &[NodeId], led: Option<&Leadership>) -> bool {
         let is_late = self.peers.get(&node).is_some_and(Peer::is_unheard);
-        let has_lost_it = |voter| {
-            self.is_slow(node, voter) || self.of(voter).is_some_and(|it| it.missing.contains(&node))
-        };
+        let has_lost_it = |voter| self.is_slow(node, voter) || self.misses(voter, node);
         is_late
             && !self.has_quorum(node, voters, has_lost_it)
             && self.could_replace(node, ("", voters), led)

@@ -15,8 +15,6 @@ use crate::time::Moment;
 
 /// Equal results in a row that change the verdict.
 const STREAK: u32 = 5;
-/// Failures in a row that suffice on a node that has another slow link: the node is then the likely cause.
-const SHORT_STREAK: u32 = 2;
 /// Probes that wait for their results.
 const OPEN_MAX: usize = 32;
 
@@ -81,7 +79,7 @@ impl LaneProbes {
         self.open.retain(|probe| probe.sent >= at);
     }
 
-    pub fn review(&mut self, echo: Echo, timeout: Duration, has_other_slow_link: bool) {
+    pub fn review(&mut self, echo: Echo, timeout: Duration) {
         let has_failed = |sent: Moment| {
             echo.sent >= sent.after(timeout) || echo.arrived >= sent.after(round_trip_max(timeout))
         };
@@ -90,8 +88,7 @@ impl LaneProbes {
         {
             self.open.pop_front();
             self.streak = if has_arrived == self.is_slow { self.streak + 1 } else { 0 };
-            let needed = if has_other_slow_link && !self.is_slow { SHORT_STREAK } else { STREAK };
-            if self.streak >= needed {
+            if self.streak >= STREAK {
                 (self.is_slow, self.streak) = (!self.is_slow, 0);
             }
         }
@@ -116,7 +113,7 @@ mod tests {
             let (now, was_slow) = (Moment::new(Duration::from_millis(200 * round)), lane.is_slow());
             probes += usize::from(lane.begin(round, is_used(round), now, TIMEOUT));
             lane.on_arrived(passes(round).then_some(round).as_slice(), now, TIMEOUT);
-            lane.review(Echo { sent: now, arrived: now }, TIMEOUT, false);
+            lane.review(Echo { sent: now, arrived: now }, TIMEOUT);
             changes.extend((lane.is_slow() != was_slow).then_some(round));
         }
         (probes, changes)
@@ -149,7 +146,7 @@ mod tests {
                 let heard = if is_silent { 0 } else { round };
                 let confirmed = heard.saturating_sub(rounds_late);
                 lane.on_arrived(&[confirmed], at(round), TIMEOUT);
-                lane.review(Echo { sent: at(confirmed), arrived: at(heard) }, TIMEOUT, false);
+                lane.review(Echo { sent: at(confirmed), arrived: at(heard) }, TIMEOUT);
             }
             assert_eq!(lane.is_slow(), is_slow, "{rounds_late} {is_silent}");
         }

@@ -87,10 +87,27 @@ fn a_fault_that_follows_the_leader_there_and_back_counts_once_its_link_stays_sil
         assert_eq!(nodes.at(leader).does_better(id(other), KIND, &voters), yields);
         assert!(nodes.at(3).does_better(id(other), KIND, &voters), "it is the cause");
     }
-    nodes.pass(30_000);
+    nodes.pass(4_000);
     assert!(!nodes.at(2).does_better(id(1), KIND, &voters));
-    nodes.pass(8_000);
+    nodes.pass(1_500);
     assert!(nodes.at(2).does_better(id(1), KIND, &voters));
+}
+
+#[test]
+fn a_link_has_not_recovered_when_one_end_is_cut_off() {
+    let mut nodes = Nodes::new(3);
+    let both_ways = |links: &[(u64, u64)]| {
+        Vec::from_iter(links.iter().flat_map(|&(one, other)| [(one, other), (other, one)]))
+    };
+    for (links, millis) in
+        [(&[(2, 3)][..], 4_000), (&[(1, 2)], 4_000), (&[(1, 2), (2, 3)], 3_000), (&[], 1_000)]
+    {
+        nodes.lost = both_ways(links);
+        nodes.pass(millis);
+    }
+    nodes.lost = both_ways(&[(2, 3)]);
+    nodes.pass(3_000);
+    assert!(nodes.at(3).does_better(id(1), KIND, &[1, 2, 3].map(id)));
 }
 
 #[test]
@@ -415,12 +432,12 @@ fn a_log_is_slow_only_beside_a_far_quicker_one() {
 }
 
 #[test]
-fn a_second_link_is_slow_sooner_and_is_remembered() {
+fn a_second_slow_link_is_remembered() {
     let (mut nodes, led) = (Nodes::new(3), led_by(1, [SyncState::InSync; 3]));
     nodes.slow = vec![(1, 2)];
     nodes.pass(3_000);
     nodes.slow.push((1, 3));
-    nodes.pass(1_400);
+    nodes.pass(2_000);
     assert!(nodes.at(1).should_step_down(&led, KIND));
     nodes.slow.pop();
     nodes.pass(10_000);
