@@ -138,7 +138,7 @@ impl ApplySlice {
                 continue;
             }
             let answer = self.answer(&query);
-            query.reply.send(answer);
+            query.reply.send_as_of(reached, answer);
             *now = self.clock.now();
             if *now >= until {
                 break;

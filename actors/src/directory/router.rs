@@ -197,6 +197,8 @@ impl GroupRouter {
         let remote =
             (cell.is_bypassed() && !cell.is_out()).then(|| self.directory.route_around(cell))?;
         self.leaders().of(self.id).inspect(|led| remote.reported(led));
+        // Callers may have read this much here.
+        remote.reached(cell.with_status(|status| status.applied));
         Some(remote)
     }
 
@@ -432,6 +434,7 @@ impl GroupRouter {
                 let what = "a feed on a node without a replica needs cluster version 7".to_owned();
                 return Some(Err(ReadError::Query { group: self.id, what }));
             }
+            Freshness::Feed(index) => Freshness::Feed(index.max(remote.applied())),
             other => other,
         };
         let query = Query { request_id: call.id, query, freshness };
@@ -503,7 +506,10 @@ async fn gather(call: &mut Call<'_>, remote: &RemoteGroup) -> Option<Result<Byte
     loop {
         let Some(Body::QueryReply(reply)) = call.answers.recv().await else { return None };
         remote.told_leader(call.at, reply.term, reply.leader);
-        remote.reached(reply.applied);
+        // With other errors, it may be an entry that was only waited for.
+        if matches!(reply.result, Ok(_) | Err(ReadError::Query { .. })) {
+            remote.reached(reply.applied);
+        }
         let part = match reply.result {
             Ok(part) => part,
             Err(error) => return Some(Err(error)),

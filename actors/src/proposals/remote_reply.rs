@@ -145,6 +145,14 @@ impl ReadReplyTo {
         }
     }
 
+    /// The same with an answer from the state behind the entry `applied`. That reader's node then reads no older one.
+    pub(crate) fn send_as_of(mut self, applied: LogIndex, answer: Result<Bytes, ReadError>) {
+        if let Self::Remote(reader) = &mut self {
+            reader.applied = reader.applied.max(applied);
+        }
+        self.send(answer);
+    }
+
     /// The reader's node, unless it is this one.
     pub(crate) fn peer(&self) -> Option<NodeId> {
         let Self::Remote(reader) = self else { return None };

@@ -319,7 +319,7 @@ impl GroupHandle {
     }
 
     /// Answers a query from what this node has applied, which may be old; on a node without a replica, from what
-    /// the nearest one in sync has, and never from before a proposal whose result this node has received.
+    /// the nearest one in sync has, and never from before a proposal's result or an answer that this node has received.
     ///
     /// # Errors
     /// See [`ReadError`].

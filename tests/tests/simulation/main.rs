@@ -8,6 +8,7 @@ mod core_seeds;
 mod damaged_entries;
 mod damaged_majority;
 mod divergent_tails;
+mod far_reads;
 mod fuzz_corpus;
 mod half_working;
 #[path = "../../../runtime/node/examples/job_queue.rs"]

@@ -258,6 +258,12 @@ impl Feed {
             if compacted > next {
                 return self.end(id, Notice::Compacted { watch, oldest: compacted }, &to).await;
             }
+            if upto < next && next <= self.table().revision {
+                // A node of an earlier release may answer from before what the feed has read.
+                drop(alone);
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
             events.retain(|event| interest.wants(event));
             (next, request.by_keys, has_read) = (next.max(upto + 1), by_keys, true);
             count_events(events.len());
@@ -308,9 +314,10 @@ impl Feed {
             let has_previous = request.prev_kv;
             let applied = self.group.status().applied;
             let query = asked(request.clone(), Slice::default());
-            let answer = match is_sure {
-                true => reader.read_behind(behind, query).await,
-                false => self.group.read(query).await,
+            // With the entry that the answer reflects at least.
+            let (answer, reflected) = match is_sure {
+                true => (reader.read_behind(behind, query).await, applied.max(behind)),
+                false => (self.group.read(query).await, applied),
             };
             is_sure = true;
             match answer.map(Found::decode) {
@@ -318,7 +325,7 @@ impl Feed {
                     let newest = found.history.revision;
                     let history = self.complete(&request, found).await;
                     if self.hand_out(history, has_previous) >= newest {
-                        behind = behind.max(applied).next();
+                        behind = behind.max(reflected.next());
                         self.gather().await;
                     }
                 }

@@ -109,10 +109,9 @@ impl GroupHandle {
         let (position, bytes_max) =
             (position + durable.len() as u64, (bytes_max - durable.len()) as u64);
         let query = FileQuery { file: Some(file), position, bytes_max }.encode_to_vec().into();
-        let known = if self.is_here() { LogIndex::ZERO } else { self.status().applied };
         let answer = self
             .group
-            .read(query, Freshness::Feed(known), deadline.saturating_sub(began.elapsed()))
+            .read(query, Freshness::Feed(LogIndex::ZERO), deadline.saturating_sub(began.elapsed()))
             .await;
         let answer = answer.map_err(|error| {
             if matches!(error, ReadError::TimedOut { .. }) { timed_out } else { error }

@@ -1,0 +1,114 @@
+//! Goal: reads that other nodes answer never go back, and never wait for an entry that does not exist.
+//! Method: four nodes in memory with virtual time; the fourth has no replica.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics_exporter_prometheus::PrometheusBuilder;
+use polyraft::testing::harness::ledger::command;
+use polyraft::{Bytes, GroupHandle, GroupId, NodeId, ReadError};
+use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_core::cluster::cluster_version::NEWEST;
+use polyraft_etcd::{Keyspaces, Lessor, client_routes};
+use polyraft_server::proto::etcdserverpb::kv_client::KvClient;
+use polyraft_server::proto::etcdserverpb::watch_client::WatchClient;
+use polyraft_server::proto::etcdserverpb::watch_request::RequestUnion;
+use polyraft_server::proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
+use polyraft_tests::harness::memory_node::{
+    MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
+};
+use tokio::time::{sleep, timeout};
+use tonic::codegen::tokio_stream;
+
+const LEDGER: &str = "ledger";
+const KEYSPACE: &str = "keyspace";
+const DEADLINE: Duration = Duration::from_secs(90);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// With a group of this name, which node 1 leads.
+async fn start(name: &str) -> MemoryCluster {
+    let mut options = MemoryOptions::new(Threads::One, 1);
+    options.weather.delay = Duration::from_millis(1);
+    options.service = Arc::new(|group| {
+        let keyspace = || Box::new(Arc::<Lessor>::default().keyspace(KEYSPACE)) as _;
+        (group.name() == KEYSPACE).then(keyspace)
+    });
+    let cluster = MemoryCluster::start(4, options);
+    cluster.create_group(GroupId::new(1)).await;
+    let api = &cluster.node(1).api;
+    let group = api.add_group(name, [1, 2, 3].map(NodeId::new)).await.expect("all nodes run");
+    let knows_it = |node: &MemoryNode| {
+        node.api.cluster_version() == NEWEST
+            && node.api.open_changes() == 0
+            && node.api.group(name).is_some()
+            && node.api.leadership(group).is_some_and(|led| !led.is_under_replicated())
+    };
+    wait_until("the group", DEADLINE, || cluster.nodes.iter().all(knows_it)).await;
+    api.move_leader(group, NodeId::new(1)).await.expect("it is in sync");
+    sleep(9 * SECOND).await;
+    cluster
+}
+
+fn ledger(cluster: &MemoryCluster, node: u64) -> GroupHandle {
+    cluster.node(node).api.group(LEDGER).expect("it is known")
+}
+
+#[test]
+fn a_long_poll_that_ends_without_an_entry_holds_up_no_other_read() {
+    simulate(async {
+        let cluster = start(LEDGER).await;
+        let far = ledger(&cluster, 4);
+        let last = far.propose(command(1)).await.expect("all nodes run").index;
+        let poll = far.with_deadline(DEADLINE).read_behind(last.next(), Bytes::new()).await;
+        assert!(matches!(poll, Err(ReadError::TimedOut { .. })), "{poll:?}");
+        assert_eq!(far.status().applied, last);
+        far.read_stale(Bytes::new()).await.expect("it needs no further entry");
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_node_notes_the_entry_that_an_answer_reflects() {
+    simulate(async {
+        let cluster = start(LEDGER).await;
+        let (near, far) = (ledger(&cluster, 1), ledger(&cluster, 4));
+        let hold = |is_on| cluster.node(1).gate.shut(ActorKind::Applier, is_on);
+        hold(true);
+        let read = async {
+            sleep(SECOND / 10).await;
+            far.read(Bytes::new()).await.expect("the leader answers")
+        };
+        let release = async {
+            sleep(SECOND / 5).await;
+            hold(false);
+        };
+        let (applied, _, ()) = tokio::join!(near.propose(command(1)), read, release);
+        assert_eq!(far.status().applied, applied.expect("all nodes run").index);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_watch_that_was_idle_gets_its_next_event_at_once() {
+    simulate(async {
+        let cluster = start(KEYSPACE).await;
+        let keyspaces = Keyspaces::new(cluster.node(4).api.clone(), BTreeMap::new());
+        let metrics = PrometheusBuilder::new().build_recorder().handle();
+        let keyspaces = keyspaces.only(KEYSPACE, BTreeMap::new());
+        let port = client_routes(keyspaces, None, metrics, std::future::pending());
+        let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
+        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let watch = WatchClient::new(port.clone()).watch(tokio_stream::once(create)).await;
+        let mut stream = watch.expect("all nodes run").into_inner();
+        assert!(stream.message().await.expect("it is open").is_some_and(|it| it.created));
+        for _ in 0..2 {
+            sleep(100 * SECOND).await;
+            let put = PutRequest { key: "k".into(), ..Default::default() };
+            KvClient::new(port.clone()).put(put).await.expect("all nodes run");
+            let answer = timeout(SECOND, stream.message()).await.expect("the event is late");
+            assert_eq!(answer.expect("it is open").map(|it| it.events.len()), Some(1));
+        }
+        cluster.stop().await;
+    });
+}
