@@ -27,4 +27,5 @@ mod step_aside;
 mod steps;
 mod stuck_replicas;
 pub mod survey;
+mod unseen_leaders;
 pub mod version_raise;

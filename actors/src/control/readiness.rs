@@ -19,9 +19,8 @@ use polyraft_core::ports::Contact;
 use polyraft_core::status::{GroupStatus, Health};
 
 use crate::control::{lone_start, registry_client};
-use crate::directory::Directory;
 use crate::directory::bypass::Bypass;
-use crate::directory::fitness::voter_nodes;
+use crate::directory::{Directory, GroupCell};
 use crate::disk::log_writer_progress::STALL_MAX;
 use crate::node::node_parts::NodeParts;
 
@@ -52,22 +51,15 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
             (parts.directory.groups().into_iter(), parts.registry_view().newest());
         for (id, cell) in groups.filter(|(id, cell)| counts(*id) && !cell.has_left()) {
             let is_new_ignored = arrival.is_empty() && (has_registry || id == REGISTRY_GROUP);
-            let stuck = cell.bypass.get().filter(|it| it.is_stuck());
-            let is_cut_off = parts.is_cut_off_from(id);
-            let is_served =
-                |it: GroupStatus| it.health == Health::Healthy && has_detour(parts, &it);
-            if is_cut_off && !has_worse_links && stuck.is_none() && is_served(cell.status()) {
+            let Some(why) = replica_trouble(parts, (id, &cell), is_new_ignored, has_worse_links)
+            else {
                 continue;
-            }
-            let stuck = stuck.or((is_cut_off && has_worse_links).then_some(Bypass::SlowLink));
-            let trouble = cell.with_status(|status| {
-                let trouble = trouble(status, is_new_ignored).or(stuck.map(|it| it.to_string()));
-                trouble.map(|why| format!("{}: {why}", title_of(status, registry.as_deref())))
+            };
+            let title = cell.with_status(|status| title_of(status, registry.as_deref()));
+            reasons.push(match parts.fencing.gate(id).panic_ahead() {
+                Some(panic) if !cell.is_out() => format!("{title}: {why}; {}", panic.located()),
+                _ => format!("{title}: {why}"),
             });
-            reasons.extend(trouble.map(|why| match parts.fencing.gate(id).panic_ahead() {
-                Some(panic) if !cell.is_out() => format!("{why}; {}", panic.located()),
-                _ => why,
-            }));
         }
         reasons.extend(out_of_reach(parts, |id| has_worse_links && counts(id)));
         reasons.extend(refusal(parts).filter(|_| !reasons.is_empty() || !arrival.is_empty()));
@@ -91,11 +83,21 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     reasons
 }
 
-/// Whether this node's callers reach a group's leader through another node.
-fn has_detour(parts: &NodeParts, status: &GroupStatus) -> bool {
-    let leader = parts.directory.leaders.of(status.group).map(|led| led.leader);
-    let voters = voter_nodes(&status.configuration);
-    parts.directory.fitness.conditions().needs_detour(leader, &voters)
+/// Why clients cannot count on a replica here. A faulty link counts only if they would do better elsewhere, or have no detour.
+fn replica_trouble(
+    parts: &NodeParts,
+    (id, cell): (GroupId, &GroupCell),
+    is_new_ignored: bool,
+    has_worse_links: bool,
+) -> Option<String> {
+    let is_cut_off = parts.is_cut_off_from(id);
+    let stuck = cell.bypass.get().filter(|it| it.is_stuck());
+    let bypass = stuck.or((is_cut_off && has_worse_links).then_some(Bypass::SlowLink));
+    let has_detour = is_cut_off && bypass.is_none() && parts.is_served_by_detour(id);
+    cell.with_status(|status| match status.health {
+        Health::Healthy if has_detour => None,
+        _ => trouble(status, is_new_ignored).or(bypass.map(|it| it.to_string())),
+    })
 }
 
 /// A line for each group that this node's callers use without a replica here, and that its own links keep from them. A group
@@ -103,7 +105,7 @@ fn has_detour(parts: &NodeParts, status: &GroupStatus) -> bool {
 fn out_of_reach(parts: &NodeParts, counts: impl Fn(GroupId) -> bool) -> Vec<String> {
     let (directory, registry) = (&parts.directory, parts.registry_view().newest());
     let is_cut_off = directory.fitness.conditions().own().is_cut_off;
-    let is_own_fault = |status: &GroupStatus| is_cut_off || has_detour(parts, status);
+    let is_own_fault = |status: &GroupStatus| is_cut_off || parts.has_detour(status.group);
     let used = directory.elsewhere.ids().into_iter();
     used.filter(|id| counts(*id) && parts.is_cut_off_from(*id) && directory.group(*id).is_none())
         .filter_map(|id| Some(directory.elsewhere.group(id)?.status()))

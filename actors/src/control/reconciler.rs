@@ -39,7 +39,7 @@ pub use crate::control::steps::placement;
 use crate::control::{
     applied_entries, balancing, block_repair, caller_check, earlier_damage, entry_repair,
     full_replicas, holds, last_copy, leader_calls, readiness, registry_client, repair, scrub,
-    step_aside, survey, version_raise,
+    step_aside, survey, unseen_leaders, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -514,6 +514,7 @@ impl Actor for Reconciler {
         ctx.spawn(scrub::run(self.parts.clone()).into_actor(self));
         ctx.spawn(step_aside::run(self.parts.clone()).into_actor(self));
         ctx.spawn(step_aside::watch_state_disk(self.parts.clone()).into_actor(self));
+        ctx.spawn(unseen_leaders::run(self.parts.clone()).into_actor(self));
     }
 }
 

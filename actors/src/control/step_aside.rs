@@ -29,7 +29,7 @@ use crate::control::stuck_replicas::StuckReplicas;
 use crate::control::{lone_start, survey};
 use crate::directory::GroupCell;
 use crate::directory::bypass::Bypass;
-use crate::directory::fitness::voter_nodes;
+use crate::directory::fitness::{kind_of, voter_nodes};
 use crate::messages::disk::Ping;
 use crate::messages::group::{StepDown, TransferLeader};
 use crate::node::node_parts::NodeParts;
@@ -89,11 +89,6 @@ pub(crate) async fn watch_state_disk(parts: Arc<NodeParts>) {
             disk.state_stall.end();
         }
     }
-}
-
-/// The kind of a group's topic; empty if it is no partition.
-fn kind_of(name: &str) -> &str {
-    PartitionName::parse(name).map_or("", |partition| partition.kind)
 }
 
 /// Sets the gauges, and logs each kind of impairment when it begins and when it ends.

@@ -4,14 +4,16 @@
 //! Not here: any decision ([`polyraft_core::cluster::fitness`], [`polyraft_core::cluster::clocks`]), and acting on it
 //! (`control::step_aside`).
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use polyraft_core::cluster::clocks::{self, Clocks};
 use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition};
+use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::entry::Configuration;
-use polyraft_core::ids::NodeId;
+use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::time::Moment;
 use tokio::sync::Notify;
 
@@ -32,6 +34,7 @@ pub struct FitnessTable {
     pub(crate) has_compared_clocks: AtomicBool,
     stuck_replicas: AtomicUsize,
     space: Mutex<SpaceLeft>,
+    unserved: Mutex<BTreeSet<GroupId>>,
     /// The node has just started on a nearly full disk. Its partitions take no entries until it knows which ones may.
     pub holds_entries_back: AtomicBool,
     /// From the last review of the conditions, for each call.
@@ -103,6 +106,11 @@ impl FitnessTable {
     /// As the node has measured it last.
     pub fn space(&self) -> MutexGuard<'_, SpaceLeft> {
         self.space.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The groups behind a broken link whose last read by a detour has failed.
+    pub(crate) fn unserved(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
+        self.unserved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_missing(&self, peers: impl Iterator<Item = NodeId>) {
@@ -180,4 +188,9 @@ fn bit_of(peer: NodeId) -> u64 {
 /// The nodes of a group's voters.
 pub(crate) fn voter_nodes(configuration: &Configuration) -> Vec<NodeId> {
     configuration.voters.iter().filter_map(|voter| configuration.node_of(*voter)).collect()
+}
+
+/// The kind of the topic of the group with this name; empty if it is no partition.
+pub(crate) fn kind_of(name: &str) -> &str {
+    PartitionName::parse(name).map_or("", |partition| partition.kind)
 }

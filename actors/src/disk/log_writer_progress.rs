@@ -10,7 +10,7 @@ use polyraft_core::time::Moment;
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// Writes whose median is the usual time of a commit.
-const RECENT_WRITES: usize = 5;
+pub const RECENT_WRITES: usize = 5;
 
 /// Written by the log writer, read without a lock. Each value is exact, but two of them read one
 /// after the other may be of different commits.

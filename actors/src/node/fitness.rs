@@ -7,12 +7,11 @@ use std::time::Duration;
 use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::cluster::fitness::{DiskCondition, Outage};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
-use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, NodeId};
 use polyraft_core::status::GroupStatus;
 use polyraft_core::time::Moment;
 
-use crate::directory::fitness::voter_nodes;
+use crate::directory::fitness::{kind_of, voter_nodes};
 use crate::messages::link::ProbeLanes;
 use crate::node::node_parts::NodeParts;
 use crate::runtime::mailbox::{ActorKind, offer};
@@ -82,6 +81,24 @@ impl NodeParts {
         })
     }
 
+    /// Whether this node's callers reach a group's leader only through another node.
+    pub(crate) fn has_detour(&self, group: GroupId) -> bool {
+        self.voters_if_links_lack(group).is_some_and(|voters| {
+            let leader = self.directory.leaders.of(group).map(|led| led.leader);
+            self.directory.fitness.conditions().needs_detour(leader, &voters)
+        })
+    }
+
+    /// Whether a replica here has such a detour, and the last read by it has not failed.
+    pub fn is_served_by_detour(&self, group: GroupId) -> bool {
+        self.has_detour(group) && self.directory.group(group).is_some() && !self.is_unserved(group)
+    }
+
+    fn is_unserved(&self, group: GroupId) -> bool {
+        self.directory.leaders.of(group).is_none()
+            && self.directory.fitness.unserved().contains(&group)
+    }
+
     /// The nodes of a group's voters; `None` if it is unknown, or this node's links are sound.
     fn voters_if_links_lack(&self, group: GroupId) -> Option<Vec<NodeId>> {
         let directory = &self.directory;
@@ -96,8 +113,7 @@ impl NodeParts {
 
     /// Whether `node` would lead a group no worse than this one now.
     pub fn would_keep_leading(&self, node: NodeId, status: &GroupStatus) -> bool {
-        let kind = PartitionName::parse(&status.name).map_or("", |partition| partition.kind);
-        let voters = voter_nodes(&status.configuration);
+        let (kind, voters) = (kind_of(&status.name), voter_nodes(&status.configuration));
         self.directory.fitness.conditions().would_keep_leading(
             node,
             (kind, &voters),
@@ -117,7 +133,8 @@ impl NodeParts {
         let (kind, minimum) = topic.map_or(("", 0), |topic| (topic.kind(), topic.min_in_sync()));
         // Its callers find no leader until then.
         let led = self.directory.leaders.of(group).filter(|_| !self.directory.awaits_peers(group));
-        let unled_voters = led.is_none().then(|| self.voters_if_links_lack(group)).flatten();
+        let may_be_led = led.is_none() && !self.is_unserved(group);
+        let unled_voters = may_be_led.then(|| self.voters_if_links_lack(group)).flatten();
         let conditions = self.directory.fitness.conditions();
         if unled_voters.is_some_and(|voters| conditions.may_miss_leader(&voters)) {
             return Some(Outage::Unknown);

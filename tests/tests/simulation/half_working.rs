@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use polyraft::testing::harness::ledger::command;
 use polyraft::{Bytes, GroupHandle, GroupId, Impairment, NodeId, Outage};
+use polyraft_actors::disk::log_writer_progress::RECENT_WRITES;
 use polyraft_actors::runtime::mailbox::ActorKind;
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::mutation::Mutation;
@@ -21,12 +22,16 @@ const SETTLED: Duration = Duration::from_secs(9);
 
 /// Node 1 leads the group.
 async fn start() -> (MemoryCluster, GroupId) {
+    start_with(4, 3).await
+}
+
+async fn start_with(nodes: u64, voters: u64) -> (MemoryCluster, GroupId) {
     let mut options = MemoryOptions::new(Threads::One, 1);
     options.weather.delay = Duration::from_millis(1);
-    let cluster = MemoryCluster::start(4, options);
+    let cluster = MemoryCluster::start(nodes, options);
     cluster.create_group(GroupId::new(1)).await;
     let api = &cluster.node(1).api;
-    let group = api.add_group(NAME, [1, 2, 3].map(NodeId::new)).await.expect("all nodes run");
+    let group = api.add_group(NAME, (1..=voters).map(NodeId::new)).await.expect("all nodes run");
     let knows_it = |node: &MemoryNode| {
         node.api.cluster_version() == NEWEST
             && node.api.open_changes() == 0
@@ -250,6 +255,28 @@ fn calls_reach_a_leader_that_stays_behind_a_broken_link() {
     }
 }
 
+/// Every node misses two others, and each voter still reaches one.
+#[test]
+fn a_detour_to_a_group_without_a_leader_makes_no_node_ready() {
+    simulate(async {
+        let (cluster, group) = start_with(7, 4).await;
+        let links = [(1, 3), (1, 4), (2, 3), (2, 4), (5, 6), (5, 7), (6, 7)]
+            .map(|(one, other)| (NodeId::new(one), NodeId::new(other)));
+        links.iter().for_each(|(one, other)| cluster.network.disconnect(*one, *other));
+        propose_beside(&handle(&cluster, 1), 2);
+        sleep(2 * SETTLED).await;
+        for voter in &cluster.nodes[..4] {
+            let unready = voter.api.unready();
+            assert!(unready.contains(&format!("{NAME}: no leader")), "{}: {unready:?}", voter.id);
+            assert_eq!(voter.api.fitness().outage(group), Some(Outage::NoLeader));
+        }
+        links.iter().for_each(|(one, other)| cluster.network.reconnect(*one, *other));
+        let are_ready = || cluster.nodes.iter().all(|node| node.api.unready().is_empty());
+        wait_until("ready nodes", DEADLINE, are_ready).await;
+        cluster.stop().await;
+    });
+}
+
 #[test]
 fn a_late_leader_serves_again_if_no_other_can_be_elected() {
     simulate(async {
@@ -344,7 +371,7 @@ async fn slow_down_logs(nodes: &[MemoryNode], takes: Duration) {
     for node in nodes {
         node.gate.set_takes(ActorKind::LogWriter, takes);
         // No time passes within a simulated commit.
-        (0..5).for_each(|_| node.parts.log_progress.note_write(takes));
+        (0..RECENT_WRITES).for_each(|_| node.parts.log_progress.note_write(takes));
     }
     sleep(Duration::from_millis(50)).await;
 }

@@ -70,13 +70,18 @@ async fn run(parts: Arc<NodeParts>, last: LastHealth) {
     ]
     .map(GaugeShare::new);
     let is_refusing = |group| parts.outage(group).is_some_and(|it| !it.lacks_leader());
+    // A survey does not pass a faulty link.
+    let is_only_hidden = |group| {
+        let has_faulty_links = parts.directory.fitness.conditions().faulty_links().next().is_some();
+        has_faulty_links && (parts.is_served_by_detour(group) || parts.outage(group).is_none())
+    };
     sleep(FIRST_AFTER).await;
     loop {
         let health = survey(&parts).await;
         let counts = [
             health.nodes.values().filter(|node| !node.is_up).count(),
             health.groups.values().filter(|group| group.lacks_replicas()).count(),
-            health.groups.values().filter(|group| !group.has_quorum).count(),
+            health.groups.iter().filter(|(id, it)| !it.has_quorum && !is_only_hidden(**id)).count(),
             health.groups.keys().filter(|group| is_refusing(**group)).count(),
         ];
         // A node that is no member any more sees nobody, and has nothing to say about the cluster.

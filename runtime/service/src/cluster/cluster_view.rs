@@ -206,22 +206,26 @@ fn has_majority_in_sync(node: &Node, health: &ClusterHealth, id: GroupId) -> boo
 }
 
 /// Whether a group may only seem to lack its leader or its quorum, because of a faulty link between running nodes.
-fn is_unseen(node: &Node, health: &ClusterHealth, (id, group): (GroupId, &GroupHealth)) -> bool {
+fn is_unseen(
+    node: &Node,
+    health: &ClusterHealth,
+    group: &GroupHealth,
+    outage: Option<&Outage>,
+) -> bool {
     let is_hidden = |voter| health.nodes.get(voter).is_some_and(|it| it.is_up && !it.has_answered);
     (group.leader.is_none() || !group.has_quorum)
         && group.voters.iter().any(is_hidden)
-        && match node.fitness().outage(id) {
+        && match outage {
             None => !node.fitness().faulty_links().is_empty(),
-            Some(outage) => outage == Outage::Unknown,
+            Some(outage) => *outage == Outage::Unknown,
         }
 }
 
-/// Why the clients of a group with a quorum cannot write.
-fn outage(node: &Node, id: GroupId, group: &GroupHealth) -> Option<Outage> {
+/// Whether the clients of a group with a quorum cannot write because of `outage`.
+fn is_shown(node: &Node, group: &GroupHealth, outage: &Outage) -> bool {
     // The survey may know a leader whose report has not come yet. Leaders of early releases say nothing to either.
     let has_no_leader = group.leader.is_none() && node.cluster_version() >= VERSION_WITH_REPORTS;
-    let outage = node.fitness().outage(id).filter(|_| group.has_quorum);
-    outage.filter(|outage| !outage.lacks_leader() || has_no_leader)
+    group.has_quorum && (!outage.lacks_leader() || has_no_leader)
 }
 
 /// Whether the last error of a link shows that something runs at the other end.
@@ -267,9 +271,10 @@ impl HealthView {
             view.needs_witness = !group.has_quorum && has_majority_in_sync(node, health, *id);
             view.title =
                 health.registry.as_deref().and_then(|it| wording::partition_title(it, *id));
-            view.is_unseen = !view.needs_witness && is_unseen(node, health, (*id, group));
-            view.outage =
-                outage(node, *id, group).filter(|_| !view.is_unseen).map(|it| it.to_string());
+            let outage = node.fitness().outage(*id);
+            view.is_unseen = !view.needs_witness && is_unseen(node, health, group, outage.as_ref());
+            let outage = outage.filter(|it| !view.is_unseen && is_shown(node, group, it));
+            view.outage = outage.map(|it| it.to_string());
             // A node of an older version does not say what it leads; a replica here may know.
             let followed = || node.group_by_id(*id)?.status().leader.filter(is_older);
             (

@@ -103,6 +103,9 @@ pub struct Conditions {
     /// The nodes on which reads fail because of damage, as of this node's last survey.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<u64>,
+    /// Whether this node has a broken or slow link. Groups behind it may have leaders whose reports do not come.
+    #[serde(default)]
+    pub has_faulty_link: bool,
 }
 
 impl AssignmentView {
@@ -188,7 +191,10 @@ impl Conditions {
         let health = node.last_health();
         let nodes = health.iter().flat_map(|health| &health.nodes);
         let damaged = nodes.filter(|(_, it)| it.bad_blocks > 0).map(|(id, _)| id.get()).collect();
-        Self { is_confirmed, is_paused: registry.is_balancing_paused(), unconnected, damaged }
+        let mut links = node.fitness().faulty_links().into_iter();
+        let has_faulty_link = links.any(|(one, other)| [one, other].contains(&node.id()));
+        let is_paused = registry.is_balancing_paused();
+        Self { is_confirmed, is_paused, unconnected, damaged, has_faulty_link }
     }
 }
 

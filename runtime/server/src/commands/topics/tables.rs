@@ -175,6 +175,9 @@ fn notes(conditions: &Conditions) -> String {
     if !conditions.unconnected.is_empty() {
         notes += &format!("not connected: {}\n", wording::nodes(&conditions.unconnected));
     }
+    if conditions.has_faulty_link {
+        notes += "this node has a broken or slow link, and may miss leaders: ask another node\n";
+    }
     if !conditions.damaged.is_empty() {
         let nodes = wording::nodes(&conditions.damaged);
         notes += &format!("data on {nodes} is damaged: `polyraft status` there names it\n");
