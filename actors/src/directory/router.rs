@@ -320,17 +320,18 @@ impl GroupRouter {
     ) -> bool {
         // The feed's first page is empty, and the machine is not asked.
         let answer = self.read_on(node, Bytes::new(), Freshness::Feed(index), deadline).await;
-        matches!(answer, Some(Ok(_)))
+        matches!(answer, Some((Ok(_), _)))
     }
 
-    /// Asks the replica on another `node`, once. `None` if it has not answered within `deadline`.
+    /// Asks the replica on another `node`, once. Returns its answer, and the last entry that this may reflect.
+    /// `None` if it has not answered within `deadline`.
     pub(crate) async fn read_on(
         &self,
         node: NodeId,
         query: Bytes,
         freshness: Freshness,
         deadline: Duration,
-    ) -> Option<Result<Bytes, ReadError>> {
+    ) -> Option<(Result<Bytes, ReadError>, LogIndex)> {
         let remote = RemoteGroup::beside(self.status());
         let call =
             self.directory.elsewhere.call(&remote, Route { near: Some(node), is_direct: true });
@@ -338,7 +339,8 @@ impl GroupRouter {
         if !self.send(&call, Body::Query(Query { request_id: call.id, query, freshness })) {
             return None;
         }
-        timeout(deadline, gather(&mut call, &remote)).await.ok()?
+        let answer = timeout(deadline, gather(&mut call, &remote)).await.ok()??;
+        Some((answer, remote.applied()))
     }
 
     async fn read_here(
@@ -434,7 +436,8 @@ impl GroupRouter {
                 let what = "a feed on a node without a replica needs cluster version 7".to_owned();
                 return Some(Err(ReadError::Query { group: self.id, what }));
             }
-            Freshness::Feed(index) => Freshness::Feed(index.max(remote.applied())),
+            // A read of a file. A feed has its cursor, and so cannot go back.
+            Freshness::Feed(LogIndex::ZERO) => Freshness::Feed(remote.applied()),
             other => other,
         };
         let query = Query { request_id: call.id, query, freshness };

@@ -44,7 +44,10 @@ impl Group {
                 let router = GroupRouter::here(self.id, cell.clone(), directory.clone(), clock);
                 actix::spawn(async move {
                     let answer = router.read_on(leader, query, Freshness::OfLeader, ANSWER_WAIT);
-                    reply.send(answer.await.unwrap_or(refusal));
+                    match answer.await {
+                        Some((answer, applied)) => reply.send_as_of(applied, answer),
+                        None => reply.send(refusal),
+                    }
                 });
             }
             _ => reply.send(refusal),
