@@ -124,6 +124,8 @@ FAULTS: dict[str, Fault] = {
 }
 # Such a node stamps the time of the others.
 KEEPS_LEADING = {"clock-ahead"}
+# Seconds that a fault may need to begin: here, until the link's queue is long enough to delay anything.
+BUILDS_UP_S = {"links-narrow": 5}
 # The port of etcd stays open.
 KEEPS_KEYSPACE = {"no-listener"}
 
@@ -166,7 +168,7 @@ def trial(cluster: Cluster, disk: Disk, java: Workload, writers: Mapping[str, Wr
     cells = [fault, role, f"{moved:.1f}" if moving else "", *(f"{pause:.1f}" for pause in pauses.values())]
     say(f"| {' | '.join(cells)} |")
     late = [f"{name} paused for {pause:.1f} s" for name, pause in pauses.items() if pause > PAUSE_S[name]]
-    late += [f"leadership moved after {moved:.1f} s"] if moved > MOVE_S else []
+    late += [f"leadership moved after {moved:.1f} s"] if moved > MOVE_S + BUILDS_UP_S.get(fault, 0) else []
     return [f"{fault} on a {role}: {what}" for what in late]
 
 

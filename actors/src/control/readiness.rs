@@ -79,6 +79,12 @@ fn reasons(parts: &NodeParts, counts: fn(GroupId) -> bool) -> Vec<String> {
     if !disk.is_state_full.load(SeqCst) && disk.state_stall.lasts(parts.clock.now()) >= STALL_MAX {
         reasons.push(format!("the disk of the state has stalled for more than {STALL_MAX:?}"));
     }
+    // Its callers are served elsewhere before those lines appear.
+    if reasons.is_empty()
+        && parts.directory.fitness.conditions().is_stalled_beside(parts.peers().into_iter())
+    {
+        reasons.push("a disk of this node has stalled".to_owned());
+    }
     reasons.extend(parts.storage_failure().map(str::to_owned));
     reasons
 }

@@ -37,9 +37,9 @@ use crate::control::registry_client::{ANSWER_MAX, serving_here};
 use crate::control::steps::carry_out;
 pub use crate::control::steps::placement;
 use crate::control::{
-    applied_entries, balancing, block_repair, caller_check, earlier_damage, entry_repair,
-    full_replicas, holds, last_copy, leader_calls, readiness, registry_client, repair, scrub,
-    step_aside, survey, unseen_leaders, version_raise,
+    applied_entries, balancing, block_repair, caller_check, detour_reads, earlier_damage,
+    entry_repair, full_replicas, holds, last_copy, leader_calls, readiness, registry_client,
+    repair, scrub, step_aside, survey, version_raise,
 };
 use crate::directory::router::GroupRouter;
 use crate::messages::group::GetProgress;
@@ -307,10 +307,11 @@ async fn reconcile(
     let next = reconciler::next(&registry, &local).into_iter();
     steps.extend(next.filter(|step| !matches!(step, Step::Register(groups) if is_told(groups))));
     last_copy::hold_back(&parts, &registry, &local, &mut steps);
-    let is_busy = !steps.is_empty();
+    // A leader may find no fit successor for a long time.
+    let is_busy = steps.iter().any(|step| !matches!(step, Step::HandOver { .. }));
     steps.retain(|step| holds::allows(&parts, &registry, step));
-    carry_out(&parts, steps).await;
-    Some((registry, is_busy))
+    let hands_over = carry_out(&parts, steps).await;
+    Some((registry, is_busy || hands_over))
 }
 
 /// The registry as a quorum confirms it.
@@ -514,7 +515,7 @@ impl Actor for Reconciler {
         ctx.spawn(scrub::run(self.parts.clone()).into_actor(self));
         ctx.spawn(step_aside::run(self.parts.clone()).into_actor(self));
         ctx.spawn(step_aside::watch_state_disk(self.parts.clone()).into_actor(self));
-        ctx.spawn(unseen_leaders::run(self.parts.clone()).into_actor(self));
+        ctx.spawn(detour_reads::run(self.parts.clone()).into_actor(self));
     }
 }
 

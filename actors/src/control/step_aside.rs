@@ -12,7 +12,7 @@
 //! returns only with the balancer's preferred leaders.
 //! Not here: who does better ([`polyraft_core::cluster::fitness`], [`super::stuck_replicas`]).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -43,6 +43,9 @@ const TRANSFERS_MAX: usize = 512;
 const RETRY_TIMEOUTS: u32 = 4;
 /// The same between two times that its leader here steps down. That stops it for about four of them, if no other one wins.
 const STEP_DOWN_TIMEOUTS: u32 = 20;
+
+/// The nodes that are drained or leave. They would pass a leadership on.
+type Retiring = BTreeMap<NodeId, NodeState>;
 
 #[derive(Default)]
 struct StepAside {
@@ -144,8 +147,7 @@ impl StepAside {
                 directory.tell(group, StepDown);
             } else if transfers.len() < TRANSFERS_MAX && !self.transfers.contains_key(&group) {
                 let retiring = retiring.get_or_insert_with(|| retiring_nodes(parts));
-                let mut targets = successors(parts, &cell, &led, &ahead);
-                targets.retain(|node| !retiring.contains(node));
+                let targets = successors(parts, &cell, (&led, retiring), &ahead);
                 // Each attempt has another target, since one may turn out to be unfit.
                 let attempt = now.since_start().as_millis() / retry.as_millis();
                 let turn = (group.get() as usize).wrapping_add(attempt as usize);
@@ -237,11 +239,12 @@ fn should_step_down(parts: &NodeParts, cell: &GroupCell, led: &Leadership) -> bo
     parts.directory.fitness.conditions().should_step_down(led, kind_of(&name))
 }
 
-/// The voters in sync that would lead better. `ahead` are those that have applied what this stuck replica has not.
+/// The voters in sync that would lead better. `ahead` are those that have applied what this stuck replica has not. A drained
+/// node counts only if this one cannot serve, and there is no other.
 fn successors(
     parts: &NodeParts,
     cell: &GroupCell,
-    led: &Leadership,
+    (led, retiring): (&Leadership, &Retiring),
     ahead: &[NodeId],
 ) -> Vec<NodeId> {
     let name = cell.with_status(|status| status.name.clone());
@@ -258,11 +261,46 @@ fn successors(
         true => conditions.does_better(*node, kind, &voters),
         false => ahead.contains(node) && conditions.could_lead(*node, kind),
     };
-    led.in_sync().filter(|node| *node != parts.node).filter(is_better).collect()
+    let better = || led.in_sync().filter(|node| *node != parts.node).filter(is_better);
+    let members = Vec::from_iter(better().filter(|node| !retiring.contains_key(node)));
+    let serves = ahead.is_empty() && conditions.could_lead(parts.node, kind);
+    if serves || !members.is_empty() {
+        return members;
+    }
+    better().filter(|node| retiring.get(node) == Some(&NodeState::Draining)).collect()
 }
 
-/// The nodes that are drained or leave. They would pass the leadership on.
-fn retiring_nodes(parts: &NodeParts) -> BTreeSet<NodeId> {
-    let nodes = parts.directory.elsewhere.nodes().into_iter();
-    nodes.filter(|(_, record)| record.state != NodeState::Member).map(|(node, _)| node).collect()
+/// The node to which a leader that has to go hands over: `to`, or another desired voter if that one is impaired. `None` if this
+/// node is only drained, and no other could serve.
+pub(super) fn sound_successor(parts: &NodeParts, group: GroupId, to: NodeId) -> Option<NodeId> {
+    let desired = parts.registry_view().newest().and_then(|it| it.assignment(group));
+    let (Some(desired), Some(cell), Some(led)) =
+        (desired, parts.directory.group(group), parts.directory.leaders.of(group))
+    else {
+        return Some(to);
+    };
+    let (name, retiring) = (cell.with_status(|status| status.name.clone()), retiring_nodes(parts));
+    let conditions = parts.directory.fitness.conditions();
+    let could_lead = |node| conditions.could_lead(node, kind_of(&name));
+    // A node of an earlier release says nothing.
+    if !conditions.reaches(to) || could_lead(to) && conditions.keeps_up(to) {
+        return Some(to);
+    }
+    let is_able = |node: &NodeId| {
+        *node != parts.node
+            && desired.voters.contains(node)
+            && !retiring.contains_key(node)
+            && could_lead(*node)
+    };
+    let able = Vec::from_iter(led.in_sync().filter(is_able));
+    let sound = able.iter().copied().find(|node| conditions.keeps_up(*node));
+    // Only a survey tells which replicas a node bypasses, so each attempt has another target.
+    let attempt = parts.clock.now().since_start().as_secs() as usize;
+    let may_stay = desired.voters.contains(&parts.node) && could_lead(parts.node);
+    sound.or_else(|| Some(able[attempt.checked_rem(able.len())?])).or((!may_stay).then_some(to))
+}
+
+fn retiring_nodes(parts: &NodeParts) -> Retiring {
+    let states = parts.directory.elsewhere.nodes().into_iter().map(|(node, it)| (node, it.state));
+    states.filter(|(_, state)| *state != NodeState::Member).collect()
 }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::control::maintenance::is_connected;
 use crate::control::registry_client::{self, serving_here};
+use crate::control::step_aside::sound_successor;
 use crate::control::{repair, survey};
 use crate::directory::GroupCell;
 use crate::messages::group::{ChangeMembers, ConfirmIndex, TransferLeader};
@@ -43,8 +44,8 @@ pub fn placement(parts: &NodeParts, nodes: std::collections::BTreeSet<NodeId>) -
     if is_everywhere { Placement::Everywhere } else { Placement::Nodes(nodes) }
 }
 
-/// Carries steps out, deletions last: they cannot be taken back.
-pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
+/// Carries steps out, deletions last: they cannot be taken back. Returns whether it has begun a transfer of leadership.
+pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) -> bool {
     let (mut commands, mut damaged, mut deletions) = (Vec::new(), Vec::new(), Vec::new());
     let (mut settled, mut creations, mut transfers) = (Vec::new(), Vec::new(), Vec::new());
     for step in steps {
@@ -66,12 +67,15 @@ pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
             Step::Change { group, seen, change } => {
                 parts.directory.tell(group, ChangeMembers { seen, change });
             }
-            Step::HandOver { group, to } => transfers.push((group, to)),
+            Step::HandOver { group, to } => {
+                transfers.extend(sound_successor(parts, group, to).map(|to| (group, to)));
+            }
             Step::Replace { group, replica } => damaged.push((group, replica)),
             Step::Delete { group, replica } => deletions.push((group, replica)),
         }
     }
-    for (group, to) in survey::to_fit_targets(parts, transfers, survey::Transfer::Needed).await {
+    let transfers = survey::to_fit_targets(parts, transfers, survey::Transfer::Needed).await;
+    for &(group, to) in &transfers {
         parts.directory.tell(group, TransferLeader { to });
     }
     create_paced(parts, creations).await;
@@ -82,6 +86,7 @@ pub(super) async fn carry_out(parts: &Arc<NodeParts>, steps: Vec<Step>) {
     repair::request(parts, damaged);
     tell_all(parts, commands).await;
     in_batches(parts, deletions, delete).await;
+    !transfers.is_empty()
 }
 
 /// Creates replicas no faster than their groups elect leaders: thousands of elections at once time out, and begin again. All nodes

@@ -88,7 +88,10 @@ pub(super) async fn to_fit_targets(
     let is_preferred = why == Transfer::Preferred;
     // Only a replica that its group needs for a quorum stays a witness.
     let may_be_witness = |group, to| !parts.directory.leaders.has_quorum_without(group, to);
-    let asked = transfers.iter().filter(|(group, to)| is_preferred || may_be_witness(*group, *to));
+    let may_be_stuck = |to| !parts.directory.fitness.conditions().keeps_up(to);
+    let asked = transfers
+        .iter()
+        .filter(|(group, to)| is_preferred || may_be_witness(*group, *to) || may_be_stuck(*to));
     for peer in BTreeSet::from_iter(asked.map(|(_, to)| *to)) {
         let answer = registry_client::call(parts, peer, RegistryBody::Survey, TARGET_MAX).await;
         if let Some(RegistryBody::Inventory(held)) = answer {

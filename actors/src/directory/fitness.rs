@@ -4,7 +4,7 @@
 //! Not here: any decision ([`polyraft_core::cluster::fitness`], [`polyraft_core::cluster::clocks`]), and acting on it
 //! (`control::step_aside`).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use polyraft_core::cluster::clocks::{self, Clocks};
 use polyraft_core::cluster::fitness::{Conditions, Impairment, NodeCondition};
 use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::entry::Configuration;
-use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::time::Moment;
 use tokio::sync::Notify;
 
@@ -21,6 +21,9 @@ use super::GroupCell;
 
 /// The trusted offset before the clocks were first compared.
 const UNKNOWN: i64 = i64::MIN;
+
+/// The leader and its term that the last read by a detour has named; `None` if that read has failed.
+type DetourReads = BTreeMap<GroupId, Option<(NodeId, Term)>>;
 
 /// One node's table.
 #[derive(Default)]
@@ -34,7 +37,7 @@ pub struct FitnessTable {
     pub(crate) has_compared_clocks: AtomicBool,
     stuck_replicas: AtomicUsize,
     space: Mutex<SpaceLeft>,
-    unserved: Mutex<BTreeSet<GroupId>>,
+    detour_reads: Mutex<DetourReads>,
     /// The node has just started on a nearly full disk. Its partitions take no entries until it knows which ones may.
     pub holds_entries_back: AtomicBool,
     /// From the last review of the conditions, for each call.
@@ -108,9 +111,8 @@ impl FitnessTable {
         self.space.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The groups behind a broken link whose last read by a detour has failed.
-    pub(crate) fn unserved(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
-        self.unserved.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn detour_reads(&self) -> MutexGuard<'_, DetourReads> {
+        self.detour_reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_missing(&self, peers: impl Iterator<Item = NodeId>) {

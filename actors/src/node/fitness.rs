@@ -7,7 +7,7 @@ use std::time::Duration;
 use polyraft_core::cluster::cluster_version::WITH_SESSIONS;
 use polyraft_core::cluster::fitness::{DiskCondition, Outage};
 use polyraft_core::cluster::registry::REGISTRY_GROUP;
-use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ids::{GroupId, NodeId, Term};
 use polyraft_core::status::GroupStatus;
 use polyraft_core::time::Moment;
 
@@ -89,14 +89,24 @@ impl NodeParts {
         })
     }
 
-    /// Whether a replica here has such a detour, and the last read by it has not failed.
+    /// Whether the group has such a detour, and the last read by it has not failed.
     pub fn is_served_by_detour(&self, group: GroupId) -> bool {
-        self.has_detour(group) && self.directory.group(group).is_some() && !self.is_unserved(group)
+        self.has_detour(group) && !self.has_detour_failed(group)
     }
 
-    fn is_unserved(&self, group: GroupId) -> bool {
-        self.directory.leaders.of(group).is_none()
-            && self.directory.fitness.unserved().contains(&group)
+    fn has_detour_failed(&self, group: GroupId) -> bool {
+        self.directory.fitness.detour_reads().get(&group) == Some(&None)
+    }
+
+    /// The leader that the last read by such a detour has named, with its term.
+    pub fn leader_by_detour(&self, group: GroupId) -> Option<(NodeId, Term)> {
+        self.has_detour(group).then(|| *self.directory.fitness.detour_reads().get(&group)?)?
+    }
+
+    /// Of the replica here, or what this node knows without one.
+    pub(crate) fn status_anywhere(&self, group: GroupId) -> Option<GroupStatus> {
+        let own = self.directory.group(group).map(|cell| cell.status());
+        own.or_else(|| Some(self.directory.elsewhere.group(group)?.status()))
     }
 
     /// The nodes of a group's voters; `None` if it is unknown, or this node's links are sound.
@@ -106,9 +116,7 @@ impl NodeParts {
         if !directory.fitness.lacks_links.load(Relaxed) || self.cluster_version() < WITH_SESSIONS {
             return None;
         }
-        let own = directory.group(group).map(|cell| cell.status());
-        let status = own.or_else(|| Some(directory.elsewhere.group(group)?.status()))?;
-        Some(voter_nodes(&status.configuration))
+        Some(voter_nodes(&self.status_anywhere(group)?.configuration))
     }
 
     /// Whether `node` would lead a group no worse than this one now.
@@ -133,7 +141,7 @@ impl NodeParts {
         let (kind, minimum) = topic.map_or(("", 0), |topic| (topic.kind(), topic.min_in_sync()));
         // Its callers find no leader until then.
         let led = self.directory.leaders.of(group).filter(|_| !self.directory.awaits_peers(group));
-        let may_be_led = led.is_none() && !self.is_unserved(group);
+        let may_be_led = led.is_none() && !self.has_detour_failed(group);
         let unled_voters = may_be_led.then(|| self.voters_if_links_lack(group)).flatten();
         let conditions = self.directory.fitness.conditions();
         if unled_voters.is_some_and(|voters| conditions.may_miss_leader(&voters)) {

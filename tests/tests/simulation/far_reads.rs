@@ -14,12 +14,17 @@ use polyraft_etcd::{Keyspaces, Lessor, client_routes};
 use polyraft_server::proto::etcdserverpb::kv_client::KvClient;
 use polyraft_server::proto::etcdserverpb::watch_client::WatchClient;
 use polyraft_server::proto::etcdserverpb::watch_request::RequestUnion;
-use polyraft_server::proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
+use polyraft_server::proto::etcdserverpb::{
+    PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
 };
 use tokio::time::{sleep, timeout};
+use tonic::Streaming;
 use tonic::codegen::tokio_stream;
+use tonic::metadata::MetadataValue;
+use tonic::service::Routes;
 
 const LEDGER: &str = "ledger";
 const KEYSPACE: &str = "keyspace";
@@ -52,6 +57,31 @@ async fn start(name: &str) -> MemoryCluster {
 
 fn ledger(cluster: &MemoryCluster, node: u64) -> GroupHandle {
     cluster.node(node).api.group(LEDGER).expect("it is known")
+}
+
+fn port_of(node: &MemoryNode) -> Routes {
+    let keyspaces = Keyspaces::new(node.api.clone(), BTreeMap::new());
+    let metrics = PrometheusBuilder::new().build_recorder().handle();
+    client_routes(keyspaces.only(KEYSPACE, BTreeMap::new()), None, metrics, std::future::pending())
+}
+
+/// It requires a leader.
+async fn watch(port: &Routes) -> Streaming<WatchResponse> {
+    let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut request = tonic::Request::new(tokio_stream::once(create));
+    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    let watch = WatchClient::new(port.clone()).watch(request).await;
+    let mut stream = watch.expect("a leader is in reach").into_inner();
+    assert!(stream.message().await.expect("it is open").is_some_and(|it| it.created));
+    stream
+}
+
+async fn put_and_see(port: &Routes, stream: &mut Streaming<WatchResponse>) {
+    let put = PutRequest { key: "k".into(), ..Default::default() };
+    KvClient::new(port.clone()).put(put).await.expect("a leader is in reach");
+    let answer = timeout(SECOND, stream.message()).await.expect("the event is late");
+    assert_eq!(answer.expect("it is open").map(|it| it.events.len()), Some(1));
 }
 
 #[test]
@@ -93,22 +123,39 @@ fn a_node_notes_the_entry_that_an_answer_reflects() {
 fn a_watch_that_was_idle_gets_its_next_event_at_once() {
     simulate(async {
         let cluster = start(KEYSPACE).await;
-        let keyspaces = Keyspaces::new(cluster.node(4).api.clone(), BTreeMap::new());
-        let metrics = PrometheusBuilder::new().build_recorder().handle();
-        let keyspaces = keyspaces.only(KEYSPACE, BTreeMap::new());
-        let port = client_routes(keyspaces, None, metrics, std::future::pending());
-        let create = WatchCreateRequest { key: "k".into(), ..Default::default() };
-        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let watch = WatchClient::new(port.clone()).watch(tokio_stream::once(create)).await;
-        let mut stream = watch.expect("all nodes run").into_inner();
-        assert!(stream.message().await.expect("it is open").is_some_and(|it| it.created));
+        let port = port_of(cluster.node(4));
+        let mut stream = watch(&port).await;
         for _ in 0..2 {
             sleep(100 * SECOND).await;
-            let put = PutRequest { key: "k".into(), ..Default::default() };
-            KvClient::new(port.clone()).put(put).await.expect("all nodes run");
-            let answer = timeout(SECOND, stream.message()).await.expect("the event is late");
-            assert_eq!(answer.expect("it is open").map(|it| it.events.len()), Some(1));
+            put_and_see(&port, &mut stream).await;
         }
         cluster.stop().await;
     });
+}
+
+/// No voter has better links than node 1, or the one that has is drained.
+#[test]
+fn etcds_clients_are_served_by_a_detour() {
+    for (caller, links) in [(4, &[(1, 4), (2, 3)][..]), (2, &[(1, 2)])] {
+        simulate(async {
+            let cluster = start(KEYSPACE).await;
+            cluster.node(1).api.drain(NodeId::new(3)).await.expect("all nodes run");
+            for (one, other) in links {
+                cluster.network.disconnect(NodeId::new(*one), NodeId::new(*other));
+            }
+            sleep(5 * SECOND).await;
+            let (api, port) = (&cluster.node(caller).api, port_of(cluster.node(caller)));
+            let mut stream = watch(&port).await;
+            for _ in 0..10 {
+                put_and_see(&port, &mut stream).await;
+                let get = RangeRequest { key: "k".into(), ..Default::default() };
+                KvClient::new(port.clone()).range(get).await.expect("a follower answers");
+                sleep(SECOND).await;
+            }
+            let group = api.group(KEYSPACE).expect("it is known").id();
+            let leader = api.fitness().leader_by_detour(group).map(|(leader, _)| leader);
+            assert_eq!(leader, Some(NodeId::new(1)), "{caller}");
+            cluster.stop().await;
+        });
+    }
 }

@@ -465,3 +465,29 @@ fn a_leader_that_stops_passes_over_a_slow_node() {
         });
     }
 }
+
+#[test]
+fn a_drained_node_leads_while_the_only_other_one_cannot_serve() {
+    for hung in [ActorKind::Applier, ActorKind::StateFlusher] {
+        simulate(async {
+            let (cluster, group) = start().await;
+            let (victim, status) = (cluster.node(1), || cluster.node(2).cell(group).status());
+            for drained in [2, 3].map(NodeId::new) {
+                victim.api.drain(drained).await.expect("all nodes run");
+            }
+            victim.gate.shut(hung, true);
+            propose_beside(&handle(&cluster, 4), 2);
+            sleep(SETTLED).await;
+            let term = status().term;
+            for number in 3..30 {
+                handle(&cluster, 4).propose(command(number)).await.expect("a majority is sound");
+                assert!(!victim.api.unready().is_empty());
+                sleep(Duration::from_secs(1)).await;
+            }
+            assert!(status().term == term && status().leader != Some(victim.id), "{hung:?}");
+            victim.gate.shut(hung, false);
+            wait_until("its return", DEADLINE, || status().leader == Some(victim.id)).await;
+            cluster.stop().await;
+        });
+    }
+}

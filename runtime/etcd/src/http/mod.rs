@@ -75,7 +75,7 @@ async fn trouble(
         Ok(keyspace) => keyspace,
         Err(status) => return Some(status.message().to_owned()),
     };
-    if !serializable && keyspace.group().status().leader.is_none() {
+    if !serializable && !keyspace.knows_leader() {
         return Some("RAFT NO LEADER".to_owned());
     }
     match keyspace.extent(serializable).await {

@@ -64,7 +64,7 @@ impl Check {
             Self::SerializableRead if is_here && is_empty => {
                 Err(Status::unavailable("polyraft: this node's replica has no data yet"))
             }
-            Self::LinearizableRead if is_here && group.leader.is_none() => {
+            Self::LinearizableRead if is_here && !keyspace.knows_leader() => {
                 Err(statuses::no_leader())
             }
             _ => keyspace.extent(self != Self::LinearizableRead).await.map(drop),

@@ -87,7 +87,7 @@ impl KeyspaceHandle {
 
     /// Whether this node's replica knows no leader, or the node reaches none.
     pub fn is_leaderless(&self) -> bool {
-        self.group.is_here() && self.group.status().leader.is_none() || self.is_cut_off()
+        self.group.is_here() && !self.knows_leader() || self.is_cut_off()
     }
 
     pub fn group(&self) -> &GroupHandle {
@@ -158,7 +158,10 @@ impl KeyspaceHandle {
                 }
             });
             let reply = match source {
-                Source::Local if self.group.is_here() => read.await,
+                Source::Local if self.group.is_here() => match self.may_wait_for_others() {
+                    true => self.until_cut_off(read, statuses::no_connection).await?,
+                    false => read.await,
+                },
                 _ => self.unless_cut_off(read, statuses::no_connection).await?,
             };
             accepted(decoded(reply.map_err(|error| self.status_of(&error))?)?)

@@ -8,6 +8,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use polyraft::{GroupHandle, Node};
 use polyraft_service::mutation::Mutation;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -20,16 +21,36 @@ pub(crate) const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
 /// Between two checks while a call waits. It ends once two in a row find the node cut off.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
+/// Whether `node` reaches the keyspace's leader neither directly nor by a detour.
+pub(crate) fn is_cut_off(node: &Node, group: &GroupHandle) -> bool {
+    let fitness = node.fitness();
+    fitness.is_cut_off_from(group.id()) && fitness.leader_by_detour(group.id()).is_none()
+}
+
+pub(crate) fn knows_leader(node: &Node, group: &GroupHandle) -> bool {
+    group.status().leader.is_some() || node.fitness().leader_by_detour(group.id()).is_some()
+}
+
 impl KeyspaceHandle {
     pub fn is_cut_off(&self) -> bool {
-        self.commons.node.fitness().is_cut_off_from(self.group.id())
-            && !Mutation::NoRedirect.is_on()
+        is_cut_off(&self.commons.node, &self.group) && !Mutation::NoRedirect.is_on()
+    }
+
+    /// Whether this node knows of a leader, be it only by a detour.
+    pub fn knows_leader(&self) -> bool {
+        knows_leader(&self.commons.node, &self.group)
+    }
+
+    /// Whether the node is cut off, and may bypass its replica. Even a serializable read then waits for other nodes.
+    pub(super) fn may_wait_for_others(&self) -> bool {
+        let node = &self.commons.node;
+        self.is_cut_off() && !node.fitness().keeps_up(node.id())
     }
 
     /// Runs a `call` that needs the leader, and that has not begun. If the node is cut off meanwhile, the error is `abandoned`.
     pub(super) async fn unless_cut_off<T>(
         &self,
-        mut call: Pin<&mut impl Future<Output = T>>,
+        call: Pin<&mut impl Future<Output = T>>,
         abandoned: fn() -> Status,
     ) -> Result<T, Status> {
         if self.is_cut_off() {
@@ -38,6 +59,15 @@ impl KeyspaceHandle {
                 return Err(statuses::no_connection());
             }
         }
+        self.until_cut_off(call, abandoned).await
+    }
+
+    /// The same for a call that may succeed at once without the leader.
+    pub(super) async fn until_cut_off<T>(
+        &self,
+        mut call: Pin<&mut impl Future<Output = T>>,
+        abandoned: fn() -> Status,
+    ) -> Result<T, Status> {
         let mut was_cut_off = false;
         loop {
             if let Ok(answer) = timeout(POLL_INTERVAL, &mut call).await {

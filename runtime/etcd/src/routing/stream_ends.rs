@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::keyspace::handle::KeyspaceHandle;
+use crate::keyspace::redirect::{is_cut_off, knows_leader};
 use crate::limits::statuses;
 use crate::messages::keyspace::query::Kind as QueryKind;
 use crate::messages::keyspace::{Position, Query};
@@ -79,7 +80,7 @@ impl StreamEnds {
         let mut reached = Instant::now();
         while self.is_needed(group.id(), &causes) {
             sleep(POLL_INTERVAL).await;
-            if !node.fitness().is_cut_off_from(group.id()) {
+            if !is_cut_off(&node, &group) {
                 reached = Instant::now();
             } else if reached.elapsed() > election_timeout
                 && !Mutation::StreamsOutliveLeader.is_on()
@@ -89,7 +90,9 @@ impl StreamEnds {
             }
             if let Some(cause) = cause_for_all(&node, &group).await {
                 causes.of_all.send_replace(cause);
-            } else if Arc::strong_count(&causes.leaderless) == 1 || is_led(&group, timeout).await {
+            } else if Arc::strong_count(&causes.leaderless) == 1
+                || is_led(&node, &group, timeout).await
+            {
                 led = Instant::now();
             } else if led.elapsed() > timeout && !Mutation::StreamsOutliveLeader.is_on() {
                 causes.leaderless.notify_waiters();
@@ -120,9 +123,9 @@ async fn cause_for_all(node: &Node, group: &GroupHandle) -> Option<Status> {
 }
 
 /// Without a replica here, only a request can tell.
-async fn is_led(group: &GroupHandle, timeout: Duration) -> bool {
+async fn is_led(node: &Node, group: &GroupHandle, timeout: Duration) -> bool {
     if group.is_here() {
-        return group.status().leader.is_some();
+        return knows_leader(node, group);
     }
     let answer = group.with_deadline(timeout).read(position()).await;
     !matches!(answer, Err(ReadError::TimedOut { .. }))

@@ -193,7 +193,9 @@ impl Cluster {
 
     fn live_nodes(&self) -> BTreeSet<NodeId> {
         let linked = self.node.links().into_iter().filter(|link| link.connected);
-        linked.map(|link| link.peer).chain([self.node.id()]).collect()
+        // Both ends of a faulty link run, and clients may reach both.
+        let ends = self.node.fitness().faulty_links().into_iter().flat_map(<[NodeId; 2]>::from);
+        linked.map(|link| link.peer).chain(ends).chain([self.node.id()]).collect()
     }
 
     /// A group's leader, and its leader epoch.
@@ -203,7 +205,10 @@ impl Cluster {
         if group.is_here() && status.role == Role::Leader && is_newest {
             return Some((self.node.id(), leader_epoch(status.term)));
         }
-        reported.map(|led| (led.leader, leader_epoch(led.term)))
+        let reported = reported.map(|led| (led.leader, led.term));
+        let (leader, term) =
+            reported.or_else(|| self.node.fitness().leader_by_detour(group.id()))?;
+        Some((leader, leader_epoch(term)))
     }
 
     /// Voters of a topic that is created without a number: three, or all nodes.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use polyraft_actors::node::node_parts::NodeParts;
 use polyraft_core::cluster::fitness::{Impairment, Obstacle, Outage};
-use polyraft_core::ids::{GroupId, NodeId};
+use polyraft_core::ids::{GroupId, NodeId, Term};
 
 use crate::node::Node;
 
@@ -59,6 +59,15 @@ impl Fitness<'_> {
     /// False for an unknown group, and for one that has no quorum without the nodes in reach. It is cheap enough for each request.
     pub fn is_cut_off_from(self, group: GroupId) -> bool {
         self.parts.is_cut_off_from(group)
+    }
+
+    /// A group's leader and term, if that leader is behind a faulty link and this node's calls reach it through another replica.
+    /// A service may then keep its clients, despite [`Self::is_cut_off_from`].
+    ///
+    /// It is the result of a read that is repeated every election timeout, or less often with hundreds of such groups.
+    /// `None` for a partition whose leader still reports to this node.
+    pub fn leader_by_detour(self, group: GroupId) -> Option<(NodeId, Term)> {
+        self.parts.leader_by_detour(group)
     }
 
     /// False while `node`, which may be this one, has replicas that apply nothing or fall behind although others go on. They may

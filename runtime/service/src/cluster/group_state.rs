@@ -54,7 +54,7 @@ pub struct GroupState {
     /// Whether a replica has damage that fails reads, as of this node's last survey.
     #[serde(default)]
     pub is_damaged: bool,
-    /// Whether its leader reports a voter that is not in sync.
+    /// Whether its leader reports a voter that is not in sync, or the last survey has found one bypassed.
     pub is_under_replicated: bool,
     /// Whether it has a leader, and a desired learner is not in sync.
     #[serde(default)]
@@ -127,6 +127,10 @@ impl GroupState {
         let in_sync = replicas.filter(|it| it.state == SyncState::InSync).map(|it| it.node.get());
         let health = node.last_health();
         let surveyed = health.as_ref().and_then(|health| health.groups.get(&group));
+        // A replica that applies nothing still has its leader's entries.
+        let is_bypassed = |voter| {
+            surveyed.is_some_and(|it| !it.live.contains(&voter)) && !node.fitness().keeps_up(voter)
+        };
         Some(Self {
             group: group.get(),
             title: registry.title(group),
@@ -140,7 +144,9 @@ impl GroupState {
                 && outage.as_ref().is_some_and(|it| !it.lacks_leader()),
             outage: outage.as_ref().map(Outage::to_string),
             is_damaged: surveyed.is_some_and(|it| !it.damaged.is_empty()),
-            is_under_replicated: led.as_ref().is_some_and(|led| led.is_under_replicated()),
+            is_under_replicated: led
+                .as_ref()
+                .is_some_and(|led| led.is_under_replicated() || led.voters().any(is_bypassed)),
             is_learner_behind: assignment.learners.iter().any(is_behind),
             is_moving: !registry.groups().get(&group)?.is_settled,
             is_misplaced: spread.is_some_and(|spread| !meets(registry, &assignment, spread)),

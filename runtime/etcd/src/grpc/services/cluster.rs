@@ -83,7 +83,7 @@ impl Cluster for ClusterService {
 /// Whether this node may have missed a change of members. Clients would take its list for their endpoints.
 fn may_be_outdated(keyspace: &KeyspaceHandle, known: &Configuration) -> bool {
     let node = &keyspace.commons.node;
-    if keyspace.is_cut_off() {
+    if node.fitness().is_cut_off_from(keyspace.group.id()) {
         return node.fitness().metadata_age().is_none_or(|age| age >= MEMBERS_AGE_MAX);
     }
     // A replica that is stuck applies no change, but its node still follows the registry.

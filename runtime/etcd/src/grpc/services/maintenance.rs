@@ -63,7 +63,10 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<StatusResponse>, Status> {
         let keyspace = self.0.pick(&request).await?;
         let extent = keyspace.require_identity(true).await?;
-        let group = keyspace.group().status();
+        let mut group = keyspace.group().status();
+        if let Some((leader, term)) = self.0.node().fitness().leader_by_detour(group.group) {
+            (group.leader, group.term) = (Some(leader), term);
+        }
         let mut response = status_response(&group, extent.bytes);
         if keyspace.is_full(&extent) {
             let node = self.0.node().id();
