@@ -164,11 +164,11 @@ fn damage_redo_log(dir: &Path, needle: &[u8]) {
     let path = dir.join("log").join("redo");
     let mut bytes = std::fs::read(&path).expect("a node has a redo log");
     let at = bytes.windows(needle.len()).rposition(|window| window == needle);
-    // A record of one to three blocks begins with its version, and its first block follows its header.
+    // A record of a few blocks begins with its version, and its first block follows its header.
     let number = |at: usize| u32::from_le_bytes(*bytes[at..].first_chunk().expect("a frame"));
     let is_record = |at: &usize| {
         let blocks = number(at + 16);
-        number(*at) == 1 && (1..=3).contains(&blocks) && number(at + 32) == 24 + 20 * blocks
+        number(*at) == 1 && (1..=64).contains(&blocks) && number(at + 32) == 24 + 20 * blocks
     };
     let start = (0..at.expect("a row holds what was proposed")).rfind(is_record).expect("a record");
     let block = block_with(&bytes[start..], needle).expect("it was just found");
@@ -209,16 +209,13 @@ async fn restart_damaged(cluster: &mut Cluster, damage: fn(&Path, &[u8])) {
             cluster.group(1, group).propose(command(number)).await.expect("a healthy group");
         }
     }
-    cluster.group(1, 2).propose(command(MARK)).await.expect("a healthy group");
-    let commit = cluster.leading(2).await.status().commit;
-    let on_node = cluster.group(3, 2);
-    wait_until("node 3 to have it", DEADLINE, || on_node.status().applied >= commit).await;
-    drop(on_node);
-    // The last frame of a redo log may have been cut short; this one is behind it.
-    cluster.group(1, 3).propose(command(10)).await.expect("a healthy group");
-    let (commit, on_node) = (cluster.leading(3).await.status().commit, cluster.group(3, 3));
-    wait_until("node 3 to have it", DEADLINE, || on_node.status().applied >= commit).await;
-    drop(on_node);
+    // The last frame of a redo log may have been cut short, so another one follows.
+    for (group, number) in [(2, MARK), (3, 10)] {
+        let applied = cluster.group(1, group).propose(command(number)).await;
+        let (index, on_node) = (applied.expect("a healthy group").index, cluster.group(3, group));
+        let has_it = || on_node.status().persisted.min(on_node.status().applied) >= index;
+        wait_until("node 3 to have it", DEADLINE, has_it).await;
+    }
     cluster.stop(3).await;
     damage(&cluster.data_dir(3), &command(MARK));
     cluster.start_node(3).await;
