@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """What the protection against disk faults costs: `polyraft bench --against` an earlier release, on five loads.
 
+With `--hold-version` that protection is off, so the result is what everything else costs, such as the checks of fitness.
 A benchmark: it fails only if a step does. etcd's calls go to two clusters of three processes, in turn.
 """
 
@@ -37,20 +38,24 @@ def bench(options: argparse.Namespace, load: str, arguments: str) -> None:
     subprocess.run([options.binary, *common.split(), *arguments.split()], check=True)
 
 
-def is_protected(node: Node) -> bool:
+def is_settled(node: Node, held: int | None) -> bool:
+    """Whether it has the version at which it is held, or else its digests."""
     metrics = node.metrics()
-    return metrics.total("polyraft_cluster_version") >= 12 and not metrics.total("polyraft_groups_without_digest")
+    version = metrics.total("polyraft_cluster_version")
+    return version == held if held else version >= 12 and not metrics.total("polyraft_groups_without_digest")
 
 
 def bench_etcd(options: argparse.Namespace, load: str) -> None:
+    held = options.hold_version
+    tables = {"cluster": {"hold_version": held}} if held else {}
     with (
         tempfile.TemporaryDirectory(prefix="polyraft-cost-") as scratch,
-        Cluster(options.binary, Path(scratch, "new"), kafka=None) as new,
+        Cluster(options.binary, Path(scratch, "new"), kafka=None, tables=tables) as new,
         Cluster(options.old, Path(scratch, "old"), kafka=None) as old,
     ):
         new.wait_healthy()
         old.wait_healthy()
-        wait_for("the digests", lambda: all(map(is_protected, new.nodes)))
+        wait_for("the cluster version", lambda: all(is_settled(node, held) for node in new.nodes))
         endpoints = " ".join(f"--endpoint http://{node.etcd}" for node in new.nodes)
         others = ",".join(f"http://{node.etcd}" for node in old.nodes)
         bench(options, load, f"{OF_ETCD[load]} {endpoints} --against {others}")
@@ -63,13 +68,15 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, help="runs of each side; the default depends on the load")
     parser.add_argument("--seconds", type=int, help="of each run; likewise")
     parser.add_argument("--only", action="append", choices=[*IN_PROCESS, *OF_ETCD], help="may be repeated")
+    parser.add_argument("--hold-version", type=int, help="the cluster version of the earlier release")
     options = parser.parse_args()
+    hold = f"--hold-version {options.hold_version}" if options.hold_version else ""
     for load in options.only or [*IN_PROCESS, *OF_ETCD]:
         print(load, flush=True)
         if load in OF_ETCD:
             bench_etcd(options, load)
         else:
-            bench(options, load, f"{IN_PROCESS[load]} --against {options.old}")
+            bench(options, load, f"{IN_PROCESS[load]} {hold} --against {options.old}")
 
 
 if __name__ == "__main__":

@@ -39,6 +39,10 @@ pub(super) struct ClusterArgs {
     /// What each group does with a command.
     #[arg(long, value_enum, default_value_t, conflicts_with = "endpoints")]
     pub machine: BenchMachine,
+    /// Hold the cluster at this earlier version, 1 to 11, as during an upgrade. It then has no protection against disk faults.
+    /// The binary of --against is not held.
+    #[arg(long, value_name = "VERSION", conflicts_with = "endpoints", value_parser = clap::value_parser!(u32).range(1..=11))]
+    pub hold_version: Option<u32>,
 }
 
 impl std::fmt::Display for ClusterArgs {
@@ -46,6 +50,9 @@ impl std::fmt::Display for ClusterArgs {
         write!(out, "{} nodes in one process", self.nodes)?;
         if let Some(cores) = self.cores {
             write!(out, ", threads for {cores} cores")?;
+        }
+        if let Some(version) = self.hold_version {
+            write!(out, ", held at version {version}")?;
         }
         if self.delay_ms > 0 {
             write!(out, ", {} ms apart", self.delay_ms)?;
@@ -72,7 +79,7 @@ pub(super) struct Progress {
 }
 
 impl BenchCluster {
-    /// Starts the nodes in `dir` and waits until every group has a leader, and the protection against disk faults is on.
+    /// Starts the nodes in `dir` and waits until every group has a leader, and the protection against disk faults is on or held off.
     ///
     /// # Errors
     /// A node does not start, or a group has no leader or digest in time.
@@ -89,13 +96,18 @@ impl BenchCluster {
         let mut cluster = Self { nodes: Vec::new() };
         for node in 1..=args.nodes {
             authority.issue(NodeId::new(node))?.save(&certs)?;
-            let cluster_config = cluster_config(scenario, &addresses).read_leases(read_leases);
+            let mut cluster_config = cluster_config(scenario, &addresses).read_leases(read_leases);
+            if let Some(version) = args.hold_version {
+                cluster_config = cluster_config.hold_version(version);
+            }
             let config =
                 node_config(dir, scenario, args, NodeId::new(node), &addresses, cluster_config)?;
             cluster.nodes.push(Node::start(config, move |_| Box::new(args.machine)).await?);
         }
         cluster.wait_for_leaders(scenario.groups).await?;
-        cluster.wait_for_digests().await?;
+        if args.hold_version.is_none() {
+            cluster.wait_for_digests().await?;
+        }
         cluster.delay_links(Duration::from_millis(args.delay_ms))?;
         Ok(cluster)
     }

@@ -36,6 +36,7 @@ struct Side {
     name: &'static str,
     binary: PathBuf,
     endpoints: Vec<String>,
+    hold_version: Option<u32>,
 }
 
 /// Runs each scenario with both sides, and prints the medians of each and their ratios.
@@ -46,9 +47,10 @@ pub(super) async fn run(
     other: &Path,
 ) -> Result<(), BenchError> {
     let binary = std::env::current_exe().map_err(io(Path::new("this binary")))?;
-    let this = Side { name: "this", binary, endpoints: args.endpoints.clone() };
+    let hold_version = args.cluster.hold_version;
+    let this = Side { name: "this", binary, endpoints: args.endpoints.clone(), hold_version };
     let other = if this.endpoints.is_empty() {
-        Side { name: "other", binary: other.to_owned(), endpoints: Vec::new() }
+        Side { name: "other", binary: other.to_owned(), endpoints: Vec::new(), hold_version: None }
     } else {
         let endpoints = other.to_string_lossy().split(',').map(str::to_owned).collect();
         Side { name: "other", endpoints, ..this.clone() }
@@ -86,12 +88,13 @@ fn run_once(
     side: &Side,
     round: u64,
 ) -> Result<Measurement, BenchError> {
-    let Side { name, binary, endpoints } = side;
+    let Side { name, binary, endpoints, hold_version } = side;
     let scratch = tempfile::tempdir().map_err(io(&std::env::temp_dir()))?;
     let out = args.out.as_deref().unwrap_or(scratch.path()).join(format!("{name}-{round}"));
     let mut command = Command::new(binary);
     command.arg("bench").args(arguments(args, scenario, bytes)).arg("--out").arg(&out);
     command.args(endpoints.iter().flat_map(|endpoint| ["--endpoint", endpoint]));
+    command.args(hold_version.map(|version| format!("--hold-version={version}")));
     let ended = command.output().map_err(io(binary))?;
     if !ended.status.success() {
         let (binary, status) = (binary.to_owned(), ended.status);
@@ -119,7 +122,7 @@ fn arguments(args: &BenchArgs, scenario: &Scenario, bytes: u64) -> Vec<OsString>
     number("--keys", args.keys, 1);
     number("--bulk", args.bulk, 0);
     number("--client-threads", args.client_threads, 1);
-    let ClusterArgs { nodes, cores, delay_ms, machine } = args.cluster;
+    let ClusterArgs { nodes, cores, delay_ms, machine, hold_version: _ } = args.cluster;
     number("--nodes", nodes, 3);
     number("--cores", cores.unwrap_or(0), 0);
     number("--delay-ms", delay_ms, 0);
@@ -238,13 +241,17 @@ mod tests {
         let writes = format!(
             "while [ \"$1\" != --out ]; do shift; done; mkdir -p $2; echo '{row}' >$2/custom-4x64.json"
         );
-        let side = |binary| Side { name: "this", binary, endpoints: Vec::new() };
+        let side =
+            |binary| Side { name: "this", binary, endpoints: Vec::new(), hold_version: None };
         let run = run_once(&asked, &scenario, 128, &side(script("good", &writes)), 1).unwrap();
         assert_eq!((run.ops_per_second, run.p99_us), (10.5, 9.0));
         let bad = side(script("bad", "echo no disk >&2; exit 3"));
         let failed = run_once(&asked, &scenario, 128, &bad, 1);
         let told = failed.unwrap_err().to_string();
         assert!(told.contains("bad") && told.contains("no disk"), "{told}");
+        let held = Side { hold_version: Some(10), ..side(script("held", "echo $@ >&2; exit 3")) };
+        let told = run_once(&asked, &scenario, 128, &held, 1).unwrap_err().to_string();
+        assert!(told.contains("--hold-version=10"), "{told}");
     }
 
     #[test]

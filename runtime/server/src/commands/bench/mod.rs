@@ -276,6 +276,7 @@ mod tests {
                 cores: Some(4),
                 delay_ms: 1,
                 machine: BenchMachine::Rows,
+                hold_version: None,
             },
             client_threads: 1,
             data_dir: Some(data.path().to_owned()),
