@@ -5,7 +5,8 @@
 set -euo pipefail
 
 readonly binary="${1:?the binary}" keyspaces="${2:?how many keyspaces}" port="${PORT:-22379}"
-readonly SETTLE_S=30 MEASURE_S=20
+# Preferred leaders take over after 30 s. The measurement spans two surveys of 10,000 groups.
+readonly SETTLE_S=70 MEASURE_S=60
 
 dir="$(mktemp -d)"
 "$binary" dev --keyspaces "$keyspaces" --client-port "$port" --data-dir "$dir/data" >"$dir/log" 2>&1 &

@@ -69,8 +69,8 @@ async fn prefer_leaders(parts: &NodeParts, registry: &Registry) {
     let steady = (parts.clock.now(), parts.settings.balance.leader_delay);
     let leaders = &parts.directory.leaders;
     let transfers = leaders.take_steady(steady, TRANSFERS_MAX, |group, led| {
-        let kind = registry.partition_of(group).map_or("", |(topic, _)| topic.kind());
         let would_stay = |node: &NodeId| {
+            let kind = registry.partition_of(group).map_or("", |(topic, _)| topic.kind());
             let voters = Vec::from_iter(led.voters());
             parts.directory.fitness.conditions().would_keep_leading(
                 *node,
