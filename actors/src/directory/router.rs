@@ -278,9 +278,12 @@ impl GroupRouter {
                     let led = is_near.then(|| self.leaders().of(self.id)).flatten();
                     let near = led.and_then(|led| self.directory.policies.nearest(&led));
                     let (query, near) = (query.clone(), near.filter(|node| self.keeps_up(*node)));
+                    let bypassed = self.cell().filter(|cell| cell.is_bypassed());
                     let there =
                         self.read_there((&remote, near), query, freshness, wait, &mut attempts);
                     if let Some(answer) = Box::pin(there).await {
+                        // The replica here may serve again by now, and lack what the answer shows.
+                        bypassed.inspect(|cell| cell.bypass.note_seen(remote.applied()));
                         return answer;
                     }
                 }

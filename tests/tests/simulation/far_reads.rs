@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use polyraft::testing::harness::ledger::command;
-use polyraft::{Bytes, GroupHandle, GroupId, NodeId, ReadError};
+use polyraft::{Bytes, GroupHandle, NodeId, ReadError};
 use polyraft_actors::runtime::mailbox::ActorKind;
-use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_etcd::{Keyspaces, Lessor, client_routes};
 use polyraft_server::proto::etcdserverpb::kv_client::KvClient;
 use polyraft_server::proto::etcdserverpb::watch_client::WatchClient;
@@ -26,6 +25,8 @@ use tonic::codegen::tokio_stream;
 use tonic::metadata::MetadataValue;
 use tonic::service::Routes;
 
+use crate::half_working::start_with_group;
+
 const LEDGER: &str = "ledger";
 const KEYSPACE: &str = "keyspace";
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -34,23 +35,11 @@ const SECOND: Duration = Duration::from_secs(1);
 /// With a group of this name, which node 1 leads.
 async fn start(name: &str) -> MemoryCluster {
     let mut options = MemoryOptions::new(Threads::One, 1);
-    options.weather.delay = Duration::from_millis(1);
     options.service = Arc::new(|group| {
         let keyspace = || Box::new(Arc::<Lessor>::default().keyspace(KEYSPACE)) as _;
         (group.name() == KEYSPACE).then(keyspace)
     });
-    let cluster = MemoryCluster::start(4, options);
-    cluster.create_group(GroupId::new(1)).await;
-    let api = &cluster.node(1).api;
-    let group = api.add_group(name, [1, 2, 3].map(NodeId::new)).await.expect("all nodes run");
-    let knows_it = |node: &MemoryNode| {
-        node.api.cluster_version() == NEWEST
-            && node.api.open_changes() == 0
-            && node.api.group(name).is_some()
-            && node.api.leadership(group).is_some_and(|led| !led.is_under_replicated())
-    };
-    wait_until("the group", DEADLINE, || cluster.nodes.iter().all(knows_it)).await;
-    api.move_leader(group, NodeId::new(1)).await.expect("it is in sync");
+    let (cluster, _) = start_with_group(options, 4, (name, 3)).await;
     sleep(9 * SECOND).await;
     cluster
 }
@@ -115,6 +104,32 @@ fn a_node_notes_the_entry_that_an_answer_reflects() {
         };
         let (applied, _, ()) = tokio::join!(near.propose(command(1)), read, release);
         assert_eq!(far.status().applied, applied.expect("all nodes run").index);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn an_answer_that_outlasts_a_bypass_counts_for_later_reads() {
+    simulate(async {
+        let cluster = start(LEDGER).await;
+        let (leader, own) = (ledger(&cluster, 1), ledger(&cluster, 2).with_deadline(DEADLINE));
+        let hold = |is_on| cluster.node(2).gate.shut(ActorKind::Applier, is_on);
+        let is_bypassed = || cluster.node(2).cell(own.id()).is_bypassed();
+        hold(true);
+        let last = leader.propose(command(1)).await.expect("a majority is sound").index;
+        wait_until("the bypass", DEADLINE, is_bypassed).await;
+        let fall_behind_again = async {
+            hold(false);
+            wait_until("its end", DEADLINE, || !is_bypassed()).await;
+            hold(true);
+            leader.propose(command(2)).await.expect("a majority is sound").index
+        };
+        let poll = own.read_behind(last.next(), Bytes::new());
+        let (seen, index) = tokio::join!(poll, fall_behind_again);
+        assert!(!is_bypassed());
+        assert_eq!(own.status().applied, index);
+        assert_eq!(own.read_stale(Bytes::new()).await.ok(), Some(seen.expect("a peer answers")));
+        hold(false);
         cluster.stop().await;
     });
 }

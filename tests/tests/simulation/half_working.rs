@@ -26,22 +26,32 @@ async fn start() -> (MemoryCluster, GroupId) {
 }
 
 async fn start_with(nodes: u64, voters: u64) -> (MemoryCluster, GroupId) {
-    let mut options = MemoryOptions::new(Threads::One, 1);
+    let options = MemoryOptions::new(Threads::One, 1);
+    let (cluster, group) = start_with_group(options, nodes, (NAME, voters)).await;
+    handle(&cluster, 4).propose(command(1)).await.expect("all nodes run");
+    sleep(SETTLED).await;
+    (cluster, group)
+}
+
+/// A cluster with a group on the first `voters` nodes, which node 1 leads.
+pub(crate) async fn start_with_group(
+    mut options: MemoryOptions,
+    nodes: u64,
+    (name, voters): (&str, u64),
+) -> (MemoryCluster, GroupId) {
     options.weather.delay = Duration::from_millis(1);
     let cluster = MemoryCluster::start(nodes, options);
     cluster.create_group(GroupId::new(1)).await;
     let api = &cluster.node(1).api;
-    let group = api.add_group(NAME, (1..=voters).map(NodeId::new)).await.expect("all nodes run");
+    let group = api.add_group(name, (1..=voters).map(NodeId::new)).await.expect("all nodes run");
     let knows_it = |node: &MemoryNode| {
         node.api.cluster_version() == NEWEST
             && node.api.open_changes() == 0
-            && node.api.group(NAME).is_some()
+            && node.api.group(name).is_some()
             && node.api.leadership(group).is_some_and(|led| !led.is_under_replicated())
     };
     wait_until("the group", DEADLINE, || cluster.nodes.iter().all(knows_it)).await;
     api.move_leader(group, NodeId::new(1)).await.expect("it is in sync");
-    handle(&cluster, 4).propose(command(1)).await.expect("all nodes run");
-    sleep(SETTLED).await;
     (cluster, group)
 }
 
