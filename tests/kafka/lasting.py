@@ -2,8 +2,9 @@
 """Clients go on while one node of three is half broken.
 
 Java's producer and consumer, librdkafka and etcd's Go client work with their default timeouts. Each fault hits a node that
-leads all of their groups, and then one that leads none. Leadership must move within 5 s, and no client may pause for longer
-than its request timeout: 30 s for Kafka's, and 5 s for etcd's. In the end nothing is lost, doubled or reordered. Needs root.
+leads all of their groups, and then one that leads none. Leadership must move within 5 s, or 10 s behind a narrow link, whose
+queue must build up first. No client may pause for longer than its request timeout: 30 s for Kafka's, and 5 s for etcd's.
+In the end nothing is lost, doubled or reordered. Needs root.
 """
 
 from __future__ import annotations

@@ -184,7 +184,10 @@ async fn a_crash_loop_quarantines_its_group_alone() {
     cluster.group(1, 2).propose(command(1)).await.expect("a healthy group");
     let short = Duration::from_millis(200);
     let group = cluster.group(1, 2).with_deadline(short);
-    while let ProposeError::Expired { .. } = group.propose(command(POISON)).await.unwrap_err() {}
+    let began = Instant::now();
+    while let ProposeError::Expired { .. } = group.propose(command(POISON)).await.unwrap_err() {
+        assert!(began.elapsed() < DEADLINE, "the command never reached the log");
+    }
 
     let (mut number, mut failed) = (1, 0);
     let since = Instant::now();

@@ -53,7 +53,7 @@ impl Fitness<'_> {
     }
 
     /// Whether the group may go on out of this node's reach. Calls here wait in vain or take a detour, so a service should send its clients
-    /// to another node. That is so if calls to the leader are stuck on a slow link. It is also so if this node has reached no
+    /// to another node, unless [`Self::leader_by_detour`] names a leader. That is so if calls to the leader are stuck on a slow link. It is also so if this node has reached no
     /// leader for 1.5 election timeouts, and lacks a majority of the voters or one that others reach.
     ///
     /// False for an unknown group, and for one that has no quorum without the nodes in reach. It is cheap enough for each request.
