@@ -68,13 +68,18 @@ def require_impaired(node: Node, reason: str) -> None:
     require(node.metrics().total("polyraft_node_impaired", reason=reason), f"node {node.id} does not report {reason}")
 
 
-@contextmanager
-def apply_hangs(node: Node, _: Disk) -> Iterator[None]:
-    for group in json.loads(node.http("GET", "/status"))["groups"]:
-        node.inject(kind="stall_actor", actor="applier", group=group["group"], **{"for": "10m"})
-    yield
-    require_impaired(node, "stuck_replicas")
-    node.heal()
+def hanging(actor: str) -> Fault:
+    """That actor of every group."""
+
+    @contextmanager
+    def fault(node: Node, _: Disk) -> Iterator[None]:
+        for group in json.loads(node.http("GET", "/status"))["groups"]:
+            node.inject(kind="stall_actor", actor=actor, group=group["group"], **{"for": "10m"})
+        yield
+        require_impaired(node, "stuck_replicas")
+        node.heal()
+
+    return fault
 
 
 @contextmanager
@@ -106,7 +111,9 @@ def without_listener(node: Node, _: Disk) -> Iterator[None]:
 
 
 FAULTS: dict[str, Fault] = {
-    "apply-hangs": apply_hangs,
+    "apply-hangs": hanging("applier"),
+    "batcher-hangs": hanging("batcher"),
+    "group-hangs": hanging("group"),
     "state-hangs": injected({"kind": "disk", "store": "state", "stall": True}),
     "log-hangs": injected({"kind": "disk", "store": "log", "stall": True}),
     "disk-slow": injected({"kind": "disk", "store": "both", "delay": "600ms"}),

@@ -11,6 +11,7 @@ mod entry_repair;
 pub mod fixed_groups;
 mod full_replicas;
 mod holds;
+mod hung_actors;
 mod last_copy;
 pub mod leader_calls;
 pub mod lone_start;

@@ -3,6 +3,8 @@
 //! ```text
 //! stuck replica, stalled disk, nearly full disk ─→ bypass: callers go to other nodes
 //! those, a broken link, a slow log, no listener ─→ a voter that does better gets the leadership
+//! a hung batcher ────────────────────────────────→ as a stuck replica
+//! a hung actor of a group, or of a link ─────────→ as a dead one, or as a broken link
 //! slow links ────────────────────────────────────→ a leader steps down, and a follower is bypassed
 //! ```
 //!
@@ -10,7 +12,7 @@
 //!
 //! Promise: nothing is given up unless another node does better. A bypass ends once the replica has caught up. Leadership
 //! returns only with the balancer's preferred leaders.
-//! Not here: who does better ([`polyraft_core::cluster::fitness`], [`super::stuck_replicas`]).
+//! Not here: who does better ([`polyraft_core::cluster::fitness`], [`super::stuck_replicas`], [`super::hung_actors`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,9 +24,11 @@ use polyraft_core::cluster::registry::{NodeState, REGISTRY_GROUP};
 use polyraft_core::cluster::topic::PartitionName;
 use polyraft_core::ids::{GroupId, LogIndex, NodeId};
 use polyraft_core::ports::Lane;
+use polyraft_core::status::Role;
 use polyraft_core::time::Moment;
 use tokio::time::sleep;
 
+use crate::control::hung_actors::HungActors;
 use crate::control::stuck_replicas::StuckReplicas;
 use crate::control::{lone_start, survey};
 use crate::directory::GroupCell;
@@ -34,6 +38,7 @@ use crate::messages::disk::Ping;
 use crate::messages::group::{StepDown, TransferLeader};
 use crate::node::node_parts::NodeParts;
 use crate::runtime::gauge_share::GaugeShare;
+use crate::runtime::mailbox::ActorKind;
 
 /// Rounds in an election timeout.
 const ROUNDS: u32 = 4;
@@ -47,9 +52,9 @@ const STEP_DOWN_TIMEOUTS: u32 = 20;
 /// The nodes that are drained or leave. They would pass a leadership on.
 type Retiring = BTreeMap<NodeId, NodeState>;
 
-#[derive(Default)]
 struct StepAside {
     stuck: StuckReplicas,
+    hung: HungActors,
     /// How often the node's groups and the leaders' reports had changed before the last scan.
     changes: u64,
     /// The bypassed replicas. Once the cause has ended, each with the entry that it must apply before it serves again.
@@ -61,7 +66,9 @@ struct StepAside {
 
 /// Never ends.
 pub(crate) async fn run(parts: Arc<NodeParts>) {
-    let mut step_aside = StepAside::default();
+    let (stuck, changes, bypassed, transfers, stepped_down) = Default::default();
+    let hung = HungActors::new(&parts);
+    let mut step_aside = StepAside { stuck, hung, changes, bypassed, transfers, stepped_down };
     // An earlier reconciler may have left some.
     let bypassed = parts.directory.groups().into_iter().filter(|(_, it)| it.bypass.get().is_some());
     step_aside.bypassed.extend(bypassed.map(|(group, _)| (group, None)));
@@ -72,6 +79,7 @@ pub(crate) async fn run(parts: Arc<NodeParts>) {
         sleep(parts.election_timeout() / ROUNDS).await;
         if !parts.is_stopping() {
             lone_start::review(&parts);
+            parts.review_fitness_if_late();
             step_aside.round(&parts).await;
             parts.directory.fitness.note_bypasses(!step_aside.bypassed.is_empty());
             report(&parts, &mut reported, &mut gauges);
@@ -116,10 +124,13 @@ fn report(parts: &NodeParts, reported: &mut Vec<&'static str>, gauges: &mut [Gau
 impl StepAside {
     async fn round(&mut self, parts: &NodeParts) {
         let (directory, now) = (&parts.directory, parts.clock.now());
+        self.hung.review(parts);
+        directory.beats.mute(self.hung.links());
         let may_be_outdone = directory.fitness.conditions().may_be_outdone();
         let changes = directory.changes() + directory.leaders.changes();
         let has_changed = std::mem::replace(&mut self.changes, changes) != changes;
-        let has_changed = directory.take_waiting_query() || has_changed;
+        let has_changed =
+            directory.take_waiting_query() || has_changed || self.hung.groups().next().is_some();
         if !has_changed && !may_be_outdone && self.stuck.is_idle() && self.bypassed.is_empty() {
             return;
         }
@@ -131,10 +142,8 @@ impl StepAside {
             .retain(|_, at| now.since(*at) < STEP_DOWN_TIMEOUTS * parts.election_timeout());
         let (mut stuck, mut transfers, mut retiring) = (0, Vec::new(), None);
         for (group, cell) in directory.groups() {
-            let ahead = self.stuck.check(parts, (group, &cell), now);
             let led = directory.leaders.of(group);
-            let is_silent = self.stuck.is_silent(parts, (group, &cell), led.as_deref(), now);
-            let own = is_silent.then_some(Bypass::Silent).or(ahead.first().map(|_| Bypass::Stuck));
+            let (own, ahead) = self.own_fault(parts, (group, &cell), led.as_deref(), now);
             if own.is_none() && !may_be_outdone && !self.bypassed.contains_key(&group) {
                 continue;
             }
@@ -158,13 +167,39 @@ impl StepAside {
             }
         }
         directory.fitness.set_stuck_replicas(stuck);
-        let hung = self.stuck.hung(parts, now);
+        let mut hung = self.stuck.hung(parts, now);
+        hung.extend(self.hung.groups());
+        hung.retain(|it| directory.leaders.of(*it).is_some_and(|led| led.leader == parts.node));
         directory.fitness.conditions().set_hung(hung.into_iter());
         for (group, to) in
             survey::to_fit_targets(parts, transfers, survey::Transfer::Preferred).await
         {
             tracing::debug!(%group, %to, "another node serves better, and gets the leadership");
             directory.tell(group, TransferLeader { to });
+        }
+    }
+
+    /// What is wrong with the replica itself, and the nodes that would do better as its leader.
+    fn own_fault(
+        &mut self,
+        parts: &NodeParts,
+        (group, cell): (GroupId, &Arc<GroupCell>),
+        led: Option<&Leadership>,
+        now: Moment,
+    ) -> (Option<Bypass>, Vec<NodeId>) {
+        let ahead = self.stuck.check(parts, (group, cell), now);
+        let is_silent = self.stuck.is_silent(parts, (group, cell), led, now);
+        let has_others = || cell.with_status(|it| it.configuration.voters != [it.replica]);
+        match self.hung.check(group, cell) {
+            Some(ActorKind::Group) if has_others() => {
+                end_hung_leader(parts, group, cell);
+                (Some(Bypass::Silent), Vec::new())
+            }
+            _ if is_silent => (Some(Bypass::Silent), ahead),
+            Some(_) => {
+                (Some(Bypass::NoProposals), led.into_iter().flat_map(|led| led.voters()).collect())
+            }
+            None => (ahead.first().map(|_| Bypass::Stuck), ahead),
         }
     }
 
@@ -188,10 +223,23 @@ impl StepAside {
             self.bypassed.remove(&group);
             cell.bypass.note_seen(seen);
             cell.bypass.set(None);
-        } else if matches!(cell.bypass.get(), Some(Bypass::NoSpace | Bypass::Silent)) {
+        } else if matches!(
+            cell.bypass.get(),
+            Some(Bypass::NoSpace | Bypass::Silent | Bypass::NoProposals)
+        ) {
             // It must take entries to catch up, and may lead again.
             cell.bypass.set(Some(Bypass::Stuck));
         }
+    }
+}
+
+/// A hung leader can neither hand over nor step down, and idle followers trust its node. So its incarnation ends as if it had died.
+fn end_hung_leader(parts: &NodeParts, group: GroupId, cell: &GroupCell) {
+    if cell.with_status(|status| status.role == Role::Leader) {
+        tracing::warn!(%group, "the actor of a leader hangs, and its leadership ends");
+        cell.retire();
+        cell.step_down();
+        parts.directory.leaders.withdraw(group);
     }
 }
 
@@ -239,7 +287,7 @@ fn should_step_down(parts: &NodeParts, cell: &GroupCell, led: &Leadership) -> bo
     parts.directory.fitness.conditions().should_step_down(led, kind_of(&name))
 }
 
-/// The voters in sync that would lead better. `ahead` are those that have applied what this stuck replica has not. A drained
+/// The voters in sync that would lead better. `ahead` are those that do what this stuck replica does not. A drained
 /// node counts only if this one cannot serve, and there is no other.
 fn successors(
     parts: &NodeParts,

@@ -119,14 +119,11 @@ impl StuckReplicas {
         }
     }
 
-    /// The groups led here whose machines have been at one task for long, whatever other replicas do.
+    /// The groups whose machines have been at one task for long, whatever other replicas do.
     pub fn hung(&self, parts: &NodeParts, now: Moment) -> Vec<GroupId> {
         let wait = HUNG_TIMEOUTS * parts.election_timeout();
         let hung = self.waiting.iter().filter(|(_, waiting)| now.since(waiting.since) >= wait);
-        let is_led = |group: &GroupId| {
-            parts.directory.leaders.of(*group).is_some_and(|led| led.leader == parts.node)
-        };
-        hung.map(|(group, _)| *group).filter(is_led).collect()
+        hung.map(|(group, _)| *group).collect()
     }
 
     /// Whether a replica that seems healthy has not answered its leader for a while. It learns of no commit, and so has no task.

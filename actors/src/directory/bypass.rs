@@ -18,10 +18,12 @@ pub enum Bypass {
     DiskStalled,
     /// It takes no entries, to save its disk.
     NoSpace,
-    /// It does not answer its leader, although their nodes reach each other.
+    /// Its actor hangs, or does not answer its leader although their nodes reach each other.
     Silent,
     /// Entries or calls hardly pass between it and its leader.
     SlowLink,
+    /// Its batcher hangs, or the actor of a group's only voter.
+    NoProposals,
 }
 
 /// The bypass of one replica, if any.
@@ -38,8 +40,9 @@ pub struct BypassSlot {
 impl BypassSlot {
     /// `None` while the replica serves.
     pub fn get(&self) -> Option<Bypass> {
+        use Bypass::*;
         let raw = self.cause.load(Relaxed);
-        [Bypass::Stuck, Bypass::DiskStalled, Bypass::NoSpace, Bypass::Silent, Bypass::SlowLink]
+        [Stuck, DiskStalled, NoSpace, Silent, SlowLink, NoProposals]
             .into_iter()
             .find(|it| *it as u8 == raw)
     }
@@ -87,7 +90,7 @@ impl Directory {
 impl Bypass {
     /// Whether the replica itself is the cause, and not its node's disk or link.
     pub(crate) fn is_stuck(self) -> bool {
-        matches!(self, Self::Stuck | Self::Silent)
+        matches!(self, Self::Stuck | Self::Silent | Self::NoProposals)
     }
 }
 
@@ -95,7 +98,8 @@ impl fmt::Display for Bypass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Stuck => "it applies nothing, although another replica does",
-            Self::Silent => "it does not answer its leader",
+            Self::Silent => "it does not answer the other replicas",
+            Self::NoProposals => "it takes no proposals, as one of its actors hangs",
             Self::SlowLink => "the link to its leader is slow or broken",
             Self::DiskStalled => "its disk is stalled or full",
             Self::NoSpace => "it takes no entries, as its disk is nearly full",

@@ -76,6 +76,8 @@ struct Table {
     peers: BTreeMap<NodeId, Peer>,
     /// The last group that was scanned for a question.
     scanned_to: GroupId,
+    /// The peers that get none.
+    muted: BTreeSet<NodeId>,
 }
 
 /// What a scan has found for one peer.
@@ -143,7 +145,8 @@ impl NodeHeartbeats {
         if table.is_none() {
             let mut support = support();
             self.publish(support.live_nodes(now));
-            *table = Some(Table { support, peers: BTreeMap::new(), scanned_to: GroupId::new(0) });
+            let (peers, muted) = Default::default();
+            *table = Some(Table { support, peers, scanned_to: GroupId::new(0), muted });
         }
     }
 
@@ -226,6 +229,16 @@ impl NodeHeartbeats {
         has_changed
     }
 
+    /// From now on these peers get no heartbeats, so that both ends take their links for broken.
+    pub(crate) fn mute(&self, peers: BTreeSet<NodeId>) {
+        if let Some(table) = self.table().as_mut() {
+            for peer in peers.difference(&table.muted) {
+                tracing::warn!(%peer, "the actor of a link hangs, and the link counts as broken");
+            }
+            table.muted = peers;
+        }
+    }
+
     /// A probe has arrived.
     pub(crate) fn probed(&self, from: NodeId, number: u64) {
         if let Some(peer) = self.table().as_mut().and_then(|table| table.peers.get_mut(&from))
@@ -290,11 +303,11 @@ impl Table {
             transport,
         } = round;
         let mut questions = self.scan(directory, &peers);
-        let Self { support, peers: known, .. } = self;
+        let Self { support, peers: known, muted, .. } = self;
         let condition = directory.fitness.conditions().own().clone();
         support.set_peers(acquaintances);
         known.retain(|peer, _| peers.contains(peer));
-        for peer in peers {
+        for peer in peers.into_iter().filter(|peer| !muted.contains(peer)) {
             let known = known.entry(peer).or_insert_with(|| Peer::of(peer));
             let Questions { asked, out } = questions.remove(&peer).unwrap_or_default();
             let reports = ReportStatus { out, ..directory.leaders.status(peer, now) };

@@ -112,6 +112,12 @@ impl Leaders {
         });
     }
 
+    /// Takes back this node's report of a group whose actor cannot.
+    pub(crate) fn withdraw(&self, group: GroupId) {
+        let own = self.state().own.get(&group).map(|(led, _)| led.clone());
+        own.inspect(|led| self.resign(group, led));
+    }
+
     /// Up to `count` groups that are led here, have been unchanged for `delay`, and for which `pick` names a node. Their delay
     /// begins again.
     pub(crate) fn take_steady(

@@ -216,9 +216,15 @@ impl GroupRouter {
             return Ok(Server::Remote(remote));
         }
         while let Some(cell) = next.filter(|cell| !cell.has_left()) {
-            health = match Box::pin(rebuilt(&cell, until)).await {
-                Ok(addrs) => return Ok(Server::Here(addrs)),
-                Err(health) => health,
+            // A hung actor keeps the next incarnation from starting.
+            let actors = self.unless_bypassed(rebuilt(&cell), until, || cell.is_bypassed());
+            health = match Box::pin(actors).await {
+                Ok(Some(Ok(addrs))) => return Ok(Server::Here(addrs)),
+                Ok(Some(Err(health))) => health,
+                Ok(None) | Err(_) => match self.bypass(&cell) {
+                    Some(remote) => return Ok(Server::Remote(remote)),
+                    None => cell.with_status(|status| status.health.clone()),
+                },
             };
             // Another replica may have taken its place.
             next = self.directory.group(self.id).filter(|next| !Arc::ptr_eq(next, &cell));
@@ -489,7 +495,7 @@ impl GroupRouter {
 }
 
 /// The actors of a group that is being rebuilt, once they are there.
-async fn rebuilt(cell: &GroupCell, until: Instant) -> Result<Arc<GroupAddrs>, Health> {
+async fn rebuilt(cell: &GroupCell) -> Result<Arc<GroupAddrs>, Health> {
     loop {
         let (changed, health) = cell.with_status(|status| {
             (cell.changed.get_or_init(Default::default).notified(), status.health.clone())
@@ -500,9 +506,10 @@ async fn rebuilt(cell: &GroupCell, until: Instant) -> Result<Arc<GroupAddrs>, He
         if cell.has_left() && !health.is_out() {
             return Err(Health::Stopped);
         }
-        if health.is_out() || timeout_at(until, changed).await.is_err() {
+        if health.is_out() {
             return Err(health);
         }
+        changed.await;
     }
 }
 

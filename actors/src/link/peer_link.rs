@@ -30,7 +30,7 @@ use polyraft_core::wire::outbox::{Outbox, OutboxLimits};
 use crate::directory::Directory;
 use crate::link::outgoing::{refuse_forward, report_unreachable};
 use crate::messages::group::{ForwardsLost, PeerUnreachable};
-use crate::messages::link::{Connection, ProbeLanes, SendEnvelopes, Writable};
+use crate::messages::link::{Connection, PingLink, ProbeLanes, SendEnvelopes, Writable};
 use crate::messages::tick::HeartbeatInterval;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
@@ -266,6 +266,14 @@ impl Handler<ProbeLanes> for PeerLink {
         if !std::mem::replace(&mut self.probe_notified, true) {
             ctx.notify(Probe);
         }
+    }
+}
+
+impl Handler<PingLink> for PeerLink {
+    type Result = ();
+
+    fn handle(&mut self, PingLink(reply): PingLink, _: &mut Self::Context) {
+        drop(reply);
     }
 }
 

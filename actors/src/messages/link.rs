@@ -2,6 +2,7 @@
 
 use polyraft_core::ports::Lane;
 use polyraft_core::wire::message::Envelope;
+use tokio::sync::oneshot;
 
 use crate::messages::tick::HeartbeatInterval;
 use crate::runtime::address::mailbox;
@@ -9,11 +10,11 @@ use crate::runtime::guard::Kill;
 use crate::runtime::mailbox::messages;
 use crate::runtime::stall::Stall;
 
-messages!(SendEnvelopes, Writable, Connection, ProbeLanes);
+messages!(SendEnvelopes, Writable, Connection, ProbeLanes, PingLink);
 
 mailbox! {
     /// The mailbox of a link.
-    LinkMailbox: Connection, HeartbeatInterval, Kill, ProbeLanes, SendEnvelopes, Stall, Writable
+    LinkMailbox: Connection, HeartbeatInterval, Kill, PingLink, ProbeLanes, SendEnvelopes, Stall, Writable
 }
 
 /// Command from groups and batchers: send these to the peer. Offered; if the mailbox is full, forwards
@@ -37,3 +38,7 @@ pub struct Connection {
 /// Command from a node with a faulty link: probe this one too, even if it is idle. Offered; the next round repeats it.
 #[derive(Debug)]
 pub struct ProbeLanes;
+
+/// Command from the reconciler: show that messages are taken, by dropping this one. A fact by its credits: one at a time.
+#[derive(Debug)]
+pub struct PingLink(pub(crate) oneshot::Sender<()>);

@@ -22,7 +22,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(3);
 impl NodeParts {
     /// Before each round of heartbeats.
     pub(super) fn review_fitness(&self, now: Moment) {
-        let stall = self.log_progress.stalled_for(now).max(self.slots.disk.state_stall.lasts(now));
+        let (log_stall, state) = (self.log_progress.stalled_for(now), &self.slots.disk);
+        let stall = log_stall.max(state.state_stall.lasts(now));
         let disk = match stall {
             _ if stall >= STALLED_AFTER.max(2 * self.election_timeout()) => DiskCondition::Stalled,
             _ if stall >= self.election_timeout() => DiskCondition::Slow,
@@ -31,6 +32,11 @@ impl NodeParts {
         let (fitness, peers) = (&self.directory.fitness, self.peers());
         let mut conditions = fitness.conditions();
         conditions.set_commit_time(self.log_progress.usual_commit());
+        conditions.set_still_commits(
+            disk == DiskCondition::Stalled
+                && log_stall < self.election_timeout()
+                && !state.is_state_full.load(Relaxed),
+        );
         conditions.review(now, &peers, disk);
         let lacks_links = conditions.lacks_links();
         let (avoided, probes_all_links) =
@@ -48,6 +54,16 @@ impl NodeParts {
             }
         }
         fitness.review_clocks(self.clock.wall_ms(), now);
+    }
+
+    /// A node whose tick hangs sends no heartbeats, and must notice that it is cut off.
+    pub(crate) fn review_fitness_if_late(&self) {
+        let (now, reviewed_at) =
+            (self.clock.now(), self.directory.fitness.conditions().reviewed_at());
+        if now.since(reviewed_at) >= self.election_timeout() {
+            self.review_fitness(now);
+            self.directory.leaders.pulse(now, self.election_timeout(), &*self.transport);
+        }
     }
 
     /// False while a peer may have gone back to a release that sends none.

@@ -58,6 +58,7 @@ use crate::runtime::address::{Address, mailbox};
 use crate::runtime::clock::Clock;
 use crate::runtime::entropy::Entropy;
 use crate::runtime::guard::{Down, Kill};
+use crate::runtime::inbox::WokenInboxes;
 use crate::runtime::memory_budget::MemoryBudget;
 use crate::runtime::next_tick::Ticks;
 use crate::runtime::spawner::Spawner;
@@ -234,6 +235,7 @@ pub struct Slots {
     /// The groups of those, and of the snapshots that wait for their turn.
     receiving: Mutex<BTreeSet<GroupId>>,
     pub(crate) ticks: Arc<Ticks>,
+    pub(crate) woken_inboxes: Arc<WokenInboxes>,
     pub(crate) transfers: Transfers,
     pub(crate) entries: Arc<MemoryBudget>,
     pub(crate) write_buffers: Arc<MemoryBudget>,

@@ -18,6 +18,7 @@ use std::task::{self, Poll, Waker};
 
 use actix::dev::SendError;
 use actix::{Actor, ActorFuture, AsyncContext, Context, Message};
+use polyraft_core::ids::GroupId;
 use polyraft_core::prefetch;
 
 use crate::runtime::address::Mailbox;
@@ -38,6 +39,20 @@ pub trait Mail: Send + 'static {
     fn can_wait(&self, wake_filter: &Self::Patience) -> bool;
 }
 
+/// The inboxes of groups whose actors were woken, each once until [`Inbox::owed_after`] has found it served.
+#[derive(Debug, Default)]
+pub(crate) struct WokenInboxes(Mutex<Vec<(GroupId, ActorKind)>>);
+
+impl WokenInboxes {
+    fn list(&self) -> MutexGuard<'_, Vec<(GroupId, ActorKind)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn take(&self) -> Vec<(GroupId, ActorKind)> {
+        std::mem::take(&mut self.list())
+    }
+}
+
 /// The end where messages go in.
 pub struct Inbox<M: Mail>(Mutex<State<M>>);
 
@@ -49,6 +64,10 @@ struct State<M: Mail> {
     /// Set while the actor sleeps.
     waker: Option<Waker>,
     is_closed: bool,
+    /// How often the actor has taken its mail. It wraps around.
+    turns: u32,
+    is_listed: bool,
+    listed_in: Option<(Arc<WokenInboxes>, GroupId)>,
 }
 
 impl<M: Mail> Inbox<M> {
@@ -64,6 +83,13 @@ impl<M: Mail> Inbox<M> {
         self.put(message, capacity(M::ACTOR))
     }
 
+    /// The turns that the actor has had, if mail waits for the next one. Otherwise the next such mail lists the inbox again.
+    pub(crate) fn owed_after(&self) -> Option<u32> {
+        let mut state = self.state();
+        state.is_listed = state.waker.is_none() && !state.mail.is_empty();
+        state.is_listed.then_some(state.turns)
+    }
+
     fn put<T: Into<M>>(&self, message: T, len_max: usize) -> Result<(), SendError<T>> {
         let mut state = self.state();
         if state.is_closed {
@@ -73,7 +99,14 @@ impl<M: Mail> Inbox<M> {
             return Err(SendError::Full(message));
         }
         let mail = message.into();
-        let waker = if mail.can_wait(&state.wake_filter) { None } else { state.waker.take() };
+        let is_urgent = !mail.can_wait(&state.wake_filter);
+        let waker = if is_urgent { state.waker.take() } else { None };
+        if is_urgent
+            && !std::mem::replace(&mut state.is_listed, true)
+            && let Some((woken, group)) = &state.listed_in
+        {
+            woken.list().push((*group, M::ACTOR));
+        }
         if state.mail.len() == state.mail.capacity() {
             let more = state.last_burst.saturating_sub(state.mail.len());
             state.mail.reserve(more);
@@ -120,14 +153,28 @@ pub struct OwnInbox<M: Mail> {
 
 impl<M: Mail> Default for OwnInbox<M> {
     fn default() -> Self {
-        let wake_filter = M::Patience::default();
-        let state =
-            State { mail: Vec::new(), last_burst: 0, wake_filter, waker: None, is_closed: false };
+        let state = State {
+            mail: Vec::new(),
+            last_burst: 0,
+            wake_filter: M::Patience::default(),
+            waker: None,
+            is_closed: false,
+            turns: 0,
+            is_listed: false,
+            listed_in: None,
+        };
         Self { inbox: Arc::new(Inbox(Mutex::new(state))), spare: Cell::default() }
     }
 }
 
 impl<M: Mail> OwnInbox<M> {
+    /// That of one of a group's actors, which is watched for hangs.
+    pub(crate) fn listed_in(woken: Arc<WokenInboxes>, group: GroupId) -> Self {
+        let own = Self::default();
+        own.inbox.state().listed_in = Some((woken, group));
+        own
+    }
+
     /// The other end.
     pub fn address(&self) -> Arc<Inbox<M>> {
         self.inbox.clone()
@@ -140,6 +187,7 @@ impl<M: Mail> OwnInbox<M> {
     /// All that has come, in order.
     pub(crate) fn take(&self) -> Vec<M> {
         let mut state = self.inbox.state();
+        state.turns = state.turns.wrapping_add(1);
         let mail = if state.mail.is_empty() { Vec::new() } else { std::mem::take(&mut state.mail) };
         if mail.capacity() > SPARE_LEN_MAX {
             state.last_burst = mail.len();
@@ -368,6 +416,22 @@ mod tests {
             drop(handle);
             assert_eq!(next(&mut turns).await.unwrap().len(), taken + 1);
         });
+    }
+
+    #[test]
+    fn an_inbox_is_listed_once_until_it_is_found_served() {
+        let (woken, group) = (Arc::<WokenInboxes>::default(), GroupId::new(7));
+        let own = OwnInbox::<Number>::listed_in(woken.clone(), group);
+        let inbox = own.address();
+        for turns in 0..2 {
+            own.sleep(Some(5), Waker::noop());
+            deliver_fact(&*inbox, Number(1));
+            assert_eq!((inbox.owed_after(), woken.take()), (None, vec![]), "it can wait");
+            (5..8).for_each(|number| deliver_fact(&*inbox, Number(number)));
+            assert_eq!(woken.take(), [(group, Number::ACTOR)]);
+            assert_eq!(inbox.owed_after(), Some(turns));
+            assert_eq!(own.take().len(), 4);
+        }
     }
 
     #[test]

@@ -319,7 +319,9 @@ impl GroupStart {
         let group = prepare::<Group>(ActorKind::Group);
         let batcher = prepare::<Batcher>(ActorKind::Batcher);
         let applier = prepare::<Applier>(ActorKind::Applier);
-        let (group_inbox, batcher_inbox) = (OwnInbox::default(), OwnInbox::default());
+        let woken = &self.parts.slots.woken_inboxes;
+        let group_inbox = OwnInbox::listed_in(woken.clone(), self.group);
+        let batcher_inbox = OwnInbox::listed_in(woken.clone(), self.group);
         let identity = (self.group, self.incarnation);
         let addrs = GroupAddrs {
             group_inbox: group_inbox.address(),

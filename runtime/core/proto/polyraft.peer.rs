@@ -267,6 +267,8 @@ pub struct NodeCondition {
     pub doubted: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint32, tag = "10")]
     pub commit_ms: u32,
+    #[prost(bool, tag = "11")]
+    pub still_commits: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Obstacle {

@@ -137,6 +137,8 @@ pub enum Mutation {
     IdleLinksTrusted,
     /// A disk counts as sound while each write ends within an election timeout.
     SlowDisksIgnored,
+    /// An actor that takes no messages counts as sound while its thread runs.
+    HungActorsIgnored,
 }
 
 thread_local! {

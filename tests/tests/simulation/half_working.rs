@@ -6,10 +6,12 @@ use std::time::Duration;
 use polyraft::testing::harness::ledger::command;
 use polyraft::{Bytes, GroupHandle, GroupId, Impairment, NodeId, Outage};
 use polyraft_actors::disk::log_writer_progress::RECENT_WRITES;
-use polyraft_actors::runtime::mailbox::ActorKind;
+use polyraft_actors::runtime::guard::KillMode;
+use polyraft_actors::runtime::mailbox::{ActorKind, MAILBOXES};
 use polyraft_core::cluster::cluster_version::NEWEST;
 use polyraft_core::mutation::Mutation;
 use polyraft_core::ports::Lane;
+use polyraft_tests::harness::actor_kill::kill_of;
 use polyraft_tests::harness::memory_node::{
     MemoryCluster, MemoryNode, MemoryOptions, Threads, simulate, wait_until,
 };
@@ -74,6 +76,109 @@ fn a_follower_whose_actor_hangs_is_bypassed() {
         wait_until("its return", DEADLINE, || !victim.cell(group).is_bypassed()).await;
         cluster.stop().await;
     });
+}
+
+/// The group is idle at first, so its followers trust the leader's node.
+#[test]
+fn clients_go_on_whichever_actor_hangs() {
+    for (actor, victim) in MAILBOXES.iter().flat_map(|row| [(row.actor, 1), (row.actor, 2)]) {
+        simulate(async {
+            let (cluster, group) = start().await;
+            let (case, hung) = (format!("{actor:?} on {victim}"), cluster.node(victim));
+            let is_cut_off = matches!(actor, ActorKind::Tick | ActorKind::PeerLink);
+            hung.gate.shut(actor, true);
+            for node in (1..=4).rev().filter(|node| !is_cut_off || *node != victim) {
+                let quick = handle(&cluster, node).with_deadline(Duration::from_secs(6));
+                let applied = quick.propose(command(10 + node)).await;
+                assert!(applied.is_ok(), "{case}, through {node}: {applied:?}");
+                let answer = quick.read(Bytes::new()).await;
+                assert!(answer.is_ok(), "{case}, through {node}: {answer:?}");
+            }
+            sleep(SETTLED).await;
+            assert_eq!(hung.api.fitness().is_cut_off_from(group), is_cut_off, "{case}");
+            assert!(!is_cut_off || !hung.api.unready().is_empty(), "{case}");
+            assert_eq!(cluster.node(4).api.fitness().outage(group), None, "{case}");
+            let added = cluster.node(3).api.add_group("new", [NodeId::new(3)]).await;
+            assert!(added.is_ok(), "{case}: {added:?}");
+            hung.gate.shut(actor, false);
+            handle(&cluster, victim).propose(command(20)).await.expect("all nodes are sound");
+            let is_back = || hung.api.unready().is_empty() && !hung.cell(group).is_bypassed();
+            wait_until(&case, DEADLINE, is_back).await;
+            cluster.stop().await;
+        });
+    }
+}
+
+#[test]
+fn actors_that_hang_on_all_replicas_are_an_outage() {
+    for actor in [ActorKind::Batcher, ActorKind::Group] {
+        simulate(async {
+            let (cluster, group) = start().await;
+            let term = || cluster.node(2).cell(group).status().term.get();
+            let first = term();
+            (1..=3).for_each(|node| cluster.node(node).gate.shut(actor, true));
+            for number in 2..8 {
+                handle(&cluster, 4).propose(command(number)).await.expect_err("all hang");
+            }
+            assert!(term() <= first + 2, "{actor:?}: leadership goes in a circle");
+            for node in &cluster.nodes {
+                assert_ne!(node.api.fitness().outage(group), None, "{actor:?} on {}", node.id);
+            }
+            (1..=3).for_each(|node| cluster.node(node).gate.shut(actor, false));
+            handle(&cluster, 4).propose(command(8)).await.expect("all nodes are sound");
+            cluster.stop().await;
+        });
+    }
+}
+
+/// The next incarnation waits for the hung actor, which gets no more mail.
+#[test]
+fn clients_go_on_if_an_applier_dies_beside_a_hung_leader() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let victim = cluster.node(1);
+        victim.gate.shut(ActorKind::Group, true);
+        assert!(kill_of(&victim.parts, group, ActorKind::Applier, KillMode::Stop).is_some());
+        sleep(Duration::from_millis(100)).await;
+        for node in 1..=4 {
+            handle(&cluster, node).propose(command(10 + node)).await.expect("a majority is sound");
+        }
+        victim.gate.shut(ActorKind::Group, false);
+        wait_until("its return", DEADLINE, || victim.api.unready().is_empty()).await;
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn an_only_voter_whose_actor_hangs_still_answers_stale_reads() {
+    simulate(async {
+        let (cluster, group) = start_with(4, 1).await;
+        let victim = cluster.node(1);
+        victim.gate.shut(ActorKind::Group, true);
+        handle(&cluster, 1).propose(command(2)).await.expect_err("nobody can take over");
+        handle(&cluster, 1).read_stale(Bytes::new()).await.expect("its machine runs");
+        let outage = cluster.node(4).api.fitness().outage(group);
+        assert!(matches!(outage, Some(Outage::NotApplying { .. })), "{outage:?}");
+        victim.gate.shut(ActorKind::Group, false);
+        cluster.stop().await;
+    });
+}
+
+/// Writes need only the log, until the write buffers are full.
+#[test]
+fn disks_that_stall_on_all_nodes_are_an_outage_only_if_they_hold_the_log() {
+    for (actor, takes_writes) in [(ActorKind::StateFlusher, true), (ActorKind::LogWriter, false)] {
+        simulate(async {
+            let (cluster, group) = start().await;
+            cluster.nodes.iter().for_each(|node| node.gate.shut(actor, true));
+            sleep(SETTLED).await;
+            assert_eq!(handle(&cluster, 4).propose(command(2)).await.is_ok(), takes_writes);
+            sleep(SETTLED).await;
+            assert_eq!(cluster.node(4).api.fitness().outage(group).is_none(), takes_writes);
+            cluster.nodes.iter().for_each(|node| node.gate.shut(actor, false));
+            cluster.stop().await;
+        });
+    }
 }
 
 #[test]

@@ -169,17 +169,17 @@ fn damage_deletes_nothing_that_may_be_needed() {
 
 #[test]
 fn clients_go_on_while_a_node_is_half_broken() {
-    assert_holds(Workload::Lasting, 52, &["lasting fault", "pipeline broken"]);
+    assert_holds(Workload::Lasting, 60, &["lasting fault", "pipeline broken"]);
 }
 
 #[test]
 fn kafkas_clients_lose_nothing_and_go_on() {
-    assert_holds(Workload::Kafka, 13, &["held up", "refused", "joined", "removed user refused"]);
+    assert_holds(Workload::Kafka, 15, &["held up", "refused", "joined", "removed user refused"]);
 }
 
 #[test]
 fn etcds_clients_lose_nothing_and_go_on() {
-    assert_holds(Workload::Etcd, 13, &["held up", "watch ended", "watcher", "locker"]);
+    assert_holds(Workload::Etcd, 15, &["held up", "watch ended", "watcher", "locker"]);
 }
 
 #[test]

@@ -67,6 +67,8 @@ pub enum Obstacle {
 pub struct NodeCondition {
     /// Its disks.
     pub disk: DiskCondition,
+    /// Whether only the disk of its state is stalled, and is not full. Writes go on until its buffers are.
+    pub still_commits: bool,
     /// How long the last writes to its log's disk have usually taken, rounded up to milliseconds; zero if that is unknown.
     pub commit_time: Duration,
     /// Whether it exchanges heartbeats with at most half of the nodes, itself included.
@@ -117,7 +119,7 @@ pub enum Impairment {
         /// How far it is ahead; negative if it is behind.
         offset_ms: i64,
     },
-    /// Replicas here apply nothing, although other replicas of their groups do.
+    /// Replicas here apply nothing although other replicas of their groups do, or their actors hang.
     #[non_exhaustive]
     StuckReplicas {
         /// How many.
@@ -148,13 +150,13 @@ pub enum Outage {
         /// That node.
         leader: NodeId,
     },
-    /// The leader's disk is stalled, and no other replica has taken over.
+    /// The leader's log is stalled, or one of its disks is full, and no other replica has taken over.
     #[non_exhaustive]
     DiskStalled {
         /// Its node.
         leader: NodeId,
     },
-    /// The leader's state machine hangs, and no other replica has taken over.
+    /// The leader's state machine or one of its actors hangs, and no other replica has taken over.
     #[non_exhaustive]
     NotApplying {
         /// Its node.
@@ -250,6 +252,11 @@ impl Conditions {
         self.election_timeout
     }
 
+    /// The time of the last [`Self::review`].
+    pub fn reviewed_at(&self) -> Moment {
+        self.now
+    }
+
     /// For this node's next heartbeats.
     pub fn own(&self) -> &NodeCondition {
         &self.own
@@ -270,6 +277,11 @@ impl Conditions {
     /// For the same.
     pub fn set_commit_time(&mut self, time: Duration) {
         self.own.commit_time = time;
+    }
+
+    /// For the same.
+    pub fn set_still_commits(&mut self, is_so: bool) {
+        self.own.still_commits = is_so;
     }
 
     /// For the same.
@@ -314,6 +326,8 @@ impl Conditions {
 
     /// Brings everything up to date. Call it each heartbeat interval.
     pub fn review(&mut self, now: Moment, peers: &[NodeId], disk: DiskCondition) {
+        // Two threads may review.
+        let now = now.max(self.now);
         self.now = now;
         self.peers.retain(|node, _| peers.contains(node));
         for node in peers {
@@ -497,7 +511,8 @@ impl Conditions {
         if !nodes.is_empty() && counted().filter(|it| !nodes.contains(&it.node)).count() < needed {
             return Some(Outage::NoSpace { nodes });
         }
-        if self.of(leader).is_some_and(|it| it.disk == DiskCondition::Stalled) {
+        if self.of(leader).is_some_and(|it| it.disk == DiskCondition::Stalled && !it.still_commits)
+        {
             return Some(Outage::DiskStalled { leader });
         }
         let is_faulty = |one, other| self.is_broken(one, other) || self.is_slow(one, other);
@@ -611,7 +626,7 @@ impl fmt::Display for Impairment {
                 write!(f, "the clock of this node is {} s {side}", offset_ms.unsigned_abs() / 1_000)
             }
             Self::StuckReplicas { count } => {
-                write!(f, "replicas here apply nothing, although others do: {count}")
+                write!(f, "replicas here are stuck: {count}")
             }
             Self::Obstacle { kind, obstacle } => match obstacle {
                 Obstacle::LowSpace if kind.is_empty() => {

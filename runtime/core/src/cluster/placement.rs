@@ -288,9 +288,7 @@ pub enum PlacementError {
         domains: usize,
     },
     /// The rule needs nodes that are full.
-    #[error(
-        "no room for {replicas} more replicas: nodes {at_groups_max:?} would exceed `limits.groups_max`, and the disks of nodes {disk_full:?} are over 95 % full (`balance.check_disk`)"
-    )]
+    #[error("no room for {replicas} more replicas: {}", why_full(.at_groups_max, .disk_full))]
     NodesFull {
         /// Those of the first group that does not fit.
         replicas: usize,
@@ -317,4 +315,15 @@ pub enum PlacementError {
         /// The limit.
         groups_max: usize,
     },
+}
+
+fn why_full(at_groups_max: &[u64], disk_full: &[u64]) -> String {
+    let groups = format!("nodes {at_groups_max:?} would exceed `limits.groups_max`");
+    let disks =
+        format!("the disks of nodes {disk_full:?} are over 95 % full (`balance.check_disk`)");
+    match (at_groups_max, disk_full) {
+        (_, []) => groups,
+        ([], _) => disks,
+        _ => format!("{groups}, and {disks}"),
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! | path | answers |
 //! |---|---|
-//! | `/health` | 200 and `{"health":"true","reason":""}` while the keyspace answers a linearizable read, else 503 and why. With `?serializable=true` this node's replica is enough, and with `?exclude=NOSPACE` a keyspace may be full |
+//! | `/health` | 200 and `{"health":"true","reason":""}` while the keyspace answers a linearizable read and the runtime knows of nothing that stops its writes, else 503 and why. With `?serializable=true` this node's replica is enough, and with `?exclude=NOSPACE` a keyspace may be full |
 //! | `/version` | the etcd release whose API is spoken |
 //! | `/metrics` | Prometheus text, as on the admin port, and some [under etcd's names](self::etcd_metrics) |
 //!
@@ -64,7 +64,7 @@ async fn health(
     }
 }
 
-/// Why a keyspace cannot be read.
+/// Why a keyspace cannot be used.
 async fn trouble(
     keyspaces: &Keyspaces,
     headers: HeaderMap,
@@ -77,6 +77,9 @@ async fn trouble(
     };
     if !serializable && !keyspace.knows_leader() {
         return Some("RAFT NO LEADER".to_owned());
+    }
+    if let Some(outage) = keyspace.write_outage().filter(|_| !serializable) {
+        return Some(format!("RAFT NO WRITES: {outage}"));
     }
     match keyspace.extent(serializable).await {
         Ok(extent) if keyspace.is_full(&extent) && !may_be_full => Some("ALARM NOSPACE".to_owned()),

@@ -8,7 +8,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use polyraft::{GroupHandle, Node};
+use polyraft::{GroupHandle, Node, Outage};
 use polyraft_service::mutation::Mutation;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -39,6 +39,12 @@ impl KeyspaceHandle {
     /// Whether this node knows of a leader, be it only by a detour.
     pub fn knows_leader(&self) -> bool {
         knows_leader(&self.commons.node, &self.group)
+    }
+
+    /// What stops writes although there is a leader. A lack of space has its own alarm.
+    pub fn write_outage(&self) -> Option<Outage> {
+        let outage = self.commons.node.fitness().outage(self.group.id());
+        outage.filter(|it| !it.lacks_leader() && !matches!(it, Outage::NoSpace { .. }))
     }
 
     /// Whether the node is cut off, and may bypass its replica. Even a serializable read then waits for other nodes.

@@ -27,7 +27,7 @@ const SETTLE_TIMEOUTS: u64 = 9;
 const JUDGED_ROUNDS: u64 = 12;
 const KIND: &str = "log";
 
-const FAULTS: [Fault; 13] = [
+const FAULTS: [Fault; 15] = [
     Fault::StuckApply,
     Fault::StalledState,
     Fault::StuckLogWriter,
@@ -41,6 +41,8 @@ const FAULTS: [Fault; 13] = [
     Fault::SlowEverywhere,
     Fault::BlockedAppends,
     Fault::BlockedCalls,
+    Fault::StuckBatchers,
+    Fault::StuckGroups,
 ];
 
 struct Lasting {
@@ -198,7 +200,10 @@ impl Lasting {
         let mut reasons: Vec<_> = fitness.impairments().iter().map(Impairment::as_str).collect();
         reasons.dedup();
         let (reason, may_lead) = match self.fault {
-            Fault::StuckApply | Fault::StuckLogWriter => ("stuck_replicas", false),
+            Fault::StuckApply
+            | Fault::StuckLogWriter
+            | Fault::StuckBatchers
+            | Fault::StuckGroups => ("stuck_replicas", false),
             Fault::StalledState => ("disk_stalled", false),
             Fault::BrokenLink => ("broken_link", false),
             Fault::BlockedAppends => ("slow_link", false),

@@ -117,6 +117,7 @@ impl Sabotage {
         Self::Code(Mutation::OwnClockStamped),
         Self::Code(Mutation::GroupTimeStops),
         Self::Code(Mutation::PipelineGapIgnored),
+        Self::Code(Mutation::HungActorsIgnored),
     ];
 
     const OF_KAFKA: &[Self] = &[

@@ -39,7 +39,7 @@ const SHORT_FAULTS: usize = 6;
 /// A clock that differs by less than 5 s is stamped.
 const RIGHT_ENOUGH: Fault = Fault::WrongClock(4_000);
 
-const FAULTS: [Fault; 13] = [
+const FAULTS: [Fault; 15] = [
     Fault::StuckApply,
     Fault::StalledState,
     Fault::StuckLogWriter,
@@ -53,6 +53,8 @@ const FAULTS: [Fault; 13] = [
     Fault::NoSpaceOnMost,
     Fault::AllCutOff,
     Fault::BlockedAppends,
+    Fault::StuckBatchers,
+    Fault::StuckGroups,
 ];
 
 /// A service with its clients.

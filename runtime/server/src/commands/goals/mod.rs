@@ -35,8 +35,14 @@ pub(super) fn node_removed(view: &ClusterView, node: u64, is_dead: bool) -> Prog
     if let Some(why) = blockers(health, voting.iter().copied()) {
         return Blocked(format!("{left}; {why}"));
     }
-    if is_dead || health.is_up(node) {
+    if is_dead || health.is_up(node) && !voting.is_empty() {
         return Working(left);
+    }
+    if health.is_up(node) {
+        return Working(format!(
+            "{left}; it votes no more, and deletes them. If its disk hangs, stop it and use \
+             `polyraft cluster remove {node} --dead`"
+        ));
     }
     let text = format!(
         "{left}; it is down and cannot delete them: start it, or give it up with \

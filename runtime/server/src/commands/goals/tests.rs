@@ -20,6 +20,16 @@ fn place(view: &mut ClusterView, asked: &[u64], voters: &[u64]) {
 }
 
 #[test]
+fn a_removal_says_what_to_do_about_a_node_that_runs_and_deletes_nothing() {
+    let mut view = ClusterView::of_three();
+    view.set_state(3, "leaving");
+    view.app().voters.remove(&3);
+    view.app().asked.remove(&3);
+    view.health_mut().registry = None;
+    assert_is(node_removed(&view, 3, false), Working, "If its disk hangs");
+}
+
+#[test]
 fn a_removal_names_the_dead_node_and_notices_a_cancel() {
     let mut view = ClusterView::of_three();
     assert_is(node_removed(&view, 3, false), Failed, "cancelled");

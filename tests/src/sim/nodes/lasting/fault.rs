@@ -16,6 +16,9 @@ pub enum Fault {
     StuckApply,
     StalledState,
     StuckLogWriter,
+    StuckBatchers,
+    /// The actors that own its replicas.
+    StuckGroups,
     /// Between the node and the next one.
     BrokenLink,
     /// Its heartbeats pass, but none of its entries and acknowledgements.
@@ -47,6 +50,8 @@ impl Fault {
             Self::StuckApply => node.gate.shut(ActorKind::Applier, is_on),
             Self::StalledState => node.gate.shut(ActorKind::StateFlusher, is_on),
             Self::StuckLogWriter => node.gate.shut(ActorKind::LogWriter, is_on),
+            Self::StuckBatchers => node.gate.shut(ActorKind::Batcher, is_on),
+            Self::StuckGroups => node.gate.shut(ActorKind::Group, is_on),
             Self::NoListener => obstacle(Obstacle::NoListener),
             Self::NoSpace => obstacle(Obstacle::NoSpace),
             Self::NoSpaceOnMost => {
