@@ -3,7 +3,7 @@
 //! ```text
 //! a group's actor or batcher was woken ─┐
 //! a group's actors were told to end ────┼→ nothing follows, while all threads answer LOOKS pings, one in each round ─→ hung
-//! a link was pinged ────────────────────┘
+//! a link or the log writer was asked ───┘
 //! ```
 //!
 //! Promise: an actor that only waits for the processor is not hung, since the [pings](thread_pings) wait as long.
@@ -21,9 +21,10 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use self::thread_pings::ThreadPings;
 use crate::directory::{GroupAddrs, GroupCell};
-use crate::messages::link::PingLink;
+use crate::messages::reconciler::CheckAlive;
 use crate::node::node_parts::NodeParts;
-use crate::runtime::mailbox::{ActorKind, deliver_fact};
+use crate::runtime::mailbox::{ActorKind, Port, deliver_fact};
+use crate::runtime::spawner::Place;
 
 /// Answered pings of the threads after which an actor is hung.
 const LOOKS: u32 = 4;
@@ -33,9 +34,30 @@ pub(super) struct HungActors {
     woken: BTreeMap<(GroupId, ActorKind), Woken>,
     /// The groups whose next incarnation waits for the last one to end, each with its looks.
     ending: BTreeMap<GroupId, (Arc<GroupCell>, u32)>,
-    /// Each with the answer to its ping, and its looks.
-    links: BTreeMap<NodeId, (oneshot::Receiver<()>, u32)>,
+    links: BTreeMap<NodeId, Asked>,
     threads: ThreadPings,
+    log_writer: Option<Asked>,
+    /// Apart from the others, since it blocks with its disk.
+    log_thread: ThreadPings,
+}
+
+/// An actor that has yet to take a [`CheckAlive`].
+struct Asked {
+    answer: oneshot::Receiver<()>,
+    looks: u32,
+}
+
+impl Asked {
+    fn of(actor: &impl Port<CheckAlive>) -> Self {
+        let (reply, answer) = oneshot::channel();
+        deliver_fact(actor, CheckAlive(reply));
+        Self { answer, looks: 0 }
+    }
+
+    fn still_waits(&mut self, more_looks: u32) -> bool {
+        self.looks = self.looks.saturating_add(more_looks);
+        self.answer.try_recv() == Err(TryRecvError::Empty)
+    }
 }
 
 struct Woken {
@@ -43,6 +65,11 @@ struct Woken {
     /// How many the actor had had at the last look.
     turns: u32,
     looks: u32,
+}
+
+/// 1 if the threads have answered since the last call.
+fn new_looks(threads: &mut ThreadPings) -> u32 {
+    (threads.take_answer() && !Mutation::HungActorsIgnored.is_on()).into()
 }
 
 /// The turns that an actor has had, if it owes one.
@@ -56,8 +83,9 @@ fn owed_after(addrs: &GroupAddrs, actor: ActorKind) -> Option<u32> {
 impl HungActors {
     pub fn new(parts: &NodeParts) -> Self {
         let threads = ThreadPings::of(parts.spawner.watched().into_iter().map(|(_, it)| it));
-        let (woken, ending, links) = Default::default();
-        let mut hung = Self { woken, ending, links, threads };
+        let log_thread = ThreadPings::of([parts.spawner.arbiter(Place::LogWriter)]);
+        let (woken, ending, links, log_writer) = Default::default();
+        let mut hung = Self { woken, ending, links, threads, log_writer, log_thread };
         // An earlier reconciler may have taken them from the list of woken inboxes.
         for (group, _) in parts.directory.groups() {
             hung.watch(parts, group, ActorKind::Group);
@@ -68,7 +96,7 @@ impl HungActors {
 
     /// Call it in each round.
     pub fn review(&mut self, parts: &NodeParts) {
-        let more = u32::from(self.threads.take_answer() && !Mutation::HungActorsIgnored.is_on());
+        let more = new_looks(&mut self.threads);
         self.woken.retain(|(_, actor), woken| {
             let Some(turns) = owed_after(&woken.addrs, *actor) else { return false };
             let is_same = std::mem::replace(&mut woken.turns, turns) == turns;
@@ -79,10 +107,7 @@ impl HungActors {
             *looks = looks.saturating_add(more);
             !cell.are_retired_gone()
         });
-        self.links.retain(|_, (answer, looks)| {
-            *looks = looks.saturating_add(more);
-            answer.try_recv() == Err(TryRecvError::Empty)
-        });
+        self.links.retain(|_, asked| asked.still_waits(more));
         for (group, actor) in parts.slots.woken_inboxes.take() {
             self.watch(parts, group, actor);
         }
@@ -90,12 +115,18 @@ impl HungActors {
             self.threads.send();
         }
         for (peer, link) in parts.directory.links() {
-            self.links.entry(peer).or_insert_with(|| {
-                let (reply, answer) = oneshot::channel();
-                deliver_fact(&link, PingLink(reply));
-                (answer, 0)
-            });
+            self.links.entry(peer).or_insert_with(|| Asked::of(&link));
         }
+        let more = new_looks(&mut self.log_thread);
+        match self.log_writer.as_mut().is_some_and(|asked| asked.still_waits(more)) {
+            true => self.log_thread.send(),
+            false => self.log_writer = parts.actors().map(|it| Asked::of(&it.log_writer)),
+        }
+    }
+
+    /// Whether the log writer is hung.
+    pub fn has_log_writer(&self) -> bool {
+        self.log_writer.as_ref().is_some_and(|asked| asked.looks >= LOOKS)
     }
 
     fn watch(&mut self, parts: &NodeParts, group: GroupId, actor: ActorKind) {
@@ -129,7 +160,7 @@ impl HungActors {
 
     /// The peers whose links are hung.
     pub fn links(&self) -> BTreeSet<NodeId> {
-        let hung = self.links.iter().filter(|(_, (_, looks))| *looks >= LOOKS);
+        let hung = self.links.iter().filter(|(_, asked)| asked.looks >= LOOKS);
         hung.map(|(peer, _)| *peer).collect()
     }
 }

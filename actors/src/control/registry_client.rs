@@ -168,9 +168,12 @@ fn unavailable(why: impl Into<String>) -> RegistryError {
 /// The answer of this node's replica, confirmed by a quorum.
 pub(crate) async fn read_here(parts: &NodeParts, query: Bytes) -> Result<Bytes, String> {
     let cell = serving_here(parts).ok_or("it has no leader")?;
-    ask(&cell, |reply| Read { query, of_leader: false, reply })
-        .await
-        .ok_or("its leader does not answer".into())
+    let answer = tokio::select! {
+        biased;
+        answer = ask(&cell, |reply| Read { query, of_leader: false, reply }) => answer,
+        () = parts.directory.fitness.until_bypass(|| cell.is_bypassed()) => None,
+    };
+    answer.ok_or("its leader does not answer".into())
 }
 
 /// The answer of this node's replica, however old that is.

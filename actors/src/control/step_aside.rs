@@ -4,7 +4,7 @@
 //! stuck replica, stalled disk, nearly full disk ─→ bypass: callers go to other nodes
 //! those, a broken link, a slow log, no listener ─→ a voter that does better gets the leadership
 //! a hung batcher ────────────────────────────────→ as a stuck replica
-//! a hung actor of a group, or of a link ─────────→ as a dead one, or as a broken link
+//! a hung group actor, link or log writer ────────→ as a dead actor, a broken link or a stalled disk
 //! slow links ────────────────────────────────────→ a leader steps down, and a follower is bypassed
 //! ```
 //!
@@ -126,6 +126,10 @@ impl StepAside {
         let (directory, now) = (&parts.directory, parts.clock.now());
         self.hung.review(parts);
         directory.beats.mute(self.hung.links());
+        match self.hung.has_log_writer() {
+            true => parts.slots.disk.log_writer_hang.begin(now),
+            false => parts.slots.disk.log_writer_hang.end(),
+        }
         let may_be_outdone = directory.fitness.conditions().may_be_outdone();
         let changes = directory.changes() + directory.leaders.changes();
         let has_changed = std::mem::replace(&mut self.changes, changes) != changes;
@@ -168,6 +172,7 @@ impl StepAside {
         }
         directory.fitness.set_stuck_replicas(stuck);
         let mut hung = self.stuck.hung(parts, now);
+        *directory.fitness.hung_machines() = hung.iter().copied().collect();
         hung.extend(self.hung.groups());
         hung.retain(|it| directory.leaders.of(*it).is_some_and(|led| led.leader == parts.node));
         directory.fitness.conditions().set_hung(hung.into_iter());

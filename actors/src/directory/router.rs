@@ -28,6 +28,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::attempts::{Attempts, GivenUp};
+use crate::directory::bypass::Bypass;
 use crate::directory::leaders::Leaders;
 use crate::directory::route_table::{Call, RemoteGroup, Route};
 use crate::directory::{Directory, GroupAddrs, GroupCell};
@@ -159,10 +160,17 @@ impl GroupRouter {
     }
 
     /// The replica as it last published itself; without one here, what this node knows of the group. Of a bypassed replica, with
-    /// the last entry that this node's callers have seen elsewhere.
+    /// the last entry that this node's callers have seen elsewhere; of a stuck one, also with a leader that it has missed.
     pub fn status(&self) -> GroupStatus {
         if let Some(cell) = self.cell() {
-            let status = cell.status();
+            let mut status = cell.status();
+            if cell.bypass.get().is_some_and(Bypass::is_stuck)
+                && let Some(led) = self.leaders().of(self.id).filter(|led| led.term > status.term)
+                && status.configuration.node_of(status.replica) != Some(led.leader)
+            {
+                (status.role, status.term, status.leader) =
+                    (Role::Follower, led.term, Some(led.leader));
+            }
             // Readers wait for the entry after this one. The replicas that answer them must not have that already.
             return match self.bypass(&cell).map_or(cell.bypass.seen(), |route| route.applied()) {
                 seen if seen > status.applied => {

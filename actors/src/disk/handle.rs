@@ -18,6 +18,8 @@ pub(crate) struct DiskHandle {
     pub is_state_full: Arc<AtomicBool>,
     /// How long the state flusher has been blocked, or without space.
     pub state_stall: StallTimer,
+    /// How long the log writer has taken no messages, although its thread runs.
+    pub log_writer_hang: StallTimer,
     /// Counts the panics of the state store.
     pub(super) state_panics: Arc<PanicLimit>,
     /// Why a store failed, once one has.

@@ -36,6 +36,7 @@ use crate::disk::commit_metrics::CommitMetrics;
 use crate::disk::log_scrub::{FIRST_ROUND_AFTER, LogScrub};
 use crate::disk::log_writer_progress::LogWriterProgress;
 use crate::messages::disk::{Append, AppendPersisted, Appends, CreateGroup, Restore};
+use crate::messages::reconciler::CheckAlive;
 use crate::messages::store_kind::{StoreKind, note_damage, record_failed};
 use crate::messages::supervisor::{GroupRefused, StorageFailed};
 use crate::runtime::address::Receives;
@@ -460,6 +461,14 @@ impl Actor for LogWriter {
 }
 
 killable!(LogWriter);
+
+impl Handler<CheckAlive> for LogWriter {
+    type Result = ();
+
+    fn handle(&mut self, CheckAlive(reply): CheckAlive, _: &mut Self::Context) {
+        drop(reply);
+    }
+}
 
 impl Handler<Appends> for LogWriter {
     type Result = ();

@@ -30,7 +30,8 @@ use polyraft_core::wire::outbox::{Outbox, OutboxLimits};
 use crate::directory::Directory;
 use crate::link::outgoing::{refuse_forward, report_unreachable};
 use crate::messages::group::{ForwardsLost, PeerUnreachable};
-use crate::messages::link::{Connection, PingLink, ProbeLanes, SendEnvelopes, Writable};
+use crate::messages::link::{Connection, ProbeLanes, SendEnvelopes, Writable};
+use crate::messages::reconciler::CheckAlive;
 use crate::messages::tick::HeartbeatInterval;
 use crate::runtime::gauge_share::GaugeShare;
 use crate::runtime::guard::{DownGuard, killable};
@@ -269,10 +270,10 @@ impl Handler<ProbeLanes> for PeerLink {
     }
 }
 
-impl Handler<PingLink> for PeerLink {
+impl Handler<CheckAlive> for PeerLink {
     type Result = ();
 
-    fn handle(&mut self, PingLink(reply): PingLink, _: &mut Self::Context) {
+    fn handle(&mut self, CheckAlive(reply): CheckAlive, _: &mut Self::Context) {
         drop(reply);
     }
 }

@@ -2,19 +2,19 @@
 
 use polyraft_core::ports::Lane;
 use polyraft_core::wire::message::Envelope;
-use tokio::sync::oneshot;
 
+use crate::messages::reconciler::CheckAlive;
 use crate::messages::tick::HeartbeatInterval;
 use crate::runtime::address::mailbox;
 use crate::runtime::guard::Kill;
 use crate::runtime::mailbox::messages;
 use crate::runtime::stall::Stall;
 
-messages!(SendEnvelopes, Writable, Connection, ProbeLanes, PingLink);
+messages!(SendEnvelopes, Writable, Connection, ProbeLanes);
 
 mailbox! {
     /// The mailbox of a link.
-    LinkMailbox: Connection, HeartbeatInterval, Kill, PingLink, ProbeLanes, SendEnvelopes, Stall, Writable
+    LinkMailbox: CheckAlive, Connection, HeartbeatInterval, Kill, ProbeLanes, SendEnvelopes, Stall, Writable
 }
 
 /// Command from groups and batchers: send these to the peer. Offered; if the mailbox is full, forwards
@@ -38,7 +38,3 @@ pub struct Connection {
 /// Command from a node with a faulty link: probe this one too, even if it is idle. Offered; the next round repeats it.
 #[derive(Debug)]
 pub struct ProbeLanes;
-
-/// Command from the reconciler: show that messages are taken, by dropping this one. A fact by its credits: one at a time.
-#[derive(Debug)]
-pub struct PingLink(pub(crate) oneshot::Sender<()>);

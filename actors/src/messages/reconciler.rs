@@ -8,7 +8,7 @@ use crate::runtime::guard::Kill;
 use crate::runtime::mailbox::messages;
 use crate::runtime::stall::Stall;
 
-messages!(RegistryArrived, Called);
+messages!(CheckAlive, RegistryArrived, Called);
 
 mailbox! {
     /// The mailbox of the reconciler.
@@ -27,3 +27,7 @@ pub struct RegistryArrived {
 /// To the reconciler, from the transport: another node has said something about this one. Offered; the next pass finds
 /// it too.
 pub struct Called;
+
+/// Command from the reconciler to a link or the log writer: drop this message. A fact by its credits: one at a time.
+#[derive(Debug)]
+pub struct CheckAlive(pub(crate) tokio::sync::oneshot::Sender<()>);

@@ -22,8 +22,9 @@ const STALLED_AFTER: Duration = Duration::from_secs(3);
 impl NodeParts {
     /// Before each round of heartbeats.
     pub(super) fn review_fitness(&self, now: Moment) {
-        let (log_stall, state) = (self.log_progress.stalled_for(now), &self.slots.disk);
-        let stall = log_stall.max(state.state_stall.lasts(now));
+        let timers = &self.slots.disk;
+        let log_stall = self.log_progress.stalled_for(now).max(timers.log_writer_hang.lasts(now));
+        let stall = log_stall.max(timers.state_stall.lasts(now));
         let disk = match stall {
             _ if stall >= STALLED_AFTER.max(2 * self.election_timeout()) => DiskCondition::Stalled,
             _ if stall >= self.election_timeout() => DiskCondition::Slow,
@@ -33,9 +34,7 @@ impl NodeParts {
         let mut conditions = fitness.conditions();
         conditions.set_commit_time(self.log_progress.usual_commit());
         conditions.set_still_commits(
-            disk == DiskCondition::Stalled
-                && log_stall < self.election_timeout()
-                && !state.is_state_full.load(Relaxed),
+            disk == DiskCondition::Stalled && log_stall < self.election_timeout(),
         );
         conditions.review(now, &peers, disk);
         let lacks_links = conditions.lacks_links();

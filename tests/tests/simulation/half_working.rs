@@ -98,6 +98,11 @@ fn clients_go_on_whichever_actor_hangs() {
             assert_eq!(hung.api.fitness().is_cut_off_from(group), is_cut_off, "{case}");
             assert!(!is_cut_off || !hung.api.unready().is_empty(), "{case}");
             assert_eq!(cluster.node(4).api.fitness().outage(group), None, "{case}");
+            let leader = cluster.node(4).api.leadership(group).map(|led| led.leader);
+            assert!(is_cut_off || handle(&cluster, victim).status().leader == leader, "{case}");
+            let status = cluster.node(3).cell(group).status();
+            let keeps = cluster.node(3).parts.would_keep_leading(hung.id, &status);
+            assert!(!is_cut_off || !keeps, "{case}: the leadership may return");
             let added = cluster.node(3).api.add_group("new", [NodeId::new(3)]).await;
             assert!(added.is_ok(), "{case}: {added:?}");
             hung.gate.shut(actor, false);
@@ -164,6 +169,34 @@ fn an_only_voter_whose_actor_hangs_still_answers_stale_reads() {
     });
 }
 
+#[test]
+fn hung_log_writers_on_both_followers_are_an_outage_within_five_seconds() {
+    simulate(async {
+        let (cluster, group) = start().await;
+        let hang =
+            |is_on| (2..=3).for_each(|it| cluster.node(it).gate.shut(ActorKind::LogWriter, is_on));
+        hang(true);
+        sleep(Duration::from_secs(5)).await;
+        let outage = cluster.node(4).api.fitness().outage(group);
+        assert!(matches!(outage, Some(Outage::TooFewInSync { voters: 1, .. })), "{outage:?}");
+        assert!(cluster.node(2).api.unready().contains(&"the log writer hangs".to_owned()));
+        hang(false);
+        cluster.stop().await;
+    });
+}
+
+#[test]
+fn a_read_of_the_registry_leaves_a_replica_that_hangs() {
+    simulate(async {
+        let (cluster, _) = start().await;
+        cluster.node(2).gate.shut(ActorKind::Group, true);
+        let read = timeout(Duration::from_secs(5), cluster.node(2).api.read_metadata()).await;
+        assert!(matches!(read, Ok(Ok(_))), "other replicas answer");
+        cluster.node(2).gate.shut(ActorKind::Group, false);
+        cluster.stop().await;
+    });
+}
+
 /// Writes need only the log, until the write buffers are full.
 #[test]
 fn disks_that_stall_on_all_nodes_are_an_outage_only_if_they_hold_the_log() {
@@ -173,7 +206,6 @@ fn disks_that_stall_on_all_nodes_are_an_outage_only_if_they_hold_the_log() {
             cluster.nodes.iter().for_each(|node| node.gate.shut(actor, true));
             sleep(SETTLED).await;
             assert_eq!(handle(&cluster, 4).propose(command(2)).await.is_ok(), takes_writes);
-            sleep(SETTLED).await;
             assert_eq!(cluster.node(4).api.fitness().outage(group).is_none(), takes_writes);
             cluster.nodes.iter().for_each(|node| node.gate.shut(actor, false));
             cluster.stop().await;
@@ -211,6 +243,7 @@ fn machines_that_hang_on_all_replicas_are_an_outage() {
             for outage in cluster.nodes.iter().map(|node| node.api.fitness().outage(group)) {
                 assert_eq!(matches!(outage, Some(Outage::NotApplying { .. })), hangs, "{outage:?}");
             }
+            assert!(cluster.nodes[..3].iter().all(|node| node.api.unready().is_empty() != hangs));
         }
         cluster.stop().await;
     });

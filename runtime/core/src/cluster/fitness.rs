@@ -67,7 +67,7 @@ pub enum Obstacle {
 pub struct NodeCondition {
     /// Its disks.
     pub disk: DiskCondition,
-    /// Whether only the disk of its state is stalled, and is not full. Writes go on until its buffers are.
+    /// Whether only the disk of its state is stalled or full. Writes go on until its buffers are full.
     pub still_commits: bool,
     /// How long the last writes to its log's disk have usually taken, rounded up to milliseconds; zero if that is unknown.
     pub commit_time: Duration,
@@ -150,7 +150,7 @@ pub enum Outage {
         /// That node.
         leader: NodeId,
     },
-    /// The leader's log is stalled, or one of its disks is full, and no other replica has taken over.
+    /// The disk of the leader's log is stalled or full, and no other replica has taken over.
     #[non_exhaustive]
     DiskStalled {
         /// Its node.
@@ -459,6 +459,8 @@ impl Conditions {
         let is_steady = peer.worse_at.is_none_or(|at| self.now.since(at) > steady_for);
         Mutation::UnfitLeaderPreferred.is_on()
             || is_steady
+                // Its replicas may answer although its heartbeats have ended.
+                && (peer.is_heard || peer.said.is_none())
                 && peer.condition().is_none_or(|it| it.links(voters) <= self.own.links(voters))
                 && !self.has_slower_quorum(node, voters)
                 && !is_only_there(NodeCondition::lacks_space)
@@ -511,10 +513,14 @@ impl Conditions {
         if !nodes.is_empty() && counted().filter(|it| !nodes.contains(&it.node)).count() < needed {
             return Some(Outage::NoSpace { nodes });
         }
-        if self.of(leader).is_some_and(|it| it.disk == DiskCondition::Stalled && !it.still_commits)
-        {
+        let is_log_stalled = |node| {
+            self.of(node).is_some_and(|it| it.disk == DiskCondition::Stalled && !it.still_commits)
+        };
+        if is_log_stalled(leader) {
             return Some(Outage::DiskStalled { leader });
         }
+        // Its leader counts such a voter until it lags by `in_sync.lag_time_max`.
+        let counted = || counted().filter(|it| !is_log_stalled(it.node));
         let is_faulty = |one, other| self.is_broken(one, other) || self.is_slow(one, other);
         let reach = |node| counted().filter(|it| !is_faulty(node, it.node)).count();
         let voters = counted().count();

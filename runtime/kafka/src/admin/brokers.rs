@@ -62,7 +62,7 @@ pub async fn describe_cluster(
         |Broker { id, host, port, rack }| DescribeClusterBroker { broker_id: id, host, port, rack };
     DescribeClusterResponse {
         cluster_id: cluster.id(),
-        controller_id: controller(&brokers),
+        controller_id: controller(cluster, &brokers),
         brokers: brokers.into_iter().map(describe).collect(),
         cluster_authorized_operations: match request.include_cluster_authorized_operations {
             true => cluster_operations(caller),
@@ -79,9 +79,11 @@ pub async fn learn_addresses(cluster: &Cluster) {
     }
 }
 
-/// The broker to which clients send admin requests. Any would do, but all nodes should name the same.
-pub fn controller(brokers: &[Broker]) -> i32 {
-    brokers.iter().map(|broker| broker.id).min().unwrap_or(-1)
+/// The broker to which clients send admin requests. Any would do, but all nodes should name the same, and one that they hear.
+pub fn controller(cluster: &Cluster, brokers: &[Broker]) -> i32 {
+    let unheard = cluster.node.fitness().unheard_peers();
+    let is_unheard = |id: i32| unheard.iter().any(|node| i32::try_from(node.get()) == Ok(id));
+    brokers.iter().map(|broker| broker.id).min_by_key(|id| (is_unheard(*id), *id)).unwrap_or(-1)
 }
 
 /// What the caller may do with the cluster.

@@ -60,7 +60,7 @@ pub async fn metadata(
         |Broker { id, host, port, rack }| MetadataResponseBroker { node_id: id, host, port, rack };
     MetadataResponse {
         cluster_id: Some(cluster.id()),
-        controller_id: brokers::controller(&view.brokers),
+        controller_id: brokers::controller(cluster, &view.brokers),
         brokers: view.brokers.into_iter().map(describe).collect(),
         topics,
         cluster_authorized_operations: match request.include_cluster_authorized_operations {

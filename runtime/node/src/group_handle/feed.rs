@@ -127,7 +127,7 @@ impl GroupHandle {
     }
 
     fn knows_leader(&self) -> bool {
-        match self.cell().map(|cell| cell.status()).filter(|status| !status.health.is_out()) {
+        match self.cell().map(|_| self.status()).filter(|status| !status.health.is_out()) {
             Some(status) => status.leader.is_some(),
             None => self.leadership().is_some(),
         }

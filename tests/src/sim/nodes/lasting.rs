@@ -200,11 +200,10 @@ impl Lasting {
         let mut reasons: Vec<_> = fitness.impairments().iter().map(Impairment::as_str).collect();
         reasons.dedup();
         let (reason, may_lead) = match self.fault {
-            Fault::StuckApply
-            | Fault::StuckLogWriter
-            | Fault::StuckBatchers
-            | Fault::StuckGroups => ("stuck_replicas", false),
-            Fault::StalledState => ("disk_stalled", false),
+            Fault::StuckApply | Fault::StuckBatchers | Fault::StuckGroups => {
+                ("stuck_replicas", false)
+            }
+            Fault::StalledState | Fault::StuckLogWriter => ("disk_stalled", false),
             Fault::BrokenLink => ("broken_link", false),
             Fault::BlockedAppends => ("slow_link", false),
             Fault::BlockedCalls => ("slow_link", true),
