@@ -103,12 +103,10 @@ fn replica_trouble(
     let stuck = cell.bypass.get().filter(|it| it.is_stuck());
     let bypass = stuck.or((is_cut_off && has_worse_links).then_some(Bypass::SlowLink));
     let has_detour = is_cut_off && bypass.is_none() && parts.is_served_by_detour(id);
-    let hangs = || parts.directory.fitness.hung_machines().contains(&id);
     cell.with_status(|status| match status.health {
         Health::Healthy if has_detour => None,
         _ => trouble(status, is_new_ignored).or(bypass.map(|it| it.to_string())),
     })
-    .or_else(|| hangs().then(|| "it applies nothing".to_owned()))
 }
 
 /// A line for each group that this node's callers use without a replica here, and that its own links keep from them. A group

@@ -172,7 +172,6 @@ impl StepAside {
         }
         directory.fitness.set_stuck_replicas(stuck);
         let mut hung = self.stuck.hung(parts, now);
-        *directory.fitness.hung_machines() = hung.iter().copied().collect();
         hung.extend(self.hung.groups());
         hung.retain(|it| directory.leaders.of(*it).is_some_and(|led| led.leader == parts.node));
         directory.fitness.conditions().set_hung(hung.into_iter());
@@ -306,7 +305,7 @@ fn successors(
     let voters = Vec::from_iter(led.voters());
     let can_vote =
         led.voters().filter(|node| *node != parts.node && conditions.could_lead(*node, ""));
-    let is_stalled = parts.log_progress.stalled_for(parts.clock.now()) >= parts.election_timeout();
+    let is_stalled = parts.log_stall(parts.clock.now()) >= parts.election_timeout();
     if is_stalled && 2 * can_vote.count() <= voters.len() {
         return Vec::new();
     }

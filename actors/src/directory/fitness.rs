@@ -4,7 +4,7 @@
 //! Not here: any decision ([`polyraft_core::cluster::fitness`], [`polyraft_core::cluster::clocks`]), and acting on it
 //! (`control::step_aside`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -36,7 +36,6 @@ pub struct FitnessTable {
     /// Whether that review has had most nodes in reach.
     pub(crate) has_compared_clocks: AtomicBool,
     stuck_replicas: AtomicUsize,
-    hung_machines: Mutex<BTreeSet<GroupId>>,
     space: Mutex<SpaceLeft>,
     detour_reads: Mutex<DetourReads>,
     /// The node has just started on a nearly full disk. Its partitions take no entries until it knows which ones may.
@@ -110,11 +109,6 @@ impl FitnessTable {
     /// As the node has measured it last.
     pub fn space(&self) -> MutexGuard<'_, SpaceLeft> {
         self.space.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The groups whose machines here have been at one task for several election timeouts.
-    pub(crate) fn hung_machines(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
-        self.hung_machines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn detour_reads(&self) -> MutexGuard<'_, DetourReads> {

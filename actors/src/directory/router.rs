@@ -165,7 +165,8 @@ impl GroupRouter {
         if let Some(cell) = self.cell() {
             let mut status = cell.status();
             if cell.bypass.get().is_some_and(Bypass::is_stuck)
-                && let Some(led) = self.leaders().of(self.id).filter(|led| led.term > status.term)
+                && let Some(led) = self.leaders().of(self.id)
+                && (led.term > status.term || led.term == status.term && status.leader.is_none())
                 && status.configuration.node_of(status.replica) != Some(led.leader)
             {
                 (status.role, status.term, status.leader) =

@@ -22,9 +22,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(3);
 impl NodeParts {
     /// Before each round of heartbeats.
     pub(super) fn review_fitness(&self, now: Moment) {
-        let timers = &self.slots.disk;
-        let log_stall = self.log_progress.stalled_for(now).max(timers.log_writer_hang.lasts(now));
-        let stall = log_stall.max(timers.state_stall.lasts(now));
+        let log_stall = self.log_stall(now);
+        let stall = log_stall.max(self.slots.disk.state_stall.lasts(now));
         let disk = match stall {
             _ if stall >= STALLED_AFTER.max(2 * self.election_timeout()) => DiskCondition::Stalled,
             _ if stall >= self.election_timeout() => DiskCondition::Slow,
@@ -53,6 +52,11 @@ impl NodeParts {
             }
         }
         fitness.review_clocks(self.clock.wall_ms(), now);
+    }
+
+    /// How long the log's disk has been stalled or full, or its writer hung.
+    pub(crate) fn log_stall(&self, now: Moment) -> Duration {
+        self.log_progress.stalled_for(now).max(self.slots.disk.log_writer_hang.lasts(now))
     }
 
     /// A node whose tick hangs sends no heartbeats, and must notice that it is cut off.

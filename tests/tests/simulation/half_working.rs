@@ -185,6 +185,19 @@ fn hung_log_writers_on_both_followers_are_an_outage_within_five_seconds() {
     });
 }
 
+/// Its successor would need its vote, and a vote needs the log.
+#[test]
+fn a_leader_whose_log_writer_hangs_stays_if_no_other_could_be_elected() {
+    simulate(async {
+        let (cluster, _) = start_with(4, 2).await;
+        cluster.node(1).gate.shut(ActorKind::LogWriter, true);
+        sleep(2 * SETTLED).await;
+        handle(&cluster, 4).read(Bytes::new()).await.expect("it still leads");
+        cluster.node(1).gate.shut(ActorKind::LogWriter, false);
+        cluster.stop().await;
+    });
+}
+
 #[test]
 fn a_read_of_the_registry_leaves_a_replica_that_hangs() {
     simulate(async {
@@ -243,7 +256,6 @@ fn machines_that_hang_on_all_replicas_are_an_outage() {
             for outage in cluster.nodes.iter().map(|node| node.api.fitness().outage(group)) {
                 assert_eq!(matches!(outage, Some(Outage::NotApplying { .. })), hangs, "{outage:?}");
             }
-            assert!(cluster.nodes[..3].iter().all(|node| node.api.unready().is_empty() != hangs));
         }
         cluster.stop().await;
     });
