@@ -41,7 +41,7 @@ impl KeyspaceHandle {
         knows_leader(&self.commons.node, &self.group)
     }
 
-    /// What stops writes although there is a leader. A lack of space has its own alarm.
+    /// The outage that stops writes while there is a leader. A full disk is left out: the NOSPACE alarm reports it.
     pub fn write_outage(&self) -> Option<Outage> {
         let outage = self.commons.node.fitness().outage(self.group.id());
         outage.filter(|it| !it.lacks_leader() && !matches!(it, Outage::NoSpace { .. }))
